@@ -43,10 +43,11 @@ async def test_later_work_begins_in_time_and_can_be_called_off_at_any_time():
 
     for each in (Later(0, lambda: work("never")), Later(0.01, lambda: work("never"))):
         each.cancel()
-    later = Later(0.02, lambda: work("late"))
-    Later(0.01, lambda: work("soon"))
+    begun = anyio.current_time()
+    later = Later(0.05, lambda: work("late"))
     running = Later(0, ended)
-    await until(lambda: done == ["soon", "late"])
+    await until(lambda: done == ["late"])
+    assert anyio.current_time() - begun > 0.04
     later.cancel()
     running.cancel()
-    await until(lambda: done == ["soon", "late", "ended"])
+    await until(lambda: done == ["late", "ended"])
