@@ -109,7 +109,7 @@ class Driver:
         self._work: deque[Action] = deque()
         self._said: deque[Transmit] = deque()  # by engines in this turn of the event loop
         self._occurrences: deque[Occurrence] = deque()
-        self._carrying = self._in_turn = self._is_over = False
+        self._carrying = self._in_turn = self._will_look = self._is_over = False
         self._is_answered = False  # a program of this node, which is to go on first
         self._sleeping_until = 0
         self._one_shot: Callable[[], Waiter]
@@ -342,9 +342,9 @@ class Driver:
                 self._on_occurrence(shown)
             except Exception as error:
                 self.core.state.core_errors.add(f"showing {type(shown.event).__name__}", error)
-        if self._sleeping_until and self.core.next_deadline() < self._sleeping_until:
-            self._sleeping_until = 0  # the turns until it is awake need not ask again: that takes time
-            self._alarm.wake()
+        if self._sleeping_until and not (self._will_look or self._is_over):
+            self._will_look = True
+            self._later(self._look_at_deadline)
 
     def _transmit(self, action: Transmit) -> None:
         sent, count = self.traffic.sent[action.plane], len(action.to)
@@ -364,6 +364,17 @@ class Driver:
             self.transport.cast(to, plane, frame)
 
     # time
+
+    def _look_at_deadline(self) -> None:
+        """The steps of a turn may have set an earlier deadline. To ask for it takes time, so this is done once."""
+        self._will_look = False
+        if self._sleeping_until and not self._is_over:
+            deadline, now_ns = self.core.next_deadline(), clock.now_ns()
+            if deadline <= now_ns:
+                self.carry_out(self.core.on_deadline(now_ns))
+            elif deadline < self._sleeping_until:
+                self._sleeping_until = 0
+                self._alarm.wake()
 
     async def _keep_time(self) -> None:
         while True:

@@ -78,18 +78,38 @@ async def test_the_node_acts_in_its_time_though_nothing_happens():
         tasks.cancel_scope.cancel()
 
 
-async def test_a_timer_that_is_set_while_the_node_sleeps_for_longer_ends_in_its_time():
+@pytest.mark.parametrize("after_ns", [0, NS_PER_S // 20])
+async def test_a_timer_that_is_set_while_the_node_sleeps_for_longer_ends_in_its_time(after_ns):
     core = Core()
     driver = Driver(lambda bound: core, Quiet(), Journal(None), lambda occurrence: None)
     async with anyio.create_task_group() as tasks:
         await tasks.start(driver.run, {})
         await anyio.wait_all_tasks_blocked()
-        core.deadline = clock.now_ns()
+        core.deadline = due_ns = clock.now_ns() + after_ns
         driver.carry_out([])  # the end of the step that set the timer
         with anyio.fail_after(5):
             await core.woken.wait()
+            assert clock.now_ns() >= due_ns
             await anyio.wait_all_tasks_blocked()  # and then it sleeps again
         tasks.cancel_scope.cancel()
+
+
+async def test_the_node_is_asked_for_its_deadline_once_in_a_turn_and_never_after_its_end():
+    core, asked = Core(), []
+    driver = Driver(lambda bound: core, Quiet(), Journal(None), lambda occurrence: None)
+    async with anyio.create_task_group() as tasks:
+        await tasks.start(driver.run, {})
+        await anyio.wait_all_tasks_blocked()
+        core.next_deadline = lambda: asked.append(core.state.life) or core.deadline
+        for turns in (1, 2):
+            for _ in range(10):
+                driver.carry_out([])
+            await anyio.wait_all_tasks_blocked()
+            assert len(asked) == turns
+        tasks.cancel_scope.cancel()
+        driver.carry_out([])
+    await anyio.wait_all_tasks_blocked()
+    assert "stopped" not in asked
 
 
 async def test_a_node_that_always_has_something_to_do_leaves_others_their_turn():
