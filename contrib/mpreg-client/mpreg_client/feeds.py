@@ -5,11 +5,10 @@ from collections import deque
 from collections.abc import AsyncIterator
 from typing import Generic, TypeVar
 
-import anyio
-
 from mpreg_client.api import Message
 from mpreg_client.errors import HandlerError
 from mpreg_client.limits import EVENT_QUEUE_MAX
+from mpreg_client.running.timing import OneShot, one_shots
 from mpreg_client.wire.payload import decode_payload
 
 logger = logging.getLogger("mpreg.messages")
@@ -38,7 +37,7 @@ class Feed(Generic[T]):
 
     def __init__(self) -> None:
         self._queue: deque[T] = deque()
-        self._news: anyio.Event | None = None  # what tasks wait for that found nothing
+        self._waiting: dict[OneShot[None], None] = {}  # one for each task that found nothing
         self._has_ended = False
         self.dropped = 0
 
@@ -48,7 +47,8 @@ class Feed(Generic[T]):
             self._queue.popleft()
             self.dropped += 1
         self._queue.append(value)
-        self._wake()
+        if self._waiting:
+            self._wake()
 
     def end(self) -> None:
         """Nobody listens any more: loops that still read end."""
@@ -57,9 +57,10 @@ class Feed(Generic[T]):
         self._wake()
 
     def _wake(self) -> None:
-        if self._news is not None:
-            self._news.set()
-            self._news = None
+        waiting, self._waiting = self._waiting, {}
+        for news in waiting:
+            if not news.done():
+                news.set_result(None)
 
     def __aiter__(self) -> AsyncIterator[T]:
         return self
@@ -68,7 +69,10 @@ class Feed(Generic[T]):
         while not self._queue:
             if self._has_ended:
                 raise StopAsyncIteration
-            if self._news is None:
-                self._news = anyio.Event()
-            await self._news.wait()
+            news = one_shots()()
+            self._waiting[news] = None
+            try:
+                await news
+            finally:
+                self._waiting.pop(news, None)
         return self._queue.popleft()

@@ -1,5 +1,6 @@
 """Messages for those who listen: which topics match a pattern, and what a slow listener loses."""
 
+import anyio
 import pytest
 
 from mpreg_client.feeds import Feed
@@ -14,6 +15,29 @@ async def test_a_slow_listener_loses_the_oldest_and_the_count_says_so():
         feed.put(number)
     assert feed.dropped == 5
     assert await anext(feed) == 5
+
+
+@pytest.mark.anyio
+async def test_readers_that_gave_up_leave_nothing_behind_and_the_others_get_each_value_once():
+    feed: Feed[int] = Feed()
+    got = []
+
+    async def read():
+        got.append(await anext(feed))
+
+    with anyio.fail_after(5):
+        async with anyio.create_task_group() as tasks:
+            for _ in range(2):
+                tasks.start_soon(read)
+            for _ in range(10):
+                with anyio.move_on_after(0):
+                    await anext(feed)
+            await anyio.wait_all_tasks_blocked()
+            assert len(feed._waiting) == 2
+            for number in range(2):
+                feed.put(number)
+                await anyio.wait_all_tasks_blocked()
+    assert got == [0, 1]
 
 
 @pytest.mark.parametrize(
