@@ -616,6 +616,33 @@ async def test_a_connection_that_sends_no_request_gives_its_place_back(node, ser
                     await silent.receive()
 
 
+async def test_a_connection_ends_if_it_is_idle_for_long_and_counts_from_its_last_answer(node, service, monkeypatch):
+    monkeypatch.setattr(bounds, "KEEP_ALIVE_S", 1)
+    async with service(node) as running, await anyio.connect_tcp(*running.http) as client:
+        for _ in range(7):
+            asked_at = anyio.current_time()
+            await client.send(b"GET /livez HTTP/1.1\r\nhost: localhost\r\n\r\n")
+            with anyio.move_on_after(0.2):
+                while True:  # the answer, and no end
+                    await client.receive()
+        with anyio.fail_after(5), pytest.raises(anyio.EndOfStream):
+            while True:
+                await client.receive()
+        assert anyio.current_time() > asked_at + 0.8
+
+
+async def test_a_stream_after_a_plain_request_is_not_taken_for_an_idle_connection(node, service, monkeypatch):
+    monkeypatch.setattr(bounds, "KEEP_ALIVE_S", 0.5)
+    async with service(node) as running, await anyio.connect_tcp(*running.http) as client:
+        answers = BufferedByteReceiveStream(client)
+        await client.send(b"GET /livez HTTP/1.1\r\nhost: localhost\r\n\r\n")
+        await answers.receive_until(b"}", 10_000)
+        await client.send(b"GET /api/events HTTP/1.1\r\nhost: localhost\r\n\r\n")
+        with anyio.move_on_after(1) as waited:
+            await answers.receive_until(b"never", 100_000)
+        assert waited.cancelled_caught
+
+
 async def test_a_client_may_send_requests_of_any_form_over_one_connection(node, service):
     """Plain ones, some at once, one in parts, one whose body comes in chunks, and then plain ones again."""
     ask = b"%b /api/state/k%b HTTP/1.1\r\nhost: localhost\r\n"
