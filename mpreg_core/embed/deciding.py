@@ -16,7 +16,6 @@ from mpreg_client.errors import (
     InvalidInputError,
     MpregError,
     NoQuorumError,
-    NotFoundError,
 )
 from mpreg_client.keys import Scope
 from mpreg_client.wire.numbers import Seconds
@@ -149,15 +148,13 @@ class Decided:
 
     def _check_version(self, call: StateCall, expected: str) -> None:
         replication = self._core.replication
-        state = replication.store.state(replication.scopes.full(call.scope, call.key))
+        full = replication.scopes.full(call.scope, call.key)
+        state = replication.store.state(full)
         if call.undecided and not isinstance(state, Decision):
             return  # the first decision about the key
-        try:
-            found = replication.get(call.key, call.scope).version
-        except NotFoundError:
-            if call.verb == "delete":
-                raise
-            found = ABSENT
+        found = version_of(replication.store.payload(full)) if state is not None and state.alive() else ABSENT
+        if found == ABSENT and call.verb == "delete":
+            replication.get(call.key, call.scope)  # raises that there is none
         if found == expected == ABSENT:
             return
         if expected == ABSENT:

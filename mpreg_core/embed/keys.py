@@ -83,8 +83,7 @@ class Keys(StateApi):
         return decided
 
     async def take(self, key: str, value: Json, *, ttl: float, wait: float, scope: Scope = "federation") -> StateEntry:
-        with self._driver.step() as core:
-            lease = core.leases.lease(ttl, ephemeral=False)
+        lease = self._core.leases.lease(ttl, ephemeral=False)  # it begins anew when it is this program's turn
         call = StateCall("take", key, scope, wait, value, lease=lease)
         return msgspec.convert(await self.decided.act(call), StateEntry)
 

@@ -39,6 +39,8 @@ SPARE_S = 1.0
 ANSWER_S = 5.0
 """How long an answer may take after the time that a question waits for news."""
 
+_CHOICES = {"scope": get_args(Scope), "consistency": get_args(Consistency)}
+
 
 class HubCalls(ABC):
     """The part of a client that asks its hub."""
@@ -127,10 +129,10 @@ class HubCalls(ABC):
 
 def _checked(call: msgspec.Struct) -> Json:
     """A call as JSON. Raises `InvalidInputError` for an argument that is wrong, before anything is sent."""
-    for name, kind in (("scope", Scope), ("consistency", Consistency)):
+    for name, known in _CHOICES.items():
         given = getattr(call, name, None)
         if given is not None:
-            check_choice(name, given, get_args(kind))
+            check_choice(name, given, known)
     made = calls.to_json(call)
     try:
         msgspec.convert(made, type(call))

@@ -12,7 +12,7 @@ can refuse a lower one (Kleppmann 2016, "How to do distributed locking").
 import logging
 import time
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, nullcontext
 from functools import partial
 from math import inf
 from random import uniform
@@ -31,6 +31,7 @@ from mpreg_client.errors import (
 )
 from mpreg_client.keys import KeysApi, Scope, StateEntry
 from mpreg_client.running.alone import Later
+from mpreg_client.running.timing import loop_clock
 
 logger = logging.getLogger("mpreg.leases")
 
@@ -66,13 +67,14 @@ class Lease:
         self._ttl_s = ttl_s
         self._scope: Scope = scope
         self._entry: StateEntry | None = None
+        self._now = loop_clock()
         self._ends_at = 0.0
         self.pause_s = 0.0
 
     @property
     def left_s(self) -> float:
         """For how many more seconds the lock is certainly held, even if nobody renews it. 0 if it is lost."""
-        return 0.0 if self.is_lost else max(0.0, self._ends_at - anyio.current_time())
+        return 0.0 if self.is_lost else max(0.0, self._ends_at - self._now())
 
     # taking
 
@@ -81,9 +83,9 @@ class Lease:
 
         Within `timeout_s`, `trouble` says who has it. With 0, this ends as soon as somebody is known to have it.
         """
-        end = anyio.current_time() + timeout_s
+        end = self._now() + timeout_s
         while self._entry is None:
-            asked_at = anyio.current_time()
+            asked_at = self._now()
             wait_s = max(0.0, min(WAIT * self._ttl_s, ASK_SHARE * (end - asked_at)))
             try:
                 entry = await self._asked(wait_s)
@@ -97,7 +99,7 @@ class Lease:
                 self.trouble = error
                 await anyio.sleep(uniform(RETRY_S / 2, RETRY_S))
             else:
-                if anyio.current_time() - asked_at < RENEW * self._ttl_s:  # else ask again: that renews it
+                if self._now() - asked_at < RENEW * self._ttl_s:  # else ask again: that renews it
                     self._entry, self.token = entry, entry.index
                     self._extend(asked_at)
 
@@ -136,7 +138,7 @@ class Lease:
 
     async def _keep_on(self) -> None:
         """Renew once, and wait until the next time."""
-        asked_at = anyio.current_time()
+        asked_at = self._now()
         try:
             if await self._renewed(self._entry):
                 self._extend(asked_at)
@@ -161,32 +163,33 @@ class Lease:
 
     def _extend(self, asked_at: float) -> None:
         self._ends_at = asked_at + (1 - MARGIN) * self._ttl_s
-        self.pause_s = max(0.0, asked_at + RENEW * self._ttl_s - anyio.current_time())
+        self.pause_s = max(0.0, asked_at + RENEW * self._ttl_s - self._now())
 
     async def give_back(self) -> None:
         """Free the lock, also if it was only asked for. If no hub does it in time, it is free when its time is over."""
         if self.is_lost:
             return
-        with anyio.move_on_after(GIVE_BACK_S if self._entry is not None else GIVE_UP_S, shield=True):
-            while not await self._given_back():
+        end = self._now() + (GIVE_BACK_S if self._entry is not None else GIVE_UP_S)
+        while (now := self._now()) < end:
+            with anyio.CancelScope(deadline=min(end, now + GIVE_BACK_TRY_S), shield=True):
+                if await self._given_back():
+                    return
                 await anyio.sleep(uniform(RETRY_S / 2, RETRY_S))
 
     async def _given_back(self) -> bool:
         """Try to free the lock. False if a further try may help: perhaps the hub failed, and there is another one."""
-        with anyio.move_on_after(GIVE_BACK_TRY_S):
-            try:
-                held = self._entry or await self._found()
-                if held is not None and held.value == self._value:
-                    await self._keys.delete(
-                        self._key, scope=self._scope, if_version=held.version, consistency="linearizable"
-                    )
-            except (ConflictError, NotFoundError):
-                pass  # an earlier try did it, or its time was over
-            except MpregError as error:
-                logger.info("the lock %s was not given back: %s", self._key, error)
-                return error.definite or not error.retryable  # a node that has stopped says no, and always will
-            return True
-        return False
+        try:
+            held = self._entry or await self._found()
+            if held is not None and held.value == self._value:
+                await self._keys.delete(
+                    self._key, scope=self._scope, if_version=held.version, consistency="linearizable"
+                )
+        except (ConflictError, NotFoundError):
+            pass  # an earlier try did it, or its time was over
+        except MpregError as error:
+            logger.info("the lock %s was not given back: %s", self._key, error)
+            return error.definite or not error.retryable  # a node that has stopped says no, and always will
+        return True
 
 
 @asynccontextmanager
@@ -194,7 +197,7 @@ async def held(lease: Lease, timeout_s: float | None) -> AsyncIterator[Lease]:
     """Hold a lock while the context is open. With a time-out of 0, only try it: the answer may still take a while."""
     answer_s = TRY_S_MAX if timeout_s == 0 else timeout_s
     try:
-        with anyio.move_on_after(answer_s):
+        with nullcontext() if answer_s is None else anyio.move_on_after(answer_s):
             await lease.take(inf if timeout_s is None else timeout_s)
         if not lease.token:
             raise lease.trouble or RequestTimeoutError(

@@ -173,10 +173,10 @@ class Decisions(Feature):
         full = full_key(scope, pool, key) if pool else self._replication.scopes.full(scope, key)
         if not own:
             check_free(full)
-        text, after = encode_value(value), self._newest(full) if exactly_next else None
+        text = encode_value(value)
         if not gone and not key.startswith(OWN_KEYS):
             self._replication.store.check_bytes(full, len(text))  # afterwards it is too late: all have to take it
-        return self._submit(answer, full, Decree(scope, text, gone, after, lease), timeout_ns)
+        return self._submit(answer, full, Decree(scope, text, gone, None, lease), timeout_ns, exactly_next=exactly_next)
 
     def remove(self, answer: Answer, scope: Scope, key: str, timeout_ns: int) -> None:
         """Propose that a key is gone, as it is known here. Raises as `propose`."""
@@ -188,11 +188,10 @@ class Decisions(Feature):
 
         It counts only as the very next decision: a holder that renewed in time is not overtaken. Raises as `propose`.
         """
-        after = self._newest(full)
-        decree = Decree(full.scope, b"null", gone, after)
+        decree = Decree(full.scope, b"null", gone)
         if not gone:
-            decree = Decree(full.scope, held.text, gone, after, held.lease, (held.index, held.proposal))
-        self._submit(answer, full, decree, timeout_ns)
+            decree = Decree(full.scope, held.text, gone, None, held.lease, (held.index, held.proposal))
+        self._submit(answer, full, decree, timeout_ns, exactly_next=True)
 
     def decider(self, full: FullKey) -> NodeId:
         """Who made the last decision about a key, if it is another member of the pool that lives; else this node."""
@@ -221,14 +220,14 @@ class Decisions(Feature):
             raise UnavailableError(message, where=self._state.id)
         return stack
 
-    def _submit(self, answer: Answer, full: FullKey, decree: Decree, timeout_ns: int) -> str:
+    def _submit(self, answer: Answer, full: FullKey, decree: Decree, timeout_ns: int, *, exactly_next: bool) -> str:
         stack = self._engine(full)
         most = self._state.settings.proposals_max
         if len(self._waiting) >= most:
             raise OverloadedError(f"{most} proposals are open at this node already", where=self._state.id)
-        newest = self._newest(full)
-        epoch = self._replication.store.epoch(full)
-        encoded = msgspec.msgpack.encode(structs.replace(decree, above=newest, epoch=epoch))
+        newest, epoch = self._newest(full), self._replication.store.epoch(full)
+        decree = structs.replace(decree, after=newest if exactly_next else None, above=newest, epoch=epoch)
+        encoded = msgspec.msgpack.encode(decree)
         if len(encoded) > ITEM_BYTES_MAX:
             raise PayloadTooLargeError(f"expected at most {ITEM_BYTES_MAX} bytes in a value, got {len(encoded)}")
         state = self._state

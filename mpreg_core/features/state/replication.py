@@ -5,7 +5,6 @@ change from one to the other; merging is idempotent, so relays need no memory of
 """
 
 from collections.abc import Iterable, Iterator, Sequence
-from contextlib import contextmanager
 from functools import partial
 from itertools import islice
 
@@ -107,22 +106,14 @@ class Replication(Feature):
     def delete(self, key: str, scope: Scope, if_version: str | None) -> int:
         """Remove here and tell the domain's pools; gives the revision. Raises as `StateStore.delete`."""
         full = self.scopes.full(scope, key)
-        with self._hinted(key):
-            change = self.store.delete(full, if_version, wall_ms=self._state.wall_ms)
-        self.tell(full, change, self._state.own_pool())
+        self.get(key, scope)  # if there is no such key, its error says more
+        self.tell(full, self.store.delete(full, if_version, wall_ms=self._state.wall_ms), self._state.own_pool())
         return self.store.revision
 
     def get(self, key: str, scope: Scope) -> StateEntry:
-        """The entry as it is here. Raises `NotFoundError`."""
-        full = self.scopes.full(scope, key)
-        with self._hinted(key):
-            return self.store.get(full)
-
-    @contextmanager
-    def _hinted(self, key: str) -> Iterator[None]:
-        """If there is no such key, the error says where this node knows one of that name."""
+        """The entry as it is here. Raises `NotFoundError`, which says where this node knows a key of that name."""
         try:
-            yield
+            return self.store.get(self.scopes.full(scope, key))
         except NotFoundError as error:
             others = " and ".join(self.places(key))
             error.message += f"; it exists in {others}" if others else "; this node knows it in no other scope"
@@ -233,16 +224,17 @@ class Replication(Feature):
                 stack.items.remove(item_key(full))
 
     def tell(self, full: FullKey, change: Change | None, pool: PoolStack | None, item: Item | None = None) -> None:
-        """A key changed here, or by way of `pool`: tell watchers what they see of it, and the pools that lack it."""
+        """A key changed here, or by way of `pool`: tell watchers, and the pools that lack it. `pool` has the `item`."""
         dropped, self.store.dropped = self.store.dropped, []
-        for each in (*dropped, *((change,) if change is not None else ())):
+        for each in dropped if change is None else (*dropped, change):
             self._state.emit(pool, StateChanged(each.full.key, each.full.scope, each.revision, each.deleted))
-        self._forget(each.full for each in dropped)
-        key, payload = item_key(full), self.store.payload(full)
+        if dropped:
+            self._forget(each.full for each in dropped)
+        has_it = pool if item is not None else None
         for stack in self._state.lowest_first():
-            if self.scopes.belongs(stack, full):
-                held = stack.items.get(key)
-                if held is None or held.payload != payload:
+            if stack is not has_it and self.scopes.belongs(stack, full):
+                held = stack.items.get(item_key(full))
+                if held is None or held.payload != self.store.payload(full):
                     stack.publish(item := item or self._item(full))
 
     def _item(self, full: FullKey) -> Item:

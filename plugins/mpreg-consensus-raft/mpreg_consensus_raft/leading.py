@@ -242,7 +242,8 @@ class Leading:
             follower.next = appended.index + 1
         follower.probing = False
         follower.next = max(follower.next, follower.match + 1)
-        self.count(now_ns)
+        if follower.match > desk.commit:  # else a majority was quicker
+            self.count(now_ns)
         if desk.role == "leader" and follower.next <= desk.log.last_index:
             self._send(sender, follower, empty=False)
 

@@ -154,7 +154,8 @@ class Tape:
         """Arguments as the tape may hold them. If they are large, they are packed at the end of this step."""
         if are_simple(given, named):
             return given, named
-        given, named = _frozen(given, named)
+        given = [each if type(each) in SIMPLE else noted(each) for each in given]
+        named = {name: noted(value) for name, value in named.items()}
         if sum(map(_size, (*given, *named.values()))) > LARGE:
             self.entries_max = 1
         return given, named

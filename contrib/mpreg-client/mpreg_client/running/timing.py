@@ -53,6 +53,12 @@ def one_shots() -> Callable[[], OneShot[Any]]:
     return loop.create_future if loop is not None else _Event
 
 
+def loop_clock() -> Callable[[], float]:
+    """`anyio.current_time` for the event loop that runs this. That function asks each time which one it is."""
+    loop = running_asyncio_loop()
+    return loop.time if loop is not None else anyio.current_time
+
+
 class Alarm:
     """Where one task sleeps until a time. A cancel scope and an event for each sleep would cost many times as much."""
 
