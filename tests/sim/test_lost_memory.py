@@ -1,6 +1,7 @@
 """The hubs that decide restart without a disk, as they do by default; the nodes below still hold what was decided."""
 
 from dataclasses import replace
+from random import Random
 from typing import Any
 
 import pytest
@@ -256,3 +257,27 @@ def test_global_hubs_restart_one_after_the_other_and_lose_nothing(engine: str, a
     for name in names:
         strict_read_s(fleet, name, "federation")
         assert [entry.value for entry in world.nodes[name].core.replication.list("key", "federation")] == [2]
+
+
+@pytest.mark.parametrize("seed", range(10))
+def test_a_hub_without_memory_votes_again_though_the_others_disagreed_about_a_list(fleet: Any, seed: int) -> None:
+    """While the regional hubs come back, local hubs are guests of the other one for a moment."""
+    fed, chance = fleet(seed), Random(seed)
+    world, regional = fed.world, ("r-eu", "r-us")
+    fed.grow(clusters=0, durable=False)
+    world.run_until(fed.complete, 20)
+    world.run(8)
+    for hub in ("l-eu-1", "l-us-1"):
+        world.crash(hub)
+    world.run(4)
+    for hub in ("l-eu-1", "l-us-1"):
+        world.replace(hub)
+    world.run(7)
+    for hub in regional:
+        world.crash(hub)
+    world.run(chance.uniform(9, 13))
+    world.replace("r-us")
+    world.run(chance.uniform(0, 1.5))
+    world.replace("r-eu")
+    world.run(20)
+    assert [fed.propose(hub, "k", 1).decided.status for hub in regional] == ["committed", "committed"]

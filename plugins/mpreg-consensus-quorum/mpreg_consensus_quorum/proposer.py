@@ -20,6 +20,7 @@ from mpreg_consensus_quorum.campaign import Campaign, is_out_of_reach, possibly_
 from mpreg_consensus_quorum.desk import Desk
 from mpreg_consensus_quorum.messages import (
     NOTHING,
+    VOTERS_KEY,
     Accept,
     Ballot,
     Commit,
@@ -150,8 +151,11 @@ class Proposer:
         electorate = self._desk.electorate
         if not electorate.is_enough(campaign.promises.keys(), campaign.key):
             return
-        epoch = electorate.epoch
-        value = possibly_chosen(campaign.promises, campaign.noes, electorate.ids, electorate.needed, epoch)
+        is_list = campaign.key == VOTERS_KEY  # a no to it is not for ever: see `voter`
+        for_good = {} if is_list else campaign.noes
+        value = possibly_chosen(campaign.promises, for_good, electorate.ids, electorate.needed, electorate.epoch)
+        if is_list and value is not None and campaign.noes.get(value.id, set()) - campaign.promises.keys():
+            return  # only their promises show that those who refused a list have not voted for it since
         value = value or (nothing(campaign.key, desk.me) if campaign.refusers else campaign.proposal)
         if value is None:
             self._remove(campaign)

@@ -275,7 +275,7 @@ class Seating:
             self.review(now_ns)
 
     def _proposal(self, target: Roll) -> Proposal:
-        desk, tries = self._desk, self._desk.ledger.slot(VOTERS_KEY).round  # who refused a name refuses it for good
+        desk, tries = self._desk, self._desk.ledger.slot(VOTERS_KEY).round  # a refused name is refused at once
         name = f"voters-{desk.me}-{desk.boot:x}-{tries}"
         return Proposal(name, VOTERS_KEY, msgspec.msgpack.encode(target), desk.me, 0, CHANGE_TIMEOUT_NS)
 

@@ -4,6 +4,9 @@ Two kinds of no, not to be mixed up. A `Nack` refuses a *ballot*: another attemp
 *proposal*, in this instance and for ever, whatever the ballot. Paxos lets a voter stay silent at any time, so a no
 never endangers a decision; and since it is durable, others may take it for granted that this voter is no part of a
 quorum for that proposal. A voter that said yes to a proposal never says no to it while that vote is the last it gave.
+
+Only a no to a list of voters is not for ever. If one voter said yes, one no, and the third has lost its memory, the
+list may have been chosen. Then it must be finished, and that needs the vote of the one that refused it.
 """
 
 from collections.abc import Callable
@@ -153,10 +156,10 @@ class Voter:
 
     def _verdict(self, now_ns: int, sender: NodeId, slot: Slot, proposal: Proposal) -> bool | None:
         """Yes, no, or None to leave it to the operator or to a later look. What was said once is said again."""
-        if proposal.id in slot.noes:
-            return False
         if proposal.key == VOTERS_KEY:
             return self._verdict_on_voters(now_ns, sender, slot, proposal)
+        if proposal.id in slot.noes:
+            return False
         if proposal.id == NOTHING or (slot.accepted is not None and slot.accepted.proposal.id == proposal.id):
             return True
         if is_own(proposal.key):
@@ -170,7 +173,8 @@ class Voter:
 
     def _verdict_on_voters(self, now_ns: int, sender: NodeId, slot: Slot, proposal: Proposal) -> bool | None:
         """Yes to a list that this node would propose, too. Its members may know more: so the first no is a silence."""
-        roll, was_asked = roll_of(proposal), slot.held is not None and slot.held.proposal == proposal
+        roll = roll_of(proposal)
+        was_asked = proposal.id in slot.noes or (slot.held is not None and slot.held.proposal == proposal)
         has_said_yes = slot.accepted is not None and slot.accepted.proposal == proposal
         if has_said_yes or (roll is not None and self._desk.agrees(now_ns, roll, sender)):
             return True

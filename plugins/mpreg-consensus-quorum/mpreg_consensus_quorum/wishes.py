@@ -86,10 +86,15 @@ class Wishes:
         return None if is_same or not target else self.roll(target)
 
     def doubts(self, now_ns: int, roll: Roll) -> list[NodeId]:
-        """Of whom a list says something else than this node knows: they leave, or live anew."""
+        """Of whom a list says something else than this node knows: they leave, or live anew.
+
+        A list may be older than the new life of a voter that lost its memory. That voter may have helped to choose it,
+        so the others must be able to finish it. The list after it gives the voter its vote again.
+        """
+        forgot = self._desk.electorate.forgot
         lives = zip(roll.ids, roll.boots, self.roll(roll.ids).boots, strict=True)
-        others = [node for node, theirs, known in lives if theirs != known]
-        return sorted({*others, *self._kept(now_ns)} - ({*roll.ids} - {*others}))
+        others = {node for node, theirs, known in lives if theirs > known or (theirs < known and node not in forgot)}
+        return sorted(others | ({*self._kept(now_ns)} - {*roll.ids} - forgot))
 
     def agrees(self, now_ns: int, roll: Roll, sender: NodeId) -> bool:
         """True if a member's list names only who was heard of, and takes the vote from nobody that stays but itself."""

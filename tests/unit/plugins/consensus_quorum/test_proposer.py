@@ -6,11 +6,13 @@
 from typing import Any
 
 import pytest
+from msgspec.msgpack import encode
 from msgspec.structs import replace
-from quorum_story import OTHERS, Story, is_about, member, x
+from quorum_story import OTHERS, S, Story, is_about, member, x
 
 from mpreg_consensus_quorum.messages import (
     NUMBER_MAX,
+    VOTERS_KEY,
     Accept,
     Accepted,
     Ballot,
@@ -21,10 +23,11 @@ from mpreg_consensus_quorum.messages import (
     Prepare,
     Promise,
     Reject,
+    Roll,
 )
 from mpreg_consensus_quorum.options import QuorumOptions
 from mpreg_consensus_quorum.plugin import SPEC
-from mpreg_core import Speaks
+from mpreg_core import Proposal, Speaks
 
 
 def test_a_proposal_is_decided_in_two_rounds_and_all_are_told(me: Story) -> None:
@@ -138,6 +141,25 @@ def test_a_foreign_proposal_that_was_refused_does_not_stand_in_the_way(me: Story
     me.hear("a", Promise("k", 1, me.ballot(), vote)).promise("b")
     assert [message.proposal.id for _, message in me.sent(Accept)] == ["p"]
     assert me.vote("a", "b").ends() == [("p", "committed")]
+
+
+def test_a_refused_list_of_voters_is_given_up_only_by_promises_because_who_refused_it_may_vote_for_it(me: Story) -> None:
+    def roll(name: str, *ids: str) -> Proposal:
+        return Proposal(name, VOTERS_KEY, encode(Roll(ids, (0,) * len(ids), (*OTHERS, "me"))), "a", 0, 60 * S)
+
+    def asked() -> list[str]:
+        return [message.proposal.id for _, message in me.sent(Accept)]
+
+    at: dict[str, Any] = {"key": VOTERS_KEY, "instance": 2}
+    vote = Accepted(Ballot(1, "a", 1), roll("foreign", "a", "b"), 2)
+    me.solo.engine._proposer.decide(me.solo.now_ns, roll("own", *OTHERS))
+    me.do("on_deadline").promise("a", accepted=vote, **at).promise("b", **at)
+    assert asked() == ["foreign"]
+    me.vote("b", "c", "d", yes=False, **at).next_sent(Prepare)
+    me.promise("a", accepted=vote, **at).promise("b", **at)
+    assert asked() == []
+    me.promise("c", **at)
+    assert asked() == ["own"]
 
 
 @pytest.mark.parametrize(("epoch", "is_over"), [(2, True), (1, False)])
