@@ -27,6 +27,8 @@ from mpreg_core.inside import (
 )
 from mpreg_operations.findings import Finding
 
+CHECKUPS = Channel(CHECKUP_CHANNEL, PLANES)
+
 ROUND_NS = 10 * NS_PER_S
 """How often a node asks. A port that was silent is asked again each time."""
 
@@ -71,7 +73,7 @@ class Checkups(Feature):
         self._ahead_ms: dict[NodeId, int] = {}
         self.timed = (Round(state, lambda: round(ROUND_NS * self._rng.uniform(0.9, 1.1)), self._look),)
         self.frames = {
-            Channel(CHECKUP_CHANNEL, PLANES): {
+            CHECKUPS: {
                 HowAreYou: lambda _, asker, question: self._on_question(asker, question),
                 Well: lambda source, _, answer: self._on_answer(source, answer),
             }
@@ -137,11 +139,17 @@ class Checkups(Feature):
         relays = self._state.settings.relays
         return any(is_present(stack, node) for stack in self._state.lowest_first() if stack.tier not in relays)
 
-    def _wrong_clock(self) -> Iterator[Finding]:
-        """If only some of the neighbours differ, the clocks of those are wrong, and they say so."""
+    def right_clock(self) -> tuple[NodeId, int]:
+        """If this node's clock is wrong: a neighbour, and by how many ms its clock is ahead. Else nobody, and 0.
+
+        If only some of the neighbours differ, the clocks of those are wrong, and they say so.
+        """
         apart = {node: ahead_ms for node, ahead_ms in self._ahead_ms.items() if abs(ahead_ms) > APART_MS}
-        if 2 * len(apart) > len(self._ahead_ms):
-            node, ahead_ms = min(apart.items(), key=lambda each: abs(each[1]))
+        return min(apart.items(), key=lambda each: abs(each[1])) if 2 * len(apart) > len(self._ahead_ms) else ("", 0)
+
+    def _wrong_clock(self) -> Iterator[Finding]:
+        node, ahead_ms = self.right_clock()
+        if node:
             how = "behind" if ahead_ms > 0 else "ahead of"
             what = f"the clock of {self._state.id} is {abs(ahead_ms) / MS_PER_S:.0f} s {how} that of {node}"
             yield Finding("wrong_clock", self._state.id, what, self._state.wall_ms)

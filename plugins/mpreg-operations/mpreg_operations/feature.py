@@ -2,11 +2,14 @@
 
 from collections.abc import Mapping
 
+from msgspec.structs import replace
+
 from mpreg_core import FindingView
 from mpreg_core.inside import CounterKey, Examined, Feature, FeatureContext, PoolStack, is_present
 from mpreg_operations.advice import advise, findings_of
+from mpreg_operations.afar import Afar
 from mpreg_operations.census import Census
-from mpreg_operations.checkups import Checkups
+from mpreg_operations.checkups import CHECKUPS, Checkups
 from mpreg_operations.findings import Findings
 from mpreg_operations.lateness import Lateness
 from mpreg_operations.refusals import Refusals
@@ -21,6 +24,7 @@ class Operations(Feature):
         self.state = context.state
         self.requests = context.requests
         self.findings = Findings(context.state, context.clusters.held_keys)
+        self.afar = Afar(context.state, self.findings)
         self.checkups = Checkups(context.state)
         self.refusals = Refusals(context.state)
         self.census = Census(context.state)
@@ -28,10 +32,10 @@ class Operations(Feature):
         self.regions = Regions(context.state)
         self.lateness = Lateness(context.state)
         parts = (self.findings, self.checkups, self.census, self.spread, self.regions, self.lateness)
-        self.frames = {**self.checkups.frames, **self.spread.frames}
+        self.frames = {CHECKUPS: {**self.checkups.frames[CHECKUPS], **self.afar.takes}, **self.spread.frames}
         self.datagrams = self.spread.datagrams
         self.items = {topic: take for part in parts for topic, take in part.items.items()}
-        self.timed = [timed for part in parts for timed in part.timed]
+        self.timed = [self.afar.round, *(timed for part in parts for timed in part.timed)]
         self.events = {
             Examined: lambda _, event: self.on_examined(event),
             **self.refusals.events,
@@ -50,7 +54,9 @@ class Operations(Feature):
             if (why := stack.undecided()) and not _is_changing(stack)
         }
         own = findings_of(event.report, self.state.id, self.state.wall_ms, undecided)
-        self.findings.say([*own, *self.checkups.found(), *self.refusals.found(), *self.lateness.found()])
+        found = [*own, *self.checkups.found(), *self.refusals.found(), *self.lateness.found()]
+        _, ahead_ms = self.checkups.right_clock()  # others read the times by their clocks
+        self.findings.say(replace(each, since_ms=max(0, each.since_ms + ahead_ms)) for each in found)
 
     def views(self) -> list[FindingView]:
         """All that is wrong, as people see it: the worst first."""

@@ -10,7 +10,7 @@ from functools import partial
 from itertools import chain, islice, zip_longest
 from typing import Annotated, NamedTuple
 
-from msgspec import Meta, Struct
+from msgspec import Meta, Struct, structs
 
 from mpreg_core import NS_PER_MS, NS_PER_S, ClusterId, Member, NodeId
 from mpreg_core.inside import (
@@ -43,6 +43,8 @@ TOLD_MAX = 32
 SILENT, MOVED = "silent", "running, but below another hub"
 FULL, FORGETFUL = "running, but with a full disk", "running, but without their memory"
 """Why voters do not vote."""
+
+LOST = ("lost_nodes", "lost_clusters")
 
 LACKING_MAX = 8
 
@@ -79,12 +81,16 @@ class Heard(NamedTuple):
 
 
 class Findings(Feature):
-    """`own` is what this node found wrong with itself and its neighbours. `clusters` are those registered with it."""
+    """`own` is what this node found wrong with itself and its neighbours. `clusters` are those registered with it.
+
+    `afar` is what a hub further up says while this node has no hub.
+    """
 
     def __init__(self, state: NodeState, clusters: Callable[[], Collection[ClusterId]]) -> None:
         self._state = state
         self._clusters = clusters
         self.own: tuple[Finding, ...] = ()
+        self.afar: tuple[Finding, ...] = ()
         self._worded_ns = 0
         self._notices = Notices(state, FINDING, FindingsNotice, Heard, lambda: None)
         self.items = self._notices.items
@@ -116,7 +122,8 @@ class Findings(Feature):
         """All that is wrong, as far as this node knows: the worst first, then what began first."""
         stacks = self._state.lowest_first()
         seen = [*self._lost(), *self._in_pools(stacks), *self.own]
-        return _sorted(_once(seen, [notice.findings for stack in stacks for notice in self._heard(stack)]).values())
+        told = [self.afar, *(notice.findings for stack in stacks for notice in self._heard(stack))]
+        return _causes_first(_once(seen, told))
 
     def _heard(self, stack: PoolStack) -> list[FindingsNotice]:
         """What the members of a pool say that are there."""
@@ -149,7 +156,7 @@ class Findings(Feature):
             others = [other for other in stacks if other is not stack]
             let_go(stack, self._seen(failed_in(stack), others, stacks))
             beyond = [heard.record.findings for heard in self._notices.beyond(stack, is_present)]
-            found = _in_turn([*self._lost(), *self._in_pools(others), *self.own], beyond)
+            found = _in_turn([*self._lost(), *self._in_pools(others), *self.own], [self.afar, *beyond])
             seen = self._seen(self._called_dead(stack), others, others)[:TOLD_MAX]
             self._notices.tell(stack, partial(FindingsNotice, findings=found, seen=seen))
 
@@ -179,6 +186,16 @@ def _go_on(held: Finding | None, found: Finding, *, reword: bool) -> Finding:
 
 def _sorted(found: Iterable[Finding]) -> list[Finding]:
     return sorted(found, key=lambda each: (not each.is_critical, each.since_ms, each.where))
+
+
+def _causes_first(found: Mapping[tuple[str, str], Finding]) -> list[Finding]:
+    """A dead hub is as bad as the loss of what was below it, and it comes before all that follows from its death."""
+    lost = {where for (kind, where), each in found.items() if kind in LOST and each.is_critical}
+    judged = (
+        structs.replace(each, is_critical=True) if each.kind == "dead_hub" and each.where in lost else each
+        for each in found.values()
+    )
+    return sorted(_sorted(judged), key=lambda each: not (each.is_critical and each.kind == "dead_hub"))
 
 
 def _once(seen: Iterable[Finding], told: Iterable[Iterable[Finding]]) -> dict[tuple[str, str], Finding]:

@@ -5,6 +5,8 @@ from dataclasses import replace
 import pytest
 
 from mpreg_client.wire.codec import FrameError, MessageDecoder, decode_frame
+from mpreg_core import HealthReport
+from mpreg_core.inside import Examined
 from mpreg_core.units import MS_PER_S
 from mpreg_core.wire.channels import CHECKUP_CHANNEL
 from mpreg_operations.checkups import APART_MS, Well
@@ -89,3 +91,13 @@ def test_a_node_whose_clock_is_wrong_says_so_and_no_other_does(fed, seconds, how
     fed.world.jump("c-us-1-2", APART_MS / MS_PER_S / 2 - seconds)
     fed.world.run(15)
     assert found(fed) == set()
+
+
+@pytest.mark.parametrize("seconds", [90, -90])
+def test_a_node_with_a_wrong_clock_says_since_when_by_the_clocks_of_the_others(fed, seconds):
+    fed.world.jump("c-us-1-2", seconds)
+    fed.world.run(15)
+    healthy = Examined(HealthReport("healthy", {}))
+    fed.world.command("c-us-1-2", lambda core: core.brought["operations"].on_examined(healthy))
+    (finding,) = fed.world.nodes["c-us-1-2"].core.brought["operations"].findings.own
+    assert finding.since_ms == pytest.approx(fed.world.wall_ms, abs=APART_MS)

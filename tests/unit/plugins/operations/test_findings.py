@@ -7,7 +7,9 @@ from mpreg_client.clusters import Cluster
 from mpreg_core.features.notices import notice_item
 from mpreg_core.node.pool_stack import member_item
 from mpreg_core.units import NS_PER_S
+from mpreg_core.wire.channels import CHECKUP_CHANNEL
 from mpreg_operations.advice import advise
+from mpreg_operations.afar import Wrong
 from mpreg_operations.findings import FINDING, REWORD_NS, TOLD_MAX, Finding, FindingsNotice
 
 
@@ -45,6 +47,36 @@ def test_every_node_hears_within_ten_seconds_of_dead_nodes_in_any_region_and_tha
     for dead in ("c-us-1-1", "l-eu-2"):
         fed.world.start(dead)
     fed.world.run_until(lambda: not any(seen(fed, "dead_hub", "dead_node").values()), 20)
+
+
+def test_if_all_regional_hubs_are_dead_every_node_names_them_all_first_and_stops_when_they_are_back(fed):
+    fed.world.run(5)
+    dead = ["r-eu", "r-us"]
+    for name in dead:
+        fed.world.crash(name)
+    assert fed.world.run_until(lambda: all(sorted(found) == dead for found in seen(fed, "dead_hub").values()), 20) < 10
+    fed.world.run(30)
+    for name in ("g", "l-eu-1", "c-us-2-1"):
+        first = all_known(fed.world.nodes[name].core)[:2]
+        assert sorted((each.where, each.is_critical) for each in first) == [("r-eu", True), ("r-us", True)]
+    assert seen(fed, "lost_nodes")["c-eu-1-1"] == ["r-us"], "nobody hears that it is lost itself"
+    for name in dead:
+        fed.world.start(name)
+    assert fed.world.run_until(lambda: not any(seen(fed, "dead_hub", "lost_nodes").values()), 40) < 40
+
+
+def test_what_a_hub_further_up_said_counts_no_longer_if_it_is_silent_and_only_the_asked_one_is_believed(fed):
+    fed.world.run(5)
+    for name in ("r-eu", "r-us"):
+        fed.world.crash(name)
+    fed.world.run(15)
+    fed.world.crash("g")
+    fed.world.run(15)
+    assert seen(fed, "dead_hub")["c-eu-1-1"] == ["r-eu"]
+    lie, hub = Wrong(7, (Finding("dead_hub", "r-asia", "a lie", 0),)), fed.world.nodes["l-eu-1"].settings.address
+    fed.world.command("c-eu-1-1", lambda core: core.state.send((hub,), CHECKUP_CHANNEL, "membership", lie))
+    fed.world.run(0.5)
+    assert seen(fed, "dead_hub")["l-eu-1"] == ["r-eu"]
 
 
 def test_if_a_whole_region_is_gone_the_nodes_below_its_hub_are_named(fed):
