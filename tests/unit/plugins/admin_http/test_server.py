@@ -622,12 +622,12 @@ async def test_a_connection_ends_if_it_is_idle_for_long_and_counts_from_its_last
         for _ in range(7):
             asked_at = anyio.current_time()
             await client.send(b"GET /livez HTTP/1.1\r\nhost: localhost\r\n\r\n")
+            await client.receive()
             with anyio.move_on_after(0.2):
-                while True:  # the answer, and no end
+                while True:  # the rest of the answer, and no end
                     await client.receive()
         with anyio.fail_after(5), pytest.raises(anyio.EndOfStream):
-            while True:
-                await client.receive()
+            await client.receive()
         assert anyio.current_time() > asked_at + 0.8
 
 

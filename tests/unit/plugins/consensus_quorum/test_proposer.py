@@ -143,7 +143,9 @@ def test_a_foreign_proposal_that_was_refused_does_not_stand_in_the_way(me: Story
     assert me.vote("a", "b").ends() == [("p", "committed")]
 
 
-def test_a_refused_list_of_voters_is_given_up_only_by_promises_because_who_refused_it_may_vote_for_it(me: Story) -> None:
+def test_a_refused_list_of_voters_is_given_up_only_by_the_promises_of_those_who_refused_it(
+    me: Story,
+) -> None:
     def roll(name: str, *ids: str) -> Proposal:
         return Proposal(name, VOTERS_KEY, encode(Roll(ids, (0,) * len(ids), (*OTHERS, "me"))), "a", 0, 60 * S)
 
