@@ -45,6 +45,7 @@ from mpreg_core.node.uplink import Uplink
 from mpreg_core.node.without_pools import IMPOSTOR
 from mpreg_core.units import NEVER_NS, NS_PER_S
 
+STILL_NS = 3 * NS_PER_S // 2  # a node that runs has a step each second
 REMEMBER_NS = 10 * NS_PER_S
 FAILED_NS = NS_PER_S
 """If a member fails, this is written down so soon. Many may fail together."""
@@ -268,6 +269,8 @@ class Kernel:
         """Begin a step. For a command: call a feature, then `finish`."""
         state = self.state
         if now_ns > state.now_ns:
+            if now_ns > state.now_ns + STILL_NS:
+                state.woke_ns = now_ns
             state.now_ns = now_ns
         return state
 

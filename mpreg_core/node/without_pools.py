@@ -83,7 +83,7 @@ class NodeWithoutPools:
     """`life` is starting, joining, ready, draining or stopped. `parent` is the hub that serves the node now.
     `network` is where the node says that it lies by round trips. `remembered` is what an earlier life left.
 
-    `is_remembered`: another node knows an earlier life of this one.
+    `is_remembered`: another node knows an earlier life of this one. `woke_ns`: when it last went on after a freeze.
 
     `sender` is where the frames of this step came from, None if it has none. `sender_plane` is the plane of the
     connection that an answer takes, None if the frames came by datagram: the source of those may be false.
@@ -115,7 +115,7 @@ class NodeWithoutPools:
         self.parent: NodeId | None = None
         self.network: NetworkCoordinates | None = None
         self.life = "starting"
-        self.now_ns = 0
+        self.now_ns = self.woke_ns = 0
         self.shown: Identity | None = None
         self.sender: Endpoint | None = None
         self.sender_plane: Plane | None = None

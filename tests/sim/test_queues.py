@@ -174,3 +174,38 @@ def test_jobs_that_nobody_wants_become_dead_letters_and_those_are_forgotten(flee
         fed.world.run(5)
     assert seen == ["mail", "mail.dead"]
     assert ask(fed, "r-us", Look("region")).queues == ()
+
+
+@pytest.mark.parametrize("engine", ["default", "raft"])
+@pytest.mark.parametrize("key", ["", "k"])
+@pytest.mark.parametrize("is_done", [False, True])
+def test_a_put_that_waited_at_a_frozen_hub_is_not_kept_again(fleet, engine, key, is_done):
+    """The producer has put the job at another hub meanwhile. If that job is done, its page may be gone, too."""
+    fed = fleet(1, engine)
+    fed.grow(regions=("us",), clusters=0)
+    fed.world.run(15)
+    fed.world.pause("l-us-1")
+    fed.world.run(2.5)
+    assert ask(fed, "l-us-2", put(b"first", key=key)) == Kept()
+    for number in range(40 * is_done):
+        assert ask(fed, "l-us-2", done(ask(fed, "l-us-2", take()))) == Kept()
+        assert ask(fed, "l-us-2", put(b"%d" % number, key=key)) == Kept()
+    token = fed.world.ask("l-us-1", lambda core, answer: core.brought["queues"].act(put(b"first", key=key), answer))
+    fed.world.resume("l-us-1")
+    fed.world.run(5)
+    assert fed.world.nodes["l-us-1"].results[token] == Kept()
+    assert [queue.waiting for queue in ask(fed, "r-us", Look("region")).queues] == [1]
+
+
+@pytest.mark.parametrize(("key", "counts"), [("", True), ("k", False)])
+def test_a_late_acknowledgement_frees_no_job_of_a_key_while_another_worker_has_the_one_before(fleet, key, counts):
+    fed = region(fleet, clusters=0)
+    assert ask(fed, "r-us", put(b"a", key=key)) == Kept()
+    slow = ask(fed, "l-us-1", take(within_ms=500))
+    second = ask(fed, "l-us-2", take(within_ms=60_000, wait_ms=2_000))
+    assert ask(fed, "r-us", put(b"b", key=key)) == Kept()
+    assert ask(fed, "l-us-1", done(slow)) == Kept(taken=() if counts else (slow.jobs[0].id,))
+    if not counts:
+        assert ask(fed, "l-us-1", take()) == Given()
+        assert ask(fed, "l-us-2", done(second)) == Kept()
+    assert [job.payload for job in ask(fed, "l-us-1", take()).jobs] == [b"b"]

@@ -194,7 +194,8 @@ class Job(Generic[T]):
     async def ack(self) -> None:
         """The job is done. Returns when the pool has written that down: then the job never comes again.
 
-        Raises `ConflictError` if the time for the job was over and it is a dead letter now.
+        Raises `ConflictError` if the time for the job was over and it is a dead letter now, or if it has a key and
+        another worker has it.
         """
         await self._settle(FOREVER)
 
@@ -220,6 +221,8 @@ class Job(Generic[T]):
                 kept = await self._desk.together.add((Settle, take.queue, take.scope), (end,))
                 if self.given.id in kept.dead:
                     raise ConflictError(f"the time for the job was over: it is in the queue {take.queue}.dead now")
+                if self.given.id in kept.taken:
+                    raise ConflictError("the time for the job was over: another worker has it, and its key waits")
                 return
             except MpregError as error:
                 if not error.retryable or self.left_s <= 0:

@@ -2,10 +2,11 @@
 
 from collections import deque
 
-from mpreg_client.wire.jobs import JOBS_MAX, PLACES_MAX
-from mpreg_core import MpregError, NoQuorumError, OverloadedError
+from mpreg_client.wire.jobs import JOBS_MAX, PLACES_MAX, NewJob
+from mpreg_core import InvalidInputError, MpregError, NoQuorumError, OverloadedError
 from mpreg_core.inside import NodeState
 from mpreg_queues.engine import Engine
+from mpreg_queues.options import QueueOptions
 from mpreg_queues.records import JOBS, NO_MARK, Job, Mark, Page, encode
 from mpreg_queues.stock import Place, Queue, Stock
 from mpreg_queues.waiting import Asked, Change, Taker, Ticket
@@ -29,8 +30,16 @@ class Coming:
         self._last: dict[str, int] = {}  # where the last page of a queue is that this hub put
         self.bytes = 0
 
-    def count(self, queue: str) -> int:
-        return len(self._jobs.get(queue, ()))
+    def check_room(self, queue: Queue, jobs: list[NewJob], options: QueueOptions) -> None:
+        """Raise `OverloadedError` if these jobs have no room now, and `InvalidInputError` if they never have."""
+        if len(jobs) > options.max_jobs:
+            raise InvalidInputError(f"the queue {queue.name} takes {options.max_jobs} jobs, got {len(jobs)} at once")
+        count, held = queue.count + len(self._jobs.get(queue.name, ())), self._stock.bytes + self.bytes
+        if count + len(jobs) > options.max_jobs:
+            raise OverloadedError(f"the queue {queue.name} is full: it has {count} jobs of at most {options.max_jobs}")
+        if held + sum(len(job.payload) for job in jobs) > options.max_bytes:
+            most = f"{held} bytes of at most {options.max_bytes}"
+            raise OverloadedError(f"the queues of {self._engine.pool} are full: their jobs have {most}")
 
     def add(self, queue: str, jobs: list[Job], ticket: Ticket) -> None:
         """Jobs that are to be put."""

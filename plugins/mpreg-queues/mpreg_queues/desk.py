@@ -16,8 +16,8 @@ from collections import deque
 from collections.abc import Callable
 from functools import partial
 
-from mpreg_client.wire.jobs import FOREVER, JOBS_MAX, End, Given, GivenJob, JobId, Kept, NewJob, Put, Settle, Take
-from mpreg_core import NS_PER_MS, ConflictError, Decided, InvalidInputError, NoQuorumError, OverloadedError, ns
+from mpreg_client.wire.jobs import FOREVER, JOBS_MAX, End, Given, GivenJob, JobId, Kept, Put, Settle, Take
+from mpreg_core import NS_PER_MS, ConflictError, Decided, NoQuorumError, OverloadedError, ns
 from mpreg_core.inside import NodeState, PoolStack
 from mpreg_queues.coming import Coming
 from mpreg_queues.dead import DEAD, undertaker
@@ -63,37 +63,28 @@ class Desk:
     # what programs ask
 
     def put(self, put: Put, answer: Reply) -> None:
-        """Keep jobs. One that is kept already is not kept twice. Raises `OverloadedError` or `InvalidInputError`."""
-        fresh = [job for job in put.jobs if job.id not in self.stock.ids]
-        self._check_room(self.stock.queue(put.queue), fresh)
-        if not fresh:
-            answer(Kept())
-            return
-        ticket = Ticket(answer, len(fresh), self._state.now_ns + TRY_NS)
-        jobs = [Job(job.id, job.payload, self._state.wall_ms, job.key) for job in fresh]
+        """Keep jobs. One that is kept already is not kept twice. Raises `OverloadedError` or `InvalidInputError`.
+
+        If this hub stood still, the producer may have put the same jobs at another one meanwhile.
+        """
+        self._coming.check_room(self.stock.queue(put.queue), self.stock.unknown(put.jobs), self._options())
+        end_ns, is_late = self._state.now_ns + TRY_NS, self.engine.may_be_behind
 
         def add(has_quorum: bool) -> None:
-            if has_quorum:
-                self._coming.add(put.queue, jobs, ticket)
-                self._go_on()
+            fresh = self.stock.unknown(put.jobs, are_late=is_late)
+            jobs = [Job(job.id, job.payload, self._state.wall_ms, job.key) for job in fresh]
+            if not jobs:
+                answer(Kept())
+            elif not has_quorum:
+                answer(NoQuorumError("the pool did not answer in time", where=self.engine.pool, definite=True))
             else:
-                ticket.fail(NoQuorumError("the pool did not answer in time", where=self.engine.pool, definite=True))
+                self._coming.add(put.queue, jobs, Ticket(answer, len(jobs), end_ns))
+                self._go_on()
 
-        if any(job.key for job in jobs):
+        if is_late or any(job.key for job in put.jobs):
             self.engine.after_read(add)
         else:
             add(True)
-
-    def _check_room(self, queue: Queue, jobs: list[NewJob]) -> None:
-        options = self._options()
-        if len(jobs) > options.max_jobs:
-            raise InvalidInputError(f"the queue {queue.name} takes {options.max_jobs} jobs, got {len(jobs)} at once")
-        count, held = queue.count + self._coming.count(queue.name), self.stock.bytes + self._coming.bytes
-        if count + len(jobs) > options.max_jobs:
-            raise OverloadedError(f"the queue {queue.name} is full: it has {count} jobs of at most {options.max_jobs}")
-        if held + sum(len(job.payload) for job in jobs) > options.max_bytes:
-            most = f"{held} bytes of at most {options.max_bytes}"
-            raise OverloadedError(f"the queues of {self.engine.pool} are full: their jobs have {most}")
 
     def take(self, take: Take, answer: Reply) -> Taker:
         """Give a worker jobs, now or as soon as there are some. Raises `OverloadedError`."""
@@ -336,6 +327,9 @@ class Desk:
         elif self._is_dead(end, page, mark):
             ticket.dead += (end.id,)
             ticket.done()
+        elif end.id.page == page and _would_overtake(end, mark, place):
+            ticket.taken += (end.id,)
+            ticket.done()
         elif end.id.page < page or mark.is_done or not _is_with(end, mark):
             if end.must:
                 ticket.fail(ConflictError("the time for the job was over, and another worker has it or did it"))
@@ -388,6 +382,12 @@ class Desk:
             taker.answer(Given(taker.given, (taker.asked_ns - taker.since_ns) // NS_PER_MS))
         else:
             self._missed(place, taker, page, [])
+
+
+def _would_overtake(end: End, mark: Mark, place: Place) -> bool:
+    """True for a late acknowledgement that would free the next job of a key while another worker has this one."""
+    is_late = end.free_ms == FOREVER and end.attempt < mark.attempts
+    return is_late and end.id.position in place.busy and bool(place.page.jobs[end.id.position].key)
 
 
 def _is_with(end: End, mark: Mark) -> bool:

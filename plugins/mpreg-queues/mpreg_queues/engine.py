@@ -24,6 +24,7 @@ class Engine:
         self.pool = stack.pool
         self.open: dict[str, Asked] = {}
         self._read = ""
+        self._read_ns = self._knows_ns = state.now_ns  # when that read began, and the last one that had a quorum
         self._reading: list[Callable[[bool], None]] = []
         self._next: list[Callable[[bool], None]] = []
 
@@ -34,6 +35,11 @@ class Engine:
     @property
     def is_busy(self) -> bool:
         return len(self.open) >= OPEN_MAX
+
+    @property
+    def may_be_behind(self) -> bool:
+        """True if this node stood still, and has not asked since what the others decided meanwhile."""
+        return self._knows_ns < self._state.woke_ns
 
     def propose(self, key: str, value: bytes, after: int, asked: Asked) -> None:
         """Ask for a decision that counts only as the very next one about a key."""
@@ -72,13 +78,14 @@ class Engine:
     def _begin_read(self) -> None:
         if self._next and not self._read:
             self._read = f"jobs-{self._state.new_id()}"
-            self._reading, self._next = self._next, []
+            self._read_ns, self._reading, self._next = self._state.now_ns, self._next, []
             self._stack.consensus.call("on_read", self._read, TRY_NS)
 
     def on_read(self, event: ReadDone) -> None:
         """The engine has answered a read, perhaps that of another feature."""
         if event.read == self._read:
             acts, self._reading, self._read = self._reading, [], ""
+            self._knows_ns = self._read_ns if event.ok else self._knows_ns
             for act in acts:
                 act(event.ok)
             self._begin_read()

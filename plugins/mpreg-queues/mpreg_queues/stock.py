@@ -6,13 +6,13 @@ second one, whose hub looks again.
 """
 
 from bisect import insort
-from collections import deque
+from collections import OrderedDict, deque
 from collections.abc import Iterable, Iterator
 from heapq import heappop, heappush
 from itertools import islice
 from typing import TypeAlias
 
-from mpreg_client.wire.jobs import PLACES_MAX
+from mpreg_client.wire.jobs import PLACES_MAX, NewJob
 from mpreg_core import NS_PER_MS
 from mpreg_queues.records import NO_MARK, Mark, Marks, Page
 
@@ -21,6 +21,9 @@ Spot: TypeAlias = tuple[int, int, int]
 
 VACANT_MIN = 8
 """So many free places are there to choose from, so that two hubs rarely choose the same one."""
+
+FORMER_MAX = 20_000
+"""So many jobs are remembered after their page was replaced, so that a late copy of one is not kept."""
 
 UNREAD_NS = 1 << 61
 """In place of the time when a job with a key is free: this hub may not know all earlier jobs of the key."""
@@ -92,8 +95,13 @@ class Stock:
         self.queues: dict[str, Queue] = {}
         self.newest = self.bytes = 0
         self.ids: set[int] = set()
+        self._former: OrderedDict[int, None] = OrderedDict()
         self.vacant: dict[int, None] = {}
         self._next = 0  # all places with lower numbers were made
+
+    def unknown(self, jobs: Iterable[NewJob], *, are_late: bool = False) -> list[NewJob]:
+        """The jobs that are in no page. If they `are_late`, former pages count, too; a restore may bring those back."""
+        return [job for job in jobs if job.id not in self.ids and not (are_late and job.id in self._former)]
 
     def place(self, number: int) -> Place:
         """A place, made when it is new."""
@@ -203,6 +211,9 @@ class Stock:
         """The page of a place is replaced, so all its jobs are done. This hub may not have heard of all of that."""
         queue = self.queue(place.page.queue)
         self.ids.difference_update(job.id for job in place.page.jobs)
+        self._former.update((job.id, None) for job in place.page.jobs)
+        while len(self._former) > FORMER_MAX:
+            self._former.popitem(last=False)
         for position in sorted(place.left):
             self._leave(place, queue, position)
         place.busy.clear()

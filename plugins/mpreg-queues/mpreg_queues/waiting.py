@@ -14,18 +14,19 @@ Reply: TypeAlias = Callable[[Answer | MpregError], None]
 
 
 class Ticket(Struct, eq=False):
-    """Somebody who waits until the engine has decided about `left` jobs, until `end_ns` at most. `dead`: see `Kept`."""
+    """Somebody who waits until the engine has decided about `left` jobs, until `end_ns` at most. See also `Kept`."""
 
     answer: Reply
     left: int
     end_ns: int
     dead: tuple[JobId, ...] = ()
+    taken: tuple[JobId, ...] = ()
 
     def done(self) -> None:
         """One of them is decided."""
         self.left -= 1
         if self.left == 0:
-            self.answer(Kept(self.dead))
+            self.answer(Kept(self.dead, self.taken))
 
     def fail(self, error: MpregError) -> None:
         """It is over."""

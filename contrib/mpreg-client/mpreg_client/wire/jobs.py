@@ -148,9 +148,14 @@ def is_idempotent(call: Call) -> bool:
 
 
 class Kept(Struct, frozen=True, array_like=True, tag=1):
-    """It is decided, and no crash of a hub undoes it. `dead` are acknowledged jobs that are dead letters already."""
+    """It is decided, and no crash of a hub undoes it.
+
+    Some acknowledgements came too late: the jobs in `dead` are dead letters, and those in `taken` have a key and are
+    with another worker.
+    """
 
     dead: tuple[JobId, ...] = ()
+    taken: tuple[JobId, ...] = ()
 
 
 class Given(Struct, frozen=True, array_like=True, tag=2):

@@ -167,3 +167,15 @@ async def test_after_the_context_of_a_loop_another_client_gets_the_jobs_that_wer
                 return [(job.payload, job.ack()) for job in client.queue("mail", scope="pool").work(until_empty=True)]
 
         assert await anyio.to_thread.run_sync(program) == [(1, None), (2, None), (3, None), ("end", None)]
+
+
+async def test_a_late_ack_of_a_job_with_a_key_is_an_error_while_another_worker_has_the_job(node):
+    async with node("hub", "local", "us") as hub:
+        mail = hub.queue("mail", scope="pool")
+        await mail.put("a", "b", key="k")
+        late, second = [await anext(mail.work(within=within)) for within in (0.2, 30)]
+        with pytest.raises(ConflictError, match="another worker has it"):
+            await late.ack()
+        await second.ack()
+        await late.ack()
+        assert await done(mail.work(until_empty=True)) == [("b", 1)]
