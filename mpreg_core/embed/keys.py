@@ -11,6 +11,7 @@ from typing import Any
 import msgspec
 
 from mpreg_client.api import Json, T, TypeForm, Value
+from mpreg_client.arguments import explains_wrong_calls
 from mpreg_client.errors import InvalidInputError, NotFoundError
 from mpreg_client.keys import ANYTHING, Consistency, PolicyName, Scope, StateChange, StateEntry, typed_entry
 from mpreg_client.wire.services import WatchAnswer, WatchCall, to_json
@@ -29,6 +30,7 @@ DELETE_S = 5.0
 """How long a removal may take."""
 
 
+@explains_wrong_calls
 class Keys(StateApi):
     """The keys of one node. The docstrings are those of `StateApi`."""
 

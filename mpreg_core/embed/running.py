@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 import msgspec
 
 from mpreg_client.api import Body, Handler, Message, Payload, Value, typed_request
-from mpreg_client.arguments import check_handler, check_texts
+from mpreg_client.arguments import check_handler, check_texts, explains_wrong_calls
 from mpreg_client.clusters import Candidate, Cluster, Coordinates
 from mpreg_client.errors import (
     InvalidInputError,
@@ -77,6 +77,7 @@ HUB_TIMEOUT_S = 1.0
 """How long `discover` waits for the hub of a cluster node, which may have just failed."""
 
 
+@explains_wrong_calls
 class RunningNode(Federation, Operated):
     """Implements `NodeApi`."""
 

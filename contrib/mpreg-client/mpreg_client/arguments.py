@@ -1,14 +1,70 @@
 """What a program may pass to a client or to a node. Whatever is wrong is an error before anything is sent."""
 
 import inspect
-from functools import partial
-from typing import Any
+from collections.abc import Callable
+from functools import partial, wraps
+from typing import Any, TypeVar
 
 from mpreg_client.api import Payload
-from mpreg_client.errors import InvalidInputError, PayloadTooLargeError
+from mpreg_client.errors import InvalidInputError, PayloadTooLargeError, did_you_mean
 from mpreg_client.limits import HEDGE_S_MIN, NAME_CHARACTERS_MAX, REQUEST_BYTES_MAX, REQUEST_TIMEOUT_S_MAX
 from mpreg_client.names import is_pattern
 from mpreg_client.wire.payload import encode_payload
+
+C = TypeVar("C", bound=type)
+
+
+def explains_wrong_calls(cls: C) -> C:
+    """If a call does not fit a public method of the class, it raises `InvalidInputError` and no bare `TypeError`.
+
+    Inherited methods count, too. Methods named `on_...` do not: only mpreg calls them.
+    """
+    for name, method in inspect.getmembers_static(cls, inspect.isfunction):
+        if not name.startswith(("_", "on_")):
+            setattr(cls, name, _explaining(method))
+    return cls
+
+
+def _explaining(method: Callable[..., Any]) -> Callable[..., Any]:
+    """The same method. It looks at the arguments only after a `TypeError`, so a right call costs next to nothing."""
+
+    def call(*args: Any, **options: Any) -> Any:
+        try:
+            return method(*args, **options)
+        except TypeError:
+            _check_call(method, args, options)
+            raise
+
+    async def call_async(*args: Any, **options: Any) -> Any:
+        try:
+            begun = method(*args, **options)
+        except TypeError:
+            _check_call(method, args, options)
+            raise
+        return await begun
+
+    return wraps(method)(call_async if inspect.iscoroutinefunction(method) else call)
+
+
+def _check_call(method: Callable[..., Any], args: tuple[Any, ...], options: dict[str, Any]) -> None:
+    """Raise `InvalidInputError` if the arguments do not fit the method."""
+    signature = inspect.signature(method)
+    try:
+        signature.bind(*args, **options)
+    except TypeError as error:
+        _, *known = signature.parameters.values()
+        names = [each.name for each in known if each.kind not in (each.VAR_POSITIONAL, each.VAR_KEYWORD)]
+        unknown = next((option for option in options if option not in names), None)
+        wrong = str(error) if unknown is None else f"there is no option {unknown!r}{did_you_mean(unknown, names)}"
+        usage = ", ".join(map(_as_written, known))
+        raise InvalidInputError(f"{method.__name__}({usage}): {wrong}") from None
+
+
+def _as_written(parameter: inspect.Parameter) -> str:
+    """How a caller writes an argument: `key`, `*payloads`, or `ttl=...` if it must have its name."""
+    if parameter.kind is parameter.KEYWORD_ONLY:
+        return f"{parameter.name}=..."
+    return str(parameter.replace(annotation=parameter.empty, default=parameter.empty))
 
 
 def check_texts(**texts: object) -> None:

@@ -12,6 +12,7 @@ from secrets import token_hex
 
 import anyio
 
+from mpreg_client.arguments import explains_wrong_calls
 from mpreg_client.errors import ConflictError, NotFoundError, RequestTimeoutError
 from mpreg_client.keys import KeysApi, Scope, StateEntry
 from mpreg_client.leases import Lease, held
@@ -29,6 +30,7 @@ GATE_S = 120.0
 """How long the gate says who goes on. By then, each program has read it, or has lost its own key."""
 
 
+@explains_wrong_calls
 class Barrier:
     """`client.barrier("start", 5)` gives it."""
 

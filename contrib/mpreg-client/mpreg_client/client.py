@@ -18,7 +18,14 @@ import anyio
 from msgspec import Struct
 
 from mpreg_client.api import Handler, Message, Payload, Reply, typed_request
-from mpreg_client.arguments import check_handler, check_pattern, check_texts, check_timeout, request_payload
+from mpreg_client.arguments import (
+    check_handler,
+    check_pattern,
+    check_texts,
+    check_timeout,
+    explains_wrong_calls,
+    request_payload,
+)
 from mpreg_client.attachment import Attachment
 from mpreg_client.errors import (
     ConfigError,
@@ -49,6 +56,7 @@ SPARE_S = 0.25
 """How much longer than its hub a client waits for an answer, which then is the hub's own."""
 
 
+@explains_wrong_calls
 class Client(HubCalls, Federation):
     """A program's connection to a federation. It uses the nearest healthy hub.
 
@@ -84,8 +92,12 @@ class Client(HubCalls, Federation):
     ) -> None:
         for option in unknown:
             known = list(inspect.signature(Client).parameters)[1:-1]
-            hint = did_you_mean(option, known) or f": it takes {', '.join(known)}"
+            hint = did_you_mean(option, [*known, "timeout"]).replace("'timeout'", "'connect_timeout'")
+            hint = hint or f": it takes {', '.join(known)}"
             raise ConfigError(f"a client has no option {option!r}{hint}")
+        for option, seconds in (("connect_timeout", connect_timeout), ("drain_timeout", drain_timeout)):
+            if not isinstance(seconds, int | float | None):
+                raise ConfigError(f"expected a number of seconds, got {seconds!r:.80}", where=option)
         self.name = name or f"client-{random.getrandbits(32):08x}"  # no node bears such a name by chance
         self._finder = Finder(hubs, self.name, federation, token if callable(token) else lambda: token, tls)
         self._connect_timeout = connect_timeout

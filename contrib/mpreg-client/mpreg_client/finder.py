@@ -23,8 +23,9 @@ class Finder:
     ) -> None:
         if not is_id(name):
             raise ConfigError(f"expected a name of 1 to 63 letters, digits, '.', '_' and '-', got {name!r:.80}")
-        if tls is not None and tls.check_hostname:
-            raise ConfigError("expected a context that `mpreg_client.tls_context` made, got another one")
+        if tls is not None and (not isinstance(tls, SSLContext) or tls.check_hostname):
+            got = "another one" if isinstance(tls, SSLContext) else f"{tls!r:.80}"
+            raise ConfigError(f"expected a context that `mpreg_client.tls_context` made, got {got}", where="tls")
         self._addresses = [_address(hub) for hub in hubs]
         if not self._addresses:
             raise ConfigError("expected at least one hub, as host:routing_port")

@@ -12,7 +12,7 @@ from typing import get_args
 import msgspec
 
 from mpreg_client.api import Body, Json, Reply, T, TypeForm, Value
-from mpreg_client.arguments import check_choice, check_timeout
+from mpreg_client.arguments import check_choice, check_timeout, explains_wrong_calls
 from mpreg_client.clusters import Candidate, Cluster, Coordinates
 from mpreg_client.errors import InvalidInputError, NotFoundError
 from mpreg_client.keys import (
@@ -141,6 +141,7 @@ def _checked(call: msgspec.Struct) -> Json:
     return made
 
 
+@explains_wrong_calls
 class HubKeys(KeysApi):
     """The replicated keys, by way of a client. The docstrings are those of `KeysApi`."""
 

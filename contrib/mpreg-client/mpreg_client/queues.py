@@ -10,7 +10,7 @@ from typing import Any, Generic, get_args
 import anyio
 
 from mpreg_client.api import T
-from mpreg_client.arguments import check_choice, check_texts
+from mpreg_client.arguments import check_choice, check_texts, explains_wrong_calls
 from mpreg_client.errors import ConflictError, HandlerError, InvalidInputError, MpregError, PayloadTooLargeError
 from mpreg_client.keys import ANYTHING, Scope
 from mpreg_client.limits import MESSAGE_BYTES_MAX
@@ -115,6 +115,7 @@ class Desk:
             self.give_back(take, [job.unseen for job in given.jobs])
 
 
+@explains_wrong_calls
 class Queue(Generic[T]):
     """Jobs for workers anywhere. `client.queue("mail")` gives it. Its jobs are of the type `kind`."""
 
@@ -174,6 +175,7 @@ class Queue(Generic[T]):
         return Jobs(self._desk, take, self._kind)
 
 
+@explains_wrong_calls
 class Job(Generic[T]):
     """A job that a worker has. `attempt` counts from 1, and says how often the job was given to a worker."""
 

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 import anyio
 
 from mpreg_client.api import MessagesApi, T, TypeForm
-from mpreg_client.arguments import check_texts, check_timeout
+from mpreg_client.arguments import check_texts, check_timeout, explains_wrong_calls
 from mpreg_client.errors import InvalidInputError, NotFoundError
 from mpreg_client.keys import ANYTHING, KeysApi, Scope
 from mpreg_client.leases import Lease, held
@@ -113,6 +113,8 @@ class Federation(MessagesApi, ABC):
     def _leases(self, name: str, ttl_s: float, scope: Scope, timeout_s: float | None = None) -> Callable[[str], Lease]:
         """What makes the lease of a key. Raises `InvalidInputError`."""
         check_texts(name=name)
+        if not name:
+            raise InvalidInputError("expected a name, got an empty text", where="name")
         if timeout_s is not None:
             check_timeout(timeout_s)
         if not isinstance(ttl_s, int | float):
@@ -144,6 +146,7 @@ def _check_number(name: str, number: int) -> None:
         raise InvalidInputError(f"expected 1 to {PLACES_MAX}, got {number!r:.80}", where=name)
 
 
+@explains_wrong_calls
 class Counter:
     """A replicated key that counts. Each node adds for itself, so that no addition waits for others or is lost."""
 

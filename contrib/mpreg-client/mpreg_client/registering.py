@@ -22,6 +22,8 @@ Wrong: TypeAlias = Iterator[tuple[str, str, str]]
 
 def check_cluster(cluster: Cluster) -> None:
     """Raises `InvalidInputError` naming the cluster and the field."""
+    if not isinstance(cluster, Cluster):
+        raise InvalidInputError(f"expected a `mpreg_client.Cluster(id=..., services=...)`, got {cluster!r:.80}")
     if not is_id(cluster.id):
         raise InvalidInputError(f"expected a cluster id of {ID_GRAMMAR}, got {cluster.id!r:.80}")
     for field, expected, got in chain(_wrong_words(cluster), _wrong_check(cluster), wrong_numbers(cluster)):

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Self, Ty
 from anyio import to_thread
 
 from mpreg_client.api import Asking, Message, Payload, Reply, T, TypeForm
-from mpreg_client.arguments import check_plain_handler
+from mpreg_client.arguments import check_plain_handler, explains_wrong_calls
 from mpreg_client.client import Client as AsyncClient
 from mpreg_client.hub_calls import HubKeys
 from mpreg_client.keys import ANYTHING, NOTHING, Scope, StateChange, StateEntry
@@ -37,6 +37,10 @@ if TYPE_CHECKING:
 
 class _Blocking:
     """What has methods that wait for the thread of a client."""
+
+    def __init_subclass__(cls) -> None:
+        super().__init_subclass__()
+        explains_wrong_calls(cls)
 
     def __init__(self, thread: ClientThread) -> None:
         self._thread = thread

@@ -26,6 +26,10 @@ pytestmark = pytest.mark.anyio
         (["hub:8084"], {"tokn": "t"}, "no option 'tokn', did you mean 'token'"),
         (["hub:8084"], {"retries": 3}, "no option 'retries': it takes name, federation, token"),
         (["hub:8084"], {"tls": ssl.create_default_context()}, "tls_context` made"),
+        (["hub:8084"], {"tls": True}, "tls: expected a context that .* made, got True"),
+        (["hub:8084"], {"timeout": 3}, "no option 'timeout', did you mean 'connect_timeout'"),
+        (["hub:8084"], {"timout": 3}, "did you mean 'connect_timeout'"),
+        (["hub:8084"], {"connect_timeout": "5"}, "connect_timeout: expected a number of seconds, got '5'"),
     ],
 )
 def test_a_client_that_can_never_connect_is_refused_when_it_is_made(hubs, options, says):
