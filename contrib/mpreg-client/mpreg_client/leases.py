@@ -167,6 +167,7 @@ class Lease:
 
     async def give_back(self) -> None:
         """Free the lock, also if it was only asked for. If no hub does it in time, it is free when its time is over."""
+        self._ends_at = 0.0
         if self.is_lost:
             return
         end = self._now() + (GIVE_BACK_S if self._entry is not None else GIVE_UP_S)

@@ -22,7 +22,7 @@ from mpreg_client.prefixes import PrefixWatch as AsyncPrefixWatch
 from mpreg_client.queues import Job as AsyncJob
 from mpreg_client.queues import Jobs as AsyncJobs
 from mpreg_client.recipes import LEADERS, LOCKS, once
-from mpreg_client.running.thread import ClientThread
+from mpreg_client.running.thread import ClientThread, run_handler
 from mpreg_client.typed import taken_by
 from mpreg_client.watching import Watch as AsyncWatch
 from mpreg_client.wire.services import WatchAnswer, WatchCall
@@ -125,7 +125,7 @@ class Client(_Blocking):
         check_plain_handler(handler)
 
         async def handle(payload: Any) -> Payload:
-            return await to_thread.run_sync(handler, payload)
+            return await to_thread.run_sync(run_handler, handler, payload)
 
         handle.__annotations__["payload"] = taken_by(handler)
         self._thread.run(lambda client: client.serve(service, handle, timeout=timeout))

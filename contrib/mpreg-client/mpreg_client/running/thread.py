@@ -2,23 +2,24 @@
 
 A process that forks has no such thread in its child. So a child forgets it, and its first call starts another one, with
 a connection of its own. When the program ends, all clients that are still connected are closed.
+Daemon threads that use a client then end without a word.
 """
 
 import atexit
 import os
 from collections.abc import Awaitable, Callable
-from concurrent.futures import Future
+from concurrent.futures import CancelledError, Future
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, suppress
-from threading import Lock, Thread
+from threading import Event, Lock, Thread, current_thread, local
 from types import TracebackType
-from typing import TypeAlias, TypeVar
+from typing import Any, TypeAlias, TypeVar
 from weakref import WeakSet
 
 import anyio
 from anyio.from_thread import BlockingPortal
 
 from mpreg_client.client import Client
-from mpreg_client.errors import InvalidInputError
+from mpreg_client.errors import InvalidInputError, UnavailableError
 
 T = TypeVar("T")
 _Error: TypeAlias = tuple[type[BaseException] | None, BaseException | None, TracebackType | None]
@@ -45,8 +46,12 @@ class ClientThread:
 
     def start(self) -> tuple[BlockingPortal, Client]:
         """Connect, if that is not done yet. Raises as entering the client does."""
+        running = self._running
+        if running is not None:
+            return running  # without the lock: `stop` has the lock while it waits for watches and handlers
         with self._lock:
             if self._running is None:
+                _end_daemon_at_exit()
                 ready: Future[tuple[BlockingPortal, Client]] = Future()
                 self._thread = Thread(target=anyio.run, args=(_live, self._make, ready), daemon=True, name="mpreg")
                 self._thread.start()
@@ -67,12 +72,8 @@ class ClientThread:
     def run(self, call: Callable[[Client], Awaitable[T]]) -> T:
         """Wait for a call. If that is interrupted, as by Ctrl-C, the call is cancelled."""
         portal, client = self.start()
-        answer = portal.start_task_soon(call, client)
-        try:
-            return answer.result()
-        except BaseException:
-            answer.cancel()
-            raise
+        answer = _begin(portal, call, client)
+        return _wait(answer, answer)
 
     def run_in(self, process: int, call: Callable[[Client], Awaitable[T]]) -> T:
         """Wait for a call about what a process has, by its id. Raises `InvalidInputError` in a child of the process.
@@ -116,6 +117,9 @@ class _Entered(AbstractContextManager[T]):
         self._left = anyio.Event()
         try:
             value = await self._context.__aenter__()
+        except anyio.get_cancelled_exc_class():
+            self._entered.cancel()
+            raise
         except BaseException as error:
             self._entered.set_exception(error)
             raise
@@ -127,12 +131,8 @@ class _Entered(AbstractContextManager[T]):
         return result
 
     def __enter__(self) -> T:
-        self._ended = self._portal.start_task_soon(self._live)
-        try:
-            return self._entered.result()
-        except BaseException:
-            self._ended.cancel()
-            raise
+        self._ended = _begin(self._portal, self._live)
+        return _wait(self._entered, self._ended)
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
@@ -140,8 +140,52 @@ class _Entered(AbstractContextManager[T]):
         if self._process != os.getpid():
             return None
         self._error = (kind, error, trace)
-        self._portal.call(self._left.set)
-        return self._ended.result()
+        try:
+            self._portal.call(self._left.set)
+        except RuntimeError:  # the client has closed, and has left the context then
+            return None
+        with suppress(CancelledError):  # it does so just now
+            return self._ended.result()
+        return None
+
+
+def _begin(portal: BlockingPortal, call: Callable[..., Awaitable[T]], *args: object) -> Future[T]:
+    """Have the client's thread begin a call. Raises `UnavailableError` if the client closes."""
+    try:
+        return portal.start_task_soon(call, *args)
+    except RuntimeError:
+        _end_daemon_at_exit()
+        raise _closed(definite=True) from None
+
+
+def _wait(answer: Future[T], task: Future[Any]) -> T:
+    """Wait for what a task gives. Raises `UnavailableError` if the client closes. An interruption cancels the task."""
+    try:
+        return answer.result()
+    except CancelledError:
+        _end_daemon_at_exit()
+        raise _closed(definite=False) from None
+    except BaseException:
+        task.cancel()
+        raise
+
+
+def _closed(*, definite: bool) -> UnavailableError:
+    error = UnavailableError("the client was closed during this call: close it after its last call", definite=definite)
+    error.retryable = False  # a retry would open it again
+    return error
+
+
+def run_handler(handler: Callable[[Any], T], payload: Any) -> T:
+    """Run a handler in this thread. The thread is a daemon, but the end of the program waits for its answer."""
+    _this_thread.runs_handlers = True
+    return handler(payload)
+
+
+def _end_daemon_at_exit() -> None:
+    """If the program ends, a daemon thread ends, too. Python prints nothing for this exception."""
+    if _exiting.is_set() and current_thread().daemon and not hasattr(_this_thread, "runs_handlers"):
+        raise SystemExit
 
 
 async def _live(make: Callable[[], Client], ready: Future[tuple[BlockingPortal, Client]]) -> None:
@@ -157,6 +201,8 @@ async def _live(make: Callable[[], Client], ready: Future[tuple[BlockingPortal, 
 
 _all: WeakSet[ClientThread] = WeakSet()
 _connected: set[ClientThread] = set()
+_exiting = Event()
+_this_thread = local()
 
 
 def _after_fork() -> None:
@@ -166,6 +212,7 @@ def _after_fork() -> None:
 
 
 def _at_exit() -> None:
+    _exiting.set()
     for each in tuple(_connected):
         each.stop()
 
