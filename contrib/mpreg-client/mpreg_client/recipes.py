@@ -22,26 +22,33 @@ if TYPE_CHECKING:
 LOCKS, LEADERS = "mpreg.locks/", "mpreg.leaders/"
 """How the keys of locks and leaders begin."""
 
+SEMAPHORES = "mpreg.semaphores/"
+"""How the keys of semaphores begin. The name follows, then the number of a place, or `semaphores.LINE`."""
+
 PLACES_MAX = 1_000
 """Of one semaphore, and programs at one barrier."""
 
-_held: set[tuple[int, int, str, Scope]] = set()
-"""Locks by the client or node, the task or thread, and the key."""
+_held: dict[tuple[int, int, str, Scope], int] = {}
+"""How often a lock or a semaphore is held, by the client or node, the task or thread, and the key."""
 if hasattr(os, "register_at_fork"):
     os.register_at_fork(after_in_child=_held.clear)  # they stay with the parent
 
 
 @contextmanager
-def once(owner: object, worker: int, key: str, scope: Scope) -> Iterator[None]:
-    """Raise `InvalidInputError` if a task or a thread takes a lock that it holds: it would wait for itself."""
+def once(owner: object, worker: int, key: str, scope: Scope, places: int = 1) -> Iterator[None]:
+    """Raise `InvalidInputError` if a task or a thread would wait for itself: it holds the lock, or all the places."""
+    _check_number("places", places)
     mine = id(owner), worker, key, scope
-    if mine in _held:
-        raise InvalidInputError("whoever asks holds this lock already, and would wait for itself", where=key)
-    _held.add(mine)
+    count = _held.get(mine, 0)
+    if count >= places:
+        what = "all places of this semaphore" if key.startswith(SEMAPHORES) else "this lock"
+        raise InvalidInputError(f"whoever asks holds {what} already, and would wait for itself", where=key)
+    _held[mine] = count + 1
     try:
         yield
     finally:
-        _held.discard(mine)
+        if (count := _held.pop(mine, 0)) > 1:
+            _held[mine] = count - 1
 
 
 class Federation(MessagesApi, ABC):
@@ -89,10 +96,8 @@ class Federation(MessagesApi, ABC):
         Waits until it is this program's turn and a place is free, so `timeout` must be over 0. All else is as with
         `lock`. All programs should name the same number of places.
         """
-        from mpreg_client.semaphores import place  # most programs need none
-
         _check_number("places", places)
-        return place(self.state, name, places, scope, self._leases(name, ttl, scope, timeout), timeout)
+        return self._place(name, places, scope, self._leases(name, ttl, scope, timeout), timeout)
 
     def barrier(self, name: str, parties: int, *, scope: Scope = "federation") -> "Barrier":
         """Where programs wait for each other: when `parties` of them call `wait`, all go on."""
@@ -108,6 +113,16 @@ class Federation(MessagesApi, ABC):
         make = self._leases(name, ttl_s, scope, timeout_s or None)
         with once(self, anyio.get_current_task().id, kind + name, scope):
             async with held(make(kind + name), timeout_s) as lease:
+                yield lease
+
+    @asynccontextmanager
+    async def _place(
+        self, name: str, places: int, scope: Scope, make: Callable[[str], Lease], timeout_s: float | None
+    ) -> AsyncIterator[Lease]:
+        from mpreg_client.semaphores import place  # most programs need none
+
+        with once(self, anyio.get_current_task().id, SEMAPHORES + name, scope, places):
+            async with place(self.state, name, places, scope, make, timeout_s) as lease:
                 yield lease
 
     def _leases(self, name: str, ttl_s: float, scope: Scope, timeout_s: float | None = None) -> Callable[[str], Lease]:

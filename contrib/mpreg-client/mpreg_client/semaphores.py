@@ -12,9 +12,7 @@ import anyio
 from mpreg_client.errors import ExistsError, LeaseLostError
 from mpreg_client.keys import KeysApi, Scope
 from mpreg_client.leases import Lease, held
-
-SEMAPHORES = "mpreg.semaphores/"
-"""How the keys of semaphores begin. The name follows, then the number of a place, or `LINE`."""
+from mpreg_client.recipes import SEMAPHORES
 
 LINE = "line"
 """It comes after all numbers. So whoever is told the keys in their order knows all places when it hears of the line."""
@@ -42,7 +40,7 @@ async def place(
                         await _take(keys, prefix, most, scope, make, tried)
     except ExistsError:
         await _give_back(tried)
-        message = f"other programs have all places of the semaphore, which are {most}"
+        message = f"all {most} places of the semaphore are taken"
         raise ExistsError(message, where=name) from None
     except BaseException:
         await _give_back(tried)

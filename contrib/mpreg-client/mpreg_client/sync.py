@@ -21,7 +21,7 @@ from mpreg_client.members import Happening
 from mpreg_client.prefixes import PrefixWatch as AsyncPrefixWatch
 from mpreg_client.queues import Job as AsyncJob
 from mpreg_client.queues import Jobs as AsyncJobs
-from mpreg_client.recipes import LEADERS, LOCKS, once
+from mpreg_client.recipes import LEADERS, LOCKS, SEMAPHORES, once
 from mpreg_client.running.thread import ClientThread, run_handler
 from mpreg_client.typed import taken_by
 from mpreg_client.watching import Watch as AsyncWatch
@@ -163,7 +163,8 @@ class Client(_Blocking):
         self, name: str, places: int, *, ttl: float = 15.0, scope: Scope = "federation", timeout: float | None = None
     ) -> "AbstractContextManager[Lease]":
         """Hold one of some places while the context is open. See `mpreg_client.Client`."""
-        return self._held(lambda it: it.semaphore(name, places, ttl=ttl, scope=scope, timeout=timeout))
+        how: dict[str, Any] = {"ttl": ttl, "scope": scope, "timeout": timeout}
+        return self._lease(SEMAPHORES, name, scope, lambda it: it.semaphore(name, places, **how), places)
 
     def barrier(self, name: str, parties: int, *, scope: Scope = "federation") -> "Barrier":
         """Where programs wait for each other. See `mpreg_client.Client`."""
@@ -176,13 +177,9 @@ class Client(_Blocking):
         name: str,
         scope: Scope,
         opened: Callable[[AsyncClient], AbstractAsyncContextManager[AsyncLease]],
+        places: int = 1,
     ) -> Iterator["Lease"]:
-        with once(self, get_ident(), f"{kind}{name}", scope), self._held(opened) as lease:
-            yield lease
-
-    @contextmanager
-    def _held(self, opened: Callable[[AsyncClient], AbstractAsyncContextManager[AsyncLease]]) -> Iterator["Lease"]:
-        with self._thread.entered(opened) as lease:
+        with once(self, get_ident(), f"{kind}{name}", scope, places), self._thread.entered(opened) as lease:
             yield Lease(self._thread, lease)
 
     def counter(self, name: str, *, scope: Scope = "federation") -> "Counter":

@@ -40,11 +40,23 @@ async def test_whoever_finds_all_places_taken_hears_it_in_time_and_leaves_nothin
         held = one.semaphore("db", 2, scope="pool"), one.semaphore("db", 2, scope="pool")
         async with held[0], held[1]:
             assert len(await one.state.list("mpreg.semaphores/")) == 2
-            with pytest.raises(ExistsError, match="other programs have all places of the semaphore, which are 2"):
+            with pytest.raises(ExistsError, match="all 2 places of the semaphore are taken"):
                 async with two.semaphore("db", 2, scope="pool", timeout=0.3):
                     pass
             async with two.semaphore("db", 3, scope="pool", timeout=5):
                 pass
+
+
+@on_one_backend
+async def test_a_task_that_has_all_places_does_not_wait_for_itself(node):
+    hub = node("hub", "local", "us")
+    async with hub as running, Client(port_of(hub)) as client:
+        for who in (running, client):
+            async with who.semaphore("db", 2, scope="pool"):
+                for _ in range(2):  # a place that was given back does not count
+                    async with who.semaphore("db", 2, scope="pool"):
+                        with pytest.raises(InvalidInputError, match="holds all places of this semaphore already"):
+                            await who.semaphore("db", 2, scope="pool", timeout=1).__aenter__()
 
 
 @on_one_backend

@@ -120,6 +120,8 @@ async def test_a_plain_program_holds_a_lock_and_hears_that_it_is_lost(address):
             assert 25 < job.left_s <= 30
             with client.semaphore("db", 2, scope="pool"), client.semaphore("db", 2, scope="pool") as place:
                 assert 13 < place.left_s <= 13.5
+                with pytest.raises(InvalidInputError, match="holds all places of this semaphore already"):
+                    client.semaphore("db", 2, scope="pool", timeout=1).__enter__()
             assert client.barrier("start", 1, scope="pool").wait(5) == 0
             with client.lock("a", scope="pool", timeout=5) as lock:
                 assert lock.token > 0
