@@ -46,6 +46,7 @@ class Desk:
         self.recovery_ns = ns(options.proposal_timeout)
         self.open_max = options.max_proposals
         self.voters_max = options.voters_max
+        self.starts_alone = options.starts_alone
         self.votes_alone = options.voting == "auto"
         self.compare: Callable[[NodeId, Stamp], None] = lambda sender, stamp: None
         """What follows from another node's counting other voters; the seating sets it."""

@@ -9,6 +9,9 @@ from mpreg_core import NS_PER_MS, NS_PER_S
 ASK_NS = 500 * NS_PER_MS
 """Between two questions of a node that knows no voters; the first comes so long after the members are known."""
 
+ALONE_NS = 5 * NS_PER_MS
+"""The same with the option `starts_alone`, while no other member is known."""
+
 PATIENCE_NS = 4 * NS_PER_S
 """How long all members are waited for; then it does when most have answered."""
 
@@ -27,7 +30,8 @@ class Founding:
         """The members are known, or others."""
         self._begun_ns = now_ns if self._begun_ns is None else self._begun_ns
         if ("found", "") not in self._desk.timers:
-            self._desk.timers.set(("found", ""), now_ns + ASK_NS)
+            is_alone = self._desk.starts_alone and len(self._wishes.ids) == 1
+            self._desk.timers.set(("found", ""), now_ns + (ALONE_NS if is_alone else ASK_NS))
 
     def is_due(self, now_ns: int) -> bool:
         """True if this node is to found now; else all who are present are asked once more."""

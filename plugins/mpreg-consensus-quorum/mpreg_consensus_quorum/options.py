@@ -24,6 +24,8 @@ class QuorumOptions(Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tru
       voter leaves, another member takes its place.
     - `voting`: `auto` says yes to every valid proposal at once. `manual` lets the operator of each node vote;
       proposals then need hours, not seconds.
+    - `starts_alone`: for the only hub of a test. If true, a node that is alone in a new pool decides at once. By
+      default, it waits half a second for other members, because they may have decisions already.
     """
 
     threshold: Annotated[float, Meta(gt=0, le=1)] = 0.6
@@ -32,6 +34,7 @@ class QuorumOptions(Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tru
     voters_max: Annotated[int, Meta(ge=1, le=99)] = 15
     retry_interval: Annotated[float, Meta(ge=0.01, le=60)] = 0.5
     voting: Literal["auto", "manual"] = "auto"
+    starts_alone: bool = False
 
 
 def votes_needed(voters: int, threshold: float) -> int:

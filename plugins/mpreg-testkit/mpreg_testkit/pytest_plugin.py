@@ -47,7 +47,8 @@ async def _hub() -> AsyncIterator[str]:
     from mpreg_core import Node, load_config
 
     ports = [f"network.{plane}_port=0" for plane in ("listen", "gossip", "membership", "consensus", "routing")]
-    config = load_config(sets=["node.id=hub", "node.hub_tier=global", "network.listen_host=127.0.0.1", *ports], env={})
+    alone = ["node.id=hub", "node.hub_tier=global", "network.listen_host=127.0.0.1", "consensus.starts_alone=true"]
+    config = load_config(sets=[*alone, *ports], env={})
     async with Node(config) as hub:
         yield hub.status().node.routing
 

@@ -36,6 +36,17 @@ async def test_locks_and_queues_work(mpreg_client):
         break
 
 
+@pytest.fixture
+def slow_to_found(monkeypatch):
+    """A usual hub waits for other members before its first decision: here for longer than the test."""
+    monkeypatch.setattr("mpreg_consensus_quorum.founding.ASK_NS", 60 * 10**9)
+
+
+async def test_the_first_lock_does_not_wait_for_other_hubs(slow_to_found, mpreg_client):
+    async with mpreg_client.lock("reports", timeout=5) as lock:
+        assert lock.token
+
+
 def test_a_test_that_is_not_async_may_block(mpreg_hub):
     with BlockingClient(mpreg_hub) as client:
         client.serve("double", lambda request: request.payload * 2)
