@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 import anyio
 
 from mpreg_client.api import MessagesApi, T, TypeForm
-from mpreg_client.arguments import check_texts, check_timeout, explains_wrong_calls
+from mpreg_client.arguments import check_texts, explains_wrong_calls
 from mpreg_client.errors import InvalidInputError, NotFoundError
 from mpreg_client.keys import ANYTHING, KeysApi, Scope
 from mpreg_client.leases import Lease, held
@@ -130,8 +130,8 @@ class Federation(MessagesApi, ABC):
         check_texts(name=name)
         if not name:
             raise InvalidInputError("expected a name, got an empty text", where="name")
-        if timeout_s is not None:
-            check_timeout(timeout_s)
+        if timeout_s is not None and not (isinstance(timeout_s, int | float) and timeout_s > 0):
+            raise InvalidInputError(f"expected a timeout over 0 s, or None, got {timeout_s!r:.80}")
         if not isinstance(ttl_s, int | float):
             raise InvalidInputError(f"expected a time to live in seconds, got {ttl_s!r:.80}", where="ttl")
         return lambda key: Lease(self.state, key, self.name, ttl_s, scope)

@@ -108,6 +108,17 @@ async def test_the_same_task_cannot_take_a_lock_twice(node):
             pass
 
 
+async def test_a_program_may_wait_longer_than_a_request_may_take(node):
+    hub = node("hub", "local", "us")
+    async with (
+        hub,
+        Client(port_of(hub)) as client,
+        client.lock("a", scope="pool", timeout=3600) as lock,
+        client.semaphore("a", 1, scope="pool", timeout=3600) as place,
+    ):
+        assert lock.token < place.token
+
+
 @pytest.mark.parametrize(
     ("how", "says"),
     [
