@@ -184,7 +184,10 @@ class KeysApi(Protocol):
     def watch(
         self, key: str, kind: TypeForm[T] = ANYTHING, *, default: "D" = NOTHING, scope: Scope = "federation"
     ) -> "Watch[T | D]":
-        """The value of a key now, then after every change. It goes on if a node or a connection fails.
+        """The value of a key now, then each new value that the node gets. It goes on if a node or a connection fails.
+
+        It never misses the last value. It may miss earlier ones, because gossip carries only the newest value of a key.
+        If every value matters, use a queue.
 
         While there is no such key, the value is `default`; without one, the watch waits for the key. If a value is not
         of the type `kind`, the watch raises `InvalidInputError`.
@@ -196,7 +199,7 @@ class KeysApi(Protocol):
     def watch_prefix(
         self, prefix: str, kind: TypeForm[T] = ANYTHING, *, scope: Scope = "federation"
     ) -> "PrefixWatch[T]":
-        """The keys that begin with `prefix` as they are now, then every change of one. It goes on as `watch` does.
+        """The keys that begin with `prefix` as they are now, then their changes. It goes on and misses as `watch` does.
 
         Each item is a `StateChange`. Its `entry` is None if the key was removed. If a value is not of the type `kind`,
         it raises `InvalidInputError`, whose `where` is the key. Loop over the same watch again: it goes on after that.

@@ -381,13 +381,13 @@ class Keys(_Blocking):
     def watch(
         self, key: str, kind: TypeForm[T] = ANYTHING, *, default: "D" = NOTHING, scope: Scope = "federation"
     ) -> "Watch[T | D]":
-        """The value of a key now, then after every change. See `mpreg_client.Client`."""
+        """The value of a key now, then newer ones. It may miss some, but not the last. See `mpreg_client.Client`."""
         return Watch(self._thread, AsyncWatch(self._look, key, kind, default, scope))
 
     def watch_prefix(
         self, prefix: str, kind: TypeForm[T] = ANYTHING, *, scope: Scope = "federation"
     ) -> "PrefixWatch[T]":
-        """The keys that begin with `prefix` now, then every change of one. See `mpreg_client.Client`."""
+        """The keys that begin with `prefix` now, then their changes. See `mpreg_client.Client`."""
         return PrefixWatch(self._thread, AsyncPrefixWatch(self._look, prefix, kind, scope))
 
     async def _look(self, call: WatchCall) -> WatchAnswer:

@@ -1,4 +1,4 @@
-"""Watches: the value of a key now, then after every change, whatever fails on the way. And the events of a hub.
+"""Watches: the value of a key now, then newer values, whatever fails on the way. And the events of a hub.
 
 Each step is one question to a node: the next change after a revision, please, as soon as there is one. So nothing of a
 watch is left at a node if the program stops to look. If another node answers, its revisions are others. Then the watch
@@ -43,6 +43,7 @@ class Watch(Generic[T]):
     """Values of a key, for one `async for`. `entry` is the whole entry of the last value, None if there is no such key.
 
     `gaps` counts how often values may have been missed: when another node answered, or when the program read slowly.
+    It is the client's form of HTTP's `compacted`. It cannot count values that gossip never brought to the node.
     """
 
     def __init__(
