@@ -308,16 +308,17 @@ class Client(HubCalls, Federation):
             room.leave(number)
             if waiting.link is not None and not waiting.is_over and isinstance(waiting.message, Ask):
                 waiting.link.put(Forget(number))  # whoever asked was cancelled
+        hub = waiting.link.hub if waiting.link is not None else self.hub  # the client may have left that hub since
         if waiting.answer is None:
             refusal = self._finder.refusal
             if waiting.is_definite and refusal is not None and not refusal.retryable:
                 raise refusal
             ending = NOT_SENT if waiting.is_definite else NO_ANSWER
-            raise error_at(ending, self.hub or "no hub is connected", f"no answer in {timeout_s:g} s")
+            raise error_at(ending, hub or "no hub is connected", f"no answer in {timeout_s:g} s")
         if isinstance(waiting.answer, MpregError):
             error = waiting.answer
         elif waiting.answer.code:
-            error = error_in(waiting.answer, self.hub or "")
+            error = error_in(waiting.answer, hub or "")
         else:
             return waiting.answer
         error.definite = error.definite and not waiting.lost

@@ -5,7 +5,7 @@ from contextlib import asynccontextmanager, suppress
 import anyio
 import pytest
 
-from mpreg_client import Client
+from mpreg_client import Client, RequestTimeoutError
 from mpreg_client.wire.codec import CLIENT_CHANNEL, FrameEncoder, MessageDecoder, decode_frame
 from mpreg_client.wire.frames import (
     FROM_CLIENT,
@@ -77,6 +77,27 @@ async def test_what_a_hub_that_is_about_to_stop_refuses_goes_to_the_next_one():
             assert client.hub == "one"
             reply = await client.request("pay", 1, timeout=10)
             assert (reply.payload, reply.served_by, client.hub) == (7, "two", "two")
+
+
+async def test_a_time_out_names_the_hub_that_did_not_answer():
+    leaves = anyio.Event()
+
+    async def one(message, say):
+        if isinstance(message, ClientHello):
+            await say(ClientWelcome("one", "unavailable" if leaves.is_set() else ""))
+        elif isinstance(message, Ask):
+            await say(MoveOn())
+            leaves.set()
+
+    async def two(message, say):
+        if isinstance(message, ClientHello):
+            await leaves.wait()
+            await say(ClientWelcome("two"))
+
+    async with hub(one) as first, hub(two) as second, Client(first, second) as client:
+        with pytest.raises(RequestTimeoutError, match="no answer in") as caught:
+            await client.request("pay", 1, timeout=0.5)
+        assert (caught.value.where, client.hub) == ("one", "two")
 
 
 @pytest.mark.parametrize("what", ["serves", "subscribes"])
