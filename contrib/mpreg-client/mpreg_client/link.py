@@ -14,7 +14,7 @@ import anyio
 from anyio.abc import TaskGroup
 from msgspec import Struct
 
-from mpreg_client.errors import ForbiddenError, UnavailableError
+from mpreg_client.errors import ForbiddenError, UnavailableError, WrongFederationError
 from mpreg_client.identity import identify
 from mpreg_client.limits import OUTBOX_BYTES_MAX, WIRE_VERSION
 from mpreg_client.names import Endpoint
@@ -32,6 +32,8 @@ BURST = 16
 CLOSED = "the hub closed the connection"
 MAYBE_TLS = "; if it speaks TLS, name its authority by ca_file"
 """Added if a hub hangs up on a client that does not speak TLS."""
+
+OTHER_FEDERATION = "; correct the client's option `federation`, or name hubs of your own federation"
 
 _decoder = MessageDecoder(TO_CLIENT)
 
@@ -99,7 +101,8 @@ class Link:
         if not isinstance(welcome, ClientWelcome):
             raise BrokenLinkError(f"expected a welcome, got {type(welcome).__name__}")
         if welcome.code:
-            raise error_of(welcome.code, welcome.message, welcome.node)
+            advice = OTHER_FEDERATION if welcome.code == WrongFederationError.code else ""
+            raise error_of(welcome.code, welcome.message + advice, welcome.node)
         return welcome.node
 
     async def run(self, tasks: TaskGroup, on_messages: Callable[[Sequence[Struct]], None]) -> None:

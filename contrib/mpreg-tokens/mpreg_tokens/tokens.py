@@ -12,7 +12,7 @@ from types import MappingProxyType
 from typing import Any
 
 from joserfc import jwt
-from joserfc.errors import ExpiredTokenError, JoseError, SecurityWarning
+from joserfc.errors import BadSignatureError, ExpiredTokenError, JoseError, SecurityWarning
 from joserfc.jwk import GuestProtocol, Key, OctKey
 
 from mpreg_client.errors import ConfigError, ForbiddenError, UnauthenticatedError
@@ -179,4 +179,6 @@ class Tokens:
 
 
 def _reason(error: Exception) -> str:
+    if isinstance(error, BadSignatureError):  # the library has no words for it
+        return "bad_signature: another key signed it, or it was changed; get a token of this federation"
     return (str(error) or type(error).__name__)[:200]

@@ -40,7 +40,7 @@ def test_a_client_that_can_never_connect_is_refused_when_it_is_made(hubs, option
 async def test_a_hub_of_another_federation_ends_the_wait(node):
     with anyio.fail_after(20):
         async with node("hub", "local", "us") as hub:
-            with pytest.raises(WrongFederationError) as caught:
+            with pytest.raises(WrongFederationError, match="not another; correct the client's option") as caught:
                 async with Client(hub.status().node.routing, federation="another", connect_timeout=60):
                     pass
     assert (caught.value.retryable, caught.value.definite) == (False, True)

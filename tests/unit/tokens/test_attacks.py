@@ -65,7 +65,7 @@ ATTACKS = {
     "the algorithm of another key": (signed(RSA, "RS256", [("kid", "ec")]), "requires 'RSA' key"),
     "a key of its own": (signed(STRANGER, head=[("jwk", STRANGER.as_dict(private=False))]), "bad_signature"),
     "the address of a key": (signed(STRANGER, head=[("jku", "http://127.0.0.1:1/keys")]), "bad_signature"),
-    "another key with a known id": (signed(STRANGER), "bad_signature"),
+    "another key with a known id": (signed(STRANGER), "bad_signature: another key signed it"),
     "an unknown key": (signed(head=[("kid", "other")]), "No key for kid: 'other'"),
     "a path as the key's id": (signed(head=[("kid", "../../../dev/null")]), "No key for kid"),
     "no key's id": (signed(head=[("kid", None)]), "kid"),
