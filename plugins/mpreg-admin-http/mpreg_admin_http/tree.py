@@ -16,7 +16,8 @@ def topology(node: NodeApi) -> dict[str, Json]:
 
     A node that left a pool may live in another one, which this node may not see. It is listed if it is known there.
     `children` is None if no summary tells how many a node has. `clusters` is how many clusters are below a hub, and
-    `failed` are the nodes that failed below it, as its summary tells.
+    `failed` are the nodes that failed below it, as its summary tells. If `is_member` is false, the node is in none of
+    this node's pools: its status is the last that came here, and may be old.
     """
     status, views, hubs = node.status(), node.members(), node.hubs()
     members = _best(views)
@@ -57,6 +58,7 @@ def _place(node: Member | HubView, summary: HubView | None) -> dict[str, Json]:
         "tier": node.tier,
         "region": node.region,
         "status": node.status,
+        "is_member": isinstance(node, Member),
         "draining": node.draining,
         "coordinates": msgspec.to_builtins(node.coordinates),
         "parent": node.parent,

@@ -30,8 +30,13 @@ def command(
 
 
 def read(node: NodeHttp) -> Answer:
-    """What the node knows itself, and what all hubs tell of their pools."""
-    return {**node.get("/api/topology"), "federation": node.get("/api/federation")["pools"]}
+    """What the node knows itself, and what all hubs tell of their pools. Only they know the nodes of other pools."""
+    known, pools = node.get("/api/topology"), node.get("/api/federation")["pools"]
+    told = members_of(pools)
+    for each in known["nodes"]:
+        if not each.get("is_member", True):
+            each["status"] = told[each["id"]]["status"] if each["id"] in told else "unknown"
+    return {**known, "federation": pools}
 
 
 def draw(answer: Answer) -> "Tree":

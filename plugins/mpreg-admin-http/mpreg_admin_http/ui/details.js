@@ -57,7 +57,7 @@ export class Details {
     const { latitude, longitude } = node.coordinates ?? {};
     const tags = Object.entries(member?.tags ?? {}).map(([name, value]) => `${name}=${value}`);
     return [
-      ["Status", [sign(node.state), ` ${STATES[node.state].word}, `, ago(node.since)]],
+      ["Status", [sign(node.state), ` ${STATES[node.state].word}`, ...(node.since == null ? [] : [", ", ago(node.since)])]],
       ["Tier", node.tier === "cluster" ? "cluster node" : `${node.tier} hub`],
       ["Region", node.region],
       ["Hub above it", node.parent && model.nodes.has(node.parent) ? this.#link(node.parent) : node.parent],
@@ -69,7 +69,7 @@ export class Details {
       ["Version", node.version],
       ["Place", node.coordinates ? `${latitude.toFixed(2)}, ${longitude.toFixed(2)}` : null],
       ["Tags", tags.join(", ")],
-      ["Seen by", [`${node.seenBy} in ${node.pool}`, ...(node.state === "unknown" ? [", ", ago(node.at)] : [])]],
+      ["Seen by", node.pool && [`${node.seenBy} in ${node.pool}`, ...(node.state === "unknown" ? [", ", ago(node.at)] : [])]],
     ];
   }
 

@@ -40,6 +40,11 @@ export function modelOf({ status, federation, doctor, topology, members }) {
       if (member.status !== "left" && (!held || isBetter(word, held))) nodes.set(member.id, word);
     }
   }
+  const unlisted = federation.pools.reduce((sum, pool) => sum + (pool.unlisted ?? 0), 0);
+  // Of some hubs, only the place is known. If pools are not listed whole, these hubs may be counted already.
+  for (const { id, tier, region, parent, coordinates, is_member: isMember } of unlisted ? [] : (topology.nodes ?? []))
+    if (isMember === false && !nodes.has(id) && !left.has(id))
+      nodes.set(id, { id, tier, region, parent, coordinates, state: "unknown" });
   const roots = link(nodes);
   return {
     me,
@@ -48,7 +53,7 @@ export function modelOf({ status, federation, doctor, topology, members }) {
     roots,
     federation: status.node.federation,
     findings: doctor.findings,
-    unlisted: federation.pools.reduce((sum, pool) => sum + (pool.unlisted ?? 0), 0),
+    unlisted,
     rtts: new Map(topology.edges.map((edge) => [edge.to, edge.rtt_ms])),
     details: new Map(members.members.map((member) => [member.id, member])),
     clusters: topology.clusters,

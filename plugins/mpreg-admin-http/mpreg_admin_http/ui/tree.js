@@ -113,7 +113,7 @@ function fill(element, row) {
     sign(row.state),
     el("b", {}, row.id),
     el("span", { class: "quiet" }, row.isMe ? `${place} · this page` : place),
-    row.state === "alive" ? null : el("span", { class: "state" }, `${STATES[row.state].word} `, ago(row.since)),
+    row.state === "alive" ? null : el("span", { class: "state" }, `${STATES[row.state].word} `, row.since == null ? null : ago(row.since)),
     row.size ? bar(row) : null,
   );
 }

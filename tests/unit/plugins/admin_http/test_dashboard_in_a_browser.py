@@ -10,6 +10,7 @@ from mpreg_core import (
     Coordinates,
     Decision,
     FindingView,
+    HubView,
     Identity,
     MemberChanged,
     PoolSeen,
@@ -95,6 +96,28 @@ def test_a_node_that_moved_is_shown_if_its_hub_is_silent_and_one_that_stopped_is
         page.open(running.url)
         page.wait("document.querySelectorAll('#tree [role=treeitem]').length > 0")
         assert sorted(names(page)) == ["a", "y"]
+
+
+def test_a_hub_of_which_only_the_place_is_known_is_not_known(node, served, page):
+    show(node, seen("b"))
+    node.hubs = lambda: [HubView("far", "regional", "us", "alive", False, None, None, None, None, (), ())]
+    with served() as running:
+        page.open(running.url)
+        page.wait("document.querySelectorAll('#tree [role=treeitem]').length")
+        assert "3 nodes: 1 not known, 2 alive" in page.text("#verdict")
+        page.run("document.querySelector('#tree .row.unknown').click()")
+        assert page.text("#details-body").split() == [
+            "Status",
+            "?",
+            "not",
+            "known",
+            "Tier",
+            "regional",
+            "hub",
+            "Region",
+            "us",
+        ]
+        assert page.complaints() == []
 
 
 def test_names_from_the_network_are_text(node, served, page):

@@ -1,0 +1,19 @@
+"""What the commands say of nodes in other pools, if hubs do not answer."""
+
+import time
+from types import SimpleNamespace
+
+from mpreg_cli import topology
+
+
+def pool(name, age_s, **members):
+    listed = [{"id": id, "status": status, "since": 0.0} for id, status in members.items()]
+    return {"id": name, "tier": name.partition(":")[0], "seen_by": "x", "at": time.time() - age_s, "members": listed}
+
+
+def test_a_node_of_another_pool_is_unknown_unless_a_fresh_pool_tells_of_it():
+    nodes = [{"id": id, "status": "alive", "is_member": id == "near"} for id in ("near", "fresh", "old", "untold")]
+    pools = [pool("regional:eu", 0, fresh="failed"), pool("global", 60, old="alive")]
+    answers = {"/api/topology": {"nodes": nodes}, "/api/federation": {"pools": pools}}
+    said = {each["id"]: each["status"] for each in topology.read(SimpleNamespace(get=answers.get))["nodes"]}
+    assert said == {"near": "alive", "fresh": "failed", "old": "unknown", "untold": "unknown"}
