@@ -12,7 +12,7 @@ from mpreg_client.limits import PATH_NODES_MAX
 from mpreg_core.contracts.events import RequestPassed
 from mpreg_core.features.memory import Memory
 from mpreg_core.features.requests.frames import Hop, ReplyFrame
-from mpreg_core.features.requests.pending import Pending, Way
+from mpreg_core.features.requests.pending import Pending
 from mpreg_core.node.state import NodeState
 from mpreg_core.node.without_pools import Seldom
 from mpreg_core.units import NS_PER_MS, NS_PER_S
@@ -60,7 +60,8 @@ class Notes:
         stay_ns = state.now_ns - pending.started_ns
         is_slow, is_followed = stay_ns >= SLOW_NS, frame.trace[-1:] in _SAMPLED
         if (is_slow or is_followed) and len(reply.hops) < PATH_NODES_MAX:
-            way = _way_of(pending, reply)
+            last = pending.ways[-1] if pending.ways else pending.failed  # None: the request is still here
+            way = pending.way_to(reply.hops[-1].node if reply.hops else "") or last  # by which the answer came
             before_ns = way.sent_ns - pending.started_ns if way is not None else 0
             to = way.to if way is not None else ""
             hop = Hop(state.id, stay_ns // 1000, before_ns // 1000, others, state.lag_ns // 1000, to)
@@ -77,8 +78,3 @@ class Notes:
         if is_followed and not is_own and (pending.previous is not None or pending.host):
             state.notify("", RequestPassed(frame.service, reply.code or "ok", stay_ns, frame.trace))
         return reply
-
-
-def _way_of(pending: Pending, reply: ReplyFrame) -> Way | None:
-    """The way by which the answer came, else the last one. None: the request never got away from here."""
-    return pending.way_to(reply.hops[-1].node if reply.hops else "") or (pending.ways[-1] if pending.ways else None)

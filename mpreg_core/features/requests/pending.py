@@ -43,7 +43,7 @@ class Pending(Struct):
 
     If there is no answer `hedge_ms` after it was sent, that is at `hedge_ns`, it goes a second way as well; 0 = never.
     While it is held, `why` says why there is no way; `holds` counts; `is_known` says that it is known where to. `doubt`
-    is how a way ended on which a handler may have begun, or empty.
+    is how a way ended on which a handler may have begun, or empty. `failed` is the last way that failed since a hold.
     """
 
     frame: RequestFrame
@@ -60,12 +60,13 @@ class Pending(Struct):
     why: str = ""
     holds: int = 0
     is_known: bool = False
+    failed: Way | None = None
 
     def close(self, way: Way, reply: ReplyFrame) -> bool:
         """A way failed. True if it was the last one."""
         if reply.delivered and not self.doubt:
             self.doubt = reply.message or reply.code
-        self.ways = tuple([each for each in self.ways if each is not way])
+        self.ways, self.failed = tuple([each for each in self.ways if each is not way]), way
         return not self.ways
 
     def way_to(self, node: NodeId) -> Way | None:

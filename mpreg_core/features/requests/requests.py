@@ -341,7 +341,7 @@ class Requests(Feature):
         wait_ns = None if is_final else self._holding.wait_ns(pending)
         if wait_ns is None:
             return False
-        pending.why, pending.holds, pending.tried = why, pending.holds + 1, frozenset()
+        pending.why, pending.holds, pending.tried, pending.failed = why, pending.holds + 1, frozenset(), None
         self._room.look_at(pending, self._state.now_ns + wait_ns)
         return True
 

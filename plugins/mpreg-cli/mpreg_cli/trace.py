@@ -76,7 +76,7 @@ def draw(trace: Answer) -> "RenderableType":
     summary = {
         "outcome": outcome(trace),
         "took": _millis(trace["seconds"]),
-        "longest part": longest(trace["hops"]),
+        "longest part": longest(trace),
     }
     return stack(facts(summary), rows)
 
@@ -87,10 +87,13 @@ def outcome(trace: Answer) -> str:
     return f"answered by {where}" if trace["outcome"] == "ok" else f"{trace['outcome']} ({where}): {trace['message']}"
 
 
-def longest(hops: list[Answer]) -> str:
+def longest(trace: Answer) -> str:
     """The part of the way that took most of the time, in words; `-` if no node told."""
+    hops = trace["hops"]
     parts = [(hop["here_seconds"], f"at {hop['node']}") for hop in hops]
     parts += [(hop["way_seconds"], f"between {before['node']} and {hop['node']}") for before, hop in pairwise(hops)]
+    if len(hops) > 1 and hops[-2]["node"] == trace["where"]:  # nobody knows whether it was the line or the node
+        parts[-1] = (hops[-1]["way_seconds"], f"without an answer from {hops[-1]['node']}")
     most, where = max(((took, where) for took, where in parts if took is not None), default=(None, ""))
     return f"{_millis(most)} {where}".rstrip()
 
@@ -108,7 +111,7 @@ def draw_past(answer: Answer) -> "RenderableType":
                 _millis(each["seconds"]),
                 each["times"],
                 outcome(each),
-                longest(each["hops"]),
+                longest(each),
             )
             for each in answer["traces"]
         ),

@@ -76,13 +76,19 @@ class Endings:
 
 
 def trace_of(past: Past) -> TraceView:
-    """What each hop took. Only times of one clock are compared, because the clocks of two nodes differ."""
+    """What each hop took. Only times of one clock are compared, because the clocks of two nodes differ.
+
+    If the last node handed the request on and got no answer, the silent node is a hop, too.
+    """
     reply = past.reply
     noted = {hop.node: hop for hop in reply.hops}
     hops: list[HopView] = []
     before: Hop | None = None
-    for place, node in enumerate(reply.path):
-        hop, is_last = noted.get(node), place == len(reply.path) - 1
+    path = reply.path
+    if path and (last := noted.get(path[-1])) is not None and last.to and last.to not in path:
+        path = (*path, last.to)
+    for place, node in enumerate(path):
+        hop, is_last = noted.get(node), place == len(path) - 1
         way_us = None if before is None else before.stay_us - before.before_us - (hop.stay_us if hop else 0)
         way_s = None if way_us is None else max(0, way_us) / US_PER_S
         if hop is None:

@@ -1,7 +1,9 @@
 """What nodes note of a request on its way, and which requests a node keeps."""
 
 import pytest
+from msgspec import to_builtins
 
+from mpreg_cli.trace import longest
 from mpreg_core.contracts.events import RequestPassed
 from mpreg_core.features.requests import notes
 from mpreg_core.features.requests.notes import Past
@@ -99,3 +101,24 @@ def test_a_request_that_waited_for_a_way_waited_here(desk):
     ((_, reply),) = desk.hears(other, id)
     (hop,) = reply.hops
     assert (hop.node, hop.stay_us, hop.before_us) == ("l-us-1", 40_000, 30_000)
+
+
+def test_the_node_that_does_not_answer_is_the_last_hop_and_has_the_wait(desk):
+    _, silent, _ = desk.asks(trace=FOLLOWED)
+    ((_, reply),) = desk.later(1000)
+    trace = trace_of(Past("pay", 0, 1000 * NS_PER_MS, reply))
+    assert [(hop.node, hop.way_seconds, hop.here_seconds) for hop in trace.hops] == [
+        ("l-us-1", None, 0.0),
+        (silent, 1.0, None),
+    ]
+    assert longest(to_builtins(trace)) == f"1000 ms without an answer from {silent}"
+
+
+def test_earlier_tries_are_no_part_of_the_last_way_if_that_fails_too(desk):
+    id, first, other = desk.asks(trace=FOLLOWED)
+    desk.now_ns += 30 * NS_PER_MS
+    desk.hears(first, id, "unavailable", delivered=False)
+    desk.now_ns += 10 * NS_PER_MS
+    ((_, reply),) = desk.hears(other, id, "unavailable")
+    (hop,) = reply.hops
+    assert (hop.stay_us, hop.before_us, hop.to) == (40_000, 30_000, other)
