@@ -1,6 +1,6 @@
 """Where services are, as one node knows."""
 
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Sequence
 
 from msgspec import structs
 
@@ -10,6 +10,7 @@ from mpreg_core.features.core import NodeCore
 from mpreg_core.features.registry.selection import Caller
 from mpreg_core.features.requests.locating import beginning
 from mpreg_core.ids import LOWER_POOL, ClusterId, NodeId
+from mpreg_core.units import seconds
 
 HUBS_ASKED_MAX = 8
 OUTSIDE = "in no region of its failover policy"
@@ -23,11 +24,15 @@ def discover_here(
     They come in the order in which requests from here try them, unless `near` names another place. `told` are the
     clusters that the hub of a cluster node knows, in the hub's order.
     """
-    known, notes = _known(core, service)
-    for cluster in told:
-        known.setdefault(cluster.id, cluster)
+    known, notes, tellers = _known(core, service)
+    known.update((cluster.id, cluster) for cluster in told if cluster.id not in known)
+
+    def noted(each: Candidate) -> Candidate:
+        why = f"{notes[each.cluster]}, {each.why}" if each.cluster in notes else each.why
+        return structs.replace(each, why=why, age_seconds=_age_s(core, tellers.get(each.cluster, "")))
+
     if near is not None:
-        return _noted(Caller(near).rank(service, known.values(), limit), notes)
+        return [*map(noted, Caller(near).rank(service, known.values(), limit))]
     state, locating = core.state, core.requests.locating
     order = locating.order(service, state.settings.region)
     policy = locating.failover(beginning(state.id, service))
@@ -41,14 +46,15 @@ def discover_here(
     for candidate in order([known[name] for name in lost if name in known]):
         why = f"no way leads there now, last known as {candidate.status}"
         found.append(structs.replace(candidate, status="unknown", why=why))
-    return _noted(found[:limit], notes)
+    return [*map(noted, found[:limit])]
 
 
-def _noted(found: Iterable[Candidate], notes: Mapping[ClusterId, str]) -> list[Candidate]:
-    return [
-        structs.replace(each, why=f"{notes[each.cluster]}, {each.why}") if each.cluster in notes else each
-        for each in found
-    ]
+def _age_s(core: NodeCore, teller: NodeId) -> float | None:
+    """How long ago this node heard a teller. If that is in no pool here, its word comes by the hub above."""
+    state = core.state
+    by = teller if state.member(teller) is not None else state.parent or ""
+    heard_ns = max((entry.heard_ns for stack in state.lowest_first() if (entry := stack.table.get(by))), default=-1)
+    return 0.0 if teller == state.id else None if heard_ns < 0 else round(seconds(state.now_ns - heard_ns), 3)
 
 
 def _turns(
@@ -85,14 +91,15 @@ def named(services: Collection[str]) -> tuple[str, ...]:
 
 def clusters_serving(core: NodeCore, service: str, near: Coordinates | None, limit: int) -> list[Cluster]:
     """The clusters that `discover_here` would name, if a way leads there."""
-    known, _ = _known(core, service)
+    known, *_ = _known(core, service)
     return [known[each.cluster] for each in discover_here(core, service, near, limit) if each.status != "unknown"]
 
 
-def _known(core: NodeCore, service: str) -> tuple[dict[str, Cluster], dict[str, str]]:
-    """Clusters by id; and of those that stand for others in a hub's summary, for how many."""
+def _known(core: NodeCore, service: str) -> tuple[dict[str, Cluster], dict[str, str], dict[str, NodeId]]:
+    """Clusters by id; of those that stand for others in a hub's summary, for how many; and who tells of each."""
     known: dict[str, Cluster] = {each.id: each for each in core.registry.clusters() if service in each.services}
     summed_up: dict[str, str] = {}
+    tellers = {name: name if each.node == name else core.state.id for name, each in known.items()}
     for hub in core.state.summaries().values():
         line = hub.services.services.get(service) if hub.services is not None and hub.is_present else None
         if line is None:
@@ -101,11 +108,11 @@ def _known(core: NodeCore, service: str) -> tuple[dict[str, Cluster], dict[str, 
         for offer in offers:
             if offer is None or offer.id in known:
                 continue
-            known[offer.id] = offer
+            known[offer.id], tellers[offer.id] = offer, hub.hub
             if line.clusters > len(offers):
                 where = f" in {offer.region}" if line.elsewhere else ""
                 summed_up[offer.id] = f"best{where} of {line.clusters} below {hub.hub}"
-    return known, summed_up
+    return known, summed_up, tellers
 
 
 def may_know(core: NodeCore, service: str, *, below: bool) -> list[NodeId]:

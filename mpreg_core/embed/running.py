@@ -343,21 +343,18 @@ class RunningNode(Federation, Operated):
         """Discover; `down` asks nobody above, as whoever asks is there."""
         core = self._core
         told = await self._told_by_hub(service, near, limit) if core.state.lower is None and not down else []
-        found = discover_here(core, service, near, limit, told)
-        if found:
+        if found := discover_here(core, service, near, limit, told):
             return found
         for hub in may_know(core, service, below=down):
             with suppress(RequestError, NotFoundError):  # it may not have it after all, or be gone
                 below = DiscoverCall(service, near, limit, True)
                 if found := await self.commands.ask(hub, DISCOVER, below, list[Candidate], idempotent=True):
                     return found
-        if down or core.state.parent is None:
-            return []
-        try:
-            above = DiscoverCall(service, near, limit)
-            return await self.commands.ask(core.state.parent, DISCOVER, above, list[Candidate], idempotent=True)
-        except NotFoundError:
-            return []
+        if not down and core.state.parent is not None:
+            with suppress(NotFoundError):
+                above = DiscoverCall(service, near, limit)
+                return await self.commands.ask(core.state.parent, DISCOVER, above, list[Candidate], idempotent=True)
+        return []
 
     async def _told_by_hub(self, service: str, near: Coordinates | None, limit: int) -> Sequence[Cluster]:
         """What the hub of a cluster node knows: nobody else in the pool hears of the clusters registered there."""

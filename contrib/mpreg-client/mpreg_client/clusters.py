@@ -84,6 +84,10 @@ class Candidate(Struct, frozen=True):
 
     `status` is the cluster's status. It is `unknown` if no way leads there now: then the other fields have what was
     known last.
+
+    `age_seconds` is how long ago the asked node last heard from the node that vouches for the cluster. That is the
+    member that serves, or the hub that tells of it. It is 0 for what the node has itself, and may be a second too high.
+    It is None if the node never heard that one directly.
     """
 
     service: str
@@ -97,3 +101,4 @@ class Candidate(Struct, frozen=True):
     rtt_ms: float | None
     endpoints: tuple[str, ...]
     why: str
+    age_seconds: float | None = None

@@ -5,7 +5,7 @@ from typing import Annotated
 import typer
 
 from mpreg_cli import completing
-from mpreg_cli.drawing import Rows, millis
+from mpreg_cli.drawing import Rows, duration, millis
 from mpreg_cli.http import Answer, NodeHttp
 from mpreg_cli.options import API_URL, ApiOption, TokenOption, place
 from mpreg_cli.output import Asked
@@ -82,7 +82,7 @@ def draw_names(answer: Answer) -> Rows:
 def draw(answer: Answer) -> Rows:
     """A row per candidate."""
     return Rows(
-        ("CLUSTER", "STATUS", "REGION", "HUB", "LOAD", "DISTANCE", "RTT", "WHY"),
+        ("CLUSTER", "STATUS", "REGION", "HUB", "LOAD", "DISTANCE", "RTT", "AGE", "WHY"),
         (
             (
                 found["cluster"] or found.get("node"),
@@ -92,11 +92,12 @@ def draw(answer: Answer) -> Rows:
                 f"{found['load']:.2f}",
                 "-" if found.get("distance_km") is None else f"{found['distance_km']:.0f} km",
                 millis(found.get("rtt_ms")),
+                "-" if found.get("age_seconds") is None else duration(found["age_seconds"]),
                 found["why"],
             )
             for found in answer["candidates"]
         ),
-        right=("LOAD", "DISTANCE", "RTT"),
+        right=("LOAD", "DISTANCE", "RTT", "AGE"),
         fold=("WHY",),
         drop=("DISTANCE", "RTT", "LOAD", "REGION"),
     )

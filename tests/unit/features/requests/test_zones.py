@@ -45,3 +45,15 @@ def test_discover_says_which_are_in_this_zone(fed):
     assert [(each.cluster, "not in this zone" in each.why) for each in found] == [("c-b", False), ("c-a", True)]
     found = discover_here(fed.world.nodes["r"].core, "pay", None, 10)
     assert all("zone" not in each.why for each in found), "r is in none"
+
+
+def test_discover_says_how_long_ago_this_node_heard_whoever_vouches_for_a_cluster(fed):
+    def ages(at):
+        return {each.cluster: each.age_seconds for each in discover_here(fed.world.nodes[at].core, "pay", None, 10)}
+
+    assert ages("c-b")["c-b"] == 0
+    assert max(ages("l-b").values()) < 3
+    fed.world.network.block("c-b", "l-b")
+    fed.world.network.block("l-b", "c-b")
+    fed.world.run(4)
+    assert ages("l-b")["c-b"] >= 3 > ages("l-b")["c-a"]

@@ -182,7 +182,7 @@ PICTURES = {
             "candidates": [
                 {
                     "cluster": "shop-eu", "node": "", "status": "healthy", "region": "eu", "hub": "hub-a", "load": 0.25,
-                    "distance_km": 341.4, "rtt_ms": None, "why": "healthy, load 0.25, 341 km away",
+                    "distance_km": 341.4, "rtt_ms": None, "why": "healthy, load 0.25, 341 km away", "age_seconds": 4.2,
                 },
             ]
         },
@@ -351,9 +351,9 @@ alternatives  hub-b
 why           the hub knows the way
 """,
     "discover": """\
-CLUSTER  STATUS   REGION  HUB    LOAD  DISTANCE  RTT  WHY
-shop-eu  healthy  eu      hub-a  0.25    341 km    -  healthy, load 0.25, 341 km
-                                                      away
+CLUSTER  STATUS   REGION  HUB    LOAD  DISTANCE  RTT  AGE  WHY
+shop-eu  healthy  eu      hub-a  0.25    341 km    -   4s  healthy, load 0.25,
+                                                           341 km away
 """,
     "locks": """\
 NAME             KIND  HOLDER     TOKEN  SINCE  WAITING         POOL
