@@ -31,6 +31,22 @@ def members_of(pools: Sequence[Answer]) -> dict[str, Answer]:
     return {name: member for name, member in found.items() if member["status"] != "left"}
 
 
+def moved_from(pools: Sequence[Answer]) -> set[tuple[str, str]]:
+    """Pool and member, if the pool's hub does not answer, and another pool of that tier had the member later."""
+    last_at = {
+        (pool["tier"], member["id"]): pool["at"]
+        for pool in sorted(pools, key=lambda pool: pool["at"])
+        for member in pool["members"]
+        if member["status"] in ("alive", "suspect")
+    }
+    return {
+        (pool["id"], member["id"])
+        for pool in filter(is_old, pools)
+        for member in pool["members"]
+        if last_at.get((pool["tier"], member["id"]), 0.0) > pool["at"]
+    }
+
+
 def _rank(member: Answer) -> tuple[int, float]:
     """The best status is the lowest. Of the pools that a node left, the last one counts."""
     return _STATUSES.index(member["status"]), -member["since"] if member["status"] == "left" else 0.0

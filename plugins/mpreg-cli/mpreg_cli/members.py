@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from mpreg_cli.drawing import Rows, age, millis, stack, standing
-from mpreg_cli.federation import is_old, unknown_since
+from mpreg_cli.federation import is_old, moved_from, unknown_since
 from mpreg_cli.http import Answer
 from mpreg_cli.options import API_URL, ApiOption, MemberStatus, TokenOption
 from mpreg_cli.output import Asked
@@ -82,11 +82,13 @@ def everybody(seen: Sequence[Answer], pool: str | None, status: str | None) -> A
             f"not_found: this node knows no pool {pool!r}; `mpreg members --federation` lists the members of all pools"
         )
     pools = [each for each in seen if pool in (None, each["id"])]
+    moved = moved_from(seen)
     members = [
         {**member, "pool": each["id"], "seen_by": each["seen_by"], "at": each["at"]}
         | (unknown_since(each) if is_old(each) else {})
         for each in pools
         for member in each["members"]
+        if (each["id"], member["id"]) not in moved
     ]
     return {"members": having(status, members), "unlisted": sum(each.get("unlisted", 0) for each in pools)}
 

@@ -117,13 +117,13 @@ PICTURES = {
     "members of all pools": (
         lambda pools: members.draw_federation(members.everybody(pools, None, None)),
         [
-            {"id": "regional:us", "seen_by": "hub-us", "at": NOW, "unlisted": 7, "members": [
+            {"id": "regional:us", "tier": "regional", "seen_by": "hub-us", "at": NOW, "unlisted": 7, "members": [
                 {"id": "hub-us", "parent": "world", "tier": "regional", "region": "us", "status": "alive",
                  "since": NOW},
                 {"id": "hub-b", "parent": "hub-us", "tier": "local", "region": "us", "status": "failed",
                  "since": NOW - 80},
             ]},
-            {"id": "local:hub-b", "seen_by": "hub-b", "at": NOW - 75, "members": [
+            {"id": "local:hub-b", "tier": "local", "seen_by": "hub-b", "at": NOW - 75, "members": [
                 {"id": "n9", "parent": "hub-b", "tier": "cluster", "region": "us", "status": "alive",
                  "since": NOW - 99},
             ]},

@@ -3,7 +3,7 @@
 import time
 from types import SimpleNamespace
 
-from mpreg_cli import topology
+from mpreg_cli import members, topology
 
 
 def pool(name, age_s, **members):
@@ -17,3 +17,17 @@ def test_a_node_of_another_pool_is_unknown_unless_a_fresh_pool_tells_of_it():
     answers = {"/api/topology": {"nodes": nodes}, "/api/federation": {"pools": pools}}
     said = {each["id"]: each["status"] for each in topology.read(SimpleNamespace(get=answers.get))["nodes"]}
     assert said == {"near": "alive", "fresh": "failed", "old": "unknown", "untold": "unknown"}
+
+
+def test_a_node_that_moved_is_not_listed_in_the_pool_of_its_dead_hub():
+    pools = [
+        pool("regional:eu", 0, dead="failed", new="alive"),
+        pool("local:dead", 60, dead="alive", moved="alive", lost="alive"),
+        pool("local:new", 0, moved="alive", lost="left"),
+    ]
+
+    def rows(name):
+        return [(each["id"], each["status"]) for each in members.everybody(pools, name, None)["members"]]
+
+    assert rows("local:dead") == [("dead", "unknown"), ("lost", "unknown")]
+    assert [status for id, status in rows(None) if id == "moved"] == ["alive"]
