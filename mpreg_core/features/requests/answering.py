@@ -1,7 +1,7 @@
 """How an answer goes back to the caller at this node, or to the node that handed the request on."""
 
 from mpreg_client.wire.endings import ERRORS, HANDLER_FAILED, NO_ROOM
-from mpreg_client.wire.services import WAITS
+from mpreg_client.wire.services import UNCOUNTED
 from mpreg_core.contracts.events import RequestDone
 from mpreg_core.features.requests.frames import ReplyFrame
 from mpreg_core.features.requests.pending import Outcome, Pending, refusal
@@ -22,7 +22,7 @@ def give(state: NodeState, pending: Pending, reply: ReplyFrame) -> None:
         outcome = reply.code or "ok"
         if reply.code and reply.code not in ERRORS:  # a handler may invent codes, and metrics keep each for ever
             outcome = HANDLER_FAILED.code
-        if pending.frame.service not in WAITS:
+        if pending.frame.service not in UNCOUNTED:
             state.count("mpreg_requests_total", outcome=outcome)
             state.emit(None, RequestDone(pending.frame.service, outcome, len(reply.path) - 1, duration_ns))
         pending.answer(Outcome(reply, duration_ns))

@@ -15,7 +15,7 @@ from mpreg_client.limits import ERROR_CHARACTERS_MAX, HOPS_MAX, REQUEST_TIMEOUT_
 from mpreg_client.names import INTERNAL, Endpoint
 from mpreg_client.wire import endings
 from mpreg_client.wire.codec import Envelope, MessageDecoder
-from mpreg_client.wire.services import WAITS
+from mpreg_client.wire.services import UNCOUNTED, WAITS
 from mpreg_core.contracts.events import ClusterChanged, MemberChanged, PoolJoined, PoolLeft
 from mpreg_core.features.memory import Memory
 from mpreg_core.features.requests.answering import give, no_room, send_back, size_of
@@ -135,7 +135,8 @@ class Requests(Feature):
         """The caller here waits no longer. What was handed on or runs is called off; it may have taken effect."""
         pending = self._room.get(request_id)
         if pending is not None:
-            self._state.count("mpreg_requests_total", outcome="cancelled")
+            if pending.frame.service not in UNCOUNTED:
+                self._state.count("mpreg_requests_total", outcome="cancelled")
             self._call_off(pending)
 
     def on_cancel(self, source: NodeId, cancel: CancelFrame) -> None:

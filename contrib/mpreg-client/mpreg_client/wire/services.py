@@ -28,6 +28,9 @@ WORK = "mpreg.queues.work"
 WAITS = frozenset((EVENTS, TAKE, WATCH, WORK))
 """They answer when there is news. So the time that they take says nothing about a node, and no metric has it."""
 
+UNCOUNTED = WAITS | {"mpreg.operations.overview", "mpreg.operations.ended"}
+"""These are no traffic. With the last two, nodes ask each other while an operator looks at the federation."""
+
 
 class ProposeCall(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True):
     """Propose in the pool of a scope that the asked node is in."""

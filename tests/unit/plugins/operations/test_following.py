@@ -39,3 +39,14 @@ async def test_what_cannot_begin_is_an_error(above):
     with pytest.raises(InvalidInputError, match="expected a timeout over 0"):
         await above.trace("hangs", None, timeout=0)
     assert above.traces() == []
+
+
+async def test_looking_at_the_federation_is_no_traffic(above):
+    def counted():
+        return sum(value for (name, _), value in above.counters().items() if name == "mpreg_requests_total")
+
+    before = counted()
+    assert len(await above.federation()) == 3
+    assert counted() == before
+    await above.trace("hangs", None, timeout=0.2)
+    assert counted() == before + 1, "the request itself, and not the question how it ended"
