@@ -26,7 +26,7 @@ _COLOURS = {logging.WARNING: "33", logging.ERROR: "31", logging.CRITICAL: "1;31"
 _DIM = "2"
 
 _SAID = frozenset(("event", "node", "pool", "check", "service"))
-"""If a line tells an event of mpreg, its sentence says all this, so people do not need the fields."""
+"""If a line tells an event of mpreg, its sentence says all this, so people at a terminal do not need the fields."""
 
 SAME_MAX = 5
 SAME_S = 60.0
@@ -58,6 +58,12 @@ def trace_id() -> str:
     trace = sys.modules.get("opentelemetry.trace")
     context = trace.get_current_span().get_span_context() if trace is not None else None
     return f"{context.trace_id:032x}" if context is not None and context.is_valid else ""
+
+
+def all_fields(record: logging.LogRecord, node: str) -> dict[str, object]:
+    """The extra fields, with the node of this process and the current trace unless the record names others."""
+    around = {"node": node, "trace_id": trace_id()}
+    return {**{name: value for name, value in around.items() if value}, **extra_fields(record)}
 
 
 class Repeated(logging.Filter):
@@ -92,7 +98,7 @@ class JsonFormatter(logging.Formatter):
 
     def __init__(self, node: str = "") -> None:
         super().__init__()
-        self._always = {"node": node} if node else {}
+        self._node = node
 
     def format(self, record: logging.LogRecord) -> str:
         """Encode a record. An extra field that is called like one of ours gives way; what JSON lacks is its text."""
@@ -103,8 +109,7 @@ class JsonFormatter(logging.Formatter):
             "logger": record.name,
             "message": record.getMessage(),
         }
-        fields = {**self._always, **({"trace_id": trace} if (trace := trace_id()) else {}), **extra_fields(record)}
-        line.update((name, value) for name, value in fields.items() if name not in line)
+        line.update((name, value) for name, value in all_fields(record, self._node).items() if name not in line)
         if record.exc_info:
             line["exception"] = self.formatException(record.exc_info)
         try:
@@ -114,17 +119,21 @@ class JsonFormatter(logging.Formatter):
 
 
 class ConsoleFormatter(logging.Formatter):
-    """`2026-12-03 12:03:55  WARNING   mpreg.node  member failed  node=a1`, in local time. A traceback is indented."""
+    """`2026-12-03 12:03:55  WARNING   mpreg.node  member failed  node=a1`, in local time. A traceback is indented.
 
-    def __init__(self, *, colour: bool) -> None:
+    Unless it is `calm`, a line has all fields of a JSON line, because people search a file for them.
+    """
+
+    def __init__(self, *, colour: bool, calm: bool = True, node: str = "") -> None:
         super().__init__(datefmt="%Y-%m-%d %H:%M:%S")
-        self._colour = colour
+        self._colour, self._calm, self._node = colour, calm, node
 
     def format(self, record: logging.LogRecord) -> str:
         """Lay out a record. A level of INFO goes without saying, so that trouble stands out."""
         level = "" if record.levelno == logging.INFO else record.levelname
-        said = _SAID if hasattr(record, "event") and record.name.startswith("mpreg.") else ()
-        fields = " ".join(f"{name}={value}" for name, value in extra_fields(record).items() if name not in said)
+        said = _SAID if self._calm and hasattr(record, "event") and record.name.startswith("mpreg.") else ()
+        known = extra_fields(record) if self._calm else all_fields(record, self._node)
+        fields = " ".join(f"{name}={value}" for name, value in known.items() if name not in said)
         parts = [
             self._paint(self.formatTime(record, self.datefmt), _DIM),
             self._paint(f"{level:8}", _COLOURS.get(record.levelno, _DIM)) if level else "",
@@ -145,11 +154,12 @@ class ConsoleFormatter(logging.Formatter):
 def configure(level: str, style: LogFormat, stream: IO[str], node: str = "") -> None:
     """Send everything of `level` (DEBUG, INFO, WARNING ...) and above to `stream`; replaces what was configured.
 
-    `node` is the one that runs in this process. Colour only where the stream is a terminal. Raises `ValueError` on an
+    `node` is the one that runs in this process. Only a terminal gets colour and calm lines. Raises `ValueError` on an
     unknown level.
     """
     handler = logging.StreamHandler(stream)
-    handler.setFormatter(JsonFormatter(node) if style == "json" else ConsoleFormatter(colour=stream.isatty()))
+    console = ConsoleFormatter(colour=stream.isatty(), calm=stream.isatty(), node=node)
+    handler.setFormatter(JsonFormatter(node) if style == "json" else console)
     handler.addFilter(Repeated())
     root = logging.getLogger()
     root.setLevel(level.upper())

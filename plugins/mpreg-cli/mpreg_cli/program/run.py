@@ -117,7 +117,9 @@ def raise_file_limit() -> None:
     try:
         resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
     except (OSError, ValueError):  # macOS claims no limit and takes none above the kernel's own
-        logging.getLogger("mpreg.run").debug("the limit of open files stays at %d", soft)
+        logging.getLogger("mpreg.run").debug(
+            "the limit of open files stays at %d", soft, extra={"event": "FilesLimited"}
+        )
 
 
 def has_uvloop() -> bool:
@@ -144,11 +146,13 @@ async def _main(
             gc.enable()
             listening = ", ".join(f"{plane} {endpoint}" for plane, endpoint in sorted(runner.endpoints.items()))
             served = "".join(f", {name} {endpoint}" for name, endpoint in sorted(runner.served.items()))
-            log.info("node %s (%s) listens: %s%s", config.node.id, config.node.hub_tier, listening, served)
+            told = (config.node.id, config.node.hub_tier, listening, served)
+            log.info("node %s (%s) listens: %s%s", *told, extra={"event": "Listening"})
             if config.node.data_dir is None:
                 log.info(
                     "values are in memory only, and a pool decides nothing more if most of its voters restart at once; "
-                    "set node.data_dir to keep all on disk"
+                    "set node.data_dir to keep all on disk",
+                    extra={"event": "MemoryOnly"},
                 )
             notify("READY=1")
             async with anyio.create_task_group() as tasks:
@@ -169,7 +173,7 @@ async def _main(
                             # what is still written has to go somewhere, or the exit code is 120
                             os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stderr.fileno())
                         _on_signal(_at_once)
-                        log.info("got %s: draining", signal.Signals(number).name)
+                        log.info("got %s: draining", signal.Signals(number).name, extra={"event": "Signalled"})
                         tasks.cancel_scope.cancel()
 
                 tasks.start_soon(until_signal)
@@ -178,7 +182,7 @@ async def _main(
                 await anyio.sleep(LATE_S)
                 tasks.cancel_scope.cancel()
             notify("STOPPING=1")
-    log.info("node %s stopped", config.node.id)
+    log.info("node %s stopped", config.node.id, extra={"event": "Stopped"})
     return DONE
 
 
