@@ -6,11 +6,14 @@ whatever goes wrong, there are just no names.
 
 import os
 import re
+import time
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 
 import typer
 
-from mpreg_cli.http import API_URL, Answer, NodeHttp
+from mpreg_cli.federation import members_of
+from mpreg_cli.http import API_URL, Answer, NodeHttp, Refused, Unreachable
 
 ANSWER_S = 0.7
 NAMES_MAX = 100
@@ -45,7 +48,13 @@ def _get(node: NodeHttp, path: str) -> Answer:
 
 
 def _nodes(node: NodeHttp, ctx: typer.Context, incomplete: str) -> Iterable[str]:
-    return [each["id"] for each in _get(node, "/api/topology")["nodes"]]
+    """Those that the node knows itself; and those of all pools, if the hubs tell of them in the time that is left."""
+    until = time.monotonic() + ANSWER_S
+    found = [each["id"] for each in _get(node, "/api/topology")["nodes"]]
+    if (left_s := until - time.monotonic()) > 0:
+        with suppress(Refused, Unreachable):
+            found += members_of(node.get("/api/federation", timeout_s=left_s)["pools"])
+    return found
 
 
 def _services(node: NodeHttp, ctx: typer.Context, incomplete: str) -> Iterable[str]:

@@ -7,6 +7,7 @@ import pytest
 from typer.testing import CliRunner
 
 from mpreg_cli import completing
+from mpreg_cli.http import NodeHttp, Unreachable
 from mpreg_cli.program.main import app
 
 
@@ -55,3 +56,18 @@ def test_without_an_answer_there_are_no_names_soon(monkeypatch):
         assert time.monotonic() - begun < completing.ANSWER_S + 5
     monkeypatch.setenv("MPREG_API", "no address")
     assert completed("mpreg state get k") == []
+
+
+@pytest.mark.parametrize(("hubs_answer", "names"), [(True, ["far", "near"]), (False, ["near"])])
+def test_nodes_of_other_pools_are_completed_if_the_hubs_answer_in_time(hubs_answer, names, monkeypatch):
+    def call(self, method, path, *, timeout_s, **query):
+        assert timeout_s <= completing.ANSWER_S
+        if path == "/api/topology":
+            return {"nodes": [{"id": "near"}]}
+        if not hubs_answer:
+            raise Unreachable("no answer in time")
+        return {"pools": [{"at": time.time(), "members": [{"id": "far", "status": "alive"}]}]}
+
+    monkeypatch.setattr(completing, "ANSWER_S", 3.0)
+    monkeypatch.setattr(NodeHttp, "call", call)
+    assert completed("mpreg request mpreg.echo 1 --target ") == names
