@@ -27,7 +27,7 @@ for an answer, and one line for each event of a stream. `--output table` and `--
 Commands that ask a node go to `http://127.0.0.1:8080`, or to the address in `--api` or `MPREG_API`. They send the
 token in `--token` or `MPREG_TOKEN`. `--watch` repeats a command that reads, every 2 s or as often as you say, until
 Ctrl-C. `mpreg --install-completion` sets up completion for your shell, also of the names that the node knows.
-Nodes of other pools are completed if their hubs answer at once.
+Nodes of other pools are completed if their hubs answer at once. Each `--help` has an example.
 
 Values on the command line are JSON if they can be read as JSON, else texts: `5` is a number, `"5"` and `five` are
 texts. Write `--` before a value that begins with `-`.

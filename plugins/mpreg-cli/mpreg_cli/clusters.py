@@ -16,7 +16,10 @@ from mpreg_cli.program.options import OutputOption, VerbCommand
 from mpreg_cli.reading import show
 from mpreg_cli.watching import WatchCommand, WatchOption
 
-app = group("Register, list and remove application clusters.")
+app = group(
+    "Register, list and remove application clusters.",
+    "mpreg clusters register shop-eu --service pay --endpoint http://10.0.0.7/",
+)
 
 IdArgument = Annotated[
     str,

@@ -10,7 +10,9 @@ from mpreg_cli.program.exits import REFUSED, fail
 from mpreg_cli.program.groups import group
 from mpreg_cli.program.options import VerbCommand
 
-app = group("Make, change and compare the keys that all nodes of a federation have. No node is asked.")
+app = group(
+    "Make, change and compare the keys that all nodes of a federation have. No node is asked.", "mpreg keys generate"
+)
 
 KEY_BYTES = 32
 

@@ -29,7 +29,7 @@ PoolOption = Annotated[
 OWN = 0o600
 """A recording has the keys of the federation: only its owner may read it."""
 
-app = group("Save what nodes heard in their latest minutes.")
+app = group("Save what nodes heard in their latest minutes.", "mpreg record save incident.rec")
 
 
 @app.command(cls=VerbCommand)

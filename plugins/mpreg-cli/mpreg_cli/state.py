@@ -20,7 +20,7 @@ from mpreg_cli.watching import WatchCommand, WatchOption
 if TYPE_CHECKING:
     from rich.table import Table
 
-app = group("Read, write, list and watch replicated keys.")
+app = group("Read, write, list and watch replicated keys.", "mpreg state get limits/eu")
 
 KeyArgument = Annotated[
     str,

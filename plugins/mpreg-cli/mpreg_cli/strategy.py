@@ -20,7 +20,7 @@ from mpreg_cli.reading import show
 if TYPE_CHECKING:
     from rich.console import RenderableType
 
-app = group("Show the strategies of pools, and change them while the pools serve.")
+app = group("Show the strategies of pools, and change them while the pools serve.", "mpreg strategy list")
 
 DAY_S = 86_000
 PATIENCE_S = 15.0

@@ -12,9 +12,12 @@ from mpreg_cli.program.options import VerbCommand
 if TYPE_CHECKING:
     from mpreg_keys.authority import Authority
 
-app = group("Make a federation's certificates: an authority, then one for each node and client. No node is asked.")
-ca = group("Make an authority.")
-cert = group("Make certificates.")
+app = group(
+    "Make a federation's certificates: an authority, then one for each node and client. No node is asked.",
+    "mpreg tls ca create --federation planet --dir ca",
+)
+ca = group("Make an authority.", "mpreg tls ca create --federation planet --dir ca")
+cert = group("Make certificates.", "mpreg tls cert create --node hub-1 --dir ca --out hub-1")
 app.add_typer(ca, name="ca")
 app.add_typer(cert, name="cert")
 

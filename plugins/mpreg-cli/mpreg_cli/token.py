@@ -9,7 +9,10 @@ from mpreg_cli.program.exits import REFUSED, fail
 from mpreg_cli.program.groups import group
 from mpreg_cli.program.options import VerbCommand
 
-app = group("Issue bearer tokens, signed with a configuration's secret. No node is asked.")
+app = group(
+    "Issue bearer tokens, signed with a configuration's secret. No node is asked.",
+    "mpreg token issue --role operator --subject ops --config hub.yaml",
+)
 
 SUBJECT_CHARS_MAX = 200
 

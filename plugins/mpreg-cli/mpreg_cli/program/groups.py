@@ -6,23 +6,32 @@ import typer
 from typer.core import TyperGroup
 
 from mpreg_cli.program.known import PLACES
-from mpreg_cli.program.options import convert_little
+from mpreg_cli.program.options import convert_little, write_example
 from mpreg_cli.program.pending import Pending
 
 if TYPE_CHECKING:
-    from typer._click import Command, Context, Parameter
+    from typer._click import Command, Context, HelpFormatter, Parameter
 
 
 class Group(TyperGroup):
-    """A group of commands. It asks plugins for more if its own are not enough: for help, and for an unknown name."""
+    """A group of commands. It asks plugins for more if its own are not enough: for help, and for an unknown name.
 
-    def __init__(self, **attrs: Any) -> None:
-        super().__init__(**attrs)
+    Its help may end with `Example: ...`, like that of a command.
+    """
+
+    def __init__(self, *, help: str | None = None, **attrs: Any) -> None:
+        text, _, self.example = (help or "").partition("\n\nExample: ")
+        super().__init__(help=text, **attrs)
         self._is_complete = False
 
     def get_params(self, ctx: "Context") -> "list[Parameter]":
         """The parameters, that of `--help` included."""
         return convert_little(super().get_params(ctx))
+
+    def format_epilog(self, ctx: "Context", formatter: "HelpFormatter") -> None:
+        """The end of help."""
+        super().format_epilog(ctx, formatter)
+        write_example(self.example, formatter)
 
     def get_command(self, ctx: "Context", cmd_name: str) -> "Command | None":
         """A command, maybe a pending one."""
@@ -70,8 +79,9 @@ class Group(TyperGroup):
         return name, command.load() if isinstance(command, Pending) else command, rest
 
 
-def group(help: str) -> typer.Typer:
+def group(help: str, example: str = "") -> typer.Typer:
     """Several commands below one name. Plugins may add more."""
+    help += f"\n\nExample: {example}" if example else ""
     made = typer.Typer(cls=Group, help=help, no_args_is_help=True, add_completion=False, rich_markup_mode=None)
     made.callback()(lambda: None)  # without a callback, typer makes a group of one command that command
     return made

@@ -69,10 +69,15 @@ class VerbCommand(TyperCommand):
 
     def format_epilog(self, ctx: "Context", formatter: "HelpFormatter") -> None:
         """The end of help."""
-        if self.example:
-            with formatter.section("Example"):
-                formatter.write(f"  {self.example}\n")
+        write_example(self.example, formatter)
         super().format_epilog(ctx, formatter)
+
+
+def write_example(example: str, formatter: "HelpFormatter") -> None:
+    """The part of a help with its example, if it has one. The line is never broken, so that people can copy it."""
+    if example:
+        with formatter.section("Example"):
+            formatter.write(f"  {example}\n")
 
 
 def json_or_text(text: str) -> Any:

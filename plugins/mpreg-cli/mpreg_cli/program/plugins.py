@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
     from mpreg_core.driving import Found, Loaded, Plugins
 
-app = group("Show the installed plugins. Check and create your own ones. No node is needed.")
+app = group("Show the installed plugins. Check and create your own ones. No node is needed.", "mpreg plugins show swim")
 
 ConfigOption = Annotated[
     str | None,

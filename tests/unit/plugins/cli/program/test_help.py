@@ -107,6 +107,27 @@ def test_the_example_of_each_verb_is_valid(name):
         command.make_context(path, args[len(place) :])
 
 
+def groups(context):
+    """The contexts of a group, and of all groups in it."""
+    if isinstance(context.command, reference.Group):
+        yield context
+        for name in NAMES if context.parent is None else context.command.list_commands(context):
+            yield from groups(reference.below(context, name))
+
+
+def test_the_help_of_mpreg_and_of_each_group_has_a_valid_example(cli):
+    for group in groups(reference.main_context()):
+        lines = cli(*group.command_path.split()[1:], "--help").stdout.splitlines()
+        assert "Example:" in lines, group.command_path
+        example = lines[lines.index("Example:") + 1]
+        assert example.startswith(f"  {group.command_path} ")
+        assert len(example) <= 80
+        context, args = group, shlex.split(example.removeprefix(f"  {group.command_path}"))
+        while isinstance(context.command, reference.Group):
+            context = reference.below(context, args.pop(0))
+        context.command.make_context(context.command_path, args)
+
+
 def test_the_version_is_printed(cli):
     from mpreg_core import __version__
 
