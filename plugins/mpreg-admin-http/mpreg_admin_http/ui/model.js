@@ -18,7 +18,8 @@ const OLD_S = 10;
 /**
  * What the page draws. `nodes` has every node by its id, with `state`, `children` (ids, worst first), `below` (how many
  * nodes below it are in each state) and `worst` (the worst state of it and of those). `roots` are those without a
- * parent. `now` is the node's clock.
+ * parent. `now` is the node's clock. A node `isIll` if it has a critical finding, but has not failed. It `hasIll` if it
+ * or a node below it is ill.
  */
 export function modelOf({ status, federation, doctor, topology, members }) {
   const me = status.node.id;
@@ -45,6 +46,10 @@ export function modelOf({ status, federation, doctor, topology, members }) {
   for (const { id, tier, region, parent, coordinates, is_member: isMember } of unlisted ? [] : (topology.nodes ?? []))
     if (isMember === false && !nodes.has(id) && !left.has(id))
       nodes.set(id, { id, tier, region, parent, coordinates, state: "unknown" });
+  for (const { severity, where } of doctor.findings) {
+    const node = nodes.get(where);
+    if (severity === "critical" && node && node.state !== "failed") node.isIll = true;
+  }
   const roots = link(nodes);
   return {
     me,
@@ -93,10 +98,12 @@ function link(nodes) {
 function sum(id, nodes, summed) {
   const node = nodes.get(id);
   summed.add(id);
+  node.hasIll = node.isIll ?? false;
   node.children = node.children.filter((child) => !summed.has(child));
   for (const child of node.children.map((each) => nodes.get(each))) {
     sum(child.id, nodes, summed);
     node.size += child.size + 1;
+    node.hasIll ||= child.hasIll;
     for (const state of ORDER) {
       const more = (child.below[state] ?? 0) + (child.state === state ? 1 : 0);
       if (more) node.below[state] = (node.below[state] ?? 0) + more;
@@ -108,7 +115,7 @@ function sum(id, nodes, summed) {
 
 const worstFirst = (nodes) => (one, other) => {
   const [a, b] = [nodes.get(one), nodes.get(other)];
-  return ORDER.indexOf(a.worst) - ORDER.indexOf(b.worst) || inOrder(a, b);
+  return ORDER.indexOf(a.worst) - ORDER.indexOf(b.worst) || b.hasIll - a.hasIll || inOrder(a, b);
 };
 
 /** Sort nodes by their own state, worst first, then the highest tier first. */

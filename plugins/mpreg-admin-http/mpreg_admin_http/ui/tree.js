@@ -35,8 +35,8 @@ export class Tree {
 
   #about(row) {
     if (row.more) return {};
-    const { tier, region, state, since, below, size, version } = this.#model.nodes.get(row.id);
-    return { tier, region, state, since, below, size, version, isMe: row.id === this.#model.me };
+    const { tier, region, state, since, below, size, version, isIll } = this.#model.nodes.get(row.id);
+    return { tier, region, state, since, below, size, version, isIll, isMe: row.id === this.#model.me };
   }
 
   #onClick(event) {
@@ -110,10 +110,11 @@ function fill(element, row) {
   put(
     element,
     el("span", { class: "twist", "aria-hidden": "true" }, row.size ? (row.isOpen ? "▾" : "▸") : ""),
-    sign(row.state),
+    row.isIll && row.state === "alive" ? el("span", { class: "sign ill", "aria-hidden": "true" }, "▲") : sign(row.state),
     el("b", {}, row.id),
     el("span", { class: "quiet" }, row.isMe ? `${place} · this page` : place),
     row.state === "alive" ? null : el("span", { class: "state" }, `${STATES[row.state].word} `, row.since == null ? null : ago(row.since)),
+    row.isIll ? el("span", { class: "ill" }, "critical problem") : null,
     row.size ? bar(row) : null,
   );
 }

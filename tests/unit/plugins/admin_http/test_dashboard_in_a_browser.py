@@ -162,6 +162,19 @@ def test_of_a_thousand_nodes_it_shows_the_failed_ones_and_counts_the_others(node
         assert "1,501 nodes" in page.text("#verdict")
 
 
+def test_a_node_with_a_critical_finding_is_marked_in_words_also_among_many(node, served, page):
+    show(node, seen("hub", "local"), *(seen(f"n{number}", parent="hub") for number in range(100)))
+    node.findings = lambda: [
+        FindingView(severity, "its disk is full", where, 5.0, "much", "free space", "storage")
+        for severity, where in (("critical", "n77"), ("warning", "n5"))
+    ]
+    with served() as running:
+        page.open(running.url)
+        page.wait("document.querySelectorAll('#tree [role=treeitem]').length")
+        assert names(page) == ["a", "hub", "n77"]
+        assert page.text("#tree [data-key='node n77']").split() == ["▲", "n77", "eu", "critical", "problem"]
+
+
 def test_the_map_shows_each_place_once_and_what_failed_there(node, served, page):
     dublin, paris = Coordinates(53.3, -6.3), Coordinates(48.9, 2.4)
     members = [seen("b", "local"), seen("c", "local", "failed"), seen("d")]
