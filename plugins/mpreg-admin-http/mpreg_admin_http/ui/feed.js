@@ -7,7 +7,8 @@ const KEPT_MAX = 300;
 
 /** Shown only on demand: these come with each write and message, and if a load changes. A verdict makes a `MemberChanged`. */
 const isBusy = ({ event }) =>
-  ["StateChanged", "Published", "Verdict"].includes(event.type) || event.change === "updated" || event.status === "committed";
+  ["StateChanged", "Published", "Verdict"].includes(event.type) || event.change === "updated" || event.status === "committed" ||
+  (event.type === "FrameDropped" && event.reason === "unknown_channel"); // usual while a node joins or leaves
 
 export class Feed {
   #list = byId("feed-list");

@@ -28,6 +28,10 @@ const SENTENCES = {
     `the cluster ${cluster} was ${change}${status ? `: ${status}` : ""}${because(reason)}`,
     change === "expired" || status === "unhealthy" ? "warning" : "",
   ],
+  FrameDropped: ({ count, plane, source, reason, detail }, node) => [
+    `${node} dropped ${count} ${count === 1 ? "frame" : "frames"} from ${source} on the ${plane} port: ${reason}${because(detail)}`,
+    reason === "unknown_channel" ? "" : "warning",
+  ],
   StrategyFailed: ({ family, strategy, error }, node) => [`${strategy} (${family}) failed at ${node}: ${error}`, "critical"],
   StorageFailed: ({ error }, node) => [`${node} cannot write to its disk: ${error}`, "critical"],
 };

@@ -10,6 +10,7 @@ from mpreg_core import (
     Coordinates,
     Decision,
     FindingView,
+    FrameDropped,
     HubView,
     Identity,
     MemberChanged,
@@ -130,6 +131,19 @@ def test_names_from_the_network_are_text(node, served, page):
         assert page.text("#details-title") == HOSTILE
         assert page.run("return document.querySelectorAll('img').length") == 0
         assert page.complaints() == []
+
+
+def test_frames_that_are_dropped_at_each_start_are_no_news(node, served, page):
+    show(node)
+    with served() as running:
+        running.say(FrameDropped("gossip", "unknown_channel", "10.0.0.1:9", 1))
+        running.say(FrameDropped("gossip", "not_sealed", "10.0.0.2:9", 2))
+        page.open(running.url)
+        page.wait("document.getElementById('feed-list').innerText.includes('not_sealed')")
+        assert "unknown_channel" not in page.text("#feed-list")
+        assert "a dropped 2 frames from 10.0.0.2:9 on the gossip port: not_sealed" in page.text("#feed-list")
+        page.run("document.getElementById('feed-all').click()")
+        assert "unknown_channel" in page.text("#feed-list")
 
 
 def test_a_keyboard_suffices(node, served, page):
