@@ -12,7 +12,7 @@ class Electorate:
 
     `ready` is false while the record of them, or of this life of the node, is not durable, and for a voter until it
     knows what the voters before may have chosen: nothing is proposed or voted on then. `forgot` are voters that lost
-    what they did in this epoch and do not vote in it any more. `older` are members that refuse ballots of round 0.
+    what they did in this epoch and do not vote in it any more. `older` are members with an older version than `WIRE`.
     """
 
     def __init__(self, me: NodeId, threshold: float) -> None:
@@ -35,6 +35,11 @@ class Electorate:
     def epoch(self) -> int:
         """The number of their list in their cluster."""
         return self.stamp.epoch
+
+    @property
+    def has_older(self) -> bool:
+        """True if a voter has an older version, so that the rules of that one hold."""
+        return not self.older.isdisjoint(self.ids)
 
     def needed_of(self, voters: int) -> int:
         """Yes votes that decide among so many voters."""

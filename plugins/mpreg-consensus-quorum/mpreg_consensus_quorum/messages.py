@@ -12,8 +12,8 @@ from msgspec import Struct
 
 from mpreg_core import ITEM_BYTES_MAX, KEY_BYTES_MAX, NodeId, Proposal
 
-FIRST_BALLOT_WIRE = 2
-"""Members that speak only older wire versions refuse ballots of round 0."""
+WIRE = 3
+"""Members with version 1 refuse ballots of round 0. Up to version 2, they take a no to a list of voters for final."""
 
 NUMBER_MAX = 1 << 53
 """Rounds, instances and times above this are nonsense."""

@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 
 from mpreg_consensus_quorum.messages import (
-    FIRST_BALLOT_WIRE,
+    WIRE,
     Accept,
     Commit,
     Fetch,
@@ -50,7 +50,7 @@ SPEC: ConsensusSpec[QuorumOptions, QuorumMessage] = ConsensusSpec(
         Legacy,
     ),
     create=create,
-    wire=(1, FIRST_BALLOT_WIRE),
+    wire=(1, WIRE),
 )
 
 

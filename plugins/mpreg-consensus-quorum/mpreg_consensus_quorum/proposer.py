@@ -154,8 +154,9 @@ class Proposer:
         is_list = campaign.key == VOTERS_KEY  # a no to it is not for ever: see `voter`
         for_good = {} if is_list else campaign.noes
         value = possibly_chosen(campaign.promises, for_good, electorate.ids, electorate.needed, electorate.epoch)
-        if is_list and value is not None and campaign.noes.get(value.id, set()) - campaign.promises.keys():
-            return  # only their promises show that those who refused a list have not voted for it since
+        refusers = campaign.noes.get(value.id, set()) if is_list and value is not None else set()
+        if refusers - campaign.promises.keys() - electorate.forgot:
+            return  # only their promises show that they have not voted for the list since
         value = value or (nothing(campaign.key, desk.me) if campaign.refusers else campaign.proposal)
         if value is None:
             self._remove(campaign)
@@ -280,7 +281,7 @@ class Proposer:
                     proposal = structs.replace(proposal, above=newest)
                 campaign = Campaign(key, known + 1, proposal, now_ns + proposal.timeout_ns)
                 is_mine = self._next_is_mine.pop(key, 0) == known + 1 and key not in self._campaigns
-                if is_mine and electorate.older.isdisjoint(electorate.ids):
+                if is_mine and not electorate.has_older:
                     self._begin_with_votes(now_ns, campaign, proposal)
                 else:
                     self._begin(now_ns, campaign)

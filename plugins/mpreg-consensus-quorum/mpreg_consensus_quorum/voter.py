@@ -156,10 +156,10 @@ class Voter:
 
     def _verdict(self, now_ns: int, sender: NodeId, slot: Slot, proposal: Proposal) -> bool | None:
         """Yes, no, or None to leave it to the operator or to a later look. What was said once is said again."""
+        if proposal.id in slot.noes and (proposal.key != VOTERS_KEY or self._desk.electorate.has_older):
+            return False
         if proposal.key == VOTERS_KEY:
             return self._verdict_on_voters(now_ns, sender, slot, proposal)
-        if proposal.id in slot.noes:
-            return False
         if proposal.id == NOTHING or (slot.accepted is not None and slot.accepted.proposal.id == proposal.id):
             return True
         if is_own(proposal.key):

@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 
 from mpreg_consensus_quorum.desk import Desk
-from mpreg_consensus_quorum.messages import FIRST_BALLOT_WIRE, Roll, Seats
+from mpreg_consensus_quorum.messages import WIRE, Roll, Seats
 from mpreg_core import NS_PER_S, Member, NodeId
 
 JOIN_NS = 60 * NS_PER_S
@@ -36,19 +36,16 @@ class Wishes:
         older = self._desk.electorate.older
         for member in members:
             self._met.add(member.id)
-            older.discard(member.id)
-            if member.status in ("failed", "left"):
-                self.gone.add(member.id)
-                continue
-            self.gone.discard(member.id)
-            if any(each.family == "consensus" and each.wire_max < FIRST_BALLOT_WIRE for each in member.speaks):
-                older.add(member.id)
+            (self.gone.add if member.status in ("failed", "left") else self.gone.discard)(member.id)
+            is_older = any(each.family == "consensus" and each.wire_max < WIRE for each in member.speaks)
+            (older.add if is_older else older.discard)(member.id)
 
     def change(self, ids: Sequence[NodeId], due_ns: int) -> None:
         """The node says who is to vote. Newcomers are due at `due_ns`."""
         self.ids = tuple(sorted(set(ids)))
         concerned = {*ids, *self._desk.electorate.ids}
         self._met -= self.gone - concerned
+        self._desk.electorate.older -= self.gone - concerned
         self.gone &= concerned
         self.leavers &= concerned
         self.boots = {node: boot for node, boot in self.boots.items() if node in concerned}

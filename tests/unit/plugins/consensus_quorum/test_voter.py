@@ -14,6 +14,7 @@ from mpreg_consensus_quorum import ledger as module
 from mpreg_consensus_quorum.ledger import Ledger
 from mpreg_consensus_quorum.messages import (
     VOTERS_KEY,
+    WIRE,
     Accept,
     Accepted,
     Ballot,
@@ -35,7 +36,7 @@ from mpreg_consensus_quorum.messages import (
 )
 from mpreg_consensus_quorum.options import QuorumOptions
 from mpreg_consensus_quorum.records import Promised, Refused, Stance, Together, Voted, decode_all
-from mpreg_core import Decided, Emit, Proposal, Send, StorageError
+from mpreg_core import Decided, Emit, Proposal, Send, Speaks, StorageError, Voters
 
 CLUSTER = Cluster(0, "n0")
 STAMP = Stamp(2, CLUSTER)
@@ -496,3 +497,38 @@ def test_the_lowest_ballot_belongs_to_whoever_proposed_the_last_decision(make_so
     assert solo.hear("b", Accept(solo.stamp, "k", 2, ballot(0, "b"), Y)) == []
     assert solo.engine.snapshot().drops == {"malformed": 1}
     assert solo.hear("a", Accept(solo.stamp, "k", 2, ballot(0), Y)) == [Vote("k", 2, ballot(0), True)]
+
+
+ALL = ("a", "b", "c", "d", "me")
+
+
+def votes_on_list(solo: Any, round: int, ids: tuple[str, ...], life_of_d: int = 0) -> list[bool]:
+    """What `me` says if `a` asks twice about a list of voters. The first no is a silence."""
+    roll = Roll(ids, tuple(life_of_d * (node == "d") for node in ids), ALL)
+    accept = Accept(
+        STAMP, VOTERS_KEY, 2, ballot(round), Proposal("l", VOTERS_KEY, msgspec.msgpack.encode(roll), "a", 0, 1)
+    )
+    return [each.yes for _ in range(2) for each in solo.hear("a", accept) if isinstance(each, Vote)]
+
+
+@pytest.mark.parametrize(("wire_max", "yes"), [(WIRE, True), (WIRE - 1, False)])
+@pytest.mark.parametrize("status", ["alive", "failed"])
+@pytest.mark.parametrize("ids", [ALL, ("a", "b", "c", "me")])
+def test_a_refused_list_is_finished_once_a_voter_lost_its_memory_unless_an_older_voter_counts_on_the_no(
+    make_solo: Any, ids: tuple[str, ...], status: str, wire_max: int, yes: bool
+) -> None:
+    solo = make_solo()
+    solo.call(
+        "on_members", [structs.replace(member("b", status), speaks=(Speaks("consensus", "quorum", 1, wire_max),))]
+    )
+    assert votes_on_list(solo, 1, ids, life_of_d=5) == [False]
+    assert votes_on_list(solo, 2, ids, life_of_d=5) == [False, False]
+    solo.hear("d", Seats(STAMP, 9, forgot=True))
+    assert votes_on_list(solo, 50, ids, life_of_d=5) == [yes, yes]
+
+
+def test_a_list_with_an_old_life_of_a_newcomer_gets_no_yes(make_solo: Any) -> None:
+    solo = make_solo()
+    solo.call("on_voters", Voters(2, (*ALL, "e")))
+    solo.hear("e", Seats(STAMP, 9))
+    assert votes_on_list(solo, 50, ("a", "b", "c", "d", "e", "me")) == [False]
