@@ -197,15 +197,41 @@ def test_a_put_that_waited_at_a_frozen_hub_is_not_kept_again(fleet, engine, key,
     assert [queue.waiting for queue in ask(fed, "r-us", Look("region")).queues] == [1]
 
 
-@pytest.mark.parametrize(("key", "counts"), [("", True), ("k", False)])
-def test_a_late_acknowledgement_frees_no_job_of_a_key_while_another_worker_has_the_one_before(fleet, key, counts):
+@pytest.mark.parametrize(("key", "may_fail", "counts"), [("", True, True), ("k", True, False), ("k", False, True)])
+def test_a_late_ack_frees_no_job_of_a_key_while_another_worker_has_the_one_before(fleet, key, may_fail, counts):
+    """A worker of an older version would not hear that its acknowledgement was refused."""
     fed = region(fleet, clusters=0)
     assert ask(fed, "r-us", put(b"a", key=key)) == Kept()
-    slow = ask(fed, "l-us-1", take(within_ms=500))
+    late = End(ask(fed, "l-us-1", take(within_ms=500)).jobs[0].id, 1, may_fail=may_fail)
     second = ask(fed, "l-us-2", take(within_ms=60_000, wait_ms=2_000))
     assert ask(fed, "r-us", put(b"b", key=key)) == Kept()
-    assert ask(fed, "l-us-1", done(slow)) == Kept(taken=() if counts else (slow.jobs[0].id,))
+    assert ask(fed, "l-us-1", Settle("mail", "region", (late,))) == Kept(taken=() if counts else (late,))
     if not counts:
         assert ask(fed, "l-us-1", take()) == Given()
         assert ask(fed, "l-us-2", done(second)) == Kept()
     assert [job.payload for job in ask(fed, "l-us-1", take()).jobs] == [b"b"]
+
+
+def test_a_job_of_a_replaced_page_is_kept_again_if_it_is_not_late_as_in_a_restore(fleet):
+    fed = region(fleet, clusters=0)
+    for number in (*range(40), 0):
+        assert ask(fed, "l-us-2", put(b"%d" % number)) == Kept()
+        given = ask(fed, "l-us-2", take())
+        assert [job.payload for job in given.jobs] == [b"%d" % number]
+        assert ask(fed, "l-us-2", done(given)) == Kept()
+
+
+def test_a_hub_that_stood_still_may_be_behind_until_a_read_has_a_quorum(fleet):
+    fed = region(fleet, clusters=0)
+    engine = fed.world.nodes["l-us-1"].core.brought["queues"].desks["regional:us"].engine
+    for name in HUBS:
+        fed.world.pause(name)
+    fed.world.run(2.5)
+    fed.world.resume("l-us-1")
+    assert ask(fed, "l-us-1", put(b"a")).code == "no_quorum"
+    assert engine.may_be_behind
+    for name in ("r-us", "l-us-2"):
+        fed.world.resume(name)
+    fed.world.run(10)
+    assert ask(fed, "l-us-1", put(b"a")) == Kept()
+    assert not fed.world.nodes["l-us-1"].core.brought["queues"].desks["regional:us"].engine.may_be_behind

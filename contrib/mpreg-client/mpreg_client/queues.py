@@ -217,13 +217,13 @@ class Job(Generic[T]):
 
     async def _settle(self, free_ms: int) -> None:
         """Tell the pool. If it cannot decide now, try again until the time for the job is over."""
-        end, take = End(self.given.id, self.attempt, free_ms), self._take
+        end, take = End(self.given.id, self.attempt, free_ms, may_fail=True), self._take
         while True:
             try:
                 kept = await self._desk.together.add((Settle, take.queue, take.scope), (end,))
                 if self.given.id in kept.dead:
                     raise ConflictError(f"the time for the job was over: it is in the queue {take.queue}.dead now")
-                if self.given.id in kept.taken:
+                if end in kept.taken:
                     raise ConflictError("the time for the job was over: another worker has it, and its key waits")
                 return
             except MpregError as error:

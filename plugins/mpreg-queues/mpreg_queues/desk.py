@@ -328,7 +328,7 @@ class Desk:
             ticket.dead += (end.id,)
             ticket.done()
         elif end.id.page == page and _would_overtake(end, mark, place):
-            ticket.taken += (end.id,)
+            ticket.taken += (end,)
             ticket.done()
         elif end.id.page < page or mark.is_done or not _is_with(end, mark):
             if end.must:
@@ -386,7 +386,7 @@ class Desk:
 
 def _would_overtake(end: End, mark: Mark, place: Place) -> bool:
     """True for a late acknowledgement that would free the next job of a key while another worker has this one."""
-    is_late = end.free_ms == FOREVER and end.attempt < mark.attempts
+    is_late = end.may_fail and end.free_ms == FOREVER and end.attempt < mark.attempts
     return is_late and end.id.position in place.busy and bool(place.page.jobs[end.id.position].key)
 
 

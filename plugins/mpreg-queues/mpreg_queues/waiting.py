@@ -20,7 +20,7 @@ class Ticket(Struct, eq=False):
     left: int
     end_ns: int
     dead: tuple[JobId, ...] = ()
-    taken: tuple[JobId, ...] = ()
+    taken: tuple[End, ...] = ()
 
     def done(self) -> None:
         """One of them is decided."""

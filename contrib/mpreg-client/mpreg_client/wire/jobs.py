@@ -73,7 +73,8 @@ class End(Struct, frozen=True, array_like=True, gc=False):
     """What a worker says of a job that it got as `attempt`: it is free again after `free_ms`, or done (`FOREVER`).
 
     If somebody else has the job meanwhile, only the second one counts. With `must`, that is an error. If nobody began
-    the job, `unseen` is its `change`: then it is given back, and the attempt does not count.
+    the job, `unseen` is its `change`: then it is given back, and the attempt does not count. `may_fail`: the worker
+    reads `Kept.taken`, which those of older versions do not.
     """
 
     id: JobId
@@ -81,6 +82,7 @@ class End(Struct, frozen=True, array_like=True, gc=False):
     free_ms: Delay = FOREVER
     must: bool = False
     unseen: int = 0
+    may_fail: bool = False
 
 
 class Put(Struct, frozen=True, array_like=True, tag=1):
@@ -150,12 +152,12 @@ def is_idempotent(call: Call) -> bool:
 class Kept(Struct, frozen=True, array_like=True, tag=1):
     """It is decided, and no crash of a hub undoes it.
 
-    Some acknowledgements came too late: the jobs in `dead` are dead letters, and those in `taken` have a key and are
-    with another worker.
+    Some acknowledgements came too late: the jobs in `dead` are dead letters, and those that `taken` names have a key
+    and are with another worker.
     """
 
     dead: tuple[JobId, ...] = ()
-    taken: tuple[JobId, ...] = ()
+    taken: tuple[End, ...] = ()
 
 
 class Given(Struct, frozen=True, array_like=True, tag=2):
