@@ -59,7 +59,7 @@ class Lease:
 
     def __init__(self, keys: KeysApi, key: str, who: str, ttl_s: float, scope: Scope) -> None:
         self.token = 0
-        self.is_lost = False
+        self.is_lost = self.is_given_back = False
         self.trouble: MpregError | None = None  # why it is not there yet
         self._keys = keys
         self._key = key
@@ -74,7 +74,7 @@ class Lease:
     @property
     def left_s(self) -> float:
         """For how many more seconds the lock is certainly held, even if nobody renews it. 0 if it is lost."""
-        return 0.0 if self.is_lost else max(0.0, self._ends_at - self._now())
+        return 0.0 if self.is_lost or self.is_given_back else max(0.0, self._ends_at - self._now())
 
     # taking
 
@@ -132,7 +132,7 @@ class Lease:
             while not self.is_lost and self.left_s > 0:
                 with anyio.move_on_after(self.left_s):
                     await self._keep_on()
-            self.is_lost = True
+            self.is_lost = self.is_lost or not self.is_given_back
         finally:  # without renewals, no body may go on
             body.cancel()
 
@@ -167,7 +167,7 @@ class Lease:
 
     async def give_back(self) -> None:
         """Free the lock, also if it was only asked for. If no hub does it in time, it is free when its time is over."""
-        self._ends_at = 0.0
+        self.is_given_back = True
         if self.is_lost:
             return
         end = self._now() + (GIVE_BACK_S if self._entry is not None else GIVE_UP_S)

@@ -14,6 +14,7 @@ from anyio import to_thread
 from mpreg_client.api import Asking, Message, Payload, Reply, T, TypeForm
 from mpreg_client.arguments import check_plain_handler, explains_wrong_calls
 from mpreg_client.client import Client as AsyncClient
+from mpreg_client.errors import LeaseLostError
 from mpreg_client.hub_calls import HubKeys
 from mpreg_client.keys import ANYTHING, NOTHING, Scope, StateChange, StateEntry
 from mpreg_client.leases import Lease as AsyncLease
@@ -22,7 +23,7 @@ from mpreg_client.prefixes import PrefixWatch as AsyncPrefixWatch
 from mpreg_client.queues import Job as AsyncJob
 from mpreg_client.queues import Jobs as AsyncJobs
 from mpreg_client.recipes import LEADERS, LOCKS, SEMAPHORES, once
-from mpreg_client.running.thread import ClientThread, run_handler
+from mpreg_client.running.thread import ClientThread, is_exiting, run_handler
 from mpreg_client.typed import taken_by
 from mpreg_client.watching import Watch as AsyncWatch
 from mpreg_client.wire.services import WatchAnswer, WatchCall
@@ -181,6 +182,8 @@ class Client(_Blocking):
     ) -> Iterator["Lease"]:
         with once(self, get_ident(), f"{kind}{name}", scope, places), self._thread.entered(opened) as lease:
             yield Lease(self._thread, lease)
+            if lease.is_given_back and not (lease.is_lost or is_exiting()):
+                raise LeaseLostError("the client was closed, and gave it back: close the client after the block")
 
     def counter(self, name: str, *, scope: Scope = "federation") -> "Counter":
         """A number that many programs add to at the same time."""
@@ -207,11 +210,7 @@ class Lease(_Blocking):
     @property
     def left_s(self) -> float:
         """For how many more seconds the lock is certainly held, even if nobody renews it. 0 if it is lost."""
-
-        async def left_s(client: AsyncClient) -> float:
-            return self._lease.left_s
-
-        return self._thread.run(left_s)
+        return self._lease.left_s  # it asks the clock of an asyncio loop, which any thread may do
 
 
 class Barrier(_Blocking):

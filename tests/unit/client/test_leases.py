@@ -263,3 +263,31 @@ async def test_hubs_of_an_older_version_give_locks_without_a_line(node, monkeypa
                     pass
         async with two.lock("a", scope="pool", timeout=5):
             pass
+
+
+async def test_a_holder_that_is_cancelled_gives_its_lock_back_at_once(node):
+    async with (hub := node("hub", "local", "us")), Client(port_of(hub)) as client:
+        with anyio.CancelScope() as outer:
+            async with client.lock("l", scope="pool", ttl=60):
+                outer.cancel()
+                await anyio.sleep_forever()
+        async with client.lock("l", scope="pool", timeout=0) as lease:
+            assert lease.token
+
+
+async def test_a_renewal_that_wakes_up_after_the_lock_was_given_back_does_not_call_it_lost(node):
+    async with (hub := node("hub", "local", "us")), Client(port_of(hub)) as client:
+        async with client.lock("l", scope="pool") as lease:
+            pass
+        await lease.keep(anyio.CancelScope())
+        assert (lease.is_lost, lease.left_s) == (False, 0)
+
+
+async def test_a_lock_is_given_back_by_a_second_try_if_the_first_one_gets_no_answer(node, monkeypatch):
+    monkeypatch.setattr("mpreg_client.leases.GIVE_BACK_TRY_S", 0.5)
+    async with (hub := node("hub", "local", "us")), Client(port_of(hub)) as client:
+        async with client.lock("l", scope="pool", ttl=60) as lease:
+            tries = [lease._keys.delete, lambda *_, **__: anyio.sleep_forever()]
+            lease._keys.delete = lambda *args, **how: tries.pop()(*args, **how)
+        async with client.lock("l", scope="pool", timeout=0):
+            assert not tries

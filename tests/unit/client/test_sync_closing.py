@@ -10,7 +10,7 @@ import pytest
 from anyio.to_thread import run_sync
 from real_nodes import port_of
 
-from mpreg_client import UnavailableError
+from mpreg_client import LeaseLostError, UnavailableError
 from mpreg_client.sync import Client
 
 pytestmark = [pytest.mark.anyio, pytest.mark.parametrize("anyio_backend", ["asyncio"])]
@@ -51,7 +51,9 @@ async def test_a_program_ends_without_a_word(node, end):
 
 async def test_calls_that_wait_hear_that_the_client_was_closed(node):
     def work():
-        with Client(port_of(hub)) as client, ThreadPoolExecutor() as threads, client.lock("l", scope="pool") as lease:
+        with Client(port_of(hub)) as client, ThreadPoolExecutor() as threads:
+            held = client.lock("l", scope="pool")
+            lease = held.__enter__()
             waiting = [
                 threads.submit(next, client.state.watch("k", scope="pool")),
                 threads.submit(client.lock("l", scope="pool").__enter__),
@@ -59,9 +61,12 @@ async def test_calls_that_wait_hear_that_the_client_was_closed(node):
             time.sleep(0.5)
             client.close()
             for each in waiting:
-                with pytest.raises(UnavailableError, match="the client was closed during this call"):
+                with pytest.raises(UnavailableError, match="the client was closed during this call") as caught:
                     each.result(5)
+                assert not caught.value.retryable
             assert lease.left_s == 0
+            with pytest.raises(LeaseLostError, match="the client was closed"):
+                held.__exit__(None, None, None)
 
     hub = node("hub", "local", "us")
     async with hub:

@@ -202,6 +202,7 @@ async def _live(make: Callable[[], Client], ready: Future[tuple[BlockingPortal, 
 _all: WeakSet[ClientThread] = WeakSet()
 _connected: set[ClientThread] = set()
 _exiting = Event()
+is_exiting = _exiting.is_set
 _this_thread = local()
 
 
