@@ -11,7 +11,7 @@ from msgspec import Meta, Struct
 
 from mpreg_core import NS_PER_S, Endpoint, NodeId
 from mpreg_core.inside import CHECKUP_CHANNEL, Natural, NodeState, Round, is_present
-from mpreg_operations.findings import TOLD_MAX, Finding, Findings
+from mpreg_operations.findings import LOST, TOLD_MAX, Finding, Findings
 
 ROUND_NS = 2 * NS_PER_S
 """How often a node without a hub asks."""
@@ -47,7 +47,8 @@ class Afar:
         self._findings = findings
         self._rng = state.stream("afar")
         self._asked: tuple[NodeId, int] | None = None  # the question without an answer: whom, and its token
-        self._turn = self._heard_ns = self._fresh_until_ns = 0
+        self._turn = self._rng.getrandbits(16)  # so many nodes ask many hubs
+        self._heard_ns = self._fresh_until_ns = 0
         self._answer: Sequence[Finding] = ()
         self.round = Round(state, lambda: ROUND_NS, self._ask)
         self.takes: dict[type[Struct], Callable[..., None]] = {WhatIsWrong: self._on_question, Wrong: self._on_answer}
@@ -75,10 +76,16 @@ class Afar:
         state.send((asker,), CHECKUP_CHANNEL, "membership", Wrong(question.token, tuple(self._answer)))
 
     def _on_answer(self, source: NodeId, _: Endpoint, answer: Wrong) -> None:
-        """Of its own pools and their members, a node knows more than a hub that is cut off from them."""
+        """Of its own pools, their members and its regional hub, a node knows more than a hub that is cut off."""
         state = self._state
         if self._asked == (source, answer.token):
             self._asked, self._heard_ns = None, state.now_ns
+            region = state.settings.region
+            above = {hub.hub for hub in state.summaries().values() if (hub.tier, hub.region) == ("regional", region)}
             self._findings.afar = tuple(
-                each for each in answer.findings if each.where not in state.stacks and state.member(each.where) is None
+                each
+                for each in answer.findings
+                if each.where not in state.stacks
+                and state.member(each.where) is None
+                and not (each.kind in LOST and each.where in above)
             )

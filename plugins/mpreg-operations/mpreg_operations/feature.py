@@ -16,6 +16,9 @@ from mpreg_operations.refusals import Refusals
 from mpreg_operations.regions import Regions
 from mpreg_operations.spread import Spread
 
+AHEAD_MS_MAX = 100 * 365 * 24 * 3600 * 1000
+"""A neighbour may name any time. With a larger one, a finding would not fit into its message."""
+
 
 class Operations(Feature):
     """Findings, checkups, refusals, the census, test messages, doubts about regions and late work, at one node."""
@@ -56,6 +59,7 @@ class Operations(Feature):
         own = findings_of(event.report, self.state.id, self.state.wall_ms, undecided)
         found = [*own, *self.checkups.found(), *self.refusals.found(), *self.lateness.found()]
         _, ahead_ms = self.checkups.right_clock()  # others read the times by their clocks
+        ahead_ms = min(ahead_ms, AHEAD_MS_MAX)
         self.findings.say(replace(each, since_ms=max(0, each.since_ms + ahead_ms)) for each in found)
 
     def views(self) -> list[FindingView]:

@@ -101,3 +101,14 @@ def test_a_node_with_a_wrong_clock_says_since_when_by_the_clocks_of_the_others(f
     fed.world.command("c-us-1-2", lambda core: core.brought["operations"].on_examined(healthy))
     (finding,) = fed.world.nodes["c-us-1-2"].core.brought["operations"].findings.own
     assert finding.since_ms == pytest.approx(fed.world.wall_ms, abs=APART_MS)
+
+
+def test_neighbours_that_name_the_last_time_there_is_keep_no_node_from_telling_what_is_wrong(fed):
+    operations = fed.world.nodes["c-us-1-2"].core.brought["operations"]
+    operations.checkups._ahead_ms = dict.fromkeys(("c-us-1-1", "c-us-1-3"), 2**63 - 1 - fed.world.wall_ms)
+    fed.world.run(0.01)
+    fed.world.command("c-us-1-2", lambda core: operations.on_examined(Examined(HealthReport("healthy", {}))))
+    fed.world.run(3)
+    assert [each.kind for each in fed.world.nodes["l-us-1"].core.brought["operations"].findings.known()] == [
+        "wrong_clock"
+    ]

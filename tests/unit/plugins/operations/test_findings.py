@@ -7,7 +7,6 @@ from mpreg_client.clusters import Cluster
 from mpreg_core.features.notices import notice_item
 from mpreg_core.node.pool_stack import member_item
 from mpreg_core.units import NS_PER_S
-from mpreg_core.wire.channels import CHECKUP_CHANNEL
 from mpreg_operations.advice import advise
 from mpreg_operations.afar import Wrong
 from mpreg_operations.findings import FINDING, REWORD_NS, TOLD_MAX, Finding, FindingsNotice
@@ -73,10 +72,23 @@ def test_what_a_hub_further_up_said_counts_no_longer_if_it_is_silent_and_only_th
     fed.world.crash("g")
     fed.world.run(15)
     assert seen(fed, "dead_hub")["c-eu-1-1"] == ["r-eu"]
-    lie, hub = Wrong(7, (Finding("dead_hub", "r-asia", "a lie", 0),)), fed.world.nodes["l-eu-1"].settings.address
-    fed.world.command("c-eu-1-1", lambda core: core.state.send((hub,), CHECKUP_CHANNEL, "membership", lie))
-    fed.world.run(0.5)
+    afar = fed.world.nodes["l-eu-1"].core.brought["operations"].afar
+    _, token = afar._asked
+    for source, told in (("c-eu-1-1", token), ("g", token + 1)):
+        afar.takes[Wrong](source, None, Wrong(told, (Finding("dead_hub", "r-asia", "a lie", 0),)))
     assert seen(fed, "dead_hub")["l-eu-1"] == ["r-eu"]
+
+
+def test_a_node_without_any_hub_asks_until_one_answers_however_much_is_wrong_and_is_not_lost_itself(fed):
+    fed.world.run(5)
+    many = [Finding("transport", f"node-{number}", "slow", fed.world.wall_ms) for number in range(2 * TOLD_MAX)]
+    fed.world.command("g", lambda core: core.brought["operations"].findings.say(many))
+    for name in ("r-eu", "r-us", "l-eu-1", "l-eu-2", "l-us-1", "l-us-2"):
+        fed.world.crash(name)
+    fed.world.run(30)
+    for name in ("c-eu-1-1", "c-eu-1-2", "c-eu-2-1", "c-eu-2-2"):
+        assert {"r-eu", "r-us"} <= {*seen(fed, "dead_hub")[name]}
+        assert seen(fed, "lost_nodes")[name] == ["r-us"]
 
 
 def test_if_a_whole_region_is_gone_the_nodes_below_its_hub_are_named(fed):
