@@ -688,6 +688,31 @@ async def test_a_request_waits_until_the_one_before_is_answered(node, service):
         assert b" 503 " in await stream.receive()
 
 
+async def test_a_connection_is_read_on_after_a_request_had_to_wait_for_the_one_before(node, service):
+    live, status = (b"GET %b HTTP/1.1\r\nhost: localhost\r\n\r\n" % path for path in (b"/livez", b"/api/federation"))
+    asked, goes_on = anyio.Event(), anyio.Event()
+
+    async def federation():
+        asked.set()
+        await goes_on.wait()
+        return []
+
+    node.federation = federation
+    async with service(node) as running, await anyio.connect_tcp(*running.http) as stream:
+        answers = BufferedByteReceiveStream(stream)
+        with anyio.fail_after(5):
+            await stream.send(live)
+            await answers.receive_until(b'"ok"}', 10_000)
+            await stream.send(status)
+            await asked.wait()
+            await stream.send(live)
+            await anyio.wait_all_tasks_blocked()
+            goes_on.set()
+            assert b"pools" in await answers.receive_until(b'"ok"}', 10_000)
+            await stream.send(live)
+            await answers.receive_until(b'"ok"}', 10_000)
+
+
 async def test_an_event_stream_comes_in_chunks(node, service):
     async with service(node) as running, await anyio.connect_tcp(*running.http) as stream:
         await stream.send(b"GET /api/events HTTP/1.1\r\nhost: localhost\r\n\r\n")
