@@ -6,11 +6,10 @@ from typing import TypeAlias, get_args
 import msgspec
 from msgspec import Struct, structs
 
-from mpreg_client import limits
 from mpreg_client.errors import ProtocolError
 from mpreg_client.keys import PolicyName, StatePolicy
 from mpreg_values.causal import AddWins, Custom, Siblings
-from mpreg_values.clock import Stamp, stamp_ms
+from mpreg_values.clock import Stamp
 from mpreg_values.counter import Counter
 from mpreg_values.maps import Fields
 from mpreg_values.registers import Decision, First, Last
@@ -22,12 +21,6 @@ AnyState: TypeAlias = Last | First | Siblings | Counter | AddWins | Fields | Seq
 STATES: dict[StatePolicy, type[AnyState]] = {state.policy: state for state in get_args(AnyState)}
 
 PREFIX = "custom:"
-
-AHEAD_MS_MAX = 24 * 3600 * 1000
-"""A version stamped further ahead of this node's wall clock is refused: its writer's clock is broken, not just off."""
-
-DECIDED_AHEAD_MS_MAX = 100 * 365 * 24 * 3600 * 1000
-"""The same for the index of a decision, which is about its time. The engines believe as much."""
 
 
 def policy_of(state: AnyState) -> PolicyName:
@@ -92,21 +85,6 @@ def decode_checked(payload: bytes) -> Version:
         version.state.check()
     except (ValueError, RecursionError, msgspec.MsgspecError) as error:
         raise ProtocolError(f"expected a version of a key, got {len(payload)} bytes that are none: {error}") from None
-    return version
-
-
-def arrived(payload: bytes, wall_ms: int) -> Version:
-    """A version from another replica. Raises `ProtocolError`."""
-    if len(payload) > limits.ITEM_BYTES_MAX:
-        raise ProtocolError(f"expected at most {limits.ITEM_BYTES_MAX} bytes in a version, got {len(payload)}")
-    version = decode_checked(payload)
-    state = version.state
-    if isinstance(state, Decision):  # none could follow one at the end of the range
-        ahead_ms, most = state.newest - wall_ms, DECIDED_AHEAD_MS_MAX
-    else:
-        ahead_ms, most = stamp_ms(version.stamp()) - wall_ms, AHEAD_MS_MAX
-    if ahead_ms > most:
-        raise ProtocolError(f"expected stamps at most {most} ms ahead of this node's clock, got {ahead_ms}")
     return version
 
 

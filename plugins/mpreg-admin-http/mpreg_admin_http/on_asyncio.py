@@ -99,7 +99,6 @@ class _Connection(H11Protocol):
         self.lost: asyncio.Future[None] = self.loop.create_future()
         self._late: asyncio.TimerHandle | None = None
         self._is_plain = True
-        self._answered_at = 0.0
         self._next = b""  # what came while a plain request is answered
 
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
@@ -129,6 +128,7 @@ class _Connection(H11Protocol):
     def _answer(self, method: bytes, target: bytes, headers: plain.Headers, body: bytes) -> None:
         """Answer a plain request, as uvicorn does with others."""
         self._expect_nothing()
+        self._unset_keepalive_if_required()
         path, _, query = target.partition(b"?")
         scope: HTTPScope = {
             "type": "http",
@@ -172,28 +172,13 @@ class _Connection(H11Protocol):
             self.cycle.disconnected = True
 
     def on_response_complete(self) -> None:
-        self._answered_at = self.loop.time()
-        if self._is_plain and self.timeout_keep_alive_task is not None:  # a timer for each request takes too long
-            self.flow.resume_reading()
-        else:
-            super().on_response_complete()
+        super().on_response_complete()
         if self._next and not self.transport.is_closing():
             data, self._next = self._next, b""
             self.data_received(data)
 
-    def timeout_keep_alive_handler(self) -> None:
-        """End the connection, unless it has had requests since the timer was set."""
-        self.timeout_keep_alive_task = None
-        if self.cycle.response_complete:
-            left_s = self._answered_at + self.timeout_keep_alive - self.loop.time()
-            if left_s > 0:
-                self.timeout_keep_alive_task = self.loop.call_later(left_s, self.timeout_keep_alive_handler)
-            else:
-                super().timeout_keep_alive_handler()
-
     def connection_lost(self, exc: Exception | None) -> None:
         super().connection_lost(exc)
-        self._unset_keepalive_if_required()
         self._expect_nothing()
         if not self.lost.done():
             self.lost.set_result(None)
