@@ -12,6 +12,8 @@ from seeds import seeds
 from mpreg_client import barriers, leases
 from mpreg_client.errors import MpregError
 from mpreg_client.recipes import Federation
+from mpreg_core.units import NEVER_NS
+from mpreg_locks.leases import Leases
 
 pytestmark = pytest.mark.usefixtures("replays")
 
@@ -38,13 +40,15 @@ class Vault:
     """What the lock protects. It refuses a token that is lower than one that it has seen."""
 
     def __init__(self):
-        self.highest, self.owners, self.refused = 0, {}, 0
+        self.taken, self.owners = [0], {}
+
+    def refuses(self, token):
+        return token < self.taken[-1]
 
     def write(self, token, who):
-        if token < self.highest:
-            self.refused += 1
+        if self.refuses(token):
             return
-        self.highest = token
+        self.taken.append(token)
         assert self.owners.setdefault(token, who) == who, f"{who} and {self.owners[token]} have the token {token}"
 
 
@@ -194,6 +198,7 @@ def check(programs, calm_from_s):
         for begin, _, later, _, other in turns[at + 1 :]:
             assert froze or begin >= end, f"{who} had the lock until {end}, and {other} from {begin}"
             assert froze or token < later, f"{who} had the token {token}, and then {other} had {later}"
+    assert programs[0].vault.taken == sorted(programs[0].vault.taken), "an earlier holder wrote after a later one"
     assert len(turns) > 6, "the lock was taken again and again"
     assert any(begin > calm_from_s + 10 for begin, *_ in turns), "and still is"
 
@@ -247,4 +252,21 @@ def test_a_holder_that_does_not_renew_and_believes_that_it_did_is_found(fleet, m
 
     monkeypatch.setattr(leases.Lease, "_renewed", renewed)
     with pytest.raises(AssertionError, match="had the lock until"):
+        check(*play(fleet(1, loss=0.01), 1))
+
+
+@pytest.mark.planted
+@pytest.mark.slow
+def test_a_resource_that_does_not_check_the_token_is_found(fleet, monkeypatch):
+    """It shows only if a holder is frozen for longer than its time, so not with each seed."""
+    monkeypatch.setattr(Vault, "refuses", lambda vault, token: False)
+    with pytest.raises(AssertionError, match="an earlier holder wrote after a later one"):
+        [check(*play(fleet(seed, loss=0.01), seed)) for seed in range(2, 12)]
+
+
+@pytest.mark.planted
+@pytest.mark.slow
+def test_hubs_that_keep_the_lock_of_a_program_that_is_gone_are_found(fleet, monkeypatch):
+    monkeypatch.setattr(Leases, "_left_ns", lambda *_: NEVER_NS)
+    with pytest.raises(AssertionError, match=r"taken again and again|and still is"):
         check(*play(fleet(1, loss=0.01), 1))
