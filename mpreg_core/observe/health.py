@@ -224,8 +224,8 @@ def _hub(observed: Observed) -> Seen:
         found = [("unhealthy", f"the node is {node.state}")]
     elif parent is None and node.hub_tier != "global":
         others = max((_peers(pool) for pool in status.pools if pool.tier != node.hub_tier), default=0)
-        who = f"{others} other members" if others else "nobody else"
-        left = f"{who} of the pool above {'are' if others else 'is'} alive"
+        who = {0: "nobody else", 1: "one other member"}.get(others, f"{others} other members")
+        left = f"{who} of the pool above {'are' if others > 1 else 'is'} alive"
         found = [("unhealthy" if observed.is_stranded else "degraded", f"no hub; as far as this node knows, {left}")]
     if found:
         found += [(found[0][0], why) for why in status.hub_trouble]
