@@ -1,7 +1,7 @@
 // A running node as the source of the page.
 //
 // A source has `follow(reader)` and `look()`. It calls
-//   reader.picture(picture)   how things stand: `status` and `PARTS`, with the answers of the API as `docs/reference/http.md` has them
+//   reader.picture(picture)   how things stand: `status`, `federation` and `PARTS`, with the answers of the API as `docs/reference/http.md` has them
 //   reader.event(event)       something happened: an event as `/api/events` tells it
 //   reader.trouble(trouble)   `{kind, text}` if it cannot read, or null if it can again
 //   reader.events(events)     all that happened until then, in place of what was told before
@@ -11,7 +11,6 @@
 import { frames } from "./stream.js";
 
 const PARTS = {
-  federation: "/api/federation",
   doctor: "/api/doctor",
   topology: "/api/topology",
   members: "/api/members",
@@ -63,10 +62,12 @@ export class NodeSource {
     if (this.#isLooking || this.#wantsToken) return;
     this.#isLooking = true;
     this.#isNews = false;
+    const begun = performance.now();
     try {
+      const federation = await this.#get("/api/federation"); // first: it waits for dead hubs, and the rest would be old by then
       const status = await this.#get("/api/status");
       const parts = Object.entries(PARTS).map(async ([name, path]) => [name, await this.#get(path)]);
-      const picture = { status, ...Object.fromEntries(await Promise.all(parts)) };
+      const picture = { status, federation, ...Object.fromEntries(await Promise.all(parts)) };
       this.#reader.trouble(null);
       this.#reader.picture(picture);
       if (document.hidden) this.#listening?.abort();
@@ -78,7 +79,7 @@ export class NodeSource {
       this.#reader.trouble(error.told);
     } finally {
       this.#isLooking = false;
-      this.#plan(document.hidden ? HIDDEN_MS : LOOK_MS);
+      this.#plan(document.hidden ? HIDDEN_MS : Math.max(SOON_MS, begun + LOOK_MS - performance.now()));
     }
   }
 
