@@ -14,6 +14,7 @@ from mpreg_core.units import NS_PER_S
 from mpreg_queues import queues as feature
 from mpreg_queues.engine import Engine
 from mpreg_queues.options import QueueOptions
+from mpreg_queues.waiting import Change
 
 HUBS = ["r-us", "l-us-1", "l-us-2"]
 
@@ -235,3 +236,15 @@ def test_a_hub_that_stood_still_may_be_behind_until_a_read_has_a_quorum(fleet):
     fed.world.run(10)
     assert ask(fed, "l-us-1", put(b"a")) == Kept()
     assert not fed.world.nodes["l-us-1"].core.brought["queues"].desks["regional:us"].engine.may_be_behind
+
+
+def test_a_change_that_is_tried_again_waits_for_the_marks_that_are_being_decided(fleet):
+    fed = region(fleet, clusters=0)
+    assert ask(fed, "r-us", put(b"a", b"b")) == Kept()
+    first, second = (ask(fed, "l-us-1", take(most=1)) for _ in range(2))
+    desk = fed.world.nodes["l-us-1"].core.brought["queues"].desks["regional:us"]
+    fed.world.network.partition(["l-us-1"])
+    assert ask(fed, "l-us-1", done(first), timeout_s=0.05) is None
+    fed.world.command("l-us-1", lambda _: desk._again(desk.stock.places[first.jobs[0].id.place], Change()))
+    assert ask(fed, "l-us-1", done(second), timeout_s=0.1) is None
+    assert len(desk.engine.open) == 1

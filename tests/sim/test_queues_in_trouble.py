@@ -100,7 +100,8 @@ class Worker(Program):
                 if 0.8 < chance < 0.83:
                     ends.append(job.unseen)
                 elif chance < 0.9:
-                    ends.append(End(job.id, job.attempt, FOREVER if chance < 0.8 else self.rng.choice([0, 700])))
+                    free_ms = FOREVER if chance < 0.8 else self.rng.choice([0, 700])
+                    ends.append(End(job.id, job.attempt, free_ms, may_fail=True))
             self.book.ending(ends)
             if ends:
                 self.ask(Settle(self.queue, "region", tuple(ends)))
@@ -109,7 +110,7 @@ class Worker(Program):
                 self.ask(call)
                 return
             ends = [end for end in call.ends if end.free_ms == FOREVER and end.id not in answer.dead]
-            done = {end.id: self.world.now_ns for end in ends}
+            done = {end.id: self.world.now_ns for end in ends if end not in answer.taken}
             self.book.done = done | self.book.done
 
 

@@ -356,13 +356,13 @@ class Desk:
             self._search(taker, SEARCH_READS)
 
     def _again(self, place: Place, change: Change) -> None:
-        """Try a change again after a moment."""
+        """Try a change again after a moment, but not while other marks of the place are being decided."""
         for taker, page, positions in change.claims:
             self._missed(place, taker, page, positions)
         if change.ends:
             self._changes.setdefault(place.number, Change()).ends.extend(change.ends)
         rest_ns = round(REST_NS * self._state.rng.uniform(0.2, 2))
-        self._rests[place.number] = self._state.now_ns + rest_ns
+        self._rests[place.number] = max(self._rests.get(place.number, 0), self._state.now_ns + rest_ns)
         self._wake(self._rests[place.number])
 
     def _give(self, place: Place, taker: Taker, page: int, positions: list[int]) -> None:
