@@ -27,7 +27,7 @@ HUBS = {"g": ("global", "us", ""), "us": ("regional", "us", "g"), "eu": ("region
 HUBS |= {"us-1": ("local", "us", "us"), "eu-1": ("local", "eu", "eu")}
 """Id -> tier, region and hub."""
 
-TIMES, KILLS, TTL_S, REST_S, START_S = 50, 5, 3.0, 0.2, 60
+KILLS, TTL_S, REST_S, START_S = 5, 3.0, 0.2, 60
 
 LEADER = f"""
 import sys, anyio
@@ -60,10 +60,10 @@ async def start(hubs: Trio) -> dict[str, str]:
     return places
 
 
-async def values(writer: Client, watcher: Client, consistency: Consistency) -> list[float]:
+async def values(writer: Client, watcher: Client, consistency: Consistency, runs: int) -> list[float]:
     """Seconds from the beginning of a write until the watcher has the value."""
     watch, took = watcher.state.watch(consistency, int), []
-    for number in range(TIMES + 1):
+    for number in range(runs + 1):
         seen = asyncio.ensure_future(anext(watch))
         await asyncio.sleep(REST_S)
         begun = time.perf_counter()
@@ -104,21 +104,22 @@ def show(what: str, took_s: list[float]) -> None:
     print(f"{what:<44}{1000 * statistics.median(took_s):>10.1f}{1000 * max(took_s):>12.1f}", flush=True)
 
 
-async def main() -> None:
+async def main(runs: int) -> None:
     """Measure and print."""
     hubs = Trio()
     try:
         places = await start(hubs)
         async with Client(places["us-1"]) as us, Client(places["eu-1"]) as eu:
             print(f"{'':<44}{'median ms':>10}{'slowest ms':>12}")
-            show("a value reaches a watcher", await values(us, eu, "eventual"))
-            show("a linearizable value reaches a watcher", await values(us, eu, "linearizable"))
-            show("a leader leaves", [await leader_leaves(us, eu) for _ in range(TIMES)])
+            show("a value reaches a watcher", await values(us, eu, "eventual", runs))
+            show("a linearizable value reaches a watcher", await values(us, eu, "linearizable", runs))
+            show("a leader leaves", [await leader_leaves(us, eu) for _ in range(runs)])
             show(f"a leader is killed, ttl {TTL_S:g} s", [await leader_dies(places["us-1"], eu) for _ in range(KILLS)])
     finally:
         await hubs.stop()
 
 
 if __name__ == "__main__":
-    argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter).parse_args()
-    asyncio.run(main())
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--runs", type=int, default=50, help="how many values are written, and how many leaders leave")
+    asyncio.run(main(parser.parse_args().runs))
