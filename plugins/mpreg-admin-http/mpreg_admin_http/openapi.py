@@ -11,6 +11,13 @@ from mpreg_admin_http.route import AnyRoute
 
 Schema = dict[str, object]
 
+EVENT: Schema = {
+    "type": "object",
+    "required": ["data"],
+    "properties": {"data": {"type": "string"}, "event": {"type": "string"}, "id": {"type": "string"}},
+}
+"""Tools read the schema of a stream as that of each of its events."""
+
 
 class ErrorDetail(Struct, frozen=True):
     """`definite`: the operation certainly took no effect. `retryable`: the same call may succeed later."""
@@ -73,8 +80,8 @@ def _template(route: AnyRoute) -> str:
 
 def _operation(route: AnyRoute, types: _Types, error: Schema) -> Schema:
     words = [word.strip("{}") for word in _template(route).replace("-", "/").split("/") if word]
-    media = "text/event-stream" if route.stream else "application/json"
-    answer: Schema = {"description": route.summary, "content": {media: {"schema": types.use(route.answer)}}}
+    media, schema = ("text/event-stream", EVENT) if route.stream else ("application/json", types.use(route.answer))
+    answer: Schema = {"description": route.summary, "content": {media: {"schema": schema}}}
     operation: Schema = {
         "operationId": "_".join([route.method.lower(), *words]),
         "summary": route.summary,

@@ -44,6 +44,11 @@ def test_an_operation_says_what_it_takes_and_gives(document):
     assert all("requestBody" not in op for _, method, op in operations(document) if method == "get")
 
 
+def test_a_stream_says_what_each_event_has(document):
+    event = document["paths"]["/api/events"]["get"]["responses"]["200"]["content"]["text/event-stream"]["schema"]
+    assert (event["type"], event["required"], set(event["properties"])) == ("object", ["data"], {"data", "event", "id"})
+
+
 def test_every_reference_leads_somewhere(document):
     refs = {node["$ref"] for node in walk(document) if isinstance(node, dict) and "$ref" in node}
     assert refs
