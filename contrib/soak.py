@@ -54,6 +54,9 @@ SMALL = {
 """Bounds of the hub. Usually it remembers removed keys and lost members for a day, and the last changes up to 16 MB, so
 its memory grows for hours. With these bounds it is full within seconds, and what still grows then has no bound."""
 
+SMALL_SETTINGS = {"recorder": {"bytes_max": 1_000_000}}
+"""The same for the bounds that are in its configuration."""
+
 KEYS, REST_S, MEMBER_S = 100, 0.02, 4.0
 
 
@@ -177,9 +180,9 @@ class Churn:
             self.done[f"{status} {method}"] += 1
 
 
-def _written(host: str, folder: str, id: str, hub: dict[str, int] | None) -> str:
+def _written(host: str, folder: str, id: str, hub: dict[str, int] | None, **more: object) -> str:
     file = Path(folder) / f"{id}.json"
-    file.write_text(json.dumps(settings(host, folder, id, hub)), encoding="utf-8")
+    file.write_text(json.dumps(settings(host, folder, id, hub) | more), encoding="utf-8")
     return str(file)
 
 
@@ -187,7 +190,7 @@ async def soak(host: str, seconds: int, blame: bool, usual: bool) -> list[dict[s
     """What the hub measured each second."""
     found: list[dict[str, float]] = []
     with TemporaryDirectory() as folder:
-        file = _written(host, folder, "hub", None)
+        file = _written(host, folder, "hub", None, **({} if usual else SMALL_SETTINGS))
         command = [
             sys.executable,
             __file__,
