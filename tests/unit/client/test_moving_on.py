@@ -51,16 +51,22 @@ async def hub(hears):
         tasks.cancel_scope.cancel()
 
 
+async def leave_if_asked(leaves, message, say):
+    """The hub `one` sends its client away at the first question, and welcomes nobody after that."""
+    if isinstance(message, ClientHello):
+        await say(ClientWelcome("one", "unavailable" if leaves.is_set() else ""))
+    elif isinstance(message, Ask):
+        await say(MoveOn())
+        leaves.set()
+
+
 async def test_what_a_hub_that_is_about_to_stop_refuses_goes_to_the_next_one():
     """Although it may not run twice: the first hub did not begin with it."""
     leaves, is_there = anyio.Event(), anyio.Event()
 
     async def one(message, say):
-        if isinstance(message, ClientHello):
-            await say(ClientWelcome("one", "unavailable" if leaves.is_set() else ""))
-        elif isinstance(message, Ask):
-            await say(MoveOn())
-            leaves.set()
+        await leave_if_asked(leaves, message, say)
+        if isinstance(message, Ask):
             await is_there.wait()
             await say(Answer(message.number, "unavailable", b"", "one", ("one",), "one is draining"))
 
@@ -83,11 +89,7 @@ async def test_a_time_out_names_the_hub_that_did_not_answer():
     leaves = anyio.Event()
 
     async def one(message, say):
-        if isinstance(message, ClientHello):
-            await say(ClientWelcome("one", "unavailable" if leaves.is_set() else ""))
-        elif isinstance(message, Ask):
-            await say(MoveOn())
-            leaves.set()
+        await leave_if_asked(leaves, message, say)
 
     async def two(message, say):
         if isinstance(message, ClientHello):
