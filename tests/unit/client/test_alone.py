@@ -44,10 +44,11 @@ async def test_later_work_begins_in_time_and_can_be_called_off_at_any_time():
     for each in (Later(0, lambda: work("never")), Later(0.01, lambda: work("never"))):
         each.cancel()
     begun = anyio.current_time()
-    later = Later(0.05, lambda: work("late"))
+    later = Later(0.5, lambda: work("late"))
+    Later(0.01, lambda: work("soon"))
     running = Later(0, ended)
-    await until(lambda: done == ["late"])
-    assert anyio.current_time() - begun > 0.04
+    await until(lambda: done == ["soon", "late"])
+    assert anyio.current_time() - begun > 0.4
     later.cancel()
     running.cancel()
-    await until(lambda: done == ["late", "ended"])
+    await until(lambda: done == ["soon", "late", "ended"])
