@@ -132,6 +132,12 @@ def alive_at(node: RunningNode) -> dict[str, set[str]]:
     return found
 
 
+def voters_at(node: RunningNode) -> dict[str, int]:
+    """Pool -> how many may vote, as a node sees it. A new member may vote a moment after it is alive."""
+    pools: Mapping[str, Any] = node.health().checks["consensus_manager"].details
+    return {pool.id: pools[pool.id]["reachable"] for pool in node.status().pools}
+
+
 @pytest.fixture
 def grow(specs: tuple[str, ...]) -> Grow:
     """A federation of one global, one regional and two local hubs and two clusters, formed; ends with its context."""
@@ -151,7 +157,12 @@ def grow(specs: tuple[str, ...]) -> Grow:
             def views() -> dict[str, dict[str, set[str]]]:
                 return {name: alive_at(node) for name, node in tree.items()}
 
+            def seats() -> dict[str, dict[str, int]]:
+                return {name: voters_at(node) for name, node in tree.items()}
+
             await until(lambda: views() == expected, FORMED_S, lambda: f"expected {expected}, got {views()}")
+            voters = {name: {pool: len(ids) for pool, ids in pools.items()} for name, pools in expected.items()}
+            await until(lambda: seats() == voters, FORMED_S, lambda: f"expected the voters {voters}, got {seats()}")
             yield tree
 
     return make

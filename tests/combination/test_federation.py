@@ -35,7 +35,7 @@ async def test_a_federation_forms_works_and_says_good_bye(grow, strategies):
         for node in tree.values():
             for pool in node.status().pools:
                 assert pool.strategies == strategies
-            assert node.health().status == "healthy"
+            assert (health := node.health()).status == "healthy", health
 
         reply = await once_known(tree["c1"], "mpreg.echo", {"hi": 1}, target="c2")
         assert (reply.payload, reply.served_by) == ({"hi": 1}, "c2")
