@@ -42,7 +42,7 @@ export class WorldMap {
     const projection = projectionFor(placed.map(({ at }) => at));
     const { places, of } = group(placed, projection);
     const links = linksOf(model, of);
-    const shown = JSON.stringify([places.map(({ x, y, hub, counts, name }) => [x, y, hub.state, counts, name]), links]);
+    const shown = JSON.stringify([places.map(({ x, y, hub, counts, name }) => [x, y, hub.look, counts, name]), links]);
     if (shown === this.#shown) return;
     this.#shown = shown;
     const path = d3.geoPath(projection);
@@ -67,7 +67,7 @@ export class WorldMap {
       "g",
       { class: "place", transform: `translate(${x} ${y})` },
       svg("title", {}, about),
-      svg("g", button, svg("circle", { class: `rim ${hub.state}`, r: radius + 1.5 }), ...slices(counts, nodes.length, radius)),
+      svg("g", button, svg("circle", { class: `rim ${hub.look}`, r: radius + 1.5 }), ...slices(counts, nodes.length, radius)),
       hasLabel || trouble.length ? svg("text", { ...label, y: 4, "aria-hidden": "true" }, name + trouble.join("")) : null,
     );
     const open = () => this.#choose(nodes[0].id);
@@ -134,7 +134,7 @@ function group(placed, projection) {
     const others = regions.length > 1 ? ` and ${regions.length - 1} more` : "";
     place.name = place.nodes.length === 1 ? place.nodes[0].id : regions[0] + others;
     place.nodes.sort(inOrder);
-    place.counts = tally(place.nodes);
+    place.counts = tally(place.nodes, "look");
   }
   return { places: places.toReversed(), of }; // the highest hubs are drawn last, above the others
 }

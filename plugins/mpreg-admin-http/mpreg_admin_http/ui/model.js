@@ -2,10 +2,11 @@
 
 export const TIERS = ["global", "regional", "local", "cluster"];
 
-/** The states of a node, worst first, with the sign and the words for them. */
+/** The states of a node, worst first, with the sign and the words for them. A node only looks `ill`. */
 export const STATES = {
   failed: { sign: "✕", word: "failed" },
   unknown: { sign: "?", word: "not known" },
+  ill: { sign: "▲", word: "with a critical problem" },
   suspect: { sign: "!", word: "suspect" },
   draining: { sign: "‖", word: "draining" },
   alive: { sign: "●", word: "alive" },
@@ -16,10 +17,10 @@ const ORDER = Object.keys(STATES);
 const OLD_S = 10;
 
 /**
- * What the page draws. `nodes` has every node by its id, with `state`, `children` (ids, worst first), `below` (how many
- * nodes below it are in each state) and `worst` (the worst state of it and of those). `roots` are those without a
- * parent. `now` is the node's clock. A node `isIll` if it has a critical finding, but has not failed. It `hasIll` if it
- * or a node below it is ill.
+ * What the page draws. `nodes` has every node by its id, with `state`, `look`, `children` (ids, worst first), `below`
+ * (how many nodes below it have each look) and `worst` (the worst look of it and of those). `roots` are those without a
+ * parent. `now` is the node's clock. A node `isIll` if it has a critical finding, but has not failed. Its `look` is its
+ * state, but an ill node does not look alive.
  */
 export function modelOf({ status, federation, doctor, topology, members }) {
   const me = status.node.id;
@@ -50,6 +51,7 @@ export function modelOf({ status, federation, doctor, topology, members }) {
     const node = nodes.get(where);
     if (severity === "critical" && node && node.state !== "failed") node.isIll = true;
   }
+  for (const node of nodes.values()) node.look = node.isIll && node.state === "alive" ? "ill" : node.state;
   const roots = link(nodes);
   return {
     me,
@@ -79,7 +81,7 @@ function isBetter(word, held) {
 
 /** Hang each node below its parent, and sum up from below. Gives the roots. */
 function link(nodes) {
-  for (const node of nodes.values()) Object.assign(node, { children: [], below: {}, size: 0, worst: node.state });
+  for (const node of nodes.values()) Object.assign(node, { children: [], below: {}, size: 0, worst: node.look });
   const roots = [];
   for (const node of nodes.values()) {
     const parent = node.parent === node.id ? undefined : nodes.get(node.parent);
@@ -98,14 +100,12 @@ function link(nodes) {
 function sum(id, nodes, summed) {
   const node = nodes.get(id);
   summed.add(id);
-  node.hasIll = node.isIll ?? false;
   node.children = node.children.filter((child) => !summed.has(child));
   for (const child of node.children.map((each) => nodes.get(each))) {
     sum(child.id, nodes, summed);
     node.size += child.size + 1;
-    node.hasIll ||= child.hasIll;
     for (const state of ORDER) {
-      const more = (child.below[state] ?? 0) + (child.state === state ? 1 : 0);
+      const more = (child.below[state] ?? 0) + (child.look === state ? 1 : 0);
       if (more) node.below[state] = (node.below[state] ?? 0) + more;
     }
     if (ORDER.indexOf(child.worst) < ORDER.indexOf(node.worst)) node.worst = child.worst;
@@ -115,19 +115,19 @@ function sum(id, nodes, summed) {
 
 const worstFirst = (nodes) => (one, other) => {
   const [a, b] = [nodes.get(one), nodes.get(other)];
-  return ORDER.indexOf(a.worst) - ORDER.indexOf(b.worst) || b.hasIll - a.hasIll || inOrder(a, b);
+  return ORDER.indexOf(a.worst) - ORDER.indexOf(b.worst) || inOrder(a, b);
 };
 
-/** Sort nodes by their own state, worst first, then the highest tier first. */
+/** Sort nodes by their own look, worst first, then the highest tier first. */
 export const inOrder = (a, b) =>
-  ORDER.indexOf(a.state) - ORDER.indexOf(b.state) ||
+  ORDER.indexOf(a.look) - ORDER.indexOf(b.look) ||
   TIERS.indexOf(a.tier) - TIERS.indexOf(b.tier) ||
   (a.id < b.id ? -1 : 1);
 
-/** How many of these nodes are in each state, worst first: `[["failed", 2], ["alive", 40]]`. */
-export function tally(nodes) {
+/** How many of these nodes have each `state` or `look`, worst first: `[["failed", 2], ["alive", 40]]`. */
+export function tally(nodes, by) {
   const found = {};
-  for (const node of nodes) found[node.state] = (found[node.state] ?? 0) + 1;
+  for (const node of nodes) found[node[by]] = (found[node[by]] ?? 0) + 1;
   return sorted(found);
 }
 

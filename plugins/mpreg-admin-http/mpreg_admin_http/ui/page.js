@@ -38,7 +38,7 @@ function drawVerdict() {
   const parts = [critical && count(critical, "critical problem"), warnings && count(warnings, "warning")];
   const verdict = parts.filter(Boolean).join(", ") || "Nothing is wrong";
   const nodes = model.nodes.size + model.unlisted;
-  const text = `${verdict}. ${count(nodes, "node")}: ${inWords(tally(model.nodes.values()))}.`;
+  const text = `${verdict}. ${count(nodes, "node")}: ${inWords(tally(model.nodes.values(), "state"))}.`;
   const element = byId("verdict");
   if (element.textContent !== text) element.textContent = text; // a screen reader reads each change aloud
   element.className = critical ? "critical" : warnings ? "warning" : "good";

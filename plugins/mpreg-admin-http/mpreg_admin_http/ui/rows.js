@@ -33,20 +33,20 @@ export function rowsOf(model, toggled, shown) {
 }
 
 /** Nothing to see here or below. But the highest hubs always have a row. */
-const isCalm = (node, level) => node.worst === "alive" && !node.hasIll && (level > 2 || node.children.length === 0);
+const isCalm = (node, level) => node.worst === "alive" && (level > 2 || node.children.length === 0);
 
 /** How many of these nodes, and of all below them, are in each state. */
 function sumOf(nodes) {
   const counts = {};
-  for (const { state, below } of nodes) {
-    for (const [each, number] of [[state, 1], ...Object.entries(below)]) counts[each] = (counts[each] ?? 0) + number;
+  for (const { look, below } of nodes) {
+    for (const [each, number] of [[look, 1], ...Object.entries(below)]) counts[each] = (counts[each] ?? 0) + number;
   }
   return sorted(counts);
 }
 
 function opensItself(model, node, level) {
   const isCalmBelow = Object.keys(node.below).every((state) => state === "alive");
-  return level === 1 || model.nodes.size <= OPEN_MAX || !isCalmBelow || node.hasIll;
+  return level === 1 || model.nodes.size <= OPEN_MAX || !isCalmBelow || node.isIll;
 }
 
 /** The nodes that a search finds, each with the hubs above it. All words must be in the id, tier, region or state. */

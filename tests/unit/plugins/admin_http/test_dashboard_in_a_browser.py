@@ -177,7 +177,8 @@ def test_of_a_thousand_nodes_it_shows_the_failed_ones_and_counts_the_others(node
 
 
 def test_a_node_with_a_critical_finding_is_marked_in_words_also_among_many(node, served, page):
-    show(node, seen("hub", "local"), *(seen(f"n{number}", parent="hub") for number in range(100)))
+    hub = replace(seen("hub", "local"), coordinates=Coordinates(48.9, 2.4))
+    show(node, hub, *(replace(seen(f"n{number}", parent="hub"), coordinates=None) for number in range(100)))
     node.findings = lambda: [
         FindingView(severity, "its disk is full", where, 5.0, "much", "free space", "storage")
         for severity, where in (("critical", "n77"), ("warning", "n5"))
@@ -187,6 +188,9 @@ def test_a_node_with_a_critical_finding_is_marked_in_words_also_among_many(node,
         page.wait("document.querySelectorAll('#tree [role=treeitem]').length")
         assert names(page) == ["a", "hub", "n77"]
         assert page.text("#tree [data-key='node n77']").split() == ["▲", "n77", "eu", "critical", "problem"]
+        assert page.text("#tree [data-key='node hub'] .below") == "below: 1 with a critical problem, 99 alive"
+        page.wait("document.querySelector('#map-picture .land')?.getAttribute('d')")
+        assert "eu ▲1" in page.run("return [...document.querySelectorAll('.place text')].map((it) => it.textContent)")
 
 
 def test_the_map_shows_each_place_once_and_what_failed_there(node, served, page):
