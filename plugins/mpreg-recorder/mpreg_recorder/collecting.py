@@ -15,7 +15,7 @@ from typing import Any
 
 import anyio
 
-from mpreg_core import TIERS, ForbiddenError, HandlerError, Json, NodeId, Request
+from mpreg_core import TIERS, ForbiddenError, HandlerError, Json, NodeId, NoRouteError, NotFoundError, Request, Tier
 from mpreg_core.inside import FeatureAccess
 from mpreg_recorder.parts import HEAD_BYTES, marked
 
@@ -48,7 +48,7 @@ class Collecting:
         access.serve(READ, self._read)
 
     async def lines_of(self, node: NodeId) -> AsyncIterator[str]:
-        """The recording of another node. Raises what the request to that node raises."""
+        """The recording of another node. Raises `NotFoundError`, or what the request to that node raises."""
         ticket, begin, rest = token_hex(), 0, b""
         self._wanted.add(ticket)
         try:
@@ -61,6 +61,11 @@ class Collecting:
                     raise HandlerError(f"{node} sends more than a recording can have", where=node)
                 for line in lines:
                     yield line.decode()
+        except NoRouteError as error:
+            if begin or not error.definite or node in self._tiers():
+                raise
+            message = f"this node knows no live node {node!r}: `mpreg members --federation` lists the nodes"
+            raise NotFoundError(message) from None
         finally:
             self._wanted.discard(ticket)
 
@@ -84,10 +89,13 @@ class Collecting:
         self._ticket, self._file = ticket, file
         return None
 
+    def _tiers(self) -> dict[NodeId, Tier]:
+        """Of the hubs and members that this node knows."""
+        hubs = {hub.id: hub.tier for hub in self._node.hubs()}
+        return hubs | {each.member.id: each.member.tier for each in self._node.members()}
+
     def _trusts(self, caller: NodeId) -> bool:
-        known = {hub.id: hub.tier for hub in self._node.hubs()}
-        known |= {each.member.id: each.member.tier for each in self._node.members()}
-        tier = known.get(caller, "cluster")
+        tier = self._tiers().get(caller, "cluster")
         return tier != "cluster" and TIERS.index(tier) <= TIERS.index(self._node.status().node.hub_tier)
 
     async def _read(self, request: Request) -> bytes:

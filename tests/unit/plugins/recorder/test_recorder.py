@@ -118,6 +118,17 @@ async def test_a_node_gives_its_recording_only_to_a_node_that_wants_it(node):
                 pass
 
 
+async def test_a_node_that_nobody_knows_has_no_recording_and_one_that_is_gone_cannot_be_reached(node):
+    async with (top := node("g", "global", "world")) as g:
+        async with node("r", "regional", "us", above=top) as r:
+            await until(r.ready)
+        await until(lambda: [each.member.id for each in g.members() if each.member.status == "alive"] == ["g"])
+        with pytest.raises(NotFoundError, match="knows no live node 'typo'"):
+            await anext(g.feature("recorder").recording_of("typo"))
+        with pytest.raises(NoRouteError):
+            await anext(g.feature("recorder").recording_of("r"))
+
+
 async def test_collected_recordings_do_not_push_out_what_the_nodes_heard(node):
     async with (
         (top := node("g", "global", "world")) as asking,
