@@ -70,9 +70,8 @@ def collect(
         pool = pool or _lowest(node)
         members = node.get("/api/members", pool=pool)["members"]
         _make(Path(folder))
-        for member in sorted(
-            members, key=lambda member: TIERS.index(member["hub_tier"])
-        ):  # hubs hand on what others say
+        members.sort(key=lambda member: TIERS.index(member["hub_tier"]))  # hubs hand on what others say
+        for step, member in enumerate(members, 1):
             name = member["id"]
             if not is_id(name):  # the hub may lie, and a name could lead out of the folder
                 missing[name] = "no node can have this name"
@@ -81,7 +80,7 @@ def collect(
             if member["status"] in ("failed", "left"):
                 missing[name] = f"it has {member['status']}"
                 continue
-            with waiting(f"recording of {name}"):
+            with waiting(f"recording of {name}", step=(step, len(members))):
                 try:
                     _save(node, name, path)
                     saved[name] = path.stat().st_size

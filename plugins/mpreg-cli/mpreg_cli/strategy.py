@@ -77,7 +77,7 @@ def swap(
         with waiting(f"asking the members of {pool}"):
             answer = node.call("PUT", "/admin/strategies", body=body, timeout_s=timeout + PATIENCE_S)
         if answer["shadow"]:
-            with waiting(f"{name} works in the shadow for {shadow}"):
+            with waiting(f"{name} works in the shadow for {shadow}", takes_s=shadow_s):
                 seen = _watch(node, pool, answer["shadow"], shadow_s)
             write(seen, draw_shadow, Asked(api, token, output))
             return
