@@ -318,13 +318,14 @@ class RequestDone(Event, frozen=True):
     """A request that began at this node ended.
 
     `outcome` is `ok` or the code of an mpreg error. If a handler raised an error with its own code, it is
-    `handler_failed`.
+    `handler_failed`. `trace` is the `traceparent` of the caller, if it has one.
     """
 
     service: str
     outcome: str
     hops: int
     duration_ns: int
+    trace: str = ""
 
 
 class RequestPassed(Event, frozen=True):

@@ -50,7 +50,8 @@ async def finish(driver: Driver, within_s: float) -> None:
     core = driver.core
     driver.carry_out(core.drain(clock.now_ns()))
     if driver.under_way:
-        logger.info("requests that still run: %d; the node waits for %g s at most", driver.under_way, within_s)
+        text = "requests that still run: %d; the node waits for %g s at most"
+        logger.info(text, driver.under_way, within_s, extra={"event": "DrainWaits"})
     with anyio.move_on_after(within_s):
         busy_at = anyio.current_time()
         while (
@@ -62,7 +63,8 @@ async def finish(driver: Driver, within_s: float) -> None:
                 busy_at = anyio.current_time()
             await anyio.sleep(LOOK_S)
     if driver.under_way and within_s:
-        logger.warning("requests that did not end within node.drain_timeout (%g s): %d", within_s, driver.under_way)
+        text = "requests that did not end within node.drain_timeout (%g s): %d"
+        logger.warning(text, within_s, driver.under_way, extra={"event": "DrainTimedOut"})
 
 
 def is_busy(driver: Driver) -> bool:
@@ -80,7 +82,8 @@ async def leave(driver: Driver) -> None:
         return
     driver.carry_out(core.leave(clock.now_ns()))
     if not core.may_stop():
-        logger.info("the node votes on for %g s at most, until the other voters can go on without it", STAY_S)
+        text = "the node votes on for %g s at most, until the other voters can go on without it"
+        logger.info(text, STAY_S, extra={"event": "DrainWaits"})
     with anyio.move_on_after(STAY_S):
         while not core.may_stop():
             await anyio.sleep(LOOK_S)

@@ -4,6 +4,7 @@ from collections.abc import Callable
 from logging import DEBUG, ERROR, INFO, WARNING, getLogger
 from typing import Any
 
+from mpreg_client.names import INTERNAL
 from mpreg_core.contracts.api import Health, HealthReport
 from mpreg_core.contracts.events import (
     ChannelRefused,
@@ -22,6 +23,7 @@ from mpreg_core.contracts.events import (
     PoolLeft,
     RegionContested,
     RegionDoubted,
+    RequestDone,
     StorageFailed,
     StrategyFailed,
     SuccessionChanged,
@@ -50,7 +52,7 @@ class Narrator:
 
     def __init__(self, node: NodeId = "") -> None:
         self._node = node
-        self._drops = Seldom(DROPS_EVERY_NS)
+        self._drops, self._failures = Seldom(DROPS_EVERY_NS), Seldom()
         self._health: dict[str, tuple[Health, int]] = {}  # check -> its status when it was told last, and when
 
     def tell(self, occurrence: Occurrence, last_error: BaseException | None = None) -> None:
@@ -62,6 +64,8 @@ class Narrator:
             about = {"event": type(event).__name__, "node": occurrence.node}
             if occurrence.pool:
                 about["pool"] = occurrence.pool
+            if isinstance(event, RequestDone) and event.trace:
+                about["trace_id"] = event.trace[3:35]  # after "00-" (W3C Trace Context)
             log.log(*line, exc_info=last_error if isinstance(event, CoreFailed) else None, extra=about)
 
     def line_of(self, occurrence: Occurrence) -> Line | None:
@@ -69,6 +73,10 @@ class Narrator:
         event = occurrence.event
         if isinstance(event, FrameDropped) and not self._drops.add(occurrence.at_ns, _kind(event)):
             return None
+        if isinstance(event, RequestDone):
+            is_failure = event.outcome != "ok" and not event.service.startswith(INTERNAL)  # a taken lock is none
+            if not is_failure or not self._failures.add(occurrence.at_ns, event.outcome):
+                return None
         words = _LINES.get(type(event))
         return words(occurrence.pool, event) if words is not None else None
 
@@ -176,6 +184,7 @@ _LINES: dict[type, Callable[[str, Any], Line | None]] = {
         f"the hub {event.hub} of region {event.region} is {event.distance_km:,.0f} km away: "
         "check node.region and node.coordinates of both",
     ),
+    RequestDone: lambda pool, event: (INFO, f"a request for {event.service} failed: {event.outcome}"),
     StorageFailed: lambda pool, event: (ERROR, f"the journal cannot be written: {event.error}; durable work waits"),
     StrategyFailed: lambda pool, event: (
         ERROR,

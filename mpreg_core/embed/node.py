@@ -118,7 +118,7 @@ class Node:
         plan = self._plan = self._planned(self._config)
         driver, listen = assemble(plan, self._plugins, self._on_occurrence, seed=self._seed)
         for warning in plan.warnings:
-            logger.warning("%s", warning)
+            logger.warning("%s", warning, extra={"event": "ConfigDoubted"})
         traces = self._traces() if self._config.monitoring.tracing.enabled else None
         self.driver = driver
         tasks = await self._exit.enter_async_context(anyio.create_task_group())
@@ -163,13 +163,15 @@ class Node:
             changed = [dotted(path) for path in differing(self._config, after.config)]
             self._go_on_as(after, waits)
         except MpregError as error:
-            logger.error("the configuration was read again, and is not used: %s", error)
+            text = "the configuration was read again, and is not used: %s"
+            logger.error(text, error, extra={"event": "ReloadRefused"})
             self._judge(Check("degraded", {"reasons": [f"the new configuration is wrong, and is not used: {error}"]}))
             raise
         self._judge(Check("healthy", {}))
-        logger.info("the configuration was read again; changed: %s", ", ".join(changed) or "nothing")
+        text = "the configuration was read again; changed: %s"
+        logger.info(text, ", ".join(changed) or "nothing", extra={"event": "Reloaded"})
         for key, reason in waits.items():
-            logger.warning("%s changes when the node starts again: %s", key, reason)
+            logger.warning("%s changes when the node starts again: %s", key, reason, extra={"event": "RestartNeeded"})
         return Reloaded(changed, dict(waits))
 
     def _judge(self, check: Check) -> None:
@@ -198,7 +200,7 @@ class Node:
         after = replace(after, tls=before.tls)  # the transport has it, and it has changed itself
         for warning in after.warnings:
             if warning not in before.warnings:
-                logger.warning("%s", warning)
+                logger.warning("%s", warning, extra={"event": "ConfigDoubted"})
         if config.node.drain_timeout != before.config.node.drain_timeout:
             self.grace_s = config.node.drain_timeout
         if config.logging != before.config.logging:
@@ -313,7 +315,8 @@ async def observe(plugin: Loaded, events: Broadcast, *, task_status: TaskStatus[
             except KeyboardInterrupt:
                 raise
             except BaseException:  # SystemExit too: an observer does not decide over the process
-                logger.exception("observer %s (%s) raised and is switched off", plugin.found.name, plugin.found.source)
+                text = "observer %s (%s) raised and is switched off"
+                logger.exception(text, plugin.found.name, plugin.found.source, extra={"event": "ObserverFailed"})
                 return
             seen += 1
             if seen % OBSERVED_MAX == 0:

@@ -28,4 +28,5 @@ def open_features(node: RunningNode, driver: Driver, specs: Iterable[AnyFeatureS
             try:
                 node.features[spec.name] = spec.api(feature, access)
             except Exception:
-                logger.exception("the feature %s raised, and this node runs without it", spec.name)
+                text = "the feature %s raised, and this node runs without it"
+                logger.exception(text, spec.name, extra={"event": "FeatureFailed"})

@@ -240,9 +240,11 @@ class Driver:
         """From the transport of the pools of these tiers."""
         for tier in tiers:
             if up and self.cut_off.pop(tier, None) is not None:
-                logger.info("the transport of the %s pool reaches others again", tier)
+                text = "the transport of the %s pool reaches others again"
+                logger.info(text, tier, extra={"event": "TransportChanged"})
             elif not up and self.cut_off.get(tier) != reason:
-                logger.warning("the transport of the %s pool reaches nobody: %s", tier, reason)
+                text = "the transport of the %s pool reaches nobody: %s"
+                logger.warning(text, tier, reason, extra={"event": "TransportChanged"})
                 self.cut_off[tier] = reason
         if self._has_core:
             self.carry_out([])  # other timers count now

@@ -150,7 +150,7 @@ class Outbox:
             await self._transport.send(to, plane, batch)
         except Exception as error:
             if not isinstance(error, MpregError):
-                logger.exception("the transport failed to send to %s", to)
+                logger.exception("the transport failed to send to %s", to, extra={"event": "TransportFailed"})
             if len(self.troubles) >= TROUBLES_MAX:
                 del self.troubles[next(iter(self.troubles))]
             self.troubles[to] = error.message if isinstance(error, MpregError) else in_words(error)

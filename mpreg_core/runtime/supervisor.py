@@ -60,6 +60,7 @@ async def supervise(
             level, what = logging.WARNING, "ended"
         if anyio.current_time() - begun_s > DELAY_MAX_S:
             delay_s = FIRST_DELAY_S
-        logger.log(level, "service %s %s; it restarts in %.1f s", name, what, delay_s)
+        text = "service %s %s; it restarts in %.1f s"
+        logger.log(level, text, name, what, delay_s, extra={"event": "ServiceRestarts"})
         await anyio.sleep(delay_s)
         delay_s = min(2 * delay_s, DELAY_MAX_S)

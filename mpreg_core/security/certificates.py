@@ -53,9 +53,11 @@ def renew(tls: Certificates, config: NodeConfig) -> None:
         tls.become(newer)
     except ConfigError as error:
         tls.refused = str(error)
-        logger.error("the certificate files have changed and are not used: %s", error)
+        text = "the certificate files have changed and are not used: %s"
+        logger.error(text, error, extra={"event": "CertificateRefused"})
     else:
-        logger.info("new connections use the certificate in %s from now on", security.cert_file or security.ca_file)
+        text = "new connections use the certificate in %s from now on"
+        logger.info(text, security.cert_file or security.ca_file, extra={"event": "CertificateChanged"})
 
 
 def _version_of(config: NodeConfig) -> Version:

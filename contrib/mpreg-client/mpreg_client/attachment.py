@@ -138,12 +138,13 @@ class Attachment:
                     if self._finder.refused_for_good:
                         self.settled.set()
                     if self._had_hub and not failures:
-                        logger.warning("the client lost its hub and tries again: %s", self._finder.why())
+                        text = "the client lost its hub and tries again: %s"
+                        logger.warning(text, self._finder.why(), extra={"event": "HubLost"})
                     failures += 1
                     await anyio.sleep(min(RETRY_MAX_S, RETRY_MIN_S * 2 ** min(failures, 10)) * random.uniform(0.5, 1.0))
                     continue
                 if self._had_hub and failures:
-                    logger.warning("the client is connected again, to %s", link.hub)
+                    logger.warning("the client is connected again, to %s", link.hub, extra={"event": "HubFound"})
                 failures = 0
                 links.start_soon(self._use, link)
                 await link.left.wait()

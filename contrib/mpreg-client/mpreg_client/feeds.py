@@ -24,7 +24,8 @@ def received(topic: str, payload: bytes, origin: str, id: str) -> Message | None
     try:
         decoded = decode_payload(payload)
     except HandlerError as error:
-        logger.warning("dropped a message on %s that %s published: %s", topic, origin, error)
+        text = "dropped a message on %s that %s published: %s"
+        logger.warning(text, topic, origin, error, extra={"event": "MessageDropped"})
         return None
     return Message(topic, decoded, origin, id)
 

@@ -188,7 +188,7 @@ class Lease:
         except (ConflictError, NotFoundError):
             pass  # an earlier try did it, or its time was over
         except MpregError as error:
-            logger.info("the lock %s was not given back: %s", self._key, error)
+            logger.info("the lock %s was not given back: %s", self._key, error, extra={"event": "LockKept"})
             return error.definite or not error.retryable  # a node that has stopped says no, and always will
         return True
 

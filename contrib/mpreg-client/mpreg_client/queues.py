@@ -305,7 +305,7 @@ class Jobs(Generic[T]):
                     self._ready.clear()
                     desk.give_back(take, [each.unseen for each in given.jobs])
                     raise
-                logger.warning("left out a job, in attempt %d: %s", job.attempt, error)
+                logger.warning("left out a job, in attempt %d: %s", job.attempt, error, extra={"event": "JobLeftOut"})
                 desk.give_back(take, [End(job.id, job.attempt, UNFIT_MS)])
             else:
                 self._ready.append(Job(desk, take, job, ends_at, fitting))

@@ -48,7 +48,8 @@ class Registered:
                 except MpregError as error:
                     if not error.retryable:
                         self._looks_left[name] = 0
-                        logger.warning("the cluster %s is not registered again: %s", name, error)
+                        text = "the cluster %s is not registered again: %s"
+                        logger.warning(text, name, error, extra={"event": "ClusterLost"})
 
     async def _look(self, client: "HubCalls", cluster: Cluster) -> None:
         found = await client.discover(cluster.services[0], limit=CANDIDATES_MAX)

@@ -19,12 +19,12 @@ def give(state: NodeState, pending: Pending, reply: ReplyFrame) -> None:
         send_back(state, pending.previous, reply)
     elif pending.answer is not None:
         duration_ns = state.now_ns - pending.started_ns
-        outcome = reply.code or "ok"
+        outcome, frame = reply.code or "ok", pending.frame
         if reply.code and reply.code not in ERRORS:  # a handler may invent codes, and metrics keep each for ever
             outcome = HANDLER_FAILED.code
-        if pending.frame.service not in UNCOUNTED:
+        if frame.service not in UNCOUNTED:
             state.count("mpreg_requests_total", outcome=outcome)
-            state.emit(None, RequestDone(pending.frame.service, outcome, len(reply.path) - 1, duration_ns))
+            state.emit(None, RequestDone(frame.service, outcome, len(reply.path) - 1, duration_ns, frame.trace))
         pending.answer(Outcome(reply, duration_ns))
 
 

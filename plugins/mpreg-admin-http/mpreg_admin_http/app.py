@@ -86,7 +86,8 @@ def _response(route: AnyRoute, result: object) -> Response:
 
 def _bug(error: Exception, scope: Scope) -> HttpError:
     """What a caller hears. The cause is for the log: it may hold what a caller must not see."""
-    _log.error("a request failed", exc_info=error, extra={"method": scope["method"], "path": scope["path"][:200]})
+    about = {"event": "HttpFailed", "method": scope["method"], "path": scope["path"][:200]}
+    _log.error("a request failed", exc_info=error, extra=about)
     bug = HttpError("internal", "an internal error; the node's log has the details")
     bug.definite = False
     return bug

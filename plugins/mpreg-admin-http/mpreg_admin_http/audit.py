@@ -85,7 +85,8 @@ class Audit:
 
     def _complain(self, why: str) -> None:
         if self._works:
-            _log.error("the audit log cannot be written, and calls are missing in it: %s", why)
+            text = "the audit log cannot be written, and calls are missing in it: %s"
+            _log.error(text, why, extra={"event": "AuditFailed"})
         self._works = False
 
     def _write(self, line: bytes) -> None:

@@ -79,7 +79,9 @@ class Backend:
                 await command()
             except MpregError as error:
                 if waited.cancel_called:
-                    _log.error("a command that was begun over HTTP failed", extra={"error": str(error)})
+                    _log.error(
+                        "a command that was begun over HTTP failed", extra={"event": "HttpFailed", "error": str(error)}
+                    )
                 errors.append(error)
             finally:
                 ended.set()

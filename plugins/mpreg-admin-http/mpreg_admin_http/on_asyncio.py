@@ -247,7 +247,7 @@ class _Server:
                 )
             except Exception as error:
                 if not isinstance(error, OSError):  # that one is gone already, or does not speak TLS
-                    _log.warning("a connection broke", exc_info=True)
+                    _log.warning("a connection broke", exc_info=True, extra={"event": "HttpBroke"})
                 accepted.close()
                 return
             try:

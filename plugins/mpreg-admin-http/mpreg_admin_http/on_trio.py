@@ -75,7 +75,7 @@ class _Connections:
             # It is gone already, had to make room, or does not speak TLS.
             await trio.aclose_forcefully(stream)
         except Exception:
-            _log.warning("a connection broke", exc_info=True)
+            _log.warning("a connection broke", exc_info=True, extra={"event": "HttpBroke"})
         finally:
             self._streams.discard(stream)
             if not self._streams:

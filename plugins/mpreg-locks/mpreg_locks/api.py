@@ -176,4 +176,4 @@ class LocksApi:
         try:
             await self._access.node.state.delete(entry.key, scope=entry.scope, if_version=entry.version)
         except MpregError as error:
-            logger.info("the key %s was not given back: %s", entry.key, error)
+            logger.info("the key %s was not given back: %s", entry.key, error, extra={"event": "LockKept"})

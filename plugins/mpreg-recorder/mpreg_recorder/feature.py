@@ -50,7 +50,8 @@ class Recorder(Feature):
 
     def stop(self, core: Any, error: Exception) -> None:
         """The recorder raised: the node goes on without it."""
-        logger.error("the recorder raised, and this node runs without it", exc_info=error)
+        text = "the recorder raised, and this node runs without it"
+        logger.error(text, exc_info=error, extra={"event": "RecorderFailed"})
         core.state.count("mpreg_core_errors_total")
         self.tape = self.ring = None
 

@@ -52,9 +52,11 @@ class Saver:
                 path = self._write(f"{datetime.now(UTC):%Y-%m-%dT%H-%M-%S}_{reason}", snapshot, pieces)
                 self._make_room()
             except OSError as error:
-                logger.warning("%s, and the recording of this node cannot be written: %s", what, error)
+                text = "%s, and the recording of this node cannot be written: %s"
+                logger.warning(text, what, error, extra={"event": "RecorderFailed"})
             else:
-                logger.warning("%s: `mpreg replay %s` runs the latest minutes of this node again", what, path)
+                text = "%s: `mpreg replay %s` runs the latest minutes of this node again"
+                logger.warning(text, what, path, extra={"event": "RecordingSaved"})
 
     def _write(self, name: str, snapshot: Snapshot, pieces: Iterable[Piece]) -> Path:
         self._folder.mkdir(parents=True, exist_ok=True)

@@ -41,7 +41,8 @@ class SwapApi:
         for each in self.all():
             if each.strategy != each.configured:
                 text = "%s runs %s as its %s, as the pool has decided; the configuration of this node names %s"
-                logger.warning(text, each.pool, each.strategy, each.family, each.configured)
+                told = each.pool, each.strategy, each.family, each.configured
+                logger.warning(text, *told, extra={"event": "ConfigDoubted"})
 
     def all(self) -> Sequence[AtWork]:
         """What the pools of this node run, the lowest pool first."""

@@ -174,14 +174,15 @@ class Carrying:
             except Exception as error:
                 follows = False
                 text = "the %s pool has decided to use %s, and this node cannot, so it uses its sockets: %s"
-                logger.error(text, tier, pick, _why(error))
+                logger.error(text, tier, pick, _why(error), extra={"event": "TransportFailed"})
             self._transports.assign(tier, relay)
             with self._access.step():
                 self._own.carried(tier, "" if relay is None else relay.name, follows=follows)
             for each in self._transports.relays:
                 if not each.tiers:
                     self._end_later(each)
-        logger.info("the %s pool uses %s from now on", tier, "the sockets" if relay is None else relay.name)
+        text = "the %s pool uses %s from now on"
+        logger.info(text, tier, "the sockets" if relay is None else relay.name, extra={"event": "TransportChanged"})
 
     async def _relay(self, tier: PoolTier, pick: Pick) -> Relay | None:
         """The transport of this name, which listens. None: it is that of the sockets.
@@ -230,7 +231,8 @@ class Carrying:
                 try:
                     await relay.transport.close()
                 except Exception:
-                    logger.exception("the transport %s raised when it was closed", relay.name)
+                    text = "the transport %s raised when it was closed"
+                    logger.exception(text, relay.name, extra={"event": "TransportFailed"})
 
 
 def _why(error: Exception) -> str:

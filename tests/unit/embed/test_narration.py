@@ -25,6 +25,7 @@ from mpreg_core.contracts.events import (
     ParentChanged,
     PoolJoined,
     PoolLeft,
+    RequestDone,
     RoundTrip,
     StorageFailed,
     StrategyFailed,
@@ -203,6 +204,22 @@ def test_each_line_is_one_json_object_with_date_event_node_and_pool():
     told = [type(event).__name__ for event, _, _, text in TOLD if text]
     assert [line["event"] for line in lines] == [*told, "HealthChanged"]
     assert {(line["node"], line.get("pool"), line["ts"][-1]) for line in lines[:-1]} == {("a", "regional:eu", "Z")}
+
+
+def test_a_failed_request_is_told_with_its_trace_and_each_outcome_once_a_second(caplog):
+    caplog.set_level(logging.INFO, "mpreg.node")
+    narrator = Narrator()
+    for tenth, service, outcome in (
+        (0, "pay", "ok"), (1, "pay", "timeout"), (2, "mail", "timeout"), (3, "pay", "no_route"),
+        (4, "mpreg.locks.take", "conflict"), (11, "pay", "timeout"),
+    ):  # fmt: skip
+        trace = f"00-{tenth:032x}-{1:016x}-01"
+        narrator.tell(Occurrence(tenth * NS_PER_S // 10, "a", "", RequestDone(service, outcome, 1, 1, trace)))
+    assert [(line.message, int(line.trace_id, 16)) for line in caplog.records] == [
+        ("a request for pay failed: timeout", 1),
+        ("a request for pay failed: no_route", 3),
+        ("a request for pay failed: timeout", 11),
+    ]
 
 
 def test_a_flood_of_dropped_frames_is_told_once_a_minute_for_each_plane_and_reason(caplog):

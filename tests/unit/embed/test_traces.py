@@ -51,6 +51,7 @@ async def test_a_request_between_two_nodes_is_one_trace(node, collector):
 
 async def test_an_error_marks_the_spans_and_the_log_has_the_trace(node, collector, caplog):
     endpoint, spans = collector
+    caplog.set_level("INFO", "mpreg.node")
 
     async def fails(request):
         raise KeyError("x")
@@ -69,6 +70,8 @@ async def test_an_error_marks_the_spans_and_the_log_has_the_trace(node, collecto
     ]
     (line,) = [record for record in caplog.records if getattr(record, "event", "") == "HandlerFailed"]
     assert line.trace_id in {span.trace_id.hex() for span in spans if span.name == "mpreg fails"}
+    told = [record.trace_id for record in caplog.records if getattr(record, "event", "") == "RequestDone"]
+    assert told == [line.trace_id, *(span.trace_id.hex() for span in spans if span.name == "mpreg nobody")]
 
 
 async def test_a_share_of_none_exports_nothing(node, collector):

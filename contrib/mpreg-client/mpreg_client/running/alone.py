@@ -28,7 +28,7 @@ def start_alone(work: Work) -> bool:
         except MpregError:
             pass  # nobody waits for it
         except Exception:  # trio would end the program
-            logger.exception("something that nobody waited for has failed")
+            logger.exception("something that nobody waited for has failed", extra={"event": "TaskFailed"})
 
     trio = sys.modules.get("trio")
     if trio is not None and trio.lowlevel.in_trio_run():
