@@ -9,10 +9,10 @@ from mpreg_client.errors import ConfigError, did_you_mean
 from mpreg_client.limits import TAG_BYTES_MAX, TAGS_MAX
 from mpreg_client.names import is_id
 from mpreg_config.decode import shown
+from mpreg_config.endpoints import is_ipv6, parse_endpoint
 from mpreg_config.problems import Path, Problem, problem_at
-from mpreg_core.config.endpoints import is_ipv6, parse_endpoint
+from mpreg_config.requirements import parse_requirement
 from mpreg_core.config.model import NodeConfig
-from mpreg_core.plugin.requirements import parse_requirement
 
 _ID_FORM = "expected 1 to 63 letters, digits, '.', '_' or '-' that begin with a letter or digit"
 _GOSSIP_KEY_BYTES = (16, 24, 32)  # AES-128, -192, -256

@@ -14,9 +14,9 @@ from msgspec.structs import fields
 from mpreg_client.clusters import Coordinates
 from mpreg_client.names import Endpoint
 from mpreg_config.decode import SECRET
+from mpreg_config.endpoints import parse_endpoint
 from mpreg_config.problems import Origins, Path, Problem
 from mpreg_config.redact import redact
-from mpreg_core.config.endpoints import parse_endpoint
 from mpreg_core.ids import PLANE_OF, Family, NodeId, PoolTier, Tier
 
 SECTION_OF: dict[Family, str] = {"transport": "transport", **PLANE_OF}

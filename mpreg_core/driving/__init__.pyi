@@ -32,9 +32,9 @@ from mpreg_core.plugin.discovery import find_plugins as find_plugins
 from mpreg_core.plugin.discovery import load_plugins as load_plugins
 from mpreg_core.plugin.discovery import plugins_for as plugins_for
 from mpreg_core.plugin.discovery import why_skipped as why_skipped
+from mpreg_core.plugin.hashes import hash_of as hash_of
 from mpreg_core.plugin.registry import Found as Found
 from mpreg_core.plugin.registry import Loaded as Loaded
 from mpreg_core.plugin.registry import Plugins as Plugins
-from mpreg_core.plugin.requirements import hash_of as hash_of
 from mpreg_values.value import decode_value as decode_value
 from mpreg_values.value import encode_value as encode_value

@@ -14,6 +14,7 @@ from typing import Any
 import pluggy
 
 from mpreg_client.errors import ConfigError, did_you_mean, in_words
+from mpreg_config.requirements import Required, normalised, parse_requirement
 from mpreg_core.config.model import NodeConfig
 from mpreg_core.contracts.caller import CallerSpec
 from mpreg_core.contracts.merge import MergePolicySpec
@@ -28,9 +29,9 @@ from mpreg_core.contracts.strategy import (
 from mpreg_core.errors import ContractViolationError, PluginError, PluginLoadError, place_of
 from mpreg_core.features.brought import FeatureSpec
 from mpreg_core.plugin import hookspecs
+from mpreg_core.plugin.hashes import hash_of
 from mpreg_core.plugin.hookspecs import ENTRY_POINT_GROUP, PROJECT
 from mpreg_core.plugin.registry import Failure, Found, Loaded, Plugins, Skipped
-from mpreg_core.plugin.requirements import Required, hash_of, normalised, parse_requirement
 from mpreg_core.plugin.shape import Provided, check_shape
 
 IN_PROCESS = "in this process"
