@@ -1,24 +1,25 @@
 """Does a hub keep what it no longer needs? `tox -e soak` tries it for a minute.
 
     python contrib/soak.py --seconds 600 --picture docs/soak.svg     ten minutes, and a picture of them
-    python contrib/soak.py --blame                                   which lines hold what was added
+    python contrib/soak.py --blame                                   which tables still grow
 
-A hub runs in a process of its own. Members join it, and leave or are killed. Clients write and remove keys, ask,
+A hub runs in a process of its own. Members join it, are killed, and leave. Clients write and remove keys, ask,
 publish, and open event streams. If the memory, tasks, sockets or files of the hub still grow at the end, the exit
 status is 1.
 """
 
 import argparse
 import asyncio
+import gc
 import json
 import os
 import random
 import signal
 import subprocess
 import sys
-import tracemalloc
-from collections import Counter
+from collections import Counter, deque
 from collections.abc import AsyncIterator, Awaitable, Callable
+from importlib import import_module
 from itertools import count
 from pathlib import Path
 from statistics import median
@@ -26,13 +27,14 @@ from tempfile import TemporaryDirectory
 from typing import Any
 
 import anyio
-from anyio.abc import ByteReceiveStream
+from anyio.abc import ByteReceiveStream, Process
 from anyio.streams.text import TextReceiveStream
 
 sys.path.insert(0, str(Path(__file__).parent / "benchmarks"))
 
 from three_nodes.http import Client
 
+from mpreg_cli.program.main import app
 from mpreg_core import NS_PER_S, Node, Request, load_config
 from mpreg_core.plugin.discovery import load_plugins
 from mpreg_testkit.sim.plots import lines
@@ -49,15 +51,26 @@ SMALL = {
     "DEDUPE_IDS_MAX": 100,
     "RECENT_MESSAGES_MAX": 100,
     "MESSAGES_MAX": 100,
-    "KEPT_MAX": 100,
+    "KEPT_MAX": 12,
+    "CLIENT_SEEN_MAX": 100,
+    "HUBS_REMEMBERED_MAX": 8,
+    "ENDPOINTS_MAX": 32,
+    "ADDRESSES_MAX": 32,
+    "TROUBLES_MAX": 16,
+    "CHOICES_MAX": 16,
 }
-"""Bounds of the hub. Usually it remembers removed keys and lost members for a day, and the last changes up to 16 MB, so
-its memory grows for hours. With these bounds it is full within seconds, and what still grows then has no bound."""
+"""Bounds of the nodes. Usually a hub remembers removed keys and lost members for a day, and the last changes up to 16
+MB, so its memory grows for hours. With these bounds it is full within seconds, and what still grows has no bound."""
 
 SMALL_SETTINGS = {"recorder": {"bytes_max": 1_000_000}}
 """The same for the bounds that are in its configuration."""
 
 KEYS, REST_S, MEMBER_S = 100, 0.02, 4.0
+STEADY = 2
+"""Members that stay, so that the pool decides while another one is dead."""
+
+WITH_BOUNDS = ("mpreg_admin_http.traffic", "mpreg_routing_hub.machine", "mpreg_transport_tcp.transport")
+"""Modules with such bounds that a node imports only when it starts."""
 
 
 def settings(host: str, folder: str, id: str, hub: dict[str, int] | None) -> dict[str, object]:
@@ -97,16 +110,31 @@ async def echo(request: Request) -> object:
 def lower_bounds() -> None:
     """In all modules, as each has the names that it imported."""
     load_plugins()
+    for name in WITH_BOUNDS:
+        import_module(name)
     for module in tuple(sys.modules.values()):
         for name in SMALL.keys() & vars(module).keys():
             if module.__name__.startswith("mpreg"):
                 setattr(module, name, SMALL[name])
 
 
+def census() -> Counter[str]:
+    """How many objects of each class there are, and how many entries each table of mpreg has."""
+    gc.collect()
+    found: Counter[str] = Counter()
+    for each in gc.get_objects():
+        kind = type(each)
+        name = f"{kind.__module__}.{kind.__qualname__}"
+        found[name] += 1
+        if name.startswith("mpreg"):
+            for field in (*getattr(kind, "__slots__", ()), *getattr(each, "__dict__", ())):
+                if isinstance(table := getattr(each, field, None), dict | list | set | deque):
+                    found[f"{name}.{field}"] += len(table)
+    return found
+
+
 async def run_hub(file: str, blame_s: int) -> None:
-    """Tell where it listens, then each second how large it is. After `blame_s`, say what holds the growth."""
-    if blame_s:
-        tracemalloc.start(8)
+    """Tell where it listens, then each second how large it is. Near the end of `blame_s`, say what still grows."""
     runner = Node(load_config(file), services=True)
     async with runner as node:
         await node.serve("echo", echo)
@@ -116,10 +144,11 @@ async def run_hub(file: str, blame_s: int) -> None:
             await anyio.sleep(1)
             print(json.dumps(measure()), flush=True)
             if blame_s and second == blame_s // 3:
-                before = tracemalloc.take_snapshot()
+                before = census()
             elif blame_s and second == blame_s * 5 // 6:
-                for grown in tracemalloc.take_snapshot().compare_to(before, "traceback")[:25]:
-                    print(f"\n{grown}", *grown.traceback.format()[-8:], sep="\n", file=sys.stderr)
+                after = census()
+                for name, more in (after - before).most_common(40):
+                    print(f"{more:+7,} to {after[name]:7,}  {name}", file=sys.stderr)
 
 
 # the churn
@@ -128,8 +157,9 @@ async def run_hub(file: str, blame_s: int) -> None:
 class Churn:
     """What the others do to the hub, each again and again."""
 
-    def __init__(self, host: str, folder: str, hub: dict[str, Any]) -> None:
+    def __init__(self, host: str, folder: str, hub: dict[str, Any], program: list[str]) -> None:
         self._host = host
+        self._program = program
         self._folder = folder
         self._hub = hub
         self._client = Client(hub["http"], host)
@@ -159,13 +189,21 @@ class Churn:
         writer.close()
 
     async def join(self, number: int) -> None:
-        """A new member, which leaves after a while or is killed."""
-        file = _written(self._host, self._folder, f"member-{number}", self._hub["ports"])
-        command = [str(Path(sys.executable).with_name("mpreg")), "run", "--config", file]
-        async with await anyio.open_process(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as member:
-            await anyio.sleep(MEMBER_S)
-            member.send_signal(signal.SIGKILL if number % 2 else signal.SIGTERM)
+        """A new member, which leaves after a while. Each second one is killed first, and starts again."""
+        for end in (signal.SIGKILL, signal.SIGTERM) if number % 2 else (signal.SIGTERM,):
+            async with await self._start(f"member-{number}") as member:
+                await anyio.sleep(MEMBER_S)
+                member.send_signal(end)
+                await member.wait()
+
+    async def stay(self, number: int) -> None:
+        """A member that stays to the end."""
+        async with await self._start(f"steady-{number}") as member:
             await member.wait()
+
+    async def _start(self, id: str) -> Process:
+        command = [*self._program, "--member", _written(self._host, self._folder, id, self._hub["ports"])]
+        return await anyio.open_process(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
 
     async def repeat(self, step: Callable[[int], Awaitable[None]]) -> None:
         """One after the other, with a rest."""
@@ -191,19 +229,14 @@ async def soak(host: str, seconds: int, blame: bool, usual: bool) -> list[dict[s
     found: list[dict[str, float]] = []
     with TemporaryDirectory() as folder:
         file = _written(host, folder, "hub", None, **({} if usual else SMALL_SETTINGS))
-        command = [
-            sys.executable,
-            __file__,
-            "--hub",
-            file,
-            "--seconds",
-            str(seconds if blame else 0),
-            *["--usual"][:usual],
-        ]
+        program = [sys.executable, __file__, *["--usual"][:usual]]
+        command = [*program, "--hub", file, "--seconds", str(seconds if blame else 0)]
         async with await anyio.open_process(command, stderr=None) as process, anyio.create_task_group() as tasks:
             assert process.stdout is not None
             told = _told(process.stdout)
-            churn = Churn(host, folder, json.loads(await anext(told)))
+            churn = Churn(host, folder, json.loads(await anext(told)), program)
+            for number in range(STEADY):
+                tasks.start_soon(churn.stay, number)
             for step in (churn.write, churn.decide, churn.request, churn.listen, churn.join):
                 tasks.start_soon(churn.repeat, step)
             async for line in told:
@@ -251,10 +284,13 @@ def main() -> int:
     parser.add_argument("--usual", action="store_true", help="keep the hub's usual bounds")
     parser.add_argument("--host", default="127.0.0.1")
     parser.add_argument("--hub", help=argparse.SUPPRESS)
+    parser.add_argument("--member", help=argparse.SUPPRESS)
     options = parser.parse_args()
+    if (options.hub or options.member) and not options.usual:
+        lower_bounds()
+    if options.member:
+        app(["run", "--config", options.member])
     if options.hub:
-        if not options.usual:
-            lower_bounds()
         anyio.run(run_hub, options.hub, options.seconds)
         return 0
     found = anyio.run(soak, options.host, options.seconds, options.blame, options.usual)
