@@ -12,7 +12,7 @@ from msgspec import msgpack, structs
 from mpreg_core.contracts.gossip import NORMAL, Item
 from mpreg_core.contracts.router import View
 from mpreg_core.ids import UPPER_POOL, NodeId
-from mpreg_core.limits import MEMBERS_PER_POOL_MAX, REAP_AFTER_NS, SUMMARY_IDS_MAX, UNHEARD_HUBS_BYTES_MAX
+from mpreg_core.limits import MEMBERS_PER_POOL_MAX, SUMMARY_IDS_MAX, UNHEARD_HUBS_BYTES_MAX
 from mpreg_core.node.admission import children_of
 from mpreg_core.node.feature import Feature
 from mpreg_core.node.hub_book import hubs_in
@@ -61,7 +61,7 @@ class Hierarchy(Feature):
         self._views_ns = 0
         self._refresh_ns = 0
         own = Own(lambda item: self._read(item).version[:2], lambda _: self._version(), self._refute, HUBS_ROOM)
-        self.items = {HUB: Topic(self._on_item, lambda stack, item: _is_newer(stack, self._read(item)), own)}
+        self.items = {HUB: Topic(self._on_item, self._is_news, own)}
         self.timed = (self,)
 
     def start(self) -> None:
@@ -171,10 +171,12 @@ class Hierarchy(Feature):
 
     def _is_forgotten(self, stack: PoolStack, hub: HubSummary) -> bool:
         """True if a hub is gone, is no member any more, and nobody has spoken of it for `REAP_AFTER_NS`."""
-        if hub.is_present or stack.table.get(hub.hub) is not None:
-            return False
         item = stack.items.get(f"{HUB}/{hub.hub}")
-        return item is None or (self._state.wall_ms - item.born_ms) * NS_PER_MS >= REAP_AFTER_NS
+        return not hub.is_present and (stack.has_forgotten(item) if item else stack.table.get(hub.hub) is None)
+
+    def _is_news(self, stack: PoolStack, item: Item) -> bool:
+        hub = self._read(item)
+        return _is_newer(stack, hub) and (hub.is_present or not stack.has_forgotten(item))
 
     # up
 

@@ -12,6 +12,7 @@ from mpreg_core.node.pool_stack import PoolStack
 from mpreg_core.node.state import NodeState
 from mpreg_core.node.table import is_credible, listens_at
 from mpreg_core.node.uplink import Uplink
+from mpreg_core.units import NS_PER_S
 
 ASK_OTHERS = ("tier", "full", "draining")
 """These refusals name other hubs. For other reasons, those hubs would refuse the node as well."""
@@ -50,7 +51,8 @@ class Admission:
         held = stack.table.member(member.id)
         stack.take(member, "hello")
         hubs, page = self._book.named_to(member), tuple(_page(stack, held)[:WELCOME_MEMBERS_MAX])
-        state.tell((member.address,), Welcome(stack.pool, page, hubs, stack.keys, token=hello.token))
+        gone_s = tuple(stack.table.gone_ns(state.now_ns, each.id) // NS_PER_S for each in page)
+        state.tell((member.address,), Welcome(stack.pool, page, hubs, stack.keys, token=hello.token, gone_s=gone_s))
 
     def take_back(self, stack: PoolStack, here: NodeHere) -> None:
         """A node says that it is a member already, but this one has forgotten it. A `Hello` must be as good."""

@@ -41,7 +41,7 @@ class Welcome(Struct, frozen=True, array_like=True, tag=2):
     It repeats the `token` of the node's `Hello`. Without the right token, the node ignores it.
 
     `keys` seal the pool's datagrams (`wire/seal.py`). If `joins` is false, a member is only told what the pool knows
-    of it.
+    of it. `gone_s` says for each of the members how long ago it failed or left, so that all forget it at the same time.
     """
 
     pool: PoolId
@@ -50,6 +50,7 @@ class Welcome(Struct, frozen=True, array_like=True, tag=2):
     keys: Keys = ()
     joins: bool = True
     token: int = 0
+    gone_s: tuple[Annotated[int, Meta(ge=0, le=1 << 31)], ...] = ()
 
 
 class Refused(Struct, frozen=True, array_like=True, tag=3):

@@ -11,17 +11,18 @@ from mpreg_client.names import Endpoint
 from mpreg_client.wire.codec import FrameEncoder, FrameError, MessageDecoder, encode_body
 from mpreg_core.contracts.effects import Ask, Effect, Effects, Emit, Persist, Send
 from mpreg_core.contracts.events import Closed, Decided, Event, StrategyFailed
+from mpreg_core.contracts.gossip import Item
 from mpreg_core.contracts.members import Member
 from mpreg_core.contracts.strategy import ConsensusContext, GossipContext, StrategyContext
 from mpreg_core.errors import place_of
 from mpreg_core.ids import PLANE_OF, Family, NodeId, PoolId, PoolTier
-from mpreg_core.limits import DATAGRAM_BYTES_MAX, SEAL_BYTES_MAX
+from mpreg_core.limits import DATAGRAM_BYTES_MAX, REAP_AFTER_NS, SEAL_BYTES_MAX
 from mpreg_core.node.actions import AskOutside, Transmit
 from mpreg_core.node.items import ItemStore
 from mpreg_core.node.parts import Part
 from mpreg_core.node.table import PoolTable
 from mpreg_core.node.without_pools import NodeWithoutPools
-from mpreg_core.units import NEVER_NS, NS_PER_S
+from mpreg_core.units import NEVER_NS, NS_PER_MS, NS_PER_S
 from mpreg_core.wire.channels import channel_id
 from mpreg_core.wire.seal import Sealer
 
@@ -49,10 +50,34 @@ class PoolWithoutMachines:
         self.items = items
         self.table = PoolTable(state.id, lambda: state.wall_ms)
         self.table.set_own(state.now_ns, state.own_record(tier))
+        self.hosted: tuple[Hosted, ...] = ()
         self.refused: dict[tuple[NodeId, Family], str] = {}
         self.capture: Callable[[], bytes] = bytes
         self.view_dirty = True
         self.is_left = False
+
+    def has_forgotten(self, item: Item) -> bool:
+        """True for an old record of a node that is no member. Others still have it if they clean up later."""
+        return self.age_ns(item) >= REAP_AFTER_NS and self.table.get(item.key.partition("/")[2]) is None
+
+    def age_ns(self, item: Item) -> int:
+        """How long ago an item was written."""
+        return max(0, self.state.wall_ms - item.born_ms) * NS_PER_MS
+
+    def strange(self, member: Member) -> dict[Family, tuple[str, str]]:
+        """The families in which a member and this node have no protocol in common: what each of the two speaks."""
+        common, strange = set[Family](), dict[Family, tuple[str, str]]()
+        for theirs in member.speaks:
+            for part in (hosted.part for hosted in self.hosted):
+                if part.family == theirs.family:
+                    low, high = max(part.wire[0], theirs.wire_min), min(part.wire[1], theirs.wire_max)
+                    if theirs.strategy == part.protocol and low <= high:
+                        common.add(part.family)
+                    else:
+                        ours_text = f"{part.protocol}/{part.wire[0]}-{part.wire[1]}"
+                        theirs_text = f"{theirs.strategy}/{theirs.wire_min}-{theirs.wire_max}"
+                        strange.setdefault(part.family, (ours_text, theirs_text))
+        return {family: words for family, words in strange.items() if family not in common}
 
     def as_told_to(self, family: Family, members: Sequence[Member]) -> Sequence[Member]:
         """Tell detector and gossip that a member has left if it speaks another protocol: it cannot answer them.

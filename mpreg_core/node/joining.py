@@ -241,7 +241,7 @@ class Joining:
             stack = self._pools.enter(welcome.pool, tier, via=source, keys=welcome.keys)
         else:
             stack.learn_keys(welcome.keys)
-        stack.take_page(welcome.members)
+        stack.take_page(welcome)
         mine = stack.table.member(state.id)
         if mine is not None and any(each.id == state.id and supersedes(mine, each) for each in welcome.members):
             stack.tell_of_itself(mine, sender)  # who thinks that this node has left takes no gossip from it

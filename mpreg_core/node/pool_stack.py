@@ -5,6 +5,7 @@ A record becomes truth here in two ways: another node tells it (`take`), or a ma
 
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Sequence
+from itertools import chain, repeat
 from typing import Any
 
 from msgspec import msgpack, structs
@@ -15,7 +16,7 @@ from mpreg_core.contracts.events import ChannelRefused, LeaderChanged, MemberCha
 from mpreg_core.contracts.gossip import URGENT, Item
 from mpreg_core.contracts.members import Address, Member
 from mpreg_core.ids import Family, NodeId, PoolId, PoolTier
-from mpreg_core.limits import POOL_KEYS_MAX
+from mpreg_core.limits import POOL_KEYS_MAX, REAP_AFTER_NS
 from mpreg_core.node.frames import Goodbye, Welcome
 from mpreg_core.node.hearsay import Proofs
 from mpreg_core.node.hosted import Hosted, PoolWithoutMachines
@@ -93,7 +94,7 @@ class PoolStack(PoolWithoutMachines):
         engine = {"consensus": state.engines[pool]} if pool in state.engines else {}
         self.host([Hosted(self, *engine.get(part.family, (part,))) for part in state.leading(tier)])
         self._may_have_forgotten = not (state.settings.is_new or engine or self.consensus.journal.records())
-        self.table.understands = lambda member: not self._strange(member)
+        self.table.understands = lambda member: not self.strange(member)
 
     def host(self, hosted: Sequence[Hosted]) -> None:
         """Have these machines: first the four that lead, by family, and then those beside them."""
@@ -123,16 +124,23 @@ class PoolStack(PoolWithoutMachines):
 
     # what others say of members
 
-    def take(self, member: Member, cause: str, *, spread: bool = True, is_proven: bool = False) -> bool:
+    def take(
+        self, member: Member, cause: str, *, spread: bool = True, is_proven: bool = False, age_ns: int = 0
+    ) -> bool:
         """Merge a record. If it changes something, `spread` tells the pool. True if the table has the record now.
 
-        `is_proven`: the member was asked. Otherwise `hearsay` says how much of it counts.
+        `is_proven`: the member was asked. Otherwise `hearsay` says how much of it counts. If this node hears
+        of a member only after it has gone, it has been gone for the `age_ns` of the record.
         """
-        held = self.table.member(member.id)
+        held, now_ns = self.table.member(member.id), self.state.now_ns
+        if held is None and member.status in ("failed", "left"):
+            if age_ns >= REAP_AFTER_NS:
+                return False
+            now_ns -= age_ns
         if member.id == self.state.id and member.started_ms < self.state.settings.started_ms:
             self.state.is_remembered = True
         teller = self.state.sender if cause == "gossip" else None
-        outcome = self.table.merge(self.state.now_ns, member, cause, is_proven=is_proven, teller=teller)
+        outcome = self.table.merge(now_ns, member, cause, is_proven=is_proven, teller=teller)
         is_doubted = outcome.change is not None and outcome.change.member.status == "suspect" != member.status
         self._act(outcome, spread=spread or is_doubted)
         if held is not None and member.id != self.state.id:
@@ -144,23 +152,30 @@ class PoolStack(PoolWithoutMachines):
             self.detector.call("on_evidence", member.id, "unreachable")
         return outcome.change is not None and not is_doubted
 
-    def take_page(self, page: Iterable[Member]) -> None:
+    def take_page(self, welcome: Welcome) -> None:
         """Merge the records of a `Welcome`. The pool knows them already."""
-        for member in page:
-            if self.take(member, "welcome", spread=False):
-                self.items.put(member_item(member, member.id, self.state.wall_ms))
+        for member, gone_s in zip(welcome.members, chain(welcome.gone_s, repeat(0)), strict=False):
+            if self.take(member, "welcome", spread=False, age_ns=gone_s * NS_PER_S):
+                self.items.put(self._item_of(member))
+
+    def _item_of(self, member: Member) -> Item:
+        """The record of a member that is gone is as old as that news."""
+        gone_ms = self.table.gone_ns(self.state.now_ns, member.id) // NS_PER_MS
+        return member_item(member, member.id, self.state.wall_ms - gone_ms)
 
     def take_item(self, item: Item) -> None:
         """Merge a record that came by gossip."""
         member = _members.decode(item.payload)
         if item.key != f"{MEMBER}/{member.id}":
             raise ValueError("a member's record under another key")
-        if self.take(member, "gossip", spread=False):
+        if self.take(member, "gossip", spread=False, age_ns=self.age_ns(item)):
             self.items.put(item)
 
     def would_take(self, item: Item) -> bool:
         """True if a record that came by gossip is news."""
-        return self.table.is_news(self.state.now_ns, _members.decode(item.payload), self.state.sender)
+        member = _members.decode(item.payload)
+        is_over = member.status in ("failed", "left") and self.has_forgotten(item)
+        return not is_over and self.table.is_news(self.state.now_ns, member, self.state.sender)
 
     def on_heard(self, entry: Entry, sender: Endpoint) -> None:
         """A member sent something. If the table says that it has left, the good-bye was false: tell the member.
@@ -215,8 +230,7 @@ class PoolStack(PoolWithoutMachines):
         if outcome.change is not None:
             self._changed(outcome.change)
             if spread:
-                member = outcome.change.member
-                self.publish(member_item(member, member.id, state.wall_ms))
+                self.publish(self._item_of(outcome.change.member))
 
     def _changed(self, change: MemberChanged) -> None:
         """Tell of a member that came, went or changed: the machines, then the rest of the node."""
@@ -239,28 +253,13 @@ class PoolStack(PoolWithoutMachines):
             self.state.count("membership_failures_total")
 
     def _check_protocols(self, member: Member) -> None:
-        strange = self._strange(member)
+        strange = self.strange(member)
         for family in {theirs.family for theirs in member.speaks} - strange.keys():
             self.refused.pop((member.id, family), None)
         for family, (ours, theirs) in strange.items():
             if (member.id, family) not in self.refused:
                 self.refused[member.id, family] = f"{member.id} speaks {theirs}, this node {ours}"
                 self.state.emit(self, ChannelRefused(member.id, family, ours, theirs))
-
-    def _strange(self, member: Member) -> dict[Family, tuple[str, str]]:
-        """The families in which a member and this node have no protocol in common: what each of the two speaks."""
-        common, strange = set[Family](), dict[Family, tuple[str, str]]()
-        for theirs in member.speaks:
-            for part in (hosted.part for hosted in self.hosted):
-                if part.family == theirs.family:
-                    low, high = max(part.wire[0], theirs.wire_min), min(part.wire[1], theirs.wire_max)
-                    if theirs.strategy == part.protocol and low <= high:
-                        common.add(part.family)
-                    else:
-                        ours_text = f"{part.protocol}/{part.wire[0]}-{part.wire[1]}"
-                        theirs_text = f"{theirs.strategy}/{theirs.wire_min}-{theirs.wire_max}"
-                        strange.setdefault(part.family, (ours_text, theirs_text))
-        return {family: words for family, words in strange.items() if family not in common}
 
     def review_protocols(self) -> None:
         """This node speaks other protocols now: see who understands it, and tell the machines."""

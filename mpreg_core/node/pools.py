@@ -71,7 +71,7 @@ class Pools:
 
     def failed(self) -> tuple[FailedMember, ...]:
         """The members that failed in the pools of this node and in those that it was in before, the latest first."""
-        found = [each for each in self._failed if self._is_recent(each)]
+        found = [each for each in self._failed if self._age_ns(each) < REAP_AFTER_NS]
         for stack in self._state.lowest_first():
             found += self._failed_in(stack)
         return tuple(sorted(found, key=lambda each: (-each.since_s, each.pool, each.member.id))[:FAILED_REMEMBERED_MAX])
@@ -82,18 +82,16 @@ class Pools:
             if entry.member.status == "failed":
                 yield FailedMember(stack.pool, (entry.since_ns + offset_ns) // NS_PER_S, entry.member)
 
-    def _is_recent(self, failed: FailedMember) -> bool:
-        return self._state.now_ns + self._state.wall_offset_ns - failed.since_s * NS_PER_S < REAP_AFTER_NS
+    def _age_ns(self, failed: FailedMember) -> int:
+        return self._state.now_ns + self._state.wall_offset_ns - failed.since_s * NS_PER_S
 
     def recall(self, stack: PoolStack) -> None:
         """This node is in a pool now, and has heard of its members: add those that failed and that nobody named."""
         here = [each for each in self._failed if each.pool == stack.pool]
         self._failed = [each for each in self._failed if each.pool != stack.pool]
         for each in here:
-            if stack.table.get(each.member.id) is None and self._is_recent(each):
-                stack.take(each.member, "remembered")
-                if (entry := stack.table.get(each.member.id)) is not None:
-                    entry.since_ns = each.since_s * NS_PER_S - self._state.wall_offset_ns
+            if stack.table.get(each.member.id) is None:
+                stack.take(each.member, "remembered", age_ns=self._age_ns(each))
 
     def reap(self) -> None:
         """Forget members that are long gone."""

@@ -163,6 +163,10 @@ class PoolTable:
         """Alive and suspect members, by id."""
         return sorted((e.member for e in self if e.member.status not in _GONE), key=lambda member: member.id)
 
+    def gone_ns(self, now_ns: int, node: NodeId) -> int:
+        """How long ago a member failed or left. It is 0 for the others."""
+        return max(0, now_ns - self._entries[node].since_ns) if node in self._gone else 0
+
     def counts(self) -> Counter[Status]:
         """How many members have each status."""
         return Counter(entry.member.status for entry in self)
@@ -279,10 +283,7 @@ class PoolTable:
 
     def reap(self, now_ns: int) -> list[NodeId]:
         """Forget members that have been failed or left for `REAP_AFTER_NS`."""
-        old = [
-            node for node, entry in self._entries.items()
-            if entry.member.status in _GONE and now_ns - entry.since_ns >= REAP_AFTER_NS
-        ]  # fmt: skip
+        old = [node for node in self._gone if self.gone_ns(now_ns, node) >= REAP_AFTER_NS]
         for node in old:
             self._remove(node)
         return sorted(old)

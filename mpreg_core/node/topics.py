@@ -120,6 +120,8 @@ class Topics:
             own = self._own(topic, item)
             if own is not None:
                 return own.is_news(stack, item)
+            if topic.own is not None and topic.own.unheard.is_for_members and stack.has_forgotten(item):
+                return False
             return topic.is_news(stack, item) and (topic.own is None or _has_room(stack, topic.own, item))
         except UNREADABLE:
             self._state.count("mpreg_items_rejected_total", pool=stack.pool)

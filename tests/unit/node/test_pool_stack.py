@@ -179,7 +179,7 @@ def test_the_members_that_a_welcome_names_are_not_told_to_their_own_pool_again(f
     stack, published = pool_of(fed, "c-us-1-1"), []
     stack.gossip.machine.on_publish = lambda now_ns, item: published.append(item) or ()
     new = replace(stack.table.member("c-us-1-2"), id="new", address=Address("new", 1, 2))
-    fed.world.command("c-us-1-1", lambda core: stack.take_page((new,)))
+    fed.world.command("c-us-1-1", lambda core: stack.take_page(Welcome(stack.pool, (new,))))
     assert (published, stack.items.get("m/new") is not None) == ([], True)
 
 
