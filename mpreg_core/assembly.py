@@ -68,7 +68,7 @@ def assemble(
     transport = _transports(plan)
 
     def shown(occurrence: Occurrence) -> None:
-        if isinstance(occurrence.event, MemberChanged):
+        if type(occurrence.event) is MemberChanged:
             transport.learn(occurrence.event.member)
         on_occurrence(occurrence)
 

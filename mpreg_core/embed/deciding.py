@@ -70,7 +70,7 @@ class Decided:
         Gives the entry, for a removal the revision. `caller` is the node that asked, if it is another one.
         """
         above = self._core.replication.scopes.above(call.scope)
-        if not caller:
+        if not caller and call.if_version is not None:
             call.undecided = self._is_undecided(call)
         if above is not None:
             try:
@@ -105,7 +105,10 @@ class Decided:
                 message = "other decisions about the key came first until the time was up: nothing was written"
                 raise NoQuorumError(message, where=call.key, definite=True)
             try:
-                self._check(call, caller or self._core.state.id)
+                if call.if_version is not None:
+                    self._check_version(call, call.if_version)
+                elif call.verb == "delete":
+                    self._check_holder(call, caller or self._core.state.id)
             except MpregError:
                 if is_sure:
                     raise
@@ -116,20 +119,13 @@ class Decided:
                 call.key, call.value, call.scope, left_s,
                 gone=call.verb == "delete", exactly_next=call.if_version is not None, lease=call.lease,
             )  # fmt: skip
-            made.check(call.key, self._core.state.id)
             if made.applied:
                 return made
+            made.check(call.key, self._core.state.id)
             # Another decision came first. It may have said only that a holder lives: look at the version again.
             is_sure = False
 
-    # conditions
-
-    def _check(self, call: StateCall, caller: NodeId) -> None:
-        """Raise the error of a condition that does not hold, as far as this node knows."""
-        if call.if_version is not None:
-            self._check_version(call, call.if_version)
-        elif call.verb == "delete":
-            self._check_holder(call, caller)
+    # conditions: each raises its error if it does not hold, as far as this node knows
 
     def _check_holder(self, call: StateCall, caller: NodeId) -> None:
         """A removal without a version: of a key with a lease, only the lease's holder may ask for it."""
@@ -172,7 +168,5 @@ class Decided:
 
     def _is_undecided(self, call: StateCall) -> bool:
         """True if this node holds the expected version, which was written without a decision."""
-        if call.if_version is None:
-            return False
         full, store = self._core.replication.scopes.full(call.scope, call.key), self._core.replication.store
         return isinstance(store.state(full), Last | First) and version_of(store.payload(full)) == call.if_version

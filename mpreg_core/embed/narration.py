@@ -56,9 +56,9 @@ class Narrator:
         self._health: dict[str, tuple[Health, int]] = {}  # check -> its status when it was told last, and when
 
     def tell(self, occurrence: Occurrence, last_error: BaseException | None = None) -> None:
-        """From the driver: every event; most are passed over. `last_error` is what mpreg's own code raised last."""
+        """Log an event, if it has a line. `last_error` is what mpreg's own code raised last."""
         event = occurrence.event
-        line = self.line_of(occurrence) if type(event) in _LINES else None  # most events have none
+        line = self.line_of(occurrence)
         if line is not None:
             log = _discovery if type(event) in _FINDING else _log
             about = {"event": type(event).__name__, "node": occurrence.node}
@@ -77,7 +77,7 @@ class Narrator:
             is_failure = event.outcome != "ok" and not event.service.startswith(INTERNAL)  # a taken lock is none
             if not is_failure or not self._failures.add(occurrence.at_ns, event.outcome):
                 return None
-        words = _LINES.get(type(event))
+        words = LINES.get(type(event))
         return words(occurrence.pool, event) if words is not None else None
 
     def tell_health(self, report: HealthReport, now_ns: int) -> None:
@@ -150,7 +150,7 @@ def _core_failed(pool: str, event: CoreFailed) -> Line:
 _FINDING = frozenset((PoolJoined, PoolLeft, ParentChanged, JoinRefused, MemberChanged))
 """How nodes find each other. These lines have the logger `mpreg.discovery`, so that `grep discovery` finds them."""
 
-_LINES: dict[type, Callable[[str, Any], Line | None]] = {
+LINES: dict[type, Callable[[str, Any], Line | None]] = {
     ChannelRefused: lambda pool, event: (  # the health checks warn if it lasts
         INFO,
         f"{event.peer} speaks {event.theirs} for {event.family} in {pool}, this node {event.ours}",

@@ -23,7 +23,7 @@ from mpreg_core.contracts.events import Occurrence
 from mpreg_core.contracts.service import ServiceContext
 from mpreg_core.embed.changing import change, moves_services, refusals, waiting
 from mpreg_core.embed.departing import finish, leave
-from mpreg_core.embed.narration import Narrator
+from mpreg_core.embed.narration import LINES, Narrator
 from mpreg_core.embed.opening import open_features
 from mpreg_core.embed.running import RunningNode
 from mpreg_core.embed.services import handlers
@@ -261,7 +261,8 @@ class Node:
                 await anyio.sleep_forever()
 
     def _on_occurrence(self, occurrence: Occurrence) -> None:
-        self._narrator.tell(occurrence, self.driver.core.state.core_errors.last if self.driver is not None else None)
+        if self.driver is not None and type(occurrence.event) in LINES:
+            self._narrator.tell(occurrence, self.driver.core.itself.state.core_errors.last)
         self._events.put(occurrence)
         if self._node is not None:
             self._node.on_occurrence(occurrence)

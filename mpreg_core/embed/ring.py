@@ -17,7 +17,7 @@ PAYLOAD_BYTES_MAX = 1024
 """A longer payload is not kept with its event, only its length."""
 
 _BATCH_MAX = 256
-MEASUREMENTS = (RoundTrip, Delivered, RequestDone, RequestPassed, ReadDone)
+MEASUREMENTS = frozenset((RoundTrip, Delivered, RequestDone, RequestPassed, ReadDone))
 """Each request or read has one, and people have no use for them."""
 
 
@@ -73,7 +73,7 @@ class EventRing:
     def add(self, occurrence: Occurrence, at: float) -> None:
         """Keep an event and wake who waits for one."""
         event = occurrence.event
-        if type(event) in MEASUREMENTS or (isinstance(event, Decided) and "/" not in event.key):
+        if type(event) in MEASUREMENTS or (type(event) is Decided and "/" not in event.key):
             return
         self._last += 1
         self._entries.append(Entry(self._last, at, _slim(occurrence)))

@@ -246,11 +246,11 @@ class RunningNode(Federation, Operated):
                 self._traces.passed(event)
             return
         self.recent.add(occurrence, time.time())
-        if isinstance(event, Published):
-            self._on_published(event)
-        elif isinstance(event, StateChanged):
+        if type(event) is StateChanged:
             self.keys.watchers.on_changed(event)
-        elif isinstance(event, NodeStateChanged) and event.state == "draining":
+        elif type(event) is Published:
+            self._on_published(event)
+        elif type(event) is NodeStateChanged and event.state == "draining":
             self.keys.watchers.dismiss()
 
     def _on_published(self, event: Published) -> None:

@@ -101,7 +101,8 @@ class Watchers:
 
     def on_changed(self, event: StateChanged) -> None:
         """A key changed here."""
-        self._tell(self._waiting.get((event.scope, event.key), ()), event.revision)
+        if self._waiting:
+            self._tell(self._waiting.get((event.scope, event.key), ()), event.revision)
         for (scope, prefix), waiting in self._below.items():
             if scope == event.scope and event.key.startswith(prefix):
                 self._tell(waiting, event.revision)

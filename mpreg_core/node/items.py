@@ -1,6 +1,7 @@
 """The gossip items of a pool at this node: those that are kept, in a digest tree, and marks of those that passed."""
 
 from collections.abc import Callable, Mapping, Sequence
+from functools import lru_cache
 from hashlib import blake2b
 
 from mpreg_client import limits
@@ -124,6 +125,7 @@ class ItemStore:
         self._root ^= change
 
 
+@lru_cache(maxsize=4096)
 def _place(key: str) -> int:
     return _hash63(key.encode(), b"") % (DIGEST_FANOUT * DIGEST_FANOUT)
 

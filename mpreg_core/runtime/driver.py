@@ -114,7 +114,7 @@ class Driver:
         self._sleeping_until = 0
         self._one_shot: Callable[[], Waiter]
         self._alarm: Alarm
-        self.traffic = Traffic()
+        self.traffic, self._step = Traffic(), Step(self)
         self.outbox: Outbox  # this one and the handlers are there once `run` has started
         self.handlers: Handlers
         self._ways: dict[type, Callable[[Any], object]]  # how each kind of action is carried out
@@ -271,7 +271,7 @@ class Driver:
 
     def step(self) -> "Step":
         """The node, for a command: `with driver.step() as core`."""
-        return Step(self)
+        return self._step
 
     def check_running(self) -> None:
         """Raise `UnavailableError` if the node has stopped."""

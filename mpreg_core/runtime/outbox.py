@@ -99,7 +99,7 @@ class Outbox:
 
     def write(self) -> None:
         """Have all that was put written, now if that needs no waiting."""
-        if self._writing:  # by an error that a write met; what it caused comes after what was put before
+        if not self._fresh or self._writing:  # by an error that a write met: what it caused comes after the rest
             return
         self._writing = True
         try:

@@ -8,8 +8,7 @@ from mpreg_core.features.state.replication import state_item
 from mpreg_testkit import Fleet, installed_parts
 from mpreg_values.keys import full_key
 from mpreg_values.registers import Decision
-from mpreg_values.store import DECIDED_AHEAD_MS_MAX
-from mpreg_values.version import Version, encode
+from mpreg_values.version import DECIDED_AHEAD_MS_MAX, Version, encode
 
 SOON_S = 3.0
 TIERS = [("g1", "g2", "global"), ("us-east", "us-east-b", "regional:us-east")]

@@ -51,7 +51,7 @@ class Policies:
 
     def read(self, state: AnyState) -> tuple[Json, list[Json]]:
         """The value of a state that is alive, and those that were written concurrently with it."""
-        if isinstance(state, Custom) and len(state.held) > 1 and state.name in self._merges:
+        if type(state) is Custom and len(state.held) > 1 and state.name in self._merges:
             try:
                 return self._merge(state.name, state.texts()), []
             except Exception:  # a stranger's function; who gave it counts what it raises, and readers see the conflict
@@ -71,7 +71,7 @@ def entry_of(full: FullKey, payload: bytes, revision: int, policies: Policies) -
     version = decode(payload)
     state = version.state
     value, conflicts = policies.read(state)
-    lease = state.lease if isinstance(state, Last | Decision) else None
+    lease = state.lease if type(state) is Decision or type(state) is Last else None
     return StateEntry(
         key=full.key,
         value=value,
@@ -83,5 +83,5 @@ def entry_of(full: FullKey, payload: bytes, revision: int, policies: Policies) -
         expires=lease.expires_ms / 1000 if lease is not None and lease.expires_ms else None,
         holder=lease.holder if lease is not None and lease.pool else "",
         pool=full.pool,
-        index=state.index if isinstance(state, Decision) else 0,
+        index=state.index if type(state) is Decision else 0,
     )

@@ -134,7 +134,7 @@ class Decision(State, frozen=True, array_like=True, tag=7):
     @property
     def newest(self) -> int:
         """The index of the last decision about the key."""
-        return max(self.index, self.renewed)
+        return self.renewed if self.renewed > self.index else self.index
 
     def write(self, value: Json, by: Write) -> Self:
         raise ConflictError("only a decision changes the key: write it with consistency=linearizable")

@@ -14,7 +14,6 @@ from mpreg_client.errors import (
     MpregError,
     NotFoundError,
     PayloadTooLargeError,
-    ProtocolError,
     UnavailableError,
 )
 from mpreg_client.keys import PolicyName, Scope, StateEntry
@@ -28,16 +27,10 @@ from mpreg_values.registers import Decision, Last, Lease
 from mpreg_values.restored import Epochs, check_free
 from mpreg_values.snapshots import Snapshot, read_snapshot
 from mpreg_values.value import Write
-from mpreg_values.version import AnyState, Version, decode, decode_checked, encode, policy_of, version_of
+from mpreg_values.version import AnyState, Version, arrived, decode, decode_checked, encode, policy_of, version_of
 
 TOMBSTONE_MS = 24 * 3600 * 1000
 """A removed key is remembered this long after its removal. A replica that was cut off for longer may bring it back."""
-
-AHEAD_MS_MAX = 24 * 3600 * 1000
-"""A version stamped further ahead of this node's wall clock is refused: its writer's clock is broken, not just off."""
-
-DECIDED_AHEAD_MS_MAX = 100 * 365 * 24 * 3600 * 1000
-"""The same for the index of a decision, which is about its time. The engines believe as much."""
 
 ABSENT = "0"
 """The version of a key that does not exist, for `if_version`."""
@@ -160,8 +153,13 @@ class StateStore:
 
     def decide(self, full: FullKey, decision: Decision, epoch: Stamp = 0, *, wall_ms: int) -> Change | None:
         """Apply a committed decision: the highest index holds. Raises `PayloadTooLargeError`, `UnavailableError`."""
-        version = Version(epoch, decision)
-        change = self._take(full, version, encode(version), wall_ms, spare=2)
+        version, held = Version(epoch, decision), self.state(full)
+        payload = encode(version)
+        if epoch or self._epochs.are_used or (type(held) is Decision and decision.newest <= held.newest):
+            change = self._take(full, version, payload, wall_ms, spare=2)
+        else:  # nearly always: it replaces what is held, and a merge would only take time
+            self.check_bytes(full, len(payload), spare=2)
+            change = self._keep(full, version, payload)
         self.unsaved.pop(full, None)
         return change
 
@@ -220,7 +218,7 @@ class StateStore:
         """
         if payload and payload == self.payload(full):
             return None
-        version = _arrived(payload, wall_ms)
+        version = arrived(payload, wall_ms)
         self.clock.observe(version.stamp(), wall_ms)
         return self._take(full, version, payload, wall_ms, spare=1)
 
@@ -229,7 +227,7 @@ class StateStore:
         if payload and payload == self.payload(full):
             return False
         try:
-            merged = self._merged(full, _arrived(payload, wall_ms), payload, wall_ms)
+            merged = self._merged(full, arrived(payload, wall_ms), payload, wall_ms)
             if merged is not None:
                 self._check_room(full, merged[1])
                 self.check_bytes(full, len(merged[1]), spare=1)
@@ -353,13 +351,13 @@ class StateStore:
             self._order.add(full)
         self.bytes += len(payload) - len(slot.payload)
         seen = payload != slot.payload and (alive or slot.alive)
-        if isinstance(state, Decision) and state.renewed and slot.alive:
+        if type(state) is Decision and state.renewed and slot.alive:
             seen = version_of(payload) != version_of(slot.payload)
         slot.payload, slot.alive = payload, alive
         self.unsaved[full] = None
         self._removed.pop(full, None)
         self.leased.pop(full, None)
-        if isinstance(state, Last | Decision) and state.lease is not None:
+        if (type(state) is Decision or type(state) is Last) and state.lease is not None:
             self.leased[full] = state
         if not alive and not isinstance(state, Decision):
             self._removed[full] = None
@@ -374,21 +372,6 @@ class StateStore:
 
 def _missing(full: FullKey) -> NotFoundError:
     return NotFoundError(f"there is no key {full.key!r} in scope {full.scope} ({full.pool})", where=full.key)
-
-
-def _arrived(payload: bytes, wall_ms: int) -> Version:
-    """A version from another replica. Raises `ProtocolError`."""
-    if len(payload) > limits.ITEM_BYTES_MAX:
-        raise ProtocolError(f"expected at most {limits.ITEM_BYTES_MAX} bytes in a version, got {len(payload)}")
-    version = decode_checked(payload)
-    state = version.state
-    if isinstance(state, Decision):  # none could follow one at the end of the range
-        ahead_ms, most = state.newest - wall_ms, DECIDED_AHEAD_MS_MAX
-    else:
-        ahead_ms, most = stamp_ms(version.stamp()) - wall_ms, AHEAD_MS_MAX
-    if ahead_ms > most:
-        raise ProtocolError(f"expected stamps at most {most} ms ahead of this node's clock, got {ahead_ms}")
-    return version
 
 
 def _forgettable(version: Version, wall_ms: int) -> bool:

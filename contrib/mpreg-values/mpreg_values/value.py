@@ -18,6 +18,9 @@ NESTING_MAX = 64
 GONE = b""
 """In place of a value's text: removed. No JSON text is empty."""
 
+_canonical = msgspec.json.Encoder(order="deterministic").encode
+_FLAT = frozenset((str, int, bool, type(None)))
+
 
 class Write(NamedTuple):
     """One write: its stamp, above all stamps the state holds, and who makes it."""
@@ -78,7 +81,9 @@ class State(Struct, frozen=True, array_like=True):
 def encode_value(value: Json) -> bytes:
     """The canonical text of a value: equal values, equal bytes. Raises `InvalidInputError`."""
     try:
-        text = msgspec.json.encode(value, order="deterministic")
+        text = _canonical(value)
+        if type(value) in _FLAT:
+            return text
         check_json(value, text)
     except (TypeError, ValueError, OverflowError, RecursionError, msgspec.MsgspecError) as error:
         raise InvalidInputError(f"expected a JSON value, got one that cannot be encoded: {error}") from None

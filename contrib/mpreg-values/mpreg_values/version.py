@@ -6,10 +6,11 @@ from typing import TypeAlias, get_args
 import msgspec
 from msgspec import Struct, structs
 
+from mpreg_client import limits
 from mpreg_client.errors import ProtocolError
 from mpreg_client.keys import PolicyName, StatePolicy
 from mpreg_values.causal import AddWins, Custom, Siblings
-from mpreg_values.clock import Stamp
+from mpreg_values.clock import Stamp, stamp_ms
 from mpreg_values.counter import Counter
 from mpreg_values.maps import Fields
 from mpreg_values.registers import Decision, First, Last
@@ -22,10 +23,16 @@ STATES: dict[StatePolicy, type[AnyState]] = {state.policy: state for state in ge
 
 PREFIX = "custom:"
 
+AHEAD_MS_MAX = 24 * 3600 * 1000
+"""A version stamped further ahead of this node's wall clock is refused: its writer's clock is broken, not just off."""
+
+DECIDED_AHEAD_MS_MAX = 100 * 365 * 24 * 3600 * 1000
+"""The same for the index of a decision, which is about its time. The engines believe as much."""
+
 
 def policy_of(state: AnyState) -> PolicyName:
     """The policy as users name it."""
-    return PREFIX + state.name if isinstance(state, Custom) else state.policy
+    return PREFIX + state.name if type(state) is Custom else state.policy
 
 
 _RANK = {state: rank for rank, state in enumerate(STATES.values())}
@@ -88,12 +95,27 @@ def decode_checked(payload: bytes) -> Version:
     return version
 
 
+def arrived(payload: bytes, wall_ms: int) -> Version:
+    """A version from another replica. Raises `ProtocolError`."""
+    if len(payload) > limits.ITEM_BYTES_MAX:
+        raise ProtocolError(f"expected at most {limits.ITEM_BYTES_MAX} bytes in a version, got {len(payload)}")
+    version = decode_checked(payload)
+    state = version.state
+    if isinstance(state, Decision):  # none could follow one at the end of the range
+        ahead_ms, most = state.newest - wall_ms, DECIDED_AHEAD_MS_MAX
+    else:
+        ahead_ms, most = stamp_ms(version.stamp()) - wall_ms, AHEAD_MS_MAX
+    if ahead_ms > most:
+        raise ProtocolError(f"expected stamps at most {most} ms ahead of this node's clock, got {ahead_ms}")
+    return version
+
+
 def version_of(payload: bytes, version: Version | None = None) -> str:
     """The opaque version of an entry: the same wherever the key holds the same. That its holder lives is no change.
 
     `version` is the payload decoded, if the caller has it.
     """
     version = version or decode(payload)
-    if isinstance(version.state, Decision) and version.state.renewed:
+    if type(version.state) is Decision and version.state.renewed:
         payload = encode(structs.replace(version, state=structs.replace(version.state, renewed=0)))
     return blake2b(payload, digest_size=10).hexdigest()

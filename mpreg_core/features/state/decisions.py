@@ -10,7 +10,7 @@ from collections.abc import Callable
 from typing import Any, TypeAlias
 
 import msgspec
-from msgspec import Struct, structs
+from msgspec import Struct
 
 from mpreg_client.api import Json
 from mpreg_client.errors import (
@@ -49,7 +49,7 @@ GRACE_NS = NS_PER_S
 INDEXES_MAX = 100_000
 
 
-class Decree(Struct, frozen=True, array_like=True):
+class Decree(Struct, array_like=True):
     """What a proposal's value bytes hold: JSON text, or a removal; `after` is the index it must follow directly.
 
     `above` is the newest index that the proposer knew for the key. A decision that is not above it is not taken: the
@@ -226,20 +226,20 @@ class Decisions(Feature):
         if len(self._waiting) >= most:
             raise OverloadedError(f"{most} proposals are open at this node already", where=self._state.id)
         newest, epoch = self._newest(full), self._replication.store.epoch(full)
-        decree = structs.replace(decree, after=newest if exactly_next else None, above=newest, epoch=epoch)
+        decree.after, decree.above, decree.epoch = newest if exactly_next else None, newest, epoch
         encoded = msgspec.msgpack.encode(decree)
         if len(encoded) > ITEM_BYTES_MAX:
             raise PayloadTooLargeError(f"expected at most {ITEM_BYTES_MAX} bytes in a value, got {len(encoded)}")
-        state = self._state
+        state, wall_ms = self._state, self._state.wall_ms
         proposal = Proposal(
             id=state.new_id(),
             key=full.path,
             value=encoded,
             proposer=state.id,
-            created_ms=state.wall_ms,
+            created_ms=wall_ms,
             timeout_ns=timeout_ns,
             after=decree.after,
-            above=max(newest, state.wall_ms),
+            above=max(newest, wall_ms),
             gone=decree.gone,
         )
         self._wait(proposal.id, answer, timeout_ns)

@@ -60,7 +60,7 @@ class Scopes:
         while it is a guest in another region, whose hubs would answer for their own.
         """
         state = self._state
-        if self.full(scope).pool in state.stacks:
+        if (scope == "pool" and state.stacks) or self.full(scope).pool in state.stacks:
             return None
         if state.parent is None and state.home_address is None and not state.settings.seeds:
             raise InvalidInputError(

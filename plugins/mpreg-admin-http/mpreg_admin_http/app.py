@@ -79,7 +79,7 @@ def _caller(identity: Identity, scope: Scope) -> str:
 def _response(route: AnyRoute, result: object) -> Response:
     if isinstance(result, Response):
         return result
-    if isinstance(result, Answer):
+    if type(result) is Answer:
         return JsonResponse(result.content, result.status)
     return JsonResponse(result, route.status)
 

@@ -5,7 +5,7 @@ says nothing or reads nothing, keeps nobody out, and health checks are always an
 """
 
 from collections import Counter
-from collections.abc import Callable, Container, Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
 from mpreg_admin_http.zeros import CounterKey
@@ -42,13 +42,23 @@ class Connections:
                 del self._open[address]
                 self._quiet.pop(address, None)
 
-    def answering(self, address: Address | None) -> "Answering":
+    def on_request(self, address: Address) -> None:
         """While a request runs, its connection is not quiet."""
-        return Answering(self._open, self._quiet, address)
+        self._quiet.pop(address, None)
 
-    def sending(self, address: Address | None) -> "Sending":
-        """While a part of an answer is sent, which takes long only if the client does not read."""
-        return Sending(self._open, self._unread, address)
+    def on_answered(self, address: Address) -> None:
+        """The request has ended."""
+        if address in self._open:
+            self._quiet[address] = None
+
+    def on_sending(self, address: Address) -> None:
+        """A part of an answer is sent. This takes long only if the client does not read."""
+        if address in self._open:
+            self._unread[address] = None
+
+    def on_sent(self, address: Address) -> None:
+        """The part has left."""
+        self._unread.pop(address, None)
 
     def make_room(self) -> bool:
         """End the longest quiet connection of the host that has the most of them, else an unread one. False: none."""
@@ -61,36 +71,3 @@ class Connections:
         self._open[address]()
         self._counted["mpreg_http_connections_dropped_total", ()] += 1
         return True
-
-
-class _Span:
-    """Every request begins and ends some, and this is three times as quick as a generator."""
-
-    __slots__ = ("_address", "_open", "_waiting")
-
-    def __init__(self, open_ones: Container[Address], waiting: dict[Address, None], address: Address | None) -> None:
-        self._open = open_ones
-        self._waiting = waiting
-        self._address: Address = address  # type: ignore[assignment]  # None is never open
-
-
-class Answering(_Span):
-    """See `Connections.answering`."""
-
-    def __enter__(self) -> None:
-        self._waiting.pop(self._address, None)
-
-    def __exit__(self, *error: object) -> None:
-        if self._address in self._open:
-            self._waiting[self._address] = None
-
-
-class Sending(_Span):
-    """See `Connections.sending`."""
-
-    def __enter__(self) -> None:
-        if self._address in self._open:
-            self._waiting[self._address] = None
-
-    def __exit__(self, *error: object) -> None:
-        self._waiting.pop(self._address, None)

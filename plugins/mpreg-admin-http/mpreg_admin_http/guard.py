@@ -56,6 +56,7 @@ class Guard:
         self._counted = Counter() if counted is None else counted
         self._audit = audit
         self._hosts = hosts
+        self._usual_host: str | None = None  # the latest one that was right
         self._open: set[Running] = set()
         self.running: Callable[[], Running] = anyio.CancelScope
         self.connections = Connections(connections_max(CONNECTIONS_MAX), self._counted)
@@ -65,7 +66,7 @@ class Guard:
         if scope["type"] != "http":
             await send({"type": "websocket.close"})
             return
-        started = False
+        started, client = False, scope["client"]
 
         async def note_start(message: Message) -> None:
             nonlocal started
@@ -74,8 +75,11 @@ class Guard:
                 self._counted["mpreg_http_answers_total", (("status", str(message["status"])),)] += 1
                 if self._audit is not None:
                     self._audit.note(scope, message["status"])
-            with self.connections.sending(scope["client"]):
+            self.connections.on_sending(client)
+            try:
                 await send(message)
+            finally:
+                self.connections.on_sent(client)
 
         refusal = self._refusal(scope["method"], headers_of(scope))
         if refusal is not None:
@@ -85,12 +89,14 @@ class Guard:
         if scope["path"] in AT_ONCE:
             await self._app(scope, receive, note_start)
             return
-        with self.running() as running, self.connections.answering(scope["client"]):
+        with self.running() as running:
             self._open.add(running)
+            self.connections.on_request(client)
             try:
                 await self._app(scope, receive, note_start)
             finally:
                 self._open.discard(running)
+                self.connections.on_answered(client)
         if not started:
             message = "the node stopped before the request ended; it may have taken effect"
             stopping = UnavailableError(message, definite=False)
@@ -103,9 +109,10 @@ class Guard:
 
     def _refusal(self, method: str, headers: Mapping[str, str]) -> MpregError | None:
         host = headers.get("host", "")
-        if self._hosts is not None and host_name(host) not in self._hosts:
+        if self._hosts is not None and host != self._usual_host and host_name(host) not in self._hosts:
             message = f"expected a request to one of {', '.join(sorted(self._hosts))}, got host {host[:100]!r}"
             return HttpError("wrong_host", message)
+        self._usual_host = host
         if is_foreign(method, headers):
             where = headers.get("origin", "another site")
             return HttpError("forbidden_origin", f"a page of {where[:100]!r} may not call this node")

@@ -129,19 +129,19 @@ class NodeMetrics(Collector):
     def on_event(self, occurrence: Occurrence) -> None:
         """Take an event, which is one of `MEASURED`."""
         event, pool = occurrence.event, occurrence.pool
-        if isinstance(event, RequestDone):
+        if type(event) is RequestDone:
             self._requests.observe(event.duration_ns / NS_PER_S, event.outcome)
             self._request_hops.observe(event.hops, event.outcome)
-        elif isinstance(event, RoundTrip):
+        elif type(event) is RoundTrip:
             self._rtt.observe(event.rtt_ns / NS_PER_S, pool)
-        elif isinstance(event, Delivered):
+        elif type(event) is Delivered:
             born_s = event.born_ms * NS_PER_MS / NS_PER_S
             if born_s >= self._came_s:
                 self._gossip.observe(max(self._wall() - born_s, 0.0))
             self._hops.observe(event.hops, pool)
-        elif isinstance(event, PoolJoined):
+        elif type(event) is PoolJoined:
             self._came_s = self._wall()
-        elif isinstance(event, Decided):
+        elif type(event) is Decided:
             took_s = max(self._wall() - event.created_ms * NS_PER_MS / NS_PER_S, 0.0)
             if took_s <= PROPOSAL_S_MAX:
                 self._proposals.observe(took_s)

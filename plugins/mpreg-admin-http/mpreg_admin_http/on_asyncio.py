@@ -98,7 +98,9 @@ class _Connection(H11Protocol):
         self.logger = _of_requests
         self.lost: asyncio.Future[None] = self.loop.create_future()
         self._late: asyncio.TimerHandle | None = None
+        self._task: asyncio.Task[None] | None = None  # of the latest plain request
         self._is_plain = True
+        self._answered_at = 0.0
         self._next = b""  # what came while a plain request is answered
 
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
@@ -127,8 +129,8 @@ class _Connection(H11Protocol):
 
     def _answer(self, method: bytes, target: bytes, headers: plain.Headers, body: bytes) -> None:
         """Answer a plain request, as uvicorn does with others."""
-        self._expect_nothing()
-        self._unset_keepalive_if_required()
+        if self._late is not None:
+            self._expect_nothing()
         path, _, query = target.partition(b"?")
         scope: HTTPScope = {
             "type": "http",
@@ -139,28 +141,27 @@ class _Connection(H11Protocol):
             "scheme": self.scheme or "http",
             "method": method.decode(),
             "root_path": "",
-            "path": unquote(path.decode()),
+            "path": unquote(path.decode()) if b"%" in path else path.decode(),
             "raw_path": path,
             "query_string": query,
-            "headers": headers,
+            "headers": headers.raw,
+            "mpreg.headers": headers.by_name,  # type: ignore[typeddict-unknown-key]
             "state": {**self.app_state, "body": body},
             "extensions": {bounds.WHOLE: {}},
         }
-        self.cycle = plain.Cycle(
-            scope, self.conn, self.transport, self.flow, self.logger, self.access_logger, self.access_log,
-            self.server_state.default_headers, asyncio.Event(), self.on_response_complete,
-        )  # fmt: skip
-        self.cycle.more_body = False
-        self.cycle.body += body
-        self.cycle.message_event.set()
+        self.cycle = plain.Cycle(self, scope, body)
         answering = self.cycle.run_asgi(self.app)
         if scope["path"] in bounds.AT_ONCE and not self.flow.write_paused:
             with suppress(StopIteration):  # a task would stand behind those of all other requests
                 answering.send(None)
             return
-        task = self.loop.create_task(answering)
-        task.add_done_callback(self.tasks.discard)
-        self.tasks.add(task)
+        self._task = self.loop.create_task(answering)
+
+    def leave_task(self) -> None:
+        """The connection has ended. If its request goes on, the server has its task from now on."""
+        if self._task is not None and not self._task.done():
+            self.tasks.add(self._task)
+            self._task.add_done_callback(self.tasks.discard)
 
     def send_400_response(self, msg: str) -> None:
         """End the connection. If its request has an answer, that was the last one; if not, this is its answer."""
@@ -172,13 +173,28 @@ class _Connection(H11Protocol):
             self.cycle.disconnected = True
 
     def on_response_complete(self) -> None:
-        super().on_response_complete()
+        self._answered_at = self.loop.time()
+        if self._is_plain and self.timeout_keep_alive_task is not None:  # a timer for each request takes too long
+            self.flow.resume_reading()
+        else:
+            super().on_response_complete()
         if self._next and not self.transport.is_closing():
             data, self._next = self._next, b""
             self.data_received(data)
 
+    def timeout_keep_alive_handler(self) -> None:
+        """End the connection, unless it has had requests since the timer was set."""
+        self.timeout_keep_alive_task = None
+        if self.cycle.response_complete:
+            left_s = self._answered_at + self.timeout_keep_alive - self.loop.time()
+            if left_s > 0:
+                self.timeout_keep_alive_task = self.loop.call_later(left_s, self.timeout_keep_alive_handler)
+            else:
+                super().timeout_keep_alive_handler()
+
     def connection_lost(self, exc: Exception | None) -> None:
         super().connection_lost(exc)
+        self._unset_keepalive_if_required()
         self._expect_nothing()
         if not self.lost.done():
             self.lost.set_result(None)
@@ -253,6 +269,7 @@ class _Server:
             try:
                 await connection.lost
             finally:
+                connection.leave_task()
                 with suppress(AttributeError):  # Python 3.11.2 raises it if the transport was closed twice
                     transport.abort()
 

@@ -4,8 +4,6 @@ Each caller may take only as many places as it leaves free: one alone gets half 
 shares its places for requests of other nodes in the same way (`mpreg_core/features/requests/room.py`).
 """
 
-from collections import Counter
-
 from mpreg_core import OverloadedError
 
 
@@ -14,17 +12,17 @@ class Places:
 
     def __init__(self, most: int) -> None:
         self._most = most
-        self._taken: Counter[str] = Counter()
+        self._taken: dict[str, int] = {}
 
     def take(self, caller: str) -> "Place":
         """A place for a request, until it is given back. Raises `OverloadedError`."""
-        own, free = self._taken[caller], self._most - self._taken.total()
+        own, free = self._taken.get(caller, 0), self._most - sum(self._taken.values())
         if free <= 0:
             raise OverloadedError(f"{self._most} requests are open at this node, and it takes no more; try again soon")
         if own >= free:
             why = f"{own} requests of {caller[:100]!r} are open at this node, and the other places are for others"
             raise OverloadedError(why)
-        self._taken[caller] += 1
+        self._taken[caller] = own + 1
         return Place(self._taken, caller)
 
 
@@ -33,7 +31,7 @@ class Place:
 
     __slots__ = ("_caller", "_taken")
 
-    def __init__(self, taken: Counter[str], caller: str) -> None:
+    def __init__(self, taken: dict[str, int], caller: str) -> None:
         self._taken = taken
         self._caller = caller
 

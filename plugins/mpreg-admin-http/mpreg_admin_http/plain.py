@@ -4,40 +4,63 @@ A request is plain if it came whole, as nearly all programs send it. uvicorn and
 with an `Expect` or `Upgrade`, with a chunked body, and whatever is malformed.
 """
 
+import asyncio
 import re
+from collections.abc import Mapping
 from functools import lru_cache
 from http import HTTPStatus
-from typing import Any
+from types import MappingProxyType
+from typing import Any, NamedTuple
 
-from uvicorn.protocols.http.h11_impl import RequestResponseCycle
+from uvicorn._types import HTTPScope
+from uvicorn.protocols.http.h11_impl import H11Protocol, RequestResponseCycle
 
 from mpreg_admin_http.bounds import HEADER_BYTES_MAX
 
-Headers = list[tuple[bytes, bytes]]
-
 _NAME = rb"[!#$%&'*+\-.^_`|~0-9A-Za-z]++"  # RFC 9110, section 5.6.2
 _HEADER = re.compile(rb"(%b):([\t -~\x80-\xff]*+)\r\n" % _NAME)
-_HEAD = re.compile(rb"(GET|HEAD|PUT|POST|DELETE) (/[!-~]*+) HTTP/1\.1\r\n((?:%b:[\t -~\x80-\xff]*+\r\n)++)\r\n" % _NAME)
-_UNUSUAL = {b"transfer-encoding", b"expect", b"upgrade", b"te", b"trailer"}
+_FIRST = re.compile(rb"(GET|HEAD|PUT|POST|DELETE) (/[!-~]*+) HTTP/1\.1\r\n")
+_HEADERS = re.compile(rb"(?:%b:[\t -~\x80-\xff]*+\r\n)++" % _NAME)
+_UNUSUAL = {"transfer-encoding", "expect", "upgrade", "te", "trailer"}
+
+REMEMBERED_BYTES_MAX = 1024
+"""A program sends the same headers again and again. If they are no longer than this, they are read once."""
+
+
+class Headers(NamedTuple):
+    """As ASGI has them, by their lower-case names, and the length of the body."""
+
+    raw: tuple[tuple[bytes, bytes], ...]
+    by_name: Mapping[str, str]
+    length: int
 
 
 def read(data: bytes) -> tuple[bytes, bytes, Headers, bytes] | None:
     """Method, target, headers and body of a request; None if it is not plain."""
-    head = _HEAD.match(data, 0, HEADER_BYTES_MAX)
-    if head is None:
+    first, end = _FIRST.match(data), data.find(b"\r\n\r\n", 0, HEADER_BYTES_MAX)
+    if first is None or end < 0:
         return None
-    headers = [(name.lower(), value.strip(b" \t")) for name, value in _HEADER.findall(head[3])]
-    by_name = dict(headers)
-    length = by_name.get(b"content-length", b"0")
+    lines, body = data[first.end() : end + 2], data[end + 4 :]
+    headers = _headers(lines) if len(lines) <= REMEMBERED_BYTES_MAX else _headers.__wrapped__(lines)
+    return (first[1], first[2], headers, body) if headers is not None and headers.length == len(body) else None
+
+
+@lru_cache(maxsize=256)
+def _headers(lines: bytes) -> Headers | None:
+    if _HEADERS.fullmatch(lines) is None:
+        return None
+    raw = tuple((name.lower(), value.strip(b" \t")) for name, value in _HEADER.findall(lines))
+    by_name = {name.decode(): value.decode("latin-1") for name, value in raw}
+    length = by_name.get("content-length", "0")
     if (
-        len(by_name) < len(headers)  # which of two `Host` or `Content-Length` counts is for h11 to say
-        or b"host" not in by_name
+        len(by_name) < len(raw)  # which of two `Host` or `Content-Length` counts is for h11 to say
+        or "host" not in by_name
         or not _UNUSUAL.isdisjoint(by_name)
-        or by_name.get(b"connection", b"keep-alive").lower() != b"keep-alive"
-        or not (length.isdigit() and len(length) < 10 and int(length) == len(data) - head.end())
+        or by_name.get("connection", "keep-alive").lower() != "keep-alive"
+        or not (length.isascii() and length.isdigit() and len(length) < 10)
     ):
         return None
-    return head[1], head[2], headers, data[head.end() :]
+    return Headers(raw, MappingProxyType(by_name), int(length))
 
 
 @lru_cache(maxsize=512)
@@ -58,6 +81,24 @@ class Cycle(RequestResponseCycle):
 
     _head = b""
     _is_chunked = _closes = False
+    _news: asyncio.Event | None = None
+    keep_alive = True
+    disconnected = waiting_for_100_continue = more_body = response_started = response_complete = False
+
+    def __init__(self, connection: H11Protocol, scope: HTTPScope, body: bytes) -> None:
+        """It takes only what a plain request needs."""
+        self.scope, self.body = scope, bytearray(body)
+        self.transport, self.flow, self.logger = connection.transport, connection.flow, connection.logger
+        self.default_headers = connection.server_state.default_headers
+        self.on_response = connection.on_response_complete
+
+    @property
+    def message_event(self) -> asyncio.Event:  # type: ignore[override]
+        """Set if `receive` has something to tell, as at first. Only streams ask for it."""
+        if self._news is None:
+            self._news = asyncio.Event()
+            self._news.set()
+        return self._news
 
     async def send(self, message: Any) -> None:
         """See uvicorn. What starts an answer may have its whole body: `bounds.WHOLE`."""
@@ -87,7 +128,8 @@ class Cycle(RequestResponseCycle):
         self._head = b""
         if is_last:
             self.response_complete = True
-            self.message_event.set()
+            if self._news is not None:
+                self._news.set()
             if self._closes or not self.keep_alive:
                 self.transport.close()
             self.on_response()

@@ -52,7 +52,7 @@ class Traffic:
     def add(self, occurrence: Occurrence, at: float) -> None:
         """Take an event at a wall-clock time, in seconds. Others than `RequestDone` are ignored."""
         event = occurrence.event
-        if not isinstance(event, RequestDone):
+        if type(event) is not RequestDone:
             return
         if at >= self._ends:
             number = int(at // STEP_S)

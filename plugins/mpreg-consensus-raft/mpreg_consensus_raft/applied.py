@@ -96,12 +96,13 @@ class Applied:
         0 if it was applied before, or comes after the end. None if it had to follow a certain decision directly, and
         another one did. Both change nothing.
         """
-        if proposal.id in self.recent or self.is_closed:
+        if proposal.id in self.recent or CLOSED_KEY in self.keys:
             return 0
         self.recent[proposal.id] = None
         if len(self.recent) > RECENT_MAX:
             self.recent.popitem(last=False)
-        before, newest = self.keys.get(proposal.key), self.place(proposal.key)
+        before = self.keys.get(proposal.key)
+        newest = before.instance if before is not None else 0
         if proposal.after is not None and proposal.after < newest:
             return None
         self.held_bytes += len(proposal.value) - (len(before.proposal.value) if before else 0)

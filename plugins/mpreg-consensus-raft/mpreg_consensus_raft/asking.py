@@ -217,7 +217,8 @@ class Asking:
     def _retry_by(self, now_ns: int, due_ns: int) -> None:
         """Look at all that waits when the soonest of them is due, or soon in any case."""
         soonest = max(now_ns + 1, min(now_ns + RETRY_NS, due_ns))
-        self._desk.wait("retry", min(soonest, self._desk.timers.get("retry", soonest)))
+        if soonest <= self._desk.timers.get("retry", soonest):
+            self._desk.wait("retry", soonest)
 
 
 def is_well_formed(proposal: Proposal) -> bool:

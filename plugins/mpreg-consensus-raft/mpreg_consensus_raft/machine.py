@@ -208,7 +208,7 @@ class Raft:
 
     def next_deadline(self) -> int | None:
         """The earliest timer."""
-        return min(self._desk.timers.values(), default=None)
+        return min(self._desk.timers.values()) if self._desk.timers else None
 
     def on_leave(self, now_ns: int) -> Effects:
         """A leader hands over before it goes."""

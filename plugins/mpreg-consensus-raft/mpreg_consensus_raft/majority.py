@@ -35,9 +35,12 @@ def _elect(half: Collection[NodeId], yes: Container[NodeId], forgetful: Containe
 
 def agreed(config: Config, value: Mapping[NodeId, int], default: int = 0) -> int:
     """The highest number that a majority has reached."""
-    halves = [half for half in (config.ids, config.old) if half]
-    found = [sorted((value.get(node, default) for node in half), reverse=True)[len(half) // 2] for half in halves]
-    return min(found, default=default)
+    found = [
+        sorted([value.get(node, default) for node in half])[(len(half) - 1) // 2]
+        for half in (config.ids, config.old)
+        if half
+    ]
+    return min(found) if found else default
 
 
 def heard_by(config: Config, test: Callable[[NodeId], bool]) -> bool:

@@ -171,8 +171,8 @@ MESSAGES = (Append, Appended, Ask, Answer, Chunk, Chunked, Forward, ReadAsk, Rea
 
 def highest(message: RaftMessage) -> int:
     """The highest term or index that a message brings into the log."""
-    if isinstance(message, Forward):
+    if type(message) is Forward:
         return message.proposal.above
-    if isinstance(message, Append):
-        return max([message.term, *(entry.proposal.above for entry in message.entries if entry.proposal is not None)])
+    if type(message) is Append:
+        return max([each.proposal.above for each in message.entries if each.proposal is not None] + [message.term])
     return getattr(message, "term", 0)

@@ -27,8 +27,8 @@ from mpreg_values.history import Change
 from mpreg_values.policies import entry_of
 from mpreg_values.registers import Last, Register
 from mpreg_values.sequences import START
-from mpreg_values.store import ABSENT, AHEAD_MS_MAX, DECIDED_AHEAD_MS_MAX, TOMBSTONE_MS
-from mpreg_values.version import STATES, Version, encode
+from mpreg_values.store import ABSENT, TOMBSTONE_MS
+from mpreg_values.version import AHEAD_MS_MAX, DECIDED_AHEAD_MS_MAX, STATES, Version, encode
 
 WALL_MS = 1_790_000_000_000
 LIFE = WALL_MS

@@ -195,6 +195,8 @@ def to_json(value: object, *, from_program: bool = False) -> Json:
     If a value comes `from_program`, the bytes in its objects become base64, as in a job. Then the type reads them.
     Raises `InvalidInputError` for what JSON cannot hold.
     """
+    if type(value) is str or type(value) is int:
+        return value
     if from_program and isinstance(value, _BYTES):
         raise InvalidInputError(_NO_BYTES)
     try:

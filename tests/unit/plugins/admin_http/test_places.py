@@ -16,9 +16,10 @@ def test_the_longest_quiet_connection_of_the_largest_holder_makes_room():
     with ExitStack() as held:
         for address in [("friend", 1), ("crowd", 1), ("crowd", 2), ("crowd", 3), ("crowd", 4)]:
             held.enter_context(connections.hold(address, lambda address=address: ended.append(address)))
-        with connections.answering(("crowd", 1)):
-            held.enter_context(connections.hold(("friend", 2), lambda: None))
-            assert ended == [("crowd", 2)]
+        connections.on_request(("crowd", 1))
+        held.enter_context(connections.hold(("friend", 2), lambda: None))
+        assert ended == [("crowd", 2)]
+        connections.on_answered(("crowd", 1))
         held.enter_context(connections.hold(("friend", 3), lambda: None))
         assert ended == [("crowd", 2), ("crowd", 3)]
         assert counted == {("mpreg_http_connections_dropped_total", ()): 2}
@@ -27,12 +28,10 @@ def test_the_longest_quiet_connection_of_the_largest_holder_makes_room():
 
 def test_a_connection_with_a_request_is_not_ended():
     connections = Connections(1)
-    with (
-        connections.hold(("a", 1), lambda: pytest.fail("it was ended")),
-        connections.answering(("a", 1)),
-        connections.hold(("b", 1), lambda: None),
-    ):
-        assert len(connections) == 2
+    with connections.hold(("a", 1), lambda: pytest.fail("it was ended")):
+        connections.on_request(("a", 1))
+        with connections.hold(("b", 1), lambda: None):
+            assert len(connections) == 2
 
 
 def test_if_none_is_quiet_the_longest_unread_connection_makes_room_and_else_the_new_one_ends():
@@ -40,15 +39,14 @@ def test_if_none_is_quiet_the_longest_unread_connection_makes_room_and_else_the_
     with ExitStack() as held:
         for address in [("a", 1), ("a", 2), ("a", 3)]:
             held.enter_context(connections.hold(address, lambda address=address: ended.append(address)))
-            held.enter_context(connections.answering(address))
-        for address in [("a", 2), ("a", 1)]:
-            held.enter_context(connections.sending(address))
-        with connections.sending(("a", 3)):
-            pass
+            connections.on_request(address)
+        for address in [("a", 2), ("a", 1), ("a", 3)]:
+            connections.on_sending(address)
+        connections.on_sent(("a", 3))
         for port in (1, 2, 3):
             new = ("b", port)
             held.enter_context(connections.hold(new, lambda new=new: ended.append(new)))
-            held.enter_context(connections.answering(new))
+            connections.on_request(new)
         assert ended == [("a", 2), ("a", 1), ("b", 3)]
     assert not connections._unread
 

@@ -25,8 +25,14 @@ def as_h11(data):
     return request.method, request.target, list(request.headers), body
 
 
+def read(data):
+    found = plain.read(data)
+    return found and (*found[:2], list(found[2].raw), found[3])
+
+
 def test_method_target_headers_and_body_are_read():
-    assert plain.read(PUT) == (
+    assert plain.read(PUT)[2].by_name == {"host": "localhost", "content-length": "2"}
+    assert read(PUT) == (
         b"PUT",
         b"/api/state/k?scope=pool",
         [(b"host", b"localhost"), (b"content-length", b"2")],
@@ -52,6 +58,7 @@ def test_method_target_headers_and_body_are_read():
         (b"Host", b"Connection: close\r\nHost"),
         (b"Host", b"Connection: upgrade\r\nUpgrade: h2c\r\nHost"),
         (b"Length: 2", b"Length: +2"),
+        (b"Length: 2", b"Length: \xb2"),
         (b"Length: 2", b"Length: 3"),
         (b"Length: 2", b"Length: 1"),
         (b"localhost", b"l" * 20_000),
@@ -61,6 +68,12 @@ def test_method_target_headers_and_body_are_read():
 )
 def test_a_request_that_is_not_plain_is_left_to_h11(old, new):
     assert plain.read(PUT.replace(old, new, 1)) is None
+
+
+def test_only_short_headers_are_remembered():
+    long = PUT.replace(b"localhost", b"l" * plain.REMEMBERED_BYTES_MAX)
+    assert plain.read(PUT)[2] is plain.read(PUT.replace(b"/k", b"/other"))[2]
+    assert plain.read(long)[2] is not plain.read(long)[2]
 
 
 LINES = [
@@ -80,7 +93,7 @@ PIECES = [*LINES, b"\r\n", b"\r\n\r\n", b"\n", b"\r", b"GET / HTTP/1.1", b" ", b
 @example(b"content-length: 1\r\n\r\nx")
 def test_h11_understands_the_same(end):
     data = b"GET /a?b HTTP/1.1\r\nhost: a\r\n" + end
-    found = plain.read(data)
+    found = read(data)
     assert found is None or found == as_h11(data)
 
 
