@@ -108,6 +108,9 @@ class Guard:
             scope.cancel()
 
     def _refusal(self, method: str, headers: Mapping[str, str]) -> MpregError | None:
+        if "transfer-encoding" in headers and "content-length" in headers:  # RFC 9112, section 6.1
+            message = "expected Content-Length or Transfer-Encoding, got both"
+            return HttpError("invalid", message, where="headers", headers={"connection": "close"})
         host = headers.get("host", "")
         if self._hosts is not None and host != self._usual_host and host_name(host) not in self._hosts:
             message = f"expected a request to one of {', '.join(sorted(self._hosts))}, got host {host[:100]!r}"

@@ -23,6 +23,7 @@ from uvicorn.protocols.http.h11_impl import H11Protocol
 from uvicorn.server import ServerState
 
 from mpreg_admin_http import bounds, plain
+from mpreg_admin_http.flow import Flow
 from mpreg_admin_http.guard import Guard
 from mpreg_core import Tls
 from mpreg_core.sockets import certificate_of
@@ -37,7 +38,10 @@ ACCEPT_AGAIN_S = 0.05
 
 
 class Seldom(logging.Filter):
-    """Drops a warning that was logged a moment ago: strangers cause them, and must not fill the log. Errors pass."""
+    """Drops a warning that was logged a moment ago: strangers cause them, and must not fill the log.
+
+    Errors with an exception pass. uvicorn's lines get an event here. Its advice to install WebSockets is left out.
+    """
 
     def __init__(self) -> None:
         super().__init__()
@@ -45,7 +49,10 @@ class Seldom(logging.Filter):
 
     def filter(self, record: logging.LogRecord) -> bool:
         """See `logging.Filter`."""
-        if record.levelno < logging.ERROR:
+        record.event = "HttpBroke"
+        if "WebSocket library" in record.msg:
+            return False
+        if record.exc_info is None:
             if 0 <= record.created - self.said.get(record.msg, 0) < REPEAT_S:
                 return False
             self.said[record.msg] = record.created
@@ -105,9 +112,35 @@ class _Connection(H11Protocol):
 
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
         super().connection_made(transport)
+        self.flow = Flow(transport, self._ahead, lambda: len(self.cycle.body) if self.cycle else 0, self._give_up)
         secured = transport.get_extra_info("ssl_object")
         self.app_state["certificate"] = certificate_of(secured) if secured is not None else None
         self._expect_head()
+
+    def _ahead(self) -> int:
+        """How many bytes of later requests have come."""
+        return len(self._next) + len(self.conn._receive_buffer)  # `trailing_data` would copy them
+
+    def _give_up(self) -> None:
+        """If an answer could not even begin, the connection is of no use any more."""
+        if not self.cycle.response_started:
+            self.cycle.disconnected = True
+            self.transport.abort()
+
+    def eof_received(self) -> bool:  # type: ignore[override]
+        """True if the connection stays for an answer: a client that has sent its write must hear how it ended."""
+        cycle = self.cycle
+        if cycle is None or cycle.more_body or cycle.response_started or self.scheme == "https":
+            return False
+        cycle.keep_alive = False
+        return cycle.scope["method"] in ("PUT", "POST", "DELETE")
+
+    def shutdown(self) -> None:
+        """Close it after its answer. h11 refuses that if the client has broken the protocol."""
+        try:
+            super().shutdown()
+        except h11.LocalProtocolError:
+            self.transport.close()
 
     def data_received(self, data: bytes) -> None:
         self.server_state.default_headers = _date(int(time()))
@@ -190,7 +223,7 @@ class _Connection(H11Protocol):
             if left_s > 0:
                 self.timeout_keep_alive_task = self.loop.call_later(left_s, self.timeout_keep_alive_handler)
             else:
-                super().timeout_keep_alive_handler()
+                self.shutdown()
 
     def connection_lost(self, exc: Exception | None) -> None:
         super().connection_lost(exc)

@@ -330,13 +330,14 @@ async def test_broken_requests_do_not_fill_the_log(node, service, monkeypatch, c
             async with await anyio.connect_tcp(*running.http) as stream:
                 await stream.send(b"GET\r\n\r\n")
                 assert b" 400 " in await stream.receive()
-    assert caplog.text.count("Invalid HTTP request received") == 1
+    assert [line.event for line in caplog.records if "Invalid HTTP request" in line.message] == ["HttpBroke"]
 
 
-def test_a_warning_is_logged_again_after_a_minute_and_an_error_always():
+def test_a_warning_is_logged_again_after_a_minute_and_an_exception_always():
     seldom, passed = Seldom(), []
     for level, second in [("WARNING", 0), ("WARNING", 59), ("WARNING", 60), ("ERROR", 61), ("ERROR", 61)]:
         record = logging.makeLogRecord({"msg": "m", "levelno": getattr(logging, level), "created": 1e9 + second})
+        record.exc_info = (KeyError, KeyError(), None) if level == "ERROR" else None
         passed += [(level, second)] * seldom.filter(record)
     assert passed == [("WARNING", 0), ("WARNING", 60), ("ERROR", 61), ("ERROR", 61)]
 
