@@ -176,7 +176,7 @@ class Hierarchy(Feature):
 
     def _is_news(self, stack: PoolStack, item: Item) -> bool:
         hub = self._read(item)
-        return _is_newer(stack, hub) and (hub.is_present or not stack.has_forgotten(item))
+        return _is_newer(stack, hub) and (hub.is_present or hub.hub in stack.summaries or not stack.has_forgotten(item))
 
     # up
 

@@ -16,7 +16,7 @@ from mpreg_core.contracts.events import ChannelRefused, LeaderChanged, MemberCha
 from mpreg_core.contracts.gossip import URGENT, Item
 from mpreg_core.contracts.members import Address, Member
 from mpreg_core.ids import Family, NodeId, PoolId, PoolTier
-from mpreg_core.limits import POOL_KEYS_MAX, REAP_AFTER_NS
+from mpreg_core.limits import POOL_KEYS_MAX
 from mpreg_core.node.frames import Goodbye, Welcome
 from mpreg_core.node.hearsay import Proofs
 from mpreg_core.node.hosted import Hosted, PoolWithoutMachines
@@ -134,8 +134,6 @@ class PoolStack(PoolWithoutMachines):
         """
         held, now_ns = self.table.member(member.id), self.state.now_ns
         if held is None and member.status in ("failed", "left"):
-            if age_ns >= REAP_AFTER_NS:
-                return False
             now_ns -= age_ns
         if member.id == self.state.id and member.started_ms < self.state.settings.started_ms:
             self.state.is_remembered = True
@@ -174,7 +172,7 @@ class PoolStack(PoolWithoutMachines):
     def would_take(self, item: Item) -> bool:
         """True if a record that came by gossip is news."""
         member = _members.decode(item.payload)
-        is_over = member.status in ("failed", "left") and self.has_forgotten(item)
+        is_over = self.table.forgets and member.status in ("failed", "left") and self.has_forgotten(item)
         return not is_over and self.table.is_news(self.state.now_ns, member, self.state.sender)
 
     def on_heard(self, entry: Entry, sender: Endpoint) -> None:

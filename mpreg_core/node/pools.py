@@ -94,7 +94,15 @@ class Pools:
                 stack.take(each.member, "remembered", age_ns=self._age_ns(each))
 
     def reap(self) -> None:
-        """Forget members that are long gone."""
+        """Forget members that are long gone. They vote no more.
+
+        Without a majority, no voter is forgotten: the others may live behind a partition, and decide.
+        """
         for stack in self._state.lowest_first():
-            for node in stack.table.reap(self._state.now_ns):
+            voters = stack.counted() or stack.voters.ids
+            has_majority = 2 * len({each.id for each in stack.table.present()}.intersection(voters)) > len(voters)
+            old = stack.table.reap(self._state.now_ns, () if has_majority else {*voters, *stack.voters.ids})
+            for node in old:
                 stack.forget(node)
+            if old:
+                stack.set_voters()

@@ -5,7 +5,7 @@ what has changed. It does not decide when to probe, or whom to tell.
 """
 
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Container, Iterator
 from functools import lru_cache
 from itertools import islice
 from sys import intern
@@ -148,6 +148,7 @@ class PoolTable:
         self._gone: dict[NodeId, None] = {}  # failed or left, the oldest first
         self._told: dict[Endpoint, dict[NodeId, None]] = {}  # teller -> members, the oldest first
         self.rejected = 0
+        self.forgets = False  # only then it refuses members that are long gone: a new table must hear of all voters
 
     def __len__(self) -> int:
         return len(self._entries)
@@ -281,11 +282,12 @@ class PoolTable:
         member = structs.replace(held, status=verdict.status)
         return Outcome(change=self._put(now_ns, held, member, verdict.cause, verdict.by))
 
-    def reap(self, now_ns: int) -> list[NodeId]:
-        """Forget members that have been failed or left for `REAP_AFTER_NS`."""
-        old = [node for node in self._gone if self.gone_ns(now_ns, node) >= REAP_AFTER_NS]
+    def reap(self, now_ns: int, kept: Container[NodeId] = ()) -> list[NodeId]:
+        """Forget members that have been failed or left for `REAP_AFTER_NS`, unless they are to be `kept`."""
+        old = [node for node in self._gone if node not in kept and self.gone_ns(now_ns, node) >= REAP_AFTER_NS]
         for node in old:
             self._remove(node)
+        self.forgets = not kept and (self.forgets or bool(old))
         return sorted(old)
 
     def _about_myself(self, mine: Member, member: Member) -> Outcome:

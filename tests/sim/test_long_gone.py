@@ -1,22 +1,25 @@
 """A member that failed or left is forgotten after a day, although the others clean up at different times."""
 
 import pytest
+from msgspec.structs import replace
 
 from mpreg_core.node import hosted, pool_stack, pools, table
 from mpreg_core.units import NS_PER_S
 from mpreg_testkit import Fleet, installed_parts
 
 DAY_S, CLEANUP_S = 400, 300
+HUB, POOL = "us-east-1", "local:us-east-1"
+C1, C2, C3, C4 = (f"{HUB}-c{number}" for number in (1, 2, 3, 4))
 
 
 @pytest.fixture(autouse=True)
 def short_day(monkeypatch: pytest.MonkeyPatch) -> None:
-    for module in (hosted, pool_stack, pools, table):
+    for module in (hosted, pools, table):
         monkeypatch.setattr(module, "REAP_AFTER_NS", DAY_S * NS_PER_S)
 
 
-def formed(*plugins: str) -> Fleet:
-    fleet = Fleet.of_shape(installed_parts(*plugins), 1, 1, 2, 2)
+def formed(*plugins: str, hubs: int = 2, clusters: int = 2) -> Fleet:
+    fleet = Fleet.of_shape(installed_parts(*plugins), 1, 1, hubs, clusters)
     assert fleet.world.run_until(fleet.is_whole, 30) < 30
     return fleet
 
@@ -66,3 +69,66 @@ def test_a_node_that_joins_later_hears_when_it_left_and_forgets_it_in_time():
     assert state.stacks["local:us-east-1"].table.gone_ns(state.now_ns, gone) / NS_PER_S > DAY_S - 40
     fleet.world.run(CLEANUP_S + 30)
     assert traces_of(fleet, gone) == set()
+
+
+def stack_at(fleet: Fleet, node: str) -> pool_stack.PoolStack:
+    return fleet.world.nodes[node].core.state.stacks[POOL]
+
+
+def writes(fleet: Fleet, node: str) -> bool:
+    ticket, results = fleet.propose(node, "k", node, 8, "pool"), fleet.world.nodes[node].results
+    fleet.world.run_until(lambda: ticket in results, 10)
+    return bool(getattr(results.get(ticket), "applied", False))
+
+
+@pytest.mark.parametrize("engine", ["quorum", "raft"])
+def test_the_small_side_of_a_long_partition_forgets_no_voter_also_if_it_restarts_without_disks(engine):
+    fleet = formed(f"consensus={engine}", hubs=1, clusters=4)
+    fleet.world.run(90)
+    fleet.world.network.partition([C1, C2, C3])
+    fleet.world.run(DAY_S + CLEANUP_S + 30)
+    for node in (C4, HUB):
+        fleet.world.crash(node)
+        fleet.world.replace(node)
+        fleet.world.run(30)
+    assert stack_at(fleet, HUB).voters.ids == (HUB, C1, C2, C3, C4)
+    assert (writes(fleet, C4), writes(fleet, C1)) == (False, True)
+
+
+def test_a_member_that_is_forgotten_votes_no_more():
+    fleet = formed(hubs=1, clusters=4)
+    fleet.world.run(10)
+    fleet.world.crash(C3)
+    fleet.world.crash(C4)
+    fleet.world.run(DAY_S + CLEANUP_S + 30)
+    assert sorted(stack_at(fleet, HUB).counted()) == [HUB, C1, C2]
+
+
+def test_a_node_whose_clock_is_days_ahead_hears_that_another_hub_has_failed():
+    fleet = formed()
+    fleet.world.run(20)
+    fleet.world.jump(C1, 2 * DAY_S)
+    fleet.world.crash("us-east-2")
+    fleet.world.run(45)
+    assert stack_at(fleet, C1).summaries["us-east-2"].status == "failed"
+
+
+@pytest.mark.parametrize(
+    ("name", "status", "age_s", "is_news", "gone_s"),
+    [
+        ("new", "failed", 100, True, 100),
+        ("new", "failed", -100, True, 0),
+        ("new", "left", DAY_S, False, DAY_S),
+        ("new", "alive", DAY_S, True, 0),
+        (C2, "failed", DAY_S, True, 0),
+    ],
+)
+def test_the_age_of_a_record_counts_only_for_a_member_that_is_unknown_and_gone(name, status, age_s, is_news, gone_s):
+    fleet = formed(hubs=1)
+    stack = stack_at(fleet, C1)
+    stack.table.forgets = True
+    member = replace(stack.table.member(C2), id=name, status=status)
+    item = pool_stack.member_item(member, name, stack.state.wall_ms - age_s * 1000)
+    assert stack.would_take(item) is is_news
+    stack.take_item(item)
+    assert stack.state.now_ns - stack.table.get(name).since_ns == gone_s * NS_PER_S

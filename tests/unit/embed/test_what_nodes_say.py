@@ -6,7 +6,7 @@ from mpreg_admin_http.tree import registry_status, topology
 from mpreg_client.errors import NoRouteError
 from mpreg_core.embed.finding import discover_here
 from mpreg_core.embed.reads import Reads
-from mpreg_core.node import hosted, pool_stack, table
+from mpreg_core.node import hosted, table
 from mpreg_core.units import NS_PER_S
 from mpreg_testkit import Fleet, installed_parts
 
@@ -149,7 +149,7 @@ def test_a_hub_that_moved_does_not_go_on_telling_of_those_it_no_longer_sees():
 
 
 def test_a_hub_that_nobody_remembers_is_unknown_to_those_who_join_later(fleet, monkeypatch):
-    for module in (hosted, pool_stack, table):
+    for module in (hosted, table):
         monkeypatch.setattr(module, "REAP_AFTER_NS", 30 * NS_PER_S)
     fleet.world.crash("us-east-1")
     fleet.world.crash("us-east-1-c1")

@@ -150,6 +150,8 @@ def test_a_pool_has_the_same_key_again_after_a_restart_of_its_hub(fed):
 
 def test_what_members_said_of_themselves_goes_with_them(fed, monkeypatch):
     """After a day in which nothing was heard of them."""
+    fed.add("c-us-1-2", "cluster", "us", "l-us-1")  # so that a majority is left
+    fed.world.run(5)
     fed.world.command("c-us-1-1", lambda core: core.registry.serve("pay"))
     fed.world.run(1)
     core = fed.world.nodes["l-us-1"].core
