@@ -10,6 +10,9 @@ from mpreg_core import NS_PER_MS, HubView, Json, Member, MemberView, NodeApi
 _PRESENT = ("alive", "suspect")
 _STATUSES = (*_PRESENT, "failed", "left")
 
+SERVICES_NAMED = 32
+"""Of those below one hub. `/api/registry/status` has them all."""
+
 
 def topology(node: NodeApi) -> dict[str, Json]:
     """Nodes, edges, pools, clusters and summaries of hubs, as far as a node knows.
@@ -64,6 +67,7 @@ def _place(node: Member | HubView, summary: HubView | None) -> dict[str, Json]:
         "parent": node.parent,
         "children": summary.children if summary is not None else None,
         "clusters": summary.clusters if summary is not None else None,
+        "services": list[Json](summary.services[:SERVICES_NAMED] if summary is not None else ()),
         "failed": list[Json](summary.failed) if summary is not None else [],
     }
 

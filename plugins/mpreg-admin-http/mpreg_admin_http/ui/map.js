@@ -136,6 +136,9 @@ function group(placed, projection) {
     place.nodes.sort(inOrder);
     place.counts = tally(place.nodes, "look");
   }
+  // A region may have several places, and a hub may have its name.
+  const alike = places.filter((place) => place.nodes.length > 1 && places.some((it) => it !== place && it.name === place.name));
+  for (const place of alike) place.name = `${place.hub.id} +${place.nodes.length - 1}`;
   return { places: places.toReversed(), of }; // the highest hubs are drawn last, above the others
 }
 

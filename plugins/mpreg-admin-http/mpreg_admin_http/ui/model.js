@@ -64,6 +64,7 @@ export function modelOf({ status, federation, doctor, topology, members }) {
     rtts: new Map(topology.edges.map((edge) => [edge.to, edge.rtt_ms])),
     details: new Map(members.members.map((member) => [member.id, member])),
     clusters: topology.clusters,
+    summaries: (topology.nodes ?? []).filter(({ id, services }) => services?.length && id !== me),
   };
 }
 

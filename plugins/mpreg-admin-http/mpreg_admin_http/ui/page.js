@@ -90,7 +90,7 @@ export function show(from) {
       draw();
       charts.draw(picture.traffic, source.isPast ? "all nodes" : model.me);
       drawProposals(picture.proposals.proposals);
-      drawClusters(model.clusters);
+      drawClusters(model.clusters, model.summaries);
     },
     event: (event) => feed.add(event),
     events: (events) => feed.show(events),

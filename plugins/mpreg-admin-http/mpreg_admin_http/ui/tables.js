@@ -10,10 +10,16 @@ export function drawProposals(proposals) {
   draw("proposals", sorted, fillProposal);
 }
 
-export function drawClusters(clusters) {
+/** Of the clusters below other hubs, a node knows only the `summaries`. */
+export function drawClusters(clusters, summaries) {
   const isWell = ({ status }) => status === "healthy";
   const sorted = clusters.toSorted((a, b) => isWell(a) - isWell(b) || (a.id < b.id ? -1 : 1));
-  draw("clusters", sorted, fillCluster);
+  const below = summaries.map((hub) => ({ ...hub, id: `below ${hub.id}`, isSummary: true }));
+  draw("clusters", [...sorted, ...below], (element, item) => (item.isSummary ? fillSummary : fillCluster)(element, item));
+}
+
+function fillSummary(element, { id, services, region }) {
+  put(element, el("p", {}, el("b", {}, id)), el("p", { class: "quiet" }, `${cut(services.join(", "))} · ${region}`));
 }
 
 function draw(name, items, fill) {

@@ -208,6 +208,19 @@ def test_the_map_shows_each_place_once_and_what_failed_there(node, served, page)
         assert page.complaints() == []
 
 
+def test_it_shows_the_services_below_other_hubs_and_tells_two_places_of_a_region_apart(node, served, page):
+    dublin, rome = Coordinates(53.3, -6.3), Coordinates(41.9, 12.5)
+    members = [seen("b", "local"), seen("c"), seen("d", "local"), seen("e")]
+    show(node, *(replace(each, coordinates=at) for each, at in zip(members, (dublin, dublin, rome, rome), strict=True)))
+    node.hubs = lambda: [HubView("b", "local", "eu", "alive", False, None, None, 1, 1, ("mail", "pay"), ())]
+    with served() as running:
+        page.open(running.url)
+        page.wait("document.querySelector('#map-picture .land')?.getAttribute('d')")
+        assert "below b mail, pay · eu" in " ".join(page.text("#clusters").split())
+        labels = page.run("return [...document.querySelectorAll('.place text')].map((it) => it.textContent)")
+        assert {"b +1", "d +1"} <= set(labels)
+
+
 def test_it_shows_requests_decisions_and_clusters(node, served, page, monkeypatch):
     monkeypatch.setattr("mpreg_admin_http.traffic.STEP_S", 0.5)
     votes = {"a": True, "b": False}
