@@ -1,5 +1,6 @@
 """`mpreg doctor`: what is wrong anywhere in the federation, and what to do."""
 
+from itertools import groupby
 from typing import TYPE_CHECKING
 
 from mpreg_cli.drawing import age, cell, stack
@@ -16,6 +17,8 @@ if TYPE_CHECKING:
     from rich.console import RenderableType
     from rich.table import Table
 
+MANY, NAMED_MAX = 3, 10
+
 
 @watchable
 def command(
@@ -30,26 +33,32 @@ def command(
 
 
 def draw(answer: Answer) -> "RenderableType":
-    """A paragraph for each finding."""
+    """A paragraph for each finding. If there are many, the first line names the dead nodes: it is always in sight."""
     from rich.text import Text
 
     findings = answer["findings"]
     if not findings:
         return Text("Nothing is wrong, as far as this node knows.", style="green")
-    return stack(*(_paragraph(finding) for finding in findings))
+    dead = [clean(each["where"]) for each in findings if each["kind"] in ("dead_hub", "dead_node")]
+    more = f" and {len(dead) - NAMED_MAX} more" if len(dead) > NAMED_MAX else ""
+    head = f"{len(findings)} findings." + (f" No answer from {', '.join(dead[:NAMED_MAX])}{more}." if dead else "")
+    alike = groupby(findings, lambda each: (each["severity"], each["affects"], each["do"]))
+    paragraphs = [_paragraph(list(same)) for _, same in alike]
+    return stack(*([Text(head, style="bold")] if len(findings) >= MANY else []), *paragraphs)
 
 
-def _paragraph(finding: Answer) -> "Table":
-    """What, since when, what follows, and what to do."""
+def _paragraph(findings: list[Answer]) -> "Table":
+    """What and since when. Then what follows and what to do, which is the same for all of them."""
     from rich.table import Table
     from rich.text import Text
 
     made = Table(box=None, pad_edge=False, padding=(0, 2, 0, 0), show_header=False)
     made.add_column(no_wrap=True)
     made.add_column(overflow="fold")
-    what = Text(clean(finding["what"]), style="bold")
-    what.append(f" (for {age(finding['since'])})", style="dim")
-    made.add_row(cell(finding["severity"]), what)
+    for finding in findings:
+        what = Text(clean(finding["what"]), style="bold")
+        what.append(f" (for {age(finding['since'])})", style="dim")
+        made.add_row(cell(finding["severity"]), what)
     made.add_row("", clean(finding["affects"]))
     made.add_row("", Text.assemble(("What to do: ", "bold"), clean(finding["do"])))
     return made

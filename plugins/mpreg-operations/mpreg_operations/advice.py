@@ -23,7 +23,7 @@ ADVICE: dict[str, tuple[str, str]] = {
     ),
     "dead_node": (
         "Requests go to other nodes that serve the same. What only this node served is missing.",
-        "Start it again, or stop it in good order next time: then nobody misses it.",
+        "Start it again. If it runs, check its `network.advertise_host` and the firewalls: `mpreg network-test`.",
     ),
     "no_quorum": (
         "The pool decides nothing: linearizable writes, locks and leaders wait or fail.",

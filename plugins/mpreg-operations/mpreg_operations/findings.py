@@ -195,7 +195,7 @@ def _causes_first(found: Mapping[tuple[str, str], Finding]) -> list[Finding]:
         structs.replace(each, is_critical=True) if each.kind == "dead_hub" and each.where in lost else each
         for each in found.values()
     )
-    return sorted(_sorted(judged), key=lambda each: not (each.is_critical and each.kind == "dead_hub"))
+    return sorted(_sorted(judged), key=lambda each: (not each.is_critical, each.kind != "dead_hub"))
 
 
 def _once(seen: Iterable[Finding], told: Iterable[Iterable[Finding]]) -> dict[tuple[str, str], Finding]:
@@ -239,7 +239,7 @@ def _dead(state: NodeState, stack: PoolStack) -> Iterator[Finding]:
         member = entry.member
         if member.status == "failed":
             kind = "dead_node" if member.tier == "cluster" else "dead_hub"
-            what = f"{_named(member)} does not answer"
+            what = shortened(f"{_named(member)} does not answer at {member.address.host}")
             since_ms = _wall_ms(state, entry.since_ns)
             is_critical = member.leads(stack.tier) and not is_led
             yield Finding(kind, member.id, what, since_ms, is_critical, life_of(member))
@@ -291,6 +291,13 @@ def _is_here(state: NodeState, node: NodeId) -> bool:
     return any(is_present(stack, node) for stack in state.lowest_first())
 
 
+def _is_elsewhere(state: NodeState, stack: PoolStack, node: NodeId) -> bool:
+    """True if another pool has the node now. What this node once heard of a hub proves nothing."""
+    leaders = {entry.member.id for entry in stack.table if entry.member.leads(stack.tier)}
+    others = (hub for hub in state.summaries().values() if hub.is_present and hub.hub not in leaders)
+    return _is_here(state, node) or any(node in hub.ids for hub in others)
+
+
 def _named(member: Member) -> str:
     kind = "node" if member.tier == "cluster" else f"{member.tier} hub"
     return f"{kind} {member.id} of region {member.region}"
@@ -313,7 +320,7 @@ def _votes(state: NodeState, stack: PoolStack, full: Mapping[NodeId, int]) -> It
     left, needed = len(voters) - len(silent), len(voters) // 2 + 1
     if left < needed or (left == needed and stack.counted()):
         lost = {node for node in silent if node in forgetful and is_present(stack, node)}
-        moved = {node for node in silent if not is_present(stack, node) and node in state.known_nodes()[0]}
+        moved = {node for node in silent if not is_present(stack, node) and _is_elsewhere(state, stack, node)}
         named = {
             SILENT: silent.keys() - lost - moved - full.keys(),
             MOVED: moved,

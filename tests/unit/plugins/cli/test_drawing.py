@@ -93,6 +93,16 @@ PICTURES = {
             ]
         },
     ),
+    "doctor with many": (
+        doctor.draw,
+        {
+            "findings": [
+                {"severity": "warning", "what": f"{where} is ill", "since": NOW - 5, "where": where, "affects": "Much.",
+                 "do": do, "kind": kind}
+                for where, kind, do in (("a", "dead_hub", "Start."), ("b", "dead_hub", "Start."), ("c", "hub", "Look."))
+            ]
+        },
+    ),
     "doctor without any": (doctor.draw, {"findings": []}),
     "members": (
         members.draw,
@@ -301,6 +311,18 @@ critical  regional hub hub-eu of region eu does not answer (for 1m 15s)
 warning  node n1 takes no new requests (for 1m 15s)
          Little.
          What to do: Stop it.
+""",
+    "doctor with many": """\
+3 findings. No answer from a, b.
+
+warning  a is ill (for 5s)
+warning  b is ill (for 5s)
+         Much.
+         What to do: Start.
+
+warning  c is ill (for 5s)
+         Much.
+         What to do: Look.
 """,
     "doctor without any": """\
 Nothing is wrong, as far as this node knows.

@@ -321,6 +321,28 @@ def test_voters_that_stay_at_another_hub_are_not_called_silent(federation, monke
     assert "mpreg recover" in advise(found).do
 
 
+def test_a_dead_voter_is_not_said_to_run_because_of_an_old_word_of_it(fed):
+    fed.world.run(5)
+    fed.world.crash("l-us-2")
+    fed.world.run(15)
+    core = fed.world.nodes["l-us-1"].core
+    summaries = core.state.stacks["regional:us"].summaries
+    summaries["l-us-2"] = replace(summaries["l-us-2"], status="alive")
+    assert [each.what.rpartition("; ")[2] for each in all_known(core) if each.where == "regional:us"] == [
+        "silent: l-us-2"
+    ]
+
+
+def test_a_dead_hub_is_named_with_its_host_before_all_other_warnings(fed):
+    fed.world.crash("c-eu-1-1")
+    fed.world.run(15)
+    fed.world.crash("l-us-2")
+    fed.world.run(15)
+    first, *others = all_known(fed.world.nodes["g"].core)
+    assert first.what == "local hub l-us-2 of region us does not answer at l-us-2"
+    assert "c-eu-1-1" in [each.where for each in others]
+
+
 def test_voters_whose_disks_are_full_do_not_vote(federation):
     fed = federation()
     fed.grow(regions=("us",), hubs=1, clusters=2)
