@@ -56,7 +56,7 @@ AnswerBy: TypeAlias = Callable[[Endpoint, Plane, bytes], None]
 
 logger = logging.getLogger("mpreg.node")
 
-LAG_EVERY_S = 1.0
+LAG_EVERY_S, FROZEN_S = 1.0, 3.0
 BURST = 16
 """Of the frames that came together, so many are dealt with before what they cause is written: then the nodes and
 clients along a way work side by side, not one after the other."""
@@ -185,10 +185,7 @@ class Driver:
             frames = self.opened(plane, source, frames)
         received = self.traffic.received[plane]
         received.frames += len(frames)
-        if len(frames) == 1:
-            received.bytes += len(frames[0])
-        else:
-            received.bytes += sum(map(len, frames))
+        received.bytes += len(frames[0]) if len(frames) == 1 else sum(map(len, frames))
         for begin in range(0, len(frames), BURST):
             burst = frames if len(frames) <= BURST else frames[begin : begin + BURST]
             actions = self.core.on_frames(clock.now_ns(), plane, source, burst, lane, identity)
@@ -395,6 +392,9 @@ class Driver:
             before = clock.now_ns()
             await anyio.sleep(LAG_EVERY_S)
             self.lag_s = max(0.0, seconds(clock.now_ns() - before) - LAG_EVERY_S)
+            if self.lag_s > FROZEN_S:
+                text = "this node stood still for %.0f s: the others may have taken it for dead"
+                logger.warning(text, self.lag_s, extra={"event": "StoodStill"})
             for name, value in (("lag_ns", ns(self.lag_s)), ("wall_offset_ns", clock.wall_offset_ns())):
                 if abs(value - getattr(self.core.itself.state, name)) >= NS_PER_MS:  # the recorder keeps each change
                     setattr(self.core.state, name, value)

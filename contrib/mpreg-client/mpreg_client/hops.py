@@ -26,7 +26,8 @@ class TraceView(Struct, frozen=True):
 
     `at` is the wall-clock time, in seconds, when it began. `outcome` is `ok` or the code of an error, which `message`
     explains. `instance` is the client or the registered cluster that answered for the last node. `times` is how many
-    requests ended like this one since the last one that was kept.
+    requests ended like this one since the last one that was kept. `trace_id` is as in the log; it is empty if nobody
+    followed the request.
     """
 
     service: str
@@ -38,3 +39,4 @@ class TraceView(Struct, frozen=True):
     seconds: float
     hops: list[HopView]
     times: int = 1
+    trace_id: str = ""

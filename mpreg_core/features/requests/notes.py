@@ -38,6 +38,7 @@ class Past(Struct, frozen=True):
     duration_ns: int
     reply: ReplyFrame
     times: int = 1
+    trace: str = ""
 
 
 class Notes:
@@ -73,7 +74,7 @@ class Notes:
             if times:
                 at_ms = state.wall_ms - stay_ns // NS_PER_MS
                 kept = structs.replace(reply, payload=b"")
-                self.past.append(Past(frame.service, at_ms, stay_ns, kept, times))
+                self.past.append(Past(frame.service, at_ms, stay_ns, kept, times, frame.trace))
         is_own = reply.where == state.id and not reply.instance  # its handler has a span, or nobody served it
         if is_followed and not is_own and (pending.previous is not None or pending.host):
             state.notify("", RequestPassed(frame.service, reply.code or "ok", stay_ns, frame.trace))

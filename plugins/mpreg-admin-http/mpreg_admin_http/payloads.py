@@ -62,7 +62,7 @@ class ReplyAnswer(Struct, frozen=True, kw_only=True):
 
 
 class TracesQuery(Input, frozen=True):
-    """Only requests to this service."""
+    """Only requests to this service, or the one with this `trace_id`."""
 
     service: Name | None = None
 

@@ -54,7 +54,8 @@ async def trace(call: Call[Nothing, RequestBody]) -> TraceView:
 
 
 async def traces(call: Call[TracesQuery, Nothing]) -> TracesAnswer:
-    return TracesAnswer([each for each in call.node.traces() if call.query.service in (None, each.service)])
+    wanted = call.query.service  # or the id of a trace
+    return TracesAnswer([each for each in call.node.traces() if wanted in (None, each.service, each.trace_id or None)])
 
 
 async def publish(call: Call[Nothing, PublishBody]) -> MessageAnswer:

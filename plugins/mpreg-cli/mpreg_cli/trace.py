@@ -24,7 +24,12 @@ NONE = "No such request was slow or failed of late."
 def command(
     service: Annotated[
         str | None,
-        typer.Argument(metavar="SERVICE", help="The service.", show_default=False, autocompletion=services),
+        typer.Argument(
+            metavar="SERVICE",
+            help="The service. With --past, also a trace id of the log.",
+            show_default=False,
+            autocompletion=services,
+        ),
     ] = None,
     data: Annotated[str, typer.Argument(metavar="DATA", help="What the service gets: JSON or text.")] = "null",
     file: FileOption = False,
@@ -77,6 +82,7 @@ def draw(trace: Answer) -> "RenderableType":
         "outcome": outcome(trace),
         "took": _millis(trace["seconds"]),
         "longest part": longest(trace),
+        **({"trace id": trace["trace_id"]} if trace.get("trace_id") else {}),
     }
     return stack(facts(summary), rows)
 

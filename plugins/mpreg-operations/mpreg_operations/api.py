@@ -39,13 +39,14 @@ class Api(OperationsApi):
     async def trace(self, service: str, payload: Body, **how: Any) -> TraceView:
         """See `NodeApi`."""
         heard: list[Outcome] = []
-        at_ms = time.time_ns() // 1_000_000
+        at_ms, trace = time.time_ns() // 1_000_000, new_trace()
         try:
-            await self._access.request(service, payload, trace=new_trace(), heard=heard.append, **how)
+            await self._access.request(service, payload, trace=trace, heard=heard.append, **how)
         except MpregError:
             if not heard:
                 raise
-        return trace_of(Past(service, at_ms, heard[0].duration_ns, await self._endings.follow(heard[0].reply)))
+        reply = await self._endings.follow(heard[0].reply)
+        return trace_of(Past(service, at_ms, heard[0].duration_ns, reply, trace=trace))
 
     async def gossip_test(self, *, timeout: float = 5.0) -> dict[str, Any]:
         """See `NodeApi`."""

@@ -107,4 +107,5 @@ def trace_of(past: Past) -> TraceView:
         seconds=round(seconds(past.duration_ns), 6),
         hops=hops,
         times=past.times,
+        trace_id=past.trace[3:35],  # after "00-" (W3C Trace Context)
     )

@@ -447,13 +447,14 @@ async def test_a_node_that_is_cancelled_still_writes_what_waits_for_the_disk(tmp
 
 
 @pytest.mark.parametrize(("step_s", "lag_s"), [(5, 5 - 0.01), (0, 0)])
-async def test_the_event_loops_lag_and_the_wall_clock_are_looked_at_again_and_again(monkeypatch, step_s, lag_s):
+async def test_the_event_loops_lag_and_the_wall_clock_are_looked_at_again_and_again(monkeypatch, caplog, step_s, lag_s):
     monkeypatch.setattr("mpreg_core.runtime.driver.LAG_EVERY_S", 0.01)
     steps = count(0, step_s * NS_PER_S)
     monkeypatch.setattr(clock, "now_ns", lambda: next(steps))
     async with running([]) as driver:
         driver.lag_s = 100
         await until(lambda: driver.lag_s == pytest.approx(lag_s))
+        assert ("this node stood still for 5 s" in caplog.text) is bool(step_s)
         await until(lambda: driver.core.state.wall_offset_ns)
 
 

@@ -339,6 +339,8 @@ def test_a_request_without_an_answer_is_shown_and_kept(ask):
     assert failed.exit_code == 1
     assert "no_route (world): nobody serves 'nobody-has-this'" in failed.stdout
     assert ask("trace", "a-quiet-service", "--past", *TABLE).stdout == "No such request was slow or failed of late.\n"
+    failed = json.loads(ask("trace", "nor-this", "--timeout", "0.01", *JSON).stdout)["trace_id"]
+    assert [each["service"] for each in data(ask("trace", failed, "--past", *JSON))["traces"]] == ["nor-this"]
     past = ask("trace", "nobody-has-this", "--past", *TABLE)
     assert past.exit_code == 0
     assert past.stdout.count("no_route (world)") == 1
