@@ -1,14 +1,16 @@
 """Copies of a pool's state, the way back to one, and a pool that lost its quorum. The plugin `mpreg-backup` does it."""
 
-from typing import Any, Literal
+from typing import Annotated, Any, Literal
 
-from msgspec import Struct
+from msgspec import Meta, Struct
 
 from mpreg_admin_http.call import Call
 from mpreg_admin_http.messages import Input, Name, Nothing
 from mpreg_admin_http.route import AnyRoute, Route
 from mpreg_admin_http.sse import EventStream, Sink, frame
 from mpreg_core import Json, Scope
+
+Natural = Annotated[int, Meta(ge=0, le=(1 << 63) - 1)]
 
 
 class PoolQuery(Input, frozen=True):
@@ -27,10 +29,10 @@ class RestoreBody(Input, frozen=True):
 
     pool: Name
     step: Literal["begin", "put", "end", "jobs"]
-    epoch: int = 0
+    epoch: Natural = 0
     keys: tuple[tuple[Scope, str, bytes], ...] = ()
     source: Json = None
-    jobs: tuple[tuple[str, int, bytes, str, tuple[int, int, int]], ...] = ()
+    jobs: tuple[tuple[str, Natural, bytes, str, tuple[Natural, Natural, Natural]], ...] = ()
     memory: str = ""
 
 

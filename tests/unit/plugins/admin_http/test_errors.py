@@ -117,6 +117,12 @@ def test_a_wrong_method_is_405_and_names_the_right_ones(client, method, path):
     assert answer.headers["allow"]
 
 
+@pytest.mark.parametrize("epoch", [-1, 1 << 63])
+def test_an_epoch_that_no_restore_can_have_is_400(client, epoch):
+    answer = client.post("/admin/restore", json={"pool": "global", "step": "end", "epoch": epoch})
+    assert (answer.status_code, error_of(answer)["where"]) == (400, "body.epoch")
+
+
 @pytest.mark.parametrize("path", ["/api/state/none", "/api/consensus/proposals/none", "/api/registry/clusters/none"])
 def test_what_is_not_there_is_404(client, path):
     assert error_of(client.get(path))["code"] == "not_found"
