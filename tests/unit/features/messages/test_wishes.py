@@ -92,6 +92,7 @@ def test_a_hub_that_failed_long_ago_is_waited_for_no_longer(desk):
         upper, notice_item(INTEREST, InterestRecord("r-us", LIFE, 1, ("t",)), 0)
     )
     upper.take(replace(upper.table.member("r-us"), status="failed"), "test", spread=False, is_proven=True)
+    upper.counted = lambda: [core.state.id]  # the pool has gone on without it
     core.finish()
     assert core.messages.audience.receivers("t") == 1
     desk.later((REAP_AFTER_NS + core.state.settings.cleanup_ns) // NS_PER_MS)
