@@ -78,6 +78,9 @@ class Holding:
         seen = self._there.get(now_ns, _asked(frame))
         if seen is not None and (pending.is_known or now_ns < sum(seen)):
             return True
+        is_early = pending.previous is None and frame.node is None and now_ns < pending.started_ns + GONE_NS
+        if is_early and any(hub.draining and hub.is_present for hub in self._state.summaries().values()):
+            return True  # its programs are on their way, and this node may never have asked them before
         lost = self._gone.things(now_ns)
         if pending.previous is not None or not lost:
             return False

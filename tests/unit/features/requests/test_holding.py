@@ -153,6 +153,15 @@ def test_a_service_whose_only_server_is_lost_is_waited_for_until_it_is_served_el
     assert (code, took_s > 1.4) == ("", True)
 
 
+def test_while_a_hub_drains_a_request_waits_a_second_for_a_service_that_its_node_has_never_asked(fed):
+    """Programs that ask may come to this hub a moment before those that serve."""
+    assert ask(fed, "l-us-1", "moves")[2] < 0.5
+    fed.world.command("l-us-2", lambda core: core.drain(fed.world.now_ns))
+    fed.world.run(3)
+    code, _, took_s = ask(fed, "l-us-1", "moves")
+    assert (code, 1 <= took_s < 1.5) == ("no_route", True)
+
+
 def test_a_service_whose_only_server_drains_is_waited_for_until_it_is_served_elsewhere(fed):
     serve(fed, "r-us", "pay")
     fed.world.run(2)
