@@ -184,7 +184,7 @@ LINES: dict[type, Callable[[str, Any], Line | None]] = {
         f"the hub {event.hub} of region {event.region} is {event.distance_km:,.0f} km away: "
         "check node.region and node.coordinates of both",
     ),
-    RequestDone: lambda pool, event: (INFO, f"a request for {event.service!r} failed: {event.outcome}"),
+    RequestDone: lambda pool, event: (INFO, f"a request for {event.service!r} ended with {event.outcome}"),
     StorageFailed: lambda pool, event: (ERROR, f"the journal cannot be written: {event.error}; durable work waits"),
     StrategyFailed: lambda pool, event: (
         ERROR,

@@ -216,9 +216,9 @@ def test_a_failed_request_is_told_with_its_trace_and_each_outcome_once_a_second(
         trace = f"00-{tenth:032x}-{1:016x}-01"
         narrator.tell(Occurrence(tenth * NS_PER_S // 10, "a", "", RequestDone(service, outcome, 1, 1, trace)))
     assert [(line.message, int(line.trace_id, 16)) for line in caplog.records] == [
-        ("a request for 'pay' failed: timeout", 1),
-        ("a request for 'pay' failed: no_route", 3),
-        ("a request for 'pay' failed: timeout", 11),
+        ("a request for 'pay' ended with timeout", 1),
+        ("a request for 'pay' ended with no_route", 3),
+        ("a request for 'pay' ended with timeout", 11),
     ]
 
 
