@@ -51,6 +51,7 @@ async def test_other_hubs_serve_the_clusters_of_a_hub_until_it_is_back(node, app
                     await first.register(Cluster(id="shop", services=("pay",), endpoints=(application,)))
                     await second.register(Cluster(id="own", services=("ship",)))
                     await until(lambda: any("pay" in hub.services for hub in r.hubs()))
+                    await until(lambda: any("ship" in hub.services for hub in first.hubs()))  # it knows a hub with room
                     assert first.remaining() == Remaining(clusters=["shop"])
                     await first.drain()
                     await until(lambda: homes(second) == {"own": "", "shop": "one"})
