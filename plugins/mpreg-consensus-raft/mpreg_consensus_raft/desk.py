@@ -235,7 +235,8 @@ class Desk:
         """The step's effects."""
         if self._is_dirty:
             self._write()
-        while self._behind and self._behind[0][0] < min(self._in_flight, default=inf):
+        oldest = min(self._in_flight, default=inf)
+        while self._behind and self._behind[0][0] < oldest:
             self._at_once.append(self._behind.popleft()[1])
         if self._record is not None:  # it holds back what follows it in the list, so it comes last
             self._at_once.append(self._record)
