@@ -5,6 +5,7 @@ from logging import DEBUG, ERROR, INFO, WARNING, getLogger
 from typing import Any
 
 from mpreg_client.names import INTERNAL
+from mpreg_client.traces import trace_id_of
 from mpreg_core.contracts.api import Health, HealthReport
 from mpreg_core.contracts.events import (
     ChannelRefused,
@@ -65,7 +66,7 @@ class Narrator:
             if occurrence.pool:
                 about["pool"] = occurrence.pool
             if isinstance(event, RequestDone) and event.trace:
-                about["trace_id"] = event.trace[3:35]  # after "00-" (W3C Trace Context)
+                about["trace_id"] = trace_id_of(event.trace)
             log.log(*line, exc_info=last_error if isinstance(event, CoreFailed) else None, extra=about)
 
     def line_of(self, occurrence: Occurrence) -> Line | None:

@@ -3,6 +3,7 @@
 from mpreg_client.errors import in_words as in_words
 from mpreg_client.names import Name as Name
 from mpreg_client.traces import new_trace as new_trace
+from mpreg_client.traces import trace_id_of as trace_id_of
 from mpreg_client.wire.codec import FrameEncoder as FrameEncoder
 from mpreg_client.wire.endings import error_of as error_of
 from mpreg_client.wire.numbers import Natural as Natural

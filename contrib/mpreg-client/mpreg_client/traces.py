@@ -16,3 +16,8 @@ def current_trace() -> str:
 def new_trace() -> str:
     """The `traceparent` of a new trace that is to be recorded."""
     return f"00-{random.getrandbits(128) | 1:032x}-{random.getrandbits(64) | 1:016x}-01"
+
+
+def trace_id_of(trace: str) -> str:
+    """The id of the trace in a `traceparent`: the 32 digits after `00-`. Empty if there is no trace."""
+    return trace[3:35]

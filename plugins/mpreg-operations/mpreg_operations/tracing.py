@@ -12,7 +12,7 @@ import anyio
 from msgspec import Struct, structs
 
 from mpreg_core import HopView, MpregError, TraceView, seconds
-from mpreg_core.inside import MS_PER_S, Hop, Name, NodeState, Past, ReplyFrame, Requests
+from mpreg_core.inside import MS_PER_S, Hop, Name, NodeState, Past, ReplyFrame, Requests, trace_id_of
 
 ENDED = "mpreg.operations.ended"
 """The service by which nodes ask each other how a request ended."""
@@ -107,5 +107,5 @@ def trace_of(past: Past) -> TraceView:
         seconds=round(seconds(past.duration_ns), 6),
         hops=hops,
         times=past.times,
-        trace_id=past.trace[3:35],  # after "00-" (W3C Trace Context)
+        trace_id=trace_id_of(past.trace),
     )

@@ -16,6 +16,7 @@ from mpreg_client.limits import ERROR_CHARACTERS_MAX, NAME_CHARACTERS_MAX, REQUE
 from mpreg_client.names import INTERNAL
 from mpreg_client.running.calls import Ran
 from mpreg_client.sockets import running_asyncio_loop
+from mpreg_client.traces import trace_id_of
 from mpreg_client.typed import RefusedPayloadError, taking_requests
 from mpreg_client.wire.payload import decode_payload, encode_payload
 
@@ -62,8 +63,8 @@ async def outcome_of(
         if stops_task(error):
             raise
         about = {"event": "HandlerFailed", "service": service}
-        if trace:  # "00-", then the id of the trace in 32 digits (W3C Trace Context)
-            about["trace_id"] = trace[3:35]
+        if trace:
+            about["trace_id"] = trace_id_of(trace)
         logger.exception("the handler of %s failed", service, extra=about)
         return "handler_failed", b"", sendable(f"the handler of {service} raised {in_words(error)}"), True
     try:
