@@ -137,6 +137,7 @@ class PoolTable:
 
     `understands` says whether this node speaks a protocol of a member in each family.
     `rejected` counts records that were not credible, over the bound, or ahead of the wall clock, which `wall_ms` gives.
+    `forgets` is true once `reap` has removed a member. Until then, old records count: a new node must know all voters.
     """
 
     def __init__(self, me: NodeId, wall_ms: Callable[[], int] = lambda: 0) -> None:
@@ -148,7 +149,7 @@ class PoolTable:
         self._gone: dict[NodeId, None] = {}  # failed or left, the oldest first
         self._told: dict[Endpoint, dict[NodeId, None]] = {}  # teller -> members, the oldest first
         self.rejected = 0
-        self.forgets = False  # only then it refuses members that are long gone: a new table must hear of all voters
+        self.forgets = False
 
     def __len__(self) -> int:
         return len(self._entries)

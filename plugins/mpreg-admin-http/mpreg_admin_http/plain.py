@@ -94,7 +94,7 @@ class Cycle(RequestResponseCycle):
 
     @property
     def message_event(self) -> asyncio.Event:  # type: ignore[override]
-        """Set if `receive` has something to tell, as at first. Only streams ask for it."""
+        """It is set if `receive` has something to tell. Only streams need it, so it is made late."""
         if self._news is None:
             self._news = asyncio.Event()
             self._news.set()
