@@ -307,7 +307,7 @@ class Kernel:
         events.clear()
 
     def _on_event(self, stack: PoolStack | None, event: Event) -> None:
-        if KernelEvent not in type(event).__mro__:  # `isinstance` is slow for Structs
+        if not isinstance(event, KernelEvent):
             self.state.notify(stack.pool if stack is not None else "", event)
         for hears in self._events.get(type(event), ()):
             try:
