@@ -15,6 +15,9 @@ from mpreg_recorder.replay import Replay
 PLANTED = "PLANTED"
 """Part of every value that the programs of these tests use. No name of a node, a service or a key has it."""
 
+STEPS_MIN = 20
+"""Right after a snapshot, a recording has so few steps that a share of them says nothing."""
+
 
 async def echo(request):
     if request.payload == "PLANTED-wrong":
@@ -61,12 +64,14 @@ async def use_everything(g, r):
 
 
 async def recording_of(node, *, is_late):
-    """What the node has now, or what it has once a snapshot knows the values of programs."""
+    """What the node has now. A late one has a snapshot with the values of programs, and many steps after it."""
     while True:
         recording = read([line async for line in node.feature("recorder").recording()])
-        if not is_late or b"PLANTED" in recording.frozen:
+        if not is_late or (b"PLANTED" in recording.frozen and redact(recording, b"a secret").steps > STEPS_MIN):
             return recording
         await anyio.sleep(0.02)
+        for _ in range(STEPS_MIN):
+            await node.request("echo", "PLANTED-later", target="r")
 
 
 @pytest.fixture(params=[False, True], ids=["from the start", "from a later snapshot"])
