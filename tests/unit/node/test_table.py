@@ -1,5 +1,7 @@
 """Which record wins: incarnation, then gravity; and what is said of this node is refuted."""
 
+import sys
+
 import pytest
 from msgspec.structs import replace
 
@@ -294,3 +296,11 @@ def test_of_whom_one_connection_told_only_so_many_are_held_until_they_are_heard(
     table.merge(3, member("c", 1, "failed"), "probe", is_proven=True)
     assert tells(liar, "g", "left") == (False, None)
     assert [tells(liar, node) for node in "fg"] == [(True, "c"), (False, None)]
+
+
+def test_the_names_of_a_member_go_with_its_record():
+    """Pods have a new name each time. Python 3.12.0 to 3.12.6 would keep them all, if they were interned."""
+    before = sys.getallocatedblocks()
+    for number in range(10_000):
+        module.compact(member(f"pod-{number}", host=f"host-{number}"))
+    assert sys.getallocatedblocks() - before < 5_000
