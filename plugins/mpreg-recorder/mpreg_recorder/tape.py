@@ -288,10 +288,12 @@ def _is_long(value: Any) -> bool:
 
 
 def _packed(entries: list[tuple[Any, ...]]) -> bytes:
+    """A copy of what the encoder gives, because that has up to half as much again of unused room at its end."""
     try:
-        return _pack(entries)
+        packed = _pack(entries)
     except OverflowError:
-        return _pack([_without_long(*entry) if entry[0] == STEP else entry for entry in entries])
+        packed = _pack([_without_long(*entry) if entry[0] == STEP else entry for entry in entries])
+    return memoryview(packed).tobytes()
 
 
 def _without_long(name: str, now_ns: int, calls: Iterable[tuple[Any, ...]]) -> tuple[Any, ...]:

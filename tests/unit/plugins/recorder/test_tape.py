@@ -1,8 +1,11 @@
 """The tape packs what goes into a node."""
 
+import tracemalloc
+
 import pytest
 from msgspec import msgpack
 
+from mpreg_recorder.ring import PIECE_BYTES
 from mpreg_recorder.tape import ENTRIES, LARGE, MANY, STEP, Tape, checksum
 from mpreg_recorder.watched import _frames, _handled
 
@@ -41,6 +44,18 @@ def test_a_call_with_a_large_value_is_packed_at_the_end_of_its_step(tape, pieces
     assert pieces == []
     tape.close((STEP, 0, tape.calls), [])
     assert counts(pieces) == [1]
+
+
+def test_a_piece_takes_no_more_memory_than_the_ring_counts_for_it(tape, pieces):
+    tracemalloc.start()
+    try:
+        for size in range(100, 400):
+            for _ in range(ENTRIES):
+                tape.add(("on_frames", 0, b"x" * size), ())
+        held = tracemalloc.take_snapshot().filter_traces([tracemalloc.Filter(True, "*/mpreg_recorder/tape.py")])
+    finally:
+        tracemalloc.stop()
+    assert sum(each.size for each in held.traces) <= sum(len(piece.entries) + PIECE_BYTES for piece in pieces)
 
 
 def test_after_an_error_the_tape_holds_nothing():
