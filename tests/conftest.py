@@ -40,6 +40,14 @@ def pytest_runtestloop() -> None:
     gc.enable()
 
 
+@pytest.fixture
+def no_collector() -> Generator[None]:
+    """Only what nothing refers to is freed. In a real node, old garbage with a cycle may stay for hours."""
+    gc.disable()
+    yield
+    gc.enable()
+
+
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_makereport() -> Generator[None, pytest.TestReport, pytest.TestReport]:
     """Spell out what is no UTF-8 in a test's output: processes that run tests side by side cannot send it."""

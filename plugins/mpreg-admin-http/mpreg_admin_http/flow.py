@@ -26,6 +26,11 @@ class Flow(FlowControl):
         super().__init__(transport)
         self._ahead, self._body, self._given_up = ahead, body, given_up
 
+    def end(self) -> None:
+        """The connection is lost. With a cycle, it would stay in memory until Python looks for old garbage."""
+        self._ahead = self._body = self._given_up = int
+        self.read_paused = False
+
     def pause_reading(self) -> None:
         """Only if much waits."""
         if self._ahead() + self._body() > HIGH_WATER_LIMIT:

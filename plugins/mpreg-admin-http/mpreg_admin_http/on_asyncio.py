@@ -99,6 +99,8 @@ class _Connection(H11Protocol):
     The client's certificate comes to the application in the scope's `state`, as does the body of a plain request.
     """
 
+    flow: Flow
+
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
         self.access_log = False
@@ -227,6 +229,7 @@ class _Connection(H11Protocol):
 
     def connection_lost(self, exc: Exception | None) -> None:
         super().connection_lost(exc)
+        self.flow.end()
         self._unset_keepalive_if_required()
         self._expect_nothing()
         if not self.lost.done():

@@ -3,6 +3,7 @@
 import os
 import shutil
 import ssl
+import weakref
 from pathlib import Path
 
 import anyio
@@ -11,7 +12,7 @@ import pytest
 from msgspec import structs
 from real_nodes import anyio_backend  # noqa: F401  # a fixture
 
-from mpreg_admin_http import bounds
+from mpreg_admin_http import bounds, on_asyncio
 from mpreg_admin_http.exposure import refuse_plan
 from mpreg_admin_http.options import AdminHttpOptions
 from mpreg_client.errors import UnauthenticatedError
@@ -54,6 +55,31 @@ def client_of(endpoint, files, certificate=()):
     return httpx2.AsyncClient(
         base_url=f"https://localhost:{endpoint.port}", trust_env=False, verify=context, timeout=10
     )
+
+
+@pytest.mark.usefixtures("no_collector")
+@pytest.mark.parametrize("has_tls", [False, True])
+@pytest.mark.parametrize("head", ["GET /livez HTTP/1.1", "GET /livez HTTP/1.0", "GET /api/events HTTP/1.1"])
+async def test_a_connection_that_has_ended_takes_no_memory(
+    node, service, files, config, monkeypatch, anyio_backend_name, has_tls, head
+):
+    if anyio_backend_name == "trio":
+        pytest.skip("its connections are hypercorn's")
+    held, made = weakref.WeakSet(), on_asyncio._Connection.connection_made
+
+    def note(connection, transport):
+        held.update([connection, transport.get_extra_info("ssl_object") or connection])
+        made(connection, transport)
+
+    monkeypatch.setattr(on_asyncio._Connection, "connection_made", note)
+    secured = {"ssl_context": ssl.create_default_context(cafile=files.ca), "tls_standard_compatible": False}
+    async with service(node, **({"tls": certificates_of(config)} if has_tls else {})) as running:
+        async with await anyio.connect_tcp("localhost", running.http.port, **(secured if has_tls else {})) as stream:
+            await stream.send(f"{head}\r\nhost: localhost\r\n\r\n".encode())
+            assert (await stream.receive()).startswith(b"HTTP/1.1 ")
+        with anyio.fail_after(5):
+            while held:
+                await anyio.lowlevel.checkpoint()
 
 
 async def test_both_ports_speak_https_and_nothing_else(node, service, files, config):

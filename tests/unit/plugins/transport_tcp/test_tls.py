@@ -3,6 +3,7 @@
 import socket
 import ssl
 import struct
+import weakref
 from contextlib import AsyncExitStack, ExitStack, suppress
 from functools import partial
 from pathlib import Path
@@ -37,6 +38,22 @@ def secured(serve: Any, files: Any) -> Any:
         return serve(listen, create=partial(SPEC.create, TransportContext(tls=tls), TcpOptions(**options)))
 
     return serving
+
+
+@pytest.mark.usefixtures("no_collector")
+@pytest.mark.parametrize("has_tls", [False, True])
+async def test_a_connection_that_has_ended_takes_no_memory(serve: Any, secured: Any, has_tls: bool) -> None:
+    serving = secured if has_tls else serve
+    async with serving() as one:
+        async with serving() as two:
+            await one.send(two.gossip, b"out")
+            await two.send(one.gossip, b"in")
+            await one.sink.until(lambda: bool(one.sink.frames))
+            held = weakref.WeakSet(one.transport._connections)
+            assert len(held) == 2
+        with anyio.fail_after(5):
+            while held:
+                await anyio.lowlevel.checkpoint()
 
 
 async def test_frames_arrive_in_order_and_are_answered(secured: Any) -> None:
