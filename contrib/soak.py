@@ -1,6 +1,7 @@
 """Does a hub keep what it no longer needs? `tox -e soak` tries it for a minute.
 
     python contrib/soak.py --seconds 600 --picture docs/soak.svg     ten minutes, and a picture of them
+    python contrib/soak.py --seconds 4800 --usual                    until the usual bounds are full
     python contrib/soak.py --blame                                   which tables still grow
 
 A hub runs in a process of its own. Members join it, are killed, and leave. Clients write and remove keys, ask,
@@ -34,7 +35,8 @@ sys.path.insert(0, str(Path(__file__).parent / "benchmarks"))
 
 from three_nodes.http import Client
 
-from mpreg_cli.program.main import app
+from mpreg_cli.program.main import GARBAGE_MIN, app
+from mpreg_cli.program.run import has_uvloop
 from mpreg_core import NS_PER_S, Node, Request, load_config
 from mpreg_core.plugin.discovery import load_plugins
 from mpreg_testkit.sim.plots import lines
@@ -43,9 +45,10 @@ PLANES = ("gossip", "membership", "consensus", "routing")
 MAY_GROW = {"memory, MB": 1.5, "tasks": 5, "sockets": 5, "files": 3}
 """What is measured, and by how much the last quarter may be above the second."""
 
+SHORT = {"TOMBSTONE_MS": 5_000, "REAP_AFTER_NS": 10 * NS_PER_S}
+"""Usually a hub remembers removed keys and lost members for a day. No soak is so long."""
+
 SMALL = {
-    "TOMBSTONE_MS": 5_000,
-    "REAP_AFTER_NS": 10 * NS_PER_S,
     "HISTORY_BYTES_MAX": 50_000,
     "SEEN_ITEMS_MAX": 500,
     "DEDUPE_IDS_MAX": 100,
@@ -59,8 +62,7 @@ SMALL = {
     "TROUBLES_MAX": 16,
     "CHOICES_MAX": 16,
 }
-"""Bounds of the nodes. Usually a hub remembers removed keys and lost members for a day, and the last changes up to 16
-MB, so its memory grows for hours. With these bounds it is full within seconds, and what still grows has no bound."""
+"""Bounds of the nodes. The usual ones are full after an hour or more. These are full within minutes."""
 
 SMALL_SETTINGS = {"recorder": {"bytes_max": 1_000_000}}
 """The same for the bounds that are in its configuration."""
@@ -107,19 +109,20 @@ async def echo(request: Request) -> object:
     return request.payload
 
 
-def lower_bounds() -> None:
+def lower_bounds(bounds: dict[str, int]) -> None:
     """In all modules, as each has the names that it imported."""
     load_plugins()
     for name in WITH_BOUNDS:
         import_module(name)
     for module in tuple(sys.modules.values()):
-        for name in SMALL.keys() & vars(module).keys():
+        for name in bounds.keys() & vars(module).keys():
             if module.__name__.startswith("mpreg"):
-                setattr(module, name, SMALL[name])
+                setattr(module, name, bounds[name])
 
 
 def census() -> Counter[str]:
     """How many objects of each class there are, and how many entries each table of mpreg has."""
+    gc.unfreeze()
     gc.collect()
     found: Counter[str] = Counter()
     for each in gc.get_objects():
@@ -138,6 +141,8 @@ async def run_hub(file: str, blame_s: int) -> None:
     runner = Node(load_config(file), services=True)
     async with runner as node:
         await node.serve("echo", echo)
+        gc.freeze()  # as in `mpreg run`
+        gc.set_threshold(GARBAGE_MIN)
         ports = {f"{plane}_port": endpoint.port for plane, endpoint in runner.endpoints.items()}
         print(json.dumps({"http": runner.served["http"].port, "ports": ports}), flush=True)
         for second in count():
@@ -281,17 +286,17 @@ def main() -> int:
     parser.add_argument("--seconds", type=int, default=60)
     parser.add_argument("--picture", type=Path)
     parser.add_argument("--blame", action="store_true")
-    parser.add_argument("--usual", action="store_true", help="keep the hub's usual bounds")
+    parser.add_argument("--usual", action="store_true", help="keep the usual bounds, but for the day")
     parser.add_argument("--host", default="127.0.0.1")
     parser.add_argument("--hub", help=argparse.SUPPRESS)
     parser.add_argument("--member", help=argparse.SUPPRESS)
     options = parser.parse_args()
-    if (options.hub or options.member) and not options.usual:
-        lower_bounds()
+    if options.hub or options.member:
+        lower_bounds(SHORT if options.usual else SHORT | SMALL)
     if options.member:
         app(["run", "--config", options.member])
     if options.hub:
-        anyio.run(run_hub, options.hub, options.seconds)
+        anyio.run(run_hub, options.hub, options.seconds, backend_options={"use_uvloop": has_uvloop()})
         return 0
     found = anyio.run(soak, options.host, options.seconds, options.blame, options.usual)
     if options.picture:
