@@ -327,6 +327,8 @@ class StateStore:
             raise PayloadTooLargeError(message, where=full.key)
         if full not in self._slots and len(self) >= limits.STATE_KEYS_MAX:
             message = f"expected at most {limits.STATE_KEYS_MAX} keys, the store is full"
+            if self._removed:
+                message += f"; {len(self._removed)} of them were removed, and count for a day after that"
             raise UnavailableError(message, where=full.key)
 
     def _drop_older(self, mark: FullKey) -> None:

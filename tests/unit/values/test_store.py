@@ -588,6 +588,15 @@ def test_a_full_store_takes_no_new_key_but_writes_the_ones_it_has(
     assert [entry.value for entry in store.list()] == [2, 1]
 
 
+def test_a_full_store_says_how_many_of_its_keys_were_removed(store: Replica, monkeypatch: pytest.MonkeyPatch) -> None:
+    put(store, "a", 1)
+    put(store, "b", 1)
+    store.delete("b", wall_ms=WALL_MS)
+    monkeypatch.setattr(limits, "STATE_KEYS_MAX", 2)
+    with pytest.raises(UnavailableError, match="full; 1 of them were removed, and count for a day after that"):
+        put(store, "c", 1)
+
+
 def test_a_store_full_of_bytes_refuses_larger_writes_until_something_is_removed(
     store: Replica, monkeypatch: pytest.MonkeyPatch
 ) -> None:
