@@ -25,6 +25,15 @@ from mpreg_core.sockets import certificate_of
 _log = logging.getLogger(__name__)
 
 
+def _with_event(record: logging.LogRecord) -> bool:
+    record.event = "HttpBroke"
+    return True
+
+
+_of_requests = logging.getLogger(f"{__name__}.requests")  # hypercorn's own one may be in use by the program
+_of_requests.addFilter(_with_event)
+
+
 async def serve_trio(
     app: Guard, sock: socket.socket, tls: Tls | None, stopping: anyio.Event, ready: anyio.Event
 ) -> None:
@@ -94,7 +103,7 @@ class _Connections:
 
 def _config() -> Config:
     config = Config()
-    config.errorlog = logging.getLogger("hypercorn.error")
+    config.errorlog = _of_requests
     config.loglevel = "WARNING"
     config.include_server_header = False
     config.keep_alive_timeout = bounds.KEEP_ALIVE_S

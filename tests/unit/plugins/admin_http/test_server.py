@@ -333,6 +333,13 @@ async def test_broken_requests_do_not_fill_the_log(node, service, monkeypatch, c
     assert [line.event for line in caplog.records if "Invalid HTTP request" in line.message] == ["HttpBroke"]
 
 
+async def test_an_error_that_only_the_server_sees_has_an_event(node, service, monkeypatch, caplog, anyio_backend_name):
+    monkeypatch.setattr("mpreg_admin_http.guard.is_foreign", lambda *_: 1 // 0)
+    async with service(node) as running, client_of(running.http) as client:
+        assert (await client.get("/api/status")).status_code == 500
+    assert [line.event for line in caplog.records if line.exc_info] == ["HttpBroke"]
+
+
 def test_a_warning_is_logged_again_after_a_minute_and_an_exception_always():
     seldom, passed = Seldom(), []
     for level, second in [("WARNING", 0), ("WARNING", 59), ("WARNING", 60), ("ERROR", 61), ("ERROR", 61)]:
