@@ -45,6 +45,10 @@ async def test_whoever_finds_all_places_taken_hears_it_in_time_and_leaves_nothin
                     pass
             async with two.semaphore("db", 3, scope="pool", timeout=5):
                 pass
+        async with one.semaphore("db", 1, scope="pool"):
+            with pytest.raises(ExistsError, match="the semaphore is taken"):
+                async with two.semaphore("db", 1, scope="pool", timeout=0.3):
+                    pass
 
 
 @on_one_backend
