@@ -4,11 +4,12 @@ The table merges records and verdicts by incarnation and gravity, refutes false 
 what has changed. It does not decide when to probe, or whom to tell.
 """
 
-import sys
 from collections import Counter
 from collections.abc import Callable, Container, Iterator
 from functools import lru_cache
 from itertools import islice
+from sys import intern as _intern
+from sys import version_info
 from typing import TypeVar
 
 from msgspec import Struct, field, structs
@@ -67,7 +68,7 @@ def is_credible(member: Member) -> bool:
 
 ValueT = TypeVar("ValueT")
 _NO_TAGS: dict[str, str] = {}
-intern = str if (3, 12) <= sys.version_info < (3, 12, 7) else sys.intern  # these never free an interned text
+intern = str if (3, 12) <= version_info < (3, 12, 7) else _intern  # these never free an interned text
 
 
 @lru_cache(maxsize=1024, typed=True)
