@@ -300,6 +300,7 @@ class _Server:
             except Exception as error:
                 if not isinstance(error, OSError):  # that one is gone already, or does not speak TLS
                     _log.warning("a connection broke", exc_info=True, extra={"event": "HttpBroke"})
+                error.__traceback__ = None  # its frames hold it, and with it 256 KB of asyncio's TLS
                 accepted.close()
                 return
             try:

@@ -4,6 +4,7 @@ import os
 import shutil
 import ssl
 import weakref
+from asyncio.sslproto import SSLProtocol
 from pathlib import Path
 
 import anyio
@@ -59,6 +60,7 @@ def client_of(endpoint, files, certificate=()):
 
 @pytest.mark.usefixtures("no_collector")
 @pytest.mark.parametrize("has_tls", [False, True])
+@pytest.mark.parametrize("authenticator", [None])
 @pytest.mark.parametrize("head", ["GET /livez HTTP/1.1", "GET /livez HTTP/1.0", "GET /api/events HTTP/1.1"])
 async def test_a_connection_that_has_ended_takes_no_memory(
     node, service, files, config, monkeypatch, anyio_backend_name, has_tls, head
@@ -76,9 +78,29 @@ async def test_a_connection_that_has_ended_takes_no_memory(
     async with service(node, **({"tls": certificates_of(config)} if has_tls else {})) as running:
         async with await anyio.connect_tcp("localhost", running.http.port, **(secured if has_tls else {})) as stream:
             await stream.send(f"{head}\r\nhost: localhost\r\n\r\n".encode())
-            assert (await stream.receive()).startswith(b"HTTP/1.1 ")
+            assert (await stream.receive()).startswith(b"HTTP/1.1 200")
         with anyio.fail_after(5):
             while held:
+                await anyio.lowlevel.checkpoint()
+
+
+@pytest.mark.usefixtures("no_collector")
+@pytest.mark.parametrize("anyio_backend", [("asyncio", {})], ids=["asyncio"])
+@pytest.mark.parametrize("sent", [b"", b"GET / HTTP/1.1\r\n\r\n", b"\x16\x03\x01\x02\x00half"])
+async def test_a_handshake_that_failed_takes_no_memory(node, service, config, monkeypatch, sent):
+    """asyncio has a buffer of 256 KB for each."""
+    made, begin = [], SSLProtocol.connection_made
+
+    def note(protocol, transport):
+        made.append(weakref.ref(protocol))
+        begin(protocol, transport)
+
+    monkeypatch.setattr(SSLProtocol, "connection_made", note)
+    async with service(node, tls=certificates_of(config)) as running:
+        async with await anyio.connect_tcp(*running.http) as stream:
+            await stream.send(sent)
+        with anyio.fail_after(5):
+            while not made or made[0]() is not None:
                 await anyio.lowlevel.checkpoint()
 
 
