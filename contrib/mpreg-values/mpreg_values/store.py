@@ -326,9 +326,10 @@ class StateStore:
             message = f"expected at most {limits.ITEM_BYTES_MAX} bytes with what the key keeps, got {len(payload)}"
             raise PayloadTooLargeError(message, where=full.key)
         if full not in self._slots and len(self) >= limits.STATE_KEYS_MAX:
-            message = f"expected at most {limits.STATE_KEYS_MAX} keys, the store is full"
-            if self._removed:
-                message += f"; {len(self._removed)} of them were removed, and count for a day after that"
+            message = (
+                f"expected at most {limits.STATE_KEYS_MAX} keys, the store is full; removed keys count, too: "
+                f"eventual ones for a day ({len(self._removed)} now), linearizable ones for ever"
+            )
             raise UnavailableError(message, where=full.key)
 
     def _drop_older(self, mark: FullKey) -> None:

@@ -77,7 +77,7 @@ _decoder = msgspec.msgpack.Decoder(Version)
 
 def encode(version: Version) -> bytes:
     """Its bytes: equal versions, equal bytes."""
-    return _encoder.encode(version)
+    return memoryview(_encoder.encode(version)).tobytes()  # the encoder leaves up to half as much again of unused room
 
 
 def decode(payload: bytes) -> Version:

@@ -1,5 +1,6 @@
 """The store: what a caller may rely on, and that replicas agree once they have exchanged what they know."""
 
+import tracemalloc
 from collections.abc import Callable
 from random import Random
 
@@ -593,8 +594,19 @@ def test_a_full_store_says_how_many_of_its_keys_were_removed(store: Replica, mon
     put(store, "b", 1)
     store.delete("b", wall_ms=WALL_MS)
     monkeypatch.setattr(limits, "STATE_KEYS_MAX", 2)
-    with pytest.raises(UnavailableError, match="full; 1 of them were removed, and count for a day after that"):
+    with pytest.raises(UnavailableError, match=r"removed keys count, too: eventual ones for a day \(1 now\)"):
         put(store, "c", 1)
+
+
+def test_large_values_take_the_memory_that_the_store_counts(store: Replica) -> None:
+    tracemalloc.start()
+    try:
+        for number in range(100):
+            put(store, f"k{number}", "v" * 50_000)
+        held, _ = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert held < 1.1 * store.store.bytes
 
 
 def test_a_store_full_of_bytes_refuses_larger_writes_until_something_is_removed(
