@@ -2,6 +2,7 @@
 
 import asyncio
 import socket
+import struct
 
 import anyio
 import pytest
@@ -42,6 +43,19 @@ async def test_an_error_of_what_is_called_ends_the_wait_with_it():
         theirs.send(b"x")
         readiness = Readiness(ours, lambda: 1 // 0 > 0)
         with pytest.raises(ZeroDivisionError), anyio.fail_after(5):
+            await readiness.run()
+        readiness.stop()
+
+
+@pytest.mark.parametrize("sent", [b"", b"x", b"xyz"])
+async def test_a_reset_is_seen_although_data_came_before_it(anyio_backend, sent):
+    with socket.create_server(("127.0.0.1", 0)) as listener, socket.create_connection(listener.getsockname()) as ours:
+        ours.setblocking(False)
+        with listener.accept()[0] as theirs:
+            theirs.send(sent)
+            theirs.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+        readiness = Readiness(ours, lambda: ours.recv(1) == b"")
+        with pytest.raises(ConnectionResetError), anyio.fail_after(5):
             await readiness.run()
         readiness.stop()
 

@@ -16,6 +16,10 @@ from anyio.abc import TaskGroup
 
 from mpreg_client.sockets.secure import WOULD_BLOCK
 
+RENEW_S = 0.1
+"""If a connection is reset, libuv tells so once, and stops watching it. A turn that finds data then does not see the
+reset. So the watch is renewed this long after a turn: after each one, it would cost too much."""
+
 
 class Readiness:
     """Calls `turn` whenever a non-blocking socket may have something to read, until that returns True.
@@ -27,6 +31,7 @@ class Readiness:
         self._socket = watched
         self._turn = turn
         self._stopped = False
+        self._needs_timer = False
         self._loop: asyncio.AbstractEventLoop | None = None
         self._ended: asyncio.Future[None] | None = None
 
@@ -39,6 +44,8 @@ class Readiness:
             _say_asyncio()
             self._ended = self._loop.create_future()
             self._loop.add_reader(self._socket, self._call)
+            is_libuv = not isinstance(self._loop, asyncio.BaseEventLoop)
+            self._needs_timer = is_libuv and self._socket.type == socket.SOCK_STREAM
             try:
                 await self._ended
             finally:
@@ -69,10 +76,17 @@ class Readiness:
         try:
             if self._turn():
                 self.stop()
+            elif self._needs_timer and self._loop is not None:
+                self._needs_timer = False
+                self._loop.call_later(RENEW_S, self._on_timer)
         except BaseException as error:
             if self._ended is not None and not self._ended.done():
                 self._ended.set_exception(error)
             self.stop()
+
+    def _on_timer(self) -> None:
+        self._needs_timer = True
+        self.renew()
 
     async def _wait_and_call(self) -> None:
         try:
