@@ -25,13 +25,15 @@ from mpreg_core.sockets import certificate_of
 _log = logging.getLogger(__name__)
 
 
-def _with_event(record: logging.LogRecord) -> bool:
+def _is_news(record: logging.LogRecord) -> bool:
+    """Give a line of hypercorn its event. It is no news that hypercorn closed a stream while it wrote to it: any
+    stranger causes this, by junk after a request."""
     record.event = "HttpBroke"
-    return True
+    return not (record.exc_info and isinstance(record.exc_info[1], trio.BusyResourceError))
 
 
 _of_requests = logging.getLogger(f"{__name__}.requests")  # hypercorn's own one may be in use by the program
-_of_requests.addFilter(_with_event)
+_of_requests.addFilter(_is_news)
 
 
 async def serve_trio(

@@ -340,6 +340,17 @@ async def test_an_error_that_only_the_server_sees_has_an_event(node, service, mo
     assert [line.event for line in caplog.records if line.exc_info] == ["HttpBroke"]
 
 
+async def test_junk_after_a_request_leaves_no_traceback_in_the_log(node, service, caplog, anyio_backend_name):
+    async with service(node) as running:
+        for _ in range(50):
+            async with await anyio.connect_tcp(*running.http) as stream:
+                await stream.send(b"GET /livez HTTP/1.0\r\nhost: localhost\r\n\r\n")
+                assert b" 200 " in await stream.receive()
+                with suppress(anyio.BrokenResourceError):
+                    await stream.send(b"junk\r\n\r\n")
+    assert not [line for line in caplog.records if line.exc_info]
+
+
 def test_a_warning_is_logged_again_after_a_minute_and_an_exception_always():
     seldom, passed = Seldom(), []
     for level, second in [("WARNING", 0), ("WARNING", 59), ("WARNING", 60), ("ERROR", 61), ("ERROR", 61)]:
