@@ -8,6 +8,7 @@ each is a task that ends with the server.
 import asyncio
 import logging
 import socket
+import sys
 from contextlib import suppress
 from email.utils import formatdate
 from functools import lru_cache
@@ -200,6 +201,8 @@ class _Connection(H11Protocol):
 
     def send_400_response(self, msg: str) -> None:
         """End the connection. If its request has an answer, that was the last one; if not, this is its answer."""
+        if (error := sys.exception()) is not None:
+            error.__traceback__ = error.__context__ = None  # h11's frames hold it, and with it the whole connection
         try:
             super().send_400_response(msg)
         except h11.LocalProtocolError:

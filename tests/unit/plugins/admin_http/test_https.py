@@ -61,9 +61,18 @@ def client_of(endpoint, files, certificate=()):
 @pytest.mark.usefixtures("no_collector")
 @pytest.mark.parametrize("has_tls", [False, True])
 @pytest.mark.parametrize("authenticator", [None])
-@pytest.mark.parametrize("head", ["GET /livez HTTP/1.1", "GET /livez HTTP/1.0", "GET /api/events HTTP/1.1"])
+@pytest.mark.parametrize(
+    ("head", "status"),
+    [
+        ("GET /livez HTTP/1.1", 200),
+        ("GET /livez HTTP/1.0", 200),
+        ("GET /api/events HTTP/1.1", 200),
+        ("?", 400),
+        ("POST /api/messages HTTP/1.1\r\nhost: localhost\r\ntransfer-encoding: chunked\r\n\r\nno chunk", 400),
+    ],
+)
 async def test_a_connection_that_has_ended_takes_no_memory(
-    node, service, files, config, monkeypatch, anyio_backend_name, has_tls, head
+    node, service, files, config, monkeypatch, anyio_backend_name, has_tls, head, status
 ):
     if anyio_backend_name == "trio":
         pytest.skip("its connections are hypercorn's")
@@ -78,7 +87,7 @@ async def test_a_connection_that_has_ended_takes_no_memory(
     async with service(node, **({"tls": certificates_of(config)} if has_tls else {})) as running:
         async with await anyio.connect_tcp("localhost", running.http.port, **(secured if has_tls else {})) as stream:
             await stream.send(f"{head}\r\nhost: localhost\r\n\r\n".encode())
-            assert (await stream.receive()).startswith(b"HTTP/1.1 200")
+            assert (await stream.receive()).startswith(b"HTTP/1.1 %d" % status)
         with anyio.fail_after(5):
             while held:
                 await anyio.lowlevel.checkpoint()
