@@ -43,7 +43,7 @@ class MoveSeen(KernelEvent, frozen=True):
 
 
 class StrangerHeard(KernelEvent, frozen=True):
-    """A node that the pool's table does not have sent something, and this node knows nobody in that pool."""
+    """A node that the pool's table does not have sent something, and this node may have forgotten it."""
 
     id: NodeId
     at: Endpoint

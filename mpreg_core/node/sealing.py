@@ -70,20 +70,21 @@ class Sealing:
         return looks >= TOLD_MAX and is_sealed(frame)
 
     def on_unknown(self, source: NodeId, sender: Endpoint) -> None:
-        """A datagram has another seal, and may come from a member: that one may have another key.
+        """A datagram has another seal, or a sender that its pool lacks. A member may have another key.
 
-        If this node came a moment ago and knows nobody in a pool, it may have forgotten the member.
+        If this node came a moment ago, and leads a pool or knows nobody in it, it may have forgotten the member.
         """
         now_ns = self._state.now_ns
         self._told_ns = {node: at_ns for node, at_ns in self._told_ns.items() if now_ns - at_ns < TELL_NS}
         if source in self._told_ns or len(self._told_ns) >= TOLD_MAX:
             return
+        led = self._state.settings.tier if self._state.member(source) is None else None
         for stack in self._state.lowest_first():
             member = stack.table.member(source)
             if member is not None and member.status != "left":
                 self._told_ns[source] = now_ns
                 self._state.tell((member.address,), PoolKeys(stack.pool, stack.keys))
-            elif len(stack.table) == 1 and now_ns < stack.entered_ns + AWAY_NS:
+            elif now_ns < stack.entered_ns + AWAY_NS and (len(stack.table) == 1 or stack.tier == led):
                 self._told_ns[source] = now_ns
                 self._state.emit(stack, StrangerHeard(source, sender))
 

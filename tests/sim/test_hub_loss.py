@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from mpreg_core.contracts.events import ParentChanged
+from mpreg_core.contracts.events import MemberChanged, ParentChanged
 from mpreg_core.embed.reads import Reads
 from mpreg_core.features import homing
 from mpreg_core.observe.health import Observed, assess
@@ -229,3 +229,26 @@ def test_the_children_of_a_hub_that_is_back_do_not_all_come_home_at_once(monkeyp
         came_s.append(fleet.world.run_until(lambda: len(children_of(fleet, "us-east-1")) > len(came_s), 5))
     assert sum(came_s) < 3, "they do come"
     assert len([each for each in came_s if each]) > len(children) / 2, "one by one"
+
+
+@pytest.mark.parametrize("seed", range(2))
+@pytest.mark.parametrize("has_disk", [True, False])
+def test_a_hub_that_starts_anew_takes_back_a_member_although_another_one_came_first(has_disk, seed):
+    """The member that stayed welcomes the hub, but its transport still waits after the refused connections."""
+    made = Fleet.of_shape(installed_parts(), 1, 2, 1, 1, seed=seed)
+    world = made.world
+    assert world.run_until(made.is_whole, 30) < 30
+    world.run(10)
+    for node in ("global-1", "eu-west"):
+        world.crash(node)
+    world.run(15)
+    world.network.block("us-east", "global-1")
+    for node in ("global-1", "eu-west"):
+        (world.start if has_disk else world.replace)(node)
+    world.run(0.5)
+    world.network.heal()
+    begun = len(world.nodes["us-east"].events)
+    world.run(15)
+    changes = [each.event for each in list(world.nodes["us-east"].events)[begun:]]
+    assert not [each for each in changes if isinstance(each, MemberChanged) and each.change == "failed"]
+    assert made.is_whole()
