@@ -1,7 +1,7 @@
 """Does a hub keep what it no longer needs? `tox -e soak` tries it for a minute.
 
-    python contrib/soak.py --seconds 600 --picture docs/soak.svg     ten minutes, and a picture of them
-    python contrib/soak.py --seconds 4800 --usual                    until the usual bounds are full
+    python contrib/soak.py --seconds 3600 --picture docs/soak.svg    an hour, and a picture of it
+    python contrib/soak.py --seconds 5400 --usual                    until the usual bounds are full
     python contrib/soak.py --blame                                   which tables still grow
 
 A hub runs in a process of its own. Members join it, are killed, and leave. Clients write and remove keys, ask,
