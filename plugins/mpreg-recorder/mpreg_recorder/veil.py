@@ -34,6 +34,9 @@ DIGITS = bytes(b"123456789"[each % 9] for each in range(256))
 MARK, ASCII = 0, 0x80
 TRIES = 50
 
+ZEROS = re.compile(r"^-?0\.0*(?=[1-9])")
+"""These stay in a small number. With other digits in their place, it could have more than a float holds."""
+
 HASH = 1 << 48
 """A number from here on is a hash over values, if it is beside the items of a gossip message."""
 
@@ -83,11 +86,13 @@ class Veil:
         return value
 
     def _number(self, value: float) -> float:
-        text = repr(value)
+        text = json.encode(value).decode()
+        zeros = ZEROS.match(text)
+        head, rest = text[: zeros.end() if zeros else 0], ZEROS.sub("", text).partition("e")[0]
         for attempt in range(TRIES):
             digits = iter(self.noise(b"%d %b" % (attempt, text.encode()), len(text)).translate(DIGITS).decode())
-            found = type(value)("".join(next(digits) if each.isdigit() else each for each in text.partition("e")[0]))
-            if (type(found) is int or isfinite(found)) and len(repr(found)) == len(text):
+            found = type(value)(head + "".join(next(digits) if each.isdigit() else each for each in rest))
+            if (type(found) is int or isfinite(found)) and len(json.encode(found)) == len(text):
                 return found
         return type(value)(0)
 

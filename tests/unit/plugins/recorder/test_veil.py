@@ -3,7 +3,7 @@
 from types import SimpleNamespace
 
 import pytest
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 from msgspec import json, msgpack
 
@@ -24,6 +24,8 @@ VALUES = st.recursive(
 
 
 @given(VALUES)
+@example(1e-05)
+@example(-0.00012345678901234567)
 def test_a_value_keeps_its_size_and_is_the_same_in_text_and_in_a_call(value):
     text = encode_value(value)
     hidden = VEIL.content(text)
