@@ -11,6 +11,7 @@ from mpreg_testkit import Fleet, installed_parts
 pytestmark = pytest.mark.usefixtures("replays")
 
 HUBS = ["global-1", "us-east", "eu-west"]
+LEADER = "eu-west"  # of raft: the first by name founds the log
 ENGINES = pytest.mark.parametrize("engine", [(), ("consensus=raft",)], ids=["quorum", "raft"])
 
 
@@ -42,6 +43,24 @@ def recover(fleet: Fleet, at: str) -> None:
     fleet.world.command(at, lambda core: core.state.stacks["global"].consensus.call("on_recover"))
 
 
+def test_a_leader_that_still_leads_gives_its_log_to_two_voters_that_lost_their_disks() -> None:
+    """It has all that was decided. So nobody has to say that the pool may go on."""
+    fleet = grown(("consensus=raft",))
+    world, lost = fleet.world, [hub for hub in HUBS if hub != LEADER]
+    assert decide(fleet, LEADER, "old", "before")
+    for hub in lost:
+        world.crash(hub)
+    for hub in lost:
+        world.replace(hub)
+    world.run(10)
+    world.crash(LEADER)
+    world.run(10)
+    for hub in lost:
+        assert world.nodes[hub].core.state.stacks["global"].consensus.machine._desk.cluster.founder == LEADER
+        assert decide(fleet, hub, "new", hub)
+    assert set(fleet.values("old").values()) == {"before"}
+
+
 @ENGINES
 @pytest.mark.parametrize("left", HUBS)
 def test_two_of_three_voters_lost_their_disks(engine: tuple[str, ...], left: str) -> None:
@@ -50,6 +69,8 @@ def test_two_of_three_voters_lost_their_disks(engine: tuple[str, ...], left: str
     assert decide(fleet, left, "key", "before")
     for hub in lost:
         world.crash(hub)
+    if engine and left == LEADER:
+        world.run(10)  # until it leads no more
     for hub in lost:
         world.replace(hub)
     assert world.run_until(fleet.is_whole, 60) < 60
