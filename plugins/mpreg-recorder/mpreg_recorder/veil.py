@@ -34,7 +34,7 @@ DIGITS = bytes(b"123456789"[each % 9] for each in range(256))
 MARK, ASCII = 0, 0x80
 TRIES = 50
 
-ZEROS = re.compile(r"^-?0\.0*(?=[1-9])")
+ZEROS = re.compile(r"-?0\.0*(?=[1-9])")
 """These stay in a small number. With other digits in their place, it could have more than a float holds."""
 
 HASH = 1 << 48
@@ -74,21 +74,21 @@ class Veil:
         return self.noise(data, size).translate(LETTERS).decode()
 
     def value(self, value: Any) -> Any:
-        """For a JSON value. True, false and null stay."""
+        """For a JSON value. True, false and null stay, and so do numbers that JSON lacks."""
         if type(value) is str:
             return self.word(value, len(json.encode(value)) - 2)
         if isinstance(value, list | tuple):
             return [self.value(each) for each in value]
         if isinstance(value, dict):
             return {name if name in CHANGES else self.value(name): self.value(each) for name, each in value.items()}
-        if type(value) in (int, float):
+        if type(value) is int or (type(value) is float and isfinite(value)):
             return self._number(value)
         return value
 
     def _number(self, value: float) -> float:
         text = json.encode(value).decode()
-        zeros = ZEROS.match(text)
-        head, rest = text[: zeros.end() if zeros else 0], ZEROS.sub("", text).partition("e")[0]
+        head = zeros[0] if (zeros := ZEROS.match(text)) else ""
+        rest = text.removeprefix(head).partition("e")[0]
         for attempt in range(TRIES):
             digits = iter(self.noise(b"%d %b" % (attempt, text.encode()), len(text)).translate(DIGITS).decode())
             found = type(value)(head + "".join(next(digits) if each.isdigit() else each for each in rest))

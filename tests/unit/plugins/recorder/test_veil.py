@@ -34,6 +34,11 @@ def test_a_value_keeps_its_size_and_is_the_same_in_text_and_in_a_call(value):
         assert encode_value(VEIL.value(value)) == hidden
 
 
+@pytest.mark.parametrize("value", ["nan", "inf", "-inf"])
+def test_a_number_that_json_lacks_stays_because_the_node_has_refused_it(value):
+    assert repr(VEIL.value([float(value)])) == f"[{value}]"
+
+
 def test_equal_values_stay_equal_and_others_differ():
     one, same, other = (VEIL.content(json.encode({"a": value})) for value in ("Anna", "Anna", "Otto"))
     assert (one == same, one == other, b"Anna" in one) == (True, False, False)
