@@ -1,7 +1,7 @@
 """Does a hub keep what it no longer needs? `tox -e soak` tries it for a minute.
 
     python contrib/soak.py --seconds 3600 --picture docs/soak.svg    an hour, and a picture of it
-    python contrib/soak.py --seconds 5400 --usual                    until the usual bounds are full
+    python contrib/soak.py --seconds 5400 --usual                    until the memory levels off with the usual bounds
     python contrib/soak.py --blame                                   which tables still grow
 
 A hub runs in a process of its own. Members join it, are killed, and leave. Clients write and remove keys, ask,
@@ -62,7 +62,7 @@ SMALL = {
     "TROUBLES_MAX": 16,
     "CHOICES_MAX": 16,
 }
-"""Bounds of the nodes. The usual ones are full after an hour or more. These are full within minutes."""
+"""Bounds of the nodes. These are full within a quarter of an hour. Some of the usual ones take many hours."""
 
 SMALL_SETTINGS = {"recorder": {"bytes_max": 1_000_000}}
 """The same for the bounds that are in its configuration."""
@@ -286,7 +286,7 @@ def main() -> int:
     parser.add_argument("--seconds", type=int, default=60)
     parser.add_argument("--picture", type=Path)
     parser.add_argument("--blame", action="store_true")
-    parser.add_argument("--usual", action="store_true", help="keep the usual bounds, but for the day")
+    parser.add_argument("--usual", action="store_true", help="keep the usual sizes; the day is still short")
     parser.add_argument("--host", default="127.0.0.1")
     parser.add_argument("--hub", help=argparse.SUPPRESS)
     parser.add_argument("--member", help=argparse.SUPPRESS)

@@ -27,8 +27,8 @@ class Flow(FlowControl):
         self._ahead, self._body, self._given_up = ahead, body, given_up
 
     def end(self) -> None:
-        """The connection is lost. With a cycle, it would stay in memory until Python looks for old garbage."""
-        self._ahead = self._body = self._given_up = int
+        """Let go of the lost connection. Else both would hold each other until Python looks for old garbage."""
+        self._ahead = self._body = self._given_up = int  # gives 0
         self.read_paused = False
 
     def pause_reading(self) -> None:

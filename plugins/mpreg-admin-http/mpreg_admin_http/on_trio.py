@@ -26,8 +26,10 @@ _log = logging.getLogger(__name__)
 
 
 def _is_news(record: logging.LogRecord) -> bool:
-    """Give a line of hypercorn its event. It is no news that hypercorn closed a stream while it wrote to it: any
-    stranger causes this, by junk after a request."""
+    """Give a line of hypercorn its event. False if any stranger can cause the line.
+
+    If junk comes after a request, hypercorn closes the stream while it still writes to it.
+    """
     record.event = "HttpBroke"
     return not (record.exc_info and isinstance(record.exc_info[1], trio.BusyResourceError))
 

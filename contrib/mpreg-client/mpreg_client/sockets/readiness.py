@@ -58,7 +58,7 @@ class Readiness:
         """
         if not self._stopped:
             self._stopped = True
-            self._turn = bool  # with a cycle, its owner would stay in memory until Python looks for old garbage
+            self._turn = bool  # gives False; the real one holds its owner, which holds this
             if self._loop is not None and self._ended is not None:
                 self._loop.remove_reader(self._socket)
                 if not self._ended.done():
