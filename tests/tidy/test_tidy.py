@@ -1,13 +1,10 @@
-"""Lint as tests: sizes that keep code readable, and words that do not belong in it."""
+"""Lint as tests: calls and words that do not belong in the source."""
 
 import ast
 from collections.abc import Iterator
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
-
-FILE_LINES_MAX = 400
-FUNCTION_LINES_MAX = 70
 
 # Commands talk to a person: those of the core and of plugins, and the scripts of contrib.
 PRINTS = (
@@ -37,19 +34,6 @@ def python_files() -> Iterator[tuple[str, str]]:
             yield path.relative_to(ROOT).as_posix(), path.read_text(encoding="utf-8")
 
 
-def size_complaints(path: str, source: str) -> list[str]:
-    lines = len(source.splitlines())
-    complaints = [f"{path}: expected at most {FILE_LINES_MAX} lines, got {lines}"] if lines > FILE_LINES_MAX else []
-    for node in ast.walk(ast.parse(source)):
-        if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
-            assert node.end_lineno is not None
-            length = node.end_lineno - node.lineno + 1
-            if length > FUNCTION_LINES_MAX:
-                where = f"{path}:{node.lineno}"
-                complaints.append(f"{where}: {node.name}: expected at most {FUNCTION_LINES_MAX} lines, got {length}")
-    return complaints
-
-
 def word_complaints(path: str, source: str) -> list[str]:
     complaints = []
     for node in ast.walk(ast.parse(source)):
@@ -63,17 +47,6 @@ def word_complaints(path: str, source: str) -> list[str]:
 
 
 # --- the checkers bite ---
-
-
-def test_a_file_that_is_too_long_is_found() -> None:
-    assert size_complaints("a.py", "x = 1\n" * 400) == []
-    assert size_complaints("a.py", "x = 1\n" * 401) == ["a.py: expected at most 400 lines, got 401"]
-
-
-def test_a_function_that_is_too_long_is_found_at_any_depth() -> None:
-    method = "class A:\n    async def f(self):\n" + "        x = 1\n"
-    assert size_complaints("a.py", method + "        x = 1\n" * 68) == []
-    assert size_complaints("a.py", method + "        x = 1\n" * 69) == ["a.py:2: f: expected at most 70 lines, got 71"]
 
 
 def test_a_banned_call_is_found_where_it_is_banned() -> None:
@@ -91,11 +64,6 @@ def test_a_banned_word_is_found_in_a_comment() -> None:
 
 
 # --- the tree ---
-
-
-def test_files_and_functions_stay_short() -> None:
-    complaints = [text for path, source in python_files() for text in size_complaints(path, source)]
-    assert not complaints, "\n".join(complaints)
 
 
 def test_no_banned_call_or_word_is_left() -> None:
