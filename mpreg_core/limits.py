@@ -40,6 +40,10 @@ SUMMARY_IDS_MAX = 2_000  # node and cluster ids in one hub's summary
 SUMMARY_SERVICES_MAX = 4_096
 SUMMARY_REGIONS_MAX = 8  # of one service; a regional hub has clusters of other regions only after failovers
 
+# replicated tables; a subscriber refuses what is over a bound, and `doctor` names the writer whose table lags
+TABLE_BYTES_MAX = 64 * MIB  # the copy of one member's table
+TABLES_BYTES_MAX = 256 * MIB  # all copies of one topic in one pool
+
 # requests
 REQUESTS_PENDING_MAX = 10_000
 WATCHES_WAITING_MAX = REQUESTS_PENDING_MAX // 2  # of these, requests that wait for changes and events

@@ -19,6 +19,7 @@ from mpreg_core.features.standby.succession import Succession
 from mpreg_core.features.state.decisions import Decisions
 from mpreg_core.features.state.leases import Leases
 from mpreg_core.features.state.replication import Replication
+from mpreg_core.features.tables import Tables
 from mpreg_core.features.twins import Twins
 from mpreg_core.features.vivaldi import RoundTrips
 from mpreg_core.ids import ClusterId
@@ -35,6 +36,7 @@ class NodeCore(Kernel):
 
     def __init__(self, settings: NodeSettings, parts_of: PartsOf) -> None:
         state = NodeState(settings, parts_of)
+        self.tables = Tables(state)
         self.clusters = Clusters(state)
         self.registry = NodeRegistry(state, self.clusters)
         super().__init__(state)
@@ -56,6 +58,7 @@ class NodeCore(Kernel):
             self.hierarchy, self.replication, self.decisions, self.leases,
             self.clusters, self.registry, self.messages.audience, self.messages, self.requests,
             self.clients, self.succession, self.round_trips, self.homing, self.twins, self.lending,
+            self.tables,
         ):  # fmt: skip
             self.add(feature)
         self.brought: dict[str, Feature] = {}

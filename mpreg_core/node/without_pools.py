@@ -32,6 +32,10 @@ from mpreg_core.wire.channels import CONTROL_CHANNEL
 IMPOSTOR = "impostor"
 """The reason for which a frame is dropped if its sender is not the owner of the certificate."""
 
+CORE_PROTOCOL = Speaks("transport", "mpreg.core", 2, 2)
+"""Says in a member's record that the node replicates tables. Older nodes pass this entry on, but would drop a new
+field of the record."""
+
 CounterKey = tuple[str, tuple[tuple[str, str], ...]]
 
 
@@ -186,6 +190,7 @@ class NodeWithoutPools:
         settings = self.settings
         parts = [each for part in self.parts_of(tier) for each in self.swapped.get((tier, part.family), (part,))]
         speaks = tuple(dict.fromkeys(Speaks(part.family, part.protocol, *part.wire) for part in parts))
+        speaks += (CORE_PROTOCOL,)
         if tier in settings.relays:
             speaks += (Speaks("transport", settings.relays[tier], 1, 1),)
         return Member(

@@ -21,6 +21,9 @@ CHECKUP_CHANNEL = 3
 SWAP_CHANNEL = 4
 """Messages about the strategies of a pool, on the membership plane. All planes are tried with a new transport."""
 
+TABLE_CHANNEL = 5
+"""Deltas of the tables that nodes replicate, on the gossip plane."""
+
 _RESERVED = 16
 """Numbers below are not computed. `mpreg_client.wire.codec.CLIENT_CHANNEL` is one."""
 

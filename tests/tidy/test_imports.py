@@ -29,7 +29,14 @@ LAYERS = (
     ("wire",),
     ("node",),
     # what several features need
-    ("features/agenda", "features/hierarchy", "features/keeping", "features/memory", "features/notices"),
+    (
+        "features/agenda",
+        "features/hierarchy",
+        "features/keeping",
+        "features/memory",
+        "features/notices",
+        "features/tables",
+    ),
     ("features/registry", "features/messages"),
     ("features/requests",),
     ("features/state", "features/clients"),
