@@ -33,6 +33,7 @@ INCARNATION_MAX = 1 << 62  # no record may hold more; the clock keeps all member
 CLOCK_AHEAD_MS_MAX = 24 * 3600 * 1000  # the subscribers of a node whose clock is further ahead are not heard of
 POOL_KEYS_MAX = 4  # that seal a pool's datagrams, while those who have different ones tell each other
 REAP_AFTER_NS = 24 * 3600 * NS_PER_S  # failed and left members are forgotten after this
+OVERCOMMIT_MAX = 2  # times its configured limit: the children of a hub, with the orphans of other hubs
 SIBLING_HUBS_MAX = 16  # other hubs that a hub names to a node that asks for a place
 FAILED_REMEMBERED_MAX = 1_000  # members that failed, which a node keeps over a restart
 HUBS_REMEMBERED_MAX = 64  # that a node keeps for the day on which its own hub is gone, also over a restart

@@ -158,6 +158,8 @@ class Choice(Struct, frozen=True, kw_only=True):
 class HubsSection(Section, frozen=True, kw_only=True):
     """How much may be under this hub. If it is full, it refuses further nodes and clusters, and names other hubs.
 
+    Nodes whose own hub is gone or drains do not count. A hub takes at most as many nodes of other hubs as its limit.
+
     - `max_regional_hubs`: regional hubs under a global hub.
     - `max_child_hubs`: local hubs under a regional hub.
     - `max_clusters`: nodes under a local hub, and clusters that are registered with it.

@@ -50,12 +50,16 @@ from mpreg_core.features.state.decisions import DecisionMade as DecisionMade
 from mpreg_core.features.state.replication import item_key as item_key
 from mpreg_core.features.state.scopes import Scopes as Scopes
 from mpreg_core.ids import UPPER_POOL as UPPER_POOL
+from mpreg_core.node.admission import children as children
 from mpreg_core.node.feature import CONTROL as CONTROL
 from mpreg_core.node.feature import Channel as Channel
 from mpreg_core.node.feature import Feature as Feature
 from mpreg_core.node.hosted import Hosted as Hosted
+from mpreg_core.node.hub_book import hubs_in as hubs_in
 from mpreg_core.node.items import make_item as make_item
 from mpreg_core.node.kernel_events import Examined as Examined
+from mpreg_core.node.overcommit import is_guest as is_guest
+from mpreg_core.node.overcommit import room_for_orphans as room_for_orphans
 from mpreg_core.node.parts import Part as Part
 from mpreg_core.node.pool_stack import LEAVING_NS as LEAVING_NS
 from mpreg_core.node.pool_stack import PoolStack as PoolStack

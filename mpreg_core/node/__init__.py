@@ -6,5 +6,6 @@
 4. `hosted`, `pool_stack`, `pools`: a strategy's machine at work, a pool with its four machines, all pools of a node.
 5. `kernel`: one step of a node. `intake` takes frames, `topics` takes gossip items, `timers` calls parts in time.
 6. `uplink`, `joining`, `admission`: the hub above a node, how a node finds one, and how a hub takes a node in.
+   `overcommit`: how many it takes.
 7. `feature`: how features (`mpreg_core/features`) take part. Read the other files when you need them.
 """

@@ -8,6 +8,7 @@ from mpreg_core.limits import WELCOME_MEMBERS_MAX
 from mpreg_core.node.frames import Hello, NodeHere, Refused, Welcome
 from mpreg_core.node.hub_book import HubBook
 from mpreg_core.node.kernel_events import MemberDoubted
+from mpreg_core.node.overcommit import ChildLimit
 from mpreg_core.node.pool_stack import PoolStack
 from mpreg_core.node.state import NodeState
 from mpreg_core.node.table import is_credible, listens_at
@@ -25,6 +26,7 @@ class Admission:
         self._state = state
         self._uplink = uplink
         self._book = book
+        self._limit = ChildLimit(state, book.in_pools)
 
     def on_hello(self, hello: Hello) -> None:
         """Welcome the node into the pool it wants, or say why not and whom to ask.
@@ -49,7 +51,7 @@ class Admission:
             return
         assert stack is not None
         held = stack.table.member(member.id)
-        stack.take(member, "hello")
+        self._take(stack, member)
         hubs, page = self._book.named_to(member), tuple(_page(stack, held)[:WELCOME_MEMBERS_MAX])
         gone_s = tuple(stack.table.gone_ns(state.now_ns, each.id) // NS_PER_S for each in page)
         state.tell((member.address,), Welcome(stack.pool, page, hubs, stack.keys, token=hello.token, gone_s=gone_s))
@@ -58,7 +60,12 @@ class Admission:
         """A node says that it is a member already, but this one has forgotten it. A `Hello` must be as good."""
         hello = Hello(here.federation, here.member, stack.tier, WIRE_VERSION)
         if is_credible(here.member) and self._refusal(hello, stack) is None:
-            stack.take(here.member, "hello")
+            self._take(stack, here.member)
+
+    def _take(self, stack: PoolStack, member: Member) -> None:
+        if stack.tier == self._state.settings.tier:
+            self._limit.admit(member, children_of(stack))
+        stack.take(member, "hello")
 
     def _refuse(self, hello: Hello, code: str, reason: str, hint: str) -> None:
         self._state.count("mpreg_joins_refused_total", code=code)
@@ -96,12 +103,8 @@ class Admission:
             return None  # it becomes no child of this node
         if self._state.draining:
             return "draining", f"{settings.id} is draining", ""
-        if settings.capacity and len(children_of(stack)) >= settings.capacity:
-            return (
-                "full",
-                f"{settings.id} is full: it has {settings.capacity} nodes under it",
-                "join another hub, or raise the limit of that one in its section `hubs`",
-            )
+        if reason := self._limit.refusal(member, children_of(stack)):
+            return "full", reason, "join another hub, or raise the limit of that one in its section `hubs`"
         return None
 
 

@@ -19,11 +19,12 @@ from mpreg_core.contracts.members import Address
 from mpreg_core.ids import NodeId, PoolId, is_pool_id
 from mpreg_core.node.frames import Goodbye, Hello, Refused, Welcome
 from mpreg_core.node.hub_book import HubBook
+from mpreg_core.node.overcommit import placement
 from mpreg_core.node.pool_stack import PoolStack
 from mpreg_core.node.pools import Pools
 from mpreg_core.node.state import NodeState
 from mpreg_core.node.table import listens_at, supersedes
-from mpreg_core.node.uplink import Uplink, serves
+from mpreg_core.node.uplink import MOVING_NS, Uplink, serves
 from mpreg_core.units import NEVER_NS, NS_PER_MS, NS_PER_S
 from mpreg_core.wire.hub_summary import HubSummary
 
@@ -209,12 +210,36 @@ class Joining:
             is_stood_in_for = any(member.stands_by_for is not None for member in upper.table.present())
             if state.stands_by or (lost_ns is not None and state.now_ns - lost_ns < STAND_IN_NS and is_stood_in_for):
                 return []
-        fitting = [hub for hub in self.book.to_join() if hub.hub != home_hub]
+        fitting = self._spread([hub for hub in self.book.to_join() if hub.hub != home_hub])
         usable = sum(hub.is_usable for hub in fitting)
         asked = [fitting[self._turn % len(fitting)]] if fitting else []
         guides = self.book.guides() if self._turn >= usable else []
         first = (self._turn - usable) * GUIDES_ASKED % len(guides) if guides else 0
         return [*asked, *guides[first : first + GUIDES_ASKED]]
+
+    def _spread(self, hubs: list[HubSummary]) -> list[HubSummary]:
+        """The hubs to ask. If this node's pool has lost its hub, the one for this node's rank in the pool is first.
+
+        Members that have just left for another hub keep their ranks. A hub may refuse because it has not heard of the
+        loss yet, so the second choices differ, too: the hubs as near as the first one follow it in a circle.
+        """
+        state, upper, lost_ns = self._state, self._state.upper_stack(), self._uplink.lost_ns
+        if upper is None or lost_ns is None:
+            return hubs
+        rank = sum(
+            entry.member.id < state.id and not entry.member.leads(upper.tier)
+            for entry in upper.table
+            if entry.member.status in ("alive", "suspect")
+            or (entry.member.status == "left" and entry.since_ns > lost_ns - MOVING_NS)
+        )
+        usable = [hub for hub in hubs if hub.is_usable and hub.hub != state.parent]
+        region = state.settings.region
+        first = placement(usable, rank, region)
+        if first is None:
+            return hubs
+        circle = [hub for hub in usable if (hub.region == region) == (first.region == region)]
+        at = circle.index(first)
+        return circle[at:] + circle[:at] + [hub for hub in hubs if hub not in circle]
 
     # the answers
 

@@ -67,6 +67,15 @@ ADVICE: dict[str, tuple[str, str]] = {
         "Requests and answers wait there, and others may take the node for dead.",
         "If other programs use the processor, move them away. If not, a plugin or a handler takes too long at once.",
     ),
+    "over_limit": (
+        "The hub does more work than it is configured for, and has less room if another hub fails.",
+        "Start the hub that the nodes belong to: they go back, unless `node.goes_home` is off. If it is gone for good, "
+        "give them another `node.parent_hub`, or raise the limit.",
+    ),
+    "no_failover_room": (
+        "Nothing now. If this hub fails, some of its nodes may find no other hub.",
+        "Raise the limit of the other hubs, add a hub, or let one stand by for this hub: `node.stands_by_for`.",
+    ),
     "draining": (
         "New requests go to other nodes, and the nodes below it join other hubs.",
         "Stop it, or let it go on: `mpreg resume`.",

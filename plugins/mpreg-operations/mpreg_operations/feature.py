@@ -8,6 +8,7 @@ from mpreg_core import FindingView
 from mpreg_core.inside import CounterKey, Examined, Feature, FeatureContext, PoolStack, is_present
 from mpreg_operations.advice import advise, findings_of
 from mpreg_operations.afar import Afar
+from mpreg_operations.capacity import capacity_findings
 from mpreg_operations.census import Census
 from mpreg_operations.checkups import CHECKUPS, Checkups
 from mpreg_operations.findings import Findings
@@ -58,6 +59,7 @@ class Operations(Feature):
         }
         own = findings_of(event.report, self.state.id, self.state.wall_ms, undecided)
         found = [*own, *self.checkups.found(), *self.refusals.found(), *self.lateness.found()]
+        found += capacity_findings(self.state)
         _, ahead_ms = self.checkups.right_clock()  # others read the times by their clocks
         ahead_ms = min(ahead_ms, AHEAD_MS_MAX)
         self.findings.say(replace(each, since_ms=max(0, each.since_ms + ahead_ms)) for each in found)
