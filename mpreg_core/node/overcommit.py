@@ -66,9 +66,12 @@ class ChildLimit:
         return ""
 
     def admit(self, member: Member, children: Sequence[Member]) -> None:
-        """A node is about to join these children, or is one of them already."""
+        """A node is about to join these children, or is one of them already.
+
+        A guest that comes straight from its home hub has lost it, also if this hub has not heard of that yet.
+        """
         self._orphans.intersection_update(each.id for each in children)
-        if is_guest(self._state, member) and self._is_orphan(member, self._hubs()):
+        if is_guest(self._state, member) and (member.parent == member.home or self._is_orphan(member, self._hubs())):
             self._orphans.add(member.id)
 
     def _is_orphan(self, child: Member, hubs: Mapping[NodeId, HubSummary]) -> bool:

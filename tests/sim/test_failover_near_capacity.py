@@ -5,6 +5,7 @@ from collections import Counter
 import pytest
 
 from mpreg_core import HealthReport
+from mpreg_core.node.admission import children
 from mpreg_core.node.joining import Joining
 from mpreg_core.node.kernel_events import Examined
 from mpreg_core.node.overcommit import ChildLimit
@@ -65,6 +66,8 @@ def test_orphans_spread_over_full_hubs_are_reached_there_and_go_home(fleet, tier
     assert [fed.request("b0", f"at.a{number}", node=f"a{number}").reply.code for number in range(4)] == [""] * 4
     fed.world.start("a")
     settles(fed, "a", {"a": 4})
+    hosts = [fed.world.nodes[hub].core.state for hub in "bc"]
+    assert fed.world.run_until(lambda: all(len(children(host)) == 4 for host in hosts), 5) < 5
     assert not findings(fed, "over_limit")
 
 

@@ -4,6 +4,7 @@ from collections import Counter
 from types import SimpleNamespace
 
 import pytest
+from msgspec.structs import replace
 
 from mpreg_core.contracts.members import Address, Member
 from mpreg_core.node.overcommit import ChildLimit, placement
@@ -22,9 +23,9 @@ def child(name, home):
     return Member(**place, incarnation=1, status="alive", started_ms=0, home=home)
 
 
-def limit(capacity, stands_by_for=None):
+def limit(capacity, stands_by_for=None, hubs=()):
     settings = SimpleNamespace(capacity=capacity, stands_by_for=stands_by_for)
-    return ChildLimit(SimpleNamespace(id="me", settings=settings), dict)
+    return ChildLimit(SimpleNamespace(id="me", settings=settings), lambda: {each.hub: each for each in hubs})
 
 
 @pytest.mark.parametrize(
@@ -50,6 +51,13 @@ def test_children_that_change_their_home_after_joining_cannot_grow_a_pool_beyond
     children = [child(f"c{number}", "lie") for number in range(4)]
     assert limit(2).refusal(child("new", "me"), children[:3]) == ""
     assert limit(2).refusal(child("new", "me"), children).endswith("takes at most 4 during a failover")
+
+
+@pytest.mark.parametrize(("parent", "has_room"), [("other", True), (None, False)])
+def test_a_guest_that_lost_its_hub_before_this_one_heard_of_it_takes_no_room(parent, has_room):
+    guest, checks = replace(child("c1", "other"), parent=parent), limit(1, hubs=[hub("other", 1, 1)])
+    checks.admit(guest, [])
+    assert (checks.refusal(child("new", "me"), [guest]) == "") == has_room
 
 
 def test_the_children_of_the_hub_that_one_stands_in_for_are_its_own():
