@@ -9,7 +9,9 @@ SEAL_BYTES_MAX = 40  # what a seal adds to a datagram
 # names and records
 SUBSCRIPTIONS_MAX = 100_000  # at one node
 INTEREST_PATTERNS_MAX = 64  # that a node's record names; more go into a filter
-INTEREST_GROUPS_MAX = 256  # queue groups in a node's record
+INTEREST_GROUPS_MAX = 256  # queue groups in a node's record; `doctor` says if an older node needs more
+RECEIVER_ANSWERS_MAX = 1_024  # topics whose receivers a leaf remembers; for others it asks its hub again
+RECEIVER_LEASES_MAX = 4_096  # such answers that a hub keeps up to date; others hold for one moment
 WORD_CHARACTERS_MAX = 64  # the name of a protocol, or a version, in a member's record
 LEASE_S_MIN = 1.0  # the shortest life of a key with a `ttl`: gossip takes that long to spread it
 LEASE_S_MAX = 30 * 86_400.0  # the longest life of a key with a `ttl`

@@ -57,7 +57,7 @@ from mpreg_core.embed.vitals import counters, health
 from mpreg_core.features.brought import OPERATIONS, missing
 from mpreg_core.features.core import NodeCore
 from mpreg_core.features.keeping import CLUSTERS_JOURNAL
-from mpreg_core.features.messages.messages import Taken
+from mpreg_core.features.messages.unclaimed import Taken
 from mpreg_core.features.requests.pending import Outcome
 from mpreg_core.ids import LOWER_POOL
 from mpreg_core.node.kernel_events import Examined
@@ -254,7 +254,7 @@ class RunningNode(Federation, Operated):
             self.keys.watchers.dismiss()
 
     def _on_published(self, event: Published) -> None:
-        if self._subscriptions.wanted:
+        if self._subscriptions:
             delivery = Delivery(event.id, event.topic, event.payload, event.origin)
             queues = tuple(self._queues[token] for token in event.chosen if token in self._queues)
             self._subscriptions.take(delivery, queues, plain=event.plain)

@@ -47,7 +47,7 @@ class NodeCore(Kernel):
         self.requests = Requests(state, locating, Holding(state, self.uplink, self.registry), services)
         self.decisions = Decisions(state, self.replication)
         self.leases = Leases(state, self.replication)
-        self.messages = Messages(state)
+        self.messages = Messages(state, self.tables)
         self.clients = Clients(state, self.requests, self.registry, services, self.messages)
         self.succession = Succession(state, self.joining, self.pools, self.decisions)
         self.round_trips = RoundTrips(state)
@@ -56,7 +56,7 @@ class NodeCore(Kernel):
         self.lending = Lending(state, self.clusters, self.requests)
         for feature in (
             self.hierarchy, self.replication, self.decisions, self.leases,
-            self.clusters, self.registry, self.messages.audience, self.messages, self.requests,
+            self.clusters, self.registry, self.messages.audience.propagation, self.messages, self.requests,
             self.clients, self.succession, self.round_trips, self.homing, self.twins, self.lending,
             self.tables,
         ):  # fmt: skip

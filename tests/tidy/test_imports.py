@@ -62,6 +62,7 @@ PURE_CLIENT = {
     "limits",
     "members",
     "names",
+    "trie",
     "registering",
     "wire",
 }

@@ -8,7 +8,7 @@ from mpreg_client.api import Message
 from mpreg_client.errors import InvalidInputError
 from mpreg_client.feeds import Feed, received
 from mpreg_client.limits import CLIENT_SEEN_MAX
-from mpreg_client.names import matches
+from mpreg_client.trie import TopicTrie
 from mpreg_client.wire.frames import Delivery
 
 TOPICS_REMEMBERED_MAX = 1_024
@@ -53,30 +53,37 @@ class Subscriptions:
     """Feeds by pattern and queue group; which of them a topic goes to is remembered. The empty group is no group."""
 
     def __init__(self) -> None:
-        self._feeds: dict[tuple[str, str], list[Feed[Message]]] = {}
+        self._feeds: TopicTrie[dict[str, list[Feed[Message]]]] = TopicTrie()
         self._of_topic: dict[tuple[str, str], list[Feed[Message]]] = {}
         self._seen: dict[str, None] = {}  # ids of plain messages, oldest first
+
+    def __bool__(self) -> bool:
+        return bool(self._feeds)
 
     @property
     def wanted(self) -> tuple[tuple[str, str], ...]:
         """What the hub is to send: patterns and groups."""
-        return tuple(self._feeds)
+        return tuple((pattern, queue) for pattern, queues in self._feeds.items() for queue in queues)
 
     def add(self, pattern: str, queue: str = "") -> Feed[Message]:
         """One more."""
         feed: Feed[Message] = Feed()
-        self._feeds.setdefault((pattern, queue), []).append(feed)
+        queues = self._feeds.get(pattern) or self._feeds.put(pattern, {})
+        queues.setdefault(queue, []).append(feed)
         self._of_topic.clear()
         return feed
 
     def remove(self, pattern: str, queue: str, feed: Feed[Message]) -> bool:
         """One less; True if it was the last one of its pattern and group."""
-        feeds = self._feeds[pattern, queue]
+        queues = self._feeds.get(pattern, {})
+        feeds = queues[queue]
         feeds.remove(feed)
         feed.end()
         self._of_topic.clear()
         if not feeds:
-            del self._feeds[pattern, queue]
+            del queues[queue]
+        if not queues:
+            self._feeds.remove(pattern)
         return not feeds
 
     def take(self, delivery: Delivery, queues: tuple[str, ...] = (), *, plain: bool = True) -> None:
@@ -108,11 +115,6 @@ class Subscriptions:
         if feeds is None:
             if len(self._of_topic) >= TOPICS_REMEMBERED_MAX:
                 self._of_topic.clear()
-            found = [
-                feed
-                for (pattern, group), each in self._feeds.items()
-                if group == queue and matches(pattern, topic)
-                for feed in each
-            ]
+            found = [feed for queues in self._feeds.match(topic) for feed in queues.get(queue, ())]
             feeds = self._of_topic[topic, queue] = found
         return feeds

@@ -4,14 +4,16 @@ from collections.abc import Mapping
 from functools import lru_cache
 
 from mpreg_client.errors import MpregError, OverloadedError
-from mpreg_client.names import Endpoint, matches
+from mpreg_client.names import Endpoint
+from mpreg_client.trie import TopicTrie
 from mpreg_client.wire.frames import Delivery, Done, Publish, QueueDelivery, Subscribe, Took
 from mpreg_core.contracts.events import Published
 from mpreg_core.features.clients.session import Session, tell
 from mpreg_core.features.messages.audience import TOPICS_REMEMBERED_MAX
 from mpreg_core.features.messages.custody import CLIENT
-from mpreg_core.features.messages.messages import Messages, Taken
+from mpreg_core.features.messages.messages import Messages
 from mpreg_core.features.messages.records import TookCustody
+from mpreg_core.features.messages.unclaimed import Taken
 from mpreg_core.limits import CLIENT_SUBSCRIPTIONS_MAX
 from mpreg_core.node.state import NodeState
 from mpreg_core.units import NS_PER_MS
@@ -25,13 +27,14 @@ class ClientMessages:
         self._messages = messages
         self._sessions = sessions
         self._in_groups: dict[int, tuple[Endpoint, str]] = {}  # token -> who, and the queue's name
+        self._plain: TopicTrie[dict[Endpoint, None]] = TopicTrie()  # who subscribed outside of queue groups
         self._receivers = lru_cache(TOPICS_REMEMBERED_MAX)(self._wanting)
 
     def retire(self, session: Session) -> None:
         """Send a client no more messages."""
         is_in_groups = any(queue for _, queue in session.wants)
-        while session.wants:
-            self._unsubscribe(session.wants.popitem()[1])
+        for pattern, queue in list(session.wants):
+            self._unsubscribe(session, pattern, queue)
         self._receivers.cache_clear()
         if is_in_groups:
             self._messages.custody.on_gone(str(session.source))
@@ -72,33 +75,39 @@ class ClientMessages:
         key = (subscribe.pattern, subscribe.queue)
         if not subscribe.until_further_notice:
             if key in session.wants:
-                self._unsubscribe(session.wants.pop(key))
+                self._unsubscribe(session, *key)
                 if subscribe.queue:
                     self._messages.custody.on_gone(str(session.source), subscribe.queue)
-        elif len(session.wants) >= CLIENT_SUBSCRIPTIONS_MAX:
-            raise OverloadedError(f"at most {CLIENT_SUBSCRIPTIONS_MAX} subscriptions")
         elif key not in session.wants:
+            if len(session.wants) >= CLIENT_SUBSCRIPTIONS_MAX:
+                advice = "end some, use wildcards, or connect another client"
+                raise OverloadedError(f"a client may have at most {CLIENT_SUBSCRIPTIONS_MAX} subscriptions; {advice}")
             token = session.wants[key] = self._messages.subscribe(*key, client=str(session.source))
             if subscribe.queue:
                 self._in_groups[token] = (session.source, subscribe.queue)
-            elif subscribe.again:
-                for record in self._messages.custody.missed(subscribe.pattern):
+            else:
+                sources = self._plain.get(subscribe.pattern) or self._plain.put(subscribe.pattern, {})
+                sources[session.source] = None
+                for record in self._messages.custody.missed(subscribe.pattern) if subscribe.again else ():
                     delivery = Delivery(record.id, record.topic, record.payload, record.origin)
                     tell(self._state, session.source, delivery)
         self._receivers.cache_clear()
         tell(self._state, session.source, Done(subscribe.number))
 
-    def _unsubscribe(self, token: int) -> None:
-        self._in_groups.pop(token, None)
+    def _unsubscribe(self, session: Session, pattern: str, queue: str) -> None:
+        token = session.wants.pop((pattern, queue))
+        if queue:
+            del self._in_groups[token]
+        else:
+            sources = self._plain.get(pattern, {})
+            del sources[session.source]
+            if not sources:
+                self._plain.remove(pattern)
         self._messages.unsubscribe(token)
 
     def _wanting(self, topic: str) -> tuple[Endpoint, ...]:
         """The clients that want a topic outside of queue groups."""
-        return tuple(
-            source
-            for source, session in self._sessions.items()
-            if any(not queue and matches(pattern, topic) for pattern, queue in session.wants)
-        )
+        return tuple(sorted({source for sources in self._plain.match(topic) for source in sources}))
 
     def on_published(self, event: Published) -> None:
         """A message came here: it goes to each client at most once."""

@@ -7,6 +7,8 @@ Who wants it is looked up each time it is sent again, for hubs fail over and sub
 
 The plain subscribers and each queue group are cared for apart. For a group it goes to one next node, which takes it on
 only if it knows a member itself, or another node that does: else whoever asked it asks another.
+
+A leaf gives its messages to its hub, which then acts as their first node.
 """
 
 from collections import OrderedDict
@@ -77,7 +79,7 @@ class Custody:
             return False
         for entry in self.kept:
             if not any(self._is(is_present, *place) for place in entry.waiting):
-                if entry.waiting:
+                if entry.waiting or entry.is_unconfirmed:
                     self._state.count("mpreg_messages_expired_total")
                 self._forget(entry)
                 if self.kept.has_room(size, publisher):
@@ -103,49 +105,46 @@ class Custody:
 
     # taking on
 
-    def take(
-        self,
-        record: MessageRecord,
-        born_ms: int,
-        came: PoolId = "",
-        served: tuple[str, ...] = (),
-        publisher: str = "",
-    ) -> None:
-        """Keep a message for the plain subscribers, and for all groups that are not `served`.
-
-        `came` is the pool that it came from, empty if it is this node's own. `publisher`: see `Entry`.
-        """
+    def take(self, record: MessageRecord, born_ms: int, publisher: str, *, is_unconfirmed: bool) -> None:
+        """Keep a message of this node for the plain subscribers and for all groups. See `Entry` for the rest."""
         self._remember(record, LINGER_NS)
-        self._keep(record, born_ms, "", came, served, publisher)
+        self._keep(Entry(self._kept(record, born_ms), publisher=publisher, is_unconfirmed=is_unconfirmed))
+
+    def take_from(self, record: MessageRecord, source: NodeId, deliver: Deliver) -> None:
+        """A message came for the plain subscribers, and for all groups that are not served."""
+        self._remember(record, LINGER_NS)
+        kept = self._kept(record, deliver.born_ms, "", "" if deliver.relay else deliver.pool, deliver.served)
+        taken = {(deliver.pool, source)} if deliver.relay else set()
+        self._keep(Entry(kept, taken=taken, is_unconfirmed=deliver.unconfirmed))
 
     def take_for_group(self, record: MessageRecord, source: NodeId, deliver: Deliver) -> bool:
         """A message came for a queue group. False if this node knows nobody of it but by who sent it."""
         group, topic = deliver.group, record.topic
         if self._asked.get((record.id, group)) == source:
             return True  # it was taken on, and the word of it lost
-        others = self._other_stacks(deliver.pool)
-        if group not in self._audience.local.queues(topic) and self._audience.serving(others, group, topic) is None:
+        came = "" if deliver.relay else deliver.pool
+        others, but = self._other_stacks(came), source if deliver.relay else ""
+        if (
+            group not in self._audience.local.queues(topic)
+            and self._audience.serving(others, group, topic, but) is None
+        ):
             return False
         self._asked[record.id, group] = source
         if len(self._asked) > ASKED_MAX:
             self._asked.popitem(last=False)
-        self._keep(record, deliver.born_ms, group, deliver.pool)
+        self._keep(Entry(self._kept(record, deliver.born_ms, group, came)), but)
         return True
 
-    def _keep(
-        self,
-        record: MessageRecord,
-        born_ms: int,
-        group: str,
-        came: PoolId,
-        served: tuple[str, ...] = (),
-        publisher: str = "",
-    ) -> None:
-        kept = Kept(record, born_ms, self._state.wall_ms + CUSTODY_S_MAX * MS_PER_S, group, came, served)
-        is_first = not group and not came
-        entry = Entry(kept, open_ns=self._state.now_ns + LINGER_NS if is_first else 0, publisher=publisher)
+    def _kept(
+        self, record: MessageRecord, born_ms: int, group: str = "", came: PoolId = "", served: tuple[str, ...] = ()
+    ) -> Kept:
+        return Kept(record, born_ms, self._state.wall_ms + CUSTODY_S_MAX * MS_PER_S, group, came, served)
+
+    def _keep(self, entry: Entry, but: NodeId = "") -> None:
+        if not entry.kept.group and not entry.kept.came:
+            entry.open_ns = self._state.now_ns + LINGER_NS
         self.kept.put(entry)
-        self._go(entry)
+        self._go(entry, but)
 
     def acknowledge(self, source: NodeId, took: TookCustody) -> None:
         """Tell the node that a message came from that it may forget it, once that is safe."""
@@ -159,6 +158,7 @@ class Custody:
         if entry is not None and (took.pool, source) in entry.waiting:
             entry.waiting.remove((took.pool, source))
             entry.taken.add((took.pool, source))
+            entry.is_unconfirmed = False
             self._end_if_done(entry)
 
     def on_gone(self, client: str, group: str = "") -> None:
@@ -174,10 +174,10 @@ class Custody:
     def _other_stacks(self, came: PoolId) -> list[PoolStack]:
         return [stack for stack in self._state.lowest_first() if stack.pool != came]
 
-    def _go(self, entry: Entry) -> None:
-        """Find the next nodes, as of now, and send it to those that have not taken it on."""
+    def _go(self, entry: Entry, but: NodeId = "") -> None:
+        """Find the next nodes, as of now, and send it to those that have not taken it on. A group is not `but`'s."""
         if entry.kept.group:
-            self._choose(entry)
+            self._choose(entry, but)
         else:
             self._look_around(entry)
         if self.kept.get(entry.kept.key) is None:
@@ -204,14 +204,21 @@ class Custody:
             wanting = self._audience.wanting(stack, kept.record.topic, is_expected)
             entry.waiting.update((stack.pool, node) for node in wanting if node != self._state.id)
         entry.waiting -= entry.taken
+        if entry.is_unconfirmed and self._audience.receivers(kept.record.topic):
+            entry.is_unconfirmed = False
+        if (
+            any(self._audience.is_gateway(node) for _, node in entry.taken)
+            and self._audience.propagation.is_gateway_alive
+        ):
+            return  # the hub looks for more groups now
         unknown = sorted(self._audience.groups(kept.record.topic) - set(kept.served))
         if unknown:
             entry.kept = structs.replace(kept, served=tuple(sorted({*kept.served, *unknown})))
             self.kept.put(entry)  # else the groups get it again after a restart
             for group in unknown:
-                self._keep(kept.record, kept.born_ms, group, kept.came, publisher=entry.publisher)
+                self._keep(Entry(self._kept(kept.record, kept.born_ms, group, kept.came), publisher=entry.publisher))
 
-    def _choose(self, entry: Entry) -> None:
+    def _choose(self, entry: Entry, but: NodeId) -> None:
         """Of a message for a queue group: a member here, or a next node, which is another one at each try."""
         kept = entry.kept
         if self._state.now_ns < entry.client_ns:
@@ -226,7 +233,7 @@ class Custody:
         if entry.tries >= BACK_TRIES and kept.came:
             entry.kept = kept = structs.replace(kept, came="")
         entry.waiting.clear()
-        found = self._audience.serving(self._other_stacks(entry.kept.came), kept.group, kept.record.topic)
+        found = self._audience.serving(self._other_stacks(entry.kept.came), kept.group, kept.record.topic, but)
         if found is not None:
             stack, node = found
             entry.waiting.add((stack.pool, node))
@@ -240,12 +247,17 @@ class Custody:
             stack = self._state.stacks.get(pool)
             member = stack.table.member(node) if stack is not None else None
             if member is not None:
-                deliver = Deliver(pool, item.key, item.payload, item.born_ms, kept.served, kept.group)
+                relay = self._audience.is_gateway(node)
+                deliver = Deliver(
+                    pool, item.key, item.payload, item.born_ms, kept.served, kept.group, relay, entry.is_unconfirmed
+                )
                 self._state.send((member.address,), CONTROL_CHANNEL, "gossip", deliver)
 
     def _end_if_done(self, entry: Entry) -> None:
         is_done = bool(entry.taken) if entry.kept.group else not entry.waiting and not self._is_open(entry)
         if is_done:
+            if entry.is_unconfirmed:
+                self._state.count("mpreg_messages_expired_total")
             self._forget(entry)
 
     def _is_open(self, entry: Entry) -> bool:

@@ -1,23 +1,50 @@
-"""Who wants which messages, in bounded size: what a node tells each of its pools of the subscribers behind it.
+"""Interests, and their two forms on the wire. An interest is a pattern and a queue group, which may be empty.
 
-A node's record in a pool names the patterns that are wanted here and beyond, in its other pools: so a message goes
-only where somebody waits for it. A hub leaves out what it hears from nodes that are in both pools, for they say it
-themselves; else what one hub has from another would come back to it for ever.
+In a table (`features/tables.py`) each interest is a row with an empty value. An `InterestRecord` has all interests of a
+node in bounded size: at most `INTEREST_GROUPS_MAX` with a group, and a Bloom filter in place of too many others. Such a
+filter goes on in tables as the row `FILTER_KEY`.
 """
 
-from collections import Counter
 from collections.abc import Iterable
-from typing import NamedTuple
+from functools import cached_property, lru_cache
+from typing import TypeAlias
 
-from mpreg_client.arguments import check_pattern
-from mpreg_client.errors import InvalidInputError, OverloadedError
-from mpreg_client.names import matches
+from mpreg_client.names import is_pattern
 from mpreg_core.features.messages.records import TOPIC_CHARACTERS_MAX, InterestRecord
 from mpreg_core.ids import NodeId
-from mpreg_core.limits import INTEREST_GROUPS_MAX, INTEREST_PATTERNS_MAX, SUBSCRIPTIONS_MAX
+from mpreg_core.limits import INTEREST_GROUPS_MAX, INTEREST_PATTERNS_MAX
 from mpreg_core.wire.bloom import Bloom
 
 FILTER_BYTES = 8_192
+FILTER_KEY = ""
+
+KEYS_CACHED_MAX = 16_384
+"""A key is read several times on its way through a node. The nodes of one process also share what was read."""
+
+Interest: TypeAlias = tuple[str, str]
+
+
+def key_of(pattern: str, queue: str) -> str:
+    """The key of an interest's row. No pattern has a space."""
+    return f"{pattern} {queue}" if queue else pattern
+
+
+@lru_cache(KEYS_CACHED_MAX)
+def read_key(key: str) -> Interest:
+    """The interest of a row. Raises `ValueError`."""
+    pattern, space, queue = key.partition(" ")
+    if max(len(pattern), len(queue)) > TOPIC_CHARACTERS_MAX or not is_pattern(pattern) or (space and not queue):
+        raise ValueError(f"expected a pattern, and perhaps a space and a queue group, got {key!r:.80}")
+    return pattern, queue
+
+
+def check_row(key: str, row: bytes) -> None:
+    """Raise `ValueError` for a row that no node writes."""
+    size_max = FILTER_BYTES if key == FILTER_KEY else 0
+    if len(row) > size_max:
+        raise ValueError(f"expected a row of at most {size_max} bytes, got {len(row)}")
+    if key != FILTER_KEY:
+        read_key(key)
 
 
 class Filter(Bloom):
@@ -42,106 +69,33 @@ class Filter(Bloom):
 
 
 class Wants:
-    """What one record says, ready to be asked."""
+    """The record of a member."""
 
     def __init__(self, record: InterestRecord) -> None:
         self.record = record
-        self._filter = Filter(record.bits) if record.bits else None
 
-    def topic(self, topic: str) -> bool:
-        """True if a subscriber behind the record's node may want it."""
-        if any(matches(pattern, topic) for pattern in self.record.patterns):
-            return True
-        return self._filter is not None and self._filter.may_want(topic)
+    @property
+    def is_full(self) -> bool:
+        """True if the record has no room for another queue group. Its node may have left some out."""
+        return len(self.record.groups) >= INTEREST_GROUPS_MAX
 
-    def groups(self, topic: str) -> set[str]:
-        """The queue groups behind it of which one member is to get the message."""
-        return {queue for pattern, queue in self.record.groups if matches(pattern, topic)}
-
-
-class Subscriber(NamedTuple):
-    """A subscriber of this node: a plain one, or a member of a `queue` group, and maybe a `client`."""
-
-    pattern: str
-    queue: str
-    client: str
+    @cached_property
+    def rows(self) -> dict[str, bytes]:
+        """The record as a table. What is no pattern is left out: other nodes would refuse a table with it."""
+        record = self.record
+        interests = (*((pattern, "") for pattern in record.patterns), *record.groups)
+        rows = {key_of(pattern, queue): b"" for pattern, queue in interests if is_pattern(pattern)}
+        return rows | {FILTER_KEY: record.bits[:FILTER_BYTES]} if record.bits else rows
 
 
-class Local:
-    """The subscribers at this node by token. `wishes` has how many want a pattern, plain ones and of a queue group."""
-
-    def __init__(self) -> None:
-        self.wishes: Counter[tuple[str, str]] = Counter()  # (pattern, queue), whose queue is empty for plain ones
-        self._subscribers: dict[int, Subscriber] = {}
-        self._in_turn: dict[str, list[int]] = {}  # by queue group
-        self._token = 0
-
-    def __len__(self) -> int:
-        return len(self._subscribers)
-
-    def add(self, pattern: str, queue: str, client: str = "") -> int:
-        """One more, perhaps at a client; gives its token. Raises `InvalidInputError`, `OverloadedError`."""
-        check_pattern(pattern)
-        if len(pattern) > TOPIC_CHARACTERS_MAX or len(queue) > TOPIC_CHARACTERS_MAX:
-            expected = f"a pattern and a queue of at most {TOPIC_CHARACTERS_MAX} characters each"
-            raise InvalidInputError(f"expected {expected}, got {pattern!r:.80} and {queue!r:.80}")
-        if len(self._subscribers) >= SUBSCRIPTIONS_MAX:
-            raise OverloadedError(f"{SUBSCRIPTIONS_MAX} subscriptions are open at this node")
-        self._token += 1
-        self._subscribers[self._token] = Subscriber(pattern, queue, client)
-        self.wishes[pattern, queue] += 1
-        if queue:
-            self._in_turn.setdefault(queue, []).append(self._token)
-        return self._token
-
-    def remove(self, token: int) -> None:
-        pattern, queue, _ = self._subscribers.pop(token)
-        self.wishes[pattern, queue] -= 1
-        if not self.wishes[pattern, queue]:
-            del self.wishes[pattern, queue]
-        if queue:
-            self._in_turn[queue].remove(token)
-            if not self._in_turn[queue]:
-                del self._in_turn[queue]
-
-    def client(self, token: int) -> str:
-        """The client that subscribed; empty for a subscriber in this process."""
-        return self._subscribers[token].client
-
-    def count(self, topic: str) -> int:
-        """How many plain subscribers want a topic."""
-        return sum(number for (pattern, queue), number in self.wishes.items() if not queue and matches(pattern, topic))
-
-    def queues(self, topic: str) -> set[str]:
-        """The queue groups with a member here that wants a topic."""
-        return {queue for pattern, queue in self.wishes if queue and matches(pattern, topic)}
-
-    def choose(self, queue: str, topic: str) -> int | None:
-        """The member of a group whose turn it is, of those that want the topic."""
-        in_turn = self._in_turn.get(queue, [])
-        for token in in_turn:
-            if matches(self._subscribers[token].pattern, topic):
-                in_turn.remove(token)
-                in_turn.append(token)
-                return token
-        return None
-
-
-def record_of(node: NodeId, life: int, sequence: int, local: Local, others: Iterable[InterestRecord]) -> InterestRecord:
-    """What a node tells a pool: its own subscribers' wishes and those that it heard of beyond."""
-    patterns = {pattern for pattern, queue in local.wishes if not queue}
-    groups = {wish for wish in local.wishes if wish[1]}
-    merged = Filter()
-    has_bits = False
-    for record in others:
-        patterns.update(record.patterns)
-        groups.update(record.groups)
-        if record.bits:
-            has_bits = True
-            merged.merge(record.bits)
-    kept = tuple(sorted(groups)[:INTEREST_GROUPS_MAX])
-    if len(patterns) <= INTEREST_PATTERNS_MAX and not has_bits:
-        return InterestRecord(node, life, sequence, tuple(sorted(patterns)), kept)
+def record_of(node: NodeId, life: int, sequence: int, interests: Iterable[Interest], bits: bytes) -> InterestRecord:
+    """The record of some interests and of a filter, which may be empty."""
+    ordered = sorted(set(interests))
+    patterns = tuple(pattern for pattern, queue in ordered if not queue)
+    groups = tuple(interest for interest in ordered if interest[1])[:INTEREST_GROUPS_MAX]
+    if len(patterns) <= INTEREST_PATTERNS_MAX and not bits:
+        return InterestRecord(node, life, sequence, patterns, groups)
+    merged = Filter(bits)
     for pattern in patterns:
         merged.want(pattern)
-    return InterestRecord(node, life, sequence, (), kept, merged.content())
+    return InterestRecord(node, life, sequence, (), groups, merged.content())

@@ -56,6 +56,7 @@ class Entry(Struct):
 
     Until `client_ns` a client has it, and may say that it is done with it. `size` are the bytes that it came with.
     `publisher` is the client that it came from, as `Session.publisher` names it; empty for nodes, and after a restart.
+    `is_unconfirmed`: a leaf took the message without knowing a receiver, and none has been found since.
     """
 
     kept: Kept
@@ -66,6 +67,7 @@ class Entry(Struct):
     taken: set[tuple[PoolId, NodeId]] = field(default_factory=set)
     size: int = 0
     publisher: str = ""
+    is_unconfirmed: bool = False
 
 
 class KeptMessages:

@@ -3,25 +3,13 @@
 Where a few members of a pool want a message it goes to them straight; where many do, by the pool's gossip. Of a queue
 group one member gets it: one of this node if there is any, else one behind another member, which chooses in its turn.
 A message that is to arrive at least once goes another way: `custody.py`.
-
-Subscribers restart, and they move from hub to hub. So such a message is held for a moment if nobody waits for it. If a
-subscriber comes meanwhile, the message is published. If none comes, the message is given up, and its publisher is told.
-The moment ends before the publisher stops waiting: else the publisher would not know, and publish the message again.
+A leaf chooses among its own subscribers only, and sends the message to its hub. The hub routes it on, also to the other
+leaves of the pool.
 """
 
-from bisect import insort
-from collections.abc import Callable, Iterable
-from typing import TypeAlias
+from collections.abc import Iterable
 
-from msgspec import Struct
-
-from mpreg_client.errors import (
-    InvalidInputError,
-    MpregError,
-    NoReceiversError,
-    OverloadedError,
-    PayloadTooLargeError,
-)
+from mpreg_client.errors import InvalidInputError, OverloadedError, PayloadTooLargeError
 from mpreg_client.limits import MESSAGE_BYTES_MAX, UNCLAIMED_S_MAX
 from mpreg_client.names import is_topic
 from mpreg_client.wire.payload import is_payload
@@ -29,23 +17,27 @@ from mpreg_core.contracts.events import Published
 from mpreg_core.contracts.gossip import Item
 from mpreg_core.features.messages.audience import Audience, Share
 from mpreg_core.features.messages.custody import Custody
+from mpreg_core.features.messages.queries import Leases
 from mpreg_core.features.messages.records import (
     MESSAGE,
     TOPIC_CHARACTERS_MAX,
     Deliver,
     MessageRecord,
+    Receivers,
+    ReceiversQuery,
     TookCustody,
     message_item,
     read_message,
 )
+from mpreg_core.features.messages.unclaimed import Held, Taken, Told, Unclaimed
 from mpreg_core.features.notices import is_present
+from mpreg_core.features.tables import Tables
 from mpreg_core.ids import NodeId
-from mpreg_core.limits import UNCLAIMED_MESSAGES_MAX
 from mpreg_core.node.feature import CONTROL, Feature
 from mpreg_core.node.pool_stack import PoolStack
 from mpreg_core.node.state import NodeState
 from mpreg_core.node.topics import UNREADABLE, Topic
-from mpreg_core.units import NEVER_NS, NS_PER_S
+from mpreg_core.units import NS_PER_S
 from mpreg_core.wire.channels import CONTROL_CHANNEL
 
 STRAIGHT_MAX = 3
@@ -58,41 +50,25 @@ WAIT_NS = UNCLAIMED_S_MAX * NS_PER_S
 """How long a message is held for its first receiver, unless its publisher waits for less."""
 
 
-class Taken(Struct, frozen=True):
-    """A message is safe at this node, which keeps it for so many `receivers`: see `Audience.receivers`."""
-
-    id: str
-    receivers: int
-
-
-Told: TypeAlias = Callable[[Taken | MpregError], None]
-
-
-class Held(Struct, frozen=True):
-    """A message that nobody waits for."""
-
-    record: MessageRecord
-    until_ns: int
-    told: Told
-    publisher: str
-
-
 class Messages(Feature):
     """Publishes messages, and hands on those that come."""
 
-    def __init__(self, state: NodeState) -> None:
+    def __init__(self, state: NodeState, tables: Tables) -> None:
         self._state = state
-        self._held: list[Held] = []  # by the time at which they are given up
-        self.audience = Audience(state, on_told=self._on_wishes)
+        self.audience = Audience(state, tables, on_told=self._on_interests)
         self.subscribe, self.unsubscribe = self.audience.subscribe, self.audience.unsubscribe
         self.custody = Custody(state, self.audience)
-        self.timed = (self.custody.due, self)
+        self._unclaimed = Unclaimed(state, self.audience, self._send_safely)
+        self._leases = Leases(state, self.audience.answer)
+        self.timed = (self.custody.due, self._unclaimed, self._leases)
         self.at_end = self.custody.keeping.write
         self.items = {MESSAGE: Topic(self.on_gossip)}
         self.frames = {
             CONTROL: {
                 Deliver: lambda source, _, deliver: self.on_deliver(source, deliver),
                 TookCustody: lambda source, _, took: self.custody.on_taken(source, took),
+                ReceiversQuery: lambda source, _, query: self._leases.on_query(source, query),
+                Receivers: lambda source, _, answer: self._unclaimed.on_answer(source, answer),
             }
         }
 
@@ -127,15 +103,10 @@ class Messages(Feature):
         too many messages wait here, an `OverloadedError`. Raises as `publish` does. `publisher` is the client that
         publishes: it may take only a part of the room.
         """
-        record = self._record(topic, payload, at_least_once=True)
-        is_full = not self.custody.has_room(len(payload), publisher)
-        if self.audience.receivers(topic) or allow_no_receivers or is_full:
-            self._send_safely(record, told, publisher)  # a full node refuses it
-        elif len(self._held) < UNCLAIMED_MESSAGES_MAX:
-            held = Held(record, self._state.now_ns + min(wait_ns, WAIT_NS), told, publisher)
-            insort(self._held, held, key=lambda each: each.until_ns)
-        else:
-            self._give_up(record, told)
+        record, now_ns = self._record(topic, payload, at_least_once=True), self._state.now_ns
+        held = Held(record, now_ns, now_ns + min(wait_ns, WAIT_NS), told, publisher, allow_no_receivers)
+        if not self._refuse_if_full(held):
+            self._unclaimed.add(held)
 
     def _record(self, topic: str, payload: bytes, *, at_least_once: bool) -> MessageRecord:
         if len(topic) > TOPIC_CHARACTERS_MAX or not is_topic(topic):
@@ -146,39 +117,29 @@ class Messages(Feature):
             raise InvalidInputError(f"expected a message of JSON text or of marked bytes, got {payload[:40]!r}")
         return MessageRecord(self._state.new_id(), topic, payload, self._state.id, at_least_once)
 
-    def _send_safely(self, record: MessageRecord, told: Told, publisher: str) -> None:
-        """Send a message of this node that is to arrive at least once."""
-        if not self.custody.has_room(len(record.payload), publisher):
-            why = f"{len(self.custody)} messages wait at this node until others have taken them on"
-            told(OverloadedError(why, where=self._state.id))
+    def _refuse_if_full(self, held: Held) -> bool:
+        if self.custody.has_room(len(held.record.payload), held.publisher):
+            return False
+        why = f"{len(self.custody)} messages wait at this node until others have taken them on"
+        held.told(OverloadedError(why, where=self._state.id))
+        return True
+
+    def _send_safely(self, held: Held, receivers: int | None) -> None:
+        """Send a message of this node that is to arrive at least once. Unknown `receivers` count as one: the hub."""
+        if self._refuse_if_full(held):
             return
-        taken = Taken(record.id, self.audience.receivers(record.topic))
+        record = held.record
+        taken = Taken(record.id, 1 if receivers is None else receivers)
         item = message_item(record, self._state.wall_ms)
         self._is_new_everywhere(item)
         self._tell(None, record, ())
-        self.custody.take(record, item.born_ms, publisher=publisher)
-        self.custody.keeping.when_durable(lambda: told(taken))
+        is_unconfirmed = receivers is None and not held.allow_no_receivers
+        self.custody.take(record, item.born_ms, publisher=held.publisher, is_unconfirmed=is_unconfirmed)
+        self.custody.keeping.when_durable(lambda: held.told(taken))
 
-    def _give_up(self, record: MessageRecord, told: Told) -> None:
-        why = f"no subscriber of {record.topic!r} is known here; the message was not published"
-        told(NoReceiversError(why, where=self._state.id))
-
-    def _on_wishes(self) -> None:
-        """Publish what somebody waits for now."""
-        wanted = [held for held in self._held if self.audience.receivers(held.record.topic)]
-        for held in wanted:
-            self._held.remove(held)
-            self._send_safely(held.record, held.told, held.publisher)
-
-    @property
-    def due_ns(self) -> int:
-        return self._held[0].until_ns if self._held else NEVER_NS
-
-    def on_deadline(self) -> None:
-        """Give up what nobody came for."""
-        while self._held and self._held[0].until_ns <= self._state.now_ns:
-            held = self._held.pop(0)
-            self._give_up(held.record, held.told)
+    def _on_interests(self) -> None:
+        self._unclaimed.on_changed()
+        self._leases.on_changed()
 
     # on the way
 
@@ -203,7 +164,7 @@ class Messages(Feature):
         if record.at_least_once:
             self._take_on(source, stack, record, item, deliver)
         elif stack.items.mark_seen(item.stamp):
-            self._forward(record, item, stack, deliver.served)
+            self._forward(record, item, stack, deliver.served, leaf=source if deliver.relay else "")
 
     def _take_on(self, source: NodeId, stack: PoolStack, record: MessageRecord, item: Item, deliver: Deliver) -> None:
         """A message that is to arrive at least once came; a full node lets the source send it again later."""
@@ -213,7 +174,7 @@ class Messages(Feature):
             if not self.custody.take_for_group(record, source, deliver):
                 return
         elif self._is_new_everywhere(item):
-            self.custody.take(record, deliver.born_ms, deliver.pool, deliver.served)
+            self.custody.take_from(record, source, deliver)
             self._tell(stack, record, ())
         self.custody.acknowledge(source, TookCustody(stack.pool, record.id, deliver.group))
 
@@ -221,14 +182,22 @@ class Messages(Feature):
         news = [stack.items.mark_seen(item.stamp) for stack in self._state.lowest_first()]
         return all(news)
 
-    def _forward(self, record: MessageRecord, item: Item, came: PoolStack | None, served: tuple[str, ...] = ()) -> None:
-        others = [stack for stack in self._state.lowest_first() if stack.items.is_news(item)]  # `came` has seen it
-        is_new = came is None or len(others) == len(self._state.stacks) - 1
+    def _forward(
+        self, record: MessageRecord, item: Item, came: PoolStack | None, served: tuple[str, ...] = (), leaf: NodeId = ""
+    ) -> None:
+        """`leaf` sent it by its default route: then it also goes back into the pool that it `came` from."""
+        if came is not None and record.origin == self._state.id and self.audience.propagation.is_leaf:
+            return  # the hub gave it to the pool's gossip
+        stacks = self._state.lowest_first()
+        others = stacks if came is None else [each for each in stacks if each is not came and each.items.is_news(item)]
+        is_new = came is None or len(others) == len(stacks) - 1
+        if came is not None and leaf:
+            others = [came, *others]
         if not is_new and not others:
             return
-        share = self.audience.share(record.topic, others, served)
+        share = self.audience.share(record.topic, others, served, but=leaf)
         for stack in others:
-            self._into(stack, record.topic, item, share, served)
+            self._into(stack, record.topic, item, share, served, leaf)
         if is_new:
             self._tell(came, record, share.here.values())
 
@@ -236,17 +205,22 @@ class Messages(Feature):
         event = Published(record.id, record.topic, record.payload, record.origin, tuple(sorted(chosen)))
         self._state.emit(came, event)
 
-    def _into(self, stack: PoolStack, topic: str, item: Item, share: Share, served: tuple[str, ...]) -> None:
+    def _into(
+        self, stack: PoolStack, topic: str, item: Item, share: Share, served: tuple[str, ...], leaf: NodeId
+    ) -> None:
         plain = self.audience.wanting(stack, topic, is_present)
         groups = set(served).union(share.here, *share.elsewhere.values())
-        is_fresh = self._state.now_ns - stack.entered_ns < FRESH_NS
-        if not groups and (is_fresh or len(plain) > STRAIGHT_MAX):
-            stack.publish(item)
-            return
-        stack.items.mark_seen(item.stamp)
-        for node in sorted({*plain, *share.elsewhere} - {self._state.id}):
+        gateway = self.audience.propagation.gateway
+        relay = gateway.id if gateway is not None and gateway.status != "failed" else None
+        if relay is None:  # a leaf leaves it unmarked: it must pass the message on if its hub gossips it
+            is_fresh = self._state.now_ns - stack.entered_ns < FRESH_NS
+            if not groups and (is_fresh or len(plain) > STRAIGHT_MAX):
+                stack.publish(item)
+                return
+            stack.items.mark_seen(item.stamp)
+        for node in sorted({*plain, *share.elsewhere} - {self._state.id, leaf}):
             member = stack.table.member(node)
             if member is not None:
                 given = tuple(sorted(groups - share.elsewhere.get(node, set())))
-                deliver = Deliver(stack.pool, item.key, item.payload, item.born_ms, given)
+                deliver = Deliver(stack.pool, item.key, item.payload, item.born_ms, given, "", node == relay)
                 self._state.send((member.address,), CONTROL_CHANNEL, "gossip", deliver)

@@ -8,6 +8,7 @@ from typing import Annotated
 from msgspec import Meta, Struct, msgpack
 
 from mpreg_client.names import Name
+from mpreg_client.wire.numbers import Natural
 from mpreg_client.wire.payload import is_payload
 from mpreg_core.contracts.gossip import BULK, Item
 from mpreg_core.features.notices import Notice
@@ -15,7 +16,9 @@ from mpreg_core.limits import INTEREST_GROUPS_MAX, INTEREST_PATTERNS_MAX
 from mpreg_core.node.items import make_item
 
 MESSAGE, INTEREST = "e", "i"
-"""The gossip topics of messages and of wishes."""
+"""The gossip topics of messages and of interest records."""
+
+INTEREST_TABLE = "interests"
 
 TOPIC_CHARACTERS_MAX = 255
 
@@ -51,6 +54,9 @@ class Deliver(Struct, frozen=True, array_like=True, tag=6):
 
     `served` are the queue groups that have it, or will have it by another way. A message that is to arrive at least
     once comes for the plain subscribers, or for one `group`.
+
+    `relay`: a leaf sends it by its default route, so the hub also routes it within the pool. `unconfirmed`: the leaf
+    took it from its publisher without knowing a receiver.
     """
 
     pool: Name
@@ -59,6 +65,8 @@ class Deliver(Struct, frozen=True, array_like=True, tag=6):
     born_ms: int
     served: tuple[Name, ...] = ()
     group: Name = ""
+    relay: bool = False
+    unconfirmed: bool = False
 
 
 class TookCustody(Struct, frozen=True, array_like=True, tag=7):
@@ -70,6 +78,21 @@ class TookCustody(Struct, frozen=True, array_like=True, tag=7):
     pool: Name
     id: Name
     group: Name = ""
+
+
+class ReceiversQuery(Struct, frozen=True, array_like=True, tag=16):
+    """Straight: a leaf asks its hub who subscribes to a topic."""
+
+    topic: Name
+
+
+class Receivers(Struct, frozen=True, array_like=True, tag=17):
+    """Straight: the answer. So many other `nodes` have plain subscribers. The hub updates it for `lease_ms`."""
+
+    topic: Name
+    nodes: Natural
+    groups: tuple[Queue, ...]
+    lease_ms: Natural = 0
 
 
 _messages = msgpack.Decoder(MessageRecord)

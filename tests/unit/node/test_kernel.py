@@ -6,6 +6,7 @@ from mpreg_core.features.hierarchy import Hierarchy
 from mpreg_core.features.messages.messages import Messages
 from mpreg_core.features.registry.clusters import Clusters
 from mpreg_core.features.registry.registry import NodeRegistry
+from mpreg_core.features.tables import Tables
 from mpreg_core.node.feature import Feature
 from mpreg_core.node.kernel import Kernel
 from mpreg_core.node.state import NodeState
@@ -44,12 +45,13 @@ def test_nodes_find_each_other_decide_and_notice_a_loss_without_other_features(f
     assert fed.world.nodes["c-us-1-1"].core.state.parent == "l-us-2"
 
 
-def test_messages_need_no_other_feature(federation):
+def test_messages_need_no_other_feature_but_tables(federation):
     def make(settings, parts_of):
         core = Kernel(NodeState(settings, parts_of))
-        core.messages = Messages(core.state)
-        core.add(core.messages.audience)
-        core.add(core.messages)
+        tables = Tables(core.state)
+        core.messages = Messages(core.state, tables)
+        for feature in (core.messages.audience.propagation, core.messages, tables):
+            core.add(feature)
         return core
 
     fed = grown(federation, make)

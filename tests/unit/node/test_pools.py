@@ -159,7 +159,7 @@ def test_what_members_said_of_themselves_goes_with_them(fed, monkeypatch):
     stack.refused["c-us-1-1", "gossip"] = stack.refused["another", "gossip"] = "why"
     fed.world.crash("c-us-1-1")
     fed.world.run(10)
-    core.messages.audience.wants(stack)["c-us-1-1"] = Wants(InterestRecord("c-us-1-1", 1, 1))
+    stack.told["i"]["c-us-1-1"] = Wants(InterestRecord("c-us-1-1", 1, 1))
 
     def kept():
         held = (*stack.told.values(), stack.table._entries)

@@ -93,7 +93,7 @@ def test_it_arrives_once_where_nothing_is_wrong_and_nobody_keeps_it(fed):
     fed.world.run(1)
     assert safe
     assert came(fed, "c-eu-1-1") == ["orders.1"]
-    assert {node for node, count in kept(fed).items() if count} == {"c-us-1-1"}, "the first node, for a moment"
+    assert {node for node, count in kept(fed).items() if count} == {"c-us-1-1", "l-us-1"}, "for a moment"
     fed.world.run(2)
     assert nothing_kept(fed)
 

@@ -1,7 +1,5 @@
 """What a node tells of its subscribers' wishes: never too little, and exact while they are few."""
 
-from collections import Counter
-
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
@@ -9,8 +7,11 @@ from hypothesis import strategies as st
 from mpreg_client.errors import InvalidInputError, OverloadedError
 from mpreg_client.names import matches
 from mpreg_core.features.messages import interests
-from mpreg_core.features.messages.interests import Local, Wants, record_of
-from mpreg_core.features.messages.records import TOPIC_CHARACTERS_MAX
+from mpreg_core.features.messages import subscribers as local_subscribers
+from mpreg_core.features.messages.interests import FILTER_BYTES, Wants, check_row, key_of, record_of
+from mpreg_core.features.messages.records import TOPIC_CHARACTERS_MAX, InterestRecord
+from mpreg_core.features.messages.routes import Routes
+from mpreg_core.features.messages.subscribers import Subscribers
 from mpreg_core.limits import INTEREST_GROUPS_MAX
 
 words = st.sampled_from(["a", "b", "*"])
@@ -22,7 +23,7 @@ TOPICS = ["a", "b", "a.a", "a.b", "b.a", "a.b.a", "b.b.b", "c.a", "a.c.b.b"]
 
 
 def subscribed(wishes):
-    local = Local()
+    local = Subscribers()
     return local, {local.add(pattern, queue): (pattern, queue) for pattern, queue in wishes}
 
 
@@ -32,17 +33,55 @@ def subscribed(wishes):
 def test_whoever_hears_a_record_knows_who_wants_a_topic(named, here, beyond):
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(interests, "INTEREST_PATTERNS_MAX", named)
-        heard = record_of("far", 1, 1, subscribed(beyond)[0], ())
-        wants = Wants(record_of("n", 1, 1, subscribed(here)[0], [heard]))
+        heard = record_of("far", 1, 1, beyond, b"")
+        told = [*here, *heard.groups, *((pattern, "") for pattern in heard.patterns)]
+        rows = Wants(record_of("n", 1, 1, told, heard.bits)).rows
+    routes = Routes()
+    routes.apply("n", rows, rows)
     for topic in TOPICS:
         wanted = {queue for pattern, queue in here + beyond if matches(pattern, topic)}
-        assert wants.groups(topic) == wanted - {""}
+        assert {queue for queue, _ in routes.groups(topic)} == wanted - {""}
         if named:
-            assert wants.topic(topic) == ("" in wanted)
+            assert bool(routes.wanting(topic, "")) == ("" in wanted)
         else:
-            assert wants.topic(topic) or "" not in wanted, "a filter may say yes too often, but never no"
+            assert routes.wanting(topic, "") or "" not in wanted, "a filter may say yes too often, but never no"
     if not any(pattern.startswith(("*", "#")) for pattern, _ in here + beyond):
-        assert not wants.topic("nobody.wants")
+        assert not routes.wanting("nobody.wants", "")
+
+
+@settings(max_examples=50)
+@given(changes=st.lists(st.tuples(st.sampled_from("mn"), patterns, st.sampled_from(["", "q", "r s"])), max_size=30))
+def test_routes_follow_rows_that_come_and_go(changes):
+    """Each change adds a row, or removes it if it is there. At the end all are removed."""
+    routes, held = Routes(), set()
+
+    def toggle(node, pattern, queue):
+        held.symmetric_difference_update({(node, pattern, queue)})
+        routes.apply(node, [key_of(pattern, queue)], {key_of(p, q): b"" for n, p, q in held if n == node})
+        for topic in TOPICS:
+            wanted = {(q, n) for n, p, q in held if matches(p, topic)}
+            assert set(routes.groups(topic)) == {each for each in wanted if each[0]}
+            assert routes.wanting(topic, queue) == {n for q, n in wanted if q == queue}
+
+    for change in (*changes, *changes[::-1]):
+        toggle(*change)
+    assert len(routes._trie) == 0
+
+
+@pytest.mark.parametrize(
+    ("key", "row"),
+    [("a..b", b""), ("a ", b""), (" q", b""), ("a", b"x"), ("a " + "q" * 256, b""), ("", bytes(FILTER_BYTES + 1))],
+)
+def test_a_row_that_no_node_writes_is_refused(key, row):
+    with pytest.raises(ValueError, match="expected"):
+        check_row(key, row)
+
+
+def test_what_is_no_pattern_in_a_record_does_not_get_into_tables():
+    assert Wants(InterestRecord("n", 1, 1, ("a", "", "a b"), (("a..b", "q"), ("b", "q")))).rows == {
+        "a": b"",
+        "b q": b"",
+    }
 
 
 @settings(max_examples=30)
@@ -55,10 +94,10 @@ def test_subscribers_that_go_leave_nothing_behind(wishes, leaving):
         for topic in TOPICS:
             assert local.queues(topic) == {queue for p, queue in members.values() if matches(p, topic)} - {""}
         assert len(local) == len(members)
-        assert local.wishes == Counter(members.values())
+        assert sorted(local.interests()) == sorted(set(members.values()))
         local.remove(token)
         del members[token]
-    assert (len(local), local.wishes, local._in_turn) == (0, {}, {})
+    assert (len(local), len(local._by_pattern)) == (0, 0)
 
 
 def test_the_members_of_a_group_take_turns_and_only_with_topics_that_they_want():
@@ -71,7 +110,7 @@ def test_the_members_of_a_group_take_turns_and_only_with_topics_that_they_want()
 
 def test_a_record_names_so_many_groups_and_no_more():
     local, _ = subscribed([("a", f"q{number:03}") for number in range(INTEREST_GROUPS_MAX + 1)])
-    assert len(record_of("n", 1, 1, local, ()).groups) == INTEREST_GROUPS_MAX
+    assert len(record_of("n", 1, 1, local.interests(), b"").groups) == INTEREST_GROUPS_MAX
 
 
 @pytest.mark.parametrize(
@@ -85,7 +124,7 @@ def test_a_record_names_so_many_groups_and_no_more():
     ],
 )
 def test_a_pattern_and_a_queue_are_checked(pattern, queue, error):
-    local = Local()
+    local = Subscribers()
     if error is None:
         assert local.add(pattern, queue)
         return
@@ -95,7 +134,7 @@ def test_a_pattern_and_a_queue_are_checked(pattern, queue, error):
 
 
 def test_a_node_holds_so_many_subscriptions_and_no_more(monkeypatch):
-    monkeypatch.setattr(interests, "SUBSCRIPTIONS_MAX", 2)
+    monkeypatch.setattr(local_subscribers, "SUBSCRIPTIONS_MAX", 2)
     local, _ = subscribed([("a", ""), ("a", "q")])
     with pytest.raises(OverloadedError):
         local.add("a", "")

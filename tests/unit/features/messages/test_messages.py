@@ -7,9 +7,8 @@ import pytest
 
 from mpreg_client.names import matches
 from mpreg_core.contracts.events import Published
-from mpreg_core.features.messages.interests import Filter, Local, record_of
+from mpreg_core.features.messages.interests import Filter, record_of
 from mpreg_core.features.messages.messages import FRESH_NS, STRAIGHT_MAX
-from mpreg_core.features.messages.records import InterestRecord
 from mpreg_core.limits import INTEREST_PATTERNS_MAX
 from mpreg_core.units import NS_PER_S
 
@@ -58,12 +57,12 @@ def test_a_message_reaches_a_subscriber_with_more_patterns_than_a_record_names(f
     assert [event.topic for event in came(fed, "c-eu-1-1")] == ["orders.7"]
 
 
-def test_what_nobody_wants_goes_nowhere(fed):
+def test_what_nobody_wants_goes_no_further_than_the_hub_of_its_leaf(fed):
     subscribe(fed, "c-eu-1-1", "orders.#")
     fed.world.run(0.5)
     before = {node: fed.world.nodes[node].frames_sent for node in fed.ids}
     publish(fed, "c-us-1-1", "users.ann.login")
-    assert {node for node in fed.ids if came(fed, node)} == {"c-us-1-1"}
+    assert {node for node in fed.ids if came(fed, node)} == {"c-us-1-1", "l-us-1"}
     assert fed.world.nodes["c-us-1-1"].frames_sent - before["c-us-1-1"] < 40
 
 
@@ -73,7 +72,7 @@ def test_whoever_wants_no_more_gets_no_more(fed):
     fed.world.command("c-eu-1-1", lambda core: core.messages.unsubscribe(token))
     fed.world.run(0.5)
     publish(fed, "c-us-1-1", "orders.eu")
-    assert {node for node in fed.ids if came(fed, node)} == {"c-us-1-1"}
+    assert {node for node in fed.ids if came(fed, node)} == {"c-us-1-1", "l-us-1"}
 
 
 def test_wishes_do_not_live_on_between_two_hubs_of_a_region(federation):
@@ -91,7 +90,7 @@ def test_wishes_do_not_live_on_between_two_hubs_of_a_region(federation):
     for node in fed.ids:
         core = fed.world.nodes[node].core
         for stack in core.state.stacks.values():
-            assert all(not wants.topic("a.b") for wants in core.messages.audience.wants(stack).values()), node
+            assert not core.messages.audience.propagation.pools[stack.pool].routes.wanting("a.b", ""), node
 
 
 def test_messages_of_a_publisher_come_in_their_order(fed):
@@ -170,27 +169,23 @@ def test_two_groups_and_a_plain_subscriber_get_a_message_each(fed):
     assert [event.chosen for event in came(fed, "c-eu-1-2")] == [()]
 
 
-def test_a_group_is_wanted_until_its_last_member_is_gone():
-    local = Local()
-    first, second, plain = local.add("jobs.*", "w"), local.add("jobs.*", "w"), local.add("jobs.*", "")
-    local.remove(first)
-    assert record_of("n", 1, 1, local, ()).groups == (("jobs.*", "w"),)
-    local.remove(second)
-    assert record_of("n", 1, 1, local, ()) == InterestRecord("n", 1, 1, ("jobs.*",))
-    local.remove(plain)
-    assert record_of("n", 1, 1, local, ()) == InterestRecord("n", 1, 1)
-    assert (len(local), local.choose("w", "jobs.mail")) == (0, None)
+def test_a_group_is_wanted_until_its_last_member_is_gone(fed):
+    tokens = [subscribe(fed, node, "jobs.*", "w") for node in ("c-eu-1-1", "c-eu-1-1", "c-eu-2-1")]
+    for node, token in zip(("c-eu-1-1", "c-eu-1-1", "c-eu-2-1"), tokens, strict=True):
+        fed.world.run(0.5)
+        assert fed.world.nodes["l-us-1"].core.messages.audience.groups("jobs.1") == {"w"}
+        fed.world.command(node, lambda core, token=token: core.messages.unsubscribe(token))
+    fed.world.run(0.5)
+    assert fed.world.nodes["l-us-1"].core.messages.audience.groups("jobs.1") == set()
 
 
 def test_a_filter_stands_for_many_patterns_and_lets_few_others_pass():
     rng = Random(1)
-    local = Local()
-    for number in range(5_000):
-        local.add(f"orders.{rng.randrange(10**6)}.{number % 7}" + rng.choice(("", ".*", ".#")), "")
-    record = record_of("n", 1, 1, local, ())
+    patterns = [f"orders.{rng.randrange(10**6)}.{n % 7}" + rng.choice(("", ".*", ".#")) for n in range(5_000)]
+    record = record_of("n", 1, 1, [(pattern, "") for pattern in patterns], b"")
     assert record.patterns == ()
     filter_ = Filter(record.bits)
-    for pattern, _ in list(local.wishes)[:500]:
+    for pattern in patterns[:500]:
         topic = pattern.replace("*", "x").replace("#", "y.z")
         assert matches(pattern, topic)
         assert filter_.may_want(topic)
@@ -199,13 +194,11 @@ def test_a_filter_stands_for_many_patterns_and_lets_few_others_pass():
 
 
 def test_few_patterns_are_named_and_filters_of_others_are_merged():
-    local = Local()
-    for number in range(INTEREST_PATTERNS_MAX):
-        local.add(f"p{number}", "")
-    assert len(record_of("n", 1, 1, local, ()).patterns) == INTEREST_PATTERNS_MAX
+    interests = [(f"p{number}", "") for number in range(INTEREST_PATTERNS_MAX)]
+    assert len(record_of("n", 1, 1, interests, b"").patterns) == INTEREST_PATTERNS_MAX
     beyond = Filter()
     beyond.want("far.#")
-    merged = record_of("n", 1, 1, local, [InterestRecord("m", 1, 1, bits=beyond.content())])
+    merged = record_of("n", 1, 1, interests, beyond.content())
     assert Filter(merged.bits).may_want("far.away")
     assert Filter(merged.bits).may_want("p3")
     assert not Filter(merged.bits).may_want("near")

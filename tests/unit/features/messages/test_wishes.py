@@ -1,4 +1,7 @@
-"""What members say of their subscribers, and messages that come straight: the newest word counts, and each one once."""
+"""What members say of their subscribers, and messages that come straight: the newest word counts, and each one once.
+
+All members here count as nodes without tables, so they tell each other by records.
+"""
 
 from functools import partial
 
@@ -11,9 +14,10 @@ from mpreg_client.limits import MESSAGE_BYTES_MAX
 from mpreg_client.wire.codec import MessageDecoder, decode_frame
 from mpreg_client.wire.frames import Delivery, Publish, Subscribe
 from mpreg_core.contracts.events import Occurrence, PoolLeft, Published
-from mpreg_core.features.messages import messages
-from mpreg_core.features.messages.audience import TELL_NS, TOPICS_REMEMBERED_MAX
+from mpreg_core.features.messages import messages, propagation
+from mpreg_core.features.messages.audience import TOPICS_REMEMBERED_MAX
 from mpreg_core.features.messages.messages import FRESH_NS
+from mpreg_core.features.messages.propagation import TELL_NS
 from mpreg_core.features.messages.records import (
     INTEREST,
     Deliver,
@@ -33,10 +37,15 @@ LIFE = 1_700_050_000_000
 """Of a member that started hours later than any of the world, though not a day."""
 
 
+@pytest.fixture(autouse=True)
+def _without_tables(monkeypatch):
+    monkeypatch.setattr(propagation, "has_tables", lambda member: False)
+
+
 def says(desk, node, life, sequence, *patterns):
     core = desk.core
     core.step(desk.now_ns)
-    core.messages.audience.items[INTEREST].take(
+    core.messages.audience.propagation.items[INTEREST].take(
         core.state.stacks[POOL], notice_item(INTEREST, InterestRecord(node, LIFE + life, sequence, patterns), 0)
     )
     core.finish()
@@ -62,7 +71,7 @@ def test_of_a_members_records_the_newest_of_its_latest_life_counts(desk):
     assert decode_interests(held.payload).patterns == ("three",), "newcomers get it from here"
     item = replace(notice_item(INTEREST, InterestRecord("a", 9, 9, ("x",)), 0), key="i/b")
     with pytest.raises(ValueError, match="under another key"):
-        desk.core.messages.audience.items[INTEREST].take(desk.core.state.stacks[POOL], item)
+        desk.core.messages.audience.propagation.items[INTEREST].take(desk.core.state.stacks[POOL], item)
 
 
 @pytest.mark.parametrize(
@@ -78,7 +87,7 @@ def test_subscribers_behind_a_failed_hub_are_waited_for_and_those_of_a_failed_cl
         stack = core.state.stacks[pool]
         core.step(desk.now_ns)
         record = InterestRecord(node, LIFE, 1, ("t",), (("t", f"group of {node}"),))
-        core.messages.audience.items[INTEREST].take(stack, notice_item(INTEREST, record, 0))
+        core.messages.audience.propagation.items[INTEREST].take(stack, notice_item(INTEREST, record, 0))
         stack.take(replace(stack.table.member(node), status=status), "test", spread=False, is_proven=True)
         core.finish()
     assert core.messages.audience.receivers("t") == plain + group
@@ -88,7 +97,7 @@ def test_subscribers_behind_a_failed_hub_are_waited_for_and_those_of_a_failed_cl
 def test_a_hub_that_failed_long_ago_is_waited_for_no_longer(desk):
     core, upper = desk.core, desk.core.state.stacks["regional:us"]
     core.step(desk.now_ns)
-    core.messages.audience.items[INTEREST].take(
+    core.messages.audience.propagation.items[INTEREST].take(
         upper, notice_item(INTEREST, InterestRecord("r-us", LIFE, 1, ("t",)), 0)
     )
     upper.take(replace(upper.table.member("r-us"), status="failed"), "test", spread=False, is_proven=True)
@@ -128,7 +137,9 @@ def test_each_queue_group_is_left_to_one_node_and_every_other_node_hears_that_it
     ):
         core.step(desk.now_ns)
         record = InterestRecord(node, LIFE, 1, patterns, (("t", queue),))
-        core.messages.audience.items[INTEREST].take(core.state.stacks[pool], notice_item(INTEREST, record, 0))
+        core.messages.audience.propagation.items[INTEREST].take(
+            core.state.stacks[pool], notice_item(INTEREST, record, 0)
+        )
         core.state.stacks[pool].entered_ns = desk.now_ns  # gossip would give it to every member
 
     def publish():
@@ -178,7 +189,7 @@ def test_who_wants_a_topic_is_remembered_and_of_a_bounded_number_of_topics(hub):
         sent = hub.hears(ME, Publish(2, "t", b"1"), Publish(3, "t", b"1", at_least_once=True))
         assert sum(isinstance(message, Delivery) for _, message in sent) == 2
     audience = hub.core.messages.audience
-    for answer in (audience.wanting, audience.receivers, hub.core.clients.subscriptions._receivers):
+    for answer in (audience.wanting, audience._known, hub.core.clients.subscriptions._receivers):
         asked = answer.cache_info()
         assert (asked.maxsize, asked.hits > 0, asked.currsize > 0) == (TOPICS_REMEMBERED_MAX, True, True)
 
@@ -212,8 +223,8 @@ def told(desk):
 def tells(desk, told):
     """What is told when it is due."""
     told.clear()
-    desk.core.step(desk.core.messages.audience.due_ns)
-    desk.core.messages.audience.on_deadline()
+    desk.core.step(desk.core.messages.audience.propagation.due_ns)
+    desk.core.messages.audience.propagation.on_deadline()
     desk.core.finish()
     return told
 
@@ -223,13 +234,13 @@ def test_subscriptions_that_follow_each_other_do_not_put_off_that_the_pools_hear
     for number in range(3):
         core.step(begun_ns + number)
         token = core.messages.subscribe(f"t{number}")
-    assert core.messages.audience.due_ns == begun_ns + TELL_NS
+    assert core.messages.audience.propagation.due_ns == begun_ns + TELL_NS
     patterns = ("t0", "t1", "t2")
     assert tells(desk, told) == [(POOL, patterns), ("regional:us", patterns)]
     core.messages.unsubscribe(token)
     core.messages.subscribe("t2")
     assert tells(desk, told) == [], "nothing changed"
-    assert core.messages.audience.due_ns == NEVER_NS
+    assert core.messages.audience.propagation.due_ns == NEVER_NS
 
 
 def test_what_is_wanted_in_one_pool_is_told_in_the_other_until_the_member_is_gone(desk, told):
@@ -244,7 +255,7 @@ def test_what_is_wanted_in_one_pool_is_told_in_the_other_until_the_member_is_gon
 
 def test_a_hub_that_leaves_the_pool_above_takes_back_what_was_wanted_there(desk, told):
     core, upper = desk.core, desk.core.state.stacks["regional:us"]
-    core.messages.audience.items[INTEREST].take(
+    core.messages.audience.propagation.items[INTEREST].take(
         upper, notice_item(INTEREST, InterestRecord("r-us", LIFE, 1, ("above",)), 0)
     )
     assert tells(desk, told) == [(POOL, ("above",))]
@@ -263,7 +274,7 @@ def test_a_node_corrects_whoever_says_that_nothing_is_wanted_there(federation):
     fed.world.command("c-us-1-1", lambda core: core.messages.subscribe("t"))
     false = notice_item(INTEREST, InterestRecord("c-us-1-1", node.state.settings.started_ms, 1_000), 0)
     fed.world.run(1)
-    hub.messages.audience.items[INTEREST].take(hub.state.own_pool(), false)
+    hub.messages.audience.propagation.items[INTEREST].take(hub.state.own_pool(), false)
     assert hub.messages.audience.receivers("t") == 0
     fed.world.command("l-us-1", lambda core: core.state.own_pool().publish(false))
     fed.world.run(3)

@@ -1,0 +1,310 @@
+"""Every queue group gets its messages, however many there are: from hubs, from leaves, and beside older nodes."""
+
+from collections import Counter
+
+import pytest
+from msgspec import structs
+
+from mpreg_client.errors import NoReceiversError, OverloadedError
+from mpreg_core.contracts.events import Published
+from mpreg_core.features import tables
+from mpreg_core.features.core import NodeCore
+from mpreg_core.features.messages import propagation, queries, unclaimed
+from mpreg_core.features.messages.unclaimed import Taken
+from mpreg_core.limits import INTEREST_GROUPS_MAX, INTEREST_PATTERNS_MAX
+from mpreg_core.node.without_pools import CORE_PROTOCOL
+from mpreg_core.wire.channels import CONTROL_CHANNEL, TABLE_CHANNEL
+
+MANY = INTEREST_GROUPS_MAX + 44
+HUB, A, B, C = "l-us-1", "c-us-1-1", "c-us-1-2", "c-us-1-3"
+
+
+def settled(fed, **shape):
+    fed.grow(**shape)
+    assert fed.world.run_until(fed.complete, 20) < 20
+    fed.world.run(6)
+    return fed
+
+
+@pytest.fixture
+def fed(fleet):
+    return settled(fleet(), hubs=1, clusters=3)
+
+
+@pytest.fixture
+def pool(fleet):
+    """One local hub: its leaves find no other."""
+    return settled(fleet(), regions=("us",), hubs=1, clusters=3)
+
+
+def subscribe(fed, node, *interests):
+    tokens = []
+    fed.world.command(node, lambda core: tokens.extend(core.messages.subscribe(*each) for each in interests))
+    return tokens
+
+
+def groups(count, prefix="jobs"):
+    return [(f"{prefix}.{number}" + ".#" * (number % 2), f"q{number}") for number in range(count)]
+
+
+def topics(count, prefix="jobs"):
+    return [f"{prefix}.{number}" for number in range(count)]
+
+
+def publish(fed, node, *names, safely=False, **more):
+    """Gives a list that is filled with what the publisher is told."""
+    told = []
+
+    def act(core):
+        for name in names:
+            if safely:
+                core.messages.publish_to_receivers(name, b"2", told.append, **more)
+            else:
+                core.messages.publish(name, b"1")
+
+    fed.world.command(node, act)
+    return told
+
+
+def came(fed, *nodes, chosen=True):
+    """How often each topic came for queue groups, or for plain subscribers."""
+    events = [each.event for node in nodes for each in fed.world.nodes[node].events if type(each.event) is Published]
+    return Counter(e.topic for e in events for _ in range(len(e.chosen) if chosen else e.plain))
+
+
+def sent(fed, channel, act, seconds=2):
+    """The bytes on a channel because of `act`, by sender and receiver."""
+    counted, transmit = Counter(), fed.world._transmit
+
+    def counting(node, action):
+        if action.frame[2] == channel:
+            counted.update({(node.id, to.host): len(action.frame) for to in action.to})
+        transmit(node, action)
+
+    fed.world._transmit = counting
+    act()
+    fed.world.run(seconds)
+    fed.world._transmit = transmit
+    return counted
+
+
+def audience(fed, node):
+    return fed.world.nodes[node].core.messages.audience
+
+
+def rows(fed, node):
+    return sum(len(each) for pool in audience(fed, node).propagation.pools.values() for each in pool.sources.values())
+
+
+def records(fed):
+    """The nodes of which somebody holds a record that is not empty."""
+    stacks = [stack for node in fed.world.nodes.values() if node.alive for stack in node.core.state.stacks.values()]
+    return {node for stack in stacks for node, wants in stack.told["i"].items() if wants.rows}
+
+
+def expired(fed, node):
+    return fed.world.nodes[node].core.state.counters.get(("mpreg_messages_expired_total", ()), 0)
+
+
+@pytest.mark.parametrize("safely", [False, True], ids=["plain", "at least once"])
+@pytest.mark.parametrize("publisher", ["l-eu-2", A])
+def test_each_of_many_groups_gets_its_message_once(fleet, publisher, safely):
+    fed = settled(fleet(), hubs=2, clusters=2)
+    for number, node in enumerate(fed.ids):
+        subscribe(fed, node, *groups(2 * MANY)[number :: len(fed.ids)])
+    fed.world.run(2)
+    told = publish(fed, publisher, *topics(2 * MANY), safely=safely)
+    fed.world.run(4)
+    assert came(fed, *fed.ids) == Counter(topics(2 * MANY))
+    assert [each.receivers for each in told] == [1] * (2 * MANY * safely)
+    assert records(fed) == set()
+    assert (rows(fed, HUB), rows(fed, A)) == (2 * MANY - len(audience(fed, HUB).local), 0)
+
+
+@pytest.mark.parametrize("at", [HUB, A])
+def test_a_subscription_costs_the_same_however_many_there_are(fed, at):
+    costs = []
+    for name, count in (("one", 10), ("two", 2_000)):
+        subscribe(fed, at, *groups(count, name))
+        fed.world.run(2)
+        costs.append(sent(fed, TABLE_CHANNEL, lambda name=name: subscribe(fed, at, (f"new.{name}", "workers"))))
+        assert audience(fed, "l-eu-1").groups(f"new.{name}") == {"workers"}
+    assert costs[0] == costs[1]
+    assert max(sum(size for link, size in costs[1].items() if node in link) for node in fed.ids) <= 500
+    assert {link for link in costs[1] if link[0].startswith("c-")} <= {(A, HUB)}
+
+
+def test_a_change_touches_no_other_row(fed, monkeypatch):
+    subscribe(fed, A, *groups(MANY))
+    fed.world.run(2)
+    put, keys = tables.Table.put, set()
+    monkeypatch.setattr(tables.Table, "put", lambda table, tier, key, row: keys.add(key) or put(table, tier, key, row))
+    subscribe(fed, A, ("new", "workers"))
+    fed.world.run(0.5)
+    assert {key for key in keys if key.startswith(("jobs", "new"))} == {"new workers"}
+
+
+@pytest.mark.parametrize("safely", [False, True], ids=["plain", "at least once"])
+def test_leaves_of_one_pool_share_a_group_through_their_hub(fed, safely):
+    for node in (B, C):
+        subscribe(fed, node, ("jobs.*", "workers"), ("jobs.*", ""))
+    subscribe(fed, A, ("jobs.*", ""))
+    fed.world.run(1)
+    links = sent(fed, CONTROL_CHANNEL, lambda: publish(fed, A, *topics(40), safely=safely), 4)
+    assert all(HUB in link for link in links)
+    assert came(fed, B, C) == Counter(topics(40))
+    assert came(fed, B) and came(fed, C)  # noqa: PT018
+    assert [came(fed, node, chosen=False) for node in (A, B, C)] == [Counter(topics(40))] * 3
+
+
+def test_a_leaf_counts_receivers_as_if_it_knew_them_all(fed):
+    subscribe(fed, A, ("t", ""), ("#", ""), ("t", "both"))
+    subscribe(fed, B, ("t", ""), ("t", "both"))
+    subscribe(fed, HUB, ("t", ""))
+    subscribe(fed, "c-eu-1-1", ("t", ""), ("t", "far"))
+    fed.world.run(1)
+    told = publish(fed, A, "t", safely=True)
+    fed.world.run(0.5)
+    assert [each.receivers for each in told] == [2 + 1 + 1 + 2], "here, B, the hub with all beyond it, the groups"
+
+
+@pytest.mark.parametrize("leases", [0, 10])
+def test_a_leaf_hears_at_once_that_the_first_subscriber_came_and_that_the_last_one_went(fed, monkeypatch, leases):
+    monkeypatch.setattr(queries, "RECEIVER_LEASES_MAX", leases)
+    told = publish(fed, A, "t", safely=True)
+    fed.world.run(1)
+    (token,) = subscribe(fed, "c-eu-1-1", ("t", "workers"))
+    assert fed.world.run_until(lambda: came(fed, "c-eu-1-1"), 1) < 0.9
+    fed.world.command("c-eu-1-1", lambda core: core.messages.unsubscribe(token))
+    fed.world.run(0.3)
+    refused = publish(fed, A, "t", safely=True)
+    fed.world.run(3)
+    assert [type(each) for each in told + refused] == [Taken, NoReceiversError]
+    assert came(fed, HUB, chosen=False) == {"t": 1}
+
+
+def test_a_leaf_asks_once_for_many_messages_and_again_if_its_query_is_lost(fed, monkeypatch):
+    subscribe(fed, B, ("t", ""))
+    fed.world.run(1)
+    asked, answer = [], queries.Leases.on_query
+    monkeypatch.setattr(queries.Leases, "on_query", lambda *all_: answer(*all_) if asked.append(1) or asked[1:] else 0)
+    told = []
+    for _ in range(10):
+        fed.world.command(A, lambda core: core.messages.publish_to_receivers("t", b"1", told.append))
+        fed.world.run(0.1)
+    assert (len(asked), len(told), came(fed, B, chosen=False)) == (2, 10, {"t": 10})
+
+
+def test_a_leaf_whose_hub_is_silent_takes_a_bounded_number_of_messages_if_their_publishers_wait(fed, monkeypatch):
+    monkeypatch.setattr(queries.Leases, "on_query", lambda *_: None)
+    monkeypatch.setattr(unclaimed, "CUSTODY_MESSAGES_MAX", 2)
+    subscribe(fed, B, ("t", ""))
+    hasty = publish(fed, A, "t", safely=True, wait_ns=1_000)
+    told = publish(fed, A, "t", "t", safely=True)
+    fed.world.run(2)
+    assert [type(each) for each in hasty + told] == [NoReceiversError, OverloadedError, Taken]
+    assert came(fed, B, chosen=False) == {"t": 1}
+
+
+@pytest.mark.parametrize("end", ["crash", "leave"])
+def test_leaves_reach_each_other_while_their_hub_is_gone(pool, end):
+    subscribe(pool, B, *groups(MANY))
+    subscribe(pool, C, ("news", ""))
+    pool.world.run(1)
+    getattr(pool.world, end)(HUB)
+    assert pool.world.run_until(lambda: audience(pool, A).receivers("news"), 5) < 5
+    subscribe(pool, B, ("late", "workers"))
+    pool.world.run(1)
+    names = (*topics(MANY), "late")
+    publish(pool, A, "news", *names)
+    told = publish(pool, A, "news", *names, safely=True)
+    pool.world.run(10)
+    assert came(pool, B) == Counter(names * 2)
+    assert came(pool, C, chosen=False)["news"] == 2
+    assert {each.receivers for each in told} == {1}
+    pool.world.start(HUB)
+    assert pool.world.run_until(lambda: pool.complete() and not records(pool), 40) < 40
+    assert (rows(pool, A), rows(pool, HUB)) == (0, MANY + 2)
+
+
+def test_a_leaf_keeps_messages_for_its_dead_hub_which_counts_those_that_nobody_wants(pool):
+    subscribe(pool, "g", ("t", "workers"))
+    pool.world.run(1)
+    pool.world.crash(HUB)
+    pool.world.run(8)
+    told = publish(pool, A, "t", "nobody.wants", safely=True)
+    pool.world.run(1)
+    assert [each.receivers for each in told] == [1, 1]
+    pool.world.start(HUB)
+    assert pool.world.run_until(lambda: expired(pool, HUB), 60) < 60
+    pool.world.run(1)
+    assert (came(pool, "g"), expired(pool, HUB)) == ({"t": 1}, 1)
+
+
+def test_a_leaf_that_moves_to_another_hub_takes_its_groups_along(fleet):
+    fed = settled(fleet(), regions=("us",), hubs=2, clusters=1)
+    subscribe(fed, A, *groups(MANY))
+    fed.world.run(1)
+    fed.world.crash(HUB)
+    assert fed.world.run_until(lambda: fed.world.nodes[A].core.state.parent == "l-us-2", 30) < 30
+    fed.world.run(2)
+    publish(fed, "c-us-2-1", *topics(MANY))
+    fed.world.run(1)
+    assert came(fed, A) == Counter(topics(MANY))
+
+
+# beside nodes without tables
+
+
+@pytest.fixture
+def mixed(fleet, monkeypatch):
+    """A federation in which the nodes in `old` neither say that they have tables, nor see that others have."""
+    old, running, has_tables = {"l-eu-1", "c-eu-1-1", "c-eu-1-2", B}, [], tables.has_tables
+
+    class Core(NodeCore):
+        def __init__(self, settings, parts_of):
+            super().__init__(settings, parts_of)
+            self.is_old, own = settings.id in old, self.state.own_record
+            if self.is_old:
+                self.state.own_record = lambda tier: structs.replace(
+                    own(tier), speaks=tuple(each for each in own(tier).speaks if each != CORE_PROTOCOL)
+                )
+
+        def step(self, now_ns):
+            running[:] = [self]
+            return super().step(now_ns)
+
+    for module in (tables, propagation):
+        monkeypatch.setattr(module, "has_tables", lambda member: not running[0].is_old and has_tables(member))
+    made = settled(fleet(make_core=Core), hubs=1, clusters=2)
+    made.old = old
+    return made
+
+
+@pytest.mark.parametrize("safely", [False, True], ids=["plain", "at least once"])
+def test_old_and_new_nodes_reach_each_other(mixed, safely):
+    for node in mixed.ids:
+        patterns = [(f"{node}.news.{number}", "") for number in range(INTEREST_PATTERNS_MAX + 1)]
+        subscribe(mixed, node, (f"{node}.jobs.*", "workers"), *patterns)
+    mixed.world.run(2)
+    for publisher in mixed.ids:
+        names = [name for node in mixed.ids for name in (f"{node}.jobs.{publisher}", f"{node}.news.7")]
+        publish(mixed, publisher, *names, safely=safely)
+    mixed.world.run(4)
+    for node in mixed.ids:
+        assert came(mixed, node) == Counter(f"{node}.jobs.{publisher}" for publisher in mixed.ids)
+        assert came(mixed, node, chosen=False)[f"{node}.news.7"] == len(mixed.ids)
+    assert audience(mixed, "g").receivers("nobody.wants") == 0, "a filter does not stand for all topics"
+
+
+def test_records_end_when_the_last_old_member_is_updated(mixed):
+    subscribe(mixed, A, ("t", ""))
+    mixed.world.run(1)
+    assert records(mixed) == {A, "r-eu", "l-eu-1"}
+    for node in sorted(mixed.old, reverse=True):
+        mixed.old.remove(node)
+        mixed.world.crash(node)
+        mixed.world.start(node)
+    assert mixed.world.run_until(lambda: mixed.complete() and not records(mixed), 30) < 30
+    publish(mixed, "c-eu-1-1", "t")
+    assert mixed.world.run_until(lambda: came(mixed, A, chosen=False), 2) < 2
