@@ -31,6 +31,7 @@ from mpreg_core.node.feature import Channel, Feature
 from mpreg_core.node.items import make_stamp
 from mpreg_core.node.pool_stack import PoolStack
 from mpreg_core.node.state import NodeState
+from mpreg_core.node.table import intern
 from mpreg_core.node.topics import UNREADABLE
 from mpreg_core.node.without_pools import CORE_PROTOCOL
 from mpreg_core.units import NEVER_NS, NS_PER_MS, NS_PER_S
@@ -104,7 +105,7 @@ class Rows:
                 self.digest ^= make_stamp(old, key)
                 self.size -= _size(key, old)
             if row is not None:
-                self.rows[key] = row
+                self.rows[intern(key)] = row  # most keys are in several tables
                 self.digest ^= make_stamp(row, key)
                 self.size += _size(key, row)
 
@@ -232,7 +233,11 @@ class Table:
         export = self._exports.get(stack.tier)
         if export is None:
             return
+        me = self._me(stack)
         for node in nodes:
+            member = stack.table.member(node)
+            if member is None or not self._is_subscriber(stack, me, member):
+                continue
             subscriber = self._expect(export, node, 0)
             if subscriber.unsent is None:
                 subscriber.probe_ns, subscriber.backoff_ns = self._state.now_ns, GREET_NS

@@ -49,6 +49,7 @@ OF_POOLS = (
     "mpreg_leader_changes_total",
     "mpreg_questions_dropped_total",
     "mpreg_router_repeats_total",
+    "mpreg_table_snapshots_total",
 )
 UNSENT = ("outbox_full", "outbox_peers", "unreachable")
 ENDS = ("committed", "rejected", "timeout")
