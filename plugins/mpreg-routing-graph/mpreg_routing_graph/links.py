@@ -1,9 +1,16 @@
-"""This node's own links: what they cost, and which of them the others are told of."""
+"""This node's own links: what they cost, and which of them the others are told of.
 
+Queues only add to a round trip, so the lowest recent sample is the best estimate of a link (as NTP's clock filter,
+RFC 5905, section 10). A cost follows a lower sample at once. It rises only if two samples in a row are higher than the
+link's jitter explains, or all recent ones are. So the costs settle at the links' floors, whatever jitter and spikes do.
+"""
+
+from collections import deque
 from collections.abc import Container
 from math import ceil
+from statistics import median_high
 
-from mpreg_core import DATAGRAM_BYTES_MAX, NodeId, View
+from mpreg_core import DATAGRAM_BYTES_MAX, NS_PER_S, NodeId, View
 from mpreg_routing_graph.messages import COST_US_MAX
 from mpreg_toolbox import round_trip_ns
 
@@ -11,6 +18,9 @@ HOP_COST_US = 500
 """The work of passing a request on, on top of the round trip. It also keeps short links from looking different."""
 
 NOISE_US = 1_000  # a link that moved by less has not changed, whatever the share
+SAMPLES = 8  # of each link, whose median less its floor is its jitter
+JITTER_FACTOR = 4  # samples that are so many times the jitter above the cost are a rise (K in RFC 6298)
+STANDS_NS = 60 * NS_PER_S  # a sample that no other has replaced for so long counts again
 LINKS_BYTES_MAX = DATAGRAM_BYTES_MAX - 64 - 96  # less the envelope, and the message's other fields
 LINK_BYTES = 8  # beside the neighbour's id: two headers and the cost
 
@@ -20,27 +30,56 @@ def cost_us(view: View, peer: NodeId) -> int:
     return min(round_trip_ns(view, peer) // 1_000 + HOP_COST_US, COST_US_MAX)
 
 
+class LinkFilter:
+    """The cost of one link, µs, from its samples."""
+
+    def __init__(self, now_ns: int, sample: int, hysteresis: float) -> None:
+        self._hysteresis = hysteresis
+        self._samples = deque([sample], maxlen=SAMPLES)
+        self._sampled_ns = now_ns
+        self.cost = sample
+
+    def add(self, now_ns: int, sample: int) -> None:
+        """Take the latest sample. A view repeats it until there is a new one."""
+        samples = self._samples
+        if sample == samples[-1] and now_ns - self._sampled_ns < STANDS_NS:
+            return
+        self._sampled_ns = now_ns
+        samples.append(sample)
+        *earlier, previous, _ = samples
+        band = max(self._hysteresis * self.cost, NOISE_US)
+        jitter = median_high(earlier) - min(self.cost, *earlier) if earlier else 0
+        confirmed = min(previous, sample) if earlier else sample  # a first sample alone is no better than the second
+        if sample < self.cost - band:
+            self.cost = sample
+        elif confirmed > self.cost + max(band, JITTER_FACTOR * jitter):
+            self.cost = confirmed
+        elif min(samples) > self.cost + max(band, 2 * (max(samples) - min(samples))):
+            self.cost = min(samples)
+
+
 class OwnLinks:
     """neighbour -> cost, µs, of the alive members that were measured. A cost stays until it clearly moved."""
 
     def __init__(self, hysteresis: float, links_max: int) -> None:
         self._hysteresis = hysteresis
         self._links_max = links_max
+        self._filters: dict[NodeId, LinkFilter] = {}
         self.costs: dict[NodeId, int] = {}
 
-    def measure(self, view: View, ejected: Container[NodeId]) -> bool:
+    def measure(self, now_ns: int, view: View, ejected: Container[NodeId]) -> bool:
         """Take over the view's round trips. True when a link came, went or changed its cost."""
-        costs: dict[NodeId, int] = {}
+        filters: dict[NodeId, LinkFilter] = {}
         for peer in view.rtts_ns:
             member = view.members.get(peer)
             if member is None or member.status != "alive" or peer == view.me or peer in ejected:
                 continue
-            now, before = cost_us(view, peer), self.costs.get(peer)
-            if before is not None and abs(now - before) <= max(self._hysteresis * before, NOISE_US):
-                now = before
-            costs[peer] = now
+            sample = cost_us(view, peer)
+            filters[peer] = self._filters.get(peer) or LinkFilter(now_ns, sample, self._hysteresis)
+            filters[peer].add(now_ns, sample)
+        costs = {peer: link.cost for peer, link in filters.items()}
         changed = costs != self.costs
-        self.costs = costs
+        self._filters, self.costs = filters, costs
         return changed
 
     def to_tell(self, view: View) -> tuple[tuple[NodeId, int], ...]:

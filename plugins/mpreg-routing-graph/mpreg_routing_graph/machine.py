@@ -2,10 +2,12 @@
 
 Each member tells the others what its links cost. From these every member computes the least-cost paths from itself.
 `Destinations` says which members lead to a target; the graph decides which next hop leads to one of them best: the
-straight link, which always exists, or a path over other members where that is cheaper by a margin.
+straight link, which always exists, or a path over other members where that is cheaper by a margin. The next hop
+that was announced last for a hub has that margin, too, so paths of nearly equal cost do not take turns.
 
-Loop freedom: a hop over another member is taken only along a shortest path to the nearest exit, so the distance falls
-with each; a straight hop ends the way. With differing knowledge, `avoid` keeps a request from coming back.
+Loop freedom: a hop over another member is taken only if that member is nearer to the exit than this node (the
+feasibility condition of EIGRP, RFC 7868), so the distance falls with each; a straight hop ends the way. With differing
+knowledge, `avoid` keeps a request from coming back.
 """
 
 from msgspec import Struct
@@ -41,6 +43,7 @@ POLICIES: tuple[Policy, ...] = ("optimal", "fastest", "balanced", "geographic")
 PATHS_MAX = 3  # over other members, to one exit
 EXITS_MAX = 16  # looked at for one target
 ALTERNATIVES_MAX = 7
+KEPT_HOPS_MAX = 64  # hubs whose announced next hop has the margin; the others get the cheapest each time
 REFRESHES_PER_S_MAX = 100  # that a member gets, whatever the size of the pool
 ANNOUNCE_AFTER_NS = NS_PER_S // 5  # so that a burst of news is one announcement
 
@@ -84,6 +87,7 @@ class GraphRouter:
         self._peers: list[NodeId] = []
         self._decisions: dict[Policy, dict[Target, Decision]] = {policy: {} for policy in POLICIES}
         self._announcements = Announcements()
+        self._announced: dict[NodeId, NodeId] = {}  # hub -> its next hop under the policy `optimal`
         self._told: LinkState | None = None
         self._told_at: int | None = None
         self._tell_at: int | None = None
@@ -190,7 +194,7 @@ class GraphRouter:
         """The best path for each next hop, best first.
 
         A distrusted straight link comes last, a last resort after all exits, an unfit exit after the fit ones, then by
-        weight, where the straight link has the margin as its advantage.
+        weight, where the straight link and the announced next hop have the margin as their advantage.
         """
         members, me = self._view.members, self._view.members.get(self._view.me)
         paths = self._topology.paths(policy)
@@ -201,8 +205,11 @@ class GraphRouter:
                 straight = weight(policy, self._straight_us(goal), me, members.get(goal))
                 straight_rank = straight * (1.0 - self._options.margin)
                 ranked.append((goal in self._outliers, last, fitness, straight_rank, (goal,)))
+                announced = self._announced.get(goal) if policy == "optimal" else None
                 for total, path in paths.disjoint(goal, PATHS_MAX):
-                    ranked.append((False, last, fitness, total, path))
+                    is_kept = path[0] == announced and total - self._straight_us(path[0]) < paths.distance(goal)
+                    rank = total * (1.0 - self._options.margin) if is_kept else total
+                    ranked.append((False, last, fitness, rank, path))
         best: dict[NodeId, tuple[NodeId, ...]] = {}
         for *_, path in sorted(ranked):
             best.setdefault(path[0], path)
@@ -213,7 +220,7 @@ class GraphRouter:
 
     def _measure(self, now_ns: int, *, tell: bool = False) -> Effects:
         """Bring the view and own links into the graph. The first change is told at once, further ones in a while."""
-        changed = self._links.measure(self._view, self._outliers)
+        changed = self._links.measure(now_ns, self._view, self._outliers)
         self._topology.on_view(self._view, self._links.costs)
         self._forget_decisions(now_ns)
         if not changed and not (tell and self._told is not None):
@@ -254,6 +261,15 @@ class GraphRouter:
     def _announce(self) -> list[Emit]:
         """Say which next hops towards regions and hubs are others than before."""
         self._announce_at = None
+        routes = {
+            hub: self.route(Target(node=hub), frozenset(), "optimal") for hub in self._destinations.hubs[:KEPT_HOPS_MAX]
+        }
+        announced = {
+            hub: way.next_hop for hub, way in routes.items() if isinstance(way, Forward) and way.next_hop != hub
+        }
+        if announced != self._announced:
+            self._announced = announced
+            self._decisions["optimal"].clear()
         return self._announcements.changes(
             self._destinations, lambda target: self.route(target, frozenset(), "optimal")
         )

@@ -265,7 +265,7 @@ def test_a_link_that_one_end_lost_is_routed_around_by_all_at_once() -> None:
 
 
 def test_noise_within_the_hysteresis_is_told_to_nobody() -> None:
-    network = three()
+    network = three(hysteresis=0.2)
     network.advance(5)
     network.sent.clear()
     rng = random.Random(3)
@@ -275,6 +275,9 @@ def test_noise_within_the_hysteresis_is_told_to_nobody() -> None:
         assert network.hops("a", "c") == ["b", "c"]
     assert network.sent == []
     network.rtts_ms = {**DETOUR, ("b", "c"): 190.0}
+    network.show()
+    assert network.sent == [], "one sample may be a spike"
+    network.rtts_ms["b", "c"] = 191.0
     network.show()
     assert {sender for sender, _ in network.sent} == {"b", "c"}
     assert network.hops("a", "c")[0] == "c"
@@ -509,16 +512,39 @@ def test_what_is_told_fits_a_datagram_and_has_the_leaders_the_nearest_and_some_f
     assert len(network.sent[-1][1].message.links) == 13, "all of them, where there is room"  # type: ignore[attr-defined]
 
 
-def test_the_cost_of_a_nearby_link_does_not_move_with_microseconds() -> None:
+@pytest.mark.parametrize(("rtt_ms", "tellers"), [(1.2, set()), (1.21, {"a", "b"})])
+def test_the_cost_of_a_nearby_link_does_not_move_with_microseconds(rtt_ms: float, tellers: set[str]) -> None:
     network = Network([member("a"), member("b")], {("a", "b"): 0.2})
     network.advance(5)
     network.sent.clear()
-    network.rtts_ms["a", "b"] = 1.2
+    network.rtts_ms["a", "b"] = rtt_ms
     network.show()
-    assert network.sent == []
-    network.rtts_ms["a", "b"] = 1.21
+    assert {sender for sender, _ in network.sent} == tellers
+
+
+def test_a_detour_is_entered_at_the_margin_and_left_only_when_the_straight_link_is_cheaper() -> None:
+    hubs = [member(id, "regional", id) for id in "abc"]
+    network = Network(hubs, {**DETOUR, ("a", "c"): 114.0}, hysteresis=0.0)
+    hops = []
+    for straight_ms in (114.0, 122.0, 114.0, 109.0):
+        network.rtts_ms["a", "c"] = straight_ms
+        network.show()
+        network.advance(2)
+        hops.append(network.hops("a", "c")[0])
+    assert hops == ["c", "b", "b", "c"]
+
+
+def test_a_detour_is_not_kept_if_its_next_hop_is_no_nearer_to_the_target() -> None:
+    """Otherwise two members could each keep the other as their next hop."""
+    hubs = [member(id, "regional", id) for id in "abcd"]
+    rtts_ms = {("a", "b"): 0.5, ("b", "c"): 95.0, ("a", "c"): 200.0, ("a", "d"): 50.0, ("d", "c"): 50.0}
+    network = Network(hubs, rtts_ms, hysteresis=0.0)
+    network.advance(2)
+    assert network.hops("a", "c")[0] == "b"
+    network.rtts_ms["d", "c"] = 43.0
     network.show()
-    assert {sender for sender, _ in network.sent} == {"a", "b"}
+    network.advance(2)
+    assert network.hops("a", "c")[0] == "d"
 
 
 @pytest.mark.parametrize(
