@@ -38,6 +38,42 @@ def test_a_report_of_two_strategies_is_written(tmp_path):
     assert "every promise was kept" in (where / "report.html").read_text()
 
 
+MATRICES = {"near": {"eu": {"us": 5}}, "far": {"eu": {"us": 80, "ap": 300}, "us": {"ap": 120}}}
+
+
+def test_a_latency_matrix_gives_the_regions_and_the_stretch_of_each_router(tmp_path):
+    file, where = tmp_path / "rtt.json", tmp_path / "report"
+    file.write_text(json.dumps(MATRICES))
+    done = simulate(
+        "--latency", str(file), "--matrix", "far", "--compare", "graph", "--duration", "5",
+        "--faults", "crash:ap-1@1+2", "--report", str(where),
+    )  # fmt: skip
+    assert done.returncode == 0, done.stderr
+    hub, graph = json.loads(done.stdout)
+    assert (hub["nodes"], hub["region_pairs_answered"], hub["detours"], hub["detours_taken"]) == (10, 6, 2, 0)
+    assert 1 < hub["stretch_p50"] <= hub["stretch_max"] < 1.03
+    assert hub["stretch_max_pair"] in ("eu to us", "us to eu")
+    assert graph["detours_taken"] == 2
+    assert f"--latency {file} --matrix far" in json.loads((where / "figures.json").read_text())["again"]
+    assert "stretch p95" in (where / "report.html").read_text()
+
+
+@pytest.mark.parametrize(
+    ("content", "more", "message"),
+    [
+        (MATRICES, (), "rtt.json: expected one matrix, got near, far"),
+        (MATRICES["far"], ("--shape", "1x4x1"), "--shape: expected 2 to 3 regions, one for each site"),
+        ({"us": {"us-1": 5}}, (), "rename the site 'us-1'"),
+        (None, ("--matrix", "far"), "add --latency FILE"),
+    ],
+)
+def test_a_matrix_that_does_not_fit_is_a_usage_error(tmp_path, content, more, message):
+    file = tmp_path / "rtt.json"
+    file.write_text(json.dumps(content))
+    done = simulate(*(("--latency", str(file)) if content else ()), *more)
+    assert (done.returncode, message in done.stderr) == (2, True), done.stderr
+
+
 LOOP = """
 from dataclasses import replace
 from mpreg_core import Send, hookimpl

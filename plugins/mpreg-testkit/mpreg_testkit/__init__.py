@@ -25,6 +25,8 @@ if TYPE_CHECKING:
     from mpreg_testkit.sim.faults import parse_faults as parse_faults
     from mpreg_testkit.sim.fleet import Fleet as Fleet
     from mpreg_testkit.sim.fleet import parse_shape as parse_shape
+    from mpreg_testkit.sim.latency import LatencyMatrix as LatencyMatrix
+    from mpreg_testkit.sim.latency import read_latency as read_latency
     from mpreg_testkit.sim.linearizability import Operation as Operation
     from mpreg_testkit.sim.linearizability import not_linearizable as not_linearizable
     from mpreg_testkit.sim.linearizability import register as register
@@ -48,6 +50,7 @@ _EXPORTS = {
     "sim.errors": "CoreBugError RunawayError",
     "sim.faults": "KINDS Fault parse_faults",
     "sim.fleet": "Fleet parse_shape",
+    "sim.latency": "LatencyMatrix read_latency",
     "sim.linearizability": "Operation not_linearizable register",
     "sim.network": "Faults Link Network",
     "sim.outsides": "OUTSIDE",

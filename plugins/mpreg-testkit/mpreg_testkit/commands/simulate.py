@@ -17,6 +17,7 @@ from mpreg_cli.program.text import facts, to_json
 
 if TYPE_CHECKING:
     from mpreg_testkit.sim.faults import Schedule
+    from mpreg_testkit.sim.latency import LatencyMatrix
     from mpreg_testkit.sim.scenario import Outcome, Plan
 
 SHRINK_RUNS_MAX = 40
@@ -24,12 +25,14 @@ SHRINK_RUNS_MAX = 40
 
 def command(
     shape: Annotated[
-        list[str],
+        list[str] | None,
         typer.Option(
             metavar="AxBxC[xD]",
-            help="Global hubs, regions, local hubs in each region, nodes under each. Repeat it to run two sizes.",
+            help="Global hubs, regions, local hubs in each region, nodes under each. Repeat it to run two sizes. "
+            "Without it: 1x2x2, or with --latency one region for each site.",
+            show_default=False,
         ),
-    ] = ["1x2x2"],  # noqa: B006
+    ] = None,
     config: Annotated[
         str | None,
         typer.Option("--config", metavar="FILE", help="Use the settings of this file.", show_default=False),
@@ -44,6 +47,18 @@ def command(
         str,
         typer.Option(metavar="SPEC", help="none, default, or KIND[:TARGET][*AMOUNT][@AT[+FOR]], comma-separated."),
     ] = "default",
+    latency: Annotated[
+        Path | None,
+        typer.Option(
+            metavar="FILE",
+            help="Round trips between regions in ms, as CSV or JSON. Reports stretch.",
+            show_default=False,
+        ),
+    ] = None,
+    matrix: Annotated[
+        str | None,
+        typer.Option(metavar="NAME", help="The matrix to use, if that file has several.", show_default=False),
+    ] = None,
     report: Annotated[
         Path | None, typer.Option(metavar="DIR", help="Write report.html and figures.json there.", show_default=False)
     ] = None,
@@ -58,9 +73,17 @@ def command(
 
     sides = [tuple(plugins or ()), *([tuple(compare)] if compare else [])]
     try:
+        measured, options = _latency(latency, matrix)
+        shapes = shape or ["1x2x2" if measured is None else f"1x{len(measured.sites)}x1"]
         runs = [
-            Wanted(_named(each, specs, shape, sides), each, specs, plan(each, config, specs, seed, duration, faults))
-            for each in shape
+            Wanted(
+                _named(each, specs, shapes, sides),
+                each,
+                specs,
+                plan(each, config, specs, seed, duration, faults, measured),
+                options,
+            )
+            for each in shapes
             for specs in sides
         ]
     except InvalidInputError as error:
@@ -81,12 +104,28 @@ def command(
 
 
 class Wanted(NamedTuple):
-    """A run that was asked for: what tells it from the others, and what it is made of."""
+    """A run that was asked for: what tells it from the others, and what it is made of.
+
+    `latency_options` are the words of the command that name its matrix.
+    """
 
     name: str
     shape: str
     specs: tuple[str, ...]
     plan: "Plan"
+    latency_options: tuple[str, ...] = ()
+
+
+def _latency(file: Path | None, name: str | None) -> tuple["LatencyMatrix | None", tuple[str, ...]]:
+    """The matrix, and the options that name it. Raises `InvalidInputError`."""
+    from mpreg_core import InvalidInputError
+    from mpreg_testkit import read_latency
+
+    if file is not None:
+        return read_latency(file, name), ("--latency", str(file), *(("--matrix", name) if name else ()))
+    if name is not None:
+        raise InvalidInputError(f"expected a file that has the matrix {name!r}: add --latency FILE", where="--matrix")
+    return None, ()
 
 
 def _named(shape: str, specs: tuple[str, ...], shapes: Sequence[str], sides: Sequence[object]) -> str:
@@ -96,18 +135,29 @@ def _named(shape: str, specs: tuple[str, ...], shapes: Sequence[str], sides: Seq
     return ", ".join(words) or "run"
 
 
-def plan(shape: str, config: str | None, specs: tuple[str, ...], seed: int, duration_s: float, faults: str) -> "Plan":
+def plan(
+    shape: str,
+    config: str | None,
+    specs: tuple[str, ...],
+    seed: int,
+    duration_s: float,
+    faults: str,
+    latency: "LatencyMatrix | None" = None,
+) -> "Plan":
     """What to run. Raises `InvalidInputError`, `ConfigError`, `PluginError`."""
     from mpreg_core import InvalidInputError
     from mpreg_testkit import Fleet, Plan, installed_parts, parse_faults, parse_shape
+    from mpreg_testkit.sim.fleet import check_sites
 
     try:
         numbers = parse_shape(shape)
+        if latency is not None:
+            check_sites(numbers, latency)
     except ValueError as error:
         raise InvalidInputError(str(error), where="--shape") from error
     parts = installed_parts(*specs, config=config)
-    regions = Fleet.names_of(*numbers)
-    return Plan(parts, numbers, seed, duration_s, parse_faults(_listed(faults), regions, seed, duration_s))
+    regions = Fleet.names_of(*numbers, latency=latency)
+    return Plan(parts, numbers, seed, duration_s, parse_faults(_listed(faults), regions, seed, duration_s), latency)
 
 
 def _listed(faults: str) -> str:
@@ -168,6 +218,7 @@ def replay(run: Wanted, config: str | None, faults: "Schedule") -> str:
     words = ["mpreg", "simulate", "--shape", run.shape, "--seed", str(seed), "--duration", f"{duration_s:g}"]
     words += ["--faults", ",".join(str(fault) for fault in faults) or "none"]
     words += ["--config", config] if config else []
+    words += run.latency_options
     for spec in run.specs:
         words += ["--plugins", spec]
     return shlex.join(words)

@@ -6,6 +6,7 @@ from collections.abc import Iterator, Sequence
 from mpreg_core import Coordinates, Json, NodeId, Scope, Tier, ns
 from mpreg_core.driving import Invoke, NodeSettings, PartsOf
 from mpreg_testkit.installed import core_with, installed_features
+from mpreg_testkit.sim.latency import LatencyMatrix
 from mpreg_testkit.sim.network import Faults
 from mpreg_testkit.sim.node import SimNode
 from mpreg_testkit.sim.world import World, address_of
@@ -36,30 +37,46 @@ def is_whole(world: World) -> bool:
 class Fleet:
     """Nodes of one federation. `regions` says where each is; ids tell the place: `us-east-3-c2` is a cluster node.
 
-    Each serves `mpreg.echo`; `handled` counts the payloads that its handlers got.
+    Each serves `mpreg.echo`; `handled` counts the payloads that its handlers got. With `latency`, the regions are the
+    sites of that matrix, and the network has its round trips.
     """
 
-    def __init__(self, parts: PartsOf, seed: int = 1, faults: Faults | None = None) -> None:
+    def __init__(
+        self, parts: PartsOf, seed: int = 1, faults: Faults | None = None, *, latency: LatencyMatrix | None = None
+    ) -> None:
         self.world = World(seed, faults, core_with(installed_features()))
         self.parts = parts
         self.regions: dict[NodeId, str] = {}
         self.handled: Counter[bytes] = Counter()
+        self.latency = latency
+        if latency is not None:
+            self.world.network.use_round_trips(self.regions, latency.rtts_ms)
 
     @classmethod
     def of_shape(
-        cls, parts: PartsOf, hubs: int, regions: int, local: int, clusters: int = 1, *, seed: int = 1
+        cls,
+        parts: PartsOf,
+        hubs: int,
+        regions: int,
+        local: int,
+        clusters: int = 1,
+        *,
+        seed: int = 1,
+        latency: LatencyMatrix | None = None,
     ) -> "Fleet":
         """So many global hubs and regions, local hubs per region, cluster nodes per local hub, all started at once."""
-        fleet = cls(parts, seed)
-        for node, tier, region, parent in _places(hubs, regions, local, clusters):
+        fleet = cls(parts, seed, latency=latency)
+        for node, tier, region, parent in _places(hubs, regions, local, clusters, latency):
             further = tier == "global" and node != FIRST
             fleet.add(node, tier, region, parent, seed_hub=FIRST if further else None)
         return fleet
 
     @staticmethod
-    def names_of(hubs: int, regions: int, local: int, clusters: int = 1) -> dict[NodeId, str]:
+    def names_of(
+        hubs: int, regions: int, local: int, clusters: int = 1, *, latency: LatencyMatrix | None = None
+    ) -> dict[NodeId, str]:
         """The nodes of a shape with their regions; nothing is started."""
-        return {node: region for node, _, region, _ in _places(hubs, regions, local, clusters)}
+        return {node: region for node, _, region, _ in _places(hubs, regions, local, clusters, latency)}
 
     def add(
         self,
@@ -86,7 +103,7 @@ class Fleet:
             stands_by_for=stands_by_for,
             primary_address=address_of(stands_by_for) if stands_by_for else None,
             seeds=(address_of(seed_hub),) if seed_hub else (),
-            coordinates=place_of(region),
+            coordinates=place_of(region) if self.latency is None else self.latency.places.get(region),
             version="sim",
         )
         made = self.world.add(settings, self.parts)
@@ -133,17 +150,31 @@ class Fleet:
         return self.world.ask(at, lambda core, answer: core.decisions.propose(answer, scope, key, value, ns(timeout_s)))
 
 
-def _places(hubs: int, regions: int, local: int, clusters: int) -> Iterator[tuple[NodeId, Tier, str, NodeId | None]]:
-    """Id, tier, region and parent of each node, parents first."""
+def _places(
+    hubs: int, regions: int, local: int, clusters: int, latency: LatencyMatrix | None
+) -> Iterator[tuple[NodeId, Tier, str, NodeId | None]]:
+    """Id, tier, region and parent of each node, parents first. A matrix has at least so many sites as `regions`."""
+    name_of = region_name if latency is None else lambda number: latency.sites[number % regions]
     for hub in range(1, hubs + 1):
-        yield f"global-{hub}", "global", region_name(hub - 1), None
+        yield f"global-{hub}", "global", name_of(hub - 1), None
     for number in range(regions):
-        region = region_name(number)
+        region = name_of(number)
         yield region, "regional", region, f"global-{number % hubs + 1}"
         for hub in range(1, local + 1):
             yield f"{region}-{hub}", "local", region, region
             for cluster in range(1, clusters + 1):
                 yield f"{region}-{hub}-c{cluster}", "cluster", region, f"{region}-{hub}"
+
+
+def check_sites(shape: Sequence[int], latency: LatencyMatrix) -> None:
+    """Raises `ValueError` if the sites of a matrix cannot be the regions of a shape."""
+    hubs, regions, local, clusters = shape
+    if not 2 <= regions <= len(latency.sites):
+        raise ValueError(f"expected 2 to {len(latency.sites)} regions, one for each site of the matrix, got {regions}")
+    ids = Counter(node for node, *_ in _places(hubs, regions, local, clusters, latency))
+    node, count = ids.most_common(1)[0]
+    if count > 1:
+        raise ValueError(f"expected an id for each node, got {node!r} for two: rename the site {node!r} in the matrix")
 
 
 def region_name(number: int) -> str:

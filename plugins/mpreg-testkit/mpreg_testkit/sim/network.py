@@ -1,6 +1,6 @@
 """The simulated network: when a frame arrives, if it does. All chance comes from one seeded stream."""
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from random import Random
 
@@ -57,6 +57,8 @@ class Network:
     def __post_init__(self) -> None:
         self._places: dict[NodeId, Coordinates] = {}
         self._way_s: dict[tuple[NodeId, NodeId], float] = {}
+        self._sites: Mapping[NodeId, str] = {}
+        self._rtts_ms: Mapping[tuple[str, str], float] = {}
         self._group: dict[NodeId, int] = {}
         self._blocked: set[tuple[NodeId, NodeId]] = set()
         self._stream_ns: dict[tuple[NodeId, NodeId], int] = {}
@@ -68,6 +70,11 @@ class Network:
         if coordinates is not None:
             self._places[node] = coordinates
             self._way_s.clear()
+
+    def use_round_trips(self, sites: Mapping[NodeId, str], rtts_ms: Mapping[tuple[str, str], float]) -> None:
+        """Take measured round trips between the sites of nodes instead of distances. `sites` may still grow."""
+        self._sites, self._rtts_ms = sites, rtts_ms
+        self._way_s.clear()
 
     def move(self, node: NodeId, before: str, host: str) -> None:
         """A node listens at another host; nobody does at the one before."""
@@ -160,13 +167,20 @@ class Network:
         found = (self.slow.get(source), self.slow.get(target), self.links.get((source, target)))
         return (link for link in found if link is not None)
 
+    def _propagation_s(self, source: NodeId, target: NodeId) -> float:
+        """A measured round trip includes the usual delay and jitter, which are added to each frame later."""
+        rtt_ms = self._rtts_ms.get((self._sites.get(source, ""), self._sites.get(target, "")))
+        if rtt_ms is not None:
+            usual = Faults()
+            return rtt_ms / 2_000 - usual.delay_s - usual.jitter_s / 2
+        here, there = self._places.get(source), self._places.get(target)
+        return great_circle_km(here, there) / KM_PER_S if here is not None and there is not None else 0.0
+
     def _way_ns(self, source: NodeId, target: NodeId) -> int:
         faults = self.faults
         way_s = self._way_s.get((source, target))
         if way_s is None:
-            here, there = self._places.get(source), self._places.get(target)
-            way_s = great_circle_km(here, there) / KM_PER_S if here is not None and there is not None else 0.0
-            self._way_s[source, target] = way_s
+            way_s = self._way_s[source, target] = self._propagation_s(source, target)
         way_s += faults.delay_s + self.rng.random() * faults.jitter_s
         if self.slow or self.links:
             way_s += sum(link.delay_s for link in self._wrong(source, target))

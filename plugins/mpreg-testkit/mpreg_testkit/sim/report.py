@@ -10,6 +10,7 @@ from mpreg_cli.program import dashboard
 from mpreg_core import Json
 from mpreg_testkit.sim.plots import COLOURS, WIDTH, bars, lines, shares
 from mpreg_testkit.sim.scenario import Load, Outcome
+from mpreg_testkit.sim.stretch import Probe
 
 STYLE = """
 :root { color-scheme: light dark; --ink: #1c1f24; --dim: #667; --paper: #fff; --line: #dde; }
@@ -54,6 +55,22 @@ def figures(name: str, outcome: Outcome) -> dict[str, Json]:
         "spread_s_p50": _quantile(outcome.spread_s, 0.5),
         "spread_s_p99": _quantile(outcome.spread_s, 0.99),
         "false_failures": outcome.false_failures,
+        **(_stretch(outcome.probes) if outcome.plan.latency is not None else {}),
+    }
+
+
+def _stretch(probes: Sequence[Probe]) -> dict[str, Json]:
+    stretch = {f"{each.source} to {each.target}": each.stretch for each in probes if each.stretch is not None}
+    values = list(stretch.values())
+    return {
+        "region_pairs": len(probes),
+        "region_pairs_answered": len(values),
+        "stretch_p50": _quantile(values, 0.5),
+        "stretch_p95": _quantile(values, 0.95),
+        "stretch_max": _quantile(values, 1.0),
+        "stretch_max_pair": max(stretch, key=stretch.__getitem__, default=None),
+        "detours": sum(each.has_detour for each in probes),
+        "detours_taken": sum(each.took_detour for each in probes),
     }
 
 

@@ -14,9 +14,11 @@ from mpreg_core.driving import PartsOf
 from mpreg_testkit.sim.checkers import violations
 from mpreg_testkit.sim.faults import KINDS, Fault, Schedule, targets_of
 from mpreg_testkit.sim.fleet import Fleet
+from mpreg_testkit.sim.latency import LatencyMatrix
 from mpreg_testkit.sim.observer import Asked, Observer
 from mpreg_testkit.sim.reach import objects_of
 from mpreg_testkit.sim.recording import Recording
+from mpreg_testkit.sim.stretch import Probe, probe, warm_up
 from mpreg_testkit.sim.watchdog import watched
 
 FORM_S = 60.0
@@ -37,13 +39,17 @@ BUSIEST = 12
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """What to run: `parts` are the strategies, `shape` as `fleet.parse_shape` gives it."""
+    """What to run: `parts` are the strategies, `shape` as `fleet.parse_shape` gives it.
+
+    With `latency`, the regions are the first sites of that matrix, and the run ends by measuring the stretch.
+    """
 
     parts: PartsOf
     shape: Sequence[int]
     seed: int
     duration_s: float
     faults: Schedule = ()
+    latency: LatencyMatrix | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,7 +66,8 @@ class Outcome:
 
     `formed_s` is None if the fleet did not form; `curve` is (time, share of nodes that are ready); `spread_s` how long
     writes took to each node; `tiers` and `pools` are averages by tier and by the size of a node's largest pool,
-    `busiest` the nodes that send most. `recording` is for the dashboard, if it was asked for.
+    `busiest` the nodes that send most. `recording` is for the dashboard, if it was asked for. `probes` are the
+    requests that measured the stretch.
     """
 
     plan: Plan
@@ -84,6 +91,7 @@ class Outcome:
     idle: Load = field(default_factory=lambda: Load(0.0, 0.0))
     curve: list[tuple[float, float]] = field(default_factory=list)
     recording: dict[str, Json] | None = None
+    probes: Sequence[Probe] = ()
 
     @property
     def held(self) -> bool:
@@ -98,7 +106,7 @@ class Run:
         self, plan: Plan, on_progress: Callable[[float], None] = lambda share: None, *, records: bool = False
     ) -> None:
         self.plan = plan
-        self.fleet = Fleet.of_shape(plan.parts, *plan.shape, seed=plan.seed)
+        self.fleet = Fleet.of_shape(plan.parts, *plan.shape, seed=plan.seed, latency=plan.latency)
         self.world = self.fleet.world
         self.rng = Random(f"{plan.seed}/workload")
         self.outcome = Outcome(plan, len(self.fleet.regions))
@@ -121,9 +129,10 @@ class Run:
             if outcome.formed_s is not None:
                 self._work(self.now_s)
                 outcome.healed_s = self.observer.seen.healed_s = self._until_whole(RECOVER_S)
-                self._run(SETTLE_S)
+                self._settle()
                 self._decide_again()
                 self._rest()
+                self._measure_stretch()
         outcome.virtual_s = self.now_s - begun_s
         outcome.digest, outcome.frames, outcome.bytes = self.world.digest(), self.world.frames, self.world.bytes
         self._look()
@@ -162,6 +171,17 @@ class Run:
             if ends:
                 self._apply(fault, ends=True)
 
+    def _settle(self) -> None:
+        """Let the fleet calm down. An answer counts as given when it is collected, so look often while one is due."""
+        seen, left_s = self.observer.seen, SETTLE_S
+        while left_s > SAMPLE_S and any(
+            asked.due_s > self.now_s and (asked.at, asked.life, asked.token) not in seen.outcomes
+            for asked in seen.asked
+        ):
+            self._run(SAMPLE_S)
+            left_s -= SAMPLE_S
+        self._run(left_s)
+
     def _decide_again(self) -> None:
         """After all is over, a proposal by hubs of each tier: their pools must be able to agree."""
         hubs = [name for name in self.fleet.alive() if self.world.nodes[name].settings.tier != "cluster"]
@@ -184,6 +204,11 @@ class Run:
         self.outcome.idle = Load((self.world.frames - frames) / node_s, (self.world.bytes - size) / node_s)
         for name in weighed:
             self.observer.seen.grown[name] = (before[name], objects_of(self.world.nodes[name].core))
+
+    def _measure_stretch(self) -> None:
+        if self.plan.latency is not None:
+            warm_up(self.fleet)
+            self.outcome.probes = probe(self.fleet, self.plan.latency)
 
     # what happens in them
 

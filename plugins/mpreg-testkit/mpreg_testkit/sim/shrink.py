@@ -1,6 +1,7 @@
 """A schedule that breaks a promise, made smaller: what is left is what it takes."""
 
 from collections.abc import Sequence
+from dataclasses import replace
 
 from mpreg_testkit.sim.faults import Fault, Schedule
 from mpreg_testkit.sim.scenario import Plan, Run
@@ -30,4 +31,4 @@ def shrunk(plan: Plan, *, runs_max: int = 40) -> Schedule:
 
 
 def _breaks(plan: Plan, faults: Sequence[Fault]) -> bool:
-    return not Run(Plan(plan.parts, plan.shape, plan.seed, plan.duration_s, tuple(faults))).play().held
+    return not Run(replace(plan, faults=tuple(faults))).play().held
