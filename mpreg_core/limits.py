@@ -1,10 +1,20 @@
-"""Every bound of the system. A full queue refuses or drops and counts; nothing here grows without end."""
+"""Every bound of the system. A full queue refuses or drops and counts; nothing here grows without end.
+
+No bound loses anything in silence. The docstring under each one begins with what happens when it is crossed:
+
+- `Refused:` the caller gets an error.
+- ``Finding `kind` ``: `mpreg doctor` says so. For the kind `limit_exceeded`, call `NodeState.exceeded` at the drop.
+- `Harmless:` and why nothing is lost.
+- `No bound:` and what the number is instead.
+"""
 
 from mpreg_core.units import MIB, NS_PER_S
 
 # frames
 DATAGRAM_BYTES_MAX = 1200  # one frame in a datagram: under every path MTU of the internet
+"""Harmless: a larger frame goes by stream."""
 SEAL_BYTES_MAX = 40  # what a seal adds to a datagram
+"""No bound: a size."""
 
 # names and records
 SUBSCRIPTIONS_MAX = 100_000  # at one node
@@ -13,33 +23,57 @@ INTEREST_GROUPS_MAX = 256  # queue groups in a node's record; `doctor` says if a
 RECEIVER_ANSWERS_MAX = 1_024  # topics whose receivers a leaf remembers; for others it asks its hub again
 RECEIVER_LEASES_MAX = 4_096  # such answers that a hub keeps up to date; others hold for one moment
 WORD_CHARACTERS_MAX = 64  # the name of a protocol, or a version, in a member's record
+"""Refused: a plugin with a longer name does not load."""
 LEASE_S_MIN = 1.0  # the shortest life of a key with a `ttl`: gossip takes that long to spread it
+"""Refused: `InvalidInputError` at the write."""
 LEASE_S_MAX = 30 * 86_400.0  # the longest life of a key with a `ttl`
+"""Refused: `InvalidInputError` at the write."""
 
 # a node
 POOLS_MAX = 4
+"""No bound that a user can reach: a node is in two pools, and in one more while it moves."""
 WIRING_ROUNDS_MAX = 16  # rounds of Emit between sibling machines in one step
+"""Finding `limit_exceeded`."""
 EVENTS_PER_STEP_MAX = 10_000
+"""Finding `limit_exceeded`."""
 REPEATS_MAX = 1_000  # kinds of errors and drops whose repeats are told apart
+"""Harmless: a kind that was forgotten is told again sooner."""
 REPEATS_TOLD_NS = NS_PER_S  # an error or a drop that repeats is told once in this time; the counters have them all
+"""No bound: a pace."""
 
 # membership
 MEMBERS_PER_POOL_MAX = 5_000  # for how many members a machine keeps data
+"""Finding `limit_exceeded`, while a pool is full. A hub also refuses the next node."""
 WAYS_MAX = 80_000  # endpoints of which a node with several transports remembers the way: four of each member
+"""Harmless: a cache. The way to a member is looked up again."""
 MEMBERS_TOLD_MAX = 1_000  # in a pool: of whom one connection told, and who never sent anything to this node
+"""Harmless: this node learns of the others from other members, or when they contact it."""
 UNHEARD_BYTES_MAX = 10 * MIB  # for records of one topic in a pool, of nodes that were never heard
+"""Finding `limit_exceeded`."""
 UNHEARD_HUBS_BYTES_MAX = 48 * MIB  # the same for hubs of other pools, which this node cannot hear
+"""Finding `limit_exceeded`."""
 WELCOME_MEMBERS_MAX = 2_000  # member records in one Welcome; anti-entropy brings the rest
+"""Harmless: the other records come later."""
 INCARNATION_STEP_MAX = 1 << 20  # a detector believes no larger jump; a record may always jump so far
+"""Harmless: only a false record jumps further."""
 INCARNATION_MAX = 1 << 62  # no record may hold more; the clock keeps all members far below it
+"""Harmless: only a false record has more."""
 CLOCK_AHEAD_MS_MAX = 24 * 3600 * 1000  # the subscribers of a node whose clock is further ahead are not heard of
+"""Finding `limit_exceeded`, at the nodes that ignore it."""
 POOL_KEYS_MAX = 4  # that seal a pool's datagrams, while those who have different ones tell each other
+"""Harmless: all members keep the highest key, and use that one."""
 REAP_AFTER_NS = 24 * 3600 * NS_PER_S  # failed and left members are forgotten after this
+"""Harmless: a member that comes back later joins as a new one."""
 OVERCOMMIT_MAX = 2  # times its configured limit: the children of a hub, with the orphans of other hubs
+"""Refused: the hub says that it is full. `doctor` warns beforehand."""
 SIBLING_HUBS_MAX = 16  # other hubs that a hub names to a node that asks for a place
+"""Harmless: the best are named, and a node hears of the others in its pools."""
 FAILED_REMEMBERED_MAX = 1_000  # members that failed, which a node keeps over a restart
+"""Harmless: the latest are kept, and the other members of the pool still know all."""
 HUBS_REMEMBERED_MAX = 64  # that a node keeps for the day on which its own hub is gone, also over a restart
+"""Harmless: the best are kept, and those name others."""
 SUMMARY_IDS_MAX = 2_000  # node and cluster ids in one hub's summary
+"""Finding `unlisted_nodes`."""
 SUMMARY_SERVICES_MAX = 4_096
 SUMMARY_REGIONS_MAX = 8  # of one service; a regional hub has clusters of other regions only after failovers
 
@@ -49,13 +83,19 @@ TABLES_BYTES_MAX = 256 * MIB  # all copies of one topic in one pool
 
 # requests
 REQUESTS_PENDING_MAX = 10_000
+"""Refused: `OverloadedError`."""
 WATCHES_WAITING_MAX = REQUESTS_PENDING_MAX // 2  # of these, requests that wait for changes and events
+"""Refused: `OverloadedError`."""
 REQUESTS_BYTES_MAX = 32 * MIB  # of their payloads, without those of the node's own program
+"""Refused: `OverloadedError`."""
 DEDUPE_IDS_MAX = 65_536  # answers that a node remembers for requests that come again
+"""Harmless: a cache. Only an idempotent request comes again after it has run."""
 DEDUPE_BYTES_MAX = 64 * MIB  # what they take
+"""Harmless: the same cache."""
 
 # clients
 CLIENTS_MAX = 4_096
+"""Refused: `OverloadedError` at the client, which tries its other hubs."""
 CLIENT_SUBSCRIPTIONS_MAX = 1_024  # of one client
 
 # gossip and state
@@ -66,11 +106,18 @@ CUSTODY_S_MAX = 600  # then one is given up
 RECENT_MESSAGES_MAX = 4_096  # that a hub remembers for subscribers on their way to it
 RECENT_BYTES_MAX = 4 * MIB
 SEEN_ITEMS_MAX = 65_536  # ids that a duplicate filter remembers
+"""Harmless: a cache. A copy that comes later than so many others is taken once more."""
 PROPOSALS_MAX = 1_000  # open proposals at one member
+"""Refused: `OverloadedError`."""
 QUESTIONS_MAX = 4 * PROPOSALS_MAX  # that wait for the companion of one engine
+"""Finding `limit_exceeded`."""
 
 # driver
 OUTBOX_PEERS_MAX = 20_000
+"""Finding `limit_exceeded`."""
 JOURNAL_SEGMENT_BYTES = 16 * MIB
+"""No bound: the journal goes on in another file."""
 JOURNAL_AHEAD_BYTES = 16_384  # of room on the disk that a journal takes for its next records
+"""No bound: a size."""
 JOURNAL_WAITING_BYTES_MAX = 64 * MIB  # waiting for the disk, of each journal
+"""Finding `storage`, until the journal is written anew."""

@@ -62,6 +62,8 @@ def _node(config: NodeConfig, report: Report) -> None:
     for key, text in node.tags.items():
         if max(len(key.encode()), len(text.encode())) > TAG_BYTES_MAX:
             report(("node", "tags", key), f"expected at most {TAG_BYTES_MAX} bytes for key and for value, got more")
+        elif (size := len(key) + len(text)) > TAG_BYTES_MAX:  # other nodes would drop this node's record
+            report(("node", "tags", key), f"expected at most {TAG_BYTES_MAX} characters in key and value, got {size}")
 
 
 def _federation(config: NodeConfig, report: Report) -> None:

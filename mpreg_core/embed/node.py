@@ -25,6 +25,7 @@ from mpreg_core.embed.changing import change, moves_services, refusals, waiting
 from mpreg_core.embed.departing import finish, leave
 from mpreg_core.embed.narration import LINES, Narrator
 from mpreg_core.embed.opening import open_features
+from mpreg_core.embed.overflows import DriverOverflows
 from mpreg_core.embed.running import RunningNode
 from mpreg_core.embed.services import handlers
 from mpreg_core.embed.streams import Broadcast
@@ -272,12 +273,15 @@ class Node:
 
         Now and then, log what changed, and look for a renewed certificate.
         """
+        assert self.driver is not None, "the node does not run"
+        overflows = DriverOverflows(self.driver, (self._events.drops, node._subscriptions.drops))
         told_ns = clock.now_ns()
         while True:
             interval_s = self._config.monitoring.health_check_interval
             await anyio.sleep(min(EXAMINE_S, interval_s))
             if node.status().node.state == "stopped":
                 return
+            overflows.report()
             report = node.examine()
             if clock.now_ns() - told_ns >= ns(interval_s):
                 told_ns = clock.now_ns()

@@ -3,7 +3,7 @@
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
-from mpreg_client.feeds import Feed
+from mpreg_client.feeds import Drops, Feed
 from mpreg_core.contracts.events import Event, Occurrence
 
 
@@ -12,6 +12,7 @@ class Broadcast:
 
     def __init__(self) -> None:
         self._feeds: dict[Feed[Occurrence], tuple[type[Event], ...]] = {}
+        self.drops = Drops()
 
     def __len__(self) -> int:
         return len(self._feeds)
@@ -25,7 +26,7 @@ class Broadcast:
     @asynccontextmanager
     async def listen(self, *kinds: type[Event]) -> AsyncIterator[Feed[Occurrence]]:
         """Listen while the context is open."""
-        feed: Feed[Occurrence] = Feed()
+        feed: Feed[Occurrence] = Feed("events", self.drops)
         self._feeds[feed] = kinds
         try:
             yield feed

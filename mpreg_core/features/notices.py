@@ -127,6 +127,7 @@ class Notices(Generic[NoticeT, HeldT]):
         if item.key != f"{self._topic}/{notice.node}":
             raise ValueError("a notice under another key")
         if notice.life > incarnation_limit(self._state.wall_ms + CLOCK_AHEAD_MS_MAX):
+            self._state.exceeded("CLOCK_AHEAD_MS_MAX")  # its own finding `wrong_clock` is such a notice, too
             raise ValueError(f"a notice from a life in the future: {notice.life}")
         return notice
 

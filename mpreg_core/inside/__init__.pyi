@@ -7,6 +7,8 @@ from mpreg_client.traces import trace_id_of as trace_id_of
 from mpreg_client.wire.codec import FrameEncoder as FrameEncoder
 from mpreg_client.wire.endings import error_of as error_of
 from mpreg_client.wire.numbers import Natural as Natural
+from mpreg_client.wire.services import DROPPED as DROPPED
+from mpreg_client.wire.services import DroppedCall as DroppedCall
 from mpreg_config.problems import Layer as Layer
 from mpreg_config.problems import Origin as Origin
 from mpreg_config.problems import Path as Path
@@ -26,6 +28,7 @@ from mpreg_core.config.resolve import PoolStrategies as PoolStrategies
 from mpreg_core.config.values import leaves as leaves
 from mpreg_core.contracts.api import OperationsApi as OperationsApi
 from mpreg_core.embed.answering import answering as answering
+from mpreg_core.embed.answering import decode_call as decode_call
 from mpreg_core.embed.answering import fitting as fitting
 from mpreg_core.embed.deciding import STATE_SERVICE as STATE_SERVICE
 from mpreg_core.embed.deciding import StateCall as StateCall
@@ -50,6 +53,7 @@ from mpreg_core.features.state.decisions import DecisionMade as DecisionMade
 from mpreg_core.features.state.replication import item_key as item_key
 from mpreg_core.features.state.scopes import Scopes as Scopes
 from mpreg_core.ids import UPPER_POOL as UPPER_POOL
+from mpreg_core.limits import SUMMARY_IDS_MAX as SUMMARY_IDS_MAX
 from mpreg_core.node.admission import children as children
 from mpreg_core.node.feature import CONTROL as CONTROL
 from mpreg_core.node.feature import Channel as Channel

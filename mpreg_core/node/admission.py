@@ -1,10 +1,12 @@
 """The other side of joining: whom this node welcomes into its pools, and what it answers."""
 
-from mpreg_client.limits import WIRE_VERSION
+from msgspec import msgpack
+
+from mpreg_client.limits import FRAME_BYTES_MAX, WIRE_VERSION
 from mpreg_client.wire.codec import FrameError
 from mpreg_core.contracts.members import Member
 from mpreg_core.ids import LOWER_POOL, UPPER_POOL
-from mpreg_core.limits import WELCOME_MEMBERS_MAX
+from mpreg_core.limits import MEMBERS_PER_POOL_MAX, WELCOME_MEMBERS_MAX
 from mpreg_core.node.frames import Hello, NodeHere, Refused, Welcome
 from mpreg_core.node.hub_book import HubBook
 from mpreg_core.node.kernel_events import MemberDoubted
@@ -14,6 +16,9 @@ from mpreg_core.node.state import NodeState
 from mpreg_core.node.table import is_credible, listens_at
 from mpreg_core.node.uplink import Uplink
 from mpreg_core.units import NS_PER_S
+
+PAGE_BYTES_MAX = FRAME_BYTES_MAX * 7 // 8
+"""Of the members in a `Welcome`. The rest of the frame is for its other fields."""
 
 ASK_OTHERS = ("tier", "full", "draining")
 """These refusals name other hubs. For other reasons, those hubs would refuse the node as well."""
@@ -52,7 +57,11 @@ class Admission:
         assert stack is not None
         held = stack.table.member(member.id)
         self._take(stack, member)
-        hubs, page = self._book.named_to(member), tuple(_page(stack, held)[:WELCOME_MEMBERS_MAX])
+        if stack.table.get(member.id) is None and len(stack.table) >= MEMBERS_PER_POOL_MAX:
+            reason = f"pool {stack.pool} is full: it has {MEMBERS_PER_POOL_MAX} members, the most that a pool can have"
+            self._refuse(hello, "full", reason, "join another hub")
+            return
+        hubs, page = self._book.named_to(member), _fitting(_page(stack, held))
         gone_s = tuple(stack.table.gone_ns(state.now_ns, each.id) // NS_PER_S for each in page)
         state.tell((member.address,), Welcome(stack.pool, page, hubs, stack.keys, token=hello.token, gone_s=gone_s))
 
@@ -113,6 +122,14 @@ def _page(stack: PoolStack, held: Member | None) -> list[Member]:
     first = [held] if held is not None else []
     others = (entry.member for entry in stack.table if held is None or entry.member.id != held.id)
     return first + sorted(others, key=lambda each: (each.status != "alive", not each.leads(stack.tier), each.id))
+
+
+def _fitting(members: list[Member]) -> tuple[Member, ...]:
+    """The first records, as many as fit into a `Welcome`. Tags can make them large."""
+    page = members[:WELCOME_MEMBERS_MAX]
+    while len(msgpack.encode(page)) > PAGE_BYTES_MAX:
+        page = page[: len(page) * 3 // 4]
+    return tuple(page)
 
 
 def children(state: NodeState) -> list[Member]:

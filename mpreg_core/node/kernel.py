@@ -304,6 +304,9 @@ class Kernel:
             if not events:
                 return
         self.state.count("mpreg_events_cut_off_total", len(events))
+        self.state.exceeded(
+            "EVENTS_PER_STEP_MAX" if handled >= EVENTS_PER_STEP_MAX else "WIRING_ROUNDS_MAX", len(events)
+        )
         events.clear()
 
     def _on_event(self, stack: PoolStack | None, event: Event) -> None:

@@ -10,6 +10,7 @@ from typing import Any
 
 from msgspec import msgpack, structs
 
+from mpreg_client.limits import ITEM_BYTES_MAX
 from mpreg_client.names import Endpoint
 from mpreg_core.contracts.consensus import Voters
 from mpreg_core.contracts.events import ChannelRefused, LeaderChanged, MemberChanged, RoundTrip, Verdict
@@ -116,6 +117,8 @@ class PoolStack(PoolWithoutMachines):
 
     def publish(self, item: Item) -> None:
         """Hold an item if it is one to keep, and have it spread."""
+        if len(item.payload) > ITEM_BYTES_MAX:  # no member takes it
+            self.state.exceeded("ITEM_BYTES_MAX")
         if item.kept:
             self.items.put(item)
         else:

@@ -132,4 +132,7 @@ class Topics:
 
 def _has_room(stack: PoolStack, own: Own, item: Item) -> bool:
     topic, _, node = item.key.partition("/")
-    return stack.unheard.has_room(topic, node, len(item.payload), own.unheard)
+    if stack.unheard.has_room(topic, node, len(item.payload), own.unheard):
+        return True
+    stack.state.exceeded("UNHEARD_BYTES_MAX" if own.unheard.is_for_members else "UNHEARD_HUBS_BYTES_MAX")
+    return False

@@ -244,6 +244,10 @@ class NodeWithoutPools:
         key = (name, tuple(sorted(labels.items()) if len(labels) > 1 else labels.items()))
         self.counters[key] = self.counters.get(key, 0) + n
 
+    def exceeded(self, limit: str, n: int = 1) -> None:
+        """So many things were dropped for a bound, and no caller hears of it. `limit` is its name in `limits`."""
+        self.count("mpreg_limit_exceeded_total", n, limit=limit)
+
     def check_owner(self, name: NodeId, member: Member | None = None) -> None:
         """Raise `FrameError` if the frames of this step came with the certificate of another node. Only with TLS.
 
@@ -311,6 +315,8 @@ class NodeWithoutPools:
             frame = encoder.encode(message)
         except FrameError as error:
             self.count("mpreg_frames_dropped_total", plane=plane, reason=error.code)
+            if error.code == "oversized":
+                self.exceeded("FRAME_BYTES_MAX")
             return
         back = self.sender_plane if to == (self.sender,) else None  # an answer takes the connection of the question
         self.actions.append(Transmit(to, back or plane, lane, frame))

@@ -42,6 +42,7 @@ from mpreg_client.recipes import Federation
 from mpreg_client.registered import Registered
 from mpreg_client.running.leaving import Leaving
 from mpreg_client.serving import Serving
+from mpreg_client.slow_consumer import report_drops
 from mpreg_client.subscriptions import Reading, Subscriptions
 from mpreg_client.traces import current_trace
 from mpreg_client.typed import read_reply
@@ -141,6 +142,7 @@ class Client(HubCalls, Federation):
         tasks.start_soon(self._entered.room.run)
         tasks.start_soon(self._entered.run)
         tasks.start_soon(self._registered.run, self, lambda: self._entered and self._entered.link)
+        tasks.start_soon(report_drops, self._subscriptions.drops, self.request)
         self._exit.push_async_exit(self._finish)
         with anyio.move_on_after(self._connect_timeout):
             await self._entered.settled.wait()

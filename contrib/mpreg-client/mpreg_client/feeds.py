@@ -2,7 +2,7 @@
 
 import logging
 from collections import deque
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from typing import Generic, TypeVar
 
 from mpreg_client.api import Message
@@ -30,13 +30,24 @@ def received(topic: str, payload: bytes, origin: str, id: str) -> Message | None
     return Message(topic, decoded, origin, id)
 
 
+class Drops:
+    """The number of values that some feeds dropped together. `on_drop` is called after each."""
+
+    def __init__(self) -> None:
+        self.count = 0
+        self.on_drop: Callable[[], object] = lambda: None
+
+
 class Feed(Generic[T]):
     """What one listener has not read yet. `dropped` counts what it was too slow for.
 
-    Several tasks may read it: each value goes to one of them.
+    Several tasks may read it: each value goes to one of them. `what` names the values in the log. `drops` also counts
+    what was dropped.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, what: str = "values", drops: Drops | None = None) -> None:
+        self._what = what
+        self._drops = drops or Drops()
         self._queue: deque[T] = deque()
         self._waiting: dict[OneShot[None], None] = {}  # one for each task that found nothing
         self._has_ended = False
@@ -45,11 +56,20 @@ class Feed(Generic[T]):
     def put(self, value: T) -> None:
         """Add; drops the oldest when the listener is slow."""
         if len(self._queue) >= EVENT_QUEUE_MAX:
-            self._queue.popleft()
-            self.dropped += 1
+            self._drop()
         self._queue.append(value)
         if self._waiting:
             self._wake()
+
+    def _drop(self) -> None:
+        """The log tells of the first drop, and then of one in `EVENT_QUEUE_MAX`."""
+        self._queue.popleft()
+        self.dropped += 1
+        self._drops.count += 1
+        self._drops.on_drop()
+        if (self.dropped - 1) % EVENT_QUEUE_MAX == 0:
+            text = "a listener has %d unread %s and loses the oldest, %d so far: read them faster"
+            logger.warning(text, EVENT_QUEUE_MAX, self._what, self.dropped, extra={"event": "SlowConsumer"})
 
     def end(self) -> None:
         """Nobody listens any more: loops that still read end."""

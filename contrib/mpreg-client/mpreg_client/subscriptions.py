@@ -6,7 +6,7 @@ import anyio
 
 from mpreg_client.api import Message
 from mpreg_client.errors import InvalidInputError
-from mpreg_client.feeds import Feed, received
+from mpreg_client.feeds import Drops, Feed, received
 from mpreg_client.limits import CLIENT_SEEN_MAX
 from mpreg_client.trie import TopicTrie
 from mpreg_client.wire.frames import Delivery
@@ -56,6 +56,7 @@ class Subscriptions:
         self._feeds: TopicTrie[dict[str, list[Feed[Message]]]] = TopicTrie()
         self._of_topic: dict[tuple[str, str], list[Feed[Message]]] = {}
         self._seen: dict[str, None] = {}  # ids of plain messages, oldest first
+        self.drops = Drops()
 
     def __bool__(self) -> bool:
         return bool(self._feeds)
@@ -67,7 +68,7 @@ class Subscriptions:
 
     def add(self, pattern: str, queue: str = "") -> Feed[Message]:
         """One more."""
-        feed: Feed[Message] = Feed()
+        feed: Feed[Message] = Feed(f"messages on {pattern}", self.drops)
         queues = self._feeds.get(pattern) or self._feeds.put(pattern, {})
         queues.setdefault(queue, []).append(feed)
         self._of_topic.clear()

@@ -1,6 +1,6 @@
 """The store: one node's replica of all keys of all its scopes, as encoded versions that merge."""
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Literal, TypeAlias
 
 import msgspec
@@ -222,8 +222,10 @@ class StateStore:
         self.clock.observe(version.stamp(), wall_ms)
         return self._take(full, version, payload, wall_ms, spare=1)
 
-    def is_news(self, full: FullKey, payload: bytes, *, wall_ms: int) -> bool:
-        """True if `merge` would change something."""
+    def is_news(
+        self, full: FullKey, payload: bytes, *, wall_ms: int, refused: Callable[[MpregError], None] | None = None
+    ) -> bool:
+        """True if `merge` would change something. `refused` gets the error that it would raise."""
         if payload and payload == self.payload(full):
             return False
         try:
@@ -231,7 +233,9 @@ class StateStore:
             if merged is not None:
                 self._check_room(full, merged[1])
                 self.check_bytes(full, len(merged[1]), spare=1)
-        except MpregError:
+        except MpregError as error:
+            if refused is not None:
+                refused(error)
             return False
         return merged is not None
 

@@ -8,8 +8,9 @@ from collections.abc import Iterable, Iterator, Sequence
 from functools import partial
 from itertools import islice
 
+from mpreg_client import limits
 from mpreg_client.api import Json
-from mpreg_client.errors import MpregError, NotFoundError, UnavailableError
+from mpreg_client.errors import MpregError, NotFoundError, PayloadTooLargeError, UnavailableError
 from mpreg_client.keys import PolicyName, Scope, StateChange, StateEntry
 from mpreg_core.contracts.events import StateChanged
 from mpreg_core.contracts.gossip import NORMAL, Item
@@ -181,6 +182,7 @@ class Replication(Feature):
             change = self.store.decide(full, decision, epoch, wall_ms=self._state.wall_ms)
         except MpregError as error:
             self._state.count("mpreg_state_refused_total", code=error.code)
+            self._on_refused(error)
             return False
         if change is not None or not decision.renewed:  # that a holder lives concerns nobody outside of this pool
             # All members of this pool hear of it by the engine. That it is held is for those who come later.
@@ -189,7 +191,14 @@ class Replication(Feature):
         return True
 
     def _is_news(self, _: PoolStack, item: Item) -> bool:
-        return self.store.is_news(_read(item.key), item.payload, wall_ms=self._state.wall_ms)
+        return self.store.is_news(_read(item.key), item.payload, wall_ms=self._state.wall_ms, refused=self._on_refused)
+
+    def _on_refused(self, error: MpregError) -> None:
+        """The store does not take what another node wrote. If a bound is the reason, the replicas stay different."""
+        if isinstance(error, PayloadTooLargeError):
+            self._state.exceeded("ITEM_BYTES_MAX")
+        elif isinstance(error, UnavailableError):
+            self._state.exceeded("STATE_KEYS_MAX" if len(self.store) >= limits.STATE_KEYS_MAX else "STATE_BYTES_MAX")
 
     def on_remote(self, stack: PoolStack, item: Item) -> None:
         """A version came in by a pool's gossip. One of a domain that this pool is not part of is not taken."""
@@ -201,6 +210,7 @@ class Replication(Feature):
             change = self.store.merge(full, item.payload, wall_ms=self._state.wall_ms)
         except MpregError as error:
             self._state.count("mpreg_state_refused_total", code=error.code)
+            self._on_refused(error)
             return
         after = self.store.payload(full)
         if after == item.payload:

@@ -64,6 +64,7 @@ _HELP = {
     "mpreg_jobs_total": "Jobs of queues that this hub had put, given to workers, done, or given up as dead letters.",
     "mpreg_joins_refused_total": "Nodes that this hub refused, by the reason.",
     "mpreg_leader_changes_total": "How often a pool's consensus leader changed.",
+    "mpreg_limit_exceeded_total": "Things that were dropped for a bound without an error to a caller, by the bound.",
     "mpreg_member_changes_total": "Changes of a pool's members: joined, suspect, refuted, failed and others.",
     "mpreg_messages_expired_total": "Messages for at-least-once delivery that were given up.",
     "mpreg_messages_in_custody": "Messages for at-least-once delivery that this node still keeps.",

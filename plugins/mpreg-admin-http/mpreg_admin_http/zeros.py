@@ -26,6 +26,11 @@ LABELLED = {
     ("mpreg_joins_refused_total", "code"): (
         "draining", "federation", "full", "id_in_use", "region", "tier", "wire",
     ),
+    ("mpreg_limit_exceeded_total", "limit"): (
+        "CLOCK_AHEAD_MS_MAX", "EVENTS_PER_STEP_MAX", "EVENT_QUEUE_MAX", "FRAME_BYTES_MAX", "ITEM_BYTES_MAX",
+        "OUTBOX_BYTES_MAX", "OUTBOX_PEERS_MAX", "QUESTIONS_MAX", "STATE_BYTES_MAX", "STATE_KEYS_MAX",
+        "UNHEARD_BYTES_MAX", "UNHEARD_HUBS_BYTES_MAX", "WIRING_ROUNDS_MAX",
+    ),
     ("mpreg_requests_total", "outcome"): (
         "ok", "cancelled", "budget_spent", "conflict", "exists", "federation", "forbidden", "handler_failed", "invalid",
         "no_quorum", "no_receivers", "no_route", "not_found", "overloaded", "payload_too_large", "proposal_failed",

@@ -72,6 +72,15 @@ ADVICE: dict[str, tuple[str, str]] = {
         "Start the hub that the nodes belong to: they go back, unless `node.goes_home` is off. If it is gone for good, "
         "give them another `node.parent_hub`, or raise the limit.",
     ),
+    "limit_exceeded": (
+        "What the finding names is lost or late at this node. The finding ends five minutes after the last drop.",
+        "Remove the cause: a slow listener or peer, too many or too large keys, a wrong clock. The metric "
+        "`mpreg_limit_exceeded_total` shows whether it goes on.",
+    ),
+    "unlisted_nodes": (
+        "Requests that name one of these nodes fail if they come from outside this hub. Its services are still found.",
+        "Move some nodes or local hubs to another hub, or ask them by a service instead of by their id.",
+    ),
     "no_failover_room": (
         "Nothing now. If this hub fails, some of its nodes may find no other hub.",
         "Raise the limit of the other hubs, add a hub, or let one stand by for this hub: `node.stands_by_for`.",

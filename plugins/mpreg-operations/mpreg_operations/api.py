@@ -6,8 +6,20 @@ from typing import Any
 
 import anyio
 
-from mpreg_core import Body, FindingView, MpregError, PoolSeen, Setting, SpreadMeasured, TraceView
-from mpreg_core.inside import SECTION_OF, Examined, FeatureAccess, OperationsApi, Outcome, Past, answering, new_trace
+from mpreg_core import Body, FindingView, MpregError, PoolSeen, Request, Setting, SpreadMeasured, TraceView
+from mpreg_core.inside import (
+    DROPPED,
+    SECTION_OF,
+    DroppedCall,
+    Examined,
+    FeatureAccess,
+    OperationsApi,
+    Outcome,
+    Past,
+    answering,
+    decode_call,
+    new_trace,
+)
 from mpreg_operations.feature import Operations
 from mpreg_operations.overview import OVERVIEW, Overview, OverviewCall
 from mpreg_operations.sources import settings
@@ -24,6 +36,12 @@ class Api(OperationsApi):
         self._endings = Endings(operations.state, operations.requests, access.ask)
         access.serve(OVERVIEW, answering(OverviewCall, self._overview.tell))
         access.serve(ENDED, answering(EndedCall, self._endings.tell))
+        access.serve(DROPPED, self._on_dropped)
+
+    async def _on_dropped(self, request: Request) -> None:
+        count = decode_call(request, DroppedCall).count
+        with self._access.step():
+            self._operations.overflows.on_client_drops(request.client, count)
 
     def findings(self) -> Sequence[FindingView]:
         """See `NodeApi`. The node looks at itself first."""

@@ -13,6 +13,7 @@ from mpreg_operations.census import Census
 from mpreg_operations.checkups import CHECKUPS, Checkups
 from mpreg_operations.findings import Findings
 from mpreg_operations.lateness import Lateness
+from mpreg_operations.overflows import Overflows
 from mpreg_operations.refusals import Refusals
 from mpreg_operations.regions import Regions
 from mpreg_operations.spread import Spread
@@ -30,6 +31,7 @@ class Operations(Feature):
         self.findings = Findings(context.state, context.clusters.held_keys)
         self.afar = Afar(context.state, self.findings)
         self.checkups = Checkups(context.state)
+        self.overflows = Overflows(context.state)
         self.refusals = Refusals(context.state)
         self.census = Census(context.state)
         self.spread = Spread(context.state)
@@ -60,6 +62,7 @@ class Operations(Feature):
         own = findings_of(event.report, self.state.id, self.state.wall_ms, undecided)
         found = [*own, *self.checkups.found(), *self.refusals.found(), *self.lateness.found()]
         found += capacity_findings(self.state)
+        found += self.overflows.found()
         _, ahead_ms = self.checkups.right_clock()  # others read the times by their clocks
         ahead_ms = min(ahead_ms, AHEAD_MS_MAX)
         self.findings.say(replace(each, since_ms=max(0, each.since_ms + ahead_ms)) for each in found)

@@ -232,6 +232,7 @@ def test_a_variable_takes_the_type_of_its_key(tmp_path: Path) -> None:
         ("node: {coordinates: {latitude: 1}}", "node.coordinates: expected the key 'longitude', got none"),
         ("node: {tags: {a: 1}}", "node.tags.a: expected a text, got 1"),
         (f"node: {{tags: {{a: {'x' * 129}}}}}", "node.tags.a: expected at most 128 bytes"),
+        (f"node: {{tags: {{a: {'x' * 128}}}}}", "node.tags.a: expected at most 128 characters in key and value"),
         ("network: {gossip_port: 65536}", "network.gossip_port: expected an integer from 0 to 65535, got 65536"),
         ("network: {gossip_port: 8080.5}", "network.gossip_port: expected an integer from 0 to 65535, got 8080.5"),
         ("network: {gossip_port: true}", "network.gossip_port: expected an integer from 0 to 65535, got true"),

@@ -157,6 +157,28 @@ def test_a_welcome_brings_the_own_old_record_first_then_the_hub_and_those_who_li
     assert [member.id for member in answer(world, "l-us-1", hello(mine))[1].members] == ["c2", "l-us-1"]
 
 
+def test_a_welcome_has_fewer_members_if_their_tags_would_not_fit_into_a_frame(world):
+    entries = world.nodes["l-us-2"].core.state.stack_of("local").table._entries
+    own, tags = entries["l-us-2"], {f"tag{number}": "x" * 120 for number in range(16)}
+    crowd = {f"m{number}": type(own)(newcomer(world, f"m{number}", tags=tags), 0) for number in range(600)}
+    entries.update(crowd)
+    try:
+        _, welcome = answer(world, "l-us-2", hello(replace(crowd["m0"].member)))
+    finally:
+        for name in crowd:
+            del entries[name]
+    assert [member.id for member in welcome.members[:2]] == ["m0", "l-us-2"]
+    assert 200 < len(welcome.members) < 600
+
+
+def test_a_pool_that_has_all_the_members_it_can_have_refuses_the_next(world, monkeypatch):
+    for module in ("table", "admission"):
+        monkeypatch.setattr(f"mpreg_core.node.{module}.MEMBERS_PER_POOL_MAX", 1)
+    _, refused = answer(world, "l-us-2", hello(newcomer(world)))
+    assert refused.code == "full"
+    assert refused.reason.startswith("pool local:l-us-2 is full: it has 1 members")
+
+
 @pytest.mark.parametrize("change", [{"id": "no id!"}, {"id": "l-us-2"}, {"address": Address("")}])
 def test_nobody_answers_a_record_that_cannot_be(world, change):
     core = world.nodes["l-us-2"].core

@@ -3,7 +3,7 @@
 The fields of a call are the arguments of the method that it stands for. Fields are only ever appended, with defaults.
 """
 
-from typing import Any, cast
+from typing import Annotated, Any, cast
 
 import msgspec
 
@@ -19,7 +19,10 @@ ECHO, PROPOSE, DISCOVER, CLUSTERS = "mpreg.echo", "mpreg.propose", "mpreg.discov
 GET, LIST, WATCH, PUT, DELETE, RENEW = (f"mpreg.{verb}" for verb in ("get", "list", "watch", "put", "delete", "renew"))
 MEMBERS, EVENTS, TAKE = "mpreg.members", "mpreg.events", "mpreg.take"
 
-READS = frozenset((DISCOVER, EVENTS, GET, LIST, MEMBERS, WATCH))
+DROPPED = "mpreg.operations.dropped"
+"""Where a client reports messages that its program read too slowly."""
+
+READS = frozenset((DISCOVER, DROPPED, EVENTS, GET, LIST, MEMBERS, WATCH))
 """Clients with the role `viewer` may ask these, as over HTTP. All other requests need the role `operator`."""
 
 WORK = "mpreg.queues.work"
@@ -28,8 +31,14 @@ WORK = "mpreg.queues.work"
 WAITS = frozenset((EVENTS, TAKE, WATCH, WORK))
 """They answer when there is news. So the time that they take says nothing about a node, and no metric has it."""
 
-UNCOUNTED = WAITS | {"mpreg.operations.overview", "mpreg.operations.ended"}
+UNCOUNTED = WAITS | {DROPPED, "mpreg.operations.overview", "mpreg.operations.ended"}
 """These are no traffic. With the last two, nodes ask each other while an operator looks at the federation."""
+
+
+class DroppedCall(msgspec.Struct):
+    """The client dropped so many messages since its last report."""
+
+    count: Annotated[int, msgspec.Meta(ge=1, le=1 << 40)]
 
 
 class ProposeCall(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True):

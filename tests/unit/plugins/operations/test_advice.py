@@ -69,7 +69,10 @@ def test_each_kind_of_finding_has_advice():
     )
     kinds = set(re.findall(r'"([a-z]+(?:_[a-z]+)+)"', rules))
     assert len(kinds) > 8
-    for name in ("capacity.py",):
+    for name in (
+        "capacity.py",
+        "overflows.py",
+    ):
         kinds.update(re.findall(r'Finding\("(\w+)"', (FOLDER / name).read_text()))
     assert (
         kinds | _CHECKS.keys() | {"draining", "configuration", "undecided", "mixed_strategies", "broken_strategy"}
