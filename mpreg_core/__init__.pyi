@@ -8,6 +8,11 @@ from mpreg_client.api import Json as Json
 from mpreg_client.api import Message as Message
 from mpreg_client.api import Reply as Reply
 from mpreg_client.api import Request as Request
+from mpreg_client.catalog import Catalog as Catalog
+from mpreg_client.catalog import Instance as Instance
+from mpreg_client.catalog import InstanceStatus as InstanceStatus
+from mpreg_client.catalog import Service as Service
+from mpreg_client.catalog import Traffic as Traffic
 from mpreg_client.clusters import Candidate as Candidate
 from mpreg_client.clusters import Cluster as Cluster
 from mpreg_client.clusters import Coordinates as Coordinates
@@ -99,10 +104,12 @@ from mpreg_core.contracts.effects import Effects as Effects
 from mpreg_core.contracts.effects import Emit as Emit
 from mpreg_core.contracts.effects import Persist as Persist
 from mpreg_core.contracts.effects import Send as Send
+from mpreg_core.contracts.events import BreakerChanged as BreakerChanged
 from mpreg_core.contracts.events import ChannelRefused as ChannelRefused
 from mpreg_core.contracts.events import Closed as Closed
 from mpreg_core.contracts.events import ClusterChanged as ClusterChanged
 from mpreg_core.contracts.events import ClusterMisplaced as ClusterMisplaced
+from mpreg_core.contracts.events import ClusterTakenOver as ClusterTakenOver
 from mpreg_core.contracts.events import CoreFailed as CoreFailed
 from mpreg_core.contracts.events import Decided as Decided
 from mpreg_core.contracts.events import Delivered as Delivered

@@ -190,6 +190,7 @@ def changeable_settings(config: NodeConfig) -> dict[str, Any]:
         "home_address": _peer_address(config.peer(node.parent_hub)) if node.parent_hub else None,
         "primary_address": _peer_address(config.peer(node.stands_by_for)) if node.stands_by_for else None,
         "goes_home": node.goes_home,
+        "clusters_max": hubs.max_clusters,
         "seeds": tuple(Address(seed.host, membership=seed.port) for seed in config.seeds()),
         "coordinates": node.coordinates,
         "tags": dict(node.tags),

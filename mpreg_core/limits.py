@@ -77,6 +77,12 @@ SUMMARY_IDS_MAX = 2_000  # node and cluster ids in one hub's summary
 SUMMARY_SERVICES_MAX = 4_096
 SUMMARY_REGIONS_MAX = 8  # of one service; a regional hub has clusters of other regions only after failovers
 
+# services
+SERVICES_PER_NODE_MAX = 10_000  # of a node's own handlers and all its clients; more are refused
+RECORD_NAMES_BYTES_MAX = 128 * 1024  # of their names at a node of tier `cluster`; more are refused
+GUEST_CLUSTERS_MAX = 100_000  # that a hub serves for other hubs; more are refused, and `doctor` names those left over
+LOST_INSTANCES_MAX = 10_000  # services whose last instance a node misses; the oldest is then missed no longer
+
 # replicated tables; a subscriber refuses what is over a bound, and `doctor` names the writer whose table lags
 TABLE_BYTES_MAX = 64 * MIB  # the copy of one member's table
 TABLES_BYTES_MAX = 256 * MIB  # all copies of one topic in one pool

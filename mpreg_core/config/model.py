@@ -162,7 +162,7 @@ class HubsSection(Section, frozen=True, kw_only=True):
 
     - `max_regional_hubs`: regional hubs under a global hub.
     - `max_child_hubs`: local hubs under a regional hub.
-    - `max_clusters`: nodes under a local hub, and clusters that are registered with it.
+    - `max_clusters`: nodes under a local hub, and clusters that are registered with a hub of any tier.
     - `check_commands`: whether a cluster's health check may run a command on this host.
     - `application_networks`: the networks in which this hub may call applications, such as `10.0.0.0/8`. By default, it
       may call all but link-local addresses.

@@ -11,6 +11,7 @@ from typing import Any, Literal, Protocol, TypeAlias
 from msgspec import Struct
 
 from mpreg_client.api import Body, Json, MessagesApi, Value
+from mpreg_client.catalog import Catalog, InstanceStatus, Service
 from mpreg_client.clusters import Candidate, Cluster, Coordinates
 from mpreg_client.hops import TraceView
 from mpreg_client.keys import Decision, Scope
@@ -81,7 +82,8 @@ class MemberView(Struct, frozen=True):
 class HubView(Struct, frozen=True):
     """A hub, and what it sums up of the nodes below it: how many `children` and `clusters` it has, and who failed.
 
-    `children` and `clusters` are None if this node only knows where the hub is.
+    `children` and `clusters` are None if this node only knows where the hub is. A node of a local pool is not told of
+    `clusters` and `services`, and has to fetch them (`NodeApi.fetch_hubs`).
     """
 
     id: NodeId
@@ -257,6 +259,9 @@ class NodeApi(MessagesApi, OperationsApi, Protocol):
     def hubs(self) -> Sequence[HubView]:
         """The hubs that this node knows in all tiers, those of its lowest pool first."""
 
+    async def fetch_hubs(self) -> Sequence[HubView]:
+        """As `hubs`. A node of a local pool asks its hub which clusters and services are below each."""
+
     def gossip_stats(self) -> dict[str, Any]:
         """What each pool's gossip has sent and received, and what waits."""
 
@@ -285,16 +290,43 @@ class NodeApi(MessagesApi, OperationsApi, Protocol):
         """Register a cluster with this hub, or with the hub above. Raises `InvalidInputError` or `UnavailableError`."""
 
     async def deregister(self, cluster: str) -> None:
-        """Remove a registered cluster. Raises `NotFoundError`."""
+        """Remove a registered cluster, whichever hub has it. Raises `NotFoundError`."""
 
     async def heartbeat(self, cluster: str, *, load: float | None = None, status: str | None = None) -> Cluster:
-        """Say that a registered cluster is alive. Raises `NotFoundError`."""
+        """Say that a registered cluster is alive, whichever hub has it. Raises `NotFoundError`."""
 
     def clusters(self) -> Sequence[Cluster]:
         """The clusters that this node knows in full, sorted by id."""
 
     async def discover(self, service: str, *, near: Coordinates | None = None, limit: int = 10) -> Sequence[Candidate]:
-        """The places that serve a service, in the order in which requests try them; with `near`, from that place."""
+        """The instances of a service, in the order in which requests prefer them; with `near`, from that place."""
+
+    async def catalog(
+        self,
+        name: str = "",
+        *,
+        tags: Sequence[str] = (),
+        region: str = "",
+        status: InstanceStatus | None = None,
+        after: str = "",
+        limit: int = 500,
+    ) -> Catalog:
+        """One page of the federation's services with their instances: `limit` services after the name `after`.
+
+        `name` is that of one service, or the id of one instance. Only instances are listed that have all `tags`, each
+        given as `name` or `name=value`, and the `region` and the `status`. Raises `NotFoundError` for a name, a tag or
+        a region that is unknown.
+        """
+
+    async def services(
+        self, name: str = "", *, tags: Sequence[str] = (), region: str = "", status: InstanceStatus | None = None
+    ) -> Sequence[Service]:
+        """The services of all pages of `catalog`."""
+
+    def watch_services(
+        self, name: str = "", *, tags: Sequence[str] = (), region: str = "", status: InstanceStatus | None = None
+    ) -> AbstractAsyncContextManager[AsyncIterator[Sequence[Service]]]:
+        """What `services` gives: first as it is, then after each change."""
 
     def route(self, to: str, policy: Policy = "optimal") -> RouteView:
         """The way of a request to a node, cluster, service or region. Raises `NoRouteError`."""

@@ -8,6 +8,7 @@ from typing import Literal
 
 from msgspec import Struct
 
+from mpreg_client.catalog import BreakerState
 from mpreg_client.members import Status
 from mpreg_core.contracts.members import Member
 from mpreg_core.ids import ClusterId, Family, NodeId, Plane, PoolId, Region
@@ -311,6 +312,25 @@ class ClusterChanged(Event, frozen=True):
     cluster: str
     change: Literal["registered", "updated", "expired", "deregistered"]
     status: str = ""
+    reason: str = ""
+
+
+class ClusterTakenOver(Event, frozen=True):
+    """This hub checks and serves a registered cluster from now on, because its `hub` is gone or has forgotten it."""
+
+    cluster: ClusterId
+    hub: NodeId
+
+
+class BreakerChanged(Event, frozen=True):
+    """A circuit breaker of this node has a new state. `backend` is an instance here, or the member that leads to some.
+
+    `reason` says why it opened. It begins with `errors`, `timeouts`, `slow` or `unreachable`.
+    """
+
+    service: str
+    backend: str
+    state: BreakerState
     reason: str = ""
 
 

@@ -1,83 +1,184 @@
-"""Where services are, as one node knows."""
+"""Instances as one node knows them without asking, and how `discover` lists instances."""
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 
 from msgspec import structs
 
+from mpreg_client.catalog import Instance, InstanceStatus, sum_traffic
 from mpreg_client.clusters import Candidate, Cluster, Coordinates
 from mpreg_client.names import BODY, PARTS
 from mpreg_core.features.core import NodeCore
+from mpreg_core.features.registry.directory import Offer
+from mpreg_core.features.registry.instances import Local
+from mpreg_core.features.registry.rows import Group
 from mpreg_core.features.registry.selection import Caller
+from mpreg_core.features.requests.breakers import Backend
 from mpreg_core.features.requests.locating import beginning
-from mpreg_core.ids import LOWER_POOL, ClusterId, NodeId
-from mpreg_core.units import seconds
+from mpreg_core.ids import ZONE, NodeId
+from mpreg_core.units import NS_PER_MS, seconds
 
-HUBS_ASKED_MAX = 8
 OUTSIDE = "in no region of its failover policy"
 
 
+def instances_here(core: NodeCore, service: str) -> list[Instance]:
+    """The instances at this node. An application is one instance, whatever its endpoints."""
+    entries: dict[tuple[str, str], list[Local]] = {}
+    for local in core.directory.instances.of(service):
+        entries.setdefault((local.id, "" if local.kind == "application" else local.key), []).append(local)
+    return [_instance(core, service, locals_) for locals_ in entries.values()]
+
+
+def lost_here(core: NodeCore, service: str) -> list[Instance]:
+    """The instances that this node has lost."""
+    lost = core.directory.instances.lost.get(service, {}).values()
+    return [_described(core, service, each.local) for each in lost]
+
+
+def _instance(core: NodeCore, service: str, entries: Sequence[Local]) -> Instance:
+    """An application's breaker is that of its best endpoint."""
+    instance, breakers = _described(core, service, entries[0]), core.requests.locating.planner.breakers
+    if instance.kind == "application":
+        cluster = core.clusters.get(instance.id)
+        instance = structs.replace(
+            instance,
+            endpoints=cluster.endpoints,
+            tags=cluster.tags,
+            coordinates=cluster.coordinates or instance.coordinates,
+            capacity=cluster.capacity,
+            check=cluster.check,
+        )
+    backends = [backend for local in entries if (backend := breakers.find(service, local.key)) is not None]
+    if not backends:
+        return instance
+    instance = structs.replace(instance, traffic=sum_traffic(it.traffic(core.state.now_ns) for it in backends))
+    return behind(instance, min(backends, key=lambda it: (it.is_ejected, it.state != "closed")), core.state.id)
+
+
+def _described(core: NodeCore, service: str, local: Local) -> Instance:
+    state, settings = core.state, core.state.settings
+    return Instance(
+        service=service,
+        id=local.id,
+        kind=local.kind,
+        node=state.id,
+        hub=state.id if settings.tier != "cluster" else state.parent or state.id,
+        region=settings.region,
+        status=local.status,
+        endpoints=(local.endpoint,) if local.endpoint else (),
+        tags=dict(settings.tags) if local.kind == "node" else {},
+        zone=local.zone,
+        coordinates=settings.coordinates,
+        load=local.load,
+        output=local.reason,
+        rtt_ms=0.0,
+    )
+
+
+def behind(instance: Instance, backend: Backend | None, at: NodeId) -> Instance:
+    """An instance with the circuit breaker that a node has for the way to it, unless its own says more."""
+    if backend is None or backend.state == "closed" or instance.breaker in ("open", "half_open"):
+        return instance
+    return structs.replace(instance, breaker=backend.state, breaker_reason=f"{backend.reason}, seen by {at}")
+
+
+def through(core: NodeCore, member: NodeId, instances: Iterable[Instance]) -> Iterator[Instance]:
+    """Instances that a member has told of, as this node reaches them: by that member, or by their own hub or node."""
+    state, breakers = core.state, core.requests.locating.planner.breakers
+    rtts_ms = {
+        entry.member.id: entry.rtt_ns / NS_PER_MS
+        for stack in state.lowest_first()
+        for entry in stack.table
+        if entry.rtt_ns is not None and entry.member.status in ("alive", "suspect")
+    }
+    for instance in instances:
+        near = next((node for node in (instance.node, instance.hub) if state.member(node) is not None), member)
+        first_ms, rest_ms = rtts_ms.get(near), instance.rtt_ms if near == member else 0.0
+        rtt_ms = None if first_ms is None or rest_ms is None else round(first_ms + rest_ms, 3)
+        yield behind(structs.replace(instance, rtt_ms=rtt_ms), breakers.find(instance.service, near), state.id)
+
+
+def samples(service: str, offer: Offer, *, is_reached: bool = True) -> Iterator[tuple[Group, Instance]]:
+    """One instance of each group, for a member that is not asked for its details, or does not answer."""
+    member = offer.member
+    for group in offer.groups:
+        status: InstanceStatus = "healthy" if group.healthy else "degraded" if group.live else "unhealthy"
+        is_node = group.sample == member.id
+        instance = Instance(
+            service=service,
+            id=group.sample,
+            kind="node" if is_node else "application",
+            node=member.id if is_node or member.tier == "cluster" else group.hub,
+            hub=group.hub,
+            region=group.region,
+            status=status if is_reached else "unknown",
+            tags=dict(member.tags) if is_node else {},
+            zone=group.zone,
+            coordinates=member.coordinates,
+            output=group.reason if is_reached else f"no way leads there now, last known as {status}",
+            rtt_ms=0.0,
+        )
+        if group.sample:
+            yield group, instance
+
+
+def caller_of(core: NodeCore, near: Coordinates | None = None) -> Caller:
+    """A caller at this node, or at another place."""
+    settings = core.state.settings
+    return (
+        Caller(near) if near is not None else Caller(settings.coordinates, settings.region, settings.tags.get(ZONE, ""))
+    )
+
+
 def discover_here(
-    core: NodeCore, service: str, near: Coordinates | None, limit: int, told: Sequence[Cluster] = ()
+    core: NodeCore, service: str, near: Coordinates | None, limit: int, instances: Sequence[Instance] | None = None
 ) -> Sequence[Candidate]:
-    """What this node knows of a service: clusters known in full, and the best ones of each hub's summary, one a region.
+    """The best `limit` instances, in the order in which requests from here prefer them, or from `near`.
 
-    They come in the order in which requests from here try them, unless `near` names another place. `told` are the
-    clusters that the hub of a cluster node knows, in the hub's order.
+    Without `instances` from the catalog, these are the ones here, and one for each group that a member advertises.
     """
-    known, notes, tellers = _known(core, service)
-    known.update((cluster.id, cluster) for cluster in told if cluster.id not in known)
-
-    def noted(each: Candidate) -> Candidate:
-        why = f"{notes[each.cluster]}, {each.why}" if each.cluster in notes else each.why
-        return structs.replace(each, why=why, age_seconds=_age_s(core, tellers.get(each.cluster, "")))
-
-    if near is not None:
-        return [*map(noted, Caller(near).rank(service, known.values(), limit))]
-    state, locating = core.state, core.requests.locating
-    order = locating.order(service, state.settings.region)
-    policy = locating.failover(beginning(state.id, service))
+    if instances is None:
+        instances = instances_here(core, service)
+        for offer in core.directory.offers(service):
+            known = (it for group, it in samples(service, offer) if group.instances or offer.member.tier == "cluster")
+            instances += through(core, offer.member.id, known)
+    caller, state = caller_of(core, near), core.state
+    ranked, notes = caller.rank(instances), {}
+    policy = core.requests.locating.failover(beginning(state.id, service)) if near is None else None
     if policy is not None:
-        allowed = policy.order({each.region for each in known.values()}, state.settings.region, lambda: 0.5)
-        notes.update((name, OUTSIDE) for name, each in known.items() if each.region not in allowed and name != state.id)
-    first, lost = _turns(core, service, [each.id for each in told])
-    others = [each for each in known.values() if each.id not in first and each.id not in lost]
-    found = [candidate for name in first if name in known for candidate in order([known[name]])]
-    found += order(others, limit=max(0, limit - len(found)))
-    for candidate in order([known[name] for name in lost if name in known]):
-        why = f"no way leads there now, last known as {candidate.status}"
-        found.append(structs.replace(candidate, status="unknown", why=why))
-    return [*map(noted, found[:limit])]
+        order = policy.order({it.region for it in ranked}, state.settings.region, lambda: 0.5)
+        turns = {region: turn for turn, region in enumerate(order)}
+        ranked.sort(key=lambda it: (it.region not in turns, not it.is_available, turns.get(it.region, 0)))
+        notes = {it.id: OUTSIDE for it in ranked if it.region not in turns and it.id != state.id}
+    if near is None:  # a node's own handler answers the node's own program
+        ranked.sort(key=lambda it: not (it.id == it.node == state.id and it.is_available))
+    return [caller.candidate(it, _age_s(core, it), notes.get(it.id, "")) for it in ranked[:limit]]
 
 
-def _age_s(core: NodeCore, teller: NodeId) -> float | None:
-    """How long ago this node heard a teller. If that is in no pool here, its word comes by the hub above."""
+def _age_s(core: NodeCore, instance: Instance) -> float | None:
+    """How long ago this node heard the nearest node on the way to an instance."""
     state = core.state
-    by = teller if state.member(teller) is not None else state.parent or ""
+    if instance.node == state.id:
+        return 0.0
+    by = next((node for node in (instance.node, instance.hub) if state.member(node) is not None), state.parent or "")
     heard_ns = max((entry.heard_ns for stack in state.lowest_first() if (entry := stack.table.get(by))), default=-1)
-    return 0.0 if teller == state.id else None if heard_ns < 0 else round(seconds(state.now_ns - heard_ns), 3)
+    return None if heard_ns < 0 else round(seconds(state.now_ns - heard_ns), 3)
 
 
-def _turns(
-    core: NodeCore, service: str, told: Sequence[ClusterId]
-) -> tuple[Collection[ClusterId], Collection[ClusterId]]:
-    """The clusters that a request from here would try, in its order; and those that no way leads to now."""
-    core.hierarchy.refresh_views()
-    frame, hubs = beginning(core.state.id, service), core.state.summaries()
-    first: dict[ClusterId, None] = {}
-    lost: dict[ClusterId, None] = {}
-    for place, way in core.requests.sending.ways(frame, frozenset(frame.path)):
-        name = place.cluster
-        if place.target is None:
-            name = name or core.state.id
-        elif not name:
-            hub = hubs.get(place.frame.hub) if place.frame.hub is not None else None
-            offer = hub.offer(service, place.frame.served_in) if hub is not None else None
-            if offer is None or told:  # the hub above chooses
-                continue
-            name = offer.id
-        (lost if isinstance(way, str) else first)[name] = None
-    first.update(dict.fromkeys(told))
-    return first.keys(), lost.keys() - first.keys()
+def as_cluster(instance: Instance) -> Cluster:
+    """An instance for a node of an older release."""
+    return Cluster(
+        id=instance.id,
+        services=(instance.service,),
+        endpoints=instance.endpoints,
+        coordinates=instance.coordinates,
+        capacity=instance.capacity,
+        load=instance.load,
+        hub=instance.hub,
+        region=instance.region,
+        status="degraded" if instance.status == "unknown" else instance.status,
+        node="" if instance.kind == "application" else instance.node,
+        tags=instance.tags,
+    )
 
 
 def named(services: Collection[str]) -> tuple[str, ...]:
@@ -87,42 +188,3 @@ def named(services: Collection[str]) -> tuple[str, ...]:
         for service in services
         if not service.startswith(PARTS) and not (service.startswith(BODY) and service.removeprefix(BODY) in services)
     )
-
-
-def clusters_serving(core: NodeCore, service: str, near: Coordinates | None, limit: int) -> list[Cluster]:
-    """The clusters that `discover_here` would name, if a way leads there."""
-    known, *_ = _known(core, service)
-    return [known[each.cluster] for each in discover_here(core, service, near, limit) if each.status != "unknown"]
-
-
-def _known(core: NodeCore, service: str) -> tuple[dict[str, Cluster], dict[str, str], dict[str, NodeId]]:
-    """Clusters by id; of those that stand for others in a hub's summary, for how many; and who tells of each."""
-    known: dict[str, Cluster] = {each.id: each for each in core.registry.clusters() if service in each.services}
-    summed_up: dict[str, str] = {}
-    tellers = {name: name if each.node == name else core.state.id for name, each in known.items()}
-    for hub in core.state.summaries().values():
-        line = hub.services.services.get(service) if hub.services is not None and hub.is_present else None
-        if line is None:
-            continue
-        offers = [hub.offer(service, region) for region in (None, *(each.region for each in line.elsewhere))]
-        for offer in offers:
-            if offer is None or offer.id in known:
-                continue
-            known[offer.id], tellers[offer.id] = offer, hub.hub
-            if line.clusters > len(offers):
-                where = f" in {offer.region}" if line.elsewhere else ""
-                summed_up[offer.id] = f"best{where} of {line.clusters} below {hub.hub}"
-    return known, summed_up, tellers
-
-
-def may_know(core: NodeCore, service: str, *, below: bool) -> list[NodeId]:
-    """Hubs to ask for a service that is not known here: their summary was cut. Only those below this node if wanted."""
-    lower = LOWER_POOL[core.state.settings.tier]
-    stacks = [stack for stack in core.state.lowest_first() if not below or stack.tier == lower]
-    found = {
-        hub.hub: None
-        for stack in stacks
-        for hub in stack.summaries.values()
-        if hub.services is not None and hub.is_present and hub.services.may_have(service)
-    }
-    return [hub for hub in sorted(found) if hub != core.state.id][:HUBS_ASKED_MAX]

@@ -8,9 +8,11 @@ from mpreg_client.names import INTERNAL
 from mpreg_client.traces import trace_id_of
 from mpreg_core.contracts.api import Health, HealthReport
 from mpreg_core.contracts.events import (
+    BreakerChanged,
     ChannelRefused,
     ClusterChanged,
     ClusterMisplaced,
+    ClusterTakenOver,
     CoreFailed,
     FrameDropped,
     JoinRefused,
@@ -142,6 +144,14 @@ def _member(pool: str, event: MemberChanged) -> Line | None:
     return level, f"{event.member.id} in {pool}: {change} ({event.cause}{by})"
 
 
+def _breaker(pool: str, event: BreakerChanged) -> Line | None:
+    if event.state == "open":
+        return WARNING, f"{event.backend} is ejected from service {event.service!r}: {event.reason!r}"
+    if event.state == "recovering":
+        return INFO, f"{event.backend} gets requests for service {event.service!r} again"
+    return None
+
+
 def _core_failed(pool: str, event: CoreFailed) -> Line:
     cause = f", {event.cause}" if event.cause else ""
     what = f"a bug of mpreg or a plugin came up in {event.work}{cause}: {event.error}"
@@ -152,6 +162,7 @@ _FINDING = frozenset((PoolJoined, PoolLeft, ParentChanged, JoinRefused, MemberCh
 """How nodes find each other. These lines have the logger `mpreg.discovery`, so that `grep discovery` finds them."""
 
 LINES: dict[type, Callable[[str, Any], Line | None]] = {
+    BreakerChanged: _breaker,
     ChannelRefused: lambda pool, event: (  # the health checks warn if it lasts
         INFO,
         f"{event.peer} speaks {event.theirs} for {event.family} in {pool}, this node {event.ours}",
@@ -162,6 +173,7 @@ LINES: dict[type, Callable[[str, Any], Line | None]] = {
         f"cluster {event.cluster} is {event.distance_km:,.0f} km away: "
         f"register it with {event.hub} or below, {event.hub_distance_km:,.0f} km from it",
     ),
+    ClusterTakenOver: lambda pool, event: (INFO, f"took over cluster {event.cluster} from {event.hub}"),
     CoreFailed: _core_failed,
     FrameDropped: _dropped,
     JoinRefused: _join_refused,

@@ -109,7 +109,7 @@ class Reads(NodeApi):
 
     def hubs(self) -> Sequence[HubView]:
         present, _ = self._state.known_nodes()
-        return [_view(hub, present) for hub in self._state.summaries().values()]
+        return [_view(hub, present, *self._core.directory.below(hub.hub)) for hub in self._state.summaries().values()]
 
     def gossip_stats(self) -> dict[str, Any]:
         return {"pools": [self._gossip(stack) for stack in self._state.lowest_first()]}
@@ -238,9 +238,11 @@ def members_seen(state: NodeState, stack: PoolStack) -> list[MemberSeen]:
     ]
 
 
-def _view(hub: HubSummary, present: Collection[NodeId]) -> HubView:
+def _view(hub: HubSummary, present: Collection[NodeId], clusters: int | None, services: list[str]) -> HubView:
     """A hub as people see it. What failed below it, and is `present` elsewhere, has moved."""
     below = hub.services
+    if below is not None and below.clusters and not clusters:  # a hub of an older release has relayed it
+        clusters, services = below.clusters, list(below.services)
     return HubView(
         id=hub.hub,
         tier=hub.tier,
@@ -250,8 +252,8 @@ def _view(hub: HubSummary, present: Collection[NodeId]) -> HubView:
         coordinates=hub.coordinates,
         parent=hub.parent,
         children=hub.children if below is not None else None,
-        clusters=below.clusters if below is not None else None,
-        services=named(below.services) if below is not None else (),
+        clusters=clusters if below is not None else None,
+        services=named(dict.fromkeys(services)) if below is not None else (),
         failed=tuple(node for node in hub.failed if node not in present),
     )
 

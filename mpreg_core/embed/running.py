@@ -2,36 +2,42 @@
 
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
-from contextlib import AbstractAsyncContextManager, AbstractContextManager, asynccontextmanager, nullcontext, suppress
-from typing import TYPE_CHECKING, Any, TypeVar
+from contextlib import AbstractAsyncContextManager, AbstractContextManager, asynccontextmanager, nullcontext
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 
 from mpreg_client.api import Body, Handler, Message, Payload, Value, typed_request
 from mpreg_client.arguments import check_handler, check_texts, explains_wrong_calls
+from mpreg_client.browsing import Browsing
+from mpreg_client.catalog import Catalog, InstanceStatus
 from mpreg_client.clusters import Candidate, Cluster, Coordinates
 from mpreg_client.errors import (
-    InvalidInputError,
     MpregError,
     NotFoundError,
-    RequestError,
-    UnavailableError,
 )
 from mpreg_client.hops import TraceView
 from mpreg_client.keys import Decision, Scope, ended
+from mpreg_client.limits import NAME_CHARACTERS_MAX
 from mpreg_client.members import PoolSeen
 from mpreg_client.recipes import Federation
-from mpreg_client.registering import check_cluster
 from mpreg_client.subscriptions import Subscriptions
 from mpreg_client.traces import current_trace
 from mpreg_client.typed import read_reply, taking_requests
+from mpreg_client.wire.catalog import SERVICES_LISTED, CatalogCall
 from mpreg_client.wire.frames import Delivery
 from mpreg_client.wire.payload import encode_payload
-from mpreg_client.wire.services import CLUSTERS, DISCOVER, PROPOSE, ClustersCall, DiscoverCall, ProposeCall, to_json
+from mpreg_client.wire.services import (
+    CATALOG_HUBS,
+    PROPOSE,
+    ProposeCall,
+    to_json,
+)
 from mpreg_core.contracts.api import (
     AddedCheck,
     FindingView,
     HealthReport,
+    HubView,
     OperationsApi,
     Reloaded,
     Setting,
@@ -47,19 +53,20 @@ from mpreg_core.contracts.events import (
 )
 from mpreg_core.contracts.keys import StateApi
 from mpreg_core.embed.commands import Commands
-from mpreg_core.embed.finding import discover_here, may_know
+from mpreg_core.embed.finding import caller_of, discover_here
+from mpreg_core.embed.gathering import GatherCall, Gathered, Gathering
 from mpreg_core.embed.keys import Keys
+from mpreg_core.embed.listing import catalog_of, check_call
 from mpreg_core.embed.operating import Operated
 from mpreg_core.embed.reads import read_decree
+from mpreg_core.embed.registering import Registrations
 from mpreg_core.embed.ring import MEASUREMENTS, EventRing
 from mpreg_core.embed.streams import Broadcast
 from mpreg_core.embed.vitals import counters, health
 from mpreg_core.features.brought import OPERATIONS, missing
 from mpreg_core.features.core import NodeCore
-from mpreg_core.features.keeping import CLUSTERS_JOURNAL
 from mpreg_core.features.messages.unclaimed import Taken
 from mpreg_core.features.requests.pending import Outcome
-from mpreg_core.ids import LOWER_POOL
 from mpreg_core.node.kernel_events import Examined
 from mpreg_core.node.without_pools import CounterKey
 from mpreg_core.planning import Plan
@@ -71,14 +78,12 @@ if TYPE_CHECKING:
     from mpreg_core.observe.traces import Traces
 
 
-T = TypeVar("T")
-
 HUB_TIMEOUT_S = 1.0
-"""How long `discover` waits for the hub of a cluster node, which may have just failed."""
+"""How long a node of a local pool waits for its hub, which may have just failed."""
 
 
 @explains_wrong_calls
-class RunningNode(Federation, Operated):
+class RunningNode(Federation, Browsing, Operated):
     """Implements `NodeApi`."""
 
     def __init__(
@@ -96,6 +101,8 @@ class RunningNode(Federation, Operated):
         self._tls = plan.tls
         self._traces = traces
         self.commands = Commands(driver)
+        self.gathering = Gathering(self._core, self.commands)
+        self.registrations = Registrations(driver, self.commands, self.gathering)
         self._events = events
         self._subscriptions = Subscriptions()
         self._queues: dict[int, str] = {}  # the queue group of a subscriber, by its token
@@ -297,73 +304,43 @@ class RunningNode(Federation, Operated):
     # registry
 
     async def register(self, cluster: Cluster) -> Cluster:
-        check_cluster(cluster)
-        if self._is_local_hub():
-            self._driver.handlers.callers.need(filter(None, [*cluster.endpoints, cluster.check]))
-            return await self.commands.write(CLUSTERS_JOURNAL, lambda core: core.clusters.register(cluster))
-        return await self._at_hub(ClustersCall("register", cluster), Cluster)
-
-    async def take_in(self, cluster: Cluster) -> Cluster:
-        """Serve a cluster of another hub, which drains. Raises what `register` raises."""
-        self._driver.handlers.callers.need(filter(None, [*cluster.endpoints, cluster.check]))
-        return await self.commands.write(CLUSTERS_JOURNAL, lambda core: core.clusters.take_in(cluster))
+        return await self.registrations.register(cluster)
 
     async def deregister(self, cluster: str) -> None:
-        if self._is_local_hub():
-            await self.commands.write(CLUSTERS_JOURNAL, lambda core: core.clusters.deregister(cluster))
-        else:
-            await self._at_hub(ClustersCall("deregister", id=cluster), type(None))
+        await self.registrations.deregister(cluster)
 
     async def heartbeat(self, cluster: str, *, load: float | None = None, status: str | None = None) -> Cluster:
-        if self._is_local_hub():
-            with self._driver.step() as core:
-                return core.clusters.heartbeat(cluster, load, status)
-        return await self._at_hub(ClustersCall("heartbeat", id=cluster, load=load, status=status), Cluster)
-
-    def _is_local_hub(self) -> bool:
-        return LOWER_POOL[self._state.settings.tier] == "local"
-
-    async def _at_hub(self, call: ClustersCall, kind: type[T]) -> T:
-        state = self._state
-        if state.settings.tier != "cluster":
-            raise InvalidInputError(
-                f"clusters register with a local hub or a node below one, this node is of tier {state.settings.tier}",
-                where=state.id,
-            )
-        if state.parent is None or self._core.uplink.is_stranded():
-            why = "; ".join(self._core.joining.trouble())
-            raise UnavailableError(f"this node has no hub that a cluster could register with: {why}", where=state.id)
-        return await self.commands.ask(state.parent, CLUSTERS, call, kind)
+        return await self.registrations.heartbeat(cluster, load, status)
 
     async def discover(self, service: str, *, near: Coordinates | None = None, limit: int = 10) -> Sequence[Candidate]:
-        """See `NodeApi`: what this node and its hub know, else what other hubs know that may have the service."""
-        return await self.find(service, near, limit, down=False)
+        check_texts(service=service)
+        found = await self.gathering.gather(GatherCall(service[:NAME_CHARACTERS_MAX])) if service else Gathered()
+        return discover_here(self._core, service, near, limit, found.instances)
 
-    async def find(self, service: str, near: Coordinates | None, limit: int, *, down: bool) -> Sequence[Candidate]:
-        """Discover; `down` asks nobody above, as whoever asks is there."""
-        core = self._core
-        told = await self._told_by_hub(service, near, limit) if core.state.lower is None and not down else []
-        if found := discover_here(core, service, near, limit, told):
-            return found
-        for hub in may_know(core, service, below=down):
-            with suppress(RequestError, NotFoundError):  # it may not have it after all, or be gone
-                below = DiscoverCall(service, near, limit, True)
-                if found := await self.commands.ask(hub, DISCOVER, below, list[Candidate], idempotent=True):
-                    return found
-        if not down and core.state.parent is not None:
-            with suppress(NotFoundError):
-                above = DiscoverCall(service, near, limit)
-                return await self.commands.ask(core.state.parent, DISCOVER, above, list[Candidate], idempotent=True)
-        return []
+    async def catalog(
+        self,
+        name: str = "",
+        *,
+        tags: Sequence[str] = (),
+        region: str = "",
+        status: InstanceStatus | None = None,
+        after: str = "",
+        limit: int = SERVICES_LISTED,
+    ) -> Catalog:
+        call = CatalogCall(name, (tags,) if isinstance(tags, str) else tuple(tags), region, status, after, limit)
+        check_call(call)
+        found = await self.gathering.gather(GatherCall(name) if name else GatherCall(after=after, limit=limit))
+        regions = {hub.region for hub in self._state.summaries().values()}
+        regions.update(entry.member.region for stack in self._state.lowest_first() for entry in stack.table)
+        return catalog_of(call, found, caller_of(self._core), regions)
 
-    async def _told_by_hub(self, service: str, near: Coordinates | None, limit: int) -> Sequence[Cluster]:
-        """What the hub of a cluster node knows: nobody else in the pool hears of the clusters registered there."""
-        core = self._core
-        if core.uplink.hub is None:
-            return []
-        call = ClustersCall("serving", id=service, near=near, limit=limit)
-        with suppress(MpregError):  # without an answer there is still what this node knows
-            return await self.commands.ask(
-                core.uplink.hub, CLUSTERS, call, list[Cluster], timeout_s=HUB_TIMEOUT_S, idempotent=True
-            )
-        return []
+    async def fetch_hubs(self) -> Sequence[HubView]:
+        hubs, parent = self.hubs(), self._core.uplink.hub
+        if self._state.upper != "local" or parent is None:
+            return hubs
+        try:
+            told = await self.gathering.fetch(parent, CATALOG_HUBS, GatherCall(), list[HubView], HUB_TIMEOUT_S)
+        except MpregError:
+            return hubs
+        below = {hub.id: {"clusters": hub.clusters, "services": hub.services} for hub in told}
+        return [msgspec.structs.replace(hub, **below.get(hub.id, {})) for hub in hubs]

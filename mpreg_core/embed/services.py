@@ -8,12 +8,15 @@ from msgspec import structs
 
 from mpreg_client.api import Handler, Json, Request
 from mpreg_client.errors import InvalidInputError, NoQuorumError
+from mpreg_client.limits import NAME_CHARACTERS_MAX
 from mpreg_client.wire import services as calls
+from mpreg_client.wire.catalog import CatalogCall, PartCall
 from mpreg_client.wire.services import ClustersCall, DiscoverCall, ProposeCall, to_json
 from mpreg_core.embed import telling
 from mpreg_core.embed.answering import answering, decode_call
 from mpreg_core.embed.deciding import STATE_SERVICE, StateCall
-from mpreg_core.embed.finding import clusters_serving
+from mpreg_core.embed.finding import as_cluster, caller_of
+from mpreg_core.embed.gathering import GatherCall
 from mpreg_core.embed.running import RunningNode
 from mpreg_core.features.core import NodeCore
 from mpreg_core.node.state import NodeState
@@ -42,21 +45,22 @@ def handlers(node: RunningNode, core: NodeCore) -> dict[str, Handler]:
 
     async def discover(request: Request) -> Json:
         call = decode_call(request, DiscoverCall)
-        return to_json(await node.find(call.service, call.near, min(call.limit, 100), down=call.down))
+        return to_json(await node.discover(call.service, near=call.near, limit=min(call.limit, 100)))
 
     async def clusters(request: Request) -> Json:
-        call = decode_call(request, ClustersCall)
-        if call.verb in ("register", "return") and call.cluster is not None:
-            return to_json(await node.register(call.cluster))
-        if call.verb == "lend" and call.cluster is not None:
-            return to_json(await node.take_in(call.cluster))
+        call, caller = decode_call(request, ClustersCall), core.state.member(request.caller)
+        passed = len(request.path) > 1 and (caller is None or caller.tier != "cluster")
+        if call.verb in ("register", "lend", "return") and call.cluster is not None:
+            return to_json(await node.registrations.register(call.cluster, call.verb))
         if call.verb == "heartbeat":
-            return to_json(await node.heartbeat(call.id, load=call.load, status=call.status))
+            return to_json(await node.registrations.heartbeat(call.id, call.load, call.status, passed=passed))
         if call.verb == "deregister":
-            await node.deregister(call.id)
+            await node.registrations.deregister(call.id, passed=passed)
             return None
-        if call.verb == "serving":
-            return to_json(clusters_serving(core, call.id, call.near, min(call.limit, 100)))
+        if call.verb == "serving":  # from a node of an older release
+            found = await node.gathering.gather(GatherCall(call.id[:NAME_CHARACTERS_MAX], timeout=0.9))
+            best = caller_of(core.itself, call.near).rank(it for it in found.instances if it.status != "unknown")
+            return to_json([as_cluster(instance) for instance in best[: min(call.limit, 100)]])
         raise InvalidInputError(
             f"expected register, lend, return, heartbeat, deregister or serving, got {call.verb!r:.40}"
         )
@@ -68,6 +72,28 @@ def handlers(node: RunningNode, core: NodeCore) -> dict[str, Handler]:
         calls.CLUSTERS: clusters,
         STATE_SERVICE: state,
         **for_clients(node, core.state),
+        **for_catalog(node),
+    }
+
+
+def for_catalog(node: RunningNode) -> dict[str, Handler]:
+    """These answer with bytes, in parts."""
+    in_parts = node.gathering.in_parts
+
+    async def hubs(_: GatherCall) -> object:
+        return node.hubs()
+
+    def handler(kind: type[msgspec.Struct], answer: Callable[[Any], Awaitable[bytes]]) -> Handler:
+        async def handle(request: Request) -> bytes:
+            return await answer(decode_call(request, kind))
+
+        return handle
+
+    return {
+        calls.CATALOG: handler(CatalogCall, in_parts(lambda call: node.catalog(**structs.asdict(call)))),
+        calls.CATALOG_GATHER: handler(GatherCall, in_parts(node.gathering.gather)),
+        calls.CATALOG_HUBS: handler(GatherCall, in_parts(hubs)),
+        calls.CATALOG_PART: handler(PartCall, node.gathering.part),
     }
 
 

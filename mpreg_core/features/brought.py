@@ -27,9 +27,12 @@ if TYPE_CHECKING:
     from mpreg_client.api import Handler, Reply
     from mpreg_core.contracts.api import NodeApi
     from mpreg_core.features.registry.clusters import Clusters
+    from mpreg_core.features.registry.directory import Directory
+    from mpreg_core.features.registry.takeover import Takeover
     from mpreg_core.features.requests.requests import Requests
     from mpreg_core.features.state.decisions import Decisions
     from mpreg_core.features.state.replication import Replication
+    from mpreg_core.features.tables import Tables
     from mpreg_core.node.beside import Beside
     from mpreg_core.node.state import NodeState
 
@@ -53,6 +56,9 @@ class FeatureContext:
     - `decisions`: has the pool of a scope decide.
     - `beside`: has a pool change to another strategy while it serves.
     - `find_strategy`: gives a strategy that is installed, by family and name. Raises `PluginError`.
+    - `directory`: behind which member each service is.
+    - `takeover`: the registrations of other hubs.
+    - `tables`: what this node replicates to others by deltas.
     """
 
     state: NodeState
@@ -62,6 +68,9 @@ class FeatureContext:
     decisions: Decisions
     beside: Beside
     find_strategy: FindStrategy
+    directory: Directory
+    takeover: Takeover
+    tables: Tables
 
 
 @dataclass(frozen=True, slots=True)

@@ -11,7 +11,11 @@ from mpreg_core.features.homing import Homing
 from mpreg_core.features.lending import Lending
 from mpreg_core.features.messages.messages import Messages
 from mpreg_core.features.registry.clusters import Clusters
+from mpreg_core.features.registry.directory import Directory
+from mpreg_core.features.registry.instances import Instances
+from mpreg_core.features.registry.legacy import LegacySummaries
 from mpreg_core.features.registry.registry import NodeRegistry
+from mpreg_core.features.registry.takeover import Takeover
 from mpreg_core.features.requests.holding import Holding
 from mpreg_core.features.requests.locating import Locating
 from mpreg_core.features.requests.requests import Requests
@@ -38,13 +42,16 @@ class NodeCore(Kernel):
         state = NodeState(settings, parts_of)
         self.tables = Tables(state)
         self.clusters = Clusters(state)
-        self.registry = NodeRegistry(state, self.clusters)
+        self.directory = Directory(state, self.tables, Instances(state))
+        self.clusters.observers.append(self.directory.instances.on_cluster)
+        self.registry = NodeRegistry(state, self.clusters, self.directory)
+        self.takeover = Takeover(state, self.tables, self.clusters)
         super().__init__(state)
-        self.hierarchy = Hierarchy(state, self.registry.summary)
+        self.hierarchy = Hierarchy(state, LegacySummaries(state, self.directory))
         self.replication = Replication(state)
-        locating = Locating(state, self.registry, self.uplink, self.replication.failover)
+        locating = Locating(state, self.directory, self.uplink, self.replication.failover)
         services = ClientServices(state, self.registry)
-        self.requests = Requests(state, locating, Holding(state, self.uplink, self.registry), services)
+        self.requests = Requests(state, locating, Holding(state, self.uplink, self.directory), services)
         self.decisions = Decisions(state, self.replication)
         self.leases = Leases(state, self.replication)
         self.messages = Messages(state, self.tables)
@@ -53,10 +60,11 @@ class NodeCore(Kernel):
         self.round_trips = RoundTrips(state)
         self.homing = Homing(state, self.uplink, self.joining)
         self.twins = Twins(state, self.pools, self.uplink, self.joining, self.admission)
-        self.lending = Lending(state, self.clusters, self.requests)
+        self.lending = Lending(state, self.clusters, self.takeover, self.requests)
         for feature in (
             self.hierarchy, self.replication, self.decisions, self.leases,
-            self.clusters, self.registry, self.messages.audience.propagation, self.messages, self.requests,
+            self.clusters, self.directory, self.registry, self.takeover,
+            self.messages.audience.propagation, self.messages, self.requests,
             self.clients, self.succession, self.round_trips, self.homing, self.twins, self.lending,
             self.tables,
         ):  # fmt: skip
@@ -71,7 +79,7 @@ class NodeCore(Kernel):
         """
         context = FeatureContext(
             self.state, self.requests, self.clusters, self.replication, self.decisions,
-            Beside(self.state, self.pools), find,
+            Beside(self.state, self.pools), find, self.directory, self.takeover, self.tables,
         )  # fmt: skip
         for spec in specs:
             try:

@@ -1,11 +1,11 @@
 """What only a hub does: it tells the pool above what is below it, and the pool below what it sees above.
 
-A hub looks soon after something has changed, and once each `REVIEW_NS`, because a load changes without an event. It
+A hub looks soon after something has changed, and once each `REVIEW_NS`, because not every change has an event. It
 publishes only what is new. The views for the routers are made here, too.
 """
 
-from collections.abc import Callable, Sequence
-from typing import TypeAlias
+from collections.abc import Sequence
+from typing import Protocol
 
 from msgspec import msgpack, structs
 
@@ -47,16 +47,26 @@ UNSEEN_NS = 30 * NS_PER_S
 
 HUBS_ROOM = Room(UNHEARD_HUBS_BYTES_MAX, is_for_members=False)
 
-SumUp: TypeAlias = Callable[[PoolStack, Sequence[HubSummary]], ServiceSummary | None]
-"""What a hub tells of the services below it, given its lower pool and the summaries of the hubs there."""
+
+class Services(Protocol):
+    """What summaries say of services."""
+
+    def own(self, hubs: Sequence[HubSummary]) -> ServiceSummary | None:
+        """For this hub's summary, given those of the hubs below it."""
+
+    def relayed(self, lower: PoolStack, upper: PoolStack, hub: HubSummary) -> HubSummary:
+        """Another hub's summary, with what the pool below needs of its services."""
+
+    def on_summary(self, stack: PoolStack, hub: HubSummary) -> None:
+        """A newer summary has come."""
 
 
 class Hierarchy(Feature):
     """Summaries up, summaries down, views for the routers. `_told` is this hub's newest summary for the pool above."""
 
-    def __init__(self, state: NodeState, sum_up: SumUp) -> None:
+    def __init__(self, state: NodeState, services: Services) -> None:
         self._state = state
-        self._services = sum_up
+        self._services = services
         self._told: HubSummary | None = None
         self._views_ns = 0
         self._refresh_ns = 0
@@ -146,6 +156,7 @@ class Hierarchy(Feature):
             _forget_gone(stack, summary)
             stack.hold_hub(summary)
             stack.items.put(item)
+            self._services.on_summary(stack, summary)
 
     def _version(self) -> Version:
         return self._state.incarnation, self._told.sequence if self._told is not None else 0
@@ -202,7 +213,7 @@ class Hierarchy(Feature):
             capacity=state.settings.capacity,
             ids=tuple(ids),
             failed=tuple(sorted(failed - alive - present)[: SUMMARY_IDS_MAX - len(ids)]),
-            services=self._services(lower, [hub for hub in hubs if hub.hub in alive]),
+            services=self._services.own([hub for hub in hubs if hub.hub in alive]),
         )
 
     # down
@@ -215,7 +226,7 @@ class Hierarchy(Feature):
         seen, is_settled = hubs_in(upper), self._state.now_ns - upper.entered_ns >= UNSEEN_NS
         for name, summary in sorted(seen.items()):
             if name != self._state.id:
-                self._hand(lower, summary.relayed(), is_settled=is_settled)
+                self._hand(lower, self._services.relayed(lower, upper, summary.relayed()), is_settled=is_settled)
         if is_settled:
             for name, held in sorted(lower.summaries.items()):
                 if name not in seen and held.is_present and lower.table.get(name) is None:
@@ -229,7 +240,8 @@ class Hierarchy(Feature):
         """
         held = lower.summaries.get(handed.hub)
         handed = handed.seen_as(lower.table.member(handed.hub))  # the pool below may know better
-        if held is not None and handed.version[:2] == held.version[:2] and handed.status != held.status:
+        is_other = held is not None and (handed.status, handed.services) != (held.status, held.services)
+        if held is not None and handed.version[:2] == held.version[:2] and is_other:
             handed = structs.replace(handed, word=min(held.word + 1, WORD_MAX))
         if is_settled and held is not None and handed.version < held.version and not handed.is_same(held):
             handed = structs.replace(handed, incarnation=held.incarnation + 1)

@@ -91,6 +91,7 @@ class NodeSettings:
     seeds: tuple[Address, ...] = ()  # other members of the pool above
     coordinates: Coordinates | None = None
     capacity: int = 0  # how many children a hub takes; 0: any number
+    clusters_max: int = 0  # how many clusters may register with a regional or global hub; 0: any number
     version: str = ""
     tags: dict[str, str] = field(default_factory=dict)
     records: Mapping[str, tuple[bytes, ...]] = field(default_factory=dict)  # the journals that were found, by name

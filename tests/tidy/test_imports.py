@@ -54,6 +54,7 @@ PURE = {"contracts", "wire", "node", "features"}
 PURE_CLIENT = {
     "api",
     "arguments",
+    "catalog",
     "clusters",
     "errors",
     "hops",

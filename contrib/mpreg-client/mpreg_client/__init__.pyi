@@ -11,6 +11,11 @@ from mpreg_client.bodies.asking import reply_body as reply_body
 from mpreg_client.bodies.asking import request_body as request_body
 from mpreg_client.bodies.replies import ReplyBody as ReplyBody
 from mpreg_client.bodies.serving import serving_body as serving_body
+from mpreg_client.catalog import Catalog as Catalog
+from mpreg_client.catalog import Instance as Instance
+from mpreg_client.catalog import InstanceStatus as InstanceStatus
+from mpreg_client.catalog import Service as Service
+from mpreg_client.catalog import Traffic as Traffic
 from mpreg_client.client import Client as Client
 from mpreg_client.clusters import Candidate as Candidate
 from mpreg_client.clusters import Cluster as Cluster

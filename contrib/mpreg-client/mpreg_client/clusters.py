@@ -20,7 +20,7 @@ CLUSTER_STATUSES: tuple[ClusterStatus, ...] = get_args(ClusterStatus)
 
 
 class Cluster(Struct, frozen=True, kw_only=True):
-    """An application cluster registered with a local hub.
+    """An application cluster registered with a hub.
 
     - `endpoints`: URLs that take a request as a POST, if the cluster is no member of the federation.
     - `capacity`: how many requests it can take at once.
@@ -29,7 +29,7 @@ class Cluster(Struct, frozen=True, kw_only=True):
       of 2xx, `tcp://host:port` a connection, `command:...` exit code 0. `grpc://host:port[/service]` asks
       grpc.health.v1, and `grpcs://...` does so with TLS. A passed check counts as a heartbeat.
     - `check_error`: what the last check found, if it failed.
-    - `home`: the hub that it registered with, if that one drains and another one serves it meanwhile.
+    - `home`: the hub that it registered with, if that one is gone or drains, and another one serves it meanwhile.
     """
 
     id: str
@@ -88,6 +88,8 @@ class Candidate(Struct, frozen=True):
     `age_seconds` is how long ago the asked node last heard from the node that vouches for the cluster. That is the
     member that serves, or the hub that tells of it. It is 0 for what the node has itself, and may be a second too high.
     It is None if the node never heard that one directly.
+
+    `breaker` and `breaker_reason` are as in `Instance`.
     """
 
     service: str
@@ -102,3 +104,5 @@ class Candidate(Struct, frozen=True):
     endpoints: tuple[str, ...]
     why: str
     age_seconds: float | None = None
+    breaker: str = "closed"
+    breaker_reason: str = ""

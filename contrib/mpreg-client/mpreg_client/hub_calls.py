@@ -4,7 +4,7 @@ Each call is a request for one of the services that every node has (`wire/servic
 at the next hub if the first one fails. If another call loses its hub, its error is not definite.
 """
 
-from abc import ABC, abstractmethod
+from abc import abstractmethod
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from typing import get_args
@@ -13,8 +13,10 @@ import msgspec
 
 from mpreg_client.api import Body, Json, Reply, T, TypeForm, Value
 from mpreg_client.arguments import check_choice, check_timeout, explains_wrong_calls
+from mpreg_client.browsing import Browsing
+from mpreg_client.catalog import Catalog, InstanceStatus
 from mpreg_client.clusters import Candidate, Cluster, Coordinates
-from mpreg_client.errors import InvalidInputError, NotFoundError
+from mpreg_client.errors import InvalidInputError, NotFoundError, WrongVersionError
 from mpreg_client.keys import (
     ANYTHING,
     Consistency,
@@ -32,6 +34,7 @@ from mpreg_client.registered import Registered
 from mpreg_client.registering import check_cluster
 from mpreg_client.watching import WAIT_S, Events
 from mpreg_client.wire import services as calls
+from mpreg_client.wire.catalog import SERVICES_LISTED, CatalogCall, fetch
 
 SPARE_S = 1.0
 """How much longer a client waits than its hub has: then the error is the hub's own, which says more."""
@@ -42,7 +45,7 @@ ANSWER_S = 5.0
 _CHOICES = {"scope": get_args(Scope), "consistency": get_args(Consistency)}
 
 
-class HubCalls(ABC):
+class HubCalls(Browsing):
     """The part of a client that asks its hub."""
 
     _registered: Registered
@@ -79,10 +82,33 @@ class HubCalls(ABC):
         call = calls.DiscoverCall(service, near, limit)
         return await self._ask(calls.DISCOVER, call, list[Candidate], idempotent=True)
 
+    async def catalog(
+        self,
+        name: str = "",
+        *,
+        tags: Sequence[str] = (),
+        region: str = "",
+        status: InstanceStatus | None = None,
+        after: str = "",
+        limit: int = SERVICES_LISTED,
+    ) -> Catalog:
+        async def ask(service: str, call: msgspec.Struct) -> object:
+            return (await self.request(service, _checked(call), timeout=ANSWER_S + SPARE_S, idempotent=True)).payload
+
+        call = CatalogCall(name, (tags,) if isinstance(tags, str) else tuple(tags), region, status, after, limit)
+        try:
+            return await fetch(ask, calls.CATALOG, call, Catalog)
+        except NotFoundError as error:
+            if repr(calls.CATALOG) in error.message and name != calls.CATALOG:
+                raise WrongVersionError("the hub has no catalog yet: update it", where=error.where) from None
+            error.definite = True
+            raise
+
     async def register(self, cluster: Cluster) -> Cluster:
         """Register an application that takes requests over HTTP, or change it. Raises `InvalidInputError`.
 
-        If the hub dies, the client registers the application at its next hub.
+        If the hub dies, another hub of its region takes the application over. If none does, the client registers it
+        at its next hub.
         """
         check_cluster(cluster)
         kept = await self._ask(calls.CLUSTERS, calls.ClustersCall("register", cluster), Cluster, idempotent=True)

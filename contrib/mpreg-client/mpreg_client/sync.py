@@ -1,6 +1,6 @@
 """The client for programs that are not async: the same names without `await`, for scripts, Django and Celery."""
 
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, contextmanager
 from functools import partial, update_wrapper, wraps
 from operator import attrgetter
@@ -13,6 +13,7 @@ from anyio import to_thread
 
 from mpreg_client.api import Asking, Message, Payload, Reply, T, TypeForm
 from mpreg_client.arguments import check_plain_handler, explains_wrong_calls
+from mpreg_client.catalog import InstanceStatus, Service
 from mpreg_client.client import Client as AsyncClient
 from mpreg_client.errors import LeaseLostError
 from mpreg_client.hub_calls import HubKeys
@@ -116,6 +117,8 @@ class Client(_Blocking):
     stop_serving = _blocking(AsyncClient.stop_serving)
     propose = _blocking(AsyncClient.propose)
     discover = _blocking(AsyncClient.discover)
+    catalog = _blocking(AsyncClient.catalog)
+    services = _blocking(AsyncClient.services)
     register = _blocking(AsyncClient.register)
     deregister = _blocking(AsyncClient.deregister)
     heartbeat = _blocking(AsyncClient.heartbeat)
@@ -136,6 +139,12 @@ class Client(_Blocking):
     ) -> AbstractContextManager[Iterator[Message]]:
         """The messages whose topic matches, while the context is open. See `mpreg_client.Client`."""
         return self._open(lambda client: client.subscribe(pattern, queue=queue, timeout=timeout))
+
+    def watch_services(
+        self, name: str = "", *, tags: Sequence[str] = (), region: str = "", status: InstanceStatus | None = None
+    ) -> AbstractContextManager[Iterator[Sequence[Service]]]:
+        """What `services` gives: first as it is, then after each change. See `mpreg_client.Client`."""
+        return self._open(lambda client: client.watch_services(name, tags=tags, region=region, status=status))
 
     def events(self) -> AbstractContextManager[Iterator[Happening]]:
         """What happens at the hub from now on. See `mpreg_client.Client`."""

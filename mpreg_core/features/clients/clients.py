@@ -1,8 +1,7 @@
 """Clients of this node: programs that ask, serve, publish and subscribe over a connection, without being a member.
 
 A client is its connection: it begins with a hello, and ends with the connection, when nothing was heard of it for
-long, or when its token expires. What it serves this node serves; a call goes to one of the clients that serve it, in
-turn.
+long, or when its token expires. What it serves this node serves.
 """
 
 from collections.abc import Callable
@@ -229,7 +228,7 @@ class Clients(Feature):
     def _expire(self, session: Session) -> None:
         """The token of a client has expired: it may begin nothing, and is parted with when all it began has ended."""
         self.subscriptions.retire(session)
-        self._services.retire(session)
+        self._services.retire(session, "its token has expired")
         if session.publishing == 0 and not session.calls and not session.asked:
             self._part(session.source, expired())
 
@@ -245,7 +244,7 @@ class Clients(Feature):
         self.subscriptions.retire(session)
         for request_id in tuple(session.asked.values()):
             self._requests.cancel(request_id)
-        self._services.retire(session)
+        self._services.retire(session, f"its connection to {self._state.id} has ended")
         for call in tuple(session.calls):
             lost = PROGRAM_LOST
             self._requests.on_handled(call, lost.code, b"", lost.when, delivered=lost.delivered, client=str(source))

@@ -5,8 +5,8 @@ one that passes makes it healthy again. The times are drawn, so that a thousand 
 asked at once.
 """
 
-from collections.abc import Iterable, Sequence
-from typing import Literal
+from collections.abc import Callable, Iterable, Sequence
+from typing import Literal, TypeAlias
 
 from msgspec import MsgspecError, Struct, msgpack
 from msgspec.structs import replace
@@ -18,7 +18,8 @@ from mpreg_core.contracts.events import ClusterChanged, ClusterMisplaced
 from mpreg_core.contracts.members import great_circle_km
 from mpreg_core.features.agenda import Agenda
 from mpreg_core.features.keeping import CLUSTERS_JOURNAL, Keeping
-from mpreg_core.ids import LOWER_POOL, ClusterId
+from mpreg_core.ids import ClusterId
+from mpreg_core.limits import GUEST_CLUSTERS_MAX
 from mpreg_core.node.actions import CheckHealth
 from mpreg_core.node.feature import Feature
 from mpreg_core.node.state import NodeState
@@ -37,6 +38,12 @@ BY_FAILURES: tuple[ClusterStatus, ...] = ("healthy", "degraded", "unhealthy")
 
 NO_COMMANDS = "this hub runs no commands for others; set hubs.check_commands in its configuration to allow it"
 
+Removal: TypeAlias = Literal["deregistered", "expired", "released"]
+"""Why a cluster is gone. `released`: this hub has given its copy up, and another one has the last word."""
+
+Observer: TypeAlias = Callable[[Cluster | None, Cluster | None, Removal | None], None]
+"""Arguments: a cluster before and after a change, and why it is gone, if it is."""
+
 
 class Record(Struct, frozen=True, array_like=True):
     """A record of the journal: clusters as they are now, and those that are registered no longer."""
@@ -53,7 +60,8 @@ class Clusters(Feature):
 
     Ids are unique: a second place that claims a registered id is refused until the first is deregistered or expired.
     `unsaved` are the clusters whose registration or status changed since the journal's last record. A new load alone is
-    not worth a record. `guests` belong to other hubs (`features/lending.py`).
+    not worth a record. `guests` belong to other hubs (`takeover.py`, `features/lending.py`), and do not count against
+    the capacity. `observers` hear of each change at once.
     """
 
     def __init__(self, state: NodeState) -> None:
@@ -61,6 +69,8 @@ class Clusters(Feature):
         self._clusters: dict[ClusterId, Cluster] = {}
         self.held_keys = self._clusters.keys
         self.guests: set[ClusterId] = set()
+        self.observers: list[Observer] = []
+        self._registered_ms: dict[ClusterId, int] = {}  # of those that registered in this process run
         self._expiry: Agenda[ClusterId] = Agenda(self.on_deadline)
         self.unsaved: dict[ClusterId, None] = {}
         self.checks = HealthChecks(state, self)
@@ -70,7 +80,7 @@ class Clusters(Feature):
 
     def start(self) -> None:
         """Take in the clusters that registered with this hub in an earlier life. Raises `StorageError`."""
-        if LOWER_POOL[self._state.settings.tier] != "local":
+        if self._state.settings.tier == "cluster":
             return
         self.keeping.restore(self.restore)
         for cluster in self.known():
@@ -97,13 +107,12 @@ class Clusters(Feature):
         """Take a cluster in, or a new description of one from the same place; gives it as the hub knows it.
 
         The place is the member that serves it or, without one, its endpoints. Its `ttl` is how long it lives without a
-        heartbeat, None for until it is deregistered. Raises `InvalidInputError`, also at a node that is no local hub,
+        heartbeat, None for until it is deregistered. Raises `InvalidInputError`, also at a node that is no hub,
         `ConflictError`, `UnavailableError`.
         """
         state, settings = self._state, self._state.settings
-        if LOWER_POOL[settings.tier] != "local":
-            message = f"clusters register with a local hub, this node is of tier {settings.tier}"
-            raise InvalidInputError(message, where=state.id)
+        if settings.tier == "cluster":
+            raise InvalidInputError("clusters register with a hub, this node is of tier cluster", where=state.id)
         check_cluster(cluster)
         if not self._may_check(cluster):
             raise InvalidInputError(f"check: {NO_COMMANDS}", where=f"cluster {cluster.id}")
@@ -113,16 +122,18 @@ class Clusters(Feature):
                 raise ConflictError(
                     f"cluster id {cluster.id!r} is the id of a node; choose another", where=f"hub {state.id}"
                 )
-            self._check_room()
+            self._check_room(is_guest=bool(cluster.home))
         elif place(held) != place(cluster):
             message = (
                 f"cluster id {cluster.id!r} is taken by {place(held)}, got it from {place(cluster)}; "
                 "choose another id, or deregister the other first"
             )
             raise ConflictError(message, where=f"hub {state.id}")
+        self._registered_ms[cluster.id] = state.wall_ms
         kept = self._put(cluster)
         state.emit(None, ClusterChanged(kept.id, "registered" if held is None else "updated"))
-        self._look_for_nearer(kept)
+        if not kept.home:
+            self._look_for_nearer(kept)
         self.checks.watch(kept)
         return kept
 
@@ -134,12 +145,32 @@ class Clusters(Feature):
         held = self._clusters.get(cluster.id)
         return held if held is not None and not held.home else self.register(cluster)
 
-    def _check_room(self) -> None:
+    def take_back(self, cluster: Cluster) -> Cluster:
+        """A cluster comes back from a hub that served it meanwhile. If this one still knows it, that is as a heartbeat.
+
+        Raises what `register` raises.
+        """
+        held = self._clusters.get(cluster.id)
+        if held is None or held.home:
+            return self.register(cluster)
+        return self.heartbeat(held.id, cluster.load, cluster.status)
+
+    def is_older(self, cluster: ClusterId, than_ms: int) -> bool:
+        """True if a cluster of this hub's own registered before then, by the wall clock."""
+        is_own = cluster in self._clusters and cluster not in self.guests
+        return is_own and self._registered_ms.get(cluster, 0) < than_ms
+
+    def _check_room(self, *, is_guest: bool) -> None:
         """Raise `UnavailableError`, which names other hubs, if this one takes no new cluster."""
-        state, most = self._state, self._state.settings.capacity or UNBOUNDED
+        state, settings = self._state, self._state.settings
+        most = (settings.capacity if settings.tier == "local" else settings.clusters_max) or UNBOUNDED
         if state.draining:
             error = state.refusal()
-        elif len(self._clusters) >= most:
+        elif is_guest:
+            if len(self.guests) < GUEST_CLUSTERS_MAX:
+                return
+            error = UnavailableError(f"expected at most {GUEST_CLUSTERS_MAX} clusters of other hubs", where=state.id)
+        elif len(self._clusters) - len(self.guests) >= most:
             message = f"expected at most {most} clusters (hubs.max_clusters); register with another hub"
             error = UnavailableError(message, where=f"hub {state.id}")
         else:
@@ -172,6 +203,11 @@ class Clusters(Feature):
         """Forget a cluster. Raises `NotFoundError`."""
         self.get(cluster)
         self._drop(cluster, "deregistered")
+
+    def release(self, cluster: ClusterId) -> None:
+        """Give up this hub's copy of a cluster, which is no deregistration. Raises `NotFoundError`."""
+        self.get(cluster)
+        self._drop(cluster, "released")
 
     def heartbeat(self, cluster: ClusterId, load: float | None = None, status: str | None = None) -> Cluster:
         """It lives: begin its time to live anew. Raises `NotFoundError`, `InvalidInputError`."""
@@ -219,7 +255,7 @@ class Clusters(Feature):
         for cluster in found.clusters:
             self._put(cluster)
         for name in found.gone:
-            self._clusters.pop(name, None)
+            self._tell(self._clusters.pop(name, None), None, "released")
             self.guests.discard(name)
             self._expiry.drop(name)
 
@@ -240,14 +276,21 @@ class Clusters(Feature):
         (self.guests.add if cluster.home else self.guests.discard)(cluster.id)
         if held is None or replace(cluster, load=held.load, check_error=held.check_error) != held:
             self.unsaved[cluster.id] = None
+        self._tell(held, cluster, None)
 
-    def _drop(self, cluster: ClusterId, why: Literal["deregistered", "expired"]) -> None:
+    def _drop(self, cluster: ClusterId, why: Removal) -> None:
         self.unsaved[cluster] = None
-        del self._clusters[cluster]
+        held = self._clusters.pop(cluster)
+        self._registered_ms.pop(cluster, None)
         self.guests.discard(cluster)
         self._expiry.drop(cluster)
         self.checks.forget(cluster)
-        self._state.emit(None, ClusterChanged(cluster, why))
+        self._tell(held, None, why)
+        self._state.emit(None, ClusterChanged(cluster, "expired" if why == "expired" else "deregistered"))
+
+    def _tell(self, before: Cluster | None, after: Cluster | None, why: Removal | None) -> None:
+        for observer in self.observers if before != after else ():
+            observer(before, after, why)
 
 
 class HealthChecks:

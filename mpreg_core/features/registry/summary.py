@@ -1,17 +1,32 @@
-"""Summaries: what a hub tells the federation of its clusters, in bounded size, and how a region's hubs become one."""
+"""Service summaries, which releases without tables gossip: how they become rows, and rows become one.
+
+A hub publishes a summary only while such a node is in its pool. A summary has a bounded size, and may lack services.
+"""
 
 from collections.abc import Iterable, Mapping, Sequence
 from itertools import accumulate, takewhile
 
 import msgspec
 
-from mpreg_client.clusters import Cluster
-from mpreg_client.limits import ITEM_BYTES_MAX
+from mpreg_client.clusters import ClusterStatus
+from mpreg_client.limits import CLUSTER_CAPACITY_MAX, ITEM_BYTES_MAX, NAME_CHARACTERS_MAX
 from mpreg_core import limits
-from mpreg_core.features.registry.selection import HEALTH_ORDER
+from mpreg_core.features.registry.rows import (
+    COUNT,
+    INSTANCE,
+    SERVICE,
+    Group,
+    Holder,
+    decode_count,
+    decode_groups,
+    decode_holder,
+    down,
+    encode,
+    total,
+)
 from mpreg_core.ids import NodeId, Region
 from mpreg_core.wire.bloom import Bloom
-from mpreg_core.wire.hub_summary import NAMES_BYTES, Best, ServiceLine, ServiceSummary
+from mpreg_core.wire.hub_summary import NAMES_BYTES, Best, HubSummary, ServiceLine, ServiceSummary
 
 SUMMARY_BYTES_MAX = ITEM_BYTES_MAX // 2
 """It travels inside a hub's own summary, whose ids need the other half of an item."""
@@ -20,81 +35,88 @@ NUMBERS_BYTES = 128
 """What the numbers and the framing of a summary take on the wire at most."""
 
 
-def summarize(clusters: Iterable[Cluster], *, hub: NodeId, region: Region) -> ServiceSummary:
-    """The summary of a local hub's own clusters."""
-    known = sorted(clusters, key=lambda cluster: cluster.id)
-    lines: dict[str, list[ServiceLine]] = {}
-    for cluster in known:
-        line = _line(cluster, hub, region)
-        for service in cluster.services:
-            lines.setdefault(service, []).append(line)
-    ids = tuple(cluster.id for cluster in known)
-    services = _added(lines, region)
-    return _bounded(ServiceSummary(hub=hub, region=region, clusters=len(known), services=services, ids=ids), ())
+def rows_of(hub: HubSummary) -> dict[str, bytes]:
+    """The rows that the hub of an older release would advertise."""
+    summary = hub.services
+    if summary is None:
+        return {}
+    rows = {SERVICE + name: encode(_groups(line, summary.region, hub.zone)) for name, line in summary.services.items()}
+    nodes = {hub.hub, *hub.ids, *hub.failed}
+    for name in summary.ids:
+        rows[INSTANCE + name] = encode(Holder(hub.hub, "node" if name in nodes else "application"))
+    if summary.clusters:
+        rows[COUNT] = encode(summary.clusters)
+    return {key: row for key, row in rows.items() if _is_readable(key, row)}
 
 
-def aggregate(summaries: Sequence[ServiceSummary], *, hub: NodeId, region: Region) -> ServiceSummary:
-    """The summary that a hub gives of the hubs below it, of which each has one summary."""
-    lines: dict[str, list[ServiceLine]] = {}
-    for summary in sorted(summaries, key=lambda summary: summary.hub):
-        for service, line in summary.services.items():
-            placed = msgspec.structs.replace(line, regions=summary.regions(service))
-            lines.setdefault(service, []).append(placed)
-    ids = tuple(sorted({cluster for summary in summaries for cluster in summary.ids}))
-    clusters = sum(summary.clusters for summary in summaries)
-    cut = any(summary.cut for summary in summaries)
-    names = [summary.names for summary in summaries if summary.names]
-    services = _added(lines, region)
-    whole = ServiceSummary(hub=hub, region=region, clusters=clusters, services=services, ids=ids, cut=cut)
-    return _bounded(whole, names)
+def _is_readable(key: str, row: bytes) -> bool:
+    """A summary does not bound the length of its names."""
+    try:
+        return len(key) <= NAME_CHARACTERS_MAX and (not key.startswith(SERVICE) or bool(decode_groups(row)))
+    except msgspec.ValidationError:
+        return False
 
 
-def _line(cluster: Cluster, hub: NodeId, region: Region) -> ServiceLine:
-    takes = cluster.status != "unhealthy"
-    return ServiceLine(
-        clusters=1,
-        healthy=int(cluster.status == "healthy"),
-        capacity=cluster.capacity if takes else 0.0,
-        load=cluster.load if takes else 0.0,
-        best=cluster.id,
+def _groups(line: ServiceLine, region: Region, zone: str) -> tuple[Group, ...]:
+    """A line has counts for all its regions together. Each further region is taken to have one instance."""
+    first, *others = (line.first(region), *line.elsewhere)
+    healthy = max(1, line.healthy - len(others))
+    capacity = max(line.capacity, 1.0) / max(line.clusters, 1)
+    groups = []
+    for best, count in ((first, healthy), *((best, 1) for best in others)):
+        group = Group(best.region, count, capacity * count, capacity * count, best.cluster, best.hub, zone)
+        is_well = best.status == "healthy"
+        groups.append(group if is_well else down(group, f"it is {best.status}", **{best.status: count}))
+    return tuple(groups)
+
+
+def summary_of(
+    rows: Mapping[str, bytes], *, hub: NodeId, region: Region, names: Sequence[bytes] = ()
+) -> ServiceSummary:
+    """What an older release understands of a hub's rows. `names` are the filters of cut summaries below the hub."""
+    lines = {key[1:]: _line(decode_groups(row), region) for key, row in rows.items() if key.startswith(SERVICE)}
+    ids = (key[1:] for key, row in rows.items() if key.startswith(INSTANCE) and decode_holder(row).kind != "client")
+    summary = ServiceSummary(
         hub=hub,
-        status=cluster.status,
-        best_load=cluster.load,
-        place=cluster.coordinates,
-        regions=(cluster.region or region,),
+        region=region,
+        clusters=decode_count(rows[COUNT]) if COUNT in rows else 0,
+        services={name: line for name, line in lines.items() if line is not None},
+        ids=tuple(sorted(ids)),
+        cut=bool(names),
+    )
+    return _bounded(summary, names)
+
+
+def _line(groups: Iterable[Group], region: Region) -> ServiceLine | None:
+    regions: dict[Region, list[Group]] = {}
+    for group in groups:
+        if group.instances:
+            regions.setdefault(group.region, []).append(group)
+    totals = sorted(map(total, regions.values()), key=lambda it: (not it.healthy, not it.live, it.region))
+    if not totals:
+        return None
+    whole = total(totals)
+    first, *others = (
+        Best(it.region, it.sample, it.hub, _status(it), 0.0)
+        for it in [totals[0], *(it for it in totals[1:] if it.live)][: limits.SUMMARY_REGIONS_MAX]
+    )
+    named = tuple(best.region for best in (first, *others))
+    return ServiceLine(
+        clusters=whole.instances,
+        healthy=whole.healthy,
+        capacity=min(whole.capacity, CLUSTER_CAPACITY_MAX),
+        load=0.0,
+        best=first.cluster,
+        hub=first.hub,
+        status=first.status,
+        best_load=0.0,
+        regions=() if named == (region,) else named,
+        elsewhere=tuple(others),
     )
 
 
-def _added(lines: Mapping[str, list[ServiceLine]], region: Region) -> dict[str, ServiceLine]:
-    """One line for each service: sums, the mean load by capacity, and the best of the best, seen from a region.
-
-    All lines that come in name their regions.
-    """
-    added = {}
-    for service, parts in lines.items():
-        capacity = sum(part.capacity for part in parts)
-        weighed = sum(part.load * part.capacity for part in parts)
-        bests: dict[Region, Best] = {}
-        found = (each for part in parts for each in (part.first(region), *part.elsewhere))
-        for each in sorted(found, key=lambda best: (HEALTH_ORDER[best.status], best.load, best.hub, best.cluster)):
-            bests.setdefault(each.region, each)
-        best = next(iter(bests.values()))
-        others = {each for part in parts if part.status != "unhealthy" for each in part.regions} - {best.region}
-        regions = (best.region, *sorted(others))[: limits.SUMMARY_REGIONS_MAX]
-        added[service] = ServiceLine(
-            best=best.cluster,
-            hub=best.hub,
-            status=best.status,
-            best_load=best.load,
-            place=best.place,
-            clusters=sum(part.clusters for part in parts),
-            healthy=sum(part.healthy for part in parts),
-            capacity=capacity,
-            load=weighed / capacity if capacity else 0.0,
-            regions=() if regions == (region,) else regions,
-            elsewhere=tuple(bests[each] for each in regions[1:] if each in bests),
-        )
-    return added
+def _status(group: Group) -> ClusterStatus:
+    return "healthy" if group.healthy else "degraded" if group.live else "unhealthy"
 
 
 def _bounded(summary: ServiceSummary, names: Sequence[bytes]) -> ServiceSummary:

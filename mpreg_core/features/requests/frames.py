@@ -21,7 +21,8 @@ class RequestFrame(Struct, frozen=True, array_like=True, tag=1, kw_only=True, gc
     one: a node that has the request already refuses it, for it is to end at another place. `client` is the client of
     the first node that asked, by its name. `trace` is the caller's `traceparent` (W3C Trace Context), empty = no trace.
     `served_in` is the region to try first: by the service's failover policy, or the caller's own. None = the region of
-    the hub that gets the request.
+    the hub that gets the request. `zone` is the zone to try first. `beyond_pool`: a local hub has given the instances
+    in its regional pool their share, and this request is for those beyond.
     """
 
     id: Name
@@ -42,6 +43,8 @@ class RequestFrame(Struct, frozen=True, array_like=True, tag=1, kw_only=True, gc
     client: Name = ""
     trace: Name = ""
     served_in: Name | None = None
+    zone: Name = ""
+    beyond_pool: bool = False
 
 
 class Hop(Struct, frozen=True, array_like=True, gc=False):
@@ -66,7 +69,8 @@ class ReplyFrame(Struct, frozen=True, array_like=True, tag=2, kw_only=True, gc=F
     `where` is the node that served or gave up. `delivered` tells whether the request may have taken effect, as
     `endings.py` says. A node that is overloaded says after how long another try makes sense.
     `instance` is the client or the registered cluster that answered for `where`. `hops` has notes, the last node's
-    first, if somebody follows the request or if it is slow.
+    first, if somebody follows the request or if it is slow. `was_retried`: a second instance has failed, too, so
+    the nodes before need not try a third.
     """
 
     id: Name
@@ -79,6 +83,7 @@ class ReplyFrame(Struct, frozen=True, array_like=True, tag=2, kw_only=True, gc=F
     retry_after_ms: int = 0
     instance: Name = ""
     hops: Annotated[tuple[Hop, ...], Meta(max_length=PATH_NODES_MAX)] = ()
+    was_retried: bool = False
 
 
 class CancelFrame(Struct, frozen=True, array_like=True, tag=3):

@@ -12,7 +12,8 @@ from typing import TypeAlias
 
 from mpreg_core.features.hierarchy import VIEW_NS
 from mpreg_core.features.memory import Memory
-from mpreg_core.features.registry.registry import NodeRegistry
+from mpreg_core.features.registry.directory import Directory
+from mpreg_core.features.registry.rows import SERVICE
 from mpreg_core.features.requests.frames import RequestFrame
 from mpreg_core.features.requests.pending import Pending
 from mpreg_core.ids import NodeId
@@ -45,10 +46,10 @@ _Asked: TypeAlias = tuple[str, str | None, str | None]
 class Holding:
     """What was there a moment ago: each service, cluster or node that was asked through this node, and lost members."""
 
-    def __init__(self, state: NodeState, uplink: Uplink, registry: NodeRegistry) -> None:
+    def __init__(self, state: NodeState, uplink: Uplink, directory: Directory) -> None:
         self._state = state
         self._uplink = uplink
-        self._registry = registry
+        self._directory = directory
         self._there: Memory[_Asked, tuple[int, int]] = Memory(REMEMBERED_MAX)  # when it was there, and `unknown_ns`
         self._gone: Memory[NodeId, NodeId] = Memory(REMEMBERED_MAX)
 
@@ -89,10 +90,8 @@ class Holding:
         return seen is not None or (is_anywhere and any(self._served(node, frame.service) for node in lost))
 
     def _served(self, node: NodeId, service: str) -> bool:
-        if any(service in cluster.services for cluster in self._registry.served_by(node)):
-            return True
-        hubs = [stack.summaries[node] for stack in self._state.lowest_first() if node in stack.summaries]
-        return any(hub.services is not None and hub.services.may_have(service) for hub in hubs)
+        members = ((stack, stack.table.member(node)) for stack in self._state.lowest_first())
+        return any(it is not None and SERVICE + service in self._directory.rows_of(stack, it) for stack, it in members)
 
 
 def _asked(frame: RequestFrame) -> _Asked:

@@ -1,4 +1,4 @@
-"""Who failed several times in a row: endpoints of clusters here, next hops in routers."""
+"""For routers: the next hops that failed several times in a row."""
 
 from collections.abc import Container
 

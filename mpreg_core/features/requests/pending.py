@@ -19,6 +19,7 @@ from msgspec import Struct
 
 from mpreg_client.limits import ERROR_CHARACTERS_MAX
 from mpreg_client.wire.endings import Ending
+from mpreg_core.features.requests.breakers import Backend
 from mpreg_core.features.requests.frames import ReplyFrame, RequestFrame
 from mpreg_core.ids import NodeId, PoolId
 
@@ -27,13 +28,24 @@ HERE: NodeId = ""
 
 
 class Way(Struct, frozen=True, gc=False):
-    """An open way of a request: to a neighbour in `pool`, or to a handler `HERE`, maybe in a `cluster` or `client`."""
+    """An open way of a request: to a neighbour in `pool`, or to a handler `HERE`, maybe in a `cluster` or `client`.
+
+    `backend` keeps account of it. If it is a probe that may be given up, that happens at `expires_ns`.
+    """
 
     to: NodeId
     pool: PoolId = ""
     sent_ns: int = 0
     cluster: str = ""
     client: str = ""
+    backend: Backend | None = None
+    expires_ns: int = 0
+
+    def release(self) -> None:
+        """The request is no longer in flight on this way."""
+        if self.backend is not None:
+            self.backend.active -= 1
+            self.backend.is_probed = self.backend.is_probed and self.sent_ns < self.backend.changed_ns
 
 
 class Pending(Struct):
@@ -44,6 +56,8 @@ class Pending(Struct):
     If there is no answer `hedge_ms` after it was sent, that is at `hedge_ns`, it goes a second way as well; 0 = never.
     While it is held, `why` says why there is no way; `holds` counts; `is_known` says that it is known where to. `doubt`
     is how a way ended on which a handler may have begun, or empty. `failed` is the last way that failed since a hold.
+    `error` is what the first handler raised, while the request is tried at another instance. `overloads` counts the
+    backends that were full.
     """
 
     frame: RequestFrame
@@ -61,9 +75,12 @@ class Pending(Struct):
     holds: int = 0
     is_known: bool = False
     failed: Way | None = None
+    error: ReplyFrame | None = None
+    overloads: int = 0
 
     def close(self, way: Way, reply: ReplyFrame) -> bool:
         """A way failed. True if it was the last one."""
+        way.release()
         if reply.delivered and not self.doubt:
             self.doubt = reply.message or reply.code
         self.ways, self.failed = tuple([each for each in self.ways if each is not way]), way

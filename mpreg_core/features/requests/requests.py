@@ -16,9 +16,10 @@ from mpreg_client.names import INTERNAL, Endpoint
 from mpreg_client.wire import endings
 from mpreg_client.wire.codec import Envelope, MessageDecoder
 from mpreg_client.wire.services import UNCOUNTED, WAITS
-from mpreg_core.contracts.events import ClusterChanged, MemberChanged, PoolJoined, PoolLeft
+from mpreg_core.contracts.events import MemberChanged
 from mpreg_core.features.memory import Memory
 from mpreg_core.features.requests.answering import give, no_room, send_back, size_of
+from mpreg_core.features.requests.breakers import Result, ServiceHealth
 from mpreg_core.features.requests.frames import CancelFrame, ReplyFrame, RequestFrame
 from mpreg_core.features.requests.holding import GONE_NS, LOST_NS, Holding
 from mpreg_core.features.requests.locating import Locating
@@ -53,6 +54,7 @@ class Requests(Feature):
     def __init__(self, state: NodeState, locating: Locating, holding: Holding, programs: Programs) -> None:
         self._state = state
         self.locating = locating
+        self._breakers = locating.planner.breakers
         self._room = Room(self.on_deadline)
         self._holding = holding
         self._stay_ns = 0.0  # how long requests stay here, on average of the last ones
@@ -63,7 +65,7 @@ class Requests(Feature):
         self._programs = programs
         # the answers of handlers here: a request that comes again before its time is up does not run again
         self.answered: Memory[str, ReplyFrame] = Memory(DEDUPE_IDS_MAX, DEDUPE_BYTES_MAX)
-        self.timed = (self._room.agenda,)
+        self.timed = (self._room.agenda, *locating.planner.timed)
         self.frames = {
             REQUESTS: {
                 RequestFrame: self.on_request,
@@ -71,12 +73,7 @@ class Requests(Feature):
                 CancelFrame: lambda source, _, cancel: self.on_cancel(source, cancel),
             }
         }
-        self.events = {
-            MemberChanged: self._on_member,
-            ClusterChanged: locating.on_places,
-            PoolJoined: locating.on_places,
-            PoolLeft: locating.on_places,
-        }
+        self.events = {MemberChanged: self._on_member}
 
     def __len__(self) -> int:
         return len(self._room)
@@ -148,11 +145,15 @@ class Requests(Feature):
     def _call_off(self, pending: Pending) -> None:
         self._room.leave(pending.frame.id)
         for way in pending.ways:
-            if way.to == HERE:
-                self._programs.call_off(pending.frame.id)
-                self._state.actions.append(Abandon(pending.frame.id))
-            elif (address := self._state.address_of(way.to)) is not None:
-                self._state.send((address,), REQUEST_CHANNEL, "routing", CancelFrame(pending.frame.id))
+            self._record(pending, way, "abandoned")
+            self._abandon(pending, way)
+
+    def _abandon(self, pending: Pending, way: Way) -> None:
+        if way.to == HERE:
+            self._programs.call_off(pending.frame.id)
+            self._state.actions.append(Abandon(pending.frame.id))
+        elif (address := self._state.address_of(way.to)) is not None:
+            self._state.send((address,), REQUEST_CHANNEL, "routing", CancelFrame(pending.frame.id))
 
     def on_request(self, source: NodeId, endpoint: Endpoint, frame: RequestFrame) -> None:
         """A neighbour hands a request on to this node."""
@@ -196,10 +197,11 @@ class Requests(Feature):
             self._state.count("mpreg_replies_unexpected_total")
             return
         self._judge(way, ok=reply.code not in ("no_route", "timeout", "overloaded"))
-        if reply.code in _RETRIED:
+        self._record_reply(pending, way, reply)
+        if reply.code in _RETRIED or (reply.code and self._may_retry(pending, way, reply)):
             self._fail(pending, way, reply)
         else:
-            self._finish(pending, reply)
+            self._finish(pending, reply, way)
 
     def on_handled(
         self, call: str, code: str, payload: bytes, message: str, *, delivered: bool = True, client: str = ""
@@ -222,17 +224,48 @@ class Requests(Feature):
             delivered=delivered,
             instance=way.client or way.cluster,
         )
-        if way.cluster:
-            self.locating.note(way.cluster, ok=code not in _ENDPOINT_FAILED)
-        if client:
-            pending.tried = pending.tried | {client}
-        if client or (not delivered and code in _RETRIED):
+        self._record_reply(pending, way, reply)
+        if client or (not delivered and code in _RETRIED) or (code and self._may_retry(pending, way, reply)):
             self._programs.over(call)
             self._fail(pending, way, reply)
             return
         if pending.previous is not None and delivered:
             self.answered.keep(self._state.now_ns, call, reply, pending.deadline_ns, size_of(reply))
-        self._finish(pending, reply)
+        self._finish(pending, reply, way)
+
+    def _record_reply(self, pending: Pending, way: Way, reply: ReplyFrame) -> None:
+        """A refusal says nothing about a backend's health. An error that blames the request is a good answer."""
+        if way.backend is None:
+            return
+        if not reply.code or reply.code not in _FAULTS:
+            if reply.delivered or not reply.code:
+                self._record(pending, way, "ok")
+        elif reply.delivered:
+            self._record(pending, way, "timeout" if reply.code == "timeout" else "error", reply.message)
+        elif reply.code == "unavailable" and reply.message != DRAINS:
+            self._record(pending, way, "refused" if way.cluster else "error", reply.message)
+
+    def _record(self, pending: Pending, way: Way, result: Result, message: str = "") -> None:
+        if way.backend is not None:
+            frame = pending.frame
+            self._breakers.record(way.backend, (frame.path[0], frame.client), way.sent_ns, result, message)
+
+    def _may_retry(self, pending: Pending, way: Way, reply: ReplyFrame) -> bool:
+        """An idempotent request whose handler failed goes to one more instance, within the retry budget."""
+        health, frame = way.backend.service if way.backend is not None else None, pending.frame
+        if health is None or len(health.backends) < 2 or reply.code not in _FAULTS or not frame.idempotent:
+            return False
+        if reply.was_retried or pending.error is not None or frame.cluster is not None:
+            return False
+        if not self._is_in_budget(health):
+            return False
+        pending.error = reply
+        return True
+
+    def _is_in_budget(self, health: ServiceHealth) -> bool:
+        is_allowed = health.may_retry(self._state.now_ns)
+        self._state.count("mpreg_request_retries_total", outcome="sent" if is_allowed else "over_budget")
+        return is_allowed
 
     def on_unreachable(self, endpoint: Endpoint) -> None:
         """The transport could not reach a routing port: what was sent there may have been delivered or not."""
@@ -252,7 +285,6 @@ class Requests(Feature):
                     self._fail(pending, way, self._unsent(pending, way, why))
 
     def _on_member(self, stack: PoolStack, event: MemberChanged) -> None:
-        self.locating.on_places(stack, event)
         if event.change in ("failed", "left"):
             self.on_gone(event.member.id)
 
@@ -280,12 +312,16 @@ class Requests(Feature):
         has_spoken = reply.where == pending.frame.node and pending.frame.service.startswith(INTERNAL)
         may_repeat = pending.frame.idempotent or not pending.doubt
         in_time = pending.deadline_ns > self._state.now_ns
+        is_full = reply.code == endings.FULL.code
+        if is_full and way.backend is not None:  # one more try is free, because that is how requests spill
+            pending.overloads += 1
+            may_repeat = may_repeat and (pending.overloads == 1 or self._is_in_budget(way.backend.service))
         if may_repeat and in_time and not has_spoken:  # a node that was asked about itself will not change its word
             if not self._open(pending):
                 return  # it goes another way
-            if reply.code != endings.FULL.code and self._hold(pending, reply.message):
+            if not is_full and pending.error is None and self._hold(pending, reply.message):
                 return  # it waits for one; to wait for who is full would make that worse
-        self._finish(pending, reply)
+        self._finish(pending, pending.error or reply)
 
     def clean(self) -> None:
         """Forget answers that nobody asks for any more."""
@@ -299,6 +335,10 @@ class Requests(Feature):
                 self._give_up(pending)
             elif not pending.ways:
                 self._seek(pending)
+            elif (way := next((it for it in pending.ways if 0 < it.expires_ns <= now_ns), None)) is not None:
+                self._record(pending, way, "timeout")
+                self._abandon(pending, way)
+                self._fail(pending, way, pending.refusal(self._state.id, endings.NO_ANSWER, endings.NO_ANSWER.when))
             elif pending.hedge_ms and pending.hedge_ns <= now_ns:
                 pending.hedge_ms = 0
                 if pending.way_to(HERE) is None and not self._open(pending):
@@ -310,6 +350,7 @@ class Requests(Feature):
             return
         for way in pending.ways:
             self._judge(way, ok=False)
+            self._record(pending, way, "timeout")
         waiting = " and ".join(way.to or "the handler" for way in pending.ways)
         self._end(pending, endings.NO_ANSWER, f"no reply in time from {waiting}")
 
@@ -332,7 +373,9 @@ class Requests(Feature):
     def _open(self, pending: Pending) -> str:
         """Go the best way that is left; else say why there is none."""
         why = self.sending.open_way(pending)
-        if pending.hedge_ms and pending.hedge_ns > self._state.now_ns:
+        if pending.ways and pending.ways[-1].expires_ns and not pending.hedge_ms:
+            self._room.look_at(pending, pending.ways[-1].expires_ns)
+        elif pending.hedge_ms and pending.hedge_ns > self._state.now_ns:
             self._room.look_at(pending, pending.hedge_ns)
         return why
 
@@ -363,8 +406,15 @@ class Requests(Feature):
         self._judge(way, ok=False)
         return pending.refusal(self._state.id, endings.NO_WAY, f"{way.to} cannot be reached: {why}")
 
-    def _finish(self, pending: Pending, reply: ReplyFrame) -> None:
+    def _finish(self, pending: Pending, reply: ReplyFrame, by: Way | None = None) -> None:
+        """The request is over. If the answer came `by` one of two ways, the other one was too slow."""
         self._room.leave(reply.id)
+        if by is not None and len(pending.ways) > 1:
+            for way in pending.ways:
+                if way is not by:
+                    self._record(pending, way, "abandoned")
+        if reply.code and by is not None and pending.error is not None:
+            reply = structs.replace(reply, was_retried=True)
         stay_ns = self._state.now_ns - pending.started_ns
         is_timed = pending.frame.service not in WAITS
         if is_timed:
@@ -388,6 +438,8 @@ class Requests(Feature):
 
 
 _sent = MessageDecoder((RequestFrame, ReplyFrame, CancelFrame))
-_ENDPOINT_FAILED = frozenset(("unavailable", "timeout", "handler_failed"))
+_FAULTS = frozenset(("handler_failed", "unavailable", "timeout", "no_route"))
+"""Errors that may be the fault of the instance, or of what it depends on."""
+
 _RETRIED = frozenset(("no_route", "overloaded", "unavailable", "timeout"))
 """Outcomes after which another way is worth a try."""

@@ -75,6 +75,8 @@ class Room:
         if pending is None:
             return
         self.agenda.drop(request_id)
+        for way in pending.ways:
+            way.release()
         if pending.host:
             share, size = self._shares[pending.host], len(pending.frame.payload)
             share.requests -= 1

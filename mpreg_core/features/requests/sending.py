@@ -5,10 +5,11 @@ from collections.abc import Iterator
 from msgspec import structs
 
 from mpreg_core.contracts.router import Forward, Target
+from mpreg_core.features.registry.instances import HANDLER
 from mpreg_core.features.requests.frames import RequestFrame
 from mpreg_core.features.requests.locating import Locating, Place
 from mpreg_core.features.requests.pending import HERE, Pending, Way
-from mpreg_core.ids import NodeId
+from mpreg_core.ids import NodeId, PoolId
 from mpreg_core.node.actions import Invoke
 from mpreg_core.node.pool_stack import PoolStack
 from mpreg_core.node.state import NodeState
@@ -24,12 +25,8 @@ HEDGE_HUBS = 4
 class Programs:
     """Who runs calls beside this node's own handlers: nobody. The node's clients do, if it has any."""
 
-    def call(self, invoke: Invoke, tried: frozenset[str]) -> str | None:
-        """Hand a request to a program that was not tried; gives the program's name.
-
-        Gives nothing if the node itself is to run it, and None if all who serve it here were tried.
-        """
-        return ""
+    def call(self, invoke: Invoke, key: str) -> None:
+        """Hand a request to the program with this key."""
 
     def over(self, call: str) -> None:
         """A call has ended."""
@@ -49,20 +46,17 @@ class Sending:
         frame = pending.frame
         avoid = pending.tried.union(frame.path)
         reason = ""
-        for place, way in self.ways(frame, avoid):
-            if way is None:
+        for place in self._locating.places(frame, avoid):
+            if pending.error is not None and place.backend is None:  # a retry is for another known instance only
+                continue
+            if place.target is None:
                 if pending.answer is None and self._state.refuses(frame.service):
                     return DRAINS
-                if self._run(pending, place):
-                    return ""
-                continue
+                self._run(pending, place)
+                return ""
+            way = self._way(place.target, avoid, frame)
             if not isinstance(way, str):
-                stack, route = way
-                # Who is higher up knows more: the choice of a hub is left to the hub that leads the pool.
-                sent = place.frame
-                if route.next_hop == stack.hub:
-                    sent = structs.replace(frame, served_in=place.frame.served_in)
-                self._forward(pending, sent, stack, route)
+                self._forward(pending, place, *way)
                 return ""
             reason = way
             pending.is_known = pending.is_known or place.is_known
@@ -75,28 +69,33 @@ class Sending:
         for place in self._locating.places(frame, avoid):
             yield place, None if place.target is None else self._way(place.target, avoid, frame)
 
-    def _run(self, pending: Pending, place: Place) -> bool:
-        """False if all who serve it here have refused it."""
-        frame = pending.frame
+    def _run(self, pending: Pending, place: Place) -> None:
+        frame, local = pending.frame, place.local
+        endpoint = local.endpoint if local is not None else ""
         invoke = Invoke(
-            frame.id,
-            frame.service,
-            frame.payload,
-            frame.path,
-            pending.deadline_ns,
-            place.endpoint,
-            frame.client,
-            frame.trace,
+            frame.id, frame.service, frame.payload, frame.path, pending.deadline_ns, endpoint, frame.client, frame.trace
         )
-        client = "" if place.endpoint else self._programs.call(invoke, pending.tried)
-        if client is None:
-            return False
-        if not client:
+        client = local.id if local is not None and local.kind == "client" else ""
+        if client:
+            self._programs.call(invoke, place.key)
+        else:
             self._state.actions.append(invoke)
-        if place.cluster:
-            pending.tried = pending.tried | {place.cluster}
-        pending.ways = (*pending.ways, Way(HERE, "", self._state.now_ns, place.cluster, client))
-        return True
+        pending.tried = pending.tried | {place.key or HANDLER}
+        self._open(pending, HERE, "", place, local.id if local is not None and endpoint else "", client)
+
+    def _open(self, pending: Pending, to: NodeId, pool: PoolId, place: Place, cluster: str, client: str) -> None:
+        """The probe of an ejected backend gets half of an idempotent request's time, if another one needs far less."""
+        backend, now_ns, expires_ns = place.backend, self._state.now_ns, 0
+        if backend is not None:
+            if not backend.active:
+                backend.progress_ns = now_ns
+            backend.active += 1
+            if backend.state == "half_open":
+                backend.is_probed, left_ns = True, pending.deadline_ns - now_ns
+                others = (it for it in backend.service.backends.values() if not it.is_ejected)
+                if pending.frame.idempotent and any(0 < it.latency_ns < left_ns / 4 for it in others):
+                    expires_ns = now_ns + left_ns // 2
+        pending.ways = (*pending.ways, Way(to, pool, now_ns, cluster, client, backend, expires_ns))
 
     def _way(self, target: Target, avoid: frozenset[NodeId], frame: RequestFrame) -> tuple[PoolStack, Forward] | str:
         """The first pool, from the lowest up, whose router has a way; else the last refusal's reason."""
@@ -118,10 +117,13 @@ class Sending:
                 reason = getattr(route, "reason", "the router says it is here, but it is not served here")
         return reason
 
-    def _forward(self, pending: Pending, frame: RequestFrame, stack: PoolStack, route: Forward) -> None:
+    def _forward(self, pending: Pending, place: Place, stack: PoolStack, route: Forward) -> None:
         member = stack.table.member(route.next_hop)
         assert member is not None
-        now_ns = self._state.now_ns
+        assert place.target is not None
+        now_ns, frame = self._state.now_ns, place.frame
+        if route.next_hop == stack.hub and route.next_hop != place.target.node:  # that hub knows more, so it chooses
+            frame = structs.replace(pending.frame, served_in=frame.served_in)
         is_to_hub = frame.node is None  # which knows more ways, if it lives
         if is_to_hub or pending.hedge_ns <= now_ns:  # the first time, or it was held so long
             pending.hedge_ns = now_ns + pending.hedge_ms * NS_PER_MS * (HEDGE_HUBS if is_to_hub else 1)
@@ -131,6 +133,6 @@ class Sending:
             hedge_ms=pending.hedge_ms if is_to_hub else 0,
             other_way=frame.other_way or bool(pending.ways),
         )
-        pending.ways = (*pending.ways, Way(route.next_hop, stack.pool, now_ns))
-        pending.tried = pending.tried | {route.next_hop}
+        self._open(pending, route.next_hop, stack.pool, place, "", "")
+        pending.tried = pending.tried | {route.next_hop, place.key or route.next_hop}
         self._state.send((member.address,), REQUEST_CHANNEL, "routing", sent)

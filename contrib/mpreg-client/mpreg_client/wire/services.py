@@ -18,11 +18,14 @@ from mpreg_client.wire.payload import check_plain, model_json
 ECHO, PROPOSE, DISCOVER, CLUSTERS = "mpreg.echo", "mpreg.propose", "mpreg.discover", "mpreg.clusters"
 GET, LIST, WATCH, PUT, DELETE, RENEW = (f"mpreg.{verb}" for verb in ("get", "list", "watch", "put", "delete", "renew"))
 MEMBERS, EVENTS, TAKE = "mpreg.members", "mpreg.events", "mpreg.take"
+CATALOG, CATALOG_PART = "mpreg.catalog", "mpreg.catalog.part"
+CATALOG_GATHER, CATALOG_HUBS = "mpreg.catalog.gather", "mpreg.catalog.hubs"
+"""Their calls are in `catalog.py`. Only nodes ask the last two."""
 
 DROPPED = "mpreg.operations.dropped"
 """Where a client reports messages that its program read too slowly."""
 
-READS = frozenset((DISCOVER, DROPPED, EVENTS, GET, LIST, MEMBERS, WATCH))
+READS = frozenset((CATALOG, CATALOG_PART, DISCOVER, DROPPED, EVENTS, GET, LIST, MEMBERS, WATCH))
 """Clients with the role `viewer` may ask these, as over HTTP. All other requests need the role `operator`."""
 
 WORK = "mpreg.queues.work"
@@ -31,8 +34,10 @@ WORK = "mpreg.queues.work"
 WAITS = frozenset((EVENTS, TAKE, WATCH, WORK))
 """They answer when there is news. So the time that they take says nothing about a node, and no metric has it."""
 
-UNCOUNTED = WAITS | {DROPPED, "mpreg.operations.overview", "mpreg.operations.ended"}
-"""These are no traffic. With the last two, nodes ask each other while an operator looks at the federation."""
+UNCOUNTED = WAITS | {
+    CATALOG_GATHER, CATALOG_HUBS, CATALOG_PART, DROPPED, "mpreg.operations.overview", "mpreg.operations.ended"
+}  # fmt: skip
+"""These are no traffic: waits, reports, and what nodes ask each other while somebody looks at the federation."""
 
 
 class DroppedCall(msgspec.Struct):
