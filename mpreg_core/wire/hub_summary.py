@@ -1,7 +1,8 @@
 """What a node knows of the rest of the federation: a bounded summary for each hub, never its members.
 
 A hub publishes its summary into the pool above it. The hub that leads a pool relays the summaries of the pool above
-into its own, without the ids, so that every node knows its siblings' hubs and the other regions' services.
+into its own, without the ids, so that every node knows the other hubs. Services are in a summary only for nodes of an
+older release (`features/registry/legacy.py`).
 """
 
 from collections.abc import Iterable
@@ -9,7 +10,7 @@ from typing import Annotated, TypeAlias
 
 from msgspec import Meta, Struct, msgpack, structs
 
-from mpreg_client.clusters import Cluster, ClusterStatus, Coordinates
+from mpreg_client.clusters import ClusterStatus, Coordinates
 from mpreg_client.limits import CLUSTER_CAPACITY_MAX, TAG_BYTES_MAX
 from mpreg_client.members import Status
 from mpreg_client.names import is_id
@@ -89,31 +90,6 @@ class ServiceSummary(Struct, frozen=True, array_like=True, kw_only=True):
         """True if the service may be below this hub. If it has a line, it is there."""
         return service in self.services or (bool(self.names) and service in Bloom(NAMES_BYTES, self.names))
 
-    def regions(self, service: str) -> tuple[Region, ...]:
-        """The regions in which a service that may be below this hub takes requests, the best cluster's first."""
-        line = self.services.get(service)
-        return (line.regions if line is not None else ()) or (self.region,)
-
-    def offer(self, service: str, region: Region | None = None) -> Cluster | None:
-        """The best cluster for a service below this hub, or None.
-
-        It is the best one of `region`, if the summary names a cluster there.
-        """
-        line = self.services.get(service)
-        if line is None:
-            return None
-        best = next((each for each in line.elsewhere if each.region == region), line.first(self.region))
-        return Cluster(
-            id=best.cluster,
-            services=(service,),
-            coordinates=best.place,
-            capacity=line.capacity,
-            load=best.load,
-            hub=best.hub,
-            region=best.region,
-            status=best.status,
-        )
-
 
 WORD_MAX = 1 << 31
 """The highest `word` of a summary."""
@@ -144,11 +120,6 @@ class HubSummary(Struct, frozen=True, array_like=True, kw_only=True):
     word: Annotated[int, Meta(ge=0, le=WORD_MAX)] = 0
     parent: NodeId | None = None  # the hub it is attached to
     failed: tuple[str, ...] = ()
-
-    def offer(self, service: str, region: Region | None = None) -> Cluster | None:
-        """As `ServiceSummary.offer`, in the zone of the hub."""
-        offer = self.services.offer(service, region) if self.services is not None else None
-        return structs.replace(offer, tags={ZONE: self.zone}) if offer is not None and self.zone else offer
 
     @property
     def is_usable(self) -> bool:

@@ -127,7 +127,7 @@ def test_a_node_that_never_served_anything_says_so_if_others_say_otherwise(fed):
     world.command("c-us-1-1", lambda core: core.topics.take(core.state.own_pool(), false))
     world.command("c-us-1-1", lambda core: core.state.own_pool().publish(false))
     world.run(3)
-    assert [name for name, node in world.nodes.items() if node.core.registry.offers("false")] == []
+    assert [name for name, node in world.nodes.items() if node.core.directory.groups("false")] == []
 
 
 @pytest.mark.parametrize("ahead", ["a bit", "at the end"])

@@ -24,7 +24,7 @@ from mpreg_client.errors import InvalidInputError, MpregError
 from mpreg_client.names import Name
 from mpreg_client.registering import check_cluster
 from mpreg_client.wire.numbers import Natural
-from mpreg_core.contracts.events import ClusterTakenOver, MemberChanged, SuccessionChanged
+from mpreg_core.contracts.events import ClusterTakenOver, MemberChanged, PoolLeft, SuccessionChanged
 from mpreg_core.contracts.members import Member
 from mpreg_core.features.agenda import Agenda
 from mpreg_core.features.registry.clusters import Clusters, Removal
@@ -43,6 +43,9 @@ TOMBSTONE = "-"
 
 TURN_NS = NS_PER_S
 """How long each successor has until the next one tries. A hub that has restarted has as long to show what it kept."""
+
+MOVED_NS = 30 * NS_PER_S
+"""A hub that has left a pool so recently may have done so because the pool's leader failed."""
 
 TOMBSTONE_NS = 10 * NS_PER_S
 """How often a hub looks whether the home hub has obeyed a tombstone."""
@@ -86,7 +89,7 @@ class Takeover(Feature):
         self._turns: Agenda[ClusterId] = Agenda(self._adopt)
         self._burials: Agenda[ClusterId] = Agenda(self._drop_tombstones)
         self.timed = (self._turns, self._burials)
-        self.events = {MemberChanged: self._on_member, SuccessionChanged: self._on_role}
+        self.events = {MemberChanged: self._on_member, PoolLeft: self._on_left, SuccessionChanged: self._on_role}
 
     def _pool_tier(self) -> PoolTier:
         """The pool with the other hubs of this one's region."""
@@ -105,7 +108,10 @@ class Takeover(Feature):
     def successors(self, cluster: Cluster, holder: Member) -> list[NodeId]:
         """The hubs that could take over a cluster, best first: of the holder's region, of its tier, by hash."""
         stack = self._state.stack_of(self._tier)
-        members = stack.table.present() if stack is not None else ()
+        members = stack.table.present() if stack is not None else []
+        if stack is not None and holder.status == "failed" and holder.leads(stack.tier):  # those who saw it first moved
+            since_ns = self._state.now_ns - MOVED_NS
+            members += (it.member for it in stack.table if it.member.status == "left" and it.since_ns > since_ns)
         hubs = [it for it in members if it.tier != "cluster" and it.id != holder.id and has_tables(it)]
         able = [hub for hub in hubs if not hub.draining and is_reachable(cluster, holder, hub.address.host)]
         ranked = sorted(able, key=lambda it: (it.region != holder.region, it.tier != holder.tier, _rank(cluster, it)))
@@ -196,6 +202,13 @@ class Takeover(Feature):
         elif member.status == "alive" and self._orphaned.get(member.id) == member.started_ms:
             del self._orphaned[member.id]
             self._on_recovered(member)
+
+    def _on_left(self, stack: PoolStack, _: PoolLeft) -> None:
+        """From another pool, this hub would not see that an earlier successor has taken an orphan in."""
+        if stack.tier == self._tier:
+            self._adopt()
+            for name in list(self._orphans):
+                self._claimed(name)
 
     def _on_recovered(self, hub: Member) -> None:
         """A hub was only cut off, so it knows best. But it may have missed heartbeats, and those guests go back."""

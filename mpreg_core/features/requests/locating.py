@@ -230,7 +230,7 @@ class Locating:
                 frame, served_in=served_in, zone=demand.zone, beyond_pool=self._state.upper != "local"
             )
         if target.node is not None:
-            return structs.replace(frame, node=target.node, served_in=choice.region)
+            return structs.replace(frame, node=target.node)
         return structs.replace(frame, hub=target.hub, region=target.region, served_in=choice.region, zone=choice.zone)
 
 

@@ -257,10 +257,8 @@ class Requests(Feature):
             return False
         if reply.was_retried or pending.error is not None or frame.cluster is not None:
             return False
-        if not self._is_in_budget(health):
-            return False
         pending.error = reply
-        return True
+        return self._is_in_budget(health)
 
     def _is_in_budget(self, health: ServiceHealth) -> bool:
         is_allowed = health.may_retry(self._state.now_ns)

@@ -14,10 +14,12 @@ CounterKey: TypeAlias = tuple[str, tuple[tuple[str, str], ...]]
 PLAIN = (
     "membership_failures_total", "mpreg_client_strangers_total", "mpreg_clients_forbidden_total",
     "mpreg_core_errors_total", "mpreg_events_cut_off_total", "mpreg_messages_expired_total", "mpreg_replies_lost_total",
-    "mpreg_replies_unexpected_total", "mpreg_requests_hedged_total",
+    "mpreg_replies_unexpected_total", "mpreg_requests_hedged_total", "mpreg_service_records_cut_total",
 )  # fmt: skip
 
 LABELLED = {
+    ("mpreg_breaker_ejections_total", "reason"): ("errors", "slow", "timeouts", "unreachable"),
+    ("mpreg_request_retries_total", "outcome"): ("over_budget", "sent"),
     ("mpreg_clients_refused_total", "code"): (
         "federation", "forbidden", "invalid", "overloaded", "unauthenticated", "unavailable", "wire",
     ),

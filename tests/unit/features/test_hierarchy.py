@@ -34,7 +34,7 @@ def test_a_hub_sums_up_what_is_below_it(world):
     assert (summary.tier, summary.region, summary.zone, summary.status) == ("regional", "us", "a", "alive")
     assert (summary.children, summary.capacity, summary.load) == (1, 4, 0.25)
     assert summary.ids == ("c-us-1-1", "l-us-1")
-    assert (list(summary.services.services), summary.services.ids) == (["sell"], ("shop",))
+    assert not summary.services.services, "only nodes of an older release need them there"
     assert summary.coordinates == world.nodes["r-us"].settings.coordinates
 
 
@@ -48,8 +48,6 @@ def test_it_tells_its_pool_of_the_hubs_above_without_what_is_below_them(world):
     known = hubs(world, "c-us-1-1", "local:l-us-1")
     assert set(known) == {"g", "r-us", "r-eu"}
     assert (known["r-eu"].ids, known["r-eu"].services.ids) == ((), ())
-    assert known["r-eu"].services.may_have("pay")
-    assert world.nodes["c-us-1-1"].core.requests.locating.regions("pay") == ["eu"]
 
 
 def test_a_router_sees_the_members_the_round_trips_and_what_is_below_each(world):
@@ -57,7 +55,7 @@ def test_a_router_sees_the_members_the_round_trips_and_what_is_below_each(world)
     upper, lower = (core.hierarchy.view_of(core.state.stacks[pool]) for pool in ("global", "regional:us"))
     assert (upper.me, upper.tier, set(upper.members), upper.hub) == ("r-us", "global", {"g", "r-us", "r-eu"}, "g")
     assert upper.below == {"r-eu": {"l-eu-1", "c-eu-1-1"}}
-    assert (lower.below, lower.hub) == ({"l-us-1": {"c-us-1-1", "shop"}}, None), "it leads this pool itself"
+    assert (lower.below, lower.hub) == ({"l-us-1": {"c-us-1-1"}}, None), "it leads this pool itself"
     assert upper.rtts_ns == {"g": pytest.approx(500_000, rel=0.2), "r-eu": pytest.approx(60_000_000, rel=0.2)}
 
 
@@ -93,9 +91,10 @@ def test_a_summary_that_does_not_change_is_not_published(world):
 
 def test_a_change_below_a_hub_is_told_upwards_and_across_within_a_second(world):
     world.command("c-us-1-1", lambda core: core.registry.serve("new"))
+    assert published(world, 1.5) == [], "services are in the directory"
+    world.leave("c-us-1-1")
     found = published(world, 1.5)
     assert [found.count(each) for each in (("regional:us", "l-us-1"), ("global", "r-us"))] == [1, 1]
-    assert world.nodes["c-eu-1-1"].core.requests.locating.regions("new")
     assert sorted(pool for pool, hub in found if hub == "r-us") == [
         "global", "local:l-eu-1", "regional:eu",
     ]  # fmt: skip

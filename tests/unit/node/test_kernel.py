@@ -5,6 +5,9 @@ from mpreg_core.contracts.events import Decided, Published, RouteChanged
 from mpreg_core.features.hierarchy import Hierarchy
 from mpreg_core.features.messages.messages import Messages
 from mpreg_core.features.registry.clusters import Clusters
+from mpreg_core.features.registry.directory import Directory
+from mpreg_core.features.registry.instances import Instances
+from mpreg_core.features.registry.legacy import LegacySummaries
 from mpreg_core.features.registry.registry import NodeRegistry
 from mpreg_core.features.tables import Tables
 from mpreg_core.node.feature import Feature
@@ -26,7 +29,9 @@ def events(fed, node, kind):
 def test_nodes_find_each_other_decide_and_notice_a_loss_without_other_features(federation):
     def make(settings, parts_of):
         core = Kernel(NodeState(settings, parts_of))
-        core.add(Hierarchy(core.state, lambda lower, summaries: None))  # without it, a node may know no other hub
+        tables = Tables(core.state)
+        summaries = LegacySummaries(core.state, Directory(core.state, tables, Instances(core.state)))
+        core.add(Hierarchy(core.state, summaries))  # without it, a node may know no other hub
         return core
 
     fed = grown(federation, make)
@@ -62,21 +67,20 @@ def test_messages_need_no_other_feature_but_tables(federation):
     assert [event.payload for event in events(fed, "c-eu-1-1", Published)] == [b"1"]
 
 
-def test_the_registry_needs_no_other_feature(federation):
+def test_the_registry_needs_no_other_feature_but_tables(federation):
     def make(settings, parts_of):
         state = NodeState(settings, parts_of)
-        registry = NodeRegistry(state, Clusters(state))
-        core = Kernel(state)
-        core.registry = registry
-        core.add(Hierarchy(state, registry.summary))
-        core.add(registry)
+        core, tables = Kernel(state), Tables(state)
+        core.directory = Directory(state, tables, Instances(state))
+        core.registry = NodeRegistry(state, Clusters(state), core.directory)
+        for feature in (core.directory, core.registry, tables):
+            core.add(feature)
         return core
 
     fed = grown(federation, make)
     fed.world.command("c-eu-1-1", lambda core: core.registry.serve("pay"))
     fed.world.run(5)
-    hubs = fed.world.nodes["r-us"].core.state.summaries().values()
-    assert [hub.hub for hub in hubs if hub.services and hub.services.may_have("pay")] == ["r-eu"]
+    assert [offer.member.id for offer in fed.world.nodes["r-us"].core.directory.offers("pay")] == ["r-eu"]
 
 
 def test_whoever_hears_of_an_event_may_leave_a_pool(federation):

@@ -64,7 +64,7 @@ def test_the_pool_follows_what_a_member_serves(fed):
         fed.world.command("c-us-1-1", act)
         fed.world.run(1)
         served = fed.world.nodes["c-us-1-1"].core.registry.own_cluster()
-        known = fed.world.nodes["l-us-1"].core.registry.served_by("c-us-1-1")
+        known = fed.world.nodes["l-us-1"].core.registry.clusters()
         assert [cluster.services for cluster in known] == ([served.services] if served else [])
     changes = [event.change for event in events_of(fed, "l-us-1", ClusterChanged)]
     assert changes == ["registered", "updated", "updated", "deregistered"]
@@ -81,10 +81,10 @@ def test_of_two_records_of_what_a_member_serves_the_later_one_counts_in_whatever
         item = cluster_item(record, fed.world.wall_ms)
         is_news = stack.items.is_news(item)
         fed.world.command("l-us-1", lambda core: core.registry._on_record(stack, item))
-        assert (core.registry.served_by("c-us-1-1")[0].services == ("other",)) is is_news
+        assert bool(core.directory.offers("other")) is is_news
         return is_news
 
-    assert core.registry.offers("pay")
+    assert core.directory.offers("pay")
     assert not comes(sequence=held.sequence)
     assert not comes(incarnation=held.incarnation - 1, sequence=held.sequence + 5)
     assert comes(incarnation=held.incarnation + 1, sequence=0)

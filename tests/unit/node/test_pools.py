@@ -121,7 +121,7 @@ def test_who_moves_to_another_pool_says_so_and_is_in_the_new_one_alone(fed):
     for member in ("l-us-2", "c-us-2-1"):
         known = fed.world.nodes[member].core.state.stacks["local:l-us-2"].table.member("c-us-1-1")
         assert (known.parent, known.home) == ("l-us-2", "l-us-1")
-    assert [each.id for each in fed.world.nodes["l-us-2"].core.registry.offers("pay")] == ["c-us-1-1"]
+    assert [each.sample for each in fed.world.nodes["l-us-2"].core.directory.groups("pay")] == ["c-us-1-1"]
 
 
 def test_a_guest_stays_with_its_hub_unless_its_home_hub_takes_it_in(fed):
@@ -167,7 +167,7 @@ def test_what_members_said_of_themselves_goes_with_them(fed, monkeypatch):
         return items, [name for name in held if "c-us-1-1" in name]
 
     core._clean()
-    assert (kept()[0], len(kept()[1])) == (["m", "c"], 3)
+    assert (kept()[0], len(kept()[1])) == (["m", "c"], 4)
     core.state.now_ns += REAP_AFTER_NS
     core._clean()
     assert kept() == ([], [])

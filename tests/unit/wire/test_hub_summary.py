@@ -6,15 +6,14 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
-from mpreg_client.clusters import Cluster
 from mpreg_client.limits import TAG_BYTES_MAX
 from mpreg_core.contracts.members import Address, Member
-from mpreg_core.features.registry.summary import summarize
 from mpreg_core.limits import INCARNATION_STEP_MAX
 from mpreg_core.wire.bloom import Bloom
 from mpreg_core.wire.hub_summary import (
     NAMES_BYTES,
     HubSummary,
+    ServiceLine,
     ServiceSummary,
     bare_member,
     decode_summary,
@@ -94,15 +93,6 @@ def test_a_hub_that_is_known_as_a_member_has_the_same_name_and_place():
     assert SUMMARY.bare() == replace(SUMMARY, ids=(), services=None)
 
 
-def test_what_a_hub_offers_is_in_the_zone_of_the_hub():
-    cluster = Cluster(id="c", services=("pay",), tags={"zone": "elsewhere"})
-    services = summarize([cluster], hub="r-eu", region="eu")
-    assert replace(SUMMARY, services=services).offer("pay").tags == {}
-    assert replace(SUMMARY, services=services, zone="a").offer("pay").tags == {"zone": "a"}
-    assert replace(SUMMARY, services=services, zone="a").offer("other") is None
-    assert replace(SUMMARY, services=None).offer("pay") is None
-
-
 @pytest.mark.parametrize(
     ("status", "draining", "is_usable", "is_present"),
     [
@@ -123,16 +113,9 @@ def test_two_summaries_are_the_same_if_only_their_versions_differ():
     assert not SUMMARY.is_same(replace(SUMMARY, children=2))
 
 
-def test_a_hub_offers_the_best_cluster_of_a_region_and_may_have_what_it_has_no_room_to_name():
-    clusters = [
-        Cluster(id=f"{region}-{load}", services=("pay",), region=region, load=load / 10)
-        for region in ("eu", "us")
-        for load in (1, 2)
-    ]
-    services = summarize(clusters, hub="r-eu", region="eu")
-    offers = [services.offer("pay", region) for region in (None, "eu", "us", "ap")]
-    assert [offer.id for offer in offers] == ["eu-1", "eu-1", "us-1", "eu-1"]
-    assert [services.regions(service) for service in ("pay", "lend")] == [("eu", "us"), ("eu",)]
+def test_a_hub_may_have_what_it_has_no_room_to_name():
+    line = ServiceLine(1, 1, 1.0, 0.0, "c", "l", "healthy", 0.0)
+    services = ServiceSummary(hub="r-eu", region="eu", clusters=1, services={"pay": line})
     names = Bloom(NAMES_BYTES)
     names.add("lend")
     for told, may_have in ((b"", [True, False, False]), (names.content(), [True, True, False])):

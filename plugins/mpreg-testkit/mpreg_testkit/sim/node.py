@@ -22,7 +22,8 @@ Answer = Callable[[Any], None]
 class SimNode:
     """One node. `events` since it was started, `results` by the numbers that `World.ask` gave.
 
-    `checks` is what health checks find, by cluster.
+    `checks` is what health checks find, by cluster. `handling_s` is how long a request takes, by the endpoint of an
+    application, or by the service of a handler. The default is 0.1 ms.
     """
 
     id: NodeId
@@ -37,6 +38,7 @@ class SimNode:
     events: list[Occurrence] = field(default_factory=list)
     results: dict[int, Struct | MpregError | None] = field(default_factory=dict)
     handlers: dict[str, Handler] = field(default_factory=dict)
+    handling_s: dict[str, float] = field(default_factory=dict)
     checks: dict[str, str] = field(default_factory=dict)
     disk: Disk = field(default_factory=Disk)
     unwritten: deque[WriteRecord] = field(default_factory=deque)

@@ -392,7 +392,7 @@ class World:
             if node.life == life and node.alive:
                 self._do(node, node.core.on_handled(self._now(node), action.call, code, payload, delivered=begun))
 
-        self._at(self.now_ns + NS_PER_MS // 10, handled)
+        self.later(node.handling_s.get(action.endpoint or action.service, 0.000_1), handled)
 
 
 def address_of(node: NodeId) -> Address:

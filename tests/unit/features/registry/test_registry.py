@@ -5,9 +5,10 @@ from msgspec.structs import replace
 
 from mpreg_client.clusters import Cluster
 from mpreg_client.errors import ConflictError, InvalidInputError, NotFoundError
-from mpreg_client.limits import SERVICES_PER_CLUSTER_MAX
 from mpreg_core.contracts.events import ClusterChanged
 from mpreg_core.embed.reads import Reads
+from mpreg_core.features.registry import registry as registry_module
+from mpreg_core.features.registry.instances import Local
 from mpreg_core.features.registry.registry import ClusterRecord, cluster_item, read_cluster
 from mpreg_core.units import NEVER_NS
 from mpreg_testkit.sim.world import address_of
@@ -27,6 +28,10 @@ def registry(fed, node=HUB):
     return fed.world.nodes[node].core.registry
 
 
+def live(fed, service="pay", at=HUB):
+    return sum(group.live for group in fed.world.nodes[at].core.directory.groups(service))
+
+
 def do(fed, node, name, *arguments):
     fed.world.command(node, lambda core: getattr(core.registry, name)(*arguments))
 
@@ -41,15 +46,17 @@ def shop(**more):
 
 def test_a_service_ends_when_neither_the_node_nor_its_clients_serve_it(fed):
     do(fed, NODE, "serve", "pay")
-    do(fed, NODE, "serve", "pay", "clients")
+    do(fed, NODE, "serve", "pay", Local("host:1", "billing", "client"))
+    fed.world.run(1)
+    assert live(fed) == 2
     do(fed, NODE, "unserve", "pay")
     fed.world.run(1)
-    assert [cluster.id for cluster in registry(fed).offers("pay")] == [NODE]
+    assert live(fed) == 1
     do(fed, NODE, "unserve", "pay")
-    do(fed, NODE, "unserve", "pay", "clients")
+    do(fed, NODE, "unserve", "pay", "host:1")
     do(fed, NODE, "unserve", "never")
     fed.world.run(1)
-    assert registry(fed).offers("pay") == []
+    assert live(fed) == 0
     assert registry(fed, NODE).own_cluster() is None
 
 
@@ -64,18 +71,28 @@ def test_a_node_that_never_served_anything_corrects_whoever_says_that_it_does(fe
     assert read_cluster(held.payload).cluster is None
 
 
-def test_a_node_serves_named_services_up_to_a_bound(fed):
-    served = registry(fed, NODE)
-    served.serve("s" * 128)
+@pytest.mark.parametrize(
+    ("node", "bound", "value", "refusal"),
+    [
+        (HUB, "SERVICES_PER_NODE_MAX", 200, "at most 200 services; serve this one at another node"),
+        (NODE, "RECORD_NAMES_BYTES_MAX", 131 + 199 * 7, "may take 1524 bytes; use a hub for more"),
+    ],
+)
+def test_a_node_serves_named_services_up_to_a_bound(fed, monkeypatch, node, bound, value, refusal):
+    monkeypatch.setattr(registry_module, bound, value)
+    do(fed, node, "serve", "s" * 128)
     for bad in ("", "mpreg.echo", "s" * 129):
         with pytest.raises(InvalidInputError, match="expected a service of 1 to 128 letters"):
-            served.serve(bad)
-    for number in range(1, SERVICES_PER_CLUSTER_MAX):
-        served.serve(f"s{number}")
-    with pytest.raises(InvalidInputError, match=f"at most {SERVICES_PER_CLUSTER_MAX} services"):
-        served.serve("one-more")
-    served.serve("s1", "clients")
-    fed.world.nodes[NODE].core.finish()
+            registry(fed, node).serve(bad)
+    for number in range(1, 200):
+        do(fed, node, "serve", f"s{number:03}")
+    with pytest.raises(InvalidInputError, match=refusal):
+        registry(fed, node).serve("more")
+    do(fed, node, "serve", "s001", Local("host:1", "billing", "client"))
+    do(fed, node, "unserve", "s002")
+    do(fed, node, "serve", "more")
+    fed.world.run(1)
+    assert len(fed.world.nodes["r-eu"].core.directory.services()) == 200
 
 
 def test_a_cluster_is_known_where_it_registered_until_it_ends(fed):
@@ -84,7 +101,7 @@ def test_a_cluster_is_known_where_it_registered_until_it_ends(fed):
     at_hub(fed, "heartbeat", "shop", None, None)
     at_hub(fed, "heartbeat", "shop", 0.5, "degraded")
     fed.world.run(4)
-    (known,) = registry(fed).offers("pay")
+    (known,) = registry(fed).clusters()
     assert (known.id, known.hub, known.region, known.load, known.status) == ("shop", HUB, "us", 0.5, "degraded")
     fed.world.run(2)
     at_hub(fed, "register", shop(id="other"))
@@ -98,10 +115,17 @@ def test_a_cluster_is_known_where_it_registered_until_it_ends(fed):
     ]  # fmt: skip
 
 
-def test_clusters_register_with_a_local_hub(fed):
-    for node in ("g", "r-us", NODE):
-        with pytest.raises(InvalidInputError, match="clusters register with a local hub, this node is of tier"):
-            fed.world.nodes[node].core.clusters.register(shop())
+@pytest.mark.parametrize("hub", ["g", "r-us", "r-eu", HUB])
+def test_clusters_register_with_a_hub_of_any_tier_and_are_reached_from_everywhere(fed, hub):
+    fed.world.nodes[hub].handlers["pay"] = lambda invoke: ("", b"1")
+    fed.world.command(hub, lambda core: core.clusters.register(shop()))
+    fed.world.run(1)
+    for at in fed.ids:
+        for target in ({}, {"node": "shop"}):
+            reply = fed.request(at, "pay", **target).reply
+            assert (reply.where, reply.instance) == (hub, "shop"), (at, target)
+    with pytest.raises(InvalidInputError, match="clusters register with a hub, this node is of tier cluster"):
+        fed.world.nodes[NODE].core.clusters.register(shop())
 
 
 @pytest.mark.parametrize(
@@ -121,7 +145,7 @@ def test_what_a_member_serves_is_as_well_as_the_member_is(fed, change, status):
     stack.table.get(NODE).member = replace(stack.table.member(NODE), **change)
     known = {cluster.id: cluster.status for cluster in registry(fed).clusters()}
     assert known.get(NODE) == status
-    assert bool(registry(fed).offers("pay")) == (status in ("healthy", "degraded"))
+    assert bool(live(fed)) == (status in ("healthy", "degraded"))
 
 
 def test_a_target_is_a_node_unless_a_cluster_that_is_no_node_has_that_name(fed):
@@ -179,24 +203,21 @@ def test_a_hub_is_called_for_whichever_comes_first_an_expiry_or_a_check(fed):
     fed.world.nodes[HUB].core.finish()
 
 
-def test_a_cluster_is_in_the_zone_of_its_tag_or_else_of_its_node_or_hub(federation):
+def test_an_instance_is_in_the_zone_of_its_tag_or_else_of_its_node_or_hub(federation):
     fed = federation()
     fed.add("r", "regional", "us", None)
     fed.add("l", "local", "us", "r", tags={"zone": "a"})
     fed.add("c", "cluster", "us", "l", tags={"zone": "b"})
+    fed.add("d", "cluster", "us", "l")
     fed.world.run_until(fed.complete, 10)
-    assert registry(fed, "r").zone_test() is None
-    in_zone = {node: registry(fed, node).zone_test() for node in ("l", "c")}
-    for more, zone in (
-        ({"hub": "l"}, "a"),
-        ({"hub": "l", "node": "c"}, "b"),
-        ({"hub": "l", "tags": {"zone": "b"}}, "b"),
-        ({"hub": "l", "node": "c", "tags": {"zone": "a"}}, "a"),
-        ({"hub": "r"}, ""),
-        ({"hub": "gone", "node": "gone"}, ""),
-    ):
-        found = [is_here(shop(**more)) for is_here in in_zone.values()]
-        assert found == [zone == "a", zone == "b"], more
+    for node in ("c", "d"):
+        do(fed, node, "serve", f"of-{node}")
+    fed.world.command("l", lambda core: core.clusters.register(shop(services=("plain",))))
+    fed.world.command("l", lambda core: core.clusters.register(shop(id="x", services=("own",), tags={"zone": "z"})))
+    fed.world.run(1)
+    directory = fed.world.nodes["r"].core.directory
+    zones = {service: directory.groups(service)[0].zone for service in directory.services()}
+    assert zones == {"of-c": "b", "of-d": "a", "plain": "a", "own": "z"}
 
 
 @pytest.mark.parametrize("asker", ["g", "g2", "g3", "r-us", "l-us-1", NODE])
@@ -207,8 +228,9 @@ def test_what_a_global_hub_serves_is_found_from_everywhere(federation, asker):
         fed.add(name, "global", "eu", None, seeds=(address_of("g"),))
     fed.world.run_until(fed.complete, 10)
     fed.world.nodes["g2"].handlers["pay"] = lambda invoke: ("", invoke.payload)
-    do(fed, "g2", "serve", "pay", "clients")
+    do(fed, "g2", "serve", "pay")
     fed.world.run(2)
     assert fed.request(asker, "pay").reply.where == "g2"
-    below = fed.world.nodes["g"].core.state.summaries()["r-us"].services
-    assert not below.services, "it is not below the regional hub"
+    assert [offer.member.id for offer in fed.world.nodes["g"].core.directory.offers("pay")] == ["g2"], (
+        "it is not below the regional hub"
+    )

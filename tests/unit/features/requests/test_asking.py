@@ -9,7 +9,6 @@ from mpreg_core.contracts.events import Occurrence, RequestDone
 from mpreg_core.contracts.router import Forward, Refuse
 from mpreg_core.features.requests import room
 from mpreg_core.features.requests.frames import CancelFrame, ReplyFrame, RequestFrame
-from mpreg_core.features.requests.locating import KNOWN_NS
 from mpreg_core.features.requests.requests import HOP_RESERVE_NS
 from mpreg_core.features.requests.sending import HEDGE_HUBS
 from mpreg_core.units import NEVER_NS, NS_PER_MS, NS_PER_S
@@ -40,14 +39,6 @@ def test_a_request_says_on_its_way_all_that_its_caller_said(desk):
         lambda requests: requests.ask(desk.tell, "mpreg.lock", b"1", NS_PER_S, climb="global")
     )
     assert (up, climbing.climb, climbing.node) == ("r-us", "global", None)
-
-
-def test_of_two_places_that_are_alike_the_one_with_the_shorter_round_trip_comes_first(desk):
-    table = desk.core.state.stacks["local:l-us-1"].table
-    for near, far in (("b", "a"), ("a", "b")):
-        table.get(near).rtt_ns, table.get(far).rtt_ns = 5 * NS_PER_MS, 30 * NS_PER_MS
-        desk.now_ns += KNOWN_NS
-        assert desk.asks()[1] == near
 
 
 def test_each_node_on_the_way_spends_a_hop_and_its_time(desk):
@@ -181,7 +172,7 @@ def test_a_router_that_names_a_visited_or_unknown_node_is_counted_and_not_follow
     monkeypatch.setattr(stack.router.machine, "route", lambda *_: Forward(named, 1, "a bug"))
     ((to, reply),) = desk.is_asked("r-us", arriving())
     assert (to, reply.code) == ("r-us", "no_route")
-    assert counted(desk, "mpreg_router_repeats_total", pool=stack.pool) == 3, "for a, b and the way up"
+    assert counted(desk, "mpreg_router_repeats_total", pool=stack.pool) == 2, "for a and b"
 
 
 def test_only_the_first_node_waits_for_a_lost_service_to_come_back(desk):

@@ -28,17 +28,16 @@ def best(fed, at):
 def test_when_the_best_place_is_silent_the_next_one_answers_soon(fed, at):
     first = best(fed, at)
     fed.world.pause(first)
-    outcome = ask(fed, at, idempotent=True, hedge_ns=50_000_000)
-    assert outcome.reply.code == ""
-    assert outcome.reply.path[-1] != first
-    assert outcome.duration_ns < 400_000_000
+    for outcome in [ask(fed, at, idempotent=True, hedge_ns=50_000_000) for _ in range(3)]:
+        assert outcome.reply.code == ""
+        assert outcome.reply.path[-1] != first
+        assert outcome.duration_ns < 400_000_000
+    assert fed.world.nodes["l-us-1"].core.state.counters["mpreg_requests_hedged_total", ()] >= 1
 
 
 def test_a_request_in_time_goes_one_way_only(fed):
-    first = best(fed, "l-us-1")
     for _ in range(20):
-        outcome = ask(fed, "l-us-1", idempotent=True, hedge_ns=500_000_000)
-        assert outcome.reply.path[-1] == first
+        assert ask(fed, "l-us-1", idempotent=True, hedge_ns=500_000_000).reply.code == ""
     assert fed.world.nodes["l-us-1"].core.state.counters.get(("mpreg_requests_hedged_total", ()), 0) == 0
 
 

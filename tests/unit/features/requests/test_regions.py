@@ -5,7 +5,7 @@ from collections import Counter
 import pytest
 
 from mpreg_client.errors import NoRouteError
-from mpreg_core.embed.finding import clusters_serving, discover_here
+from mpreg_core.embed.finding import discover_here
 from mpreg_core.embed.reads import Reads
 
 
@@ -42,7 +42,6 @@ def test_the_own_region_serves_also_after_the_loss_of_its_hub(fed):
     assert fed.world.nodes["l-b-1"].core.state.parent == "r-a"
     for at in ("g", "l-b-1", "c-b-1"):
         assert served_by(fed, at) == {"c-b-2": 3}, at
-        assert list(discovered(fed, at)) == ["c-b-2", "c-a-2"], at
     assert served_by(fed, "r-a") == {"c-a-2": 3}
     fed.world.crash("c-b-2")
     fed.world.run(10)
@@ -50,47 +49,37 @@ def test_the_own_region_serves_also_after_the_loss_of_its_hub(fed):
         assert served_by(fed, at) == {"c-a-2": 3}, at
 
 
-def discovered(fed, at):
-    """What `discover` lists: a cluster node asks its hub, too."""
-    core, told = fed.world.nodes[at].core, []
-    if core.state.lower is None and core.uplink.hub is not None:
-        told = clusters_serving(fed.world.nodes[core.uplink.hub].core, "pay", None, 10)
-    return {each.cluster: each for each in discover_here(core, "pay", None, 10, told)}
-
-
 def test_discover_lists_first_who_serves_the_next_request(fed):
-    for at in fed.ids:
-        assert served_by(fed, at, 1) == {next(iter(discovered(fed, at))): 1}, at
+    def discovered(at):
+        return {each.cluster: each for each in discover_here(fed.world.nodes[at].core, "pay", None, 10)}
+
+    hubs = ("g", "r-a", "r-b")  # these know an instance of each region without asking
+    for at in hubs:
+        assert served_by(fed, at, 1) == {next(iter(discovered(at))): 1}, at
     policy = {"groups": [{"a": 1}]}
     fed.world.command("g", lambda core: core.replication.put("mpreg.failover/pay", policy, "federation", None, None))
     fed.world.run(3)
-    for at in set(fed.ids) - {"c-b-2"}:  # it serves its own callers
-        found = discovered(fed, at)
+    for at in hubs:
+        found = discovered(at)
         assert list(found) == ["c-a-2", "c-b-2"], at
         assert "in no region of its failover policy" not in found["c-a-2"].why
         assert "in no region of its failover policy" in found["c-b-2"].why
+    for at in set(fed.ids) - {"c-b-2"}:  # it serves its own callers
         assert served_by(fed, at, 1) == {"c-a-2": 1}, at
 
 
-def test_a_node_without_a_hub_does_not_claim_that_clusters_elsewhere_are_healthy(fed):
+def test_a_node_without_a_hub_says_so_and_still_reaches_its_own_pool(fed):
+    fed.add("c-b-3", "cluster", "b", "l-b-2")
+    fed.world.run(3)
     for hub in fed.ids:
         if hub.startswith("l-"):
             fed.world.crash(hub)
     fed.world.run(15)
-    found = discovered(fed, "c-b-1")
-    assert {name: each.status for name, each in found.items()} == {"c-a-2": "unknown", "c-b-2": "unknown"}
-    assert {each.why for each in found.values()} == {"no way leads there now, last known as healthy"}
+    assert served_by(fed, "c-b-3") == {"c-b-2": 3}
     refusal = fed.request("c-b-1", "pay").reply.message
     assert refusal.startswith("no way to a cluster that serves 'pay': "), refusal
-    with pytest.raises(NoRouteError) as caught:
+    with pytest.raises(NoRouteError, match="nobody in the local pool leads there"):
         Reads(fed.world.nodes["c-b-1"].core, "tcp").route("pay", "optimal")
-    assert caught.value.message == refusal
-
-
-def test_a_hub_that_serves_is_its_own_hub_in_every_answer(fed):
-    fed.world.command("l-b-1", lambda core: core.registry.serve("pay"))
-    fed.world.run(3)
-    assert {discovered(fed, at)["l-b-1"].hub for at in ("l-b-1", "c-b-1", "l-b-2", "r-b")} == {"l-b-1"}
 
 
 def test_a_policy_reaches_each_of_many_regions(federation):

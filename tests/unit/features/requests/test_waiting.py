@@ -24,7 +24,7 @@ def core(federation):
 
 @pytest.fixture
 def holding(core):
-    return Holding(core.state, core.uplink, core.registry)
+    return Holding(core.state, core.uplink, core.directory)
 
 
 def asks(service="pay", *, previous=None, is_known=False, holds=0, **target):

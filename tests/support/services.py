@@ -1,0 +1,106 @@
+"""A simulated federation in which a test places instances of `pay`, and sends them a steady stream of requests."""
+
+from collections import Counter
+
+import msgspec
+
+from mpreg_client.clusters import Cluster
+from mpreg_client.wire.services import CLUSTERS, ClustersCall
+from mpreg_core.contracts.events import BreakerChanged
+from mpreg_core.units import ns
+
+
+class Services:
+    """Regions `us`, `eu` and `ap`, with three local hubs each. `calls` has the time and the name of each call.
+
+    An instance answers with the code in `codes`, else with an error if the payload is `0`, else with success.
+    """
+
+    def __init__(self, federation, seed=1, **tags):
+        self.fed = federation(seed)
+        self.world = self.fed.world
+        self.fed.add("g", "global", "us", None)
+        for region in ("us", "eu", "ap"):
+            self.fed.add(f"r-{region}", "regional", region, "g")
+            for number in (1, 2, 3):
+                name = f"l-{region}-{number}"
+                self.fed.add(name, "local", region, f"r-{region}", tags={"zone": tags[name]} if name in tags else {})
+        for number in (1, 2, 3, 4):
+            self.fed.add(f"c-{number}", "cluster", "us", "l-us-1")
+        assert self.world.run_until(self.fed.complete, 10) < 10
+        self.calls, self.codes, self.at = [], {}, {}
+        for node in self.world.nodes.values():
+            node.handlers.update({"pay": self._handle, CLUSTERS: self._take_back})
+        self.world.run(3)
+
+    def _handle(self, invoke):
+        name = invoke.endpoint.removeprefix("http://") or invoke.path[-1]
+        self.calls.append((self.world.now_ns, name))
+        return self.codes.get(name, "handler_failed" if invoke.payload == b"0" else ""), b"1"
+
+    def _take_back(self, invoke):
+        """What a running node does if another hub returns a cluster."""
+        call = msgspec.json.decode(invoke.payload, type=ClustersCall)
+        self.world.later(
+            0, lambda: self.world.command(invoke.path[-1], lambda core: core.clusters.take_back(call.cluster))
+        )
+        return "", b"null"
+
+    def core(self, node):
+        return self.world.nodes[node].core
+
+    def place(self, *nodes, **more):
+        """An application `app-N` at each hub, a handler at each other node. Gives the names of the instances."""
+        names = []
+        for node in nodes:
+            if node.startswith("c-"):
+                names.append(node)
+                self.world.command(node, lambda core: core.registry.serve("pay"))
+            else:
+                names.append(f"app-{len(self.at)}")
+                cluster = Cluster(
+                    **{"id": names[-1], "services": ("pay",), "endpoints": (f"http://{names[-1]}",), **more}
+                )
+                self.world.command(node, lambda core, cluster=cluster: core.clusters.register(cluster))
+            self.at[names[-1]] = node
+        self.world.run(0.5)
+        return names
+
+    def takes(self, name, seconds):
+        self.world.nodes[self.at[name]].handling_s["pay" if name.startswith("c-") else f"http://{name}"] = seconds
+
+    def report(self, name, load=None, status=None):
+        self.world.command(self.at[name], lambda core: core.clusters.heartbeat(name, load, status))
+        self.world.run(0.5)
+
+    def start(self, at, seconds, rate=100, payload=lambda number: b"1", timeout_s=1.0, **how):
+        """Begin to ask. The list gets the replies."""
+        replies = []
+
+        def ask(number):
+            def act(core):
+                core.requests.ask(lambda it: replies.append(it.reply), "pay", payload(number), ns(timeout_s), **how)
+
+            return lambda: self.world.command(at, act)
+
+        for number in range(round(seconds * rate)):
+            self.world.later(number / rate, ask(number))
+        return replies
+
+    def stream(self, at, seconds, **how):
+        """Ask, and wait for the end. Gives each instance's share of the calls; `outcomes` counts the codes."""
+        self.calls.clear()
+        replies = self.start(at, seconds, **how)
+        self.world.run(seconds)
+        self.world.run_until(lambda: len(replies) == round(seconds * how.get("rate", 100)), 6)
+        self.outcomes = Counter(reply.code or "ok" for reply in replies)
+        return self.shares()
+
+    def shares(self, since_ns=0):
+        calls = Counter(name for at_ns, name in self.calls if at_ns >= since_ns)
+        return Counter({name: count / calls.total() for name, count in calls.items()})
+
+    def breakers(self):
+        """The changes of all circuit breakers, in order."""
+        told = (each for node in self.world.nodes.values() for each in node.events)
+        return [each.event for each in sorted(told, key=lambda it: it.at_ns) if isinstance(each.event, BreakerChanged)]
