@@ -74,14 +74,20 @@ HUBS_REMEMBERED_MAX = 64  # that a node keeps for the day on which its own hub i
 """Harmless: the best are kept, and those name others."""
 SUMMARY_IDS_MAX = 2_000  # node and cluster ids in one hub's summary
 """Finding `unlisted_nodes`."""
-SUMMARY_SERVICES_MAX = 4_096
-SUMMARY_REGIONS_MAX = 8  # of one service; a regional hub has clusters of other regions only after failovers
+SUMMARY_SERVICES_MAX = 4_096  # in a summary for nodes of an older release
+"""Harmless: a Bloom filter has the other names, and newer nodes have all rows."""
+SUMMARY_REGIONS_MAX = 8  # of one service in such a summary; a hub has clusters of other regions only after failovers
+"""Harmless: the request still goes to the hub, which knows all regions."""
 
 # services
-SERVICES_PER_NODE_MAX = 10_000  # of a node's own handlers and all its clients; more are refused
-RECORD_NAMES_BYTES_MAX = 128 * 1024  # of their names at a node of tier `cluster`; more are refused
-GUEST_CLUSTERS_MAX = 100_000  # that a hub serves for other hubs; more are refused, and `doctor` names those left over
-LOST_INSTANCES_MAX = 10_000  # services whose last instance a node misses; the oldest is then missed no longer
+SERVICES_PER_NODE_MAX = 10_000  # of a node's own handlers and all its clients
+"""Refused: at `serve`."""
+RECORD_NAMES_BYTES_MAX = 128 * 1024  # of their names at a node of tier `cluster`
+"""Refused: at `serve`."""
+GUEST_CLUSTERS_MAX = 100_000  # that a hub serves for other hubs
+"""Finding `lost_clusters`, if no other hub takes them either."""
+LOST_INSTANCES_MAX = 10_000  # services whose last instance a node misses
+"""Finding `limit_exceeded`."""
 
 # replicated tables; a subscriber refuses what is over a bound, and `doctor` names the writer whose table lags
 TABLE_BYTES_MAX = 64 * MIB  # the copy of one member's table

@@ -37,7 +37,8 @@ TAGS_MAX = 16
 """Refused: at the registration, or in the node's configuration."""
 TAG_BYTES_MAX = 128
 """Refused: at the registration, or in the node's configuration."""
-SERVICES_PER_CLUSTER_MAX = 128
+SERVICES_PER_CLUSTER_MAX = 128  # of one application, or of one client
+"""Refused: at `register` and `serve`."""
 CLUSTER_CAPACITY_MAX = 1e12  # requests at once
 """Refused: at the registration."""
 CLUSTER_LOAD_MAX = 1e6  # 1 being full

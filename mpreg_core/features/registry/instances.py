@@ -147,6 +147,7 @@ class Instances:
             gone = structs.replace(local, status="unhealthy", reason=lost_because)
             self.lost.setdefault(service, {})[local.id] = Lost(gone, self._state.now_ns)
             if len(self.lost) > LOST_INSTANCES_MAX:
+                self._state.exceeded("LOST_INSTANCES_MAX")
                 self.forget(next(iter(self.lost)))
         self.on_change(service, local.id)
 

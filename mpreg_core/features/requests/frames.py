@@ -69,8 +69,8 @@ class ReplyFrame(Struct, frozen=True, array_like=True, tag=2, kw_only=True, gc=F
     `where` is the node that served or gave up. `delivered` tells whether the request may have taken effect, as
     `endings.py` says. A node that is overloaded says after how long another try makes sense.
     `instance` is the client or the registered cluster that answered for `where`. `hops` has notes, the last node's
-    first, if somebody follows the request or if it is slow. `was_retried`: a node has tried a second instance, or had no
-    retry budget left, so the nodes before must not try again.
+    first, if somebody follows the request or if it is slow. `was_retried`: a node has tried a second instance, or had
+    no retry budget left, so the nodes before must not try again.
     """
 
     id: Name

@@ -24,6 +24,7 @@ LOST = {
     "EVENT_QUEUE_MAX": "messages or events were dropped for a listener that reads too slowly",
     "FRAME_BYTES_MAX": "frames were too large to send",
     "ITEM_BYTES_MAX": "records or merged values were too large to replicate",
+    "LOST_INSTANCES_MAX": "services that have lost their last instance are no longer reported",
     "MEMBERS_PER_POOL_MAX": "a pool takes no more members or hubs",
     "OUTBOX_BYTES_MAX": "frames were dropped for a peer that takes them too slowly",
     "OUTBOX_PEERS_MAX": "frames were dropped because too many peers were waited for",
