@@ -18,10 +18,15 @@ SEAL_BYTES_MAX = 40  # what a seal adds to a datagram
 
 # names and records
 SUBSCRIPTIONS_MAX = 100_000  # at one node
-INTEREST_PATTERNS_MAX = 64  # that a node's record names; more go into a filter
-INTEREST_GROUPS_MAX = 256  # queue groups in a node's record; `doctor` says if an older node needs more
-RECEIVER_ANSWERS_MAX = 1_024  # topics whose receivers a leaf remembers; for others it asks its hub again
-RECEIVER_LEASES_MAX = 4_096  # such answers that a hub keeps up to date; others hold for one moment
+"""Finding `limit_exceeded`, because a client that renews its subscriptions waits for no answer. A call is refused."""
+INTEREST_PATTERNS_MAX = 64  # that a node's record names
+"""Harmless: more go into a filter, which lets some messages pass that nobody wants."""
+INTEREST_GROUPS_MAX = 256  # queue groups in a node's record
+"""Finding `queue_groups_truncated`, in a pool with an older node. Other nodes get tables, which have all groups."""
+RECEIVER_ANSWERS_MAX = 1_024  # topics whose receivers a leaf remembers
+"""Harmless: a cache. For other topics the leaf asks its hub again."""
+RECEIVER_LEASES_MAX = 4_096  # such answers that a hub keeps up to date
+"""Harmless: other answers get no lease, and the leaf asks again for its next message."""
 WORD_CHARACTERS_MAX = 64  # the name of a protocol, or a version, in a member's record
 """Refused: a plugin with a longer name does not load."""
 LEASE_S_MIN = 1.0  # the shortest life of a key with a `ttl`: gossip takes that long to spread it
@@ -109,14 +114,21 @@ DEDUPE_BYTES_MAX = 64 * MIB  # what they take
 CLIENTS_MAX = 4_096
 """Refused: `OverloadedError` at the client, which tries its other hubs."""
 CLIENT_SUBSCRIPTIONS_MAX = 1_024  # of one client
+"""Refused: `OverloadedError`."""
 
 # gossip and state
 CUSTODY_MESSAGES_MAX = 10_000  # that are to arrive at least once and were not taken on by the next node
+"""Finding `limit_exceeded`, if messages for absent receivers make room. Else the sender is refused, or waits."""
 CUSTODY_BYTES_MAX = 32 * MIB
+"""Finding `limit_exceeded`, as for the number of messages."""
 UNCLAIMED_MESSAGES_MAX = 256  # that are held until somebody subscribes
+"""Refused: `NoReceiversError`, without the wait."""
 CUSTODY_S_MAX = 600  # then one is given up
+"""Finding `limit_exceeded`."""
 RECENT_MESSAGES_MAX = 4_096  # that a hub remembers for subscribers on their way to it
+"""Finding `limit_exceeded`, if such a subscriber comes while some are missing."""
 RECENT_BYTES_MAX = 4 * MIB
+"""Finding `limit_exceeded`, as for the number of messages."""
 SEEN_ITEMS_MAX = 65_536  # ids that a duplicate filter remembers
 """Harmless: a cache. A copy that comes later than so many others is taken once more."""
 PROPOSALS_MAX = 1_000  # open proposals at one member

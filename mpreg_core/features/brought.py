@@ -26,6 +26,7 @@ from mpreg_core.node.feature import Feature
 if TYPE_CHECKING:
     from mpreg_client.api import Handler, Reply
     from mpreg_core.contracts.api import NodeApi
+    from mpreg_core.features.messages.messages import Messages
     from mpreg_core.features.registry.clusters import Clusters
     from mpreg_core.features.registry.directory import Directory
     from mpreg_core.features.registry.takeover import Takeover
@@ -59,6 +60,7 @@ class FeatureContext:
     - `directory`: behind which member each service is.
     - `takeover`: the registrations of other hubs.
     - `tables`: what this node replicates to others by deltas.
+    - `messages`: publishes, subscribes, and knows the subscribers elsewhere.
     """
 
     state: NodeState
@@ -71,6 +73,7 @@ class FeatureContext:
     directory: Directory
     takeover: Takeover
     tables: Tables
+    messages: Messages
 
 
 @dataclass(frozen=True, slots=True)

@@ -79,7 +79,7 @@ class NodeCore(Kernel):
         """
         context = FeatureContext(
             self.state, self.requests, self.clusters, self.replication, self.decisions,
-            Beside(self.state, self.pools), find, self.directory, self.takeover, self.tables,
+            Beside(self.state, self.pools), find, self.directory, self.takeover, self.tables, self.messages,
         )  # fmt: skip
         for spec in specs:
             try:

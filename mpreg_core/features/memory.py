@@ -9,13 +9,19 @@ T = TypeVar("T")
 
 
 class Memory(Generic[KeyT, T]):
-    """If there are more than `count_max` things, or if they take more than `bytes_max`, the oldest ones go first."""
+    """If there are more than `count_max` things, or if they take more than `bytes_max`, the oldest ones go first.
+
+    Until `incomplete_until_ns`, something is missing that had to go before its time. `was_too_many` says whether
+    their number was the reason, and not their size.
+    """
 
     def __init__(self, count_max: int, bytes_max: int = 0) -> None:
         self._count_max = count_max
         self._bytes_max = bytes_max
         self._things: OrderedDict[KeyT, tuple[int, int, T]] = OrderedDict()  # until when (ns), the size, the thing
         self._bytes = 0
+        self.incomplete_until_ns = 0
+        self.was_too_many = False
 
     def __len__(self) -> int:
         return len(self._things)
@@ -42,5 +48,8 @@ class Memory(Generic[KeyT, T]):
             until_ns, size, _ = next(iter(self._things.values()))
             if until_ns > now_ns and len(self._things) <= self._count_max and self._bytes <= self._bytes_max:
                 return
+            if until_ns > now_ns:
+                self.incomplete_until_ns = max(self.incomplete_until_ns, until_ns)
+                self.was_too_many = len(self._things) > self._count_max
             self._things.popitem(last=False)
             self._bytes -= size

@@ -53,6 +53,7 @@ from mpreg_core.features.state.decisions import DecisionMade as DecisionMade
 from mpreg_core.features.state.replication import item_key as item_key
 from mpreg_core.features.state.scopes import Scopes as Scopes
 from mpreg_core.ids import UPPER_POOL as UPPER_POOL
+from mpreg_core.limits import INTEREST_GROUPS_MAX as INTEREST_GROUPS_MAX
 from mpreg_core.limits import SUMMARY_IDS_MAX as SUMMARY_IDS_MAX
 from mpreg_core.node.admission import children as children
 from mpreg_core.node.feature import CONTROL as CONTROL

@@ -6,12 +6,14 @@ import pytest
 from msgspec import structs
 
 from mpreg_client.errors import NoReceiversError, OverloadedError
+from mpreg_core.contracts.api import HealthReport
 from mpreg_core.contracts.events import Published
 from mpreg_core.features import tables
 from mpreg_core.features.core import NodeCore
-from mpreg_core.features.messages import propagation, queries, unclaimed
+from mpreg_core.features.messages import custody, kept, propagation, queries, subscribers, unclaimed
 from mpreg_core.features.messages.unclaimed import Taken
 from mpreg_core.limits import INTEREST_GROUPS_MAX, INTEREST_PATTERNS_MAX
+from mpreg_core.node.kernel_events import Examined
 from mpreg_core.node.without_pools import CORE_PROTOCOL
 from mpreg_core.wire.channels import CONTROL_CHANNEL, TABLE_CHANNEL
 
@@ -100,6 +102,15 @@ def records(fed):
     """The nodes of which somebody holds a record that is not empty."""
     stacks = [stack for node in fed.world.nodes.values() if node.alive for stack in node.core.state.stacks.values()]
     return {node for stack in stacks for node, wants in stack.told["i"].items() if wants.rows}
+
+
+def findings(fed, kind, word=""):
+    """Where `doctor` finds something, after every node has looked at itself."""
+    for name in sorted({*fed.ids} - getattr(fed, "old", set())):
+        fed.world.command(name, lambda core: core.state.emit(None, Examined(HealthReport("healthy", {}))))
+    fed.world.run(4)  # a round for each tier
+    views = fed.world.nodes["g"].core.brought["operations"].views()
+    return {each.where for each in views if each.kind == kind and word in each.what}
 
 
 def expired(fed, node):
@@ -227,7 +238,7 @@ def test_leaves_reach_each_other_while_their_hub_is_gone(pool, end):
     assert (rows(pool, A), rows(pool, HUB)) == (0, MANY + 2)
 
 
-def test_a_leaf_keeps_messages_for_its_dead_hub_which_counts_those_that_nobody_wants(pool):
+def test_a_leaf_keeps_messages_for_its_dead_hub_which_reports_those_that_nobody_wants(pool):
     subscribe(pool, "g", ("t", "workers"))
     pool.world.run(1)
     pool.world.crash(HUB)
@@ -239,6 +250,43 @@ def test_a_leaf_keeps_messages_for_its_dead_hub_which_counts_those_that_nobody_w
     assert pool.world.run_until(lambda: expired(pool, HUB), 60) < 60
     pool.world.run(1)
     assert (came(pool, "g"), expired(pool, HUB)) == ({"t": 1}, 1)
+    assert findings(pool, "limit_exceeded", "UNCLAIMED_S_MAX") == {HUB}
+
+
+@pytest.mark.parametrize(
+    ("limit", "value"), [("CUSTODY_S_MAX", 10), ("CUSTODY_MESSAGES_MAX", 2), ("CUSTODY_BYTES_MAX", 8)]
+)
+def test_doctor_says_if_a_job_is_dropped_that_waits_for_a_worker(pool, monkeypatch, limit, value):
+    for module in (custody, kept):
+        monkeypatch.setattr(module, limit, value, raising=False)
+    subscribe(pool, B, ("t", "q"))
+    pool.world.run(10)
+    pool.world.crash(B)
+    pool.ids.remove(B)
+    publish(pool, HUB, "t", safely=True)
+    pool.world.run(25)
+    publish(pool, HUB, *topics(9), safely=True, allow_no_receivers=True)
+    assert findings(pool, "limit_exceeded", limit) == {HUB}
+    assert expired(pool, HUB) == 1
+
+
+@pytest.mark.parametrize("limit", ["RECENT_MESSAGES_MAX", "RECENT_BYTES_MAX"])
+def test_doctor_says_if_a_subscriber_that_moved_may_have_missed_messages(fleet, monkeypatch, limit):
+    monkeypatch.setattr(custody, limit, 2)
+    fed = settled(fleet(), regions=("us",), hubs=1, clusters=0)
+    for count, found in ((2, set()), (3, {HUB})):
+        publish(fed, HUB, *topics(count), safely=True, allow_no_receivers=True)
+        fed.world.command(HUB, lambda core: core.messages.custody.missed("#"))
+        assert findings(fed, "limit_exceeded", limit) == found
+
+
+def test_doctor_says_if_a_node_has_refused_subscriptions(pool, monkeypatch):
+    monkeypatch.setattr(subscribers, "SUBSCRIPTIONS_MAX", 2)
+    subscribe(pool, A, *groups(2))
+    assert findings(pool, "limit_exceeded") == set()
+    with pytest.raises(OverloadedError, match="subscribe at another node"):
+        subscribe(pool, A, ("t", ""))
+    assert findings(pool, "limit_exceeded", "SUBSCRIPTIONS_MAX") == {A}
 
 
 def test_a_leaf_that_moves_to_another_hub_takes_its_groups_along(fleet):
@@ -295,6 +343,24 @@ def test_old_and_new_nodes_reach_each_other(mixed, safely):
         assert came(mixed, node) == Counter(f"{node}.jobs.{publisher}" for publisher in mixed.ids)
         assert came(mixed, node, chosen=False)[f"{node}.news.7"] == len(mixed.ids)
     assert audience(mixed, "g").receivers("nobody.wants") == 0, "a filter does not stand for all topics"
+
+
+@pytest.mark.parametrize(
+    ("at", "pools"),
+    [
+        ("g", {"regional:eu", "local:l-us-1"}),
+        (B, {"local:l-us-1"}),
+        ("l-eu-1", {"regional:eu", "local:l-us-1"}),
+    ],
+)
+def test_doctor_names_the_pools_in_which_old_nodes_do_not_know_all_groups(mixed, at, pools):
+    """The last two groups are `at` a node. Old nodes find nothing: their own pool is named by nobody."""
+    subscribe(mixed, B if at == B else "g", *groups(INTEREST_GROUPS_MAX - 1))
+    mixed.world.run(1)
+    assert findings(mixed, "queue_groups_truncated") == set()
+    subscribe(mixed, at, *groups(2, "more"))
+    mixed.world.run(1)
+    assert findings(mixed, "queue_groups_truncated") == pools
 
 
 def test_records_end_when_the_last_old_member_is_updated(mixed):

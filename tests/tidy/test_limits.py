@@ -17,13 +17,8 @@ HOW = (
     "see the top of mpreg_core/limits.py"
 )
 
-UNCLASSIFIED = {
-    "CLIENT_SUBSCRIPTIONS_MAX", "CUSTODY_BYTES_MAX", "CUSTODY_MESSAGES_MAX", "CUSTODY_S_MAX", "INTEREST_GROUPS_MAX",
-    "INTEREST_PATTERNS_MAX", "RECEIVER_ANSWERS_MAX", "RECEIVER_LEASES_MAX", "RECENT_BYTES_MAX", "RECENT_MESSAGES_MAX",
-    "SUBSCRIPTIONS_MAX", "TABLES_BYTES_MAX",
-    "TABLE_BYTES_MAX", "UNCLAIMED_MESSAGES_MAX", "UNCLAIMED_S_MAX",
-}  # fmt: skip
-"""Bounds of messages, tables and service summaries that have no class yet. Add none."""
+UNCLASSIFIED = {"TABLES_BYTES_MAX", "TABLE_BYTES_MAX"}
+"""Bounds of tables that have no class yet. Add none."""
 
 
 def sources(name):

@@ -62,6 +62,7 @@ STATE_HISTORY_MAX = 10_000  # changes that a watcher can resume from
 MESSAGE_BYTES_MAX = 128 * 1024  # one published message
 """Refused: `PayloadTooLargeError`."""
 UNCLAIMED_S_MAX = 2  # then the publisher is told that nobody subscribed
+"""Finding `limit_exceeded`, for a message that a cluster node took without its hub. Else `NoReceiversError`."""
 
 # a program that runs a client or a node
 OUTBOX_BYTES_MAX = 8 * 1024 * 1024  # waiting for one peer, all lanes

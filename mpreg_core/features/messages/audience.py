@@ -7,6 +7,7 @@ from collections.abc import Callable, Sequence
 from functools import lru_cache
 from typing import NamedTuple
 
+from mpreg_client.errors import OverloadedError
 from mpreg_core.contracts.events import Published
 from mpreg_core.features.messages.propagation import Propagation
 from mpreg_core.features.messages.queries import Answers
@@ -44,7 +45,11 @@ class Audience:
 
     def subscribe(self, pattern: str, queue: str = "", client: str = "") -> int:
         """Somebody at this node wants messages, of a `queue` group its share; gives a token. Raises `MpregError`."""
-        token = self.local.add(pattern, queue, client)
+        try:
+            token = self.local.add(pattern, queue, client)
+        except OverloadedError:  # a client that renews its subscriptions here waits for no answer
+            self._state.exceeded("SUBSCRIPTIONS_MAX")
+            raise
         self.propagation.on_local(pattern, queue)
         return token
 

@@ -24,7 +24,7 @@ from mpreg_core.features.messages.kept import Entry, Kept, KeptMessages, Key
 from mpreg_core.features.messages.records import Deliver, MessageRecord, TookCustody, message_item
 from mpreg_core.features.notices import Counts, is_expected, is_present
 from mpreg_core.ids import NodeId, PoolId
-from mpreg_core.limits import CUSTODY_S_MAX, RECENT_BYTES_MAX, RECENT_MESSAGES_MAX
+from mpreg_core.limits import CUSTODY_MESSAGES_MAX, CUSTODY_S_MAX, RECENT_BYTES_MAX, RECENT_MESSAGES_MAX
 from mpreg_core.node.pool_stack import PoolStack
 from mpreg_core.node.state import NodeState
 from mpreg_core.units import MS_PER_S, NS_PER_S
@@ -79,8 +79,10 @@ class Custody:
             return False
         for entry in self.kept:
             if not any(self._is(is_present, *place) for place in entry.waiting):
-                if entry.waiting or entry.is_unconfirmed:
-                    self._state.count("mpreg_messages_expired_total")
+                if entry.waiting or entry.kept.group or entry.is_unconfirmed:
+                    self._count_lost(
+                        "CUSTODY_MESSAGES_MAX" if len(self) >= CUSTODY_MESSAGES_MAX else "CUSTODY_BYTES_MAX"
+                    )
                 self._forget(entry)
                 if self.kept.has_room(size, publisher):
                     return True
@@ -95,8 +97,10 @@ class Custody:
     def missed(self, pattern: str) -> list[MessageRecord]:
         """The messages of a moment ago that a subscriber may have missed on its way here from another hub.
 
-        Nobody would send them again, for this hub has taken them on.
+        Nobody would send them again, for this hub has taken them on. It is counted if some had no room.
         """
+        if self._state.now_ns < self._recent.incomplete_until_ns:
+            self._state.exceeded("RECENT_MESSAGES_MAX" if self._recent.was_too_many else "RECENT_BYTES_MAX")
         return [record for record in self._recent.things(self._state.now_ns) if matches(pattern, record.topic)]
 
     def _remember(self, record: MessageRecord, for_ns: int) -> None:
@@ -257,7 +261,7 @@ class Custody:
         is_done = bool(entry.taken) if entry.kept.group else not entry.waiting and not self._is_open(entry)
         if is_done:
             if entry.is_unconfirmed:
-                self._state.count("mpreg_messages_expired_total")
+                self._count_lost("UNCLAIMED_S_MAX")
             self._forget(entry)
 
     def _is_open(self, entry: Entry) -> bool:
@@ -271,6 +275,10 @@ class Custody:
             for stack in self._other_stacks(entry.kept.came)
         )
 
+    def _count_lost(self, limit: str) -> None:
+        self._state.count("mpreg_messages_expired_total")
+        self._state.exceeded(limit)
+
     def _forget(self, entry: Entry) -> None:
         self.kept.remove(entry.kept.key)
         self.due.drop(entry.kept.key)
@@ -281,7 +289,7 @@ class Custody:
             entry = self.kept.get(key)
             assert entry is not None
             if entry.kept.expires_ms <= self._state.wall_ms:
-                self._state.count("mpreg_messages_expired_total")
+                self._count_lost("CUSTODY_S_MAX")
                 self._forget(entry)
             else:
                 self._go(entry)

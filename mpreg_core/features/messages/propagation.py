@@ -16,6 +16,7 @@ they send each message to their hub, the gateway (as leaf nodes do in NATS). A h
 
 from collections.abc import Callable, Collection, Iterable, Mapping
 from functools import partial
+from itertools import chain
 from types import MappingProxyType
 
 from mpreg_core.contracts.events import MemberChanged, PoolLeft, SuccessionChanged
@@ -108,14 +109,20 @@ class Propagation(Feature):
         return self.gateway is not None and self.gateway.status == "alive"
 
     def truncated(self, stack: PoolStack) -> list[NodeId]:
-        """The nodes whose records do not name all their queue groups, although members of the pool need them.
+        """The nodes whose records do not name all queue groups, or may not, although old members need them.
 
-        That is this node, and old members whose records are full. An old member does not say whether it has more.
+        An old member does not say that it has left some out. It may have if its record is full. An old hub also writes
+        a record for its other pool, which this node does not see: that one may have all groups that this node knows.
         """
         pool, records = self.pools[stack.pool], self._notices.of(stack)
         old = sorted(node for node in pool.old if is_present(stack, node))
-        own = [self._state.id] if old and pool.groups_told > INTEREST_GROUPS_MAX else []
-        return own + [node for node in old if node in records and records[node].is_full]
+        if not old:
+            return []
+        keys = chain.from_iterable(rows for each in self.pools.values() for rows in each.sources.values())
+        known = {*self._local.interests(), *(read_key(key) for key in keys if key != FILTER_KEY)}
+        hubs = pool.hubs if sum(1 for _, queue in known if queue) > INTEREST_GROUPS_MAX else set()
+        own = [self._state.id] if pool.groups_told > INTEREST_GROUPS_MAX else []
+        return own + [node for node in old if node in hubs or (node in records and records[node].is_full)]
 
     # what changes
 

@@ -38,6 +38,10 @@ ADVICE: dict[str, tuple[str, str]] = {
         "If one more voter is lost, the pool decides nothing.",
         "Start the other voters again, each with its old `node.data_dir`.",
     ),
+    "queue_groups_truncated": (
+        "Messages that pass an older node do not reach the queue groups that it has not heard of.",
+        "Update the older nodes of that pool. Until then, use fewer subscriptions with a queue: wildcards help.",
+    ),
     "mixed_versions": (
         "Nothing, while an update is under way.",
         "Finish the update. `mpreg members` shows the version of each node.",
@@ -74,8 +78,8 @@ ADVICE: dict[str, tuple[str, str]] = {
     ),
     "limit_exceeded": (
         "What the finding names is lost or late at this node. The finding ends five minutes after the last drop.",
-        "Remove the cause: a slow listener or peer, too many or too large keys, a wrong clock. The metric "
-        "`mpreg_limit_exceeded_total` shows whether it goes on.",
+        "Remove the cause: a slow listener or peer, a missing hub or worker, too many subscriptions, too many or too "
+        "large keys, a wrong clock. The metric `mpreg_limit_exceeded_total` shows whether it goes on.",
     ),
     "unlisted_nodes": (
         "Requests that name one of these nodes fail if they come from outside this hub. Its services are still found.",

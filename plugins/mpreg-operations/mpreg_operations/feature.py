@@ -14,6 +14,7 @@ from mpreg_operations.checkups import CHECKUPS, Checkups
 from mpreg_operations.findings import Findings
 from mpreg_operations.lateness import Lateness
 from mpreg_operations.overflows import Overflows
+from mpreg_operations.queue_groups import truncated_groups
 from mpreg_operations.refusals import Refusals
 from mpreg_operations.regions import Regions
 from mpreg_operations.spread import Spread
@@ -28,6 +29,7 @@ class Operations(Feature):
     def __init__(self, context: FeatureContext) -> None:
         self.state = context.state
         self.requests = context.requests
+        self._context = context
         self.findings = Findings(context.state, context.clusters.held_keys)
         self.afar = Afar(context.state, self.findings)
         self.checkups = Checkups(context.state)
@@ -62,6 +64,7 @@ class Operations(Feature):
         own = findings_of(event.report, self.state.id, self.state.wall_ms, undecided)
         found = [*own, *self.checkups.found(), *self.refusals.found(), *self.lateness.found()]
         found += capacity_findings(self.state)
+        found += truncated_groups(self._context)
         found += self.overflows.found()
         _, ahead_ms = self.checkups.right_clock()  # others read the times by their clocks
         ahead_ms = min(ahead_ms, AHEAD_MS_MAX)

@@ -20,6 +20,9 @@ NAMED_MAX = 5
 
 LOST = {
     "CLOCK_AHEAD_MS_MAX": "records of a member whose clock is over a day ahead were ignored",
+    "CUSTODY_BYTES_MAX": "at-least-once messages for failed hubs or absent workers were dropped to make room",
+    "CUSTODY_MESSAGES_MAX": "at-least-once messages for failed hubs or absent workers were dropped to make room",
+    "CUSTODY_S_MAX": "at-least-once messages were dropped because nobody took them in ten minutes",
     "EVENTS_PER_STEP_MAX": "events between strategies were dropped",
     "EVENT_QUEUE_MAX": "messages or events were dropped for a listener that reads too slowly",
     "FRAME_BYTES_MAX": "frames were too large to send",
@@ -29,8 +32,12 @@ LOST = {
     "OUTBOX_BYTES_MAX": "frames were dropped for a peer that takes them too slowly",
     "OUTBOX_PEERS_MAX": "frames were dropped because too many peers were waited for",
     "QUESTIONS_MAX": "questions to the external consensus engine were dropped",
+    "RECENT_BYTES_MAX": "subscribers that moved here may have missed recent messages",
+    "RECENT_MESSAGES_MAX": "subscribers that moved here may have missed recent messages",
     "STATE_BYTES_MAX": "writes of other nodes found no room in the store",
     "STATE_KEYS_MAX": "new keys of other nodes find no room in the store",
+    "SUBSCRIPTIONS_MAX": "subscriptions were refused, perhaps those that a client renewed after it moved here",
+    "UNCLAIMED_S_MAX": "at-least-once messages that a cluster node took without its hub found no subscriber",
     "UNHEARD_BYTES_MAX": "records of members that never contacted this node were ignored",
     "UNHEARD_HUBS_BYTES_MAX": "summaries of hubs of other pools were ignored",
     "WIRING_ROUNDS_MAX": "events between strategies were dropped",

@@ -72,6 +72,7 @@ def test_each_kind_of_finding_has_advice():
     for name in (
         "capacity.py",
         "overflows.py",
+        "queue_groups.py",
     ):
         kinds.update(re.findall(r'Finding\("(\w+)"', (FOLDER / name).read_text()))
     assert (
