@@ -191,7 +191,22 @@ def test_a_leaf_hears_at_once_that_the_first_subscriber_came_and_that_the_last_o
     refused = publish(fed, A, "t", safely=True)
     fed.world.run(3)
     assert [type(each) for each in told + refused] == [Taken, NoReceiversError]
-    assert came(fed, HUB, chosen=False) == {"t": 1}
+    assert came(fed, "c-eu-1-1") == {"t": 1}
+
+
+@pytest.mark.parametrize("earlier_s", [1.9, 4.9])
+def test_a_leaf_sends_a_job_once_and_also_to_a_subscriber_that_comes_a_moment_later(fed, earlier_s):
+    """The leaf has asked for the topic so long before."""
+    subscribe(fed, B, ("t", "workers"))
+    fed.world.run(15)
+    publish(fed, A, "t", safely=True)
+    fed.world.run(earlier_s)
+    publish(fed, A, "t", safely=True)
+    fed.world.run(1.2)
+    assert (came(fed, B), came(fed, HUB, chosen=False)) == ({"t": 2}, {})
+    subscribe(fed, C, ("t", ""))
+    fed.world.run(3)
+    assert (came(fed, B), came(fed, C, chosen=False)) == ({"t": 2}, {"t": 1})
 
 
 def test_a_leaf_asks_once_for_many_messages_and_again_if_its_query_is_lost(fed, monkeypatch):

@@ -8,7 +8,7 @@ Who wants it is looked up each time it is sent again, for hubs fail over and sub
 The plain subscribers and each queue group are cared for apart. For a group it goes to one next node, which takes it on
 only if it knows a member itself, or another node that does: else whoever asked it asks another.
 
-A leaf gives its messages to its hub, which then acts as their first node.
+A leaf gives its messages to its hub, which then acts as their first node, also for the other leaves of the pool.
 """
 
 from collections import OrderedDict
@@ -204,7 +204,9 @@ class Custody:
             if not self._is(is_expected, pool, node):
                 entry.waiting.remove((pool, node))
         kept = entry.kept
-        for stack in self._other_stacks(entry.kept.came):
+        answer = self._audience.answers.get(kept.record.topic)
+        is_only_for_groups = answer is not None and not answer.nodes  # as the hub of this leaf says
+        for stack in () if is_only_for_groups else self._other_stacks(entry.kept.came):
             wanting = self._audience.wanting(stack, kept.record.topic, is_expected)
             entry.waiting.update((stack.pool, node) for node in wanting if node != self._state.id)
         entry.waiting -= entry.taken

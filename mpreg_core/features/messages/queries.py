@@ -1,11 +1,12 @@
 """Receiver queries: a leaf has no table of the federation, so it asks its hub who subscribes to a topic.
 
-The answer has a lease. While that lasts, the leaf does not ask again, and the hub sends a new answer if the old one
-becomes wrong. Only messages that are to arrive at least once need an answer.
+The answer has a lease. While that lasts, the hub sends a new answer if the old one becomes wrong. So the leaf does not
+ask for each message. Only messages that are to arrive at least once need an answer.
 """
 
 from collections import OrderedDict
 from collections.abc import Callable
+from typing import NamedTuple
 
 from msgspec import structs
 
@@ -14,13 +15,23 @@ from mpreg_core.features.messages.records import Receivers, ReceiversQuery
 from mpreg_core.ids import NodeId
 from mpreg_core.limits import RECEIVER_ANSWERS_MAX, RECEIVER_LEASES_MAX
 from mpreg_core.node.state import NodeState
-from mpreg_core.units import NEVER_NS, NS_PER_MS
+from mpreg_core.units import NEVER_NS, NS_PER_MS, NS_PER_S
 from mpreg_core.wire.channels import CONTROL_CHANNEL
 
-LEASE_MS = 2_000
+LEASE_MS = 5_000
+RENEW_NS = 3 * NS_PER_S
+"""A new message needs a lease of this length: while it lingers, the leaf must hear of new subscribers."""
 
 REVIEW_NS = 50_000
 """After a review, so long for each lease passes until the next one. So reviews take a bounded share of a hub's time."""
+
+
+class Leased(NamedTuple):
+    """An answer. It is true until `until_ns`, and good for new messages until `renew_ns`."""
+
+    answer: Receivers
+    until_ns: int
+    renew_ns: int
 
 
 class Answers:
@@ -29,7 +40,7 @@ class Answers:
     def __init__(self, state: NodeState) -> None:
         self._state = state
         self._gateway: Member | None = None
-        self._answers: OrderedDict[str, tuple[int, Receivers]] = OrderedDict()  # until when (ns), and the answer
+        self._answers: OrderedDict[str, Leased] = OrderedDict()
 
     def follow(self, gateway: Member | None) -> None:
         """Ask this hub from now on, or none. The leases of another hub, or of another process run, end."""
@@ -39,7 +50,12 @@ class Answers:
 
     def get(self, topic: str) -> Receivers | None:
         held = self._answers.get(topic)
-        return held[1] if held is not None and self._state.now_ns <= held[0] else None
+        return held.answer if held is not None and self._state.now_ns <= held.until_ns else None
+
+    def is_due(self, topic: str) -> bool:
+        """True if a new message of this topic must wait for an answer."""
+        held = self._answers.get(topic)
+        return self._gateway is not None and (held is None or held.renew_ns < self._state.now_ns)
 
     def ask(self, topic: str) -> None:
         if self._gateway is not None:
@@ -50,7 +66,8 @@ class Answers:
         if self._gateway is None or source != self._gateway.id:
             return False
         self._answers.pop(answer.topic, None)
-        self._answers[answer.topic] = (self._state.now_ns + min(answer.lease_ms, LEASE_MS) * NS_PER_MS, answer)
+        until_ns = self._state.now_ns + min(answer.lease_ms, LEASE_MS) * NS_PER_MS
+        self._answers[answer.topic] = Leased(answer, until_ns, max(self._state.now_ns, until_ns - RENEW_NS))
         if len(self._answers) > RECEIVER_ANSWERS_MAX:
             self._answers.popitem(last=False)
         return True

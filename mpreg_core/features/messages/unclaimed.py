@@ -65,7 +65,7 @@ class Unclaimed:
     def add(self, held: Held) -> None:
         """Publish a message, hold it or refuse it."""
         topic, propagation = held.record.topic, self._audience.propagation
-        if self._lacks_answer(topic):
+        if self._audience.answers.is_due(topic):
             self._ask(held)
             return
         receivers = self._audience.receivers(topic)
@@ -105,7 +105,7 @@ class Unclaimed:
             for topic in list(self._asking):
                 self._time_out(topic)
             topics = dict.fromkeys((*self._asking, *(held.record.topic for held in self._held)))
-            for topic in filter(self._lacks_answer, topics):
+            for topic in filter(self._audience.answers.is_due, topics):
                 self._audience.answers.ask(topic)
             if topics and self._audience.propagation.is_gateway_alive:
                 self._query_by(now_ns + QUERY_AGAIN_NS)
@@ -122,9 +122,6 @@ class Unclaimed:
         held.told(NoReceiversError(why, where=self._state.id))
 
     # at a leaf
-
-    def _lacks_answer(self, topic: str) -> bool:
-        return self._audience.propagation.is_gateway_alive and self._audience.answers.get(topic) is None
 
     def _ask(self, held: Held) -> None:
         topic, size = held.record.topic, len(held.record.payload)
