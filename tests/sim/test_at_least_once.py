@@ -13,8 +13,9 @@ pytestmark = pytest.mark.usefixtures("replays")
 SUBSCRIBER, WORKERS = "eu-west-1-c1", ("eu-west-2-c1", "us-east-2-c1")
 ROUNDS, A_ROUND = 12, 3
 CALM_S = 90
-FOUND = (22, 24)
-"""A queue group was asked back by the hub that it had been given to; a hub came back before those it knew were home."""
+FOUND = (22, 24, 258)
+"""A queue group was asked back by the hub that it had been given to; a hub came back before those it knew were home;
+a hub restarted while the region of the subscriber was cut off."""
 
 
 class Publishing(Fleet):

@@ -304,6 +304,23 @@ def test_doctor_says_if_a_node_has_refused_subscriptions(pool, monkeypatch):
     assert findings(pool, "limit_exceeded", "SUBSCRIPTIONS_MAX") == {A}
 
 
+def test_a_hub_that_restarts_keeps_messages_for_a_region_that_is_cut_off(fed):
+    subscribe(fed, "l-eu-1", ("news", ""), *groups(MANY))
+    fed.world.run(1)
+    away = [node for node in fed.ids if "-eu" in node]
+    fed.world.network.partition(away, [node for node in fed.ids if node not in away])
+    fed.world.run(15)
+    fed.world.crash("r-us")
+    fed.world.start("r-us")
+    fed.world.run(5)
+    told = publish(fed, A, "news", *topics(MANY), safely=True)
+    fed.world.run(20)
+    assert {type(each) for each in told} == {Taken}
+    fed.world.network.heal()
+    assert fed.world.run_until(lambda: len(came(fed, "l-eu-1")) == MANY, 40) < 40
+    assert fed.world.run_until(lambda: came(fed, "l-eu-1", chosen=False)["news"], 20) < 20
+
+
 def test_a_leaf_that_moves_to_another_hub_takes_its_groups_along(fleet):
     fed = settled(fleet(), regions=("us",), hubs=2, clusters=1)
     subscribe(fed, A, *groups(MANY))

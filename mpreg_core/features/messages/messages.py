@@ -13,7 +13,7 @@ from mpreg_client.errors import InvalidInputError, OverloadedError, PayloadTooLa
 from mpreg_client.limits import MESSAGE_BYTES_MAX, UNCLAIMED_S_MAX
 from mpreg_client.names import is_topic
 from mpreg_client.wire.payload import is_payload
-from mpreg_core.contracts.events import Published
+from mpreg_core.contracts.events import MemberChanged, Published
 from mpreg_core.contracts.gossip import Item
 from mpreg_core.features.messages.audience import Audience, Share
 from mpreg_core.features.messages.custody import Custody
@@ -22,6 +22,8 @@ from mpreg_core.features.messages.records import (
     MESSAGE,
     TOPIC_CHARACTERS_MAX,
     Deliver,
+    InterestsCopy,
+    InterestsQuery,
     MessageRecord,
     Receivers,
     ReceiversQuery,
@@ -29,6 +31,7 @@ from mpreg_core.features.messages.records import (
     message_item,
     read_message,
 )
+from mpreg_core.features.messages.recovery import Recovery
 from mpreg_core.features.messages.unclaimed import Held, Taken, Told, Unclaimed
 from mpreg_core.features.notices import is_present
 from mpreg_core.features.tables import Tables
@@ -60,7 +63,9 @@ class Messages(Feature):
         self.custody = Custody(state, self.audience)
         self._unclaimed = Unclaimed(state, self.audience, self._send_safely)
         self._leases = Leases(state, self.audience.answer)
-        self.timed = (self.custody.due, self._unclaimed, self._leases)
+        recovery = Recovery(state, self.audience.propagation.table)
+        self.timed = (self.custody.due, self._unclaimed, self._leases, recovery)
+        self.events = {MemberChanged: recovery.on_member}
         self.at_end = self.custody.keeping.write
         self.items = {MESSAGE: Topic(self.on_gossip)}
         self.frames = {
@@ -69,6 +74,8 @@ class Messages(Feature):
                 TookCustody: lambda source, _, took: self.custody.on_taken(source, took),
                 ReceiversQuery: lambda source, _, query: self._leases.on_query(source, query),
                 Receivers: lambda source, _, answer: self._unclaimed.on_answer(source, answer),
+                InterestsQuery: lambda source, _, query: recovery.on_query(source, query),
+                InterestsCopy: lambda source, _, copy: recovery.on_copy(source, copy),
             }
         }
 

@@ -81,7 +81,7 @@ class Propagation(Feature):
         self._local = local
         self._notify = changed
         self._on_told = on_told
-        self._table = tables.open(INTEREST_TABLE, self._subscribes, check_row, self._on_rows)
+        self.table = tables.open(INTEREST_TABLE, self._subscribes, check_row, self._on_rows)
         self._notices = Notices(state, INTEREST, InterestRecord, Wants, self._changed)
         self._topic = self._notices.items[INTEREST]
         assert self._topic.own is not None
@@ -145,7 +145,7 @@ class Propagation(Feature):
             self._review(pool, [entry.member.id for entry in pool.stack.table])
         for pool in self.pools.values():
             own = [key_of(*interest) for interest in self._local.interests()]
-            self._export(pool, (*sorted(self._table.exported(pool.stack.tier)), *own, *self._beyond(pool)))
+            self._export(pool, (*sorted(self.table.exported(pool.stack.tier)), *own, *self._beyond(pool)))
         self._choose_gateway()
 
     def _on_member(self, stack: PoolStack, event: MemberChanged) -> None:
@@ -217,16 +217,16 @@ class Propagation(Feature):
                 self._changed()
 
     def _rows_of(self, stack: PoolStack, node: NodeId) -> Mapping[str, bytes]:
-        """The table of a member if it sends this node one, else its record."""
-        member = stack.table.member(node)
-        if member is None:
+        """The table of a member if it has sent this node one, else its record.
+
+        A cluster node gets a table only while the record is full. At other times its copy may be out of date.
+        """
+        if stack.table.get(node) is None:
             return NO_ROWS
-        replica, wants = self._table.replicas(stack).get(node), self._notices.of(stack).get(node)
-        if has_tables(member) and self._state.settings.tier != "cluster":
-            return NO_ROWS if replica is None else replica.rows
-        if wants is None:
-            return NO_ROWS
-        return replica.rows if replica is not None and wants.is_full else wants.rows
+        replica, wants = self.table.replicas(stack).get(node), self._notices.of(stack).get(node)
+        if replica is not None and (self._state.settings.tier != "cluster" or (wants is not None and wants.is_full)):
+            return replica.rows
+        return NO_ROWS if wants is None else wants.rows
 
     def _choose_gateway(self) -> None:
         self.gateway = None
@@ -273,13 +273,13 @@ class Propagation(Feature):
         pool.is_record_stale |= pool.has_record
         for key in keys:
             if key == FILTER_KEY:
-                self._table.put(tier, key, (others and self._filter_beyond(pool)) or None)
+                self.table.put(tier, key, (others and self._filter_beyond(pool)) or None)
                 continue
             interest = read_key(key)
             is_wanted = self._local.has(*interest) or any(
                 not other.exported.isdisjoint(other.routes.nodes(*interest)) for other in others
             )
-            self._table.put(tier, key, b"" if is_wanted else None)
+            self.table.put(tier, key, b"" if is_wanted else None)
 
     def on_deadline(self) -> None:
         """Publish or withdraw this node's records."""
@@ -293,7 +293,7 @@ class Propagation(Feature):
             was_for_all = self._is_table_for_all
             self._is_table_for_all = is_on_its_own and pool.groups_told >= INTEREST_GROUPS_MAX
             if self._is_table_for_all and not was_for_all:
-                self._table.greet(pool.stack, [member.id for member in pool.stack.table.present()])
+                self.table.greet(pool.stack, [member.id for member in pool.stack.table.present()])
         self._on_told()
 
     def _tell(self, pool: PoolInterests) -> None:

@@ -12,6 +12,7 @@ from mpreg_client.wire.numbers import Natural
 from mpreg_client.wire.payload import is_payload
 from mpreg_core.contracts.gossip import BULK, Item
 from mpreg_core.features.notices import Notice
+from mpreg_core.features.tables import Key
 from mpreg_core.limits import INTEREST_GROUPS_MAX, INTEREST_PATTERNS_MAX
 from mpreg_core.node.items import make_item
 
@@ -93,6 +94,24 @@ class Receivers(Struct, frozen=True, array_like=True, tag=17):
     nodes: Natural
     groups: tuple[Queue, ...]
     lease_ms: Natural = 0
+
+
+class InterestsQuery(Struct, frozen=True, array_like=True, tag=18):
+    """Straight: a hub asks another one for its copy of the table of a `node` that has failed."""
+
+    pool: Name
+    node: Name
+
+
+class InterestsCopy(Struct, frozen=True, array_like=True, tag=19):
+    """Straight: a page of that copy. `started_ms` names the process run of the node that wrote the table."""
+
+    pool: Name
+    node: Name
+    started_ms: Natural
+    rows: dict[Key, bytes]
+    is_first: bool
+    is_last: bool
 
 
 _messages = msgpack.Decoder(MessageRecord)

@@ -14,6 +14,7 @@ from mpreg_client.limits import MESSAGE_BYTES_MAX
 from mpreg_client.wire.codec import MessageDecoder, decode_frame
 from mpreg_client.wire.frames import Delivery, Publish, Subscribe
 from mpreg_core.contracts.events import Occurrence, PoolLeft, Published
+from mpreg_core.features import tables
 from mpreg_core.features.messages import messages, propagation
 from mpreg_core.features.messages.audience import TOPICS_REMEMBERED_MAX
 from mpreg_core.features.messages.messages import FRESH_NS
@@ -39,7 +40,8 @@ LIFE = 1_700_050_000_000
 
 @pytest.fixture(autouse=True)
 def _without_tables(monkeypatch):
-    monkeypatch.setattr(propagation, "has_tables", lambda member: False)
+    for module in (propagation, tables):
+        monkeypatch.setattr(module, "has_tables", lambda member: False)
 
 
 def says(desk, node, life, sequence, *patterns):
