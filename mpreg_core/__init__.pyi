@@ -8,11 +8,13 @@ from mpreg_client.api import Json as Json
 from mpreg_client.api import Message as Message
 from mpreg_client.api import Reply as Reply
 from mpreg_client.api import Request as Request
+from mpreg_client.catalog import NO_TRAFFIC as NO_TRAFFIC
 from mpreg_client.catalog import Catalog as Catalog
 from mpreg_client.catalog import Instance as Instance
 from mpreg_client.catalog import InstanceStatus as InstanceStatus
 from mpreg_client.catalog import Service as Service
 from mpreg_client.catalog import Traffic as Traffic
+from mpreg_client.catalog import sum_traffic as sum_traffic
 from mpreg_client.clusters import Candidate as Candidate
 from mpreg_client.clusters import Cluster as Cluster
 from mpreg_client.clusters import Coordinates as Coordinates
@@ -61,6 +63,9 @@ from mpreg_client.limits import WIRE_VERSION as WIRE_VERSION
 from mpreg_client.members import MemberSeen as MemberSeen
 from mpreg_client.members import PoolSeen as PoolSeen
 from mpreg_client.members import Status as Status
+from mpreg_client.names import BODY as BODY
+from mpreg_client.names import INTERNAL as INTERNAL
+from mpreg_client.names import PARTS as PARTS
 from mpreg_client.names import PLANES as PLANES
 from mpreg_client.names import TIERS as TIERS
 from mpreg_client.names import Endpoint as Endpoint

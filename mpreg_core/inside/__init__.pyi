@@ -44,6 +44,11 @@ from mpreg_core.features.brought import FeatureSpec as FeatureSpec
 from mpreg_core.features.notices import Notice as Notice
 from mpreg_core.features.notices import Notices as Notices
 from mpreg_core.features.notices import is_present as is_present
+from mpreg_core.features.registry.directory import Directory as Directory
+from mpreg_core.features.registry.rows import INSTANCE as INSTANCE
+from mpreg_core.features.registry.rows import Group as Group
+from mpreg_core.features.registry.rows import decode_holder as decode_holder
+from mpreg_core.features.requests.breakers import Backend as Backend
 from mpreg_core.features.requests.frames import Hop as Hop
 from mpreg_core.features.requests.frames import ReplyFrame as ReplyFrame
 from mpreg_core.features.requests.notes import Past as Past

@@ -55,6 +55,11 @@ PROVOKED_BY = {
     ],
     "... speaks": [f"{NODE} phi --hub-tier regional {ABOVE} --plugins phi &", "mpreg health"],
     "nobody serves": ["mpreg request nobody 1"],
+    "... cannot be served": [
+        "mpreg clusters register ill --service ill --status unhealthy # ill",
+        "mpreg request ill 1",
+    ],
+    "service ... has no": ["mpreg clusters register down --service down --status unhealthy # down", "mpreg doctor"],
     "handler_failed": ["mpreg serve bad -- false &", "mpreg request bad 1"],
     "timeout": ["mpreg serve slow -- sleep 3 &", "mpreg request slow 1 --timeout 0.5"],
     "no hub answers in": [f'python -c "{CLIENT}"'],

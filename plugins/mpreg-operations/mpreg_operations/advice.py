@@ -19,7 +19,35 @@ ADVICE: dict[str, tuple[str, str]] = {
     ),
     "lost_clusters": (
         "Nobody finds these applications.",
-        "Start the hub again: it knows them. Or register them with another hub.",
+        "Start the hub again: it knows them if it has a `node.data_dir`. Otherwise, register them again. A hub on "
+        "another machine does not take over an application that has a loopback address.",
+    ),
+    "no_healthy_instance": (
+        "Requests to the service fail.",
+        "Repair an instance, or start one: `mpreg services` shows each with its check. If one is gone for good, "
+        "`mpreg clusters deregister ID` at the node that lost it ends this report. If that node has failed, start it.",
+    ),
+    "served_from_far_away": (
+        "Requests from these regions go to another region, and take longer.",
+        "Repair or start an instance there: `mpreg services` shows each with its check. If an instance is gone for "
+        "good, `mpreg clusters deregister ID` at the node that lost it ends this report.",
+    ),
+    "service_degraded": (
+        "The service answers, but has less capacity. This is usual while a node drains.",
+        "See which instances are not healthy, and why: `mpreg services NAME`.",
+    ),
+    "breaker_open": (
+        "That node sends the requests to other instances, if there are any.",
+        "Read the log of the instance, and test the line to it. The breaker closes by itself after a good probe.",
+    ),
+    "outdated_directory": (
+        "These members may send requests to instances that are gone, and may not find new ones.",
+        "Test the gossip port between them: `mpreg network-test`. If `mpreg_items_rejected_total` grows there, the "
+        "directory is too large: move services to another hub.",
+    ),
+    "service_record_cut": (
+        "Its services are found, but each counts as one healthy instance, and its clients are not found by name.",
+        "Connect some of the clients to a hub, or to another node. The finding ends five minutes after the last cut.",
     ),
     "dead_node": (
         "Requests go to other nodes that serve the same. What only this node served is missing.",

@@ -17,6 +17,7 @@ from mpreg_operations.overflows import Overflows
 from mpreg_operations.queue_groups import truncated_groups
 from mpreg_operations.refusals import Refusals
 from mpreg_operations.regions import Regions
+from mpreg_operations.service_findings import ServiceFindings
 from mpreg_operations.spread import Spread
 
 AHEAD_MS_MAX = 100 * 365 * 24 * 3600 * 1000
@@ -30,7 +31,8 @@ class Operations(Feature):
         self.state = context.state
         self.requests = context.requests
         self._context = context
-        self.findings = Findings(context.state, context.clusters.held_keys)
+        self.services = ServiceFindings(context)
+        self.findings = Findings(context, self.services.look)
         self.afar = Afar(context.state, self.findings)
         self.checkups = Checkups(context.state)
         self.overflows = Overflows(context.state)
@@ -43,7 +45,7 @@ class Operations(Feature):
         self.frames = {CHECKUPS: {**self.checkups.frames[CHECKUPS], **self.afar.takes}, **self.spread.frames}
         self.datagrams = self.spread.datagrams
         self.items = {topic: take for part in parts for topic, take in part.items.items()}
-        self.timed = [self.afar.round, *(timed for part in parts for timed in part.timed)]
+        self.timed = [self.afar.round, self.services.index, *(timed for part in parts for timed in part.timed)]
         self.events = {
             Examined: lambda _, event: self.on_examined(event),
             **self.refusals.events,
@@ -75,9 +77,10 @@ class Operations(Feature):
         return [advise(finding) for finding in self.findings.known()]
 
     def gauges(self) -> Mapping[CounterKey, float]:
-        """How many nodes there are, and how many are well."""
+        """How many nodes there are, how many are well, and the same of services."""
         nodes, well = self.census.count()
-        return {("federation_nodes_total", ()): float(nodes), ("federation_nodes_healthy", ()): float(well)}
+        census = {("federation_nodes_total", ()): float(nodes), ("federation_nodes_healthy", ()): float(well)}
+        return dict(self.services.gauges()) | census
 
 
 def _is_changing(stack: PoolStack) -> bool:

@@ -14,8 +14,10 @@ from msgspec import Meta, Struct, structs
 
 from mpreg_core import NS_PER_MS, NS_PER_S, ClusterId, Member, NodeId
 from mpreg_core.inside import (
+    INSTANCE,
     LEAVING_NS,
     Feature,
+    FeatureContext,
     Name,
     Natural,
     NodeState,
@@ -23,6 +25,7 @@ from mpreg_core.inside import (
     Notices,
     PoolStack,
     Round,
+    decode_holder,
     is_present,
     nodes_below,
 )
@@ -51,9 +54,20 @@ LACKING_MAX = 8
 WHAT_CHARACTERS_MAX = 300
 LOST_NAMED_MAX = 5
 
+OTHER_SERVICES = "mpreg.other"
+"""Stands for the services that are summed up, in findings and metrics. No service can have this name."""
+
+OF_SERVICES = {
+    "no_healthy_instance": (8, "without a healthy instance"),
+    "served_from_far_away": (3, "served only from far away"),
+    "service_degraded": (3, "degraded"),
+    "breaker_open": (3, "with an open circuit breaker"),
+}
+"""The kinds whose `where` is a service: how many have a finding of their own, and the words for the rest."""
+
 
 class Finding(Struct, frozen=True, array_like=True):
-    """Something that is wrong. `kind` is the rule that found it; `where` is a node or a pool.
+    """Something that is wrong. `kind` is the rule that found it; `where` is a node, a pool or a service.
 
     `life` is that of a dead node: whoever has seen a later one says so. `lacking` says why voters do not vote.
     """
@@ -81,14 +95,16 @@ class Heard(NamedTuple):
 
 
 class Findings(Feature):
-    """`own` is what this node found wrong with itself and its neighbours. `clusters` are those registered with it.
+    """`own` is what this node found wrong with itself and its neighbours. `services` gives the findings about services.
 
     `afar` is what a hub further up says while this node has no hub.
     """
 
-    def __init__(self, state: NodeState, clusters: Callable[[], Collection[ClusterId]]) -> None:
-        self._state = state
-        self._clusters = clusters
+    def __init__(self, context: FeatureContext, services: Callable[[], tuple[Finding, ...]]) -> None:
+        self._state = state = context.state
+        self._context = context
+        self._services = services
+        self._of_services: tuple[Finding, ...] = ()
         self.own: tuple[Finding, ...] = ()
         self.afar: tuple[Finding, ...] = ()
         self._worded_ns = 0
@@ -121,7 +137,7 @@ class Findings(Feature):
     def known(self) -> list[Finding]:
         """All that is wrong, as far as this node knows: the worst first, then what began first."""
         stacks = self._state.lowest_first()
-        seen = [*self._lost(), *self._in_pools(stacks), *self.own]
+        seen = [*self._lost(), *self._in_pools(stacks), *self.own, *self._of_services]
         told = [self.afar, *(notice.findings for stack in stacks for notice in self._heard(stack))]
         return _causes_first(_once(seen, told))
 
@@ -148,15 +164,17 @@ class Findings(Feature):
         """What was below dead hubs. Only the hub above them knows what other hubs have taken in meanwhile."""
         for stack in self._state.lowest_first():
             if stack.tier in (self._state.lower, "global"):
-                yield from _lost(self._state, stack, self._clusters())
+                yield from _lost(self._context, stack)
 
     def _tell(self) -> None:
         stacks = self._state.lowest_first()
+        self._of_services = self._services()
         for stack in stacks:
             others = [other for other in stacks if other is not stack]
             let_go(stack, self._seen(failed_in(stack), others, stacks))
             beyond = [heard.record.findings for heard in self._notices.beyond(stack, is_present)]
-            found = _in_turn([*self._lost(), *self._in_pools(others), *self.own], [self.afar, *beyond])
+            here = [*self._lost(), *self._in_pools(others), *self.own, *self._of_services]
+            found = _in_turn(here, [self.afar, *beyond])
             seen = self._seen(self._called_dead(stack), others, others)[:TOLD_MAX]
             self._notices.tell(stack, partial(FindingsNotice, findings=found, seen=seen))
 
@@ -216,10 +234,32 @@ def _in_turn(seen: Sequence[Finding], told: Sequence[Sequence[Finding]]) -> tupl
 
     So a member that tells much does not push out what others found.
     """
+    known = {(each.kind, each.where): each for each in summed_up(_once(seen, told).values())}
     turns = chain(*zip_longest(*map(_sorted, (seen, *told))))
-    keys = dict.fromkeys((each.kind, each.where) for each in turns if each is not None)
-    known = _once(seen, told)
-    return tuple(_sorted(known[key] for key in islice(keys, TOLD_MAX)))
+    keys = ((each.kind, each.where) for each in turns if each is not None)
+    kept = dict.fromkeys(key if key in known else (key[0], OTHER_SERVICES) for key in keys)
+    return tuple(_sorted(known[key] for key in islice(kept, TOLD_MAX)))
+
+
+def summed_up(found: Iterable[Finding]) -> list[Finding]:
+    """Of each kind about services the oldest findings, and one for all the rest. Other kinds stay as they are.
+
+    If another node has summed up already, its sum stands: the two may overlap, so they cannot be added.
+    """
+    kept: list[Finding] = []
+    by_kind: dict[str, list[Finding]] = {}
+    for each in found:
+        is_named = each.kind in OF_SERVICES and each.where != OTHER_SERVICES
+        (by_kind.setdefault(each.kind, []) if is_named else kept).append(each)
+    for kind, findings in by_kind.items():
+        (named_max, words), ordered = OF_SERVICES[kind], _sorted(findings)
+        kept += ordered[:named_max]
+        rest = ordered[named_max:]
+        if rest and not any((each.kind, each.where) == (kind, OTHER_SERVICES) for each in kept):
+            names = ", ".join(each.where for each in rest[:WHAT_CHARACTERS_MAX])
+            what = f"at least {len(rest)} more {'service' if len(rest) == 1 else 'services'} {words}: {names}"
+            kept.append(Finding(kind, OTHER_SERVICES, shortened(what), rest[0].since_ms, rest[0].is_critical))
+    return kept
 
 
 # the rules for a pool
@@ -245,33 +285,47 @@ def _dead(state: NodeState, stack: PoolStack) -> Iterator[Finding]:
             yield Finding(kind, member.id, what, since_ms, is_critical, life_of(member))
 
 
-def _lost(state: NodeState, stack: PoolStack, clusters: Collection[ClusterId]) -> Iterator[Finding]:
+def _lost(context: FeatureContext, stack: PoolStack) -> Iterator[Finding]:
     """What was below a hub that failed, and of which no other hub has told since: nodes, and registered clusters.
 
-    What nodes and their clients serve is listed under the nodes' names, and is no registered cluster.
     It is critical if it was there when the hub failed. Other nodes had failed before, and only that hub told of them.
     """
+    state = context.state
     entries = [entry for name in stack.summaries if (entry := stack.table.get(name)) is not None]
     failed = [entry for entry in entries if entry.member.status == "failed"]
     if not failed:
         return
     present = [hub for hub in state.summaries().values() if hub.is_present]
     nodes = nodes_below(present)[0]
-    known = set(clusters).union(*(hub.services.ids for hub in present if hub.services is not None))
     for entry in failed:
         name, summary = entry.member.id, stack.summaries[entry.member.id]
-        registered = summary.services.ids if summary.services is not None else ()
         known_below = sorted({*summary.ids, *summary.failed})
         gone = [node for node in known_below if node not in nodes and not _is_here(state, node)]
-        homeless = sorted({*registered} - {*known, name, *known_below})
+        homeless = _homeless(context, stack, entry.member)
         for kind, what, lost in (
             ("lost_nodes", f"nothing is known of nodes that were below {name}", gone),
             ("lost_clusters", f"no hub has the clusters that were registered with {name}", homeless),
         ):
             if lost:
-                text = shortened(f"{what}: {_listed(lost)}")
+                text = shortened(f"{what}: {listed(lost)}")
                 is_critical = not {*lost} <= {*summary.failed}
                 yield Finding(kind, name, text, _wall_ms(state, entry.since_ns), is_critical)
+
+
+def _homeless(context: FeatureContext, stack: PoolStack, hub: Member) -> list[ClusterId]:
+    """The applications at or below a failed hub that no other hub has taken over, or has had registered anew."""
+    directory, unclaimed = context.directory, context.takeover.unclaimed(stack, hub.id)
+    rows = directory.rows_of(stack, hub)
+    keys = (
+        [key for key in rows if key.startswith(INSTANCE)] if unclaimed is None else [INSTANCE + it for it in unclaimed]
+    )
+    for pool in context.state.lowest_first() if keys else ():
+        for member, held in directory.tables(pool):
+            if member.status != "failed":
+                keys = [key for key in keys if key not in held]
+    if unclaimed is None:
+        keys = [key for key in keys if decode_holder(rows[key]).kind == "application"]
+    return sorted({key.removeprefix(INSTANCE) for key in keys}.difference(context.clusters.held_keys()))
 
 
 def shortened(text: str) -> str:
@@ -282,7 +336,8 @@ def shortened(text: str) -> str:
     return (start[: start.rfind(" ") + 1] or start) + "..."
 
 
-def _listed(names: Sequence[str]) -> str:
+def listed(names: Sequence[str]) -> str:
+    """The first few names, and how many more there are."""
     more = len(names) - LOST_NAMED_MAX
     return ", ".join(names[:LOST_NAMED_MAX]) + (f" and {more} more" if more > 0 else "")
 
@@ -329,7 +384,7 @@ def _votes(state: NodeState, stack: PoolStack, full: Mapping[NodeId, int]) -> It
             "with their memory": {*voters} - silent.keys() if lost else set[NodeId](),
         }
         what = f"pool {stack.pool}: {left} of {len(voters)} voters can vote, and {needed} are needed"
-        what += "".join(f"; {how}: {_listed(sorted(nodes))}" for how, nodes in named.items() if nodes)
+        what += "".join(f"; {how}: {listed(sorted(nodes))}" for how, nodes in named.items() if nodes)
         kind = "no_quorum" if left < needed else "quorum_at_risk"
         lacking = tuple(how for how in (SILENT, MOVED, FULL, FORGETFUL) if named[how])
         since_ms = _wall_ms(state, max(silent.values()))

@@ -73,6 +73,7 @@ def test_each_kind_of_finding_has_advice():
         "capacity.py",
         "overflows.py",
         "queue_groups.py",
+        "service_findings.py",
     ):
         kinds.update(re.findall(r'Finding\("(\w+)"', (FOLDER / name).read_text()))
     assert (

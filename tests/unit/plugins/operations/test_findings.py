@@ -5,6 +5,7 @@ from msgspec.structs import replace
 
 from mpreg_client.clusters import Cluster
 from mpreg_core.features.notices import notice_item
+from mpreg_core.features.registry.instances import Local
 from mpreg_core.node.pool_stack import member_item
 from mpreg_core.units import NS_PER_S
 from mpreg_operations.advice import advise
@@ -140,7 +141,7 @@ def test_a_dead_hub_is_critical_only_if_its_pool_has_no_other_hub(federation):
 def test_clusters_that_no_hub_has_any_more_are_named_until_another_hub_has_them(fed):
     def register(hub, *clusters):
         for name in clusters:
-            shop = Cluster(id=name, services=("sell",), endpoints=(f"http://{name}/",))
+            shop = Cluster(id=name, services=("sell",), endpoints=(f"http://127.0.0.1/{name}",))
             fed.world.command(hub, lambda core, shop=shop: core.clusters.register(shop))
 
     register("l-us-1", "books", "shoes")
@@ -160,7 +161,7 @@ def test_clusters_that_no_hub_has_any_more_are_named_until_another_hub_has_them(
 def test_what_programs_and_nodes_served_at_a_dead_hub_is_no_lost_cluster(fed):
     """The programs go to another hub, and may all serve there again."""
     for name in ("l-us-1", "c-us-1-1"):
-        fed.world.command(name, lambda core: core.registry.serve("pay", "clients"))
+        fed.world.command(name, lambda core: core.registry.serve("pay", Local("key", "till", "client")))
     fed.world.run(5)
     for hub in ("l-us-1", "r-us"):
         fed.world.crash(hub)
