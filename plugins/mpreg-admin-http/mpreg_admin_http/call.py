@@ -3,14 +3,14 @@
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass
-from functools import lru_cache, partial
+from functools import cache, lru_cache, partial
 from typing import Any, Generic, TypeVar
 from urllib.parse import parse_qsl
 
 import anyio
 import msgspec
 from msgspec import Struct
-from msgspec.inspect import LiteralType, type_info
+from msgspec.inspect import LiteralType, VarTupleType, type_info
 from starlette.types import Receive, Scope
 
 from mpreg_admin_http.backend import Backend
@@ -86,7 +86,7 @@ def certificate_of(scope: Scope) -> Mapping[str, object] | None:
 
 
 def decode_query(raw: bytes, type: type[QueryT]) -> QueryT:
-    """The query's parameters. Raises `InvalidInputError`."""
+    """The query's parameters. One whose type is a tuple may be repeated. Raises `InvalidInputError`."""
     decode = _decode_query if len(raw) <= REMEMBERED_BYTES_MAX else _decode_query.__wrapped__
     query: QueryT = decode(raw, type)
     return query
@@ -95,13 +95,24 @@ def decode_query(raw: bytes, type: type[QueryT]) -> QueryT:
 @lru_cache(maxsize=1024)
 def _decode_query(raw: bytes, type: type[QueryT]) -> QueryT:
     items = parse_qsl(raw.decode("latin-1"), keep_blank_values=True)
-    query = dict(items)
-    if len(query) != len(items):
-        raise InvalidInputError("expected each parameter once", where="query")
+    query: dict[str, Any] = {}
+    for name, value in items:
+        if name in _repeatable(type):
+            query.setdefault(name, []).append(value)
+        elif name in query:
+            raise InvalidInputError("expected each parameter once", where="query")
+        else:
+            query[name] = value
     try:
         return msgspec.convert(query, type, strict=False)
     except msgspec.ValidationError as error:
         raise _invalid("query", str(error), type) from None
+
+
+@cache
+def _repeatable(type: type[Any]) -> frozenset[str]:
+    info: Any = type_info(type)
+    return frozenset(each.encode_name for each in info.fields if isinstance(each.type, VarTupleType))
 
 
 def decode_body(raw: bytes, type: type[BodyT]) -> BodyT:

@@ -11,6 +11,7 @@ from mpreg_admin_http import (
     routes_node,
     routes_recorder,
     routes_registry,
+    routes_services,
     routes_state,
     routes_strategies,
 )
@@ -24,6 +25,7 @@ _API: tuple[AnyRoute, ...] = (
     *routes_node.ROUTES,
     *routes_consensus.ROUTES,
     *routes_state.ROUTES,
+    *routes_services.ROUTES,
     *routes_registry.ROUTES,
     *routes_messages.ROUTES,
     *routes_admin.ROUTES,

@@ -111,7 +111,7 @@ def _network(at: NetworkCoordinates) -> NetworkAnswer:
 
 
 async def topology(call: Call[Nothing, Nothing]) -> Json:
-    return tree.topology(call.node)
+    return await tree.topology(call.node)
 
 
 async def plugins(call: Call[Nothing, Nothing]) -> Json:

@@ -1,5 +1,7 @@
 """The registry of clusters, and where services are."""
 
+from contextlib import suppress
+
 import msgspec
 
 from mpreg_admin_http import tree
@@ -14,11 +16,11 @@ from mpreg_admin_http.messages import (
     Nothing,
 )
 from mpreg_admin_http.route import AnyRoute, Route
-from mpreg_core import Cluster, Coordinates, InvalidInputError, Json, NotFoundError
+from mpreg_core import Cluster, Coordinates, InvalidInputError, Json, MpregError, NodeApi, NotFoundError
 
 
 async def registry_status(call: Call[Nothing, Nothing]) -> Json:
-    return tree.registry_status(call.node)
+    return await tree.registry_status(call.node)
 
 
 async def clusters(call: Call[Nothing, Nothing]) -> ClustersAnswer:
@@ -29,7 +31,38 @@ async def cluster(call: Call[Nothing, Nothing]) -> Cluster:
     for known in call.node.clusters():
         if known.id == call.path["id"]:
             return known
-    raise NotFoundError("no cluster with this id is known here", where=call.path["id"])
+    return await _elsewhere(call.node, call.path["id"])
+
+
+async def _elsewhere(node: NodeApi, name: str) -> Cluster:
+    """A cluster of another hub. If that hub does not give its registration, this is what the catalog knows of it."""
+    try:
+        found = [it for service in (await node.catalog(name)).services for it in service.instances if it.id == name]
+    except (NotFoundError, InvalidInputError):
+        found = []
+    found = [it for it in found if it.kind != "client"]
+    if not found:
+        raise NotFoundError("no hub has a cluster with this id", where=name)
+    first = found[0]
+    with suppress(MpregError):
+        whole: Cluster | None = await node.feature("operations").registrations.fetch(first.node, name)
+        if whole is not None:
+            return whole
+    return Cluster(
+        id=name,
+        services=sorted({it.service for it in found}),
+        endpoints=first.endpoints,
+        coordinates=first.coordinates,
+        capacity=first.capacity,
+        load=first.load,
+        hub=first.hub,
+        region=first.region,
+        status="degraded" if first.status == "unknown" else first.status,
+        node=first.node if first.kind == "node" else "",
+        tags=first.tags,
+        check=first.check,
+        check_error=first.output,
+    )
 
 
 async def register(call: Call[Nothing, ClusterBody]) -> Cluster:
@@ -78,7 +111,7 @@ ROUTES: tuple[AnyRoute, ...] = (
     ),
     Route(
         method="GET", path="/api/registry/clusters/{id}", role="viewer", handler=cluster, query=Nothing, body=Nothing,
-        answer=Cluster, summary="One cluster.",
+        answer=Cluster, summary="One cluster, of any hub.",
     ),
     Route(
         method="DELETE", path="/api/registry/clusters/{id}", role="operator", handler=deregister, query=Nothing,

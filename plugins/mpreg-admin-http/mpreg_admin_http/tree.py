@@ -14,7 +14,7 @@ SERVICES_NAMED = 32
 """Of those below one hub. `/api/registry/status` has them all."""
 
 
-def topology(node: NodeApi) -> dict[str, Json]:
+async def topology(node: NodeApi) -> dict[str, Json]:
     """Nodes, edges, pools, clusters and summaries of hubs, as far as a node knows.
 
     A node that left a pool may live in another one, which this node may not see. It is listed if it is known there.
@@ -22,7 +22,8 @@ def topology(node: NodeApi) -> dict[str, Json]:
     `failed` are the nodes that failed below it, as its summary tells. If `is_member` is false, the node is in none of
     this node's pools: its status is the last that came here, and may be old.
     """
-    status, views, hubs = node.status(), node.members(), node.hubs()
+    hubs = await node.fetch_hubs()
+    status, views = node.status(), node.members()
     members = _best(views)
     # What was below a lost hub is elsewhere. Of some hubs, only the place is known.
     summaries = {hub.id: hub for hub in hubs if hub.status in _PRESENT and hub.clusters is not None}
@@ -72,10 +73,10 @@ def _place(node: Member | HubView, summary: HubView | None) -> dict[str, Json]:
     }
 
 
-def registry_status(node: NodeApi) -> dict[str, Json]:
+async def registry_status(node: NodeApi) -> dict[str, Json]:
     """How many clusters, services and hubs a node knows, by region."""
+    hubs = [hub for hub in await node.fetch_hubs() if hub.clusters is not None]
     me, clusters = node.status(), node.clusters()
-    hubs = [hub for hub in node.hubs() if hub.clusters is not None]
     services = {service for cluster in clusters for service in cluster.services}
     services.update(service for hub in hubs if hub.status in _PRESENT for service in hub.services)
     is_top = me.node.hub_tier == "global" and me.node.stands_by_for is None

@@ -22,6 +22,7 @@ from mpreg_core.inside import (
 )
 from mpreg_operations.feature import Operations
 from mpreg_operations.overview import OVERVIEW, Overview, OverviewCall
+from mpreg_operations.registrations import CLUSTER, ClusterCall, Registrations
 from mpreg_operations.sources import settings
 from mpreg_operations.tracing import ENDED, EndedCall, Endings, trace_of
 
@@ -34,6 +35,8 @@ class Api(OperationsApi):
         self._access = access
         self._overview = Overview(operations.state, access.ask)
         self._endings = Endings(operations.state, operations.requests, access.ask)
+        self.registrations = Registrations(access)
+        access.serve(CLUSTER, answering(ClusterCall, self.registrations.tell))
         access.serve(OVERVIEW, answering(OverviewCall, self._overview.tell))
         access.serve(ENDED, answering(EndedCall, self._endings.tell))
         access.serve(DROPPED, self._on_dropped)

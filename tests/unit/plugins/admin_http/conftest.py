@@ -19,11 +19,14 @@ from mpreg_admin_http.guard import Guard
 from mpreg_admin_http.options import AdminHttpOptions
 from mpreg_admin_http.plugin import SPEC
 from mpreg_admin_http.routes import ROUTES
+from mpreg_client.browsing import Browsing
+from mpreg_client.wire.catalog import CatalogCall
 from mpreg_client.wire.jobs import QueueSeen
 from mpreg_core import (
     Address,
     Authenticator,
     Candidate,
+    Catalog,
     Check,
     Cluster,
     CompactedError,
@@ -37,6 +40,7 @@ from mpreg_core import (
     HealthReport,
     HopView,
     HubView,
+    Instance,
     Json,
     Member,
     MemberSeen,
@@ -62,7 +66,10 @@ from mpreg_core import (
     TraceView,
 )
 from mpreg_core.contracts.api import Status
+from mpreg_core.embed.gathering import Gathered
+from mpreg_core.embed.listing import catalog_of, check_call
 from mpreg_core.embed.ring import EventRing
+from mpreg_core.features.registry.selection import Caller
 from mpreg_locks.seen import LockSeen, Waiting
 
 __all__ = ["files", "others"]
@@ -178,7 +185,7 @@ class FakeState:
         return found, self.revision
 
 
-class FakeNode:
+class FakeNode(Browsing):
     """One local hub `a` in region `eu`."""
 
     def __init__(self) -> None:
@@ -189,6 +196,8 @@ class FakeNode:
         self.decisions: list[Decision] = []
         self.asked: list[tuple[Any, ...]] = []
         self.hangs = False
+        self.instances: list[Instance] = []
+        self.unreachable: list[str] = []
         self.counted: dict[tuple[str, tuple[tuple[str, str], ...]], float] = {}
         self.reports = HealthReport("healthy", {"gossip_protocol": Check("healthy", {POOL: {"alive": 2}})})
         self.views = [MemberView(POOL, member("a"), None, 1.5), MemberView(POOL, member("b", "failed"), 2_500_000, 2.5)]
@@ -225,6 +234,8 @@ class FakeNode:
         return [PoolSeen(POOL, "local", "a", 5.0, [MemberSeen("a", "local", "eu", "alive", None, "0.1.0", 4.0)])]
 
     def feature(self, name: str) -> Any:
+        if name == "operations":
+            raise NotFoundError("this node has no feature 'operations'")
         return SimpleNamespace(all={"queues": self._queues_seen, "locks": self._locks_seen}[name])
 
     async def _locks_seen(self) -> Sequence[LockSeen]:
@@ -241,6 +252,20 @@ class FakeNode:
 
     def hubs(self) -> Sequence[HubView]:
         return []
+
+    async def fetch_hubs(self) -> Sequence[HubView]:
+        return self.hubs()
+
+    async def catalog(self, name: str = "", *, after: str = "", limit: int = 500, **filters: Any) -> Catalog:
+        """`instances` as a node lists them."""
+        self.fail_if_told()
+        call = CatalogCall(name, **filters, after=after, limit=limit)
+        check_call(call)
+        names = sorted({it.service for it in self.instances if it.service > after})
+        page = set(names[:limit])
+        found = [it for it in self.instances if (name in (it.service, it.id) if name else it.service in page)]
+        last = names[limit - 1] if len(names) > limit and not name else ""
+        return catalog_of(call, Gathered(found, [], list(self.unreachable), last), Caller(None, "eu"), {"eu", "us"})
 
     def gossip_stats(self) -> Json:
         return {POOL: {"messages": 1}}

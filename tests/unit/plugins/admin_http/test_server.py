@@ -32,7 +32,7 @@ from mpreg_core import (
 pytestmark = pytest.mark.anyio
 
 BACKENDS = ("asyncio", "trio")
-STREAMS = ["/api/events", "/api/state/k/watch", "/api/messages/stream?pattern=%23"]
+STREAMS = ["/api/events", "/api/state/k/watch", "/api/services/watch", "/api/messages/stream?pattern=%23"]
 
 
 def client_of(endpoint, **options):
