@@ -58,8 +58,31 @@ def _nodes(node: NodeHttp, ctx: typer.Context, incomplete: str) -> Iterable[str]
 
 
 def _services(node: NodeHttp, ctx: typer.Context, incomplete: str) -> Iterable[str]:
-    services: list[str] = _get(node, "/api/registry/status")["services"]
-    return services
+    """The catalog is by name, so one page from just before the text is enough. An older node has no catalog."""
+    before = incomplete[:-1] + chr(ord(incomplete[-1]) - 1) + "\U0010ffff" if incomplete else ""
+    try:
+        page = node.call("GET", "/api/services", timeout_s=ANSWER_S, after=before, limit=NAMES_MAX)
+        return [each["name"] for each in page["services"]]
+    except Refused:
+        return list[str](_get(node, "/api/registry/status")["services"])
+
+
+def _instances(node: NodeHttp, ctx: typer.Context, incomplete: str) -> Iterable[str]:
+    """The nodes, and the instances of the service that the command names."""
+    found = list(_nodes(node, ctx, incomplete))
+    with suppress(Refused, Unreachable):
+        page = node.call("GET", "/api/services", timeout_s=ANSWER_S, name=_named(ctx), limit=NAMES_MAX)
+        found += (instance["id"] for service in page["services"] for instance in service["instances"])
+    return found
+
+
+def _named(ctx: typer.Context) -> str | None:
+    """While an option lacks its value, the arguments before it are not parsed yet."""
+    return ctx.params.get("service") or next(iter(ctx.args), None)
+
+
+def _regions(node: NodeHttp, ctx: typer.Context, incomplete: str) -> Iterable[str]:
+    return [each["region"] for each in _get(node, "/api/topology")["nodes"]]
 
 
 def _targets(node: NodeHttp, ctx: typer.Context, incomplete: str) -> Iterable[str]:
@@ -82,4 +105,5 @@ def _proposals(node: NodeHttp, ctx: typer.Context, incomplete: str) -> Iterable[
 
 
 nodes, services, targets = names(_nodes), names(_services), names(_targets)
+instances, regions = names(_instances), names(_regions)
 keys, clusters, open_proposals = names(_keys), names(_clusters), names(_proposals)

@@ -6,13 +6,14 @@ import typer
 
 from mpreg_cli import completing
 from mpreg_cli.drawing import Rows, duration, millis
-from mpreg_cli.http import Answer, NodeHttp
+from mpreg_cli.http import Answer, NodeHttp, Refused
 from mpreg_cli.options import API_URL, ApiOption, TokenOption, place
 from mpreg_cli.output import Asked
 from mpreg_cli.program.exits import NO, say
 from mpreg_cli.program.options import OutputOption
 from mpreg_cli.program.text import clean
 from mpreg_cli.reading import show
+from mpreg_cli.services import endpoints, read_all, state_of
 from mpreg_cli.watching import WatchOption, watchable
 
 
@@ -22,7 +23,7 @@ def command(
         str | None,
         typer.Argument(
             metavar="SERVICE",
-            help="The service's name. Without it, the names of all services are listed.",
+            help="A service, or the id of an instance. Without it, the names of all services are listed.",
             show_default=False,
             autocompletion=completing.services,
         ),
@@ -45,7 +46,7 @@ def command(
         place(near, "--near")
     asked = Asked(api, token, output, watch)
     if service is None:
-        _list(asked)
+        show(_names, draw_names, asked)
         return
     answer = show(
         lambda node: node.get("/api/registry/discover", service=service, near=near, limit=limit),
@@ -60,18 +61,17 @@ def command(
         raise SystemExit(NO)
 
 
-def _list(asked: Asked) -> None:
-    """Print the names that the node knows. A hub tells nobody below it what its own programs and clusters serve."""
-    seen: list[Answer] = []
-
-    def names(node: NodeHttp) -> Answer:
-        seen[:] = [node.get("/api/status")]
+def _names(node: NodeHttp) -> Answer:
+    """The names of all services. An older node has no catalog, and lists the names that it knows."""
+    try:
+        catalog = read_all(node)
+    except Refused as error:
+        if not str(error).startswith("not_found"):
+            raise
         return {"services": node.get("/api/registry/status")["services"]}
-
-    show(names, draw_names, asked)
-    if seen and seen[0]["node"]["hub_tier"] == "cluster":
-        hub = clean(seen[0]["parent_hub"] or "its hub")
-        say(f"mpreg: this list may lack services of {hub}, the hub of this node: name the hub's API by --api")
+    if catalog["unreachable"]:
+        say(f"mpreg: {clean(', '.join(catalog['unreachable']))} did not answer, so services may be missing")
+    return {"services": [service["name"] for service in catalog["services"]]}
 
 
 def draw_names(answer: Answer) -> Rows:
@@ -82,13 +82,14 @@ def draw_names(answer: Answer) -> Rows:
 def draw(answer: Answer) -> Rows:
     """A row per candidate."""
     return Rows(
-        ("CLUSTER", "STATUS", "REGION", "HUB", "LOAD", "DISTANCE", "RTT", "AGE", "WHY"),
+        ("CLUSTER", "STATUS", "REGION", "HUB", "ENDPOINTS", "LOAD", "DISTANCE", "RTT", "AGE", "WHY"),
         (
             (
                 found["cluster"] or found.get("node"),
-                found["status"],
+                state_of(found),
                 found["region"],
                 found["hub"],
+                endpoints(found),
                 f"{found['load']:.2f}",
                 "-" if found.get("distance_km") is None else f"{found['distance_km']:.0f} km",
                 millis(found.get("rtt_ms")),
@@ -99,5 +100,5 @@ def draw(answer: Answer) -> Rows:
         ),
         right=("LOAD", "DISTANCE", "RTT", "AGE"),
         fold=("WHY",),
-        drop=("DISTANCE", "RTT", "LOAD", "REGION"),
+        drop=("DISTANCE", "RTT", "LOAD", "AGE", "REGION", "HUB"),
     )

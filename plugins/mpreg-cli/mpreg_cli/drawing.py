@@ -15,7 +15,7 @@ _GOOD, _FAIR, _BAD, _OLD = "green", "yellow", "bold red", "dim"
 _STYLES = {
     **dict.fromkeys(("alive", "healthy", "ready", "committed", "yes"), _GOOD),
     **dict.fromkeys(("suspect", "degraded", "draining", "unknown", "pending", "joining", "starting", "warning"), _FAIR),
-    **dict.fromkeys(("failed", "unhealthy", "rejected", "timeout", "critical"), _BAD),
+    **dict.fromkeys(("failed", "unhealthy", "rejected", "timeout", "critical", "ejected"), _BAD),
     **dict.fromkeys(("left", "stopped"), _OLD),
 }
 

@@ -208,10 +208,11 @@ def reaching(api: str, token: str) -> Iterator[NodeHttp]:
         node.close()
 
 
-def _params(query: Mapping[str, object]) -> dict[str, str]:
+def _params(query: Mapping[str, object]) -> dict[str, str | list[str]]:
+    """A list repeats its parameter."""
     words = {True: "true", False: "false"}
     return {
-        name: words[value] if isinstance(value, bool) else str(value)
+        name: words[value] if isinstance(value, bool) else value if isinstance(value, list) else str(value)
         for name, value in query.items()
         if value is not None
     }

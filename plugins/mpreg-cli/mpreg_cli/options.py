@@ -14,6 +14,7 @@ Consistency = Literal["eventual", "linearizable"]
 RoutePolicy = Literal["optimal", "fastest", "balanced", "geographic"]
 MemberStatus = Literal["alive", "suspect", "failed", "left", "draining", "unknown"]
 ClusterStatus = Literal["healthy", "degraded", "unhealthy"]
+InstanceStatus = Literal["healthy", "degraded", "unhealthy", "unknown"]
 YesNo = Literal["yes", "no"]
 
 
@@ -36,7 +37,9 @@ ServiceArgument = Annotated[
 ]
 TargetOption = Annotated[
     str | None,
-    typer.Option("--target", help="Only this node or cluster.", show_default=False, autocompletion=completing.nodes),
+    typer.Option(
+        "--target", help="Only this node or instance.", show_default=False, autocompletion=completing.instances
+    ),
 ]
 ValueArgument = Annotated[
     str,

@@ -22,6 +22,7 @@ COMMANDS = (
     CommandSpec("queues", "List the queues of programs, and how many jobs wait.", "mpreg_cli.queues:command", STATE),
     CommandSpec("vote", "Vote on a proposal.", "mpreg_cli.vote:command", STATE),
     CommandSpec("clusters", "Register, list and remove application clusters.", "mpreg_cli.clusters:app", SERVE),
+    CommandSpec("services", "List services, their instances and their health.", "mpreg_cli.services:command", SERVE),
     CommandSpec("discover", "List who serves a service, best first.", "mpreg_cli.discover:command", SERVE),
     CommandSpec("request", "Ask a service.", "mpreg_cli.request:command", SERVE),
     CommandSpec("trace", "Show how long a request is at each hop.", "mpreg_cli.trace:command", SERVE),

@@ -23,7 +23,7 @@ def command(
         str,
         typer.Argument(
             metavar="TARGET",
-            help="A node, cluster, service or region.",
+            help="A node, instance, service or region.",
             show_default=False,
             autocompletion=completing.targets,
         ),

@@ -14,7 +14,7 @@ KNOWN = {
     "plugins show": CLI,
     **dict.fromkeys(("status", "health", "top", "doctor", "members", "topology", "routes", "events"), CLI),
     **dict.fromkeys(("state", "propose", "proposals", "locks", "queues", "vote"), CLI),
-    **dict.fromkeys(("clusters", "discover", "request", "trace", "serve", "publish", "subscribe"), CLI),
+    **dict.fromkeys(("clusters", "services", "discover", "request", "trace", "serve", "publish", "subscribe"), CLI),
     **dict.fromkeys(("drain", "resume", "shutdown", "rolling-update", "reload", "config", "strategy"), CLI),
     **dict.fromkeys(("backup", "restore", "recover"), CLI),
     "record": CLI,

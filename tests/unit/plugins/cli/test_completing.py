@@ -27,6 +27,9 @@ def completed(line):
         ("mpreg request mpreg.echo 1 --target w", ["world"]),
         ("mpreg trace tab.", ["tab.service"]),
         ("mpreg discover tab", ["tab.service"]),
+        ("mpreg services tab.service", ["tab.service"]),
+        ("mpreg services --region e", ["eu"]),
+        ("mpreg request tab.service 1 --target tab", ["tab-shop"]),
         ("mpreg clusters heartbeat tab", ["tab-shop"]),
         ("mpreg state get tab/", ["tab/a"]),
         ("mpreg state delete --scope pool tab/", ["tab/near"]),
@@ -66,6 +69,8 @@ def test_nodes_of_other_pools_are_completed_if_the_hubs_answer_in_time(hubs_answ
             return {"nodes": [{"id": "near"}]}
         if not hubs_answer:
             raise Unreachable("no answer in time")
+        if path == "/api/services":
+            return {"services": []}
         return {"pools": [{"at": time.time(), "members": [{"id": "far", "status": "alive"}]}]}
 
     monkeypatch.setattr(completing, "ANSWER_S", 3.0)

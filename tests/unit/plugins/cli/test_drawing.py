@@ -194,6 +194,10 @@ PICTURES = {
                     "cluster": "shop-eu", "node": "", "status": "healthy", "region": "eu", "hub": "hub-a", "load": 0.25,
                     "distance_km": 341.4, "rtt_ms": None, "why": "healthy, load 0.25, 341 km away", "age_seconds": 4.2,
                 },
+                {
+                    "cluster": "shop-us", "node": "", "status": "healthy", "region": "us", "hub": "hub-b", "load": 0.0,
+                    "why": "breaker open", "breaker": "open", "endpoints": ["http://a/", "http://b/"],
+                },
             ]
         },
     ),
@@ -373,9 +377,11 @@ alternatives  hub-b
 why           the hub knows the way
 """,
     "discover": """\
-CLUSTER  STATUS   REGION  HUB    LOAD  DISTANCE  RTT  AGE  WHY
-shop-eu  healthy  eu      hub-a  0.25    341 km    -   4s  healthy, load 0.25,
-                                                           341 km away
+CLUSTER  STATUS   REGION  HUB    ENDPOINTS     LOAD  RTT  AGE  WHY
+shop-eu  healthy  eu      hub-a  -             0.25    -   4s  healthy, load
+                                                               0.25, 341 km away
+shop-us  ejected  us      hub-b  http://a/ +1  0.00    -    -  breaker open
+(too narrow for DISTANCE)
 """,
     "locks": """\
 NAME             KIND  HOLDER     TOKEN  SINCE  WAITING         POOL

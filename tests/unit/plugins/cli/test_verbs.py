@@ -6,6 +6,7 @@ from base64 import b64decode
 
 import pytest
 
+from mpreg_cli.http import Refused
 from mpreg_cli.members import having
 from mpreg_client.barriers import BARRIERS
 from mpreg_client.recipes import LEADERS, LOCKS
@@ -218,16 +219,15 @@ def test_a_hub_without_clusters_says_how_to_see_the_services_of_others(ask, monk
     assert (result.exit_code, "`mpreg discover` lists the services" in result.stderr) == (0, True)
 
 
-@pytest.mark.parametrize(
-    ("tier", "parent", "told"),
-    [("local", "r", ""), ("cluster", "hub", "may lack services of hub,"), ("cluster", None, "services of its hub,")],
-)
-def test_a_cluster_node_says_that_its_hub_knows_more_services(ask, monkeypatch, tier, parent, told):
-    status = {"node": {"hub_tier": tier}, "parent_hub": parent, "services": ["pay"]}
-    monkeypatch.setattr("mpreg_cli.http.NodeHttp.get", lambda *_: status)
+def test_a_node_without_a_catalog_lists_the_services_that_it_knows(ask, monkeypatch):
+    def get(_, path):
+        if path == "/api/services":
+            raise Refused("not_found: no such endpoint")
+        return {"services": ["pay"]}
+
+    monkeypatch.setattr("mpreg_cli.http.NodeHttp.get", get)
     result = ask("discover", *JSON)
     assert (result.exit_code, json.loads(result.stdout)) == (0, {"services": ["pay"]})
-    assert (told in result.stderr) if told else not result.stderr
 
 
 def test_a_service_that_is_nowhere_is_said_and_is_1(ask):

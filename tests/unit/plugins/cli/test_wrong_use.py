@@ -45,7 +45,7 @@ ASKING = [
     ("state", "watch", "k"), ("propose", "k", "1"), ("proposals",), ("locks",), ("queues",), ("vote", "p", "no"),
     ("clusters", "list"),
     ("clusters", "register", "c", "--service", "s"), ("clusters", "deregister", "c"), ("clusters", "heartbeat", "c"),
-    ("discover", "s"), ("request", "s", "1"), ("trace", "s"), ("publish", "t", "1"), ("subscribe", "t"),
+    ("services",), ("discover", "s"), ("request", "s", "1"), ("trace", "s"), ("publish", "t", "1"), ("subscribe", "t"),
     ("drain",), ("resume",), ("doctor",), ("shutdown", "--yes"), ("reload",), ("config",), ("members", "--watch"),
     ("serve", "s", "sh"), ("top",), ("backup", "-"), ("recover", "--yes"),
     ("strategy", "list"), ("record", "save", os.devnull),

@@ -1,0 +1,186 @@
+"""`mpreg services`: the catalog of the whole federation."""
+
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from mpreg_cli import completing
+from mpreg_cli.drawing import Rows, cell, millis, stack
+from mpreg_cli.http import Answer, NodeHttp, Refused, segment
+from mpreg_cli.options import API_URL, ApiOption, InstanceStatus, TokenOption
+from mpreg_cli.output import Asked
+from mpreg_cli.program.exits import NO, say
+from mpreg_cli.program.options import OutputOption
+from mpreg_cli.program.text import clean
+from mpreg_cli.reading import show
+from mpreg_cli.watching import WatchOption, watchable
+
+if TYPE_CHECKING:
+    from rich.console import RenderableType
+
+TRAFFIC = ("REQ/S", "ERR/S", "P50", "P99")
+
+
+@watchable
+def command(
+    name: Annotated[
+        str | None,
+        typer.Argument(
+            metavar="NAME",
+            help="A service, or the id of an instance. Without it, all services are listed.",
+            show_default=False,
+            autocompletion=completing.services,
+        ),
+    ] = None,
+    tags: Annotated[
+        list[str] | None,
+        typer.Option("--tag", metavar="NAME[=VALUE]", help="Only instances with this tag.", show_default=False),
+    ] = None,
+    region: Annotated[
+        str | None,
+        typer.Option(help="Only instances in this region.", show_default=False, autocompletion=completing.regions),
+    ] = None,
+    status: Annotated[
+        InstanceStatus | None, typer.Option(help="Only instances with this status.", show_default=False)
+    ] = None,
+    api: ApiOption = API_URL,
+    token: TokenOption = "",
+    output: OutputOption = None,
+    watch: WatchOption = None,
+) -> None:
+    """List the services of the federation, or the instances of one. Exit code 1: NAME is unknown or unhealthy.
+
+    Example: mpreg services payments --region eu --status healthy
+    """
+    asked, filters = Asked(api, token, output, watch), {"tag": tags, "region": region, "status": status}
+    if name:
+        answer = show(Reader(name, filters), draw_instances, asked)
+    else:
+        answer = show(lambda node: read_all(node, **filters), draw_services, asked)
+    if answer["unreachable"]:
+        say(f"mpreg: {clean(', '.join(answer['unreachable']))} did not answer, so instances may be missing")
+    if name and not answer["instances"]:
+        say(f"mpreg: no instance of {clean(name)!r} passes the filters")
+        raise SystemExit(NO)
+    if name and answer["status"] in ("unhealthy", "unknown"):
+        say(f"mpreg: {clean(name)!r} has no healthy instance")
+        raise SystemExit(NO)
+
+
+def read_all(node: NodeHttp, **filters: Answer) -> Answer:
+    """All pages of `/api/services`, as one."""
+    whole = node.get("/api/services", **filters)
+    while whole["next"]:
+        page = node.get("/api/services", after=whole["next"], **filters)
+        unreachable = sorted({*whole["unreachable"], *page["unreachable"]})
+        whole = page | {"services": whole["services"] + page["services"], "unreachable": unreachable}
+    return whole
+
+
+class Reader:
+    """Reads one service. If it was there and is gone, a watch goes on with no instances."""
+
+    def __init__(self, name: str, filters: dict[str, Answer]) -> None:
+        self._name, self._filters = name, filters
+        self._was_found = False
+
+    def __call__(self, node: NodeHttp) -> Answer:
+        """The answer of `/api/services/{name}`."""
+        try:
+            answer = self._read(node)
+        except Refused as error:
+            if not (self._was_found and str(error).startswith("not_found")):
+                raise
+            return {"name": self._name, "status": "unknown", "available": 0, "total": 0, "instances": []}
+        self._was_found = True
+        return answer
+
+    def _read(self, node: NodeHttp) -> Answer:
+        if self._name.rpartition("/")[2] != "watch":
+            return node.get(f"/api/services/{segment(self._name)}", **self._filters)
+        page = node.get("/api/services", name=self._name, **self._filters)  # its path would be that of a stream
+        return page["services"][0] | {"unreachable": page["unreachable"]}
+
+
+def draw_services(answer: Answer) -> Rows:
+    """A row per service."""
+    return Rows(
+        ("SERVICE", "STATUS", "AVAILABLE", "REGIONS", *TRAFFIC),
+        (
+            (
+                service["name"],
+                service["status"],
+                f"{service['available']}/{service['total']}",
+                ", ".join(dict.fromkeys(instance["region"] for instance in service["instances"])),
+                *_traffic(service["traffic"]),
+            )
+            for service in answer["services"]
+        ),
+        right=("AVAILABLE", *TRAFFIC),
+        fold=("REGIONS",),
+        drop=("P50", "REGIONS", "P99"),
+    )
+
+
+def draw_instances(answer: Answer) -> "RenderableType":
+    """A row per instance, and below them a line for each thing that is wrong."""
+    from rich.text import Text
+
+    instances = answer["instances"]
+    head = Text.assemble(
+        (clean(answer["name"]), "bold"), " is ", cell(answer["status"]),
+        f": {answer['available']} of {answer['total']} instances available",
+    )  # fmt: skip
+    is_id = any(instance["service"] != answer["name"] for instance in instances)
+    first = "service" if is_id else "id"
+    rows = Rows(
+        ("SERVICE" if is_id else "INSTANCE", "STATUS", "REGION", "NODE", "ENDPOINTS", "TAGS", "RTT", *TRAFFIC),
+        (
+            (
+                instance[first],
+                state_of(instance),
+                instance["region"],
+                instance["node"],
+                endpoints(instance),
+                ", ".join(f"{tag}={value}" for tag, value in instance["tags"].items()) or None,
+                millis(instance["rtt_ms"]),
+                *_traffic(instance["traffic"]),
+            )
+            for instance in instances
+        ),
+        right=("RTT", *TRAFFIC),
+        fold=("TAGS",),
+        drop=("TAGS", "P50", "NODE", "RTT", "P99", "ERR/S", "REQ/S"),
+    )
+    notes = [clean(f"{instance[first]}: {note}") for instance in instances for note in _notes(instance)]
+    return stack(head, rows, *([Text("\n".join(notes))] if notes else []))
+
+
+def state_of(instance: Answer) -> str:
+    """The status of an instance or of a candidate of `discover`, or `ejected` if only its circuit breaker is open."""
+    is_ejected = instance["status"] == "healthy" and instance.get("breaker") in ("open", "half_open")
+    return "ejected" if is_ejected else str(instance["status"])
+
+
+def endpoints(instance: Answer) -> str | None:
+    """Its first endpoint, and how many more it has."""
+    first, *more = instance.get("endpoints") or (None,)
+    return f"{first} +{len(more)}" if more else first
+
+
+def _notes(instance: Answer) -> list[str]:
+    notes = [instance["output"]] if instance["output"] else []
+    if instance["breaker"] != "closed":
+        notes.append(f"breaker {instance['breaker'].replace('_', '-')}: {instance['breaker_reason']}")
+    return notes
+
+
+def _traffic(traffic: Answer) -> tuple[str, ...]:
+    if traffic["p50_ms"] is None:
+        return ("-",) * len(TRAFFIC)
+    return (
+        f"{traffic['rate']:.1f}",
+        f"{traffic['error_rate']:.1f}",
+        millis(traffic["p50_ms"]),
+        millis(traffic["p99_ms"]),
+    )
