@@ -1,6 +1,7 @@
 // Everything that is known of one node, beside the page.
 
 import { ago, byId, count, el } from "./dom.js";
+import { isOfService } from "./model.js";
 import { sorted, STATES } from "./model.js";
 import { inWords, sign } from "./tree.js";
 
@@ -34,7 +35,7 @@ export class Details {
   draw(model) {
     if (this.#panel.hidden) return;
     const node = model.nodes.get(this.#id);
-    const findings = model.findings.filter((finding) => finding.where === this.#id);
+    const findings = model.findings.filter((finding) => finding.where === this.#id && !isOfService(finding));
     const clusters = model.clusters.filter((cluster) => (cluster.node || cluster.hub) === this.#id);
     const member = model.details.get(this.#id);
     const shown = JSON.stringify([node, member, findings, clusters, model.rtts.get(this.#id)], (name, value) =>

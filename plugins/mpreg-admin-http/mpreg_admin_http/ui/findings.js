@@ -1,6 +1,7 @@
 // What the doctor finds: what is wrong, since when, what it affects, and what to do.
 
 import { ago, byId, el, list, prose, put } from "./dom.js";
+import { isOfService } from "./model.js";
 
 const SHOWN_MAX = 6;
 
@@ -9,21 +10,22 @@ byId("findings-more").addEventListener("click", ({ target }) => {
   target.hidden = true;
 });
 
-/** `choose(id)` is called for a node that a finding names. */
-export function drawFindings(model, choose) {
-  const items = model.findings.map((finding) => ({ ...finding, isNode: model.nodes.has(finding.where) }));
+/** `choose(id)` is called for a node that a finding names, and `openService(name)`, if there is one, for a service. */
+export function drawFindings(model, choose, openService) {
+  const isLink = (finding) => (isOfService(finding) ? Boolean(openService) : model.nodes.has(finding.where));
+  const items = model.findings.map((finding) => ({ ...finding, isLink: isLink(finding) }));
   byId("findings").hidden = items.length === 0;
   const more = items.length - SHOWN_MAX;
   byId("findings-more").hidden = more <= 0 || byId("findings").classList.contains("all");
   byId("findings-more").textContent = `Show ${more} more`;
-  list(byId("findings-list"), items, keyOf, () => el("li"), (element, finding) => fill(element, finding, choose));
+  list(byId("findings-list"), items, keyOf, () => el("li"), (element, finding) => fill(element, finding, isOfService(finding) ? openService : choose));
 }
 
 const keyOf = (finding) => `${finding.kind} ${finding.where} ${finding.what}`;
 
-function fill(element, { severity, what, where, since, affects, do: advice, isNode }, choose) {
-  const place = el(isNode ? "button" : "span", { type: isNode && "button", class: isNode && "link" }, where);
-  if (isNode) place.addEventListener("click", () => choose(where));
+function fill(element, { severity, what, where, since, affects, do: advice, isLink }, choose) {
+  const place = el(isLink ? "button" : "span", { type: isLink && "button", class: isLink && "link" }, where);
+  if (isLink) place.addEventListener("click", () => choose(where));
   element.className = severity;
   put(
     element,

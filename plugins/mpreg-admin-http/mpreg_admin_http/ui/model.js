@@ -47,7 +47,7 @@ export function modelOf({ status, federation, doctor, topology, members }) {
   for (const { id, tier, region, parent, coordinates, is_member: isMember } of unlisted ? [] : (topology.nodes ?? []))
     if (isMember === false && !nodes.has(id) && !left.has(id))
       nodes.set(id, { id, tier, region, parent, coordinates, state: "unknown" });
-  for (const { severity, where } of doctor.findings) {
+  for (const { severity, where } of doctor.findings.filter((finding) => !isOfService(finding))) {
     const node = nodes.get(where);
     if (severity === "critical" && node && node.state !== "failed") node.isIll = true;
   }
@@ -133,3 +133,6 @@ export function tally(nodes, by) {
 }
 
 export const sorted = (counts) => ORDER.filter((state) => counts[state]).map((state) => [state, counts[state]]);
+
+/** True if the `where` of a finding is a service. A node may have the same name. */
+export const isOfService = ({ kind }) => ["no_healthy_instance", "served_from_far_away", "service_degraded", "breaker_open"].includes(kind);

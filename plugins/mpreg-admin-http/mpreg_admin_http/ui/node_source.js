@@ -1,6 +1,6 @@
 // A running node as the source of the page.
 //
-// A source has `follow(reader)` and `look()`. It calls
+// A source has `follow(reader)` and `look()`, and perhaps `services(query)`. It calls
 //   reader.picture(picture)   how things stand: `status`, `federation` and `PARTS`, with the answers of the API as `docs/reference/http.md` has them
 //   reader.event(event)       something happened: an event as `/api/events` tells it
 //   reader.trouble(trouble)   `{kind, text}` if it cannot read, or null if it can again
@@ -80,6 +80,16 @@ export class NodeSource {
     } finally {
       this.#isLooking = false;
       this.#plan(document.hidden ? HIDDEN_MS : Math.max(SOON_MS, begun + LOOK_MS - performance.now()));
+    }
+  }
+
+  /** A page of the catalog, or `{error}`: the rest of the page does not depend on it. */
+  async services(query) {
+    try {
+      return await this.#get(`/api/services?${new URLSearchParams(query)}`);
+    } catch (error) {
+      if (!(error instanceof Trouble)) throw error;
+      return { error: error.told.text || "the node does not answer" };
     }
   }
 

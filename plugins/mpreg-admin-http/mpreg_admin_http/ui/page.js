@@ -7,6 +7,7 @@ import { Feed } from "./feed.js";
 import { drawFindings } from "./findings.js";
 import { modelOf, tally } from "./model.js";
 import { WorldMap } from "./map.js";
+import { Services } from "./services.js";
 import { drawClusters, drawProposals } from "./tables.js";
 import { inWords, Tree } from "./tree.js";
 
@@ -17,6 +18,7 @@ const tree = new Tree(choose);
 const map = new WorldMap(choose);
 const charts = new Charts();
 const feed = new Feed();
+const services = new Services();
 let model;
 let lostAt = 0;
 
@@ -25,7 +27,7 @@ function draw() {
   byId("name").textContent = model.federation;
   byId("seen").textContent = `as ${model.me} sees it`;
   drawVerdict();
-  drawFindings(model, choose);
+  drawFindings(model, choose, source.services && ((name) => services.open(name)));
   tree.draw(model);
   map.draw(model);
   details.draw(model);
@@ -89,6 +91,7 @@ export function show(from) {
       byId("main").hidden = false;
       draw();
       charts.draw(picture.traffic, source.isPast ? "all nodes" : model.me);
+      services.draw(model, source.services?.bind(source));
       drawProposals(picture.proposals.proposals);
       drawClusters(model.clusters, model.summaries);
     },

@@ -28,6 +28,11 @@ const SENTENCES = {
     `the cluster ${cluster} was ${change}${status ? `: ${status}` : ""}${because(reason)}`,
     change === "expired" || status === "unhealthy" ? "warning" : "",
   ],
+  ClusterTakenOver: ({ cluster, hub }, node) => [`${node} took over the cluster ${cluster} from ${hub}`, "warning"],
+  BreakerChanged: ({ service, backend, state, reason }) => [
+    `the circuit breaker of ${backend} for ${service} is ${state.replace("_", "-")}${state === "open" ? because(reason) : ""}`,
+    { open: "warning", closed: "good" }[state],
+  ],
   FrameDropped: ({ count, plane, source, reason, detail }, node) => [
     `${node} dropped ${count} ${count === 1 ? "frame" : "frames"} from ${source} on the ${plane} port: ${reason}${because(detail)}`,
     reason === "unknown_channel" ? "" : "warning",

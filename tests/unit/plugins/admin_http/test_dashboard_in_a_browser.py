@@ -13,10 +13,13 @@ from mpreg_core import (
     FrameDropped,
     HubView,
     Identity,
+    Instance,
     MemberChanged,
     PoolSeen,
     RequestDone,
+    Traffic,
     UnauthenticatedError,
+    UnavailableError,
 )
 
 __all__ = ["served"]
@@ -278,3 +281,64 @@ class TestWithTokens:
             assert page.text("#login") == ""
             assert authenticator.refused == 1, "a page that waits for a token does not fill the audit log"
             assert page.run("return [document.cookie, localStorage.length, location.href]") == ["", 0, running.url]
+
+
+def instance(service, id, **more):
+    place = {"kind": "application", "node": "a", "hub": "a", "region": "eu", "status": "healthy"}
+    return Instance(service=service, id=id, **place | more)
+
+
+SERVICES = "[...document.querySelectorAll('#services tbody th')].map((each) => each.textContent)"
+
+
+def click(page, selector):
+    page.run("document.querySelector(arguments[0]).click()", selector)
+
+
+def test_of_thousands_of_services_the_sick_ones_come_first_and_the_others_by_page_or_search(node, served, page):
+    show(node)
+    node.instances = [instance(f"s{number:04}", f"i{number}") for number in range(5_000)]
+    node.instances.append(instance("zoo", "z", status="unhealthy"))
+    node.findings = lambda: [FindingView("critical", "zoo is down", "zoo", 5.0, "", "", "no_healthy_instance")]
+    with served() as running:
+        page.open(running.url)
+        assert page.wait(f"{SERVICES}.length && {SERVICES}") == ["zoo", *(f"s{number:04}" for number in range(25))]
+        click(page, "#services-next")
+        page.wait(f"{SERVICES}[0] === 's0025'")
+        assert page.text("#services-note") == "Page 2."
+        for text, wanted in (("s499", [f"s499{digit}" for digit in range(10)]), ("i77", ["s0077"]), ("x", [])):
+            page.run("const it = document.getElementById('services-search'); it.value = ''; it.focus()")
+            page.keys(text)
+            page.wait(f"{SERVICES}.join() === '{','.join(wanted)}'")
+            assert not page.text("#services-next")
+        assert page.text("#services-note") == "No service matches."
+        click(page, "#findings-list button")
+        page.wait(f"{SERVICES}.join() === 'zoo' && document.querySelector('#services .instance b').innerText === 'z'")
+
+
+def test_a_service_shows_its_traffic_checks_and_breakers_as_text(node, served, page):
+    show(node)
+    busy = Traffic(12.0, 1.5, 2.2, 2.2, ((44, 50), (68, 2)))
+    ejected = {"breaker": "open", "breaker_reason": HOSTILE, "check": HOSTILE, "output": HOSTILE}
+    node.instances = [
+        *(instance(HOSTILE, f"i{number}") for number in range(59)),
+        instance(HOSTILE, HOSTILE, tags={HOSTILE: HOSTILE}, endpoints=(HOSTILE,), traffic=busy, **ejected),
+    ]
+    with served() as running:
+        page.open(running.url)
+        page.wait(f"{SERVICES}.length")
+        row = page.text("#services tbody tr").split("\t")
+        assert row == [HOSTILE, "degraded", "59/60", "eu", "12.0", "1.5", "2.2 ms", "143 ms"]
+        click(page, "#services tbody button")
+        first = page.text("#services .instance")
+        assert (first.count(HOSTILE), "breaker open" in first, "ejected" in first) == (7, True, True)
+        assert page.text("#services .instance button") == "10 more instances"
+        assert page.run("return document.querySelectorAll('#services img').length") == 0
+        assert page.complaints() == []
+
+        async def refusing(*_, **__):
+            raise UnavailableError("r did not answer")
+
+        node.catalog = refusing
+        page.wait("document.getElementById('services-note').innerText.includes('cannot be read: r did not answer')")
+        assert not page.text("#trouble"), "the rest of the page goes on"

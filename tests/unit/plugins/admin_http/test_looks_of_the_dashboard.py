@@ -4,7 +4,7 @@ import pytest
 from browser import browser, is_installed
 from dashboards import seen, served, show
 
-from mpreg_core import Cluster, Decision, FindingView, MemberChanged
+from mpreg_core import Cluster, Decision, FindingView, Instance, MemberChanged
 
 __all__ = ["served"]
 
@@ -63,6 +63,10 @@ def page(window, node):
         Decision("p", "max_load", {"x": 1}, "a", "pending", {"a": True, "b": False}, 2, 3, 4.0, None, 0.6)
     ]
     node.registered = {"shop": Cluster(id="shop", services=(LONG,), status="unhealthy", hub="a")}
+    place = {"kind": "application", "node": "a", "hub": "a", "region": "eu"}
+    node.instances = [
+        Instance(service=LONG + it, id=LONG, status=it, **place) for it in ("healthy", "degraded", "unhealthy")
+    ]
     node.findings = lambda: [
         FindingView(severity, f"{LONG} is silent", LONG, 5.0, "much", f"start {LONG}", "x")
         for severity in ("critical", "warning")
@@ -77,6 +81,7 @@ def open_page(page, running, size, theme="light"):
     page.emulate("Emulation.setEmulatedMedia", features=[{"name": "prefers-color-scheme", "value": theme}])
     page.open(running.url)
     page.wait("document.querySelectorAll('#tree [role=treeitem]').length > 1")
+    page.wait("document.querySelector('#services tbody')")
 
 
 @pytest.mark.parametrize("many", [7, 1_000])
@@ -110,7 +115,17 @@ def test_the_tab_key_goes_through_the_page_from_top_to_bottom(node, served, page
     with served() as running:
         open_page(page, running, DESK)
         order = []
-        for _ in range(6):
+        for _ in range(11):
             page.keys("\ue004")
             order.append(page.run("const it = document.activeElement; return it.role ?? (it.id || it.className)"))
-        assert order == ["skip", "search", "treeitem", "feed-all", "feed-list", ""]
+        assert order == [
+            "skip",
+            "search",
+            "treeitem",
+            "services-search",
+            "services-status",
+            *["link"] * 3,
+            "feed-all",
+            "feed-list",
+            "",
+        ]
