@@ -13,6 +13,7 @@ from msgspec import NODEFAULT, Struct, json, structs
 import mpreg_client
 import mpreg_core
 from mpreg_admin_http import metrics as observed
+from mpreg_admin_http import service_metrics
 from mpreg_admin_http.errors import STATUS_OF
 from mpreg_admin_http.route import AnyRoute
 from mpreg_admin_http.routes import ROUTES
@@ -36,7 +37,13 @@ GROUPS = {
 }
 """The first word of a path after `/api` -> the heading under which it stands. Other words belong to `status`."""
 
-SAME_GROUP = {"livez": "health", "readyz": "health", "messages": "requests", "traffic": "requests"}
+SAME_GROUP = {
+    "livez": "health",
+    "readyz": "health",
+    "messages": "requests",
+    "traffic": "requests",
+    "services": "registry",
+}
 
 VARIABLES_IN_WORDS = {
     "MPREG_CONFIG_PATH": "the configuration file, if `--config` is not given",
@@ -189,7 +196,7 @@ def metrics() -> str:
         "| metric | type | labels | what it says |\n|---|---|---|---|\n"
     )
     labels = _labels()
-    for name, (type_, help_text) in sorted({**_histograms(), **_numbers()}.items()):
+    for name, (type_, help_text) in sorted({**_histograms(), **_numbers(), **_by_service()}.items()):
         text += f"| `{name}` | {type_} | {', '.join(sorted(labels.get(name, ())))} | {help_text} |\n"
     return text
 
@@ -200,6 +207,11 @@ def _numbers() -> dict[str, tuple[str, str]]:
         name: ("counter" if name.endswith("_total") and name not in gauges else "gauge", text)
         for name, text in observed._HELP.items()
     }
+
+
+def _by_service() -> dict[str, tuple[str, str]]:
+    helps = service_metrics.HELP.items()
+    return {name: ("counter" if name.endswith("_total") else "histogram", text) for name, text in helps}
 
 
 def _histograms() -> dict[str, tuple[str, str]]:
@@ -222,7 +234,9 @@ def _labels() -> dict[str, set[str]]:
         f"mpreg_{what}_{way}_total": {"plane"} for what in ("frames", "bytes") for way in ("in", "out")
     }
     labels["mpreg_plugin_info"] = {"name", "distribution", "version"}
-    for path in (*sorted((ROOT / "mpreg_core").rglob("*.py")), Path(observed.__file__)):
+    labels |= {name: {"service"} for name in service_metrics.HELP}
+    sources = (path for folder in ("mpreg_core", "plugins/mpreg-operations") for path in (ROOT / folder).rglob("*.py"))
+    for path in (*sorted(sources), Path(observed.__file__)):
         source = path.read_text(encoding="utf-8")
         for name, pairs in re.findall(r'"(\w+)", ?\(((?:\("\w+", [^()]+\),? ?)+)\)', source):
             labels.setdefault(name, set()).update(re.findall(r'\("(\w+)"', pairs))

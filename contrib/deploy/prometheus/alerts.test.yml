@@ -144,3 +144,53 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, instance: a, pool: global, change: refuted}
             exp_annotations: {summary: "a: living members of global are suspected"}
+
+  - name: services are in trouble
+    interval: 1m
+    input_series:
+      - {series: 'mpreg_service_instances{job="mpreg", scope="federation", service="pay", status="healthy"}', values: 1x5 0x30}
+      - {series: 'mpreg_service_instances{job="mpreg", scope="federation", service="pay", status="degraded"}', values: 0x35}
+      - {series: 'mpreg_service_instances{job="mpreg", scope="federation", service="pay", status="lost"}', values: 0x5 1x30}
+      - {series: 'mpreg_service_instances{job="mpreg", scope="federation", service="drains", status="healthy"}', values: 0x35}
+      - {series: 'mpreg_service_instances{job="mpreg", scope="federation", service="drains", status="degraded"}', values: 1x35}
+      - {series: 'mpreg_service_instances{job="mpreg", scope="node", service="elsewhere", status="healthy"}', values: 0x35}
+      - {series: 'mpreg_service_instances{job="mpreg", scope="federation", service="mpreg.other", status="healthy"}', values: 0x35}
+      - {series: 'mpreg_services{job="mpreg", scope="federation", status="degraded"}', values: 0x5 2x30}
+      - {series: 'mpreg_breakers_open{instance="a", reason="slow"}', values: 0x5 2x30}
+      - {series: 'mpreg_service_requests_total{service="pay"}', values: 0+100x35}
+      - {series: 'mpreg_service_errors_total{service="pay"}', values: 0x5 0+50x30}
+      - {series: 'mpreg_service_requests_total{service="mail"}', values: 0+100x35}
+      - {series: 'mpreg_service_errors_total{service="mail"}', values: 0+1x35}
+      - {series: 'mpreg_request_retries_total{instance="a", outcome="sent"}', values: 0+9x35}
+      - {series: 'mpreg_request_retries_total{instance="a", outcome="over_budget"}', values: 0x5 0+9x30}
+    alert_rule_test:
+      - {eval_time: 5m, alertname: MpregServiceDown}
+      - {eval_time: 5m, alertname: MpregServicesDegraded}
+      - {eval_time: 5m, alertname: MpregBreakerOpen}
+      - {eval_time: 5m, alertname: MpregServiceErrors}
+      - {eval_time: 5m, alertname: MpregRetryBudgetSpent}
+      - eval_time: 30m
+        alertname: MpregServiceDown
+        exp_alerts:
+          - exp_labels: {severity: critical, job: mpreg, service: pay}
+            exp_annotations: {summary: "pay has no healthy instance"}
+      - eval_time: 30m
+        alertname: MpregServicesDegraded
+        exp_alerts:
+          - exp_labels: {severity: warning, job: mpreg}
+            exp_annotations: {summary: "2 services have an instance that is not healthy: `mpreg doctor` names them"}
+      - eval_time: 30m
+        alertname: MpregBreakerOpen
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: a, reason: slow}
+            exp_annotations: {summary: "a: 2 circuit breakers are open (slow)"}
+      - eval_time: 30m
+        alertname: MpregServiceErrors
+        exp_alerts:
+          - exp_labels: {severity: warning, service: pay}
+            exp_annotations: {summary: "50% of the requests to pay fail"}
+      - eval_time: 30m
+        alertname: MpregRetryBudgetSpent
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: a, outcome: over_budget}
+            exp_annotations: {summary: "a refuses retries: too many requests fail"}

@@ -48,6 +48,31 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations: {summary: "{{ $labels.instance }}: living members of {{ $labels.pool }} are suspected"}
+      - alert: MpregServiceDown
+        expr: max by (job, service) (mpreg_service_instances{scope="federation", service!="mpreg.other", status=~"healthy|degraded"}) == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations: {summary: "{{ $labels.service }} has no healthy instance"}
+      - alert: MpregServicesDegraded
+        expr: max by (job) (mpreg_services{scope="federation", status="degraded"}) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations: {summary: "{{ $value }} services have an instance that is not healthy: `mpreg doctor` names them"}
+      - alert: MpregBreakerOpen
+        expr: mpreg_breakers_open > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations: {summary: "{{ $labels.instance }}: {{ $value }} circuit breakers are open ({{ $labels.reason }})"}
+      - alert: MpregServiceErrors
+        expr: sum by (service) (rate(mpreg_service_errors_total[5m])) / sum by (service) (rate(mpreg_service_requests_total[5m])) > 0.05
+        for: 5m
+        labels: {severity: warning}
+        annotations: {summary: "{{ $value | humanizePercentage }} of the requests to {{ $labels.service }} fail"}
+      - alert: MpregRetryBudgetSpent
+        expr: rate(mpreg_request_retries_total{outcome="over_budget"}[5m]) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations: {summary: "{{ $labels.instance }} refuses retries: too many requests fail"}
       - alert: MpregRequestsFail
         expr: sum(rate(mpreg_requests_total{outcome!="ok"}[5m])) / sum(rate(mpreg_requests_total[5m])) > 0.01
         for: 5m

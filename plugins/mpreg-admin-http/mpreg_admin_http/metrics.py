@@ -11,6 +11,7 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Histo
 from prometheus_client.exposition import choose_encoder
 from prometheus_client.registry import Collector
 
+from mpreg_admin_http.service_metrics import ServiceMetrics
 from mpreg_admin_http.zeros import OF_HTTP, CounterKey, zeros
 from mpreg_core import (
     NS_PER_MS,
@@ -37,6 +38,7 @@ _HELP = {
     "federation_nodes_total": "Nodes of the federation that have not left, as the hubs count them.",
     "membership_failures_total": "Members that failed, as this node's pools saw it.",
     "mpreg_attached": "1 if the node has a hub above it, or needs none.",
+    "mpreg_breakers_open": "Circuit breakers of this node that are open or half-open, by the reason.",
     "mpreg_build_info": "The version that runs.",
     "mpreg_bytes_in_total": "Bytes received in frames.",
     "mpreg_bytes_out_total": "Bytes sent in frames.",
@@ -59,6 +61,7 @@ _HELP = {
     "mpreg_http_answers_total": "Answers of the HTTP API and of this page, by their status.",
     "mpreg_http_connections_dropped_total": "Quiet HTTP connections that had to make room for new ones.",
     "mpreg_incarnation": "The node's incarnation: how often it had to prove that it is alive.",
+    "mpreg_instances": "Instances of services by status. `scope` is as in `mpreg_services`.",
     "mpreg_items_rejected_total": "Gossip items and table deltas that were not valid.",
     "mpreg_breaker_ejections_total": "Times that a circuit breaker opened: for errors, timeouts, slow or unreachable.",
     "mpreg_request_retries_total": "Retries at another instance: those sent, and those that the retry budget refused.",
@@ -86,6 +89,8 @@ _HELP = {
     "mpreg_requests_total": "Requests that began at this node, by their outcome: `ok` or the error's code.",
     "mpreg_router_repeats_total": "How often a router sent a request back to a node that it had visited.",
     "mpreg_sends_skipped_total": "Messages that were not sent, because the member is gone or uses another strategy.",
+    "mpreg_service_instances": "Instances by service and status: of the 32 worst services, and `mpreg.other`.",
+    "mpreg_services": "Services by status: of the `federation` at the highest hubs, elsewhere those of the `node`.",
     "mpreg_state_bytes": "What the replicated keys of this node take, in bytes. New writes end at 268435456.",
     "mpreg_state_keys": "Replicated keys that this node holds.",
     "mpreg_state_refused_total": "Writes to replicated keys that were refused, by the error's code.",
@@ -128,6 +133,7 @@ class NodeMetrics(Collector):
         self._request_hops = Histogram(
             "mpreg_request_hops", "Nodes on a request's way, by its outcome.", HOPS, "outcome"
         )
+        self._services = ServiceMetrics()
         self._registry = CollectorRegistry()
         self._registry.register(self)
 
@@ -137,6 +143,7 @@ class NodeMetrics(Collector):
         if type(event) is RequestDone:
             self._requests.observe(event.duration_ns / NS_PER_S, event.outcome)
             self._request_hops.observe(event.hops, event.outcome)
+            self._services.observe(event, self._wall())
         elif type(event) is RoundTrip:
             self._rtt.observe(event.rtt_ns / NS_PER_S, pool)
         elif type(event) is Delivered:
@@ -167,6 +174,7 @@ class NodeMetrics(Collector):
             self._gossip, self._proposals, self._hops, self._rtt, self._requests, self._request_hops
         ):  # fmt: skip
             yield histogram.family()
+        yield from self._services.families(self._wall())
         yield from REGISTRY.collect()
 
     def _begun(self, pools: Sequence[PoolStatus]) -> Numbers:
