@@ -77,8 +77,10 @@ FAILED_REMEMBERED_MAX = 1_000  # members that failed, which a node keeps over a 
 """Harmless: the latest are kept, and the other members of the pool still know all."""
 HUBS_REMEMBERED_MAX = 64  # that a node keeps for the day on which its own hub is gone, also over a restart
 """Harmless: the best are kept, and those name others."""
-SUMMARY_IDS_MAX = 2_000  # node and cluster ids in one hub's summary
+SUMMARY_NODES_BYTES_MAX = 130_000  # of the node ids in one hub's summary: 2,000 of the longest, 6,000 usual ones
 """Finding `unlisted_nodes`."""
+SUMMARY_IDS_MAX = 2_000  # cluster ids in a summary for nodes of an older release
+"""Harmless: newer nodes have all ids, and older ones had this bound themselves."""
 SUMMARY_SERVICES_MAX = 4_096  # in a summary for nodes of an older release
 """Harmless: a Bloom filter has the other names, and newer nodes have all rows."""
 SUMMARY_REGIONS_MAX = 8  # of one service in such a summary; a hub has clusters of other regions only after failovers

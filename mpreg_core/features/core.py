@@ -45,7 +45,7 @@ class NodeCore(Kernel):
         self.directory = Directory(state, self.tables, Instances(state))
         self.clusters.observers.append(self.directory.instances.on_cluster)
         self.registry = NodeRegistry(state, self.clusters, self.directory)
-        self.takeover = Takeover(state, self.tables, self.clusters)
+        self.takeover = Takeover(state, self.tables, self.clusters, self.directory)
         super().__init__(state)
         self.hierarchy = Hierarchy(state, LegacySummaries(state, self.directory))
         self.replication = Replication(state)

@@ -12,7 +12,7 @@ from msgspec import msgpack, structs
 from mpreg_core.contracts.gossip import NORMAL, Item
 from mpreg_core.contracts.router import View
 from mpreg_core.ids import UPPER_POOL, NodeId
-from mpreg_core.limits import MEMBERS_PER_POOL_MAX, SUMMARY_IDS_MAX, UNHEARD_HUBS_BYTES_MAX
+from mpreg_core.limits import MEMBERS_PER_POOL_MAX, UNHEARD_HUBS_BYTES_MAX
 from mpreg_core.node.admission import children_of
 from mpreg_core.node.feature import Feature
 from mpreg_core.node.hub_book import hubs_in
@@ -28,6 +28,7 @@ from mpreg_core.wire.hub_summary import (
     ServiceSummary,
     bare_member,
     decode_summary,
+    listed_nodes,
     nodes_below,
 )
 
@@ -205,14 +206,15 @@ class Hierarchy(Feature):
         alive = {member.id for member in children}
         hubs = [hub for _, hub in sorted(lower.summaries.items()) if hub.tier != state.settings.tier]
         present, failed = nodes_below(hub for hub in hubs if hub.status != "left")
-        ids = sorted(alive | present)[:SUMMARY_IDS_MAX]  # the rest goes the default way
+        ids = sorted(alive | present)
         failed.update(entry.member.id for entry in lower.table if entry.member.status == "failed")
+        listed = listed_nodes((*ids, *sorted(failed - alive - present)))
         return structs.replace(
             bare_member(state.own_record(lower.tier)),
             children=len(children),
             capacity=state.settings.capacity,
-            ids=tuple(ids),
-            failed=tuple(sorted(failed - alive - present)[: SUMMARY_IDS_MAX - len(ids)]),
+            ids=listed[: len(ids)],
+            failed=listed[len(ids) :],
             services=self._services.own([hub for hub in hubs if hub.hub in alive]),
         )
 

@@ -14,10 +14,11 @@ import msgspec
 from msgspec.structs import replace
 
 from mpreg_client.clusters import Cluster
+from mpreg_client.registering import is_reachable
 from mpreg_client.wire.services import CLUSTERS, ClustersCall
 from mpreg_core.contracts.events import NodeStateChanged
 from mpreg_core.features.registry.clusters import Clusters
-from mpreg_core.features.registry.takeover import Takeover, is_reachable
+from mpreg_core.features.registry.takeover import Takeover
 from mpreg_core.features.requests.pending import Outcome
 from mpreg_core.features.requests.requests import Requests
 from mpreg_core.ids import ClusterId, NodeId
@@ -86,7 +87,7 @@ class Lending(Feature):
         if me is None:
             return []
         hubs = (hub for hub in self._clusters.hubs_with_room() if hub.tier == state.settings.tier == "local")
-        others = (hub.hub for hub in hubs if is_reachable(cluster, me, hub.address.host))
+        others = (hub.hub for hub in hubs if is_reachable(cluster, me.address.host, hub.address.host))
         return list(dict.fromkeys((*self._takeover.successors(cluster, me), *others)))
 
     def _is_usable(self, hub: NodeId) -> bool:

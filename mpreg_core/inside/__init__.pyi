@@ -59,7 +59,6 @@ from mpreg_core.features.state.replication import item_key as item_key
 from mpreg_core.features.state.scopes import Scopes as Scopes
 from mpreg_core.ids import UPPER_POOL as UPPER_POOL
 from mpreg_core.limits import INTEREST_GROUPS_MAX as INTEREST_GROUPS_MAX
-from mpreg_core.limits import SUMMARY_IDS_MAX as SUMMARY_IDS_MAX
 from mpreg_core.node.admission import children as children
 from mpreg_core.node.feature import CONTROL as CONTROL
 from mpreg_core.node.feature import Channel as Channel
@@ -92,6 +91,7 @@ from mpreg_core.units import NEVER_NS as NEVER_NS
 from mpreg_core.wire.channels import CHECKUP_CHANNEL as CHECKUP_CHANNEL
 from mpreg_core.wire.channels import CONTROL_CHANNEL as CONTROL_CHANNEL
 from mpreg_core.wire.channels import SWAP_CHANNEL as SWAP_CHANNEL
+from mpreg_core.wire.hub_summary import listed_nodes as listed_nodes
 from mpreg_core.wire.hub_summary import nodes_below as nodes_below
 from mpreg_core.wire.seal import Sealer as Sealer
 from mpreg_values.copies import Copies as Copies

@@ -5,7 +5,9 @@ into its own, without the ids, so that every node knows the other hubs. Services
 older release (`features/registry/legacy.py`).
 """
 
-from collections.abc import Iterable
+from bisect import bisect_right
+from collections.abc import Iterable, Sequence
+from itertools import accumulate
 from typing import Annotated, TypeAlias
 
 from msgspec import Meta, Struct, msgpack, structs
@@ -175,6 +177,12 @@ class HubSummary(Struct, frozen=True, array_like=True, kw_only=True):
         services = structs.replace(self.services, ids=()) if self.services is not None else None
         status: Status = "alive" if self.is_present else self.status
         return structs.replace(self, ids=(), failed=(), services=services, status=status)
+
+
+def listed_nodes(ids: Sequence[NodeId]) -> tuple[NodeId, ...]:
+    """The first ids, as many as a summary has room for."""
+    sizes = list(accumulate(len(node) + 2 for node in ids))
+    return tuple(ids[: bisect_right(sizes, limits.SUMMARY_NODES_BYTES_MAX)])
 
 
 def nodes_below(hubs: Iterable[HubSummary]) -> tuple[set[NodeId], set[NodeId]]:

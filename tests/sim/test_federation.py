@@ -84,6 +84,9 @@ def test_a_local_hub_dying_during_a_proposal_leaves_no_two_truths(fleet):
         fed = fleet(seed, loss=0.05)
         fed.grow()
         fed.world.run_until(fed.complete, 15)
+        pools = [fed.world.nodes[name].core.state.stacks["regional:us"] for name in ("r-us", "l-us-1", "l-us-2")]
+        fed.world.run_until(lambda pools=pools: all(len(pool.counted()) == 3 for pool in pools), 15)
+        fed.world.run(2)  # else the hub may die while the pool still changes its voters, and nothing is decided
         for at, value in (("l-us-1", "a"), ("l-us-2", "b")):
             fed.world.ask(
                 at, lambda core, answer, value=value: core.decisions.propose(answer, "region", "k", value, 5 * 10**9)

@@ -1,6 +1,8 @@
 """What a cluster may look like. A node checks it before it asks its hub, and the hub checks it again."""
 
 from collections.abc import Iterator
+from contextlib import suppress
+from ipaddress import ip_address
 from itertools import chain
 from typing import TypeAlias
 from urllib.parse import urlsplit
@@ -85,6 +87,27 @@ def _wrong_check(cluster: Cluster) -> Wrong:
         _, _, port = rest.removeprefix("//").partition("/")[0].rpartition(":")
         if not (rest.startswith("//") and port.isdigit() and 0 < int(port) < 1 << 16):
             yield "check", f"{kind}://host:port", f"{cluster.check!r:.80}"
+
+
+def is_reachable(cluster: Cluster, hub_host: str, host: str) -> bool:
+    """False if the cluster has a loopback address, and `host` is another machine than that of its hub.
+
+    There, the same address would lead to another application.
+    """
+    if host == hub_host or (_is_loopback(host) and _is_loopback(hub_host)):
+        return True
+    for address in (*cluster.endpoints, cluster.check):
+        with suppress(ValueError):
+            if _is_loopback(urlsplit(address).hostname or ""):
+                return False
+    return True
+
+
+def _is_loopback(host: str) -> bool:
+    try:
+        return host == "localhost" or ip_address(host).is_loopback or ip_address(host).is_unspecified
+    except ValueError:
+        return False
 
 
 def _is_address(text: str) -> bool:

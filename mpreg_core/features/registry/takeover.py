@@ -14,20 +14,19 @@ keep a partition, in which both sides take the other for failed, from doing harm
 from collections.abc import Mapping
 from contextlib import suppress
 from hashlib import blake2b
-from ipaddress import ip_address
-from urllib.parse import urlsplit
 
 from msgspec import Struct, msgpack, structs
 
 from mpreg_client.clusters import Cluster
 from mpreg_client.errors import InvalidInputError, MpregError
 from mpreg_client.names import Name
-from mpreg_client.registering import check_cluster
+from mpreg_client.registering import check_cluster, is_reachable
 from mpreg_client.wire.numbers import Natural
 from mpreg_core.contracts.events import ClusterTakenOver, MemberChanged, PoolLeft, SuccessionChanged
 from mpreg_core.contracts.members import Member
 from mpreg_core.features.agenda import Agenda
 from mpreg_core.features.registry.clusters import Clusters, Removal
+from mpreg_core.features.registry.directory import Directory
 from mpreg_core.features.tables import Tables, has_tables
 from mpreg_core.ids import ClusterId, NodeId, PoolTier
 from mpreg_core.limits import REAP_AFTER_NS
@@ -76,7 +75,8 @@ class Takeover(Feature):
     `_orphaned` has the process run of each hub whose registrations were made orphans already.
     """
 
-    def __init__(self, state: NodeState, tables: Tables, clusters: Clusters) -> None:
+    def __init__(self, state: NodeState, tables: Tables, clusters: Clusters, directory: Directory) -> None:
+        self._directory = directory
         self._state = state
         self._clusters = clusters
         clusters.observers.append(self._on_cluster)
@@ -99,7 +99,8 @@ class Takeover(Feature):
         """The registrations of a failed hub that nobody has taken over. None if they were not replicated here."""
         if hub not in self._table.replicas(stack):
             return None
-        return sorted(name for name, orphan in self._orphans.items() if orphan.holder.id == hub)
+        orphans = (name for name, orphan in self._orphans.items() if orphan.holder.id == hub)
+        return sorted(name for name in orphans if not self._directory.holders(name))
 
     def is_orphan(self, cluster: ClusterId) -> bool:
         """True if the hub of this cluster is gone, and no other hub has it yet."""
@@ -113,7 +114,7 @@ class Takeover(Feature):
             since_ns = self._state.now_ns - MOVED_NS
             members += (it.member for it in stack.table if it.member.status == "left" and it.since_ns > since_ns)
         hubs = [it for it in members if it.tier != "cluster" and it.id != holder.id and has_tables(it)]
-        able = [hub for hub in hubs if not hub.draining and is_reachable(cluster, holder, hub.address.host)]
+        able = [it for it in hubs if not it.draining and is_reachable(cluster, holder.address.host, it.address.host)]
         ranked = sorted(able, key=lambda it: (it.region != holder.region, it.tier != holder.tier, _rank(cluster, it)))
         return [hub.id for hub in ranked]
 
@@ -243,6 +244,9 @@ class Takeover(Feature):
         """It is this hub's turn. If it cannot take a cluster in, the orphan is left to the next one."""
         for name in self._turns.due(self._state.now_ns):
             orphan = self._orphans[name]
+            if self._directory.holders(name):  # a regional hub replicates what it took from a global one only below
+                self._claimed(name)
+                continue
             home = orphan.cluster.home or orphan.holder.id
             with suppress(MpregError):
                 guest = self._clusters.take_in(
@@ -258,27 +262,6 @@ class Takeover(Feature):
         self._orphaned = {hub: started_ms for hub, started_ms in self._orphaned.items() if known(hub) is not None}
         for name in [name for name, orphan in self._orphans.items() if known(orphan.holder.id) is None]:
             self._claimed(name)
-
-
-def is_reachable(cluster: Cluster, holder: Member, host: str) -> bool:
-    """False if the cluster has a loopback address, and `host` is another machine than that of its hub.
-
-    There, the same address would lead to another application.
-    """
-    if host == holder.address.host or (_is_loopback(host) and _is_loopback(holder.address.host)):
-        return True
-    for address in (*cluster.endpoints, cluster.check):
-        with suppress(ValueError):
-            if _is_loopback(urlsplit(address).hostname or ""):
-                return False
-    return True
-
-
-def _is_loopback(host: str) -> bool:
-    try:
-        return host == "localhost" or ip_address(host).is_loopback or ip_address(host).is_unspecified
-    except ValueError:
-        return False
 
 
 def _is_present(stack: PoolStack, hub: NodeId) -> bool:

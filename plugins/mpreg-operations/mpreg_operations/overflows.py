@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from typing import NamedTuple
 
 from mpreg_core import MEMBERS_PER_POOL_MAX, NS_PER_S, STATE_KEYS_MAX
-from mpreg_core.inside import SUMMARY_IDS_MAX, NodeState, children, nodes_below
+from mpreg_core.inside import NodeState, children, listed_nodes, nodes_below
 from mpreg_operations.findings import Finding, shortened
 
 COUNTER = "mpreg_limit_exceeded_total"
@@ -107,16 +107,14 @@ def _full(state: NodeState) -> Iterator[str]:
 
 
 def _unlisted(state: NodeState) -> Iterator[Finding]:
-    """A hub's summary names the first `SUMMARY_IDS_MAX` nodes below it."""
+    """A hub's summary names as many of the nodes below it as it has room for."""
     lower, upper = state.stack_of(state.lower), state.upper_stack()
     if lower is None or upper is None:
         return
     present, _ = nodes_below(hub for hub in lower.summaries.values() if hub.tier != state.settings.tier)
     present.update(member.id for member in children(state))
-    if len(present) > SUMMARY_IDS_MAX:
-        rest = sorted(present)[SUMMARY_IDS_MAX:]
+    listed = len(listed_nodes(sorted(present)))
+    if rest := sorted(present)[listed:]:
         named = ", ".join(rest[:NAMED_MAX]) + (f" and {len(rest) - NAMED_MAX} more" if len(rest) > NAMED_MAX else "")
-        what = (
-            f"{state.id} has {len(present)} nodes below it, and tells other hubs of {SUMMARY_IDS_MAX}; not of {named}"
-        )
+        what = f"{state.id} has {len(present)} nodes below it, and tells other hubs of {listed}; not of {named}"
         yield Finding("unlisted_nodes", state.id, shortened(what), state.wall_ms)

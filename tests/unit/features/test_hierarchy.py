@@ -39,7 +39,7 @@ def test_a_hub_sums_up_what_is_below_it(world):
 
 
 def test_the_ids_in_a_summary_are_the_first_of_a_bounded_number(world, monkeypatch):
-    monkeypatch.setattr(hierarchy, "SUMMARY_IDS_MAX", 1)
+    monkeypatch.setattr("mpreg_core.limits.SUMMARY_NODES_BYTES_MAX", len("c-us-1-1") + 2)
     core = world.nodes["r-us"].core
     assert core.hierarchy.summary(core.state.stacks["regional:us"]).ids == ("c-us-1-1",)
 

@@ -65,7 +65,7 @@ class Fleet:
         latency: LatencyMatrix | None = None,
     ) -> "Fleet":
         """So many global hubs and regions, local hubs per region, cluster nodes per local hub, all started at once."""
-        fleet = cls(parts, seed, latency=latency)
+        fleet = cls(parts, seed) if latency is None else cls(parts, seed, latency=latency)  # subclasses may lack it
         for node, tier, region, parent in _places(hubs, regions, local, clusters, latency):
             further = tier == "global" and node != FIRST
             fleet.add(node, tier, region, parent, seed_hub=FIRST if further else None)

@@ -7,8 +7,7 @@ from msgspec.structs import replace
 from services import Services
 
 from mpreg_client.clusters import Cluster
-from mpreg_core.contracts.members import Address
-from mpreg_core.features.registry.takeover import is_reachable
+from mpreg_client.registering import is_reachable
 
 HOME = "l-us-1"
 
@@ -174,7 +173,12 @@ def test_a_hub_that_only_moves_to_another_regional_hub_keeps_its_registrations(p
         ({"endpoints": ("http://127.0.0.1/",)}, "127.0.0.2", "127.0.0.3", True),
     ],
 )
-def test_a_loopback_address_stays_on_its_machine(federation, address, holder, other, expected):
-    fed = federation()
-    member = replace(fed.add("g", "global", "us", None).core.state.member("g"), address=Address(holder))
-    assert is_reachable(Cluster(id="app", services=("pay",), **address), member, other) is expected
+def test_a_loopback_address_stays_on_its_machine(address, holder, other, expected):
+    assert is_reachable(Cluster(id="app", services=("pay",), **address), holder, other) is expected
+
+
+def test_no_hub_on_another_machine_takes_over_a_loopback_address(pay):
+    pay.place(HOME, endpoints=("http://127.0.0.1:9000/",))
+    pay.world.crash(HOME)
+    pay.world.run(10)
+    assert holders(pay) == []

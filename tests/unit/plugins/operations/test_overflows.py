@@ -153,8 +153,7 @@ def test_a_bound_that_is_crossed_is_named_in_another_region(fed, monkeypatch, pr
 
 
 def test_doctor_names_the_nodes_that_a_summary_leaves_out(federation, monkeypatch):
-    for module in ("mpreg_core.features.hierarchy", "mpreg_operations.overflows"):
-        monkeypatch.setattr(f"{module}.SUMMARY_IDS_MAX", 3)
+    monkeypatch.setattr("mpreg_core.limits.SUMMARY_NODES_BYTES_MAX", len(LEAF + SIBLING + HUB) + 3 * 2)
     fed = federation()
     fed.grow(hubs=1, clusters=2)
     fed.add("z", "cluster", "us", HUB)
