@@ -1,6 +1,7 @@
 """Every queue group gets its messages, however many there are: from hubs, from leaves, and beside older nodes."""
 
 from collections import Counter
+from dataclasses import replace
 
 import pytest
 from msgspec import structs
@@ -16,6 +17,7 @@ from mpreg_core.limits import INTEREST_GROUPS_MAX, INTEREST_PATTERNS_MAX
 from mpreg_core.node.kernel_events import Examined
 from mpreg_core.node.without_pools import CORE_PROTOCOL
 from mpreg_core.wire.channels import CONTROL_CHANNEL, TABLE_CHANNEL
+from mpreg_testkit.sim.world import address_of
 
 MANY = INTEREST_GROUPS_MAX + 44
 HUB, A, B, C = "l-us-1", "c-us-1-1", "c-us-1-2", "c-us-1-3"
@@ -331,6 +333,30 @@ def test_a_leaf_that_moves_to_another_hub_takes_its_groups_along(fleet):
     publish(fed, "c-us-2-1", *topics(MANY))
     fed.world.run(1)
     assert came(fed, A) == Counter(topics(MANY))
+
+
+def test_groups_are_reached_while_a_standby_waits_leads_and_has_stepped_down(fed):
+    primary = "r-us"
+    settings = replace(
+        fed.world.nodes[primary].core.state.settings,
+        id="standby",
+        address=address_of("standby"),
+        stands_by_for=primary,
+        primary_address=address_of(primary),
+    )
+    standby = fed.world.add(settings, fed.world.nodes[primary].core.state.parts_of)
+    places = {"standby": "s", A: "a", "l-eu-1": "far"}
+    for node, prefix in places.items():
+        subscribe(fed, node, *groups(MANY, prefix))
+    for turn, change in enumerate((id, fed.world.crash, fed.world.start), start=1):
+        change(primary)
+        fed.world.run(25)
+        assert standby.core.state.stands_by == (turn != 2)
+        for node in places:
+            publish(fed, node, *(f"{prefix}.{MANY - 1}" for prefix in places.values()))
+        fed.world.run(1)
+        for node, prefix in places.items():
+            assert came(fed, node) == {f"{prefix}.{MANY - 1}": 3 * turn}, (turn, node)
 
 
 # beside nodes without tables

@@ -4,8 +4,8 @@
 members of its other pool. It leaves out members that are in both pools: they tell both themselves, and their interests
 would go round for ever.
 
-**Leaves** send their table to the hub of their local pool and to its standby, and get none. They have a default route:
-they send each message to their hub, the gateway (as leaf nodes do in NATS). A hub that stands by routes like a leaf.
+**Leaves**, the nodes of the tier `cluster`, send their table to their hub, and get none. They have a default route:
+they send each message to that hub, the gateway (as leaf nodes do in NATS).
 
 **Records** (`InterestRecord`) go by gossip, and only while somebody needs them:
 
@@ -19,7 +19,7 @@ from functools import partial
 from itertools import chain
 from types import MappingProxyType
 
-from mpreg_core.contracts.events import MemberChanged, PoolLeft, SuccessionChanged
+from mpreg_core.contracts.events import MemberChanged, PoolLeft
 from mpreg_core.contracts.gossip import Item
 from mpreg_core.contracts.members import GRAVITY, Member
 from mpreg_core.features.messages.interests import FILTER_KEY, Filter, Wants, check_row, key_of, read_key, record_of
@@ -87,21 +87,13 @@ class Propagation(Feature):
         assert self._topic.own is not None
         self._own = self._topic.own
         self._is_table_for_all = False
+        self.is_leaf = state.settings.tier == "cluster"
         self.pools: dict[PoolId, PoolInterests] = {}
         self.gateway: Member | None = None
         self.due_ns = NEVER_NS
         self.timed = (self,)
         self.items = {INTEREST: self._topic._replace(take=self._on_record, own=self._own._replace(refute=self._refute))}
-        self.events = {
-            MemberChanged: self._on_member,
-            PoolLeft: lambda *_: self._on_pools(),
-            SuccessionChanged: lambda *_: self._on_pools(),
-        }
-
-    @property
-    def is_leaf(self) -> bool:
-        """True for a member of a local pool that leads no pool."""
-        return self._state.lower is None and self._state.upper == "local"
+        self.events = {MemberChanged: self._on_member, PoolLeft: lambda *_: self._on_pools()}
 
     @property
     def is_gateway_alive(self) -> bool:
@@ -136,7 +128,7 @@ class Propagation(Feature):
         self._on_pools()
 
     def _on_pools(self) -> None:
-        """This node has entered or left a pool, or has another role: write its tables anew."""
+        """This node has entered or left a pool: write its tables anew."""
         before, self.pools = self.pools, {}
         for stack in self._state.lowest_first():
             held = before.get(stack.pool)
@@ -206,7 +198,8 @@ class Propagation(Feature):
                 pool.sources[node] = rows
             changed: Collection[str] = () if rows is held else difference(held, rows)
             pool.routes.apply(node, changed, rows)
-            is_only_here = all(other is pool or other.stack.table.get(node) is None for other in self.pools.values())
+            stands_by = member is not None and member.stands_by_for is not None  # the pool above may still remember it
+            is_only_here = stands_by or all(other.stack.table.get(node) is None for other in self._others(pool))
             was_exported = node in pool.exported
             _mark(pool.exported, node, is_in=counts and is_only_here and node in pool.sources)
             if was_exported != (node in pool.exported):
@@ -219,12 +212,12 @@ class Propagation(Feature):
     def _rows_of(self, stack: PoolStack, node: NodeId) -> Mapping[str, bytes]:
         """The table of a member if it has sent this node one, else its record.
 
-        A cluster node gets a table only while the record is full. At other times its copy may be out of date.
+        A leaf gets a table only while the record is full. At other times its copy may be out of date.
         """
         if stack.table.get(node) is None:
             return NO_ROWS
         replica, wants = self.table.replicas(stack).get(node), self._notices.of(stack).get(node)
-        if replica is not None and (self._state.settings.tier != "cluster" or (wants is not None and wants.is_full)):
+        if replica is not None and (not self.is_leaf or (wants is not None and wants.is_full)):
             return replica.rows
         return NO_ROWS if wants is None else wants.rows
 
@@ -233,7 +226,7 @@ class Propagation(Feature):
         for pool in self.pools.values() if self.is_leaf else ():
             stack = pool.stack
             members = [stack.table.member(node) for node in pool.hubs if is_expected(stack, node)]
-            hubs = [each for each in members if each is not None and each.leads("local") and each.id != self._state.id]
+            hubs = [each for each in members if each is not None and each.leads("local")]
             hub = min(
                 hubs, key=lambda each: (GRAVITY[each.status], each.id != self._state.parent, each.id), default=None
             )
@@ -262,18 +255,15 @@ class Propagation(Feature):
     def _export_beyond(self, pool: PoolInterests, keys: Collection[str]) -> None:
         """Rows of a pool have changed that this node exports into its other pool."""
         for other in self._others(pool) if keys else ():
-            other.is_record_stale |= other.has_record
-            if other.stack.tier != "local":
-                self._export(other, keys)
+            self._export(other, keys)
 
     def _export(self, pool: PoolInterests, keys: Iterable[str]) -> None:
-        """Write some rows of this node's table for a pool. The table for a local pool has nothing from beyond."""
-        tier = pool.stack.tier
-        others = [] if tier == "local" else self._others(pool)
+        """Write some rows of this node's table for a pool. A hub has no table for its leaves."""
+        tier, others = pool.stack.tier, self._others(pool)
         pool.is_record_stale |= pool.has_record
-        for key in keys:
+        for key in keys if self.is_leaf or tier != "local" else ():
             if key == FILTER_KEY:
-                self.table.put(tier, key, (others and self._filter_beyond(pool)) or None)
+                self.table.put(tier, key, self._filter_beyond(pool) or None)
                 continue
             interest = read_key(key)
             is_wanted = self._local.has(*interest) or any(
