@@ -158,6 +158,22 @@ def test_clusters_that_no_hub_has_any_more_are_named_until_another_hub_has_them(
     assert not any(seen(fed, "lost_clusters").values())
 
 
+def test_of_the_clusters_below_a_dead_regional_hub_only_those_are_lost_whose_own_hub_is_dead_too(fed):
+    for hub, name in (("l-us-1", "books"), ("l-us-2", "shoes")):
+        shop = Cluster(id=name, services=("sell",), endpoints=(f"http://127.0.0.1/{name}",))
+        fed.world.command(hub, lambda core, shop=shop: core.clusters.register(shop))
+    fed.world.run(5)
+    for hub in ("r-us", "l-us-2"):
+        fed.world.crash(hub)
+
+    def lost():
+        return [each.what for each in all_known(fed.world.nodes["g"].core) if each.kind == "lost_clusters"]
+
+    wanted = ["no hub has the clusters that were registered with r-us: shoes"]
+    fed.world.run_until(lambda: lost() == wanted, 30)
+    assert lost() == wanted
+
+
 def test_what_programs_and_nodes_served_at_a_dead_hub_is_no_lost_cluster(fed):
     """The programs go to another hub, and may all serve there again."""
     for name in ("l-us-1", "c-us-1-1"):

@@ -34,6 +34,7 @@ def until_all_know(fed, *wanted, kinds=OF_SERVICES, within_s=7):
         return all(sorted((it.kind, it.where) for it in found(fed, name, kinds)) == sorted(wanted) for name in nodes)
 
     fed.world.run_until(is_known, within_s)
+    assert is_known(), str({name: [it.where for it in found(fed, name, kinds)] for name in nodes})
     return found(fed, nodes[-1], kinds)
 
 
@@ -122,7 +123,7 @@ def test_a_drain_is_never_critical(fed):
     for name in ("l-us-1", "c-eu-1-1"):
         fed.world._do(fed.world.nodes[name], fed.world.nodes[name].core.drain(fed.world.now_ns))
     never(fed, lambda it: it.is_critical)
-    until_all_know(fed, ("service_degraded", "of-l-us-1"), ("service_degraded", "of-c-eu-1-1"))
+    until_all_know(fed, *(("service_degraded", name) for name in ("orders", "of-l-us-1", "of-c-eu-1-1")))
 
 
 def test_a_breaker_that_only_one_hub_has_opened_is_known_everywhere(fed):
