@@ -120,6 +120,10 @@ class NodeProcess:
         """The URL of one of the node's ports."""
         return f"http://127.0.0.1:{self.ports[port]}"
 
+    def forget_env(self, name: str) -> None:
+        """Start it without a variable from now on."""
+        self._env.pop(name, None)
+
     # its life
 
     def start(self) -> "NodeProcess":

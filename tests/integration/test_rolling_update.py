@@ -1,6 +1,6 @@
 """`mpreg rolling-update` restarts seven hubs one by one while programs ask all the time, and no request fails.
 
-What the programs have written meanwhile is there at the end.
+What the programs have written meanwhile is there at the end. The hubs begin with this release, or with the one before.
 """
 
 import os
@@ -9,13 +9,15 @@ import subprocess
 import sys
 import threading
 import time
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import anyio
 import pytest
 import yaml
+from applications import Application
 from programs_that_meet import clients_of
+from releases import environment_of
 
 from mpreg_client import MpregError
 
@@ -49,6 +51,7 @@ class Restarts:
         self.order.append(node.id)
         node.signal(signal.SIGTERM)
         assert node.ended(60) == 0
+        node.forget_env("PYTHONPATH")  # of an earlier release
         node.start()
 
     def __enter__(self):
@@ -130,8 +133,35 @@ class Load:
         return request.payload
 
 
+PROGRAM = """
+import select, sys
+from mpreg_client import MpregError, sync
+
+with sync.Client(*sys.argv[1:]) as client:
+    client.serve("old-program", lambda request: 1)
+    for round in range(10**9):
+        for service in ("orders", "old-program", "quick-0"):
+            try:
+                client.request(service, 0, timeout=40)
+            except MpregError as error:
+                print(service, repr(error), flush=True)
+        if not round:
+            print("ready", flush=True)
+        if select.select([sys.stdin], [], [], 0.05)[0]:
+            break
+    print(*[each.cluster for each in client.discover("orders")], flush=True)
+"""
+"""A program of the release with which the hubs begin. It prints what fails, until its input ends."""
+
+
+@pytest.fixture(params=["this release", "2c48a603"])
+def release(request, tmp_path):
+    """The environment of the release with which the hubs begin."""
+    return {} if request.param == "this release" else environment_of(request.param, tmp_path / "release")
+
+
 @pytest.fixture
-def federation(tools, tmp_path):
+def federation(tools, tmp_path, release):
     """One global, two regional and four local hubs."""
     places = [place for place in tools.three_tiers if place.tier != "cluster"]
     federation = tools.Federation(places)
@@ -143,7 +173,7 @@ def federation(tools, tmp_path):
             network={"listen_host": "127.0.0.1"},
             federation={"peers": {parent: tools.peer_of(ports[parent])} if parent else {}},
         )  # fmt: skip
-        federation.nodes[name] = tools.node(tmp_path, config, ports=ports[name])
+        federation.nodes[name] = tools.node(tmp_path, config, ports=ports[name], env=release)
     federation.start_all()
     return federation
 
@@ -158,21 +188,33 @@ def keys_of(node):
     return found
 
 
-def test_all_hubs_are_updated_one_by_one_and_no_request_fails(tools, federation, tmp_path):
+def test_all_hubs_are_updated_one_by_one_and_no_request_fails(tools, federation, release, tmp_path):
     local = [f"127.0.0.1:{node.ports['routing_port']}" for node in federation.tier("local")]
     file = tmp_path / "update.yaml"
-    with Restarts(federation) as restarts, Load(local) as load:
+    first, *_, last = federation.tier("local")
+    assert (first.ask("GET", "/api/services")[0] == 404) is bool(release), "only this release has the catalog"
+    with Restarts(federation) as restarts, Load(local) as load, Application("orders") as orders, ExitStack() as stack:
+        body = {"id": "orders-1", "services": ["orders"], "endpoints": [orders.url]}
+        assert first.ask("POST", "/api/registry/clusters", body)[0] == 201
+        asking = {"service": "orders", "payload": 0}
+        tools.until(lambda: last.ask("POST", "/api/requests", asking)[0] == 200, 20, "the application is known")
+        pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True, "env": os.environ | release}
+        program = stack.enter_context(subprocess.Popen([sys.executable, "-c", PROGRAM, *local[2:]], **pipes))
+        assert program.stdout.readline() == "ready\n"
         apis = {name: node.address("listen_port") for name, node in federation.nodes.items()}
         file.write_text(yaml.safe_dump({"nodes": apis, "command": restarts.command}, sort_keys=False))
         began = time.monotonic()
         command = [sys.executable, "-m", "mpreg_cli", "rolling-update", str(file)]
         done = subprocess.run(command, capture_output=True, text=True, check=False, timeout=UPDATE_S, env=os.environ)
         took_s = time.monotonic() - began
+        tools.until(lambda: len(last.get("/api/services/orders")["instances"]) == 1, 20, "one hub has the application")
+        said, _ = program.communicate(timeout=60)
     print(done.stdout, done.stderr)
     print(f"{took_s:.0f} s; {load.quick} quick and {load.slow} slow requests; the longest took {load.longest_s:.2f} s")
     assert done.returncode == 0, done.stderr
     assert restarts.order == list(federation.nodes)
     assert load.errors == []
+    assert said == "orders-1\n"
     assert load.slow >= 4
     assert len(load.written) > 100
     for node in federation.nodes.values():
