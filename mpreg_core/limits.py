@@ -96,9 +96,11 @@ GUEST_CLUSTERS_MAX = 100_000  # that a hub serves for other hubs
 LOST_INSTANCES_MAX = 10_000  # services whose last instance a node misses
 """Finding `limit_exceeded`."""
 
-# replicated tables; a subscriber refuses what is over a bound, and `doctor` names the writer whose table lags
+# replicated tables
 TABLE_BYTES_MAX = 64 * MIB  # the copy of one member's table
+"""Finding `outdated_directory` at the writer: the subscriber refuses the rows."""
 TABLES_BYTES_MAX = 256 * MIB  # all copies of one topic in one pool
+"""Finding `outdated_directory` at the writer."""
 
 # requests
 REQUESTS_PENDING_MAX = 10_000

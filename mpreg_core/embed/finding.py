@@ -130,17 +130,9 @@ def caller_of(core: NodeCore, near: Coordinates | None = None) -> Caller:
 
 
 def discover_here(
-    core: NodeCore, service: str, near: Coordinates | None, limit: int, instances: Sequence[Instance] | None = None
+    core: NodeCore, service: str, near: Coordinates | None, limit: int, instances: Sequence[Instance]
 ) -> Sequence[Candidate]:
-    """The best `limit` instances, in the order in which requests from here prefer them, or from `near`.
-
-    Without `instances` from the catalog, these are the ones here, and one for each group that a member advertises.
-    """
-    if instances is None:
-        instances = instances_here(core, service)
-        for offer in core.directory.offers(service):
-            known = (it for group, it in samples(service, offer) if group.instances or offer.member.tier == "cluster")
-            instances += through(core, offer.member.id, known)
+    """The best `limit` of the instances, in the order in which requests from here prefer them, or from `near`."""
     caller, state = caller_of(core, near), core.state
     ranked, notes = caller.rank(instances), {}
     policy = core.requests.locating.failover(beginning(state.id, service)) if near is None else None

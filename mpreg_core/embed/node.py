@@ -274,7 +274,7 @@ class Node:
         Now and then, log what changed, and look for a renewed certificate.
         """
         assert self.driver is not None, "the node does not run"
-        overflows = DriverOverflows(self.driver, (self._events.drops, node._subscriptions.drops))
+        overflows = DriverOverflows(self.driver, (self._events.drops, node.subscriptions.drops))
         told_ns = clock.now_ns()
         while True:
             interval_s = self._config.monitoring.health_check_interval

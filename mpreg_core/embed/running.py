@@ -104,7 +104,7 @@ class RunningNode(Federation, Browsing, Operated):
         self.gathering = Gathering(self._core, self.commands)
         self.registrations = Registrations(driver, self.commands, self.gathering)
         self._events = events
-        self._subscriptions = Subscriptions()
+        self.subscriptions = Subscriptions()
         self._queues: dict[int, str] = {}  # the queue group of a subscriber, by its token
         self.keys = Keys(driver, self.commands, self.feature)
         self.recent = EventRing(f"{driver.core.state.id}/{driver.core.state.settings.started_ms:x}")
@@ -234,13 +234,13 @@ class RunningNode(Federation, Browsing, Operated):
         check_texts(pattern=pattern, queue=queue)
         with self._driver.step() as core:
             token = core.messages.subscribe(pattern, queue)
-            feed = self._subscriptions.add(pattern, queue)  # before the step ends: a message may wait for it
+            feed = self.subscriptions.add(pattern, queue)  # before the step ends: a message may wait for it
             if queue:
                 self._queues[token] = queue
         try:
             yield feed
         finally:
-            self._subscriptions.remove(pattern, queue, feed)
+            self.subscriptions.remove(pattern, queue, feed)
             self._queues.pop(token, None)
             with self._driver.step() as core:
                 core.messages.unsubscribe(token)
@@ -261,10 +261,10 @@ class RunningNode(Federation, Browsing, Operated):
             self.keys.watchers.dismiss()
 
     def _on_published(self, event: Published) -> None:
-        if self._subscriptions:
+        if self.subscriptions:
             delivery = Delivery(event.id, event.topic, event.payload, event.origin)
             queues = tuple(self._queues[token] for token in event.chosen if token in self._queues)
-            self._subscriptions.take(delivery, queues, plain=event.plain)
+            self.subscriptions.take(delivery, queues, plain=event.plain)
 
     def events(self, *kinds: type[Event]) -> AbstractAsyncContextManager[AsyncIterator[Occurrence]]:
         return self._events.listen(*kinds)

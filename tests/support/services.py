@@ -7,7 +7,17 @@ import msgspec
 from mpreg_client.clusters import Cluster
 from mpreg_client.wire.services import CLUSTERS, ClustersCall
 from mpreg_core.contracts.events import BreakerChanged
+from mpreg_core.embed.finding import discover_here, instances_here, samples, through
 from mpreg_core.units import ns
+
+
+def discovered(core, service):
+    """What `discover` gives at a simulated node that asks nobody: its instances, and one of each advertised group."""
+    instances = instances_here(core, service)
+    for offer in core.directory.offers(service):
+        known = (it for group, it in samples(service, offer) if group.instances or offer.member.tier == "cluster")
+        instances += through(core, offer.member.id, known)
+    return discover_here(core, service, None, 10, instances)
 
 
 class Services:

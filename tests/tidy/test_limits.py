@@ -17,9 +17,6 @@ HOW = (
     "see the top of mpreg_core/limits.py"
 )
 
-UNCLASSIFIED = {"TABLES_BYTES_MAX", "TABLE_BYTES_MAX"}
-"""Bounds of tables that have no class yet. Add none."""
-
 
 def sources(name):
     return [path.read_text(encoding="utf-8") for each in PACKAGES for path in sorted(ROOT.glob(f"{each}/**/{name}"))]
@@ -51,7 +48,7 @@ def test_a_bound_without_a_class_is_noticed():
 
 def test_each_bound_says_what_happens_when_it_is_crossed():
     assert {"POOLS_MAX", "HOPS_MAX"} <= BOUNDS.keys()
-    assert [name for name in unclassified(BOUNDS) if name not in UNCLASSIFIED] == [], HOW
+    assert unclassified(BOUNDS) == [], HOW
 
 
 def test_each_finding_that_a_bound_names_exists():

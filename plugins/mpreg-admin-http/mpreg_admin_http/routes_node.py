@@ -111,7 +111,7 @@ def _network(at: NetworkCoordinates) -> NetworkAnswer:
 
 
 async def topology(call: Call[Nothing, Nothing]) -> Json:
-    return await tree.topology(call.node)
+    return tree.topology(call.node, await call.node.fetch_hubs())
 
 
 async def plugins(call: Call[Nothing, Nothing]) -> Json:

@@ -20,7 +20,7 @@ from mpreg_core import Cluster, Coordinates, InvalidInputError, Json, MpregError
 
 
 async def registry_status(call: Call[Nothing, Nothing]) -> Json:
-    return await tree.registry_status(call.node)
+    return tree.registry_status(call.node, await call.node.fetch_hubs())
 
 
 async def clusters(call: Call[Nothing, Nothing]) -> ClustersAnswer:

@@ -14,15 +14,17 @@ SERVICES_NAMED = 32
 """Of those below one hub. `/api/registry/status` has them all."""
 
 
-async def topology(node: NodeApi) -> dict[str, Json]:
+def topology(node: NodeApi, hubs: Sequence[HubView] | None = None) -> dict[str, Json]:
     """Nodes, edges, pools, clusters and summaries of hubs, as far as a node knows.
 
     A node that left a pool may live in another one, which this node may not see. It is listed if it is known there.
     `children` is None if no summary tells how many a node has. `clusters` is how many clusters are below a hub, and
     `failed` are the nodes that failed below it, as its summary tells. If `is_member` is false, the node is in none of
     this node's pools: its status is the last that came here, and may be old.
+
+    `hubs` is what `fetch_hubs` gave. Without it, a cluster node does not know what is below other hubs.
     """
-    hubs = await node.fetch_hubs()
+    hubs = node.hubs() if hubs is None else hubs
     status, views = node.status(), node.members()
     members = _best(views)
     # What was below a lost hub is elsewhere. Of some hubs, only the place is known.
@@ -73,9 +75,9 @@ def _place(node: Member | HubView, summary: HubView | None) -> dict[str, Json]:
     }
 
 
-async def registry_status(node: NodeApi) -> dict[str, Json]:
-    """How many clusters, services and hubs a node knows, by region."""
-    hubs = [hub for hub in await node.fetch_hubs() if hub.clusters is not None]
+def registry_status(node: NodeApi, hubs: Sequence[HubView] | None = None) -> dict[str, Json]:
+    """How many clusters, services and hubs a node knows, by region. `hubs` is as for `topology`."""
+    hubs = [hub for hub in (node.hubs() if hubs is None else hubs) if hub.clusters is not None]
     me, clusters = node.status(), node.clusters()
     services = {service for cluster in clusters for service in cluster.services}
     services.update(service for hub in hubs if hub.status in _PRESENT for service in hub.services)

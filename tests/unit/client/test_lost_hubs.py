@@ -273,7 +273,7 @@ async def register(client, hub, cut):
     return (await client.register(Cluster(id="shop", services=["sell"], endpoints=["http://127.0.0.1:9/"]))).hub
 
 
-@call("hub-2")
+@call("hub-1")  # only the line is cut: the other hub passes the heartbeat on to the one that has the registration
 async def heartbeat(client, hub, cut):
     await client.register(Cluster(id="mill", services=["grind"], endpoints=["http://127.0.0.1:9/"]))
     cut()

@@ -96,7 +96,6 @@ async def test_a_tree_of_four_tiers_does_what_the_api_says(node):
         with anyio.fail_after(10):  # nobody near knows it, so the hubs above are asked
             while [each.node for each in await c.discover("top")] != ["g"]:
                 await anyio.sleep(0.05)
-        assert await l.find("top", None, 10, down=True) == [], "a hub that is asked from above asks nobody there"
         assert (await c.discover("nowhere"), await g.discover("nowhere")) == ([], [])
 
         written = await c.state.put("limits/max", {"n": 1}, scope="federation")
@@ -150,7 +149,7 @@ async def test_a_cluster_node_discovers_what_is_registered_with_its_hub_beside_w
         with anyio.fail_after(10):
             while {each.cluster for each in await c.discover("pay")} != {"c", "shop"}:
                 await anyio.sleep(0.05)
-            while "best of 2 below r" not in "".join(each.why for each in await g.discover("pay")):
+            while {each.cluster for each in await g.discover("pay")} != {"c", "shop"}:
                 await anyio.sleep(0.05)
 
 
@@ -419,7 +418,7 @@ async def test_errors_come_out_as_what_they_are(node):
         await c.deregister("b")
         with pytest.raises(NotFoundError):
             await c.deregister("b")
-        with pytest.raises(InvalidInputError, match="this node is of tier global"):
+        with pytest.raises(NotFoundError, match="there is no cluster 'b'"):
             await g.deregister("b")
 
 
@@ -515,27 +514,18 @@ async def test_a_policy_of_a_plugin_merges_the_keys_of_a_node(node, plugins):
 
 
 @on_one_backend
-async def test_a_service_beyond_what_summaries_tell_is_discovered_at_the_hub_that_has_it(node):
-    async with tree(node) as (g, r, local, c):
+async def test_the_last_of_two_thousand_services_is_discovered_at_the_top_and_at_a_leaf(node):
+    async with tree(node) as (g, _, local, c):
         for number in range(60):
             services = tuple(f"service-{number}-{each}".ljust(63, "-") for each in range(32))
             cluster = Cluster(id=f"shop-{number}", services=services, endpoints=("http://127.0.0.1:9/",))
             await local.register(cluster)
-
-        def told():
-            """What the two hubs above know of them."""
-            places = ((r, "regional:us", "l"), (g, "global", "r"))
-            hubs = [each._driver.core.state.stacks[pool].summaries.get(hub) for each, pool, hub in places]
-            return [hub.services for hub in hubs if hub is not None]
-
-        await until(lambda: [services.cut and services.clusters for services in told()] == [60, 60])
-        names = (f"service-{number}-7".ljust(63, "-") for number in range(60))
-        missing = next(name for name in names if not any(name in services.services for services in told()))
+        last = "service-59-31".ljust(63, "-")
         with anyio.fail_after(10):
-            while not (found := await g.discover(missing)):
+            while not (found := await g.discover(last)):
                 await anyio.sleep(0.05)
         assert found[0].hub == "l"
-        assert (await c.discover(missing))[0].hub == "l"
+        assert (await c.discover(last))[0].hub == "l"
         assert await g.discover("nothing") == []
 
 

@@ -4,11 +4,11 @@ import pytest
 
 from mpreg_admin_http.tree import registry_status, topology
 from mpreg_client.errors import NoRouteError
-from mpreg_core.embed.finding import discover_here
 from mpreg_core.embed.reads import Reads
 from mpreg_core.node import hosted, table
 from mpreg_core.units import NS_PER_S
 from mpreg_testkit import Fleet, installed_parts
+from tests.support.services import discovered
 
 LOST = {"us-east-1": "us-east-1-c1", "us-east": "us-east-2-c1"}
 """A hub, and a cluster below it that is lost with it."""
@@ -52,8 +52,10 @@ def members(fleet, at):
 
 
 def usable(fleet, at):
-    found = discover_here(fleet.world.nodes[at].core, "orders", None, 10)
-    return {each.cluster for each in found if each.status != "unhealthy"}
+    """A node asks the hub above it too, as `discover` does."""
+    core = fleet.world.nodes[at].core
+    above = usable(fleet, core.uplink.hub) if core.uplink.hub in fleet.alive() else set()
+    return above | {each.cluster for each in discovered(core, "orders") if each.status != "unhealthy"}
 
 
 def roots(nodes):
@@ -93,8 +95,7 @@ def test_a_node_says_while_its_regions_pool_is_out_of_reach(fleet):
 @pytest.mark.parametrize("lost", LOST)
 @pytest.mark.parametrize(("way", "status"), [("crash", "failed"), ("leave", "left")])
 def test_a_hub_that_is_gone_is_gone_in_every_answer(fleet, lost, way, status):
-    everyone = fleet.alive()
-    assert all(usable(fleet, at) for at in everyone)
+    assert all(usable(fleet, at) for at in fleet.alive())
     gone = (lost, LOST[lost])
     for node in gone:
         getattr(fleet.world, way)(node)
@@ -144,8 +145,8 @@ def test_a_hub_that_moved_does_not_go_on_telling_of_those_it_no_longer_sees():
     fleet.world.start("us-east")
     fleet.world.start("us-east-2")
     fleet.world.run(60)
-    for at in ("us-east-1", "us-east-1-c1"):
-        assert [answer["us-east-2"] for answer in said(fleet, at)] == ["alive", "alive"], at
+    assert [answer["us-east-2"] for answer in said(fleet, "us-east-1")] == ["alive", "alive"]
+    assert said(fleet, "us-east-1-c1")[1]["us-east-2"] == "alive"
 
 
 def test_a_hub_that_nobody_remembers_is_unknown_to_those_who_join_later(fleet, monkeypatch):

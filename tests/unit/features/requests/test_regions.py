@@ -5,8 +5,8 @@ from collections import Counter
 import pytest
 
 from mpreg_client.errors import NoRouteError
-from mpreg_core.embed.finding import discover_here
 from mpreg_core.embed.reads import Reads
+from tests.support.services import discovered
 
 
 @pytest.fixture
@@ -50,17 +50,17 @@ def test_the_own_region_serves_also_after_the_loss_of_its_hub(fed):
 
 
 def test_discover_lists_first_who_serves_the_next_request(fed):
-    def discovered(at):
-        return {each.cluster: each for each in discover_here(fed.world.nodes[at].core, "pay", None, 10)}
+    def listed(at):
+        return {each.cluster: each for each in discovered(fed.world.nodes[at].core, "pay")}
 
     hubs = ("g", "r-a", "r-b")  # these know an instance of each region without asking
     for at in hubs:
-        assert served_by(fed, at, 1) == {next(iter(discovered(at))): 1}, at
+        assert served_by(fed, at, 1) == {next(iter(listed(at))): 1}, at
     policy = {"groups": [{"a": 1}]}
     fed.world.command("g", lambda core: core.replication.put("mpreg.failover/pay", policy, "federation", None, None))
     fed.world.run(3)
     for at in hubs:
-        found = discovered(at)
+        found = listed(at)
         assert list(found) == ["c-a-2", "c-b-2"], at
         assert "in no region of its failover policy" not in found["c-a-2"].why
         assert "in no region of its failover policy" in found["c-b-2"].why

@@ -2,7 +2,7 @@
 
 import pytest
 
-from mpreg_core.embed.finding import discover_here
+from tests.support.services import discovered
 
 
 @pytest.fixture
@@ -41,15 +41,15 @@ def test_hubs_of_the_own_zone_come_first_among_those_of_the_region(fed):
 
 
 def test_discover_says_which_are_in_this_zone(fed):
-    found = discover_here(fed.world.nodes["l-b"].core, "pay", None, 10)
+    found = discovered(fed.world.nodes["l-b"].core, "pay")
     assert [(each.cluster, "not in this zone" in each.why) for each in found] == [("c-b", False), ("c-a", True)]
-    found = discover_here(fed.world.nodes["r"].core, "pay", None, 10)
+    found = discovered(fed.world.nodes["r"].core, "pay")
     assert all("zone" not in each.why for each in found), "r is in none"
 
 
 def test_discover_says_how_long_ago_this_node_heard_whoever_vouches_for_a_cluster(fed):
     def ages(at):
-        return {each.cluster: each.age_seconds for each in discover_here(fed.world.nodes[at].core, "pay", None, 10)}
+        return {each.cluster: each.age_seconds for each in discovered(fed.world.nodes[at].core, "pay")}
 
     assert ages("c-b")["c-b"] == 0
     assert max(ages("l-b").values()) < 3
