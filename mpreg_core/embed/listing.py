@@ -32,7 +32,7 @@ def check_call(call: CatalogCall) -> None:
 def catalog_of(call: CatalogCall, found: Gathered, caller: Caller, regions: Collection[Region]) -> Catalog:
     """`regions` are those of the federation. Raises `NotFoundError`, or `UnavailableError` if that is not certain."""
     by_service: dict[str, list[Instance]] = {}
-    for instance in found.instances:
+    for instance in once_each(found.instances):
         by_service.setdefault(instance.service, []).append(instance)
     served = {(instance.service, instance.region) for instance in found.instances}
     for instance in found.lost:
@@ -52,6 +52,14 @@ def catalog_of(call: CatalogCall, found: Gathered, caller: Caller, regions: Coll
     services = (_service(name, caller.rank(each), call) for name, each in sorted(by_service.items()))
     is_kept = bool(call.name)  # whoever names a service learns how it is, also if no instance passes the filters
     return Catalog(tuple(it for it in services if it.instances or is_kept), found.next, unreachable)
+
+
+def once_each(instances: Sequence[Instance]) -> list[Instance]:
+    """While a hub drains, another one has its applications, too. The available one stands for both."""
+    best: dict[object, Instance] = {}
+    for number, it in enumerate(sorted(instances, key=lambda it: not it.is_available)):
+        best.setdefault((it.service, it.id, it.endpoints) if it.kind == "application" else number, it)
+    return list(best.values())
 
 
 def _check_known(what: str, name: str, known: Collection[str]) -> None:

@@ -56,7 +56,7 @@ from mpreg_core.embed.commands import Commands
 from mpreg_core.embed.finding import caller_of, discover_here
 from mpreg_core.embed.gathering import GatherCall, Gathered, Gathering
 from mpreg_core.embed.keys import Keys
-from mpreg_core.embed.listing import catalog_of, check_call
+from mpreg_core.embed.listing import catalog_of, check_call, once_each
 from mpreg_core.embed.operating import Operated
 from mpreg_core.embed.reads import read_decree
 from mpreg_core.embed.registering import Registrations
@@ -315,7 +315,7 @@ class RunningNode(Federation, Browsing, Operated):
     async def discover(self, service: str, *, near: Coordinates | None = None, limit: int = 10) -> Sequence[Candidate]:
         check_texts(service=service)
         found = await self.gathering.gather(GatherCall(service[:NAME_CHARACTERS_MAX])) if service else Gathered()
-        return discover_here(self._core, service, near, limit, found.instances)
+        return discover_here(self._core, service, near, limit, once_each(found.instances))
 
     async def catalog(
         self,

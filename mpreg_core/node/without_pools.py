@@ -18,6 +18,7 @@ from mpreg_client.identity import Identity
 from mpreg_client.limits import DRAIN_RETRY_MS
 from mpreg_client.names import PARTS, Endpoint
 from mpreg_client.wire.codec import FrameEncoder, FrameError
+from mpreg_client.wire.services import GATHERS
 from mpreg_core.contracts.events import Closed, CoreFailed, Event, FrameDropped, NodeStateChanged, Occurrence
 from mpreg_core.contracts.members import Address, Member, NetworkCoordinates, Speaks
 from mpreg_core.errors import place_of
@@ -172,8 +173,11 @@ class NodeWithoutPools:
         return self.life in ("draining", "stopped")
 
     def refuses(self, service: str) -> bool:
-        """True if this node drains. But it takes the parts of an open body, because that work runs already."""
-        return self.draining and not (self.life == "draining" and service.startswith(PARTS))
+        """True if this node drains. But it takes the parts of an open body, because that work runs already.
+
+        It also tells other nodes of its instances, or the catalog would have a gap during each update.
+        """
+        return self.draining and not (self.life == "draining" and (service.startswith(PARTS) or service in GATHERS))
 
     def refusal(self) -> UnavailableError:
         """The error for new work while the node drains."""

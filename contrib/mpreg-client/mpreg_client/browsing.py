@@ -15,6 +15,10 @@ from mpreg_client.wire.catalog import SERVICES_LISTED
 POLL_S = 0.5
 """How often a watch looks. Hubs cache the details, so many watches cost little more than one."""
 
+PAUSE_TIMES = 4
+"""The pause is longer if the catalog is large: so many times as long as it took to read, and at most `POLL_S_MAX`."""
+POLL_S_MAX = 5.0
+
 
 class Browsing(ABC):
     """The methods for the catalog."""
@@ -57,7 +61,7 @@ class Browsing(ABC):
     async def watch_services(
         self, name: str = "", *, tags: Sequence[str] = (), region: str = "", status: InstanceStatus | None = None
     ) -> AsyncIterator[AsyncIterator[Sequence[Service]]]:
-        """What `services` gives: first as it is, then after each change, within about two seconds.
+        """What `services` gives: first as it is, then after each change. With a `name`, that takes about a second.
 
         A change of traffic, load or round trip alone is none. While the name, a tag or the region is unknown, the list
         is empty. If the hub cannot be asked for a while, the watch waits.
@@ -73,6 +77,7 @@ class ServiceWatch:
         self._name = name
         self._filters = filters
         self._seen: list[object] | None = None
+        self._took_s = 0.0
 
     def __aiter__(self) -> Self:
         return self
@@ -80,9 +85,11 @@ class ServiceWatch:
     async def __anext__(self) -> Sequence[Service]:
         while True:
             if self._seen is not None:
-                await anyio.sleep(POLL_S)
+                await anyio.sleep(min(max(POLL_S, PAUSE_TIMES * self._took_s), POLL_S_MAX))
             try:
+                began_s = anyio.current_time()
                 services = await self._source.services(self._name, **self._filters)
+                self._took_s = 0.0 if self._name else anyio.current_time() - began_s
             except NotFoundError:
                 services = ()
             except MpregError as error:

@@ -42,7 +42,7 @@ from mpreg_core.node.timers import Round
 from mpreg_core.units import NEVER_NS, NS_PER_MS, NS_PER_S
 from mpreg_core.wire.hub_summary import COUNT_MAX
 
-TOPIC, DERIVED = "services", "derived services"
+TOPIC, DERIVED, REMAINING = "services", "derived services", "remaining services"
 
 ADVERTISE_NS = 2 * NS_PER_MS
 """Rows are computed so long after a change, because changes come in bursts."""
@@ -65,7 +65,7 @@ class Offer(NamedTuple):
 
 
 class Directory(Feature):
-    """`on_service` hears of each service whose offers have changed, or None if all may have.
+    """Each of the `observers` hears of each service whose offers have changed, or None if all may have.
 
     `ejected` has, by service, the local instances and the members whose circuit breaker is open at this node. They are
     advertised as ejected. `on_local` hears that an instance at this node has changed.
@@ -78,7 +78,7 @@ class Directory(Feature):
         self._table = tables.open(TOPIC, _subscribes, check_row, self._on_rows)
         self._stale: dict[str, None] = {}  # the keys whose rows are to be computed again
         self._ejected: dict[str, set[str]] = {}
-        self.on_service: Callable[[str | None], None] = lambda service: None
+        self.observers: list[Callable[[str | None], None]] = []
         self.on_local: Callable[[], None] = lambda: None
         self.own_clusters: Callable[[], int] = lambda: 0
         self.version = 0  # grows with each change
@@ -102,7 +102,10 @@ class Directory(Feature):
                 yield member, rows
 
     def rows_of(self, stack: PoolStack, member: Member) -> Mapping[str, bytes]:
-        """What a member advertised last, whatever has become of it."""
+        """What a member advertised last, whatever has become of it. Of a failed hub, only what is not replaced."""
+        if member.status == "failed" and member.id in stack.told[REMAINING]:
+            remaining: Mapping[str, bytes] = stack.told[REMAINING][member.id]
+            return remaining
         if member.tier == "cluster" or not has_tables(member):
             derived: Mapping[str, bytes] = stack.told[DERIVED].get(member.id, {})
             return derived
@@ -214,6 +217,8 @@ class Directory(Feature):
     def _on_member(self, stack: PoolStack, event: MemberChanged) -> None:
         """Both kinds of rows count, because a member may have restarted with another release."""
         if event.change not in ("suspect", "refuted"):
+            if event.member.status != "failed":
+                stack.told[REMAINING].pop(event.member.id, None)
             replica = self._table.replicas(stack).get(event.member.id)
             derived = stack.told[DERIVED].get(event.member.id, ())
             self._on_rows(stack, event.member.id, (*(replica.rows if replica is not None else ()), *derived))
@@ -222,11 +227,11 @@ class Directory(Feature):
         """This node drains, or has other pools or another place in them."""
         self._touch(list(self.keys()))
         self._touch(sorted(self._table.exported("regional") | self._table.exported(self._state.upper)))
-        self.on_service(None)
+        self._notify(None)
         self.on_local()
 
     def on_hub(self, stack: PoolStack) -> None:
-        self.on_service(None)
+        self._notify(None)
 
     def clean(self) -> None:
         """Members that are long gone were forgotten, and their rows with them."""
@@ -247,11 +252,29 @@ class Directory(Feature):
         for key in keys:
             self.version += 1
             if key.startswith(SERVICE):
-                self.on_service(key[1:])
+                self._notify(key[1:])
             if advertises:
                 self._stale[key] = None
         if self._stale and self.due_ns == NEVER_NS:
             self.due_ns = self._state.now_ns + ADVERTISE_NS
+
+    def _notify(self, service: str | None) -> None:
+        for observer in self.observers:
+            observer(service)
+
+    def _forget_replaced(self, keys: Iterable[str]) -> None:
+        """Miss the instances of a failed hub no longer, once their region has others, as after a takeover."""
+        for stack in self._state.lowest_first():
+            for member, rows in self.tables(stack):
+                if member.status != "failed" or member.tier == "cluster":
+                    continue
+                for key in [key for key in keys if key in rows and key.startswith(SERVICE)]:
+                    served = {group.region for group in self.groups(key[1:]) if group.instances}
+                    if all(group.region in served for group in decode_groups(rows[key])):
+                        if member.id not in stack.told[REMAINING]:
+                            stack.told[REMAINING][member.id] = dict(rows)
+                        del stack.told[REMAINING][member.id][key]
+                        self._notify(key[1:])
 
     def _forget_lost(self) -> None:
         now_ns = self._state.now_ns
@@ -267,6 +290,7 @@ class Directory(Feature):
         """Compute the rows that may have changed."""
         state, keys = self._state, self._stale
         self._stale, self.due_ns = {}, NEVER_NS
+        self._forget_replaced(keys)
         for key, row in self.upward(keys):
             self._table.put(state.upper, key, row)
         if state.lower == "regional":

@@ -56,7 +56,7 @@ class Planner:
     def __init__(self, state: NodeState, directory: Directory) -> None:
         self._state = state
         self._directory = directory
-        directory.on_service = self._on_service
+        directory.observers.append(self._on_service)
         self.breakers = Breakers(state, self._on_breaker)
         self._plans: dict[str, dict[Demand, tuple[int, Plan]]] = {}
         self._expiring = Round(state, lambda: FORGET_NS if self.breakers.services else NEVER_NS, self._expire)

@@ -56,7 +56,7 @@ class ServiceIndex:
         self._state = state
         self._directory = directory
         self._on_change = on_change
-        self._planner_hook, directory.on_service = directory.on_service, self._on_service
+        directory.observers.append(self._on_service)
         self._knows_all = False
         self._stale: dict[str, None] = {}
         self._services: dict[str, dict[str, Counts]] = {status: {} for status in STATUSES}
@@ -78,7 +78,6 @@ class ServiceIndex:
 
     def _on_service(self, service: str | None) -> None:
         """The directory names each service that it has. So `None` only matters for those that it no longer has."""
-        self._planner_hook(service)
         if service is None:
             self._touch(self._indexed())
         elif service in self._stale:

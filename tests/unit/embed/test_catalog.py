@@ -190,3 +190,20 @@ async def test_a_program_that_dies_is_missed_until_it_is_deregistered_and_one_th
         assert await hub.discover("ship") == []
         await hub.deregister("killed")
         assert await hub.services() == []
+
+
+async def test_an_application_of_a_draining_hub_is_listed_once(node):
+    async with (
+        (top := node("top", "regional", "us")) as above,
+        node("one", "local", "us", above=top) as one,
+        node("two", "local", "us", above=top) as two,
+    ):
+        await until(lambda: one.ready() and two.ready())
+        await one.register(shop("shop"))
+        await one.drain()
+        await until(lambda: sum(it.instances for it in above._core.directory.groups("pay")) == 2)
+        catalog = await above.catalog("pay")
+        (service,) = catalog.services
+        assert catalog.unreachable == ()
+        assert (service.status, [it.hub for it in service.instances]) == ("healthy", ["two"])
+        assert [it.hub for it in await above.discover("pay")] == ["two"]

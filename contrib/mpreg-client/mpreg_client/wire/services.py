@@ -34,9 +34,10 @@ WORK = "mpreg.queues.work"
 WAITS = frozenset((EVENTS, TAKE, WATCH, WORK))
 """They answer when there is news. So the time that they take says nothing about a node, and no metric has it."""
 
-UNCOUNTED = WAITS | {
-    CATALOG_GATHER, CATALOG_HUBS, CATALOG_PART, DROPPED, "mpreg.operations.overview", "mpreg.operations.ended"
-}  # fmt: skip
+GATHERS = frozenset((CATALOG_GATHER, CATALOG_HUBS, CATALOG_PART))
+"""Nodes ask each other these for the catalog."""
+
+UNCOUNTED = WAITS | GATHERS | {DROPPED, "mpreg.operations.overview", "mpreg.operations.ended"}
 """These are no traffic: waits, reports, and what nodes ask each other while somebody looks at the federation."""
 
 

@@ -90,6 +90,14 @@ def test_the_next_hub_takes_over_if_the_first_cannot(pay):
     assert regional.takeover.unclaimed(regional.state.own_pool(), HOME) == []
 
 
+@pytest.mark.parametrize("hub", [HOME, "r-us"])
+def test_nobody_misses_what_was_taken_over_and_then_deregistered(pay, hub):
+    pay.place(hub)
+    pay.world.command(lose(pay, hub), lambda core: core.clusters.deregister("app-0"))
+    pay.world.run(3)
+    assert [node.id for node in pay.world.nodes.values() if node.alive and node.core.directory.groups("pay")] == []
+
+
 def test_what_was_deregistered_while_its_hub_was_away_stays_so(pay):
     pay.place(HOME)
     pay.world.command(lose(pay), lambda core: core.clusters.deregister("app-0"))
