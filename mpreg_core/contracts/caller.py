@@ -13,6 +13,7 @@ class Call:
     - `service`, `id`: the service that is asked, and the request's own id.
     - `media_type`: `application/json`, or `application/octet-stream` for bytes.
     - `trace`: the W3C `traceparent` of whoever asks. It may be empty, or any text.
+    - `idempotent`: the application may get the request twice.
     """
 
     address: str
@@ -21,6 +22,7 @@ class Call:
     media_type: str
     content: bytes
     trace: str = ""
+    idempotent: bool = False
 
 
 class Caller(Protocol):
@@ -29,8 +31,9 @@ class Caller(Protocol):
     async def post(self, call: Call) -> tuple[str, bytes]:
         """Post a request; gives the answer's media type and its content.
 
-        Raises `UnavailableError` if the application certainly did not get the request: then another one is asked. After
-        any other error, the application may have acted.
+        Raises `UnavailableError` if the application certainly did not get the request: then another one is asked. So
+        it is after `OverloadedError`, which does not count against the application's health. After any other error, the
+        application may have acted.
         """
 
     async def check(self, address: str) -> str:

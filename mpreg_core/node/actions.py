@@ -46,6 +46,7 @@ class Invoke(Struct, frozen=True):
     endpoint: str = ""
     client: str = ""
     trace: str = ""
+    idempotent: bool = False
 
 
 class Abandon(Struct, frozen=True):

@@ -4,7 +4,7 @@ from collections.abc import Iterable, Sequence
 
 import anyio
 
-from mpreg_client.errors import HandlerError, InvalidInputError, MpregError, UnavailableError, in_words
+from mpreg_client.errors import HandlerError, InvalidInputError, MpregError, OverloadedError, UnavailableError, in_words
 from mpreg_client.running.calls import Ran
 from mpreg_client.running.handling import sendable
 from mpreg_client.wire.payload import BYTES_TYPE, from_content, to_content
@@ -41,11 +41,11 @@ class Callers:
     async def post(self, invoke: Invoke) -> Ran:
         """Post a request to its endpoint. Whatever happens there, the request ends in words."""
         media_type, content = to_content(invoke.payload)
-        call = Call(invoke.endpoint, invoke.service, invoke.call, media_type, content, invoke.trace)
+        call = Call(invoke.endpoint, invoke.service, invoke.call, media_type, content, invoke.trace, invoke.idempotent)
         try:
             answered, content = await self._caller(invoke.endpoint).post(call)
         except MpregError as error:
-            return error.code, b"", sendable(error.message), not isinstance(error, UnavailableError)
+            return error.code, b"", sendable(error.message), not isinstance(error, UnavailableError | OverloadedError)
         except Exception as error:
             return "handler_failed", b"", sendable(f"{invoke.endpoint}: {in_words(error)}"), True
         try:

@@ -73,8 +73,9 @@ class Sending:
         frame, local = pending.frame, place.local
         endpoint = local.endpoint if local is not None else ""
         invoke = Invoke(
-            frame.id, frame.service, frame.payload, frame.path, pending.deadline_ns, endpoint, frame.client, frame.trace
-        )
+            frame.id, frame.service, frame.payload, frame.path, pending.deadline_ns, endpoint, frame.client,
+            frame.trace, frame.idempotent,
+        )  # fmt: skip
         client = local.id if local is not None and local.kind == "client" else ""
         if client:
             self._programs.call(invoke, place.key)

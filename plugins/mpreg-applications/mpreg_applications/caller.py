@@ -2,6 +2,7 @@
 
 import shlex
 from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import dataclass
 from string import punctuation
 from subprocess import DEVNULL, STDOUT
 from urllib.parse import quote, urlsplit
@@ -12,23 +13,46 @@ import httpx2
 
 from mpreg_applications.grpc import health_request, health_status
 from mpreg_applications.network import Network
-from mpreg_core import REQUEST_BYTES_MAX, Call, HandlerError, PayloadTooLargeError, UnavailableError
+from mpreg_core import REQUEST_BYTES_MAX, Call, HandlerError, OverloadedError, PayloadTooLargeError, UnavailableError
+from mpreg_core.sockets import connections_max
 
-CONNECTIONS_MAX = 100
+CONNECTIONS_MAX = 1024
+"""Requests in flight to one endpoint, if the process may open enough files. More are refused."""
+
+IDLE_MAX, IDLE_S = 100, 1.5
+"""Idle connections to one endpoint, and how long they are used again. Common servers close theirs after 2 to 5 s."""
+
 OUTPUT_BYTES_MAX = 4096
 GRPC_ANSWER_BYTES_MAX = 64
 _PLAIN = punctuation.replace("%", "")
 
 
+@dataclass(slots=True)
+class Pool:
+    """The connections to one endpoint, and its requests in flight."""
+
+    client: httpx2.AsyncClient
+    active: int = 0
+
+
 class ApplicationCaller:
     """Implements `Caller`. Redirects are not followed, and the shell's proxies are not used.
 
-    `networks` are those in which applications may be; see `Network`.
+    `networks` are those in which applications may be; see `Network`. Each endpoint has a pool of its own, so a slow
+    application keeps neither another one waiting, nor a check.
     """
 
     def __init__(self, networks: Sequence[str]) -> None:
         self._network = Network(networks)
-        self._clients: dict[str, httpx2.AsyncClient] = {}
+        # A connection writes its HTTP version into the context, so each version has its own.
+        self._tls = {http2: httpx2.create_ssl_context(trust_env=False) for http2 in (False, True)}
+        self._active_max = connections_max(CONNECTIONS_MAX)
+        self._pools: dict[str, Pool] = {}
+        self._unused: dict[str, float] = {}  # since when a pool has had no request, the oldest first
+        self._again = self._client(idle=0)
+        self._http_checks = self._client()
+        # Each check connects anew, as a server that takes no connection more does not serve.
+        self._grpc_checks = self._client(idle=0, http2=True)
         self._checks: dict[str, Callable[[str], Awaitable[str]]] = {
             "http": self._http,
             "https": self._http,
@@ -38,46 +62,76 @@ class ApplicationCaller:
             "command": _command,
         }
 
-    def _client(
-        self, use: str, *, connections: int | None = None, idle: int | None = None, http2: bool = False
-    ) -> httpx2.AsyncClient:
-        """The client for one use, made when it is first needed. Slow requests must not keep checks waiting.
+    def _client(self, *, idle: int | None = None, http2: bool = False) -> httpx2.AsyncClient:
+        """A client that keeps so many `idle` connections, and makes no request wait for one.
 
         It has no time-out, as the core ends what takes too long.
         """
-        if use not in self._clients:
-            transport = httpx2.AsyncHTTPTransport(trust_env=False)
-            transport._pool = httpcore2.AsyncConnectionPool(  # httpx2 has no other way to say who connects
-                ssl_context=httpx2.create_ssl_context(trust_env=False),
-                max_connections=connections,
-                max_keepalive_connections=idle,
-                http1=not http2,
-                http2=http2,
-                network_backend=self._network,
-            )
-            self._clients[use] = httpx2.AsyncClient(timeout=None, trust_env=False, transport=transport)
-        return self._clients[use]
+        transport = httpx2.AsyncHTTPTransport(verify=self._tls[http2], trust_env=False)
+        transport._pool = httpcore2.AsyncConnectionPool(  # httpx2 has no other way to say who connects
+            ssl_context=self._tls[http2],
+            max_connections=None,
+            max_keepalive_connections=idle,
+            keepalive_expiry=IDLE_S,
+            http1=not http2,
+            http2=http2,
+            network_backend=self._network,
+        )
+        return httpx2.AsyncClient(timeout=None, trust_env=False, transport=transport)
 
     async def post(self, call: Call) -> tuple[str, bytes]:
         """See `Caller`."""
-        headers = {
-            "content-type": call.media_type,
-            "x-mpreg-service": quote(call.service, safe=_PLAIN),  # any text may come, and a header holds ASCII alone
-            "x-mpreg-request": quote(call.id, safe=_PLAIN),
-        }
-        if call.trace.isascii() and call.trace.isprintable() and call.trace:
-            headers["traceparent"] = call.trace
-        client = self._client("requests", connections=CONNECTIONS_MAX)
+        await self._close_unused()
+        pool = self._pools.get(call.address) or self._pools.setdefault(call.address, Pool(self._client(idle=IDLE_MAX)))
+        if pool.active >= self._active_max:
+            raise OverloadedError(f"{call.address} has not answered {pool.active} requests yet, and gets no more")
+        pool.active += 1
+        self._unused.pop(call.address, None)
         try:
-            async with client.stream("POST", call.address, content=call.content, headers=headers) as response:
+            response = await self._send(pool.client, call)
+            try:
                 body = await _bounded(response)
-        except httpx2.ConnectError as error:
-            raise UnavailableError(f"{call.address} cannot be reached: {error}") from error
+            finally:
+                await response.aclose()
+        finally:
+            pool.active -= 1
+            if not pool.active:
+                self._unused[call.address] = anyio.current_time()
         if body is None:
             raise PayloadTooLargeError(f"expected an answer of at most {REQUEST_BYTES_MAX} bytes")
         if not response.is_success:
             raise HandlerError(f"{call.address} answered {response.status_code}")
         return response.headers.get("content-type", ""), body
+
+    async def _send(self, client: httpx2.AsyncClient, call: Call) -> httpx2.Response:
+        """The head of the answer. If a kept connection breaks before it, an idempotent request gets a new one."""
+        has_connected = False
+
+        async def trace(event: str, _: object) -> None:
+            nonlocal has_connected
+            has_connected = has_connected or event == "connection.connect_tcp.started"
+
+        extensions = {"trace": trace} if call.idempotent else None
+        request = client.build_request(
+            "POST", call.address, content=call.content, headers=_headers(call), extensions=extensions
+        )
+        try:
+            return await client.send(request, stream=True)
+        except httpx2.ConnectError as error:
+            raise UnavailableError(f"{call.address} cannot be reached: {error}") from error
+        except (httpx2.ReadError, httpx2.WriteError, httpx2.RemoteProtocolError):
+            if has_connected or not call.idempotent:
+                raise
+        return await self._again.send(request, stream=True)
+
+    async def _close_unused(self) -> None:
+        """A pool closes its expired connections only when it is used, and its application may be gone."""
+        while self._unused:
+            address, since = next(iter(self._unused.items()))
+            if anyio.current_time() - since < IDLE_S:
+                return
+            del self._unused[address]
+            await self._pools.pop(address).client.aclose()
 
     async def check(self, address: str) -> str:
         """See `Caller`."""
@@ -87,7 +141,7 @@ class ApplicationCaller:
             return _reason(error)
 
     async def _http(self, url: str) -> str:
-        async with self._client("checks").stream("GET", url) as response:
+        async with self._http_checks.stream("GET", url) as response:
             return "" if response.is_success else f"expected a status of 2xx, got {response.status_code}"
 
     async def _grpc(self, address: str) -> str:
@@ -96,10 +150,8 @@ class ApplicationCaller:
         url = f"http{'s' if parts.scheme == 'grpcs' else ''}://{parts.netloc}/grpc.health.v1.Health/Check"
         headers = {"content-type": "application/grpc", "te": "trailers"}
         question = health_request(parts.path.strip("/"))
-        # Each check connects anew, as a server that takes no connection more does not serve.
-        client = self._client("grpc", http2=True, idle=0)
         answer = b""
-        async with client.stream("POST", url, content=question, headers=headers) as response:
+        async with self._grpc_checks.stream("POST", url, content=question, headers=headers) as response:
             async for part in response.aiter_raw():  # to its end: trio complains of a generator that is left before
                 answer = (answer + part)[:GRPC_ANSWER_BYTES_MAX]
         status = health_status(answer, response.headers)
@@ -113,8 +165,19 @@ class ApplicationCaller:
 
     async def close(self) -> None:
         """Close the connections."""
-        for client in self._clients.values():
+        for client in (self._again, self._http_checks, self._grpc_checks, *(it.client for it in self._pools.values())):
             await client.aclose()
+
+
+def _headers(call: Call) -> dict[str, str]:
+    headers = {
+        "content-type": call.media_type,
+        "x-mpreg-service": quote(call.service, safe=_PLAIN),  # any text may come, and a header holds ASCII alone
+        "x-mpreg-request": quote(call.id, safe=_PLAIN),
+    }
+    if call.trace.isascii() and call.trace.isprintable() and call.trace:
+        headers["traceparent"] = call.trace
+    return headers
 
 
 async def _bounded(response: httpx2.Response) -> bytes | None:

@@ -7,9 +7,9 @@ from mpreg_core import Caller, CallerSpec, hookimpl
 
 def create(networks: Sequence[str]) -> Caller:
     """Build the caller of one hub."""
-    from mpreg_applications.caller import ApplicationCaller  # imported by the hubs that use it
+    from mpreg_applications.lazy import LazyCaller  # imported by the hubs that use it
 
-    return ApplicationCaller(networks)
+    return LazyCaller(networks)
 
 
 @hookimpl

@@ -1,0 +1,42 @@
+"""Builds the caller in a worker thread: its imports and TLS contexts would block the event loop for 0.25 s."""
+
+from collections.abc import Sequence
+
+import anyio
+
+from mpreg_core import Call, Caller
+
+
+class LazyCaller:
+    """Implements `Caller` with an `ApplicationCaller`, which is built at the first request or check."""
+
+    def __init__(self, networks: Sequence[str]) -> None:
+        self._networks = networks
+        self._caller: Caller | None = None
+        self._building = anyio.Lock()
+
+    def _build(self) -> Caller:
+        from mpreg_applications.caller import ApplicationCaller  # imported by the hubs that use it
+
+        return ApplicationCaller(self._networks)
+
+    async def _built(self) -> Caller:
+        if self._caller is None:
+            async with self._building:  # with a limiter of its own: handlers may have taken all shared threads
+                self._caller = self._caller or await anyio.to_thread.run_sync(
+                    self._build, limiter=anyio.CapacityLimiter(1)
+                )
+        return self._caller
+
+    async def post(self, call: Call) -> tuple[str, bytes]:
+        """See `Caller`."""
+        return await (await self._built()).post(call)
+
+    async def check(self, address: str) -> str:
+        """See `Caller`."""
+        return await (await self._built()).check(address)
+
+    async def close(self) -> None:
+        """See `Caller`."""
+        if self._caller is not None:
+            await self._caller.close()

@@ -1,0 +1,111 @@
+"""Each application has its own connections, and neither a slow nor a closed one costs another request."""
+
+import threading
+from contextlib import asynccontextmanager, suppress
+from types import SimpleNamespace
+
+import anyio
+import pytest
+
+from mpreg_applications import caller
+from mpreg_applications.plugin import mpreg_callers
+from mpreg_core.node.actions import Invoke
+from mpreg_core.runtime.callers import Callers
+
+pytestmark = pytest.mark.anyio
+
+HOST = "127.0.41.200"
+
+
+@asynccontextmanager
+async def application(answers=1000):
+    """It answers so many requests on a connection, and closes it at the next. `/slow` waits for `go_on`."""
+    app = SimpleNamespace(requests=0, connections=0, open=0, go_on=anyio.Event(), callers=Callers(mpreg_callers()))
+
+    async def handle(stream):
+        app.connections += 1
+        app.open += 1
+        async with stream:
+            with suppress(anyio.EndOfStream, anyio.BrokenResourceError):
+                for left in range(answers, -1, -1):
+                    request = b""
+                    while not request.endswith(b"{}"):
+                        request += await stream.receive()
+                    app.requests += 1
+                    if request.startswith(b"POST /slow"):
+                        await app.go_on.wait()
+                    if left:
+                        await stream.send(b"HTTP/1.1 200 OK\r\ncontent-length: 1\r\n\r\n1")
+        app.open -= 1
+
+    async def post(path="", idempotent=False):
+        url = f"http://{HOST}:{listener.extra(anyio.abc.SocketAttribute.local_port)}/{path}"
+        code, _, app.message, delivered = await app.callers.post(
+            Invoke("id-1", "orders", b"{}", ("a",), 0, url, idempotent=idempotent)
+        )
+        return code, delivered
+
+    async with await anyio.create_tcp_listener(local_host=HOST) as listener, anyio.create_task_group() as tasks:
+        app.post, app.start = post, tasks.start_soon
+        tasks.start_soon(listener.serve, handle)
+        with anyio.fail_after(30):
+            yield app
+        tasks.cancel_scope.cancel()
+    await app.callers.close()
+
+
+async def until(condition):
+    while not condition():
+        await anyio.sleep(0.01)
+
+
+async def test_a_slow_application_keeps_no_other_waiting_and_too_many_requests_are_refused(monkeypatch):
+    monkeypatch.setattr(caller, "CONNECTIONS_MAX", 110)
+    async with application() as app:
+        for _ in range(110):
+            app.start(app.post, "slow")
+        await until(lambda: app.requests == 110)
+        assert await app.post("pay") == ("", True)
+        assert await app.post("slow") == ("overloaded", False)
+        assert app.message.endswith("/slow has not answered 110 requests yet, and gets no more")
+        app.go_on.set()
+        while await app.post("slow") != ("", True):
+            await anyio.sleep(0.01)
+
+
+@pytest.mark.parametrize(("idempotent", "code", "requests"), [(True, "", 3), (False, "handler_failed", 2)])
+async def test_only_an_idempotent_request_is_sent_again_if_a_kept_connection_closes(idempotent, code, requests):
+    async with application(answers=1) as app:
+        await app.post()
+        assert await app.post(idempotent=idempotent) == (code, True)
+        assert app.requests == requests
+
+
+async def test_a_request_that_breaks_a_new_connection_is_not_sent_again():
+    async with application(answers=0) as app:
+        assert await app.post(idempotent=True) == ("handler_failed", True)
+        assert app.requests == 1
+
+
+async def test_idle_connections_expire_also_those_of_an_application_that_gets_no_more_requests(monkeypatch):
+    monkeypatch.setattr(caller, "IDLE_S", 0.1)
+    async with application() as app:
+        await app.post("gone")
+        await app.post()
+        await anyio.sleep(0.2)
+        await app.post()
+        assert app.connections == 3
+        await until(lambda: app.open == 1)
+
+
+async def test_tls_contexts_are_made_once_and_off_the_event_loop(monkeypatch):
+    threads, create = [], caller.httpx2.create_ssl_context
+    monkeypatch.setattr(
+        caller.httpx2, "create_ssl_context", lambda **it: threads.append(threading.current_thread()) or create(**it)
+    )
+    async with application() as app:
+        for path in "abc":
+            app.start(app.post, path)
+        await until(lambda: app.requests == 3)
+    assert len(threads) == 2
+    assert threading.current_thread() not in threads
