@@ -70,8 +70,9 @@ def _check_known(what: str, name: str, known: Collection[str]) -> None:
 
 
 def _service(name: str, instances: Sequence[Instance], call: CatalogCall) -> Service:
+    """An ejected instance counts as an unhealthy one."""
     available = sum(instance.is_available for instance in instances)
-    statuses = {instance.status for instance in instances}
+    statuses = {"unhealthy" if it.status == "healthy" and not it.is_available else it.status for it in instances}
     status: InstanceStatus = "degraded"
     if available == len(instances):
         status = "healthy"
