@@ -33,8 +33,13 @@ ADVICE: dict[str, tuple[str, str]] = {
         "good, `mpreg clusters deregister ID` at the node that lost it ends this report.",
     ),
     "service_degraded": (
-        "The service answers, but has less capacity. This is usual while a node drains.",
+        "The service answers, but has less capacity.",
         "See which instances are not healthy, and why: `mpreg services NAME`.",
+    ),
+    "service_failing": (
+        "Most requests end in an error or a time-out. No instance is ejected, because none is known to do better.",
+        "Read the logs of the instances, which `mpreg services NAME` lists. Look for a cause that they share: a "
+        "database, a new release, or a caller that sends bad payloads.",
     ),
     "breaker_open": (
         "That node sends the requests to other instances, if there are any.",

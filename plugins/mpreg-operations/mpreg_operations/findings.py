@@ -61,6 +61,7 @@ OF_SERVICES = {
     "no_healthy_instance": (8, "without a healthy instance"),
     "served_from_far_away": (3, "served only from far away"),
     "service_degraded": (3, "degraded"),
+    "service_failing": (3, "failing most requests"),
     "breaker_open": (3, "with an open circuit breaker"),
 }
 """The kinds whose `where` is a service: how many have a finding of their own, and the words for the rest."""

@@ -1,7 +1,7 @@
-"""Findings about services: no healthy instance, served only from far away, degraded, and an open circuit breaker.
+"""Findings about services: no healthy instance, served only from far away, degraded, failing, an open breaker.
 
 The first three come from hubs that know all instances (`service_index.py`). A service has at most one of them. Each
-node reports its own circuit breakers, because no other node may have seen the failures.
+node reports its own circuit breakers and errors, because no other node may have seen the failures.
 """
 
 from collections import Counter
@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from mpreg_core import NS_PER_MS, NS_PER_S, PARTS
 from mpreg_core.inside import Backend, CounterKey, FeatureContext, Group
+from mpreg_operations.failing import FailingServices
 from mpreg_operations.findings import Finding, listed, shortened, summed_up
 from mpreg_operations.service_index import ServiceIndex, counts_of
 
@@ -49,6 +50,7 @@ class ServiceFindings:
         self._tables = context.tables
         self._breakers = context.requests.locating.planner.breakers
         self.index = ServiceIndex(context.state, context.directory, self._on_service)
+        self._failing = FailingServices(context)
         self._problems: dict[str, Problem] = {}
         self._told: dict[tuple[str, str], Finding] = {}
         self._worded_ns = 0
@@ -60,20 +62,27 @@ class ServiceFindings:
             self._problems.get(service),
             self._state.now_ns,
         )
-        if found is None:
+        if found is None or (found.kind == "service_degraded" and self._is_only_drained(service, groups)):
             self._problems.pop(service, None)
         elif held is not None and held.finding.kind == found.kind:
             self._problems[service] = held._replace(finding=replace(found, since_ms=held.finding.since_ms))
         else:
             self._problems[service] = Problem(found, now_ns + SETTLE_NS, held.at(now_ns) if held is not None else None)
 
+    def _is_only_drained(self, service: str, groups: Sequence[Group]) -> bool:
+        """A hub that drains still has the applications that it has lent to another. The finding `draining` says so."""
+        counts = counts_of(groups)
+        return bool(counts.healthy) and not (counts.unhealthy or counts.lost or self.index.has_degraded(service))
+
     def look(self) -> tuple[Finding, ...]:
         """The findings as of now. One that goes on keeps its time."""
+        ejected = self._ejected()
         self.index.check_scope()
+        self.index.check_breakers(ejected)
         now_ns, told = self._state.now_ns, self._told
         settled = (finding for problem in self._problems.values() if (finding := problem.at(now_ns)) is not None)
         found = {}
-        for each in summed_up((*settled, *self._open_breakers(), *self._outdated())):
+        for each in summed_up((*settled, *self._open_breakers(ejected), *self._failing.look(), *self._outdated())):
             held = told.get((each.kind, each.where), each)
             found[each.kind, each.where] = replace(each, since_ms=held.since_ms)
         if found.keys() != told.keys() or (found != told and now_ns - self._worded_ns >= REWORD_NS):
@@ -83,15 +92,14 @@ class ServiceFindings:
     def _ejected(self) -> list[Backend]:
         return [it for it in self._breakers.tripped() if it.is_ejected and not it.service.name.startswith(PARTS)]
 
-    def _open_breakers(self) -> Iterator[Finding]:
+    def _open_breakers(self, ejected: Sequence[Backend]) -> Iterator[Finding]:
         by_service: dict[str, list[Backend]] = {}
-        for backend in self._ejected():
+        for backend in ejected:
             by_service.setdefault(backend.service.name, []).append(backend)
         for service, backends in by_service.items():
             names, held = listed(sorted({it.name for it in backends})), self._told.get(("breaker_open", service))
-            what = (
-                f"service {service}: the circuit breaker of {names} is open at {self._state.id}: {backends[0].reason}"
-            )
+            state, reason = "open" if any(it.state == "open" for it in backends) else "half-open", backends[0].reason
+            what = f"service {service}: the circuit breaker of {names} is {state} at {self._state.id}: {reason}"
             yield Finding("breaker_open", service, shortened(what), held.since_ms if held else self._state.wall_ms)
 
     def _outdated(self) -> Iterator[Finding]:
@@ -142,5 +150,11 @@ def _reasons(groups: Sequence[Group]) -> str:
     """A row names one instance, and only if none of its group is healthy."""
     served = {group.region for group in groups if group.instances}
     counted = (it for it in groups if not it.healthy and it.reason and (it.instances or it.region not in served))
-    reasons = sorted({f"{group.sample}: {group.reason}" for group in counted})
+    reasons = sorted({f"{_named(group)}: {group.reason}" for group in counted})
     return f": {'; '.join(reasons)}" if reasons else ""
+
+
+def _named(group: Group) -> str:
+    """A lost instance is deregistered at the node that lost it. If that has failed, the reason names it."""
+    is_lost = not group.instances and group.hub and not group.reason.endswith(" has failed")
+    return f"{group.sample}, lost at {group.hub}" if is_lost else group.sample

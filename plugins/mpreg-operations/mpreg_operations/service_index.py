@@ -4,13 +4,15 @@ A hub of the global pool knows all instances of the federation, and a hub withou
 These count whole services. Every other node only counts the instances that it has itself.
 """
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from heapq import nsmallest
 from itertools import islice
 from typing import NamedTuple
 
+from msgspec.structs import replace
+
 from mpreg_core import BODY, NS_PER_MS, PARTS
-from mpreg_core.inside import NEVER_NS, CounterKey, Directory, Group, NodeState, is_present
+from mpreg_core.inside import NEVER_NS, Backend, CounterKey, Directory, Group, NodeState, is_present
 from mpreg_operations.findings import OTHER_SERVICES
 
 BATCH, BATCH_NS = 100, 20 * NS_PER_MS
@@ -48,7 +50,7 @@ def counts_of(groups: Sequence[Group]) -> Counts:
 
 
 class ServiceIndex:
-    """`on_change` gets a service and its groups. They are empty if it is gone, or if this node knows only a part."""
+    """`on_change` gets a service and its groups. They are empty if it is gone, or if this node cannot judge it."""
 
     def __init__(
         self, state: NodeState, directory: Directory, on_change: Callable[[str, Sequence[Group]], None]
@@ -58,6 +60,7 @@ class ServiceIndex:
         self._on_change = on_change
         directory.observers.append(self._on_service)
         self._knows_all = False
+        self._ejected: dict[str, dict[str, str]] = {}  # service -> key of a backend -> state of its breaker
         self._stale: dict[str, None] = {}
         self._services: dict[str, dict[str, Counts]] = {status: {} for status in STATUSES}
         self._total = Counts()
@@ -72,6 +75,18 @@ class ServiceIndex:
             self._knows_all = knows_all
             self._touch(self._indexed())
             self._touch(sorted(self._directory.services(None if knows_all else ())))
+
+    def check_breakers(self, ejected: Iterable[Backend]) -> None:
+        """Count anew where this node's breakers have changed.
+
+        The directory has a half-open instance as healthy, so that a probe comes. Here it is ejected until one passes.
+        """
+        before, self._ejected = self._ejected, {}
+        for backend in ejected:
+            self._ejected.setdefault(backend.service.name, {})[backend.key] = backend.state
+        for service in before | self._ejected:
+            if before.get(service) != self._ejected.get(service):
+                self._on_service(service)
 
     def _indexed(self) -> list[str]:
         return [service for services in self._services.values() for service in services]
@@ -96,7 +111,7 @@ class ServiceIndex:
             del self._stale[service]
             groups = () if self._is_internal(service) else self._groups(service)
             self._put(service, counts_of(groups))
-            self._on_change(service, groups if self._knows_all else ())
+            self._on_change(service, groups if self._knows_all else self._all_down(service, groups))
             if self._counts(BODY + service) is not None:
                 self._stale[BODY + service] = None
         self.due_ns = self._state.now_ns + BATCH_NS if self._stale else NEVER_NS
@@ -108,7 +123,39 @@ class ServiceIndex:
     def _groups(self, service: str) -> list[Group]:
         offers = self._directory.offers(service) if self._knows_all else ()
         offered = (group for offer in offers if not offer.is_uplink for group in offer.groups)
-        return [*self._directory.local_groups(service), *offered]
+        return [*self._local_groups(service), *offered]
+
+    def _local_groups(self, service: str) -> Sequence[Group]:
+        states = self._ejected.get(service, {})
+        if "half_open" not in states.values():
+            return self._directory.local_groups(service)
+        words = "its circuit breaker is half-open"
+        groups = self._directory.instances.groups(service, states)
+        is_probed = "open" not in states.values()
+        return [replace(it, reason=words) if is_probed and it.ejected and not it.degraded else it for it in groups]
+
+    def _all_down(self, service: str, local: Sequence[Group]) -> Sequence[Group]:
+        """The groups of a service if this local hub has ejected its own instances, and knows of no other that serves.
+
+        The hubs above cannot report that while a breaker is half-open.
+        """
+        if self._state.upper != "regional" or service not in self._ejected or not any(it.ejected for it in local):
+            return ()
+        groups = [*local, *(group for offer in self._directory.offers(service) for group in offer.groups)]
+        return groups if counts_of(groups).status == "unhealthy" else ()
+
+    def has_degraded(self, service: str) -> bool:
+        """True if this node sees an instance that is degraded for another reason than a drain.
+
+        A regional hub's row is a sum that has lost the reasons. That hub sees the parts, and reports them itself.
+        """
+        groups = [(it, True) for it in self._directory.local_groups(service)]
+        for offer in self._directory.offers(service):
+            if not offer.is_uplink:
+                groups += [(it, offer.member.tier != "regional") for it in offer.groups]
+        return any(
+            is_near if it.healthy else not it.reason.endswith(" is draining") for it, is_near in groups if it.degraded
+        )
 
     def _counts(self, service: str) -> Counts | None:
         return next((services[service] for services in self._services.values() if service in services), None)

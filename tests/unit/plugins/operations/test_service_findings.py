@@ -99,7 +99,7 @@ def test_a_single_hub_misses_a_lost_client_until_it_is_deregistered_and_hides_it
     for service in ("body.greet", "greet", "body-parts.x"):
         fed.world.command("hub", lambda core, it=service: core.registry.unserve(it, "key", "its connection broke"))
     (finding,) = until_all_know(fed, ("no_healthy_instance", "greet"), within_s=3)
-    assert finding.what == "service greet has no healthy instance: till: its connection broke"
+    assert finding.what == "service greet has no healthy instance: till, lost at hub: its connection broke"
     fed.world.command("hub", lambda core: core.directory.instances.forget_id("till"))
     until_all_know(fed)
 
@@ -124,6 +124,65 @@ def test_a_drain_is_never_critical(fed):
         fed.world._do(fed.world.nodes[name], fed.world.nodes[name].core.drain(fed.world.now_ns))
     never(fed, lambda it: it.is_critical)
     until_all_know(fed, *(("service_degraded", name) for name in ("orders", "of-l-us-1", "of-c-eu-1-1")))
+
+
+def test_a_drain_degrades_no_service_that_has_a_healthy_instance_and_hides_no_other_cause(fed):
+    register(fed, "l-us-1", "a", "orders", "mail")
+    register(fed, "l-us-2", "b", "mail", status="degraded")
+    register(fed, "l-us-2", "c", "orders", "mail")
+    fed.world.run(2)
+    fed.world._do(fed.world.nodes["l-us-1"], fed.world.nodes["l-us-1"].core.drain(fed.world.now_ns))
+    never(fed, lambda it: it.where == "orders")
+    until_all_know(fed, ("service_degraded", "mail"))
+
+
+def answer(fed, hub, service, key, *results):
+    def record(core):
+        breakers = core.requests.locating.planner.breakers
+        for result in results:
+            breakers.record(breakers.backend(service, key, key, is_local=True), (hub, ""), core.state.now_ns, result)
+
+    fed.world.command(hub, record)
+
+
+@pytest.mark.parametrize(("successes", "within_s"), [(33, 7), (0, 65)])
+def test_a_service_that_fails_most_requests_is_reported_until_it_answers_or_is_idle(fed, successes, within_s):
+    register(fed, "l-us-1", "a", "orders", "rare", "sometimes")
+    fed.world.run(2)
+    answer(fed, "l-us-1", "orders", "a", *["ok"] * 20, *["error"] * 80)
+    answer(fed, "l-us-1", "rare", "a", *["error"] * 19)
+    answer(fed, "l-us-1", "sometimes", "a", *["ok", "ok", "error"] * 30)
+    (finding,) = until_all_know(fed, ("service_failing", "orders"))
+    assert finding.what == "service orders fails 80 % of its requests at l-us-1"
+    answer(fed, "l-us-1", "orders", "a", *["ok"] * successes)
+    until_all_know(fed, within_s=within_s)
+
+
+def test_a_local_hub_reports_a_half_open_instance_as_critical_only_if_no_other_serves(fed):
+    register(fed, "l-us-1", "a", "orders", "mail", "near")
+    register(fed, "l-eu-1", "b", "mail")
+    register(fed, "l-us-2", "c", "near")
+    fed.world.run(2)
+    for service in ("orders", "mail", "near"):
+        answer(fed, "l-us-1", service, "a", *["refused"] * 3)
+    fed.world.run(12)
+    until_all_know(fed, ("no_healthy_instance", "orders"), kinds=["no_healthy_instance"])
+    answer(fed, "l-us-1", "orders", "a", "ok")
+    until_all_know(fed, kinds=["no_healthy_instance"])
+
+
+def test_an_only_instance_whose_breaker_is_half_open_is_not_healthy(federation):
+    fed = federation()
+    fed.add("hub", "global", "us", None)
+    register(fed, "hub", "a", "orders")
+    answer(fed, "hub", "orders", "a", *["refused"] * 3)
+    fed.world.run(12)
+    findings = until_all_know(fed, ("no_healthy_instance", "orders"), ("breaker_open", "orders"))
+    assert all("is half-open" in it.what for it in findings)
+    assert gauges(fed, "hub", "mpreg_services") == {("federation", "unhealthy"): 1}
+    answer(fed, "hub", "orders", "a", "ok")
+    until_all_know(fed)
+    assert gauges(fed, "hub", "mpreg_services") == {("federation", "healthy"): 1}
 
 
 def test_a_breaker_that_only_one_hub_has_opened_is_known_everywhere(fed):
