@@ -1,16 +1,27 @@
 """Registrations at a running node. Any node takes a heartbeat or a deregistration, and passes it to the right hub."""
 
+from collections.abc import Collection
+from contextlib import suppress
 from typing import TypeVar
 
 import anyio
 
 from mpreg_client.clusters import Cluster
-from mpreg_client.errors import NoRouteError, NotFoundError, RequestTimeoutError, UnavailableError
+from mpreg_client.errors import (
+    ConflictError,
+    MpregError,
+    NoRouteError,
+    NotFoundError,
+    RequestTimeoutError,
+    UnavailableError,
+)
 from mpreg_client.registering import check_cluster
 from mpreg_client.wire.services import CLUSTERS, ClustersCall
 from mpreg_core.embed.commands import Commands
 from mpreg_core.embed.gathering import GatherCall, Gathering
+from mpreg_core.features.core import NodeCore
 from mpreg_core.features.keeping import CLUSTERS_JOURNAL
+from mpreg_core.features.registry.rows import SERVICE, decode_groups
 from mpreg_core.features.tables import has_tables
 from mpreg_core.ids import ClusterId, NodeId
 from mpreg_core.runtime.driver import Driver
@@ -21,6 +32,9 @@ TAKEOVER_S = 4.0
 """How long a call waits for another hub to take over, if that of its cluster has just failed."""
 
 ANSWER_S, LOOK_S = 1.5, 0.1
+
+REPLICATED_S = 0.25
+"""An id that another hub has just given up is known to be free after this time."""
 
 
 class Registrations:
@@ -39,27 +53,90 @@ class Registrations:
             return await self._at_parent(ClustersCall("register", cluster), Cluster)
         self._driver.handlers.callers.need(filter(None, [*cluster.endpoints, cluster.check]))
         method = {"register": "register", "lend": "take_in", "return": "take_back"}[verb]
-        return await self._commands.write(CLUSTERS_JOURNAL, lambda core: getattr(core.clusters, method)(cluster))
+
+        def change(core: NodeCore) -> Cluster:
+            kept: Cluster = getattr(core.clusters, method)(cluster)
+            return kept
+
+        try:
+            return await self._commands.write(CLUSTERS_JOURNAL, change)
+        except ConflictError:
+            if not self._core.clusters.copies(cluster.id):
+                raise
+        await anyio.sleep(REPLICATED_S)
+        return await self._commands.write(CLUSTERS_JOURNAL, change)
 
     async def deregister(self, cluster: ClusterId, *, passed: bool = False) -> None:
-        """It also ends the report of an instance that was lost at this node."""
+        """It also ends the report of a lost instance, at whichever node."""
+        call = ClustersCall("deregister", id=cluster)
         with self._driver.step() as core:
             was_lost = core.directory.instances.forget_id(cluster)
         try:
-            if not await self._elsewhere(ClustersCall("deregister", id=cluster), passed=passed):
+            if not await self._elsewhere(call, passed=passed):
+                borrowers = self._borrowers(cluster)
                 await self._commands.write(CLUSTERS_JOURNAL, lambda core: core.clusters.deregister(cluster))
+                await self._tell(borrowers, call)
         except NotFoundError:
-            if not was_lost:
+            if not was_lost and not await self._forget_lost(call, passed=passed):
                 raise
 
     async def heartbeat(
         self, cluster: ClusterId, load: float | None, status: str | None, *, passed: bool = False
     ) -> Cluster:
-        answers = await self._elsewhere(ClustersCall("heartbeat", id=cluster, load=load, status=status), passed=passed)
+        call = ClustersCall("heartbeat", id=cluster, load=load, status=status)
+        answers = await self._elsewhere(call, passed=passed)
         if answers and answers[0] is not None:
             return answers[0]
         with self._driver.step() as core:
-            return core.clusters.heartbeat(cluster, load, status)
+            beating = core.clusters.heartbeat(cluster, load, status)
+        await self._tell(self._borrowers(cluster), call)
+        return beating
+
+    def _borrowers(self, cluster: ClusterId) -> list[NodeId]:
+        return self._core.lending.borrowers(cluster) if self._core.state.draining else []
+
+    async def _tell(self, nodes: list[NodeId], call: ClustersCall) -> bool:
+        """True if one of the nodes did it. The successor of a hub that fails begins a time to live anew."""
+        is_done = False
+        for node in nodes:
+            with suppress(MpregError):
+                await self._ask(node, call)
+                is_done = True
+        return is_done
+
+    async def _ask(self, node: NodeId, call: ClustersCall) -> Cluster | None:
+        kind: type[Cluster | None] = Cluster | None  # type: ignore[assignment]
+        how = {"timeout_s": ANSWER_S, "idempotent": call.verb == "heartbeat"}
+        return await self._commands.ask(node, CLUSTERS, call, kind, **how)
+
+    async def _forget_lost(self, call: ClustersCall, *, passed: bool) -> bool:
+        """End the report of an instance that another node lost. Only members of the global pool know of all such."""
+        state = self._core.state
+        if state.settings.tier == "cluster":  # its hub has looked
+            return False
+        nodes: list[NodeId] = []
+        with anyio.move_on_after(ANSWER_S):
+            for service in self._with_lost(call.id):
+                found = await self._gathering.gather(GatherCall(service))
+                nodes = sorted({it.node for it in found.lost if it.id == call.id} - {state.id})
+                if nodes:
+                    break
+        if not nodes and not passed and state.upper != "global" and state.parent is not None:
+            nodes = [state.parent]
+        return await self._tell(nodes, call)
+
+    def _with_lost(self, instance: str) -> list[str]:
+        """The services of which a living member advertises lost instances. Those that name this one come first."""
+        tables = (each for stack in self._core.state.lowest_first() for each in self._core.directory.tables(stack))
+        found = {
+            (group.sample != instance, key.removeprefix(SERVICE))
+            for member, rows in tables
+            for key, row in rows.items()
+            if member.status != "failed" and key.startswith(SERVICE)
+            for group in decode_groups(row)
+            if group.lost
+        }
+        return list(dict.fromkeys(service for _, service in sorted(found)))
 
     async def _elsewhere(self, call: ClustersCall, *, passed: bool) -> list[Cluster | None]:
         """The answer of the hub that has the cluster. Empty if that is this one, or none."""
@@ -68,34 +145,43 @@ class Registrations:
         if core.state.settings.tier == "cluster":
             return [await self._at_parent(call, kind)]
         until_s = anyio.current_time() + TAKEOVER_S
+        refused: set[NodeId] = set()
         while not passed and call.id not in core.clusters.held_keys():
-            hub, is_late = await self._holder(call.id), anyio.current_time() >= until_s
+            hub, is_late = await self._holder(call.id, refused), anyio.current_time() >= until_s
             if hub is not None:
                 try:
-                    how = {"timeout_s": ANSWER_S, "idempotent": call.verb == "heartbeat"}
-                    return [await self._commands.ask(hub, CLUSTERS, call, kind, **how)]
+                    return [await self._ask(hub, call)]
                 except (NoRouteError, RequestTimeoutError, UnavailableError):
                     if is_late:
                         raise
+                    if hub not in refused:
+                        refused.add(hub)
+                        continue
                 except NotFoundError:  # it may have moved on this very moment
-                    if await self._holder(call.id) in (None, hub):
+                    if await self._holder(call.id, refused) in (None, hub):
                         raise
             elif is_late or not core.takeover.is_orphan(call.id):
                 break
             await anyio.sleep(LOOK_S)
         return []
 
-    async def _holder(self, cluster: ClusterId) -> NodeId | None:
-        """A hub that does not drain comes first. A regional hub of an older release does not say who has a cluster."""
+    async def _holder(self, cluster: ClusterId, refused: Collection[NodeId]) -> NodeId | None:
+        """A hub that neither drains nor has `refused` the call comes first.
+
+        A regional hub names only one of the hubs below it that have a cluster, and one of an older release names none.
+        """
+        core = self._core
         holders = [
-            (member.draining, holder.node)
-            for _, member, holder in self._core.directory.holders(cluster)
+            (holder.node in refused, member.draining, holder.node)
+            for _, member, holder in core.directory.holders(cluster)
             if holder.kind == "application" and (has_tables(member) or member.tier == "local")
         ]
-        if not holders and self._core.state.upper != "global" and not self._core.takeover.is_orphan(cluster):
+        is_unknown = not holders and core.state.upper != "global" and not core.takeover.is_orphan(cluster)
+        if is_unknown or (holders and min(holders)[0]):
             found = await self._gathering.gather(GatherCall(cluster[:256]))
-            holders = [(False, it.node) for it in found.instances if (it.id, it.kind) == (cluster, "application")]
-        return min((holder for holder in holders if holder[1] != self._core.state.id), default=(False, None))[1]
+            nodes = (it.node for it in found.instances if (it.id, it.kind) == (cluster, "application"))
+            holders += ((node in refused, False, node) for node in nodes)
+        return next((node for _, _, node in sorted(holders) if node != core.state.id), None)
 
     async def _at_parent(self, call: ClustersCall, kind: type[T]) -> T:
         state = self._core.state

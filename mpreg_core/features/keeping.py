@@ -33,9 +33,20 @@ class Kept(Protocol[KeyT]):
 
 
 class Keeping:
-    """One journal. `without_it` says what the node lacks if an operator moves the journal away."""
+    """One journal. `without_it` says what the node lacks if an operator moves the journal away.
 
-    def __init__(self, state: NodeState, kept: Kept[KeyT], journal: str, without_it: str) -> None:
+    `all_keys` gives the keys of a checkpoint, if these are more than the held ones.
+    """
+
+    def __init__(
+        self,
+        state: NodeState,
+        kept: Kept[KeyT],
+        journal: str,
+        without_it: str,
+        all_keys: Callable[[], Collection[KeyT]] | None = None,
+    ) -> None:
+        self._all_keys = all_keys
         self._state = state
         self._journal = state.journal(journal)
         self._without_it = without_it
@@ -83,7 +94,7 @@ class Keeping:
         needed = self._checkpoint_bytes if kept.held_keys() else 0  # of the checkpoint before
         is_large = self._bytes + self._checkpoint_bytes - needed > max(CHECKPOINT_BYTES_MIN, 2 * needed)
         if is_large or self._journal.wants_all:
-            record = kept.excerpt(kept.held_keys())
+            record = kept.excerpt((self._all_keys or kept.held_keys)())
             self._bytes, self._checkpoint_bytes = 0, len(record)
             self._journal.append(record, checkpoint=True)
         else:

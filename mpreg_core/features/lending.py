@@ -14,10 +14,11 @@ import msgspec
 from msgspec.structs import replace
 
 from mpreg_client.clusters import Cluster
+from mpreg_client.errors import NotFoundError
 from mpreg_client.registering import is_reachable
 from mpreg_client.wire.services import CLUSTERS, ClustersCall
 from mpreg_core.contracts.events import NodeStateChanged
-from mpreg_core.features.registry.clusters import Clusters
+from mpreg_core.features.registry.clusters import Clusters, Removal
 from mpreg_core.features.registry.takeover import Takeover
 from mpreg_core.features.requests.pending import Outcome
 from mpreg_core.features.requests.requests import Requests
@@ -32,16 +33,24 @@ ANSWER_NS = 3 * NS_PER_S
 ASKED_MAX = 64
 """So many clusters are on their way at once."""
 
+RETURNED_MS = 3000
+"""A home hub that has run for so long has got its clusters back from the hubs that ran meanwhile."""
+
 
 class Lending(Feature):
-    """`_lent` are the clusters of this hub that others serve now, `_refused` says how many hubs did not take one."""
+    """`_lent` are the clusters that others serve now, each with its hub. `_refused`: how many hubs did not take one.
+
+    `_changed` were registered anew after they were sent, and are sent again.
+    """
 
     def __init__(self, state: NodeState, clusters: Clusters, takeover: Takeover, requests: Requests) -> None:
         self._state = state
         self._clusters = clusters
         self._takeover = takeover
         self._requests = requests
-        self._lent: set[ClusterId] = set()
+        clusters.observers.append(self._on_cluster)
+        self._lent: dict[ClusterId, NodeId] = {}
+        self._changed: set[ClusterId] = set()
         self._refused: dict[ClusterId, int] = {}
         self._asked: set[ClusterId] = set()
         self._due_ns = 0
@@ -54,8 +63,24 @@ class Lending(Feature):
 
     def _on_life(self, _: PoolStack | None, event: NodeStateChanged) -> None:
         self._lent.clear()
+        self._changed.clear()
         self._refused.clear()
         self._due_ns = self._state.now_ns
+
+    def _on_cluster(self, before: Cluster | None, after: Cluster | None, removal: Removal | None) -> None:
+        if after is None or (after.id not in self._lent and after.id not in self._asked):
+            return
+        if (
+            before is None
+            or replace(after, load=before.load, status=before.status, check_error=before.check_error) != before
+        ):
+            self._changed.add(after.id)
+
+    def borrowers(self, cluster: ClusterId) -> list[NodeId]:
+        """The other hubs that serve a cluster of this one. Raises `NotFoundError`."""
+        home = self._clusters.home_of(self._clusters.get(cluster))
+        hubs = [it.hub for it in self._clusters.copies(cluster) if it.is_present and it.home == home != it.hub]
+        return list(dict.fromkeys(filter(None, (self._lent.get(cluster), *hubs))))
 
     def on_deadline(self) -> None:
         """Lend what is still here if this hub drains. Else give back what belongs to others."""
@@ -63,17 +88,32 @@ class Lending(Feature):
         room = ASKED_MAX - len(self._asked)
         if self._state.life == "draining":
             for cluster in list(islice(self.left(), room)):
-                home = cluster.home or self._state.id
+                home = self._clusters.home_of(cluster)
+                self._changed.discard(cluster.id)
+                self._lent.pop(cluster.id, None)
                 self._ask("lend", self._others(cluster)[self._refused.get(cluster.id, 0)], replace(cluster, home=home))
             return
+        self._drop_restored()
         guests = [self._clusters.get(name) for name in sorted(self._clusters.guests - self._asked)]
         back = {home for home in {each.home for each in guests} if self._is_usable(home)}
         for cluster in [each for each in guests if each.home in back][:room]:
-            self._ask("return", cluster.home, replace(cluster, home=""))
+            verb = "heartbeat" if cluster.id in self._takeover.reported else "return"
+            self._ask(verb, cluster.home, replace(cluster, home=""))
+
+    def _drop_restored(self) -> None:
+        """A guest from the journal is out of date if its home hub was back long before this one."""
+        for name in sorted(self._clusters.restored):
+            home = self._state.member(self._clusters.get(name).home)
+            if home is None:
+                continue
+            self._clusters.restored.discard(name)
+            if self._is_usable(home.id) and home.started_ms + RETURNED_MS < self._state.settings.started_ms:
+                self._clusters.release(name)
 
     def left(self) -> Iterator[Cluster]:
         """The clusters that another hub may still take in."""
-        here = (each for each in self._clusters.known() if each.id not in self._lent and each.id not in self._asked)
+        away = (self._lent.keys() - self._changed) | self._asked
+        here = (each for each in self._clusters.known() if each.id not in away)
         return (each for each in here if self._refused.get(each.id, 0) < len(self._others(each)))
 
     def is_over(self) -> bool:
@@ -99,19 +139,27 @@ class Lending(Feature):
 
     def _ask(self, verb: str, hub: NodeId, cluster: Cluster) -> None:
         self._asked.add(cluster.id)
-        call = msgspec.json.encode(ClustersCall(verb, cluster))
-        answered = partial(self._answered, verb, cluster.id)
-        self._requests.ask(answered, CLUSTERS, call, ANSWER_NS, idempotent=True, node=hub)
+        call = ClustersCall(verb, cluster)
+        if verb in ("heartbeat", "deregister"):
+            call = ClustersCall(verb, id=cluster.id, load=cluster.load, status=cluster.status)
+        answered = partial(self._answered, verb, hub, cluster, self._clusters.versions.get(cluster.id, 0))
+        self._requests.ask(answered, CLUSTERS, msgspec.json.encode(call), ANSWER_NS, idempotent=True, node=hub)
 
-    def _answered(self, verb: str, cluster: ClusterId, outcome: Outcome) -> None:
-        self._asked.discard(cluster)
+    def _answered(self, verb: str, hub: NodeId, cluster: Cluster, version: int, outcome: Outcome) -> None:
+        name, code = cluster.id, outcome.reply.code
+        self._asked.discard(name)
         if not self._asked:
             self._due_ns = self._state.now_ns  # for the next ones
-        if verb == "lend" and outcome.reply.code:
-            self._refused[cluster] = self._refused.get(cluster, 0) + 1
+        if verb == "deregister":
+            return
+        if verb == "lend" and code:
+            self._refused[name] = self._refused.get(name, 0) + 1
         elif verb == "lend":
-            self._lent.add(cluster)
-        elif outcome.reply.code:  # the home hub drains still, or again
+            self._lent[name] = hub
+            is_gone = name not in self._clusters.held_keys() and self._clusters.is_buried(name, cluster.home, version)
+            if is_gone and not any(it.version > version for it in self._clusters.copies(name)):
+                self._ask("deregister", hub, cluster)  # it was deregistered on its way
+        elif code and (verb, code) != ("heartbeat", NotFoundError.code):  # the home hub drains still, or again
             self._due_ns = self._state.now_ns + LOOK_NS
-        elif cluster in self._clusters.guests:
-            self._clusters.release(cluster)
+        elif name in self._clusters.guests:
+            self._clusters.release(name)

@@ -49,11 +49,17 @@ class Services:
         return self.codes.get(name, "handler_failed" if invoke.payload == b"0" else ""), b"1"
 
     def _take_back(self, invoke):
-        """What a running node does if another hub returns a cluster."""
+        """What a running node does if another hub lends or returns a cluster."""
         call = msgspec.json.decode(invoke.payload, type=ClustersCall)
-        self.world.later(
-            0, lambda: self.world.command(invoke.path[-1], lambda core: core.clusters.take_back(call.cluster))
-        )
+        if call.verb == "heartbeat" and call.id not in self.core(invoke.path[-1]).clusters.held_keys():
+            return "not_found", b""
+        act = {
+            "return": lambda core: core.clusters.take_back(call.cluster),
+            "lend": lambda core: core.clusters.take_in(call.cluster),
+            "heartbeat": lambda core: core.clusters.heartbeat(call.id, call.load, call.status),
+            "deregister": lambda core: call.id in core.clusters.held_keys() and core.clusters.deregister(call.id),
+        }[call.verb]
+        self.world.later(0, lambda: self.world.command(invoke.path[-1], act))
         return "", b"null"
 
     def core(self, node):

@@ -6,7 +6,7 @@ asked at once.
 """
 
 from collections.abc import Callable, Iterable, Sequence
-from typing import Literal, TypeAlias
+from typing import Literal, NamedTuple, TypeAlias
 
 from msgspec import MsgspecError, Struct, msgpack
 from msgspec.structs import replace
@@ -18,7 +18,7 @@ from mpreg_core.contracts.events import ClusterChanged, ClusterMisplaced
 from mpreg_core.contracts.members import great_circle_km
 from mpreg_core.features.agenda import Agenda
 from mpreg_core.features.keeping import CLUSTERS_JOURNAL, Keeping
-from mpreg_core.ids import ClusterId
+from mpreg_core.ids import ClusterId, NodeId
 from mpreg_core.limits import GUEST_CLUSTERS_MAX
 from mpreg_core.node.actions import CheckHealth
 from mpreg_core.node.feature import Feature
@@ -36,6 +36,9 @@ TIMEOUT_S_MAX = 10.0
 ERROR_CHARACTERS_MAX = 200
 BY_FAILURES: tuple[ClusterStatus, ...] = ("healthy", "degraded", "unhealthy")
 
+VERSION_MAX = 1 << 62
+"""A registration's version is its time in ms by the wall clock, but above that of each earlier one that is known."""
+
 NO_COMMANDS = "this hub runs no commands for others; set hubs.check_commands in its configuration to allow it"
 
 Removal: TypeAlias = Literal["deregistered", "expired", "released"]
@@ -46,10 +49,34 @@ Observer: TypeAlias = Callable[[Cluster | None, Cluster | None, Removal | None],
 
 
 class Record(Struct, frozen=True, array_like=True):
-    """A record of the journal: clusters as they are now, and those that are registered no longer."""
+    """A record of the journal: clusters as they are now, and those that are registered no longer.
+
+    `versions` and `tombstones` are those of the same ids.
+    """
 
     clusters: tuple[Cluster, ...]
     gone: tuple[ClusterId, ...] = ()
+    versions: dict[ClusterId, int] = {}
+    tombstones: dict[ClusterId, dict[NodeId, int]] = {}
+
+
+class Copy(NamedTuple):
+    """A registration that another hub replicates. `home` is the hub with which it registered.
+
+    `is_near`: the hub is of this one's region. `is_reachable`: the cluster's addresses mean the same here as there.
+    """
+
+    cluster: Cluster
+    version: int
+    hub: NodeId
+    home: NodeId
+    is_present: bool
+    is_near: bool
+    is_reachable: bool
+
+    def is_same(self, cluster: Cluster) -> bool:
+        """True if a cluster with this id that registers here is the same application."""
+        return self.is_reachable and place(self.cluster) == place(cluster)
 
 
 _records = msgpack.Decoder(Record)
@@ -58,10 +85,13 @@ _records = msgpack.Decoder(Record)
 class Clusters(Feature):
     """At most as many as the hub's capacity. Those with a time to live expire unless they are heard of.
 
-    Ids are unique: a second place that claims a registered id is refused until the first is deregistered or expired.
+    Ids are unique in a region: a second place that claims one is refused until the first is deregistered or expired.
     `unsaved` are the clusters whose registration or status changed since the journal's last record. A new load alone is
     not worth a record. `guests` belong to other hubs (`takeover.py`, `features/lending.py`), and do not count against
     the capacity. `observers` hear of each change at once.
+
+    `tombstones` has, by id and home hub, the version below which a registration is no longer valid. `on_buried` hears
+    of each new one. `copies` gives what other hubs have under an id. `restored` are the guests from an earlier life.
     """
 
     def __init__(self, state: NodeState) -> None:
@@ -70,11 +100,16 @@ class Clusters(Feature):
         self.held_keys = self._clusters.keys
         self.guests: set[ClusterId] = set()
         self.observers: list[Observer] = []
-        self._registered_ms: dict[ClusterId, int] = {}  # of those that registered in this process run
+        self.restored: set[ClusterId] = set()
+        self.versions: dict[ClusterId, int] = {}
+        self.tombstones: dict[ClusterId, dict[NodeId, int]] = {}
+        self.on_buried: Callable[[ClusterId, NodeId], None] = lambda cluster, home: None
+        self.copies: Callable[[ClusterId], list[Copy]] = lambda cluster: []
         self._expiry: Agenda[ClusterId] = Agenda(self.on_deadline)
         self.unsaved: dict[ClusterId, None] = {}
         self.checks = HealthChecks(state, self)
-        self.keeping = Keeping(state, self, CLUSTERS_JOURNAL, "the clusters of this hub must then register again")
+        without_it = "the clusters of this hub must then register again"
+        self.keeping = Keeping(state, self, CLUSTERS_JOURNAL, without_it, lambda: {*self._clusters, *self.tombstones})
         self.at_end = self.keeping.write
         self.timed = (self.checks.due, self._expiry)
 
@@ -83,6 +118,7 @@ class Clusters(Feature):
         if self._state.settings.tier == "cluster":
             return
         self.keeping.restore(self.restore)
+        self.restored.update(self.guests)
         for cluster in self.known():
             if self._may_check(cluster):
                 self.checks.watch(cluster)
@@ -106,10 +142,29 @@ class Clusters(Feature):
     def register(self, cluster: Cluster) -> Cluster:
         """Take a cluster in, or a new description of one from the same place; gives it as the hub knows it.
 
-        The place is the member that serves it or, without one, its endpoints. Its `ttl` is how long it lives without a
-        heartbeat, None for until it is deregistered. Raises `InvalidInputError`, also at a node that is no hub,
-        `ConflictError`, `UnavailableError`.
+        The place is the member that serves it or, without one, its endpoints. If another hub of the region has the
+        cluster, it moves here. Its `ttl` is how long it lives without a heartbeat, None for until it is deregistered.
+        Raises `InvalidInputError`, also at a node that is no hub, `ConflictError`, `UnavailableError`.
         """
+        check_cluster(cluster)
+        name, home = cluster.id, self.home_of(cluster)
+        known = self.copies(name)
+        rivals = [it for it in known if it.is_near and not self.is_buried(name, it.home, it.version)]
+        if name not in self._clusters and not any(it.is_present and it.is_same(cluster) for it in rivals):
+            for rival in (it for it in rivals if it.is_present):
+                raise _taken(rival.cluster, cluster, rival.hub)
+        earlier = (self.versions.get(name, 0), *self.tombstones.get(name, {}).values(), *(it.version for it in known))
+        version = self._version_after(*earlier)
+        kept = self._admit(cluster, version)
+        for rival in rivals:
+            if rival.home != home and (rival.is_same(cluster) or not rival.is_present):
+                self.bury(name, rival.home, version)
+        return kept
+
+    def _version_after(self, *versions: int) -> int:
+        return min(VERSION_MAX, max(self._state.wall_ms, max(versions) + 1))
+
+    def _admit(self, cluster: Cluster, version: int) -> Cluster:
         state, settings = self._state, self._state.settings
         if settings.tier == "cluster":
             raise InvalidInputError("clusters register with a hub, this node is of tier cluster", where=state.id)
@@ -124,41 +179,78 @@ class Clusters(Feature):
                 )
             self._check_room(is_guest=bool(cluster.home))
         elif place(held) != place(cluster):
-            message = (
-                f"cluster id {cluster.id!r} is taken by {place(held)}, got it from {place(cluster)}; "
-                "choose another id, or deregister the other first"
-            )
-            raise ConflictError(message, where=f"hub {state.id}")
-        self._registered_ms[cluster.id] = state.wall_ms
+            raise _taken(held, cluster, state.id)
+        self.versions[cluster.id] = version
+        self.unsaved[cluster.id] = None
+        self.restored.discard(cluster.id)
         kept = self._put(cluster)
+        if kept == held:  # only its version is new
+            for observer in self.observers:
+                observer(held, kept, None)
+        elif held is not None and held.home not in ("", self.home_of(kept)):
+            self.bury(kept.id, held.home, version)
         state.emit(None, ClusterChanged(kept.id, "registered" if held is None else "updated"))
         if not kept.home:
             self._look_for_nearer(kept)
         self.checks.watch(kept)
         return kept
 
-    def take_in(self, cluster: Cluster) -> Cluster:
+    def take_in(self, cluster: Cluster, version: int | None = None) -> Cluster:
         """Serve a cluster of another hub for a while. One that registered here itself stays what it is.
 
         Raises what `register` raises.
         """
-        held = self._clusters.get(cluster.id)
-        return held if held is not None and not held.home else self.register(cluster)
+        held, home = self._clusters.get(cluster.id), self.home_of(cluster)
+        if held is not None and not held.home:
+            return held
+        if version is None:
+            version = self._replicated_version(cluster.id, home, self._state.wall_ms)
+        if self.is_buried(cluster.id, home, version):
+            raise ConflictError(f"cluster {cluster.id!r} was deregistered, or has moved", where=f"hub {self._state.id}")
+        return self._admit(replace(cluster, home="" if home == self._state.id else home), version)
 
     def take_back(self, cluster: Cluster) -> Cluster:
-        """A cluster comes back from a hub that served it meanwhile. If this one still knows it, that is as a heartbeat.
+        """A cluster comes back from a hub that served it meanwhile. If this one knows no less, that is as a heartbeat.
 
-        Raises what `register` raises.
+        One that was deregistered or has moved meanwhile is dropped. Raises what `register` raises.
         """
-        held = self._clusters.get(cluster.id)
-        if held is None or held.home:
-            return self.register(cluster)
-        return self.heartbeat(held.id, cluster.load, cluster.status)
+        held, me = self._clusters.get(cluster.id), self._state.id
+        version = self._replicated_version(cluster.id, me, 0)
+        if held is not None and not held.home and version <= self.versions[held.id]:
+            return self.heartbeat(held.id, cluster.load, cluster.status)
+        if self.is_buried(cluster.id, me, version):
+            return cluster
+        return self._admit(cluster, version or self._state.wall_ms)
 
-    def is_older(self, cluster: ClusterId, than_ms: int) -> bool:
-        """True if a cluster of this hub's own registered before then, by the wall clock."""
-        is_own = cluster in self._clusters and cluster not in self.guests
-        return is_own and self._registered_ms.get(cluster, 0) < than_ms
+    def _replicated_version(self, cluster: ClusterId, home: NodeId, default: int) -> int:
+        return max((it.version for it in self.copies(cluster) if it.home == home and it.is_present), default=default)
+
+    def home_of(self, cluster: Cluster) -> NodeId:
+        """The hub with which a cluster of this one registered."""
+        return cluster.home or self._state.id
+
+    def is_buried(self, cluster: ClusterId, home: NodeId, version: int) -> bool:
+        """True if a tombstone says that this registration is no longer valid."""
+        return version < self.tombstones.get(cluster, {}).get(home, 0)
+
+    def bury(self, cluster: ClusterId, home: NodeId, version: int) -> None:
+        """What registered with `home` under this id is no longer valid below `version`, here or at any other hub."""
+        version = min(version, VERSION_MAX)
+        if version <= self.tombstones.get(cluster, {}).get(home, 0):
+            return
+        self.tombstones.setdefault(cluster, {})[home] = version
+        self.unsaved[cluster] = None
+        held = self._clusters.get(cluster)
+        if held is not None and self.is_buried(cluster, self.home_of(held), self.versions[cluster]):
+            self.release(cluster)
+        self.on_buried(cluster, home)
+
+    def drop_tombstone(self, cluster: ClusterId, home: NodeId) -> None:
+        """It is needed no longer."""
+        del self.tombstones[cluster][home]
+        if not self.tombstones[cluster]:
+            del self.tombstones[cluster]
+        self.unsaved[cluster] = None
 
     def _check_room(self, *, is_guest: bool) -> None:
         """Raise `UnavailableError`, which names other hubs, if this one takes no new cluster."""
@@ -200,9 +292,13 @@ class Clusters(Feature):
             self._state.emit(None, ClusterMisplaced(cluster.id, round(km, 1), hub, round(nearest_km, 1)))
 
     def deregister(self, cluster: ClusterId) -> None:
-        """Forget a cluster. Raises `NotFoundError`."""
-        self.get(cluster)
+        """Forget a cluster, and have other hubs forget their copies of it. Raises `NotFoundError`."""
+        held = self.get(cluster)
+        home, version = self.home_of(held), self.versions[cluster]
+        versions = [it.version for it in self.copies(cluster) if it.home == home]
         self._drop(cluster, "deregistered")
+        if held.home or versions or self._state.draining:
+            self.bury(cluster, home, self._version_after(version, *versions))
 
     def release(self, cluster: ClusterId) -> None:
         """Give up this hub's copy of a cluster, which is no deregistration. Raises `NotFoundError`."""
@@ -231,9 +327,14 @@ class Clusters(Feature):
             self._state.emit(None, ClusterChanged(cluster.id, "updated"))
 
     def on_deadline(self) -> None:
-        """Drop the clusters whose time is over."""
-        for cluster in self._expiry.due(self._state.now_ns):
-            self._drop(cluster, "expired")
+        """Drop the clusters whose time is over. A hub that was stalled heard no heartbeats, so the time begins anew."""
+        state = self._state
+        for cluster in self._expiry.due(state.now_ns):
+            until_ns = state.woke_ns + ns(self._clusters[cluster].ttl or 0)
+            if until_ns > state.now_ns:
+                self._expiry.plan(cluster, until_ns)
+            else:
+                self._drop(cluster, "expired")
 
     # over a restart
 
@@ -241,7 +342,10 @@ class Clusters(Feature):
         """What `restore` takes, of some clusters."""
         names = sorted(clusters)
         known = tuple(self._clusters[name] for name in names if name in self._clusters)
-        return msgpack.encode(Record(known, tuple(name for name in names if name not in self._clusters)))
+        gone = tuple(name for name in names if name not in self._clusters)
+        versions = {cluster.id: self.versions[cluster.id] for cluster in known}
+        tombstones = {name: self.tombstones[name] for name in names if name in self.tombstones}
+        return msgpack.encode(Record(known, gone, versions, tombstones))
 
     def restore(self, record: bytes) -> None:
         """Take in a record of an earlier life, whatever the limit is now. Raises `ProtocolError`.
@@ -253,11 +357,16 @@ class Clusters(Feature):
         except MsgspecError as error:
             raise ProtocolError(f"expected a record of registered clusters, got bytes that are none: {error}") from None
         for cluster in found.clusters:
+            self.versions[cluster.id] = found.versions.get(cluster.id, 0)
+            self.tombstones.pop(cluster.id, None)
             self._put(cluster)
         for name in found.gone:
+            self.versions.pop(name, None)
+            self.tombstones.pop(name, None)
             self._tell(self._clusters.pop(name, None), None, "released")
             self.guests.discard(name)
             self._expiry.drop(name)
+        self.tombstones.update(found.tombstones)
 
     def _put(self, cluster: Cluster) -> Cluster:
         """Hold it. Its time to live begins now."""
@@ -281,7 +390,8 @@ class Clusters(Feature):
     def _drop(self, cluster: ClusterId, why: Removal) -> None:
         self.unsaved[cluster] = None
         held = self._clusters.pop(cluster)
-        self._registered_ms.pop(cluster, None)
+        del self.versions[cluster]
+        self.restored.discard(cluster)
         self.guests.discard(cluster)
         self._expiry.drop(cluster)
         self.checks.forget(cluster)
@@ -337,6 +447,15 @@ class HealthChecks:
 
     def _plan(self, cluster: ClusterId, in_ns: int) -> None:
         self.due.plan(cluster, self._state.now_ns + in_ns)
+
+
+def _taken(held: Cluster, cluster: Cluster, hub: NodeId) -> ConflictError:
+    machine = " on another machine" if place(held) == place(cluster) else ""
+    message = (
+        f"cluster id {cluster.id!r} is taken by {place(held)}{machine}, got it from {place(cluster)}; "
+        "choose another id, or deregister the other first"
+    )
+    return ConflictError(message, where=f"hub {hub}")
 
 
 def place(cluster: Cluster) -> str:

@@ -8,24 +8,27 @@ The successor holds the cluster as a guest, and `features/lending.py` returns it
 keep a partition, in which both sides take the other for failed, from doing harm:
 
 - A guest never displaces a registration of a living hub. If a guest expires, only the guest is gone.
-- If a guest is deregistered, or registered anew elsewhere, a tombstone makes its home hub drop the old registration.
+- If a guest is deregistered, or a cluster registers anew elsewhere, a tombstone makes all hubs drop the old copy.
+
+Each hub that sees a tombstone keeps it, also in its journal, and replicates it while the home hub is away. If one
+application has registered with two hubs of a region that did not know of each other, the higher version stays.
 """
 
 from collections.abc import Mapping
 from contextlib import suppress
 from hashlib import blake2b
+from typing import Annotated, TypeAlias
 
-from msgspec import Struct, msgpack, structs
+from msgspec import Meta, Struct, msgpack, structs
 
 from mpreg_client.clusters import Cluster
 from mpreg_client.errors import InvalidInputError, MpregError
 from mpreg_client.names import Name
 from mpreg_client.registering import check_cluster, is_reachable
-from mpreg_client.wire.numbers import Natural
 from mpreg_core.contracts.events import ClusterTakenOver, MemberChanged, PoolLeft, SuccessionChanged
 from mpreg_core.contracts.members import Member
 from mpreg_core.features.agenda import Agenda
-from mpreg_core.features.registry.clusters import Clusters, Removal
+from mpreg_core.features.registry.clusters import VERSION_MAX, Clusters, Copy, Removal
 from mpreg_core.features.registry.directory import Directory
 from mpreg_core.features.tables import Tables, has_tables
 from mpreg_core.ids import ClusterId, NodeId, PoolTier
@@ -38,7 +41,7 @@ from mpreg_core.units import NS_PER_MS, NS_PER_S
 TOPIC = "registrations"
 
 TOMBSTONE = "-"
-"""The key of a tombstone is this and the cluster's id. No id begins so."""
+"""The key of a tombstone is this, the cluster's id, a slash and the home hub. No id begins so."""
 
 TURN_NS = NS_PER_S
 """How long each successor has until the next one tries. A hub that has restarted has as long to show what it kept."""
@@ -50,11 +53,20 @@ TOMBSTONE_NS = 10 * NS_PER_S
 """How often a hub looks whether the home hub has obeyed a tombstone."""
 
 
+Version: TypeAlias = Annotated[int, Meta(ge=0, le=VERSION_MAX)]
+
+
 class Tombstone(Struct, frozen=True, array_like=True):
-    """What `home` registered under this id before `at_ms` is no longer valid."""
+    """What registered with `home` under this id is no longer valid below `version`."""
 
     home: Name
-    at_ms: Natural
+    version: Version
+
+
+class Versioned(Struct, frozen=True):
+    """What a row has beside the fields of its cluster."""
+
+    version: Version = 0
 
 
 class Orphan(Struct, frozen=True):
@@ -62,17 +74,23 @@ class Orphan(Struct, frozen=True):
 
     cluster: Cluster
     holder: Member
+    version: int
+
+    @property
+    def home(self) -> NodeId:
+        return self.cluster.home or self.holder.id
 
 
-_clusters, _tombstones = msgpack.Decoder(Cluster), msgpack.Decoder(Tombstone)
+_clusters, _tombstones, _versions = msgpack.Decoder(Cluster), msgpack.Decoder(Tombstone), msgpack.Decoder(Versioned)
 _UNSET = Cluster(id="", services=())
 _REPLICATED = [name for name in Cluster.__struct_fields__ if name not in ("load", "check_error", "hub", "region")]
 
 
 class Takeover(Feature):
-    """`_adopted` are the guests that this hub took over, each with the hub that had it.
+    """`_adopted` are the guests that this hub took over, each as it was then.
 
-    `_orphaned` has the process run of each hub whose registrations were made orphans already.
+    `_orphaned` has the process run of each hub whose registrations were made orphans already. `reported` are the guests
+    of which their home hub only lacks the status.
     """
 
     def __init__(self, state: NodeState, tables: Tables, clusters: Clusters, directory: Directory) -> None:
@@ -80,16 +98,23 @@ class Takeover(Feature):
         self._state = state
         self._clusters = clusters
         clusters.observers.append(self._on_cluster)
+        clusters.copies, clusters.on_buried = self._copies, self._on_buried
         self._table = tables.open(TOPIC, _subscribes, _check_row, self._on_rows)
         self._tier = self._pool_tier()
         self._orphans: dict[ClusterId, Orphan] = {}
         self._orphaned: dict[NodeId, int] = {}
-        self._adopted: dict[ClusterId, Member] = {}
-        self._tombstones: dict[ClusterId, Tombstone] = {}
+        self._adopted: dict[ClusterId, Orphan] = {}
+        self.reported: set[ClusterId] = set()
+        self._is_hearing = False  # of another hub's tombstone
         self._turns: Agenda[ClusterId] = Agenda(self._adopt)
-        self._burials: Agenda[ClusterId] = Agenda(self._drop_tombstones)
+        self._burials: Agenda[tuple[ClusterId, NodeId]] = Agenda(self._drop_tombstones)
         self.timed = (self._turns, self._burials)
         self.events = {MemberChanged: self._on_member, PoolLeft: self._on_left, SuccessionChanged: self._on_role}
+
+    def start(self) -> None:
+        """Replicate the tombstones of an earlier life."""
+        for name, home in self._buried():
+            self._on_buried(name, home)
 
     def _pool_tier(self) -> PoolTier:
         """The pool with the other hubs of this one's region."""
@@ -122,39 +147,81 @@ class Takeover(Feature):
 
     def _on_cluster(self, before: Cluster | None, after: Cluster | None, removal: Removal | None) -> None:
         name = (after or before or _UNSET).id
-        self._table.put(self._tier, name, _encode(after) if after is not None else None)
+        self._table.put(self._tier, name, _encode(after, self._clusters.versions[name]) if after is not None else None)
         self._claimed(name)
         if after is None or not after.home:
             self._adopted.pop(name, None)
-            if before is not None and before.home and removal in (None, "deregistered"):
-                self._bury(name, before.home)
+            self.reported.discard(name)
 
-    def _bury(self, cluster: ClusterId, home: NodeId) -> None:
-        self._tombstones[cluster] = Tombstone(home, self._state.wall_ms)
-        self._table.put(self._tier, TOMBSTONE + cluster, msgpack.encode(self._tombstones[cluster]))
-        self._burials.plan(cluster, self._state.now_ns + TOMBSTONE_NS)
+    def _buried(self) -> list[tuple[ClusterId, NodeId]]:
+        return [(name, home) for name, homes in self._clusters.tombstones.items() for home in homes]
+
+    def _on_buried(self, cluster: ClusterId, home: NodeId) -> None:
+        orphan, member = self._orphans.get(cluster), self._state.member(home)
+        if orphan is not None and self._clusters.is_buried(cluster, orphan.home, orphan.version):
+            self._claimed(cluster)
+        if not self._is_hearing or member is None or member.status != "alive":
+            self._publish(cluster, home)
+        self._burials.plan((cluster, home), self._state.now_ns + TOMBSTONE_NS)
+
+    def _publish(self, cluster: ClusterId, home: NodeId) -> None:
+        """Replicate a tombstone, or that it is gone. A global hub only hears of it in the pool above."""
+        version, key = self._clusters.tombstones.get(cluster, {}).get(home), f"{TOMBSTONE}{cluster}/{home}"
+        row = msgpack.encode(Tombstone(home, version)) if version is not None else None
+        self._table.put(self._tier, key, row)
+        member = self._state.member(home)
+        if row is None or (member is not None and member.tier == "global"):
+            self._table.put(self._state.upper, key, row)
 
     def _drop_tombstones(self) -> None:
         """A tombstone stays until its home hub has been back for a while, or is forgotten."""
         state = self._state
-        for name in self._burials.due(state.now_ns):
-            tombstone, stack = self._tombstones[name], state.stack_of(self._tier)
-            home = stack.table.get(tombstone.home) if stack is not None else None
-            is_back = home is not None and home.member.status == "alive" and state.now_ns - home.since_ns > TOMBSTONE_NS
-            if is_back or (state.wall_ms - tombstone.at_ms) * NS_PER_MS > REAP_AFTER_NS:
-                del self._tombstones[name]
-                self._table.put(self._tier, TOMBSTONE + name, None)
+        for name, home in self._burials.due(state.now_ns):
+            entries = filter(None, (stack.table.get(home) for stack in state.lowest_first()))
+            is_back = any(
+                it.member.status == "alive" and not it.member.draining and state.now_ns - it.since_ns > TOMBSTONE_NS
+                for it in entries
+            )
+            if is_back or (state.wall_ms - self._clusters.tombstones[name][home]) * NS_PER_MS > REAP_AFTER_NS:
+                self._clusters.drop_tombstone(name, home)
             else:
-                self._burials.plan(name, state.now_ns + TOMBSTONE_NS)
+                self._burials.plan((name, home), state.now_ns + TOMBSTONE_NS)
+            self._publish(name, home)
 
     def _on_role(self, _: PoolStack, event: SuccessionChanged) -> None:
         """A local hub that stands by is in a local pool, and one that leads in a regional pool."""
         before, self._tier = self._tier, self._pool_tier()
-        for cluster in self._clusters.known() if before != self._tier else ():
-            self._table.put(before, cluster.id, None)
-            self._table.put(self._tier, cluster.id, _encode(cluster))
+        if before == self._tier:
+            return
+        for key in sorted(self._table.exported(before)):
+            self._table.put(before, key, None)
+        for cluster in self._clusters.known():
+            self._table.put(self._tier, cluster.id, _encode(cluster, self._clusters.versions[cluster.id]))
+        for name, home in self._buried():
+            self._publish(name, home)
 
     # what other hubs replicate
+
+    def _copies(self, cluster: ClusterId) -> list[Copy]:
+        """What other hubs have under an id, also those that are gone."""
+        return [
+            self._copy(stack, member, replica.rows[cluster])
+            for stack in self._state.lowest_first()
+            for hub, replica in self._table.replicas(stack).items()
+            if cluster in replica.rows and (member := stack.table.member(hub)) is not None
+        ]
+
+    def _copy(self, stack: PoolStack, hub: Member, row: bytes) -> Copy:
+        cluster, me = _clusters.decode(row), stack.table.member(self._state.id) or hub
+        return Copy(
+            cluster,
+            _versions.decode(row).version,
+            hub.id,
+            cluster.home or hub.id,
+            is_present=_is_present(stack, hub.id),
+            is_near=hub.region == me.region,
+            is_reachable=is_reachable(cluster, hub.address.host, me.address.host),
+        )
 
     def _on_rows(self, stack: PoolStack, hub: NodeId, before: Mapping[str, bytes | None]) -> None:
         replica, member = self._table.replicas(stack).get(hub), stack.table.member(hub)
@@ -167,26 +234,38 @@ class Takeover(Feature):
         for key in before:
             row = replica.rows.get(key)
             if row is not None and key.startswith(TOMBSTONE):
-                self._on_tombstone(key[1:], _tombstones.decode(row))
-            elif row is not None:
-                self._claimed(key)
-                if key in self._clusters.guests:
-                    self._yield_to(member, _clusters.decode(row))
+                self._on_tombstone(stack, key[1:].partition("/")[0], _tombstones.decode(row))
+            elif row is not None and (key in self._orphans or key in self._clusters.held_keys()):
+                self._on_copy(member, self._copy(stack, member, row))
 
-    def _on_tombstone(self, cluster: ClusterId, tombstone: Tombstone) -> None:
-        self._claimed(cluster)
-        if tombstone.home == self._state.id and self._clusters.is_older(cluster, tombstone.at_ms):
-            self._clusters.release(cluster)
+    def _on_tombstone(self, stack: PoolStack, cluster: ClusterId, tombstone: Tombstone) -> None:
+        is_mine = tombstone.home == self._state.id
+        if is_mine and not self._clusters.is_buried(cluster, tombstone.home, tombstone.version - 1):
+            self._directory.instances.forget_id(cluster)  # it may have expired here while another hub served it
+        if is_mine or stack.tier == self._tier or cluster in self._clusters.guests or cluster in self._orphans:
+            self._is_hearing = True
+            try:
+                self._clusters.bury(cluster, tombstone.home, tombstone.version)
+            finally:
+                self._is_hearing = False
 
-    def _yield_to(self, hub: Member, theirs: Cluster) -> None:
-        """Another hub has a cluster that is a guest here."""
-        mine, me = self._clusters.get(theirs.id), self._state.member(self._state.id)
-        if hub.id == mine.home or hub.draining or me is None:
+    def _on_copy(self, hub: Member, theirs: Copy) -> None:
+        """Another hub has a cluster that is an orphan, or that this hub has, too."""
+        clusters, name, me = self._clusters, theirs.cluster.id, self._state.member(self._state.id)
+        if clusters.is_buried(name, theirs.home, theirs.version):
             return
-        if not theirs.home:
-            self._clusters.deregister(mine.id)
-        elif mine.id in self._adopted and _rank(mine, hub) < _rank(mine, me):
-            self._clusters.release(mine.id)
+        self._claimed(name)
+        if name not in clusters.held_keys() or me is None:
+            return
+        mine = clusters.get(name)
+        home = clusters.home_of(mine)
+        if home == theirs.home:
+            is_rival = hub.id != home and not hub.draining and name in self._adopted
+            if is_rival and _rank(mine, hub) < _rank(mine, me):
+                clusters.release(name)
+        elif theirs.is_near and theirs.is_same(mine):
+            (older, loser), (newer, _) = sorted(((clusters.versions[name], home), (theirs.version, theirs.home)))
+            clusters.bury(name, loser, max(newer, older + 1))
 
     def _claimed(self, cluster: ClusterId) -> None:
         if self._orphans.pop(cluster, None) is not None:
@@ -203,6 +282,9 @@ class Takeover(Feature):
         elif member.status == "alive" and self._orphaned.get(member.id) == member.started_ms:
             del self._orphaned[member.id]
             self._on_recovered(member)
+        for name, homes in self._clusters.tombstones.items():
+            if member.id in homes:
+                self._publish(name, member.id)
 
     def _on_left(self, stack: PoolStack, _: PoolLeft) -> None:
         """From another pool, this hub would not see that an earlier successor has taken an orphan in."""
@@ -215,29 +297,32 @@ class Takeover(Feature):
         """A hub was only cut off, so it knows best. But it may have missed heartbeats, and those guests go back."""
         for name in [name for name, orphan in self._orphans.items() if orphan.holder.id == hub.id]:
             self._claimed(name)
-        for name in [name for name, holder in self._adopted.items() if holder.id == hub.id]:
+        for name, orphan in [each for each in self._adopted.items() if each[1].holder.id == hub.id]:
             guest = self._clusters.get(name)
-            if guest.ttl is None or guest.home != hub.id:
+            if guest.home == hub.id and guest.ttl is not None:
+                continue
+            if guest.home == hub.id and not guest.check and guest.status != orphan.cluster.status:
+                self.reported.add(name)
+            else:
                 self._clusters.release(name)
 
     def _orphan(self, holder: Member, rows: Mapping[str, bytes | None], grace_ns: int) -> None:
         for key, row in rows.items():
             if row is None or key.startswith(TOMBSTONE) or self._is_held(key, holder.id):
                 continue
-            cluster = _clusters.decode(row)
-            self._orphans[key] = Orphan(cluster, holder)
-            successors = self.successors(cluster, holder)
+            orphan = Orphan(_clusters.decode(row), holder, _versions.decode(row).version)
+            if self._clusters.is_buried(key, orphan.home, orphan.version):
+                continue
+            self._orphans[key] = orphan
+            successors = self.successors(orphan.cluster, holder)
             if self._state.id in successors:
                 self._turns.plan(key, self._state.now_ns + grace_ns + TURN_NS * successors.index(self._state.id))
 
     def _is_held(self, cluster: ClusterId, but: NodeId) -> bool:
-        """True if this hub or another one that is present has the cluster, or has buried it."""
-        if cluster in self._clusters.held_keys() or cluster in self._tombstones:
-            return True
-        return any(
-            hub != but and _is_present(stack, hub) and (cluster in replica.rows or TOMBSTONE + cluster in replica.rows)
-            for stack in self._state.lowest_first()
-            for hub, replica in self._table.replicas(stack).items()
+        """True if this hub or another one that is present has the cluster."""
+        return cluster in self._clusters.held_keys() or any(
+            it.hub != but and it.is_present and not self._clusters.is_buried(cluster, it.home, it.version)
+            for it in self._copies(cluster)
         )
 
     def _adopt(self) -> None:
@@ -247,13 +332,10 @@ class Takeover(Feature):
             if self._directory.holders(name):  # a regional hub replicates what it took from a global one only below
                 self._claimed(name)
                 continue
-            home = orphan.cluster.home or orphan.holder.id
             with suppress(MpregError):
-                guest = self._clusters.take_in(
-                    structs.replace(orphan.cluster, home=home if home != self._state.id else "")
-                )
+                guest = self._clusters.take_in(structs.replace(orphan.cluster, home=orphan.home), orphan.version)
                 if guest.home:
-                    self._adopted[name] = orphan.holder
+                    self._adopted[name] = orphan
                 self._state.emit(None, ClusterTakenOver(name, orphan.holder.id))
 
     def clean(self) -> None:
@@ -277,10 +359,11 @@ def _subscribes(tier: PoolTier, writer: Member, member: Member) -> bool:
     return "cluster" not in (writer.tier, member.tier)
 
 
-def _encode(cluster: Cluster) -> bytes:
+def _encode(cluster: Cluster, version: int) -> bytes:
     """Without defaults, and without what changes often."""
     values = ((name, getattr(cluster, name)) for name in _REPLICATED)
-    return msgpack.encode({name: value for name, value in values if value != getattr(_UNSET, name)})
+    fields = {name: value for name, value in values if value != getattr(_UNSET, name)}
+    return msgpack.encode({**fields, "version": version})
 
 
 def _check_row(key: str, row: bytes) -> None:
@@ -288,6 +371,7 @@ def _check_row(key: str, row: bytes) -> None:
         _tombstones.decode(row)
         return
     cluster = _clusters.decode(row)
+    _versions.decode(row)
     try:
         check_cluster(cluster)
     except InvalidInputError as error:

@@ -105,7 +105,7 @@ def test_what_was_deregistered_while_its_hub_was_away_stays_so(pay):
     pay.world.start(HOME)
     pay.world.run(40)
     assert holders(pay) == []
-    assert not any(node.core.takeover._tombstones for node in pay.world.nodes.values())
+    assert not any(node.core.clusters.tombstones for node in pay.world.nodes.values())
 
 
 @pytest.mark.parametrize("at", ["l-us-2", "l-us-3"])
@@ -117,7 +117,7 @@ def test_what_was_registered_anew_while_its_hub_was_away_replaces_the_old(pay, a
     pay.world.start(HOME)
     pay.world.run(10)
     assert holders(pay) == [at]
-    pay.place(HOME, id="app-0")
+    pay.place(HOME, id="app-0", endpoints=("http://app-0",))
     pay.world.run(10)
     assert HOME in holders(pay), "a tombstone is only for what is older"
 

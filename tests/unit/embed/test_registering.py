@@ -1,0 +1,79 @@
+"""Any node takes a heartbeat or a deregistration, also for a hub that drains and for an instance that is lost."""
+
+from contextlib import AsyncExitStack, asynccontextmanager
+
+import pytest
+from real_nodes import until
+
+from mpreg_client import Cluster, ConflictError, NotFoundError
+
+pytestmark = pytest.mark.anyio
+
+TREE = {
+    "g": ("global", "us", None), "us": ("regional", "us", "g"), "eu": ("regional", "eu", "g"),
+    "a": ("local", "us", "us"), "b": ("local", "us", "us"), "far": ("local", "eu", "eu"),
+}  # fmt: skip
+
+
+@pytest.fixture
+def tree(node):
+    @asynccontextmanager
+    async def opened():
+        async with AsyncExitStack() as stack:
+            made, running = {}, {}
+            for name, (tier, region, parent) in TREE.items():
+                made[name] = node(name, tier, region, above=made.get(parent))
+                running[name] = await stack.enter_async_context(made[name])
+                await until(running[name].ready)
+            await until(lambda: running["a"]._core.state.member("b") is not None)
+            yield running
+
+    return opened
+
+
+def shop(name, **more):
+    return Cluster(**{"id": name, "services": (f"{name}-pay",), "endpoints": (f"http://{name}.test/",), **more})
+
+
+def held(hub):
+    return {cluster.id: cluster for cluster in hub._core.clusters.known()}
+
+
+async def test_calls_for_an_application_of_a_draining_hub_reach_the_hub_that_serves_it(tree):
+    async with tree() as nodes:
+        a, b, asked = nodes["a"], nodes["b"], ("a", "b", "us", "g", "far")
+        for name in asked:
+            await a.register(shop(f"via-{name}"))
+        await a.drain()
+        await until(lambda: len(held(b)) == len(asked) and a._core.lending.is_over())
+        await a.register(shop("via-a", capacity=3))
+        await until(lambda: held(b)["via-a"].capacity == 3)
+        for name in asked:
+            await nodes[name].heartbeat(f"via-{name}", load=0.5)
+            assert held(b)[f"via-{name}"].load == 0.5, name
+            await nodes[name].deregister(f"via-{name}")
+            assert f"via-{name}" not in held(b), name
+        await until(lambda: not held(a))
+
+
+async def test_any_node_ends_the_report_of_an_expired_application(tree):
+    async with tree() as nodes:
+        a, directory = nodes["a"], nodes["eu"]._core.directory
+        for name in ("b", "us", "g", "far"):
+            await a.register(shop(f"via-{name}", ttl=0.05))
+            await until(lambda name=name: any(group.lost for group in directory.groups(f"via-{name}-pay")))
+            await nodes[name].deregister(f"via-{name}")
+            assert not a._core.directory.instances.lost, name
+            with pytest.raises(NotFoundError):
+                await nodes[name].deregister("unknown")
+
+
+async def test_an_id_is_free_at_a_sibling_as_soon_as_it_is_deregistered(tree):
+    async with tree() as nodes:
+        other = shop("shop", endpoints=("http://other.test/",))
+        await nodes["a"].register(shop("shop"))
+        await until(lambda: nodes["b"]._core.clusters.copies("shop"))
+        with pytest.raises(ConflictError, match="is taken by"):
+            await nodes["b"].register(other)
+        await nodes["a"].deregister("shop")
+        await nodes["b"].register(other)
