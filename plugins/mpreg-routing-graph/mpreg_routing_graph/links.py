@@ -1,8 +1,9 @@
 """This node's own links: what they cost, and which of them the others are told of.
 
 Queues only add to a round trip, so the lowest recent sample is the best estimate of a link (as NTP's clock filter,
-RFC 5905, section 10). A cost follows a lower sample at once. It rises only if two samples in a row are higher than the
-link's jitter explains, or all recent ones are. So the costs settle at the links' floors, whatever jitter and spikes do.
+RFC 5905, section 10). A cost follows a much lower sample at once, and a slightly lower one once it has stood for a
+while. It rises only if two samples in a row are higher than the link's jitter explains, or all recent ones are. So the
+costs settle at the links' floors, whatever jitter and spikes do.
 """
 
 from collections import deque
@@ -18,6 +19,7 @@ HOP_COST_US = 500
 """The work of passing a request on, on top of the round trip. It also keeps short links from looking different."""
 
 NOISE_US = 1_000  # a link that moved by less has not changed, whatever the share
+SETTLED_SHARE = 0.25  # the part of the hysteresis, and of the margin, that counts after `settle_time`
 SAMPLES = 8  # of each link, whose median less its floor is its jitter
 JITTER_FACTOR = 4  # samples that are so many times the jitter above the cost are a rise (K in RFC 6298)
 STANDS_NS = 60 * NS_PER_S  # a sample that no other has replaced for so long counts again
@@ -33,18 +35,30 @@ def cost_us(view: View, peer: NodeId) -> int:
 class LinkFilter:
     """The cost of one link, µs, from its samples."""
 
-    def __init__(self, now_ns: int, sample: int, hysteresis: float) -> None:
+    def __init__(self, now_ns: int, sample: int, hysteresis: float, settle_ns: int = 0) -> None:
         self._hysteresis = hysteresis
+        self._settle_ns = settle_ns
         self._samples = deque([sample], maxlen=SAMPLES)
-        self._sampled_ns = now_ns
+        self._sampled_ns = self._changed_ns = now_ns
+        self._since_change = 1  # how many of the samples the cost has stood for
         self.cost = sample
 
     def add(self, now_ns: int, sample: int) -> None:
         """Take the latest sample. A view repeats it until there is a new one."""
+        before = self.cost
+        if sample != self._samples[-1] or now_ns - self._sampled_ns >= STANDS_NS:
+            self._filter(now_ns, sample)
+        if 0 < self._settle_ns <= now_ns - self._changed_ns and self.cost == before:
+            floor = min(list(self._samples)[-self._since_change :])
+            if floor < self.cost - max(SETTLED_SHARE * self._hysteresis * self.cost, NOISE_US):
+                self.cost = floor
+        if self.cost != before:
+            self._changed_ns, self._since_change = now_ns, 1
+
+    def _filter(self, now_ns: int, sample: int) -> None:
         samples = self._samples
-        if sample == samples[-1] and now_ns - self._sampled_ns < STANDS_NS:
-            return
         self._sampled_ns = now_ns
+        self._since_change += 1
         samples.append(sample)
         *earlier, previous, _ = samples
         band = max(self._hysteresis * self.cost, NOISE_US)
@@ -61,8 +75,9 @@ class LinkFilter:
 class OwnLinks:
     """neighbour -> cost, µs, of the alive members that were measured. A cost stays until it clearly moved."""
 
-    def __init__(self, hysteresis: float, links_max: int) -> None:
+    def __init__(self, hysteresis: float, links_max: int, settle_ns: int = 0) -> None:
         self._hysteresis = hysteresis
+        self._settle_ns = settle_ns
         self._links_max = links_max
         self._filters: dict[NodeId, LinkFilter] = {}
         self.costs: dict[NodeId, int] = {}
@@ -75,7 +90,7 @@ class OwnLinks:
             if member is None or member.status != "alive" or peer == view.me or peer in ejected:
                 continue
             sample = cost_us(view, peer)
-            filters[peer] = self._filters.get(peer) or LinkFilter(now_ns, sample, self._hysteresis)
+            filters[peer] = self._filters.get(peer) or LinkFilter(now_ns, sample, self._hysteresis, self._settle_ns)
             filters[peer].add(now_ns, sample)
         costs = {peer: link.cost for peer, link in filters.items()}
         changed = costs != self.costs

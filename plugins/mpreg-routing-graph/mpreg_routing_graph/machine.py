@@ -3,7 +3,8 @@
 Each member tells the others what its links cost. From these every member computes the least-cost paths from itself.
 `Destinations` says which members lead to a target; the graph decides which next hop leads to one of them best: the
 straight link, which always exists, or a path over other members where that is cheaper by a margin. The next hop
-that was announced last for a hub has that margin, too, so paths of nearly equal cost do not take turns.
+that was announced last for a hub has that margin, too, so paths of nearly equal cost do not take turns. A smaller
+gain counts once it has lasted, much as with the smoothed metric of Babel (RFC 8966, appendix A.3).
 
 Loop freedom: a hop over another member is taken only if that member is nearer to the exit than this node (the
 feasibility condition of EIGRP, RFC 7868), so the distance falls with each; a straight hop ends the way. With differing
@@ -32,7 +33,7 @@ from mpreg_core import (
     View,
     ns,
 )
-from mpreg_routing_graph.links import OwnLinks, cost_us
+from mpreg_routing_graph.links import SETTLED_SHARE, OwnLinks, cost_us
 from mpreg_routing_graph.messages import LinkState
 from mpreg_routing_graph.options import GraphOptions
 from mpreg_routing_graph.policies import weight
@@ -82,12 +83,13 @@ class GraphRouter:
         self._outliers = Outliers(options.eject_after, ns(options.eject_time), ns(options.eject_time_max))
         self._destinations = Destinations()
         self._destinations.update(self._view)
-        self._links = OwnLinks(options.hysteresis, options.max_links)
+        self._links = OwnLinks(options.hysteresis, options.max_links, ns(options.settle_time))
         self._topology = Topology(self._view)
         self._peers: list[NodeId] = []
         self._decisions: dict[Policy, dict[Target, Decision]] = {policy: {} for policy in POLICIES}
         self._announcements = Announcements()
         self._announced: dict[NodeId, NodeId] = {}  # hub -> its next hop under the policy `optimal`
+        self._cheaper: dict[NodeId, tuple[NodeId, int]] = {}  # hub -> a next hop within the margin, and since when
         self._told: LinkState | None = None
         self._told_at: int | None = None
         self._tell_at: int | None = None
@@ -134,7 +136,7 @@ class GraphRouter:
         if self._tell_at is not None and self._tell_at <= now_ns:
             effects += self._tell(now_ns)
         if self._announce_at is not None and self._announce_at <= now_ns:
-            effects += self._announce()
+            effects += self._announce(now_ns)
         return effects
 
     def next_deadline(self) -> int | None:
@@ -175,7 +177,7 @@ class GraphRouter:
         if isinstance(ways, Local | Refuse):
             decision = Decision(ways)
         else:
-            paths = self._ranked(ways, policy)
+            paths = self._ranked(ways, policy, self._options.margin)
             visits = frozenset(member for path in paths for member in path)
             decision = Decision(self._forward(paths, ways.reason), tuple(paths), visits)
         decisions = self._decisions[policy]
@@ -190,7 +192,7 @@ class GraphRouter:
         over = f"; over {', '.join(best[:-1])}" if best[1:] else ""
         return Forward(best[0], cost * 1_000, reason + over, tuple(path[0] for path in paths[1:]))
 
-    def _ranked(self, ways: Ways, policy: Policy) -> list[tuple[NodeId, ...]]:
+    def _ranked(self, ways: Ways, policy: Policy, margin: float) -> list[tuple[NodeId, ...]]:
         """The best path for each next hop, best first.
 
         A distrusted straight link comes last, a last resort after all exits, an unfit exit after the fit ones, then by
@@ -203,12 +205,12 @@ class GraphRouter:
             for goal in exits[:EXITS_MAX]:
                 fitness = standing(members.get(goal))
                 straight = weight(policy, self._straight_us(goal), me, members.get(goal))
-                straight_rank = straight * (1.0 - self._options.margin)
+                straight_rank = straight * (1.0 - margin)
                 ranked.append((goal in self._outliers, last, fitness, straight_rank, (goal,)))
                 announced = self._announced.get(goal) if policy == "optimal" else None
                 for total, path in paths.disjoint(goal, PATHS_MAX):
                     is_kept = path[0] == announced and total - self._straight_us(path[0]) < paths.distance(goal)
-                    rank = total * (1.0 - self._options.margin) if is_kept else total
+                    rank = total * (1.0 - margin) if is_kept else total
                     ranked.append((False, last, fitness, rank, path))
         best: dict[NodeId, tuple[NodeId, ...]] = {}
         for *_, path in sorted(ranked):
@@ -255,24 +257,40 @@ class GraphRouter:
     def _forget_decisions(self, now_ns: int) -> None:
         for decisions in self._decisions.values():
             decisions.clear()
-        if self._announce_at is None:
+        if self._announce_at is None or self._announce_at > now_ns + ANNOUNCE_AFTER_NS:
             self._announce_at = now_ns + ANNOUNCE_AFTER_NS
 
-    def _announce(self) -> list[Emit]:
+    def _announce(self, now_ns: int) -> list[Emit]:
         """Say which next hops towards regions and hubs are others than before."""
-        self._announce_at = None
         routes = {
             hub: self.route(Target(node=hub), frozenset(), "optimal") for hub in self._destinations.hubs[:KEPT_HOPS_MAX]
         }
-        announced = {
-            hub: way.next_hop for hub, way in routes.items() if isinstance(way, Forward) and way.next_hop != hub
-        }
+        hops = self._settled(now_ns, {hub: way.next_hop for hub, way in routes.items() if isinstance(way, Forward)})
+        announced = {hub: hop for hub, hop in hops.items() if hop != hub}
+        settle_ns = ns(self._options.settle_time)
+        self._announce_at = min((since_ns + settle_ns for _, since_ns in self._cheaper.values()), default=None)
         if announced != self._announced:
             self._announced = announced
             self._decisions["optimal"].clear()
         return self._announcements.changes(
             self._destinations, lambda target: self.route(target, frozenset(), "optimal")
         )
+
+    def _settled(self, now_ns: int, hops: dict[NodeId, NodeId]) -> dict[NodeId, NodeId]:
+        """The next hops towards hubs, with those in their place that have been a little cheaper for long enough."""
+        before, self._cheaper, settled = self._cheaper, {}, dict(hops)
+        for hub, hop in hops.items() if self._options.settle_time else ():
+            ways = self._destinations.ways(Target(node=hub))
+            assert isinstance(ways, Ways), "there is a next hop"
+            best = self._ranked(ways, "optimal", SETTLED_SHARE * self._options.margin)[0][0]
+            if best == hop:
+                continue
+            since_ns = before[hub][1] if hub in before and before[hub][0] == best else now_ns
+            if now_ns - since_ns >= ns(self._options.settle_time):
+                settled[hub] = best
+            else:
+                self._cheaper[hub] = best, since_ns
+        return settled
 
 
 def _is_new(member: Member, before: View) -> bool:

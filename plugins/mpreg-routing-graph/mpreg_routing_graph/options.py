@@ -10,10 +10,12 @@ from mpreg_routing_graph.messages import LINKS_MAX
 class GraphOptions(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """What nodes tell about their links, and how readily the router changes its way.
 
-    - `hysteresis`: a link gets a new cost only if its round trip changed by this share. 0.2 is a fifth. A rise
-      must also exceed the link's jitter, twice in a row.
-    - `margin`: a way over other members is taken only if it is cheaper than the direct link by this share. A way to
-      a hub is then kept until the direct link is cheaper, or another way is cheaper by this share.
+    - `hysteresis`: a link gets a new cost at once only if its round trip changed by this share. 0.2 is a fifth. A
+      rise must also exceed the link's jitter, twice in a row.
+    - `margin`: a way over other members is taken at once only if it is cheaper than the direct link by this share. A
+      way to a hub is then kept until the direct link is cheaper, or another way is cheaper by this share.
+    - `settle_time`: after so long, a quarter of `margin` is enough for a way to a hub, and a quarter of `hysteresis`
+      for a fall of a cost. 0 means never.
     - `max_links`: how many of its links a node tells the others: those to the hubs, the nearest ones, and some
       others.
     - `update_interval`: the shortest time between two reports of a node's links (MinLSInterval in RFC 2328). If
@@ -28,8 +30,9 @@ class GraphOptions(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True
     - `eject_time_max`: how long it is avoided at most.
     """
 
-    hysteresis: Annotated[float, Meta(ge=0.0, le=0.9)] = 0.05
-    margin: Annotated[float, Meta(ge=0.0, le=0.9)] = 0.05
+    hysteresis: Annotated[float, Meta(ge=0.0, le=0.9)] = 0.2
+    margin: Annotated[float, Meta(ge=0.0, le=0.9)] = 0.2
+    settle_time: Annotated[float, Meta(ge=0.0, le=3600.0)] = 10.0
     max_links: Annotated[int, Meta(ge=1, le=LINKS_MAX)] = 32
     update_interval: Annotated[float, Meta(ge=0.01, le=3600.0)] = 1.0
     refresh_interval: Annotated[float, Meta(gt=0.0, le=86_400.0)] = 30.0

@@ -52,3 +52,11 @@ def test_under_jitter_a_cost_settles_near_the_floor():
     found = costs([50 + rng.uniform(0, 10) + rng.uniform(0, 10) for _ in range(300)])
     assert len({*found[100:]}) == 1
     assert 50 <= found[-1] < 54
+
+
+def test_a_fall_within_the_hysteresis_counts_once_the_cost_has_stood():
+    link, costs = LinkFilter(0, 100_000, 0.2, settle_ns=10), []
+    for now_ns, sample in ((1, 90_000), (9, 99_000), (10, 99_000), (30, 87_000)):
+        link.add(now_ns, sample)
+        costs.append(link.cost)
+    assert costs == [100_000, 100_000, 90_000, 90_000]

@@ -265,7 +265,7 @@ def test_a_link_that_one_end_lost_is_routed_around_by_all_at_once() -> None:
 
 
 def test_noise_within_the_hysteresis_is_told_to_nobody() -> None:
-    network = three(hysteresis=0.2)
+    network = three()
     network.advance(5)
     network.sent.clear()
     rng = random.Random(3)
@@ -524,14 +524,32 @@ def test_the_cost_of_a_nearby_link_does_not_move_with_microseconds(rtt_ms: float
 
 def test_a_detour_is_entered_at_the_margin_and_left_only_when_the_straight_link_is_cheaper() -> None:
     hubs = [member(id, "regional", id) for id in "abc"]
-    network = Network(hubs, {**DETOUR, ("a", "c"): 114.0}, hysteresis=0.0)
+    network = Network(hubs, {**DETOUR, ("a", "c"): 130.0}, hysteresis=0.0)
     hops = []
-    for straight_ms in (114.0, 122.0, 114.0, 109.0):
+    for straight_ms in (130.0, 150.0, 114.0, 109.0):
         network.rtts_ms["a", "c"] = straight_ms
         network.show()
         network.advance(2)
         hops.append(network.hops("a", "c")[0])
     assert hops == ["c", "b", "b", "c"]
+
+
+@pytest.mark.parametrize(
+    ("straight_ms", "settle_time", "expected"),
+    [((122.0, 122.0, 122.0), 20.0, "b"), ((122.0, 114.0, 122.0), 20.0, "c"), ((122.0, 122.0, 122.0), 0.0, "c")],
+    ids=["lasts", "does not last", "never"],
+)
+def test_a_gain_within_the_margin_counts_once_it_has_lasted(straight_ms, settle_time, expected) -> None:
+    hubs = [member(id, "regional", id) for id in "abc"]
+    network = Network(hubs, {**DETOUR, ("a", "c"): 114.0}, hysteresis=0.0, settle_time=settle_time)
+    network.advance(30)
+    for rtt_ms in straight_ms:
+        assert network.hops("a", "c")[0] == "c"
+        for sample_ms in (rtt_ms, rtt_ms + 0.1, rtt_ms + 0.2):
+            network.rtts_ms["a", "c"] = sample_ms
+            network.show()
+        network.advance(9)
+    assert network.hops("a", "c")[0] == expected
 
 
 def test_a_detour_is_not_kept_if_its_next_hop_is_no_nearer_to_the_target() -> None:
