@@ -44,6 +44,9 @@ FindStrategy: TypeAlias = Callable[[Family, str], Any]
 Answer: TypeAlias = Callable[[Any], None]
 """Takes the outcome of one call. If it is an `MpregError`, the call failed."""
 
+_NOT_GIVEN: Any = None
+"""A node gives all parts of a context. The test of a feature may make one without the later ones."""
+
 
 @dataclass(frozen=True, slots=True)
 class FeatureContext:
@@ -70,10 +73,10 @@ class FeatureContext:
     decisions: Decisions
     beside: Beside
     find_strategy: FindStrategy
-    directory: Directory
-    takeover: Takeover
-    tables: Tables
-    messages: Messages
+    directory: Directory = _NOT_GIVEN
+    takeover: Takeover = _NOT_GIVEN
+    tables: Tables = _NOT_GIVEN
+    messages: Messages = _NOT_GIVEN
 
 
 @dataclass(frozen=True, slots=True)

@@ -29,7 +29,7 @@ def command(
         typer.Option(
             metavar="AxBxC[xD]",
             help="Global hubs, regions, local hubs in each region, nodes under each. Repeat it to run two sizes. "
-            "Without it: 1x2x2, or with --latency one region for each site.",
+            "With --latency, each site is one region.  [default: 1x2x2]",
             show_default=False,
         ),
     ] = None,

@@ -38,7 +38,6 @@ class SimNode:
     events: list[Occurrence] = field(default_factory=list)
     results: dict[int, Struct | MpregError | None] = field(default_factory=dict)
     handlers: dict[str, Handler] = field(default_factory=dict)
-    handling_s: dict[str, float] = field(default_factory=dict)
     checks: dict[str, str] = field(default_factory=dict)
     disk: Disk = field(default_factory=Disk)
     unwritten: deque[WriteRecord] = field(default_factory=deque)
@@ -52,3 +51,4 @@ class SimNode:
     frames_sent: int = 0
     name: bytes = b""
     bytes_sent: int = 0
+    handling_s: dict[str, float] = field(default_factory=dict)
