@@ -128,7 +128,10 @@ class Instances:
 
     def add(self, service: str, local: Local) -> None:
         """Add an instance, or replace the one with its key. It stands in for the lost ones of its service."""
-        self._by_service.setdefault(service, {})[local.key] = local
+        entries = self._by_service.setdefault(service, {})
+        before, entries[local.key] = entries.get(local.key), local
+        if before is not None and before.weight == local.weight and structs.replace(before, load=local.load) == local:
+            return  # no row changes, and a plan takes the load up when it is next made
         self._services_of.setdefault(local.id, {})[service, local.key] = None
         self.lost.pop(service, None)
         self.on_change(service, local.id)

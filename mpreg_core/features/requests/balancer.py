@@ -25,6 +25,8 @@ from mpreg_core.ids import Region
 from mpreg_core.units import NS_PER_MS
 
 GOLDEN = 0.6180339887498949
+MIXING = 1009
+"""Makes a second choice of a turn that has nothing to do with the first."""
 
 OVERPROVISIONING = 2.0
 
@@ -132,7 +134,7 @@ class Plan:
         backend = choice.backend
         if backend is None:
             return choice
-        if health.failing and health.needs_canary(backend, caller):
+        if health.failing and turn * MIXING % 1 < health.canary_share(backend, caller):
             others = (it for level in self.levels for it in level if it.backend not in (None, backend))
             return next((it for it in others if it.backend is not None and not it.backend.is_ejected), choice)
         if backend.active > 1:

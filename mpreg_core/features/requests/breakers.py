@@ -7,16 +7,17 @@ A backend is whatever a node can hand a request to: an instance at the node, or 
 
 A bad outcome is an error, a time-out, or a reply that takes three times as long as those of the backend's peers. Bad
 outcomes alone prove nothing, because the payload may be the cause. So a backend is ejected only as an outlier: it keeps
-failing a caller, while a witness, another backend, answers that same caller without fault. Hence a working backend is
-always left, and a caller whose payloads fail everywhere ejects nobody. If the others get no traffic, some of the
-caller's requests go to one of them as canaries. Only a refused connection needs no witness.
+failing a caller, while witnesses, other backends, answer that same caller without fault, or so much better that chance
+cannot explain it (Fisher's exact test). Hence a working backend is always left, and a caller whose payloads fail
+everywhere ejects nobody. If the others get no traffic, some of the caller's requests go to one of them as canaries.
+Only a refused connection needs no witness.
 
 An ejected backend still gets requests if nothing else is left (Envoy's panic mode).
 """
 
 from collections.abc import Callable
-from math import log2
-from typing import Literal, TypeAlias
+from math import ceil, comb, log2
+from typing import Literal, NamedTuple, TypeAlias
 
 from msgspec import Struct, field
 
@@ -26,8 +27,9 @@ from mpreg_core.features.agenda import Agenda
 from mpreg_core.node.state import NodeState
 from mpreg_core.units import NS_PER_MS, NS_PER_S
 
-Result: TypeAlias = Literal["ok", "error", "timeout", "refused", "abandoned"]
-"""`refused`: the endpoint took no connection. `abandoned`: nobody waited any more, so only the time counts."""
+Result: TypeAlias = Literal["ok", "rejected", "error", "timeout", "refused", "abandoned"]
+"""`rejected`: the answer blames the request, so its time says nothing. `refused`: the endpoint took no connection.
+`abandoned`: nobody waited any more, so only the time counts."""
 
 Caller: TypeAlias = tuple[str, str]
 """The node at which a request began, and the client there."""
@@ -44,6 +46,17 @@ SCORED_NS = 250 * NS_PER_MS
 WITNESSED = 4
 CLEAN_RUN = 32
 """Witnesses must have answered so many requests. One that has failed the caller needs a longer run of successes."""
+
+CHANCE_MAX, GAP_MIN = 1e-6, 0.25
+COMPARED_MAX = 128
+"""Else the share of bad outcomes must be so much above that of the witnesses, and so unlikely if both were equal. A
+comparison begins anew after so many outcomes."""
+
+SHARED_SCORE_MAX = 3.0
+"""One caller adds no more to the score of `EVERYBODY`."""
+
+CANARY_SHARE, CANARIES, CANARY_SHARE_MIN = 0.5, 16, 0.01
+"""The part of a failing caller's requests that goes elsewhere. It is less once so many have done no better."""
 
 REFUSALS_TO_EJECT = 3
 
@@ -125,22 +138,47 @@ class Backend(Struct, eq=False):
         return traffic_of(sum(count for _, count in latencies) / span_s, errors / span_s, latencies)
 
 
+class Tally(NamedTuple):
+    """A count of outcomes."""
+
+    good: int = 0
+    bad: int = 0
+
+    @property
+    def total(self) -> int:
+        return self.good + self.bad
+
+    def is_worse(self, other: "Tally") -> bool:
+        """True if clearly more of these outcomes are bad."""
+        return bool(self.total and other.total) and self.bad / self.total - other.bad / other.total >= GAP_MIN
+
+    def chance(self, other: "Tally") -> float:
+        """How likely it is that at least so many of all bad outcomes are among these, if both are alike."""
+        both, bad = self.total + other.total, self.bad + other.bad
+        ways = (comb(self.total, it) * comb(other.total, bad - it) for it in range(self.bad, min(bad, self.total) + 1))
+        return sum(ways) / comb(both, bad)
+
+
 class Evidence(Struct):
     """How one backend has answered one caller since that caller's first bad outcome.
 
-    `run` counts the good outcomes in a row. The `score` has been above 0 since `since_ns`. `runs` are those that the
-    other backends had then, because only what they answered afterwards makes them witnesses.
+    `run` counts the good outcomes in a row. The `score` has been above 0 since `since_ns`. `before` has what each
+    backend had answered then, because only later answers can be compared.
     """
 
     score: float = 0.0
     since_ns: int = 0
     run: int = 0
-    has_failed: bool = False
-    runs: dict[Backend, int] = field(default_factory=dict)
+    good: int = 0
+    bad: int = 0
+    before: dict[Backend, Tally] = field(default_factory=dict)
 
     @property
     def is_clean(self) -> bool:
-        return not self.has_failed or self.run >= CLEAN_RUN
+        return not self.bad or self.run >= CLEAN_RUN
+
+    def since(self, before: Tally | None) -> Tally:
+        return Tally(self.good - before.good, self.bad - before.bad) if before else Tally(self.good, self.bad)
 
 
 class Failing(Struct):
@@ -148,7 +186,27 @@ class Failing(Struct):
 
     failed_ns: int
     evidence: dict[Backend, Evidence] = field(default_factory=dict)
-    has_canary_turn: bool = False
+
+    def compared(self, backend: Backend) -> tuple[Tally, Tally, int]:
+        """Since a backend began to fail: its outcomes, those of the witnesses, and the answers of faultless ones."""
+        own = self.evidence[backend]
+        good = bad = faultless = 0
+        for other, evidence in self.evidence.items():
+            if other is not backend and not other.is_ejected:
+                tally = evidence.since(own.before.get(other))
+                faultless += min(tally.good, evidence.run) if evidence.is_clean else 0
+                if evidence.score < SCORE_TO_EJECT:  # else it may be an outlier itself
+                    good, bad = good + tally.good, bad + tally.bad
+        return own.since(own.before.get(backend)), Tally(good, bad), faultless
+
+    def is_outlier(self, backend: Backend) -> bool:
+        own, others, faultless = self.compared(backend)
+        if faultless >= WITNESSED:
+            return True
+        if not own.is_worse(others):
+            return False
+        scale = max(1.0, others.total / COMPARED_MAX)  # more witnesses would cost time, and add little
+        return own.chance(Tally(int(others.good / scale), ceil(others.bad / scale))) <= CHANCE_MAX
 
 
 class Ledger(dict[Caller, Failing]):
@@ -160,30 +218,36 @@ class Ledger(dict[Caller, Failing]):
                 evidence = failing.evidence.get(backend) or failing.evidence.setdefault(backend, Evidence())
                 evidence.score = max(0.0, evidence.score + SCORE_OF_SUCCESS)
                 evidence.run += 1
+                evidence.good += 1
 
     def bad(self, backend: Backend, caller: Caller, now_ns: int, sent_ns: int, score: float) -> int | None:
         """Note a bad outcome. If the backend is an outlier now, gives since when it has been failing."""
-        proofs = [self._bad(backend, each, now_ns, sent_ns, score) for each in (caller, EVERYBODY)]
-        return min((since_ns for since_ns in proofs if since_ns is not None), default=None)
+        own = self._note(backend, caller, now_ns, sent_ns, score)
+        self._note(backend, EVERYBODY, now_ns, sent_ns, score if own.score <= SHARED_SCORE_MAX else 0.0)
+        for failing in (self[caller], self[EVERYBODY]):
+            evidence = failing.evidence[backend]
+            if evidence.score >= SCORE_TO_EJECT and failing.is_outlier(backend):
+                return evidence.since_ns
+        return None
 
-    def _bad(self, backend: Backend, caller: Caller, now_ns: int, sent_ns: int, score: float) -> int | None:
+    def _note(self, backend: Backend, caller: Caller, now_ns: int, sent_ns: int, score: float) -> Evidence:
         failing = self.pop(caller, None) or Failing(now_ns)
         self[caller], failing.failed_ns = failing, now_ns
         if len(self) > CALLERS_MAX:
             del self[next(iter(self))]
         own = failing.evidence.setdefault(backend, Evidence())
         if not own.score:
-            own.since_ns, own.runs = sent_ns, {other: it.run for other, it in failing.evidence.items()}
-        own.score, own.run, own.has_failed = min(SCORE_MAX, own.score + score), 0, True
-        if own.score < SCORE_TO_EJECT:
-            return None
-        witnesses = ((other, it) for other, it in failing.evidence.items() if it.is_clean and not other.is_ejected)
-        answered = sum(max(0, it.run - own.runs.get(other, 0)) for other, it in witnesses)
-        return own.since_ns if answered >= WITNESSED else None
+            own.since_ns = sent_ns
+        if not own.score or own.since(own.before.get(backend)).total >= COMPARED_MAX:
+            own.before = {other: Tally(it.good, it.bad) for other, it in failing.evidence.items()}
+        own.score, own.run, own.bad = min(SCORE_MAX, own.score + score), 0, own.bad + 1
+        return own
 
     def forget(self, backend: Backend) -> None:
         for failing in self.values():
             failing.evidence.pop(backend, None)
+            for evidence in failing.evidence.values():
+                evidence.before.pop(backend, None)
 
     def expire(self, since_ns: int) -> None:
         for caller in [caller for caller, failing in self.items() if failing.failed_ns <= since_ns]:
@@ -239,22 +303,22 @@ class ServiceHealth:
         self.failing.forget(backend)
         self.waiting.forget(backend)
 
-    def needs_canary(self, backend: Backend, caller: Caller) -> bool:
-        """True for every second request of a caller whom a backend keeps failing, while no other has failed it."""
+    def canary_share(self, backend: Backend, caller: Caller) -> float:
+        """The part of a caller's requests that other backends should get, because this one keeps failing it."""
         for failing in (self.failing.get(caller), self.failing.get(EVERYBODY)):
-            own = failing.evidence.get(backend) if failing is not None else None
-            if failing is None or own is None or own.score < SCORE_TO_EJECT or own.run:
-                continue
-            if all(it.is_clean or other is backend or other.is_ejected for other, it in failing.evidence.items()):
-                failing.has_canary_turn = not failing.has_canary_turn
-                return failing.has_canary_turn
-        return False
+            if failing is not None and backend in failing.evidence:
+                if failing.evidence[backend].score < SCORE_TO_EJECT:
+                    continue
+                own, others, _ = failing.compared(backend)
+                is_open = others.total < CANARIES or own.is_worse(others)
+                return CANARY_SHARE if is_open and not self.fails_elsewhere(caller, but=backend) else CANARY_SHARE_MIN
+        return 0.0
 
-    def fails_elsewhere(self, caller: Caller) -> bool:
-        """True if backends that are not ejected have failed a caller lately. Its requests are no good as probes."""
+    def fails_elsewhere(self, caller: Caller, but: Backend | None = None) -> bool:
+        """True if a backend that is not ejected fails much of what a caller asks. That is no good as a probe."""
         failing = self.failing.get(caller)
         evidence = failing.evidence.items() if failing is not None else ()
-        return any(not it.is_clean and not backend.is_ejected for backend, it in evidence)
+        return any(it.score > SHARED_SCORE_MAX and not other.is_ejected and other is not but for other, it in evidence)
 
 
 class Breakers:
@@ -287,20 +351,25 @@ class Breakers:
         """The backends whose breaker is not closed."""
         return [it for health in self.services.values() for it in health.backends.values() if it.state != "closed"]
 
-    def record(self, backend: Backend, caller: Caller, sent_ns: int, result: Result, message: str = "") -> None:
-        """A request that went to a backend has ended."""
+    def record(self, backend: Backend, caller: Caller | None, sent_ns: int, result: Result, message: str = "") -> None:
+        """A request that went to a backend has ended.
+
+        It has no `caller` if it is no fair sample: it named the backend, or has failed at another one before.
+        """
         if backend.is_gone:
             return
         health, now_ns = backend.service, self._state.now_ns
         took_ns = now_ns - sent_ns
-        health.retries += RETRY_SHARE
-        is_failed = result != "ok" and result != "abandoned"
+        health.retries += RETRY_SHARE if caller is not None else 0.0
+        is_timed = result == "ok" or result == "abandoned"
+        is_failed = not is_timed and result != "rejected"
         if backend.windows is not None:
             _count(backend, now_ns, took_ns, is_failed=is_failed)
-        baseline_ns = health.baseline_ns(backend, now_ns) if took_ns > SLOW_MARGIN_NS and not is_failed else 0.0
+        baseline_ns = health.baseline_ns(backend, now_ns) if took_ns > SLOW_MARGIN_NS and is_timed else 0.0
         is_slow = baseline_ns > 0 and took_ns > SLOW_TIMES * baseline_ns + SLOW_MARGIN_NS
         if result == "ok":
             backend.latency_ns += (took_ns - backend.latency_ns) * (LATENCY_SMOOTHING if backend.latency_ns else 1)
+        if result == "ok" or result == "rejected":
             backend.refusals, backend.progress_ns = 0, now_ns
         elif result == "abandoned" and not is_slow:
             return
@@ -309,29 +378,32 @@ class Breakers:
         reason = _reason(result, message, took_ns, baseline_ns) if is_failed or is_slow else ""
         score = 1.0 if result == "error" else min(SCORE_PER_OUTCOME_MAX, 1 + took_ns / SCORED_NS)
         if backend.is_ejected:
-            self._on_probe(backend, sent_ns, reason)
+            self._on_probe(backend, sent_ns, reason, took_ns if is_timed else 0)
         elif result == "refused":
             backend.refusals += 1
             if backend.refusals >= REFUSALS_TO_EJECT:
                 self._eject(backend, reason)
+        elif caller is None:
+            return
         elif is_failed or (result == "abandoned" and took_ns >= SLOW_FOR_NS):  # its caller's time was up
             if health.failing.bad(backend, caller, now_ns, sent_ns, score) is not None:
                 self._eject(backend, reason)
         elif not is_slow:
             health.failing.good(backend, caller)
-            health.waiting.good(backend, caller)
+            if is_timed:
+                health.waiting.good(backend, caller)
         else:
             health.failing.good(backend, caller)
             since_ns = health.waiting.bad(backend, caller, now_ns, sent_ns, score)
             if since_ns is not None and now_ns - since_ns >= SLOW_FOR_NS and health.can_spare(backend):
                 self._eject(backend, reason)
 
-    def _on_probe(self, backend: Backend, sent_ns: int, reason: str) -> None:
+    def _on_probe(self, backend: Backend, sent_ns: int, reason: str, latency_ns: int) -> None:
         """An ejected backend has answered. Requests from before its ejection say nothing new."""
         if sent_ns < backend.changed_ns:
             return
         if not reason:
-            backend.latency_ns = float(self._state.now_ns - sent_ns)
+            backend.latency_ns = float(latency_ns)
             self._enter(backend, "recovering", SLOW_START_NS)
         elif backend.state == "half_open":
             self._eject(backend, reason)

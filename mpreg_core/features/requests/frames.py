@@ -22,7 +22,7 @@ class RequestFrame(Struct, frozen=True, array_like=True, tag=1, kw_only=True, gc
     the first node that asked, by its name. `trace` is the caller's `traceparent` (W3C Trace Context), empty = no trace.
     `served_in` is the region to try first: by the service's failover policy, or the caller's own. None = the region of
     the hub that gets the request. `zone` is the zone to try first. `beyond_pool`: a local hub has given the instances
-    in its regional pool their share, and this request is for those beyond.
+    in its regional pool their share, and this request is for those beyond. `is_retry`: a handler has failed it already.
     """
 
     id: Name
@@ -45,6 +45,7 @@ class RequestFrame(Struct, frozen=True, array_like=True, tag=1, kw_only=True, gc
     served_in: Name | None = None
     zone: Name = ""
     beyond_pool: bool = False
+    is_retry: bool = False
 
 
 class Hop(Struct, frozen=True, array_like=True, gc=False):

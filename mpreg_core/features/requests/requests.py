@@ -239,7 +239,7 @@ class Requests(Feature):
             return
         if not reply.code or reply.code not in _FAULTS:
             if reply.delivered or not reply.code:
-                self._record(pending, way, "ok")
+                self._record(pending, way, "rejected" if reply.code else "ok")
         elif reply.delivered:
             self._record(pending, way, "timeout" if reply.code == "timeout" else "error", reply.message)
         elif reply.code == "unavailable" and reply.message != DRAINS:
@@ -248,14 +248,16 @@ class Requests(Feature):
     def _record(self, pending: Pending, way: Way, result: Result, message: str = "") -> None:
         if way.backend is not None:
             frame = pending.frame
-            self._breakers.record(way.backend, (frame.path[0], frame.client), way.sent_ns, result, message)
+            is_sample = frame.cluster is None and not frame.is_retry and pending.error is None
+            caller = (frame.path[0], frame.client) if is_sample else None
+            self._breakers.record(way.backend, caller, way.sent_ns, result, message)
 
     def _may_retry(self, pending: Pending, way: Way, reply: ReplyFrame) -> bool:
         """An idempotent request whose handler failed goes to one more instance, within the retry budget."""
         health, frame = way.backend.service if way.backend is not None else None, pending.frame
         if health is None or len(health.backends) < 2 or reply.code not in _FAULTS or not frame.idempotent:
             return False
-        if reply.was_retried or pending.error is not None or frame.cluster is not None:
+        if reply.was_retried or frame.is_retry or pending.error is not None or frame.cluster is not None:
             return False
         pending.error = reply
         return self._is_in_budget(health)
@@ -436,7 +438,10 @@ class Requests(Feature):
 
 
 _sent = MessageDecoder((RequestFrame, ReplyFrame, CancelFrame))
-_FAULTS = frozenset(("handler_failed", "unavailable", "timeout", "no_route"))
+_FAULTS = frozenset((
+    "handler_failed", "unavailable", "timeout", "no_route", "overloaded", "request_failed", "budget_spent", "no_quorum",
+    "internal", "storage", "transport",
+))  # fmt: skip
 """Errors that may be the fault of the instance, or of what it depends on."""
 
 _RETRIED = frozenset(("no_route", "overloaded", "unavailable", "timeout"))

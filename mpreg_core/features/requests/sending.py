@@ -133,6 +133,7 @@ class Sending:
             budget_ms=(pending.deadline_ns - now_ns) // NS_PER_MS,
             hedge_ms=pending.hedge_ms if is_to_hub else 0,
             other_way=frame.other_way or bool(pending.ways),
+            is_retry=frame.is_retry or pending.error is not None,
         )
         self._open(pending, route.next_hop, stack.pool, place, "", "")
         pending.tried = pending.tried | {route.next_hop, place.key or route.next_hop}

@@ -155,6 +155,52 @@ def test_a_caller_with_bad_payloads_ejects_nobody(pay, placement, bad, idempoten
     assert {reply.code for reply in good} == {""}
 
 
+@pytest.mark.parametrize("period", [2, 3, 5])
+@pytest.mark.parametrize("placement", [("l-us-1",) * 2, ("l-us-1", "l-eu-1")], ids=["one hub", "two regions"])
+def test_bad_payloads_that_come_in_a_rhythm_eject_nobody(pay, placement, period):
+    pay.place(*placement)
+    pay.stream("r-us", 10, payload=lambda number: b"0" if number % period else b"1")
+    assert pay.breakers() == []
+
+
+def test_bad_payloads_for_a_named_instance_eject_nobody(pay):
+    named, *_ = pay.place(*["l-us-1"] * 3)
+    pay.start("l-us-1", 2, payload=lambda _: b"0", cluster=named)
+    pay.stream("l-us-1", 2)
+    assert pay.breakers() == []
+
+
+@pytest.mark.parametrize("bad", [0.1, 0.25])
+@pytest.mark.parametrize("placement", [("l-us-1",) * 3, ("l-us-1", "l-eu-1")], ids=["one hub", "two regions"])
+def test_a_sick_instance_is_found_although_some_payloads_fail_everywhere(pay, placement, bad):
+    sick, *_ = pay.place(*placement)
+    rng = Random(1)
+
+    def payload(_):
+        return b"0" if rng.random() < bad else b"1"
+
+    pay.stream("r-us", 2, payload=payload)
+    sicken(pay, sick, "raises")
+    pay.stream("r-us", 2, payload=payload)
+    assert pay.stream("r-us", 15, payload=payload)[sick] < 0.05
+    assert {each.backend for each in pay.breakers()} <= {sick, pay.at[sick]}
+
+
+@pytest.mark.parametrize(("code", "ejected"), [("overloaded", {"app-0"}), ("no_quorum", {"app-0"}), ("invalid", set())])
+def test_an_instance_that_fails_at_once_does_not_make_the_others_look_slow(pay, code, ejected):
+    sick, well = pay.place("l-us-1", "l-us-1")
+    pay.codes[sick] = code
+    pay.takes(well, 0.05)
+    pay.stream("l-us-1", 3)
+    assert {each.backend for each in pay.breakers()} == ejected
+
+
+def test_a_request_runs_twice_at_most_whichever_hub_gets_it_first(pay):
+    pay.place("l-us-1", "l-us-1", "l-us-2")
+    pay.stream("r-us", 3, rate=3, payload=lambda _: b"0", idempotent=True)
+    assert len(pay.calls) == 2 * 9
+
+
 def test_a_sick_instance_is_found_although_another_caller_fails_everywhere(pay):
     sick, *_ = pay.place(*["l-us-1"] * 3)
     sicken(pay, sick, "raises")
