@@ -13,19 +13,18 @@ class LazyCaller:
     def __init__(self, networks: Sequence[str]) -> None:
         self._networks = networks
         self._caller: Caller | None = None
-        self._building = anyio.Lock()
+        self._building = anyio.CapacityLimiter(1)  # its own: handlers may have taken all shared threads
 
-    def _build(self) -> Caller:
+    def _build(self) -> None:
         from mpreg_applications.caller import ApplicationCaller  # imported by the hubs that use it
 
-        return ApplicationCaller(self._networks)
+        if self._caller is None:
+            self._caller = ApplicationCaller(self._networks)
 
     async def _built(self) -> Caller:
         if self._caller is None:
-            async with self._building:  # with a limiter of its own: handlers may have taken all shared threads
-                self._caller = self._caller or await anyio.to_thread.run_sync(
-                    self._build, limiter=anyio.CapacityLimiter(1)
-                )
+            await anyio.to_thread.run_sync(self._build, limiter=self._building)
+        assert self._caller is not None
         return self._caller
 
     async def post(self, call: Call) -> tuple[str, bytes]:
