@@ -8,7 +8,7 @@ from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from itertools import chain, islice, zip_longest
-from typing import Annotated, NamedTuple
+from typing import Annotated, NamedTuple, TypeAlias
 
 from msgspec import Meta, Struct, structs
 
@@ -48,6 +48,9 @@ FULL, FORGETFUL = "running, but with a full disk", "running, but without their m
 """Why voters do not vote."""
 
 LOST = ("lost_nodes", "lost_clusters")
+
+Moved: TypeAlias = dict[str, set[str]]
+"""For each failed hub, the keys of its instances that another hub has advertised since."""
 
 LACKING_MAX = 8
 
@@ -109,6 +112,7 @@ class Findings(Feature):
         self.own: tuple[Finding, ...] = ()
         self.afar: tuple[Finding, ...] = ()
         self._worded_ns = 0
+        self._moved: dict[str, Moved] = {}  # by pool
         self._notices = Notices(state, FINDING, FindingsNotice, Heard, lambda: None)
         self.items = self._notices.items
         self.timed = (Round(state, lambda: LOOK_NS, self._tell),)
@@ -165,7 +169,7 @@ class Findings(Feature):
         """What was below dead hubs. Only the hub above them knows what other hubs have taken in meanwhile."""
         for stack in self._state.lowest_first():
             if stack.tier in (self._state.lower, "global"):
-                yield from _lost(self._context, stack)
+                yield from _lost(self._context, stack, self._moved.setdefault(stack.pool, {}))
 
     def _tell(self) -> None:
         stacks = self._state.lowest_first()
@@ -286,7 +290,7 @@ def _dead(state: NodeState, stack: PoolStack) -> Iterator[Finding]:
             yield Finding(kind, member.id, what, since_ms, is_critical, life_of(member))
 
 
-def _lost(context: FeatureContext, stack: PoolStack) -> Iterator[Finding]:
+def _lost(context: FeatureContext, stack: PoolStack, moved: Moved) -> Iterator[Finding]:
     """What was below a hub that failed, and of which no other hub has told since: nodes, and registered clusters.
 
     It is critical if it was there when the hub failed. Other nodes had failed before, and only that hub told of them.
@@ -294,6 +298,8 @@ def _lost(context: FeatureContext, stack: PoolStack) -> Iterator[Finding]:
     state = context.state
     entries = [entry for name in stack.summaries if (entry := stack.table.get(name)) is not None]
     failed = [entry for entry in entries if entry.member.status == "failed"]
+    for name in moved.keys() - {entry.member.id for entry in failed}:
+        del moved[name]
     if not failed:
         return
     present = [hub for hub in state.summaries().values() if hub.is_present]
@@ -302,7 +308,7 @@ def _lost(context: FeatureContext, stack: PoolStack) -> Iterator[Finding]:
         name, summary = entry.member.id, stack.summaries[entry.member.id]
         known_below = sorted({*summary.ids, *summary.failed})
         gone = [node for node in known_below if node not in nodes and not _is_here(state, node)]
-        homeless = _homeless(context, stack, entry.member)
+        homeless = _homeless(context, stack, entry.member, moved.setdefault(name, set()))
         for kind, what, lost in (
             ("lost_nodes", f"nothing is known of nodes that were below {name}", gone),
             ("lost_clusters", f"no hub has the clusters that were registered with {name}", homeless),
@@ -313,8 +319,11 @@ def _lost(context: FeatureContext, stack: PoolStack) -> Iterator[Finding]:
                 yield Finding(kind, name, text, _wall_ms(state, entry.since_ns), is_critical)
 
 
-def _homeless(context: FeatureContext, stack: PoolStack, hub: Member) -> list[ClusterId]:
-    """The applications at or below a failed hub that no other hub has taken over, or has had registered anew."""
+def _homeless(context: FeatureContext, stack: PoolStack, hub: Member, moved: set[str]) -> list[ClusterId]:
+    """The applications at or below a failed hub that no other hub has taken over, or has had registered anew.
+
+    `moved` collects the rows that another hub has had since. If one ends there, it was not lost with this hub.
+    """
     directory, unclaimed = context.directory, context.takeover.unclaimed(stack, hub.id)
     rows = directory.rows_of(stack, hub)
     keys = (
@@ -323,7 +332,8 @@ def _homeless(context: FeatureContext, stack: PoolStack, hub: Member) -> list[Cl
     for pool in context.state.lowest_first() if keys else ():
         for member, held in directory.tables(pool):
             if member.status != "failed":
-                keys = [key for key in keys if key not in held]
+                moved.update(key for key in keys if key in held)
+    keys = [key for key in keys if key not in moved]
     if unclaimed is None:
         keys = [key for key in keys if decode_holder(rows[key]).kind == "application"]
     return sorted({key.removeprefix(INSTANCE) for key in keys}.difference(context.clusters.held_keys()))

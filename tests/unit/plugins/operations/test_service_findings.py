@@ -115,6 +115,19 @@ def test_a_takeover_and_a_short_failure_are_no_finding(fed):
     assert not found(fed, "g", ["lost_clusters"])
 
 
+def test_an_application_that_is_deregistered_after_a_takeover_is_not_lost(fed):
+    register(fed, "r-us", "a", "orders")
+    fed.add("r-us-2", "regional", "us", "g")
+    fed.world.run(10)
+    fed.world.crash("r-us")
+    fed.world.run(15)
+    running = [name for name, node in fed.world.nodes.items() if node.alive]
+    (holder,) = [name for name in running if "a" in fed.world.nodes[name].core.clusters.held_keys()]
+    fed.world.command(holder, lambda core: core.clusters.deregister("a"))
+    fed.world.run(5)
+    assert not found(fed, "g", ["lost_clusters"])
+
+
 def test_a_drain_is_never_critical(fed):
     register(fed, "l-us-1", "a", "orders")
     for name in ("l-us-1", "c-eu-1-1"):
