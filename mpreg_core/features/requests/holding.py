@@ -3,9 +3,10 @@
 While hubs fail over and clusters move, a request that can wait is worth more to its caller than a refusal at once: it
 waits while this node itself is between two hubs, while its routers have not seen yet how a pool has changed, or if the
 service was there a moment ago: somebody answered, or a node or program that served it was lost or drains. A request for
-what nobody has served of late is refused at once. So is a request that another node sent to a place of its own choice,
-for that node may know a second place, and any request of another node at a node that drains. Only the first node waits
-for what was lost: the service may come back behind any node on the way, and no request goes back.
+what nobody has served of late is refused at once, unless a hub has just joined or left. So is a request that another
+node sent to a place of its own choice, for that node may know a second place, and any request of another node at a node
+that drains. Only the first node waits for what was lost: the service may come back behind any node on the way, and no
+request goes back.
 """
 
 from typing import TypeAlias
@@ -82,12 +83,27 @@ class Holding:
         is_early = pending.previous is None and frame.node is None and now_ns < pending.started_ns + GONE_NS
         if is_early and any(hub.draining and hub.is_present for hub in self._state.summaries().values()):
             return True  # its programs are on their way, and this node may never have asked them before
+        if frame.node is None and self._has_hub_changed():
+            return True
         lost = self._gone.things(now_ns)
         if pending.previous is not None or not lost:
             return False
         # What answered lately may have been withdrawn by a program that had to leave the lost member.
         is_anywhere = frame.node is None and frame.cluster is None
         return seen is not None or (is_anywhere and any(self._served(node, frame.service) for node in lost))
+
+    def _has_hub_changed(self) -> bool:
+        """True if another hub has just joined or left: its directory, or its programs, may still be on their way."""
+        state = self._state
+        return state.settings.tier != "cluster" and any(
+            it.member.tier != "cluster"
+            and it.member.id != state.id
+            and it.member.status in ("alive", "left")
+            and state.now_ns < it.since_ns + GONE_NS
+            for stack in state.lowest_first()
+            if stack.tier != "local"
+            for it in stack.table
+        )
 
     def _served(self, node: NodeId, service: str) -> bool:
         members = ((stack, stack.table.member(node)) for stack in self._state.lowest_first())

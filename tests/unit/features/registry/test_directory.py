@@ -97,3 +97,14 @@ def test_a_node_whose_clients_do_not_fit_into_its_record_still_names_its_service
         serve(pay, "c-1", f"billing-{number}")
     assert [group.healthy for group in pay.core("l-us-1").directory.groups("pay")] == [1]
     assert pay.core("c-1").state.counters["mpreg_service_records_cut_total", ()] > 0
+
+
+def test_a_hub_that_has_just_joined_waits_for_the_directory_before_it_refuses(federation):
+    pay = Services(federation)
+    pay.place("l-us-2")
+    pay.world.crash("r-us")
+    pay.world.run(0.1)
+    pay.world.start("r-us")
+    replies = pay.start("r-us", 0.5, rate=2_000, timeout_s=5.0)
+    pay.world.run(6)
+    assert {reply.code for reply in replies} == {""}
