@@ -30,6 +30,9 @@ from mpreg_core.units import NEVER_NS, NS_PER_S
 
 LOOK_NS = NS_PER_S
 ANSWER_NS = 3 * NS_PER_S
+TRY_NS = 15 * NS_PER_S
+"""How often one guest tries a home hub of another region that seems to be away: this hub would not see it return."""
+
 ASKED_MAX = 64
 """So many clusters are on their way at once."""
 
@@ -53,7 +56,7 @@ class Lending(Feature):
         self._changed: set[ClusterId] = set()
         self._refused: dict[ClusterId, int] = {}
         self._asked: set[ClusterId] = set()
-        self._due_ns = 0
+        self._due_ns = self._try_ns = 0
         self.timed = (self,)
         self.events = {NodeStateChanged: self._on_life}
 
@@ -96,7 +99,11 @@ class Lending(Feature):
         self._drop_restored()
         guests = [self._clusters.get(name) for name in sorted(self._clusters.guests - self._asked)]
         back = {home for home in {each.home for each in guests} if self._is_usable(home)}
-        for cluster in [each for each in guests if each.home in back][:room]:
+        going = [each for each in guests if each.home in back]
+        if self._state.now_ns >= self._try_ns:
+            self._try_ns = self._state.now_ns + TRY_NS
+            going += {each.home: each for each in guests if each.home not in back and self._is_far(each.home)}.values()
+        for cluster in going[:room]:
             verb = "heartbeat" if cluster.id in self._takeover.reported else "return"
             self._ask(verb, cluster.home, replace(cluster, home=""))
 
@@ -115,6 +122,10 @@ class Lending(Feature):
         away = (self._lent.keys() - self._changed) | self._asked
         here = (each for each in self._clusters.known() if each.id not in away)
         return (each for each in here if self._refused.get(each.id, 0) < len(self._others(each)))
+
+    def under_way(self) -> list[ClusterId]:
+        """The clusters for which a request to another hub is open."""
+        return sorted(self._asked)
 
     def is_over(self) -> bool:
         """True if this hub has nothing to lend any more."""
@@ -136,6 +147,10 @@ class Lending(Feature):
             return member.status == "alive" and not member.draining
         summary = self._state.summaries().get(hub)
         return summary is not None and summary.is_usable
+
+    def _is_far(self, hub: NodeId) -> bool:
+        known = self._state.member(hub) or self._state.summaries().get(hub)
+        return known is None or known.region != self._state.settings.region
 
     def _ask(self, verb: str, hub: NodeId, cluster: Cluster) -> None:
         self._asked.add(cluster.id)
@@ -162,4 +177,5 @@ class Lending(Feature):
         elif code and (verb, code) != ("heartbeat", NotFoundError.code):  # the home hub drains still, or again
             self._due_ns = self._state.now_ns + LOOK_NS
         elif name in self._clusters.guests:
+            self._try_ns = 0
             self._clusters.release(name)

@@ -47,8 +47,9 @@ def wrong_numbers(cluster: Cluster) -> Wrong:
 
 
 def _wrong_words(cluster: Cluster) -> Wrong:
-    if cluster.node and not is_id(cluster.node):
-        yield "node", f"an id of {ID_GRAMMAR}", f"{cluster.node!r:.80}"
+    for field, node in (("node", cluster.node), ("home", cluster.home)):
+        if node and not is_id(node):
+            yield field, f"an id of {ID_GRAMMAR}", f"{node!r:.80}"
     if cluster.status not in CLUSTER_STATUSES:
         yield "status", ", ".join(CLUSTER_STATUSES), f"{cluster.status!r:.80}"
     if not 1 <= len(cluster.services) <= limits.SERVICES_PER_CLUSTER_MAX:

@@ -147,7 +147,8 @@ class Clusters(Feature):
         Raises `InvalidInputError`, also at a node that is no hub, `ConflictError`, `UnavailableError`.
         """
         check_cluster(cluster)
-        name, home = cluster.id, self.home_of(cluster)
+        cluster = replace(cluster, home="")  # a program may pass on what it read from the list of clusters
+        name, home = cluster.id, self._state.id
         known = self.copies(name)
         rivals = [it for it in known if it.is_near and not self.is_buried(name, it.home, it.version)]
         if name not in self._clusters and not any(it.is_present and it.is_same(cluster) for it in rivals):
@@ -297,8 +298,18 @@ class Clusters(Feature):
         home, version = self.home_of(held), self.versions[cluster]
         versions = [it.version for it in self.copies(cluster) if it.home == home]
         self._drop(cluster, "deregistered")
-        if held.home or versions or self._state.draining:
+        if held.home or versions or self._state.draining or (held.ttl is not None and self.is_sibling_away()):
             self.bury(cluster, home, self._version_after(version, *versions))
+
+    def is_sibling_away(self, within_ns: int = 0) -> bool:
+        """True if another hub of the region is out of reach, or was so lately. It may have taken over clusters."""
+        since_ns = self._state.now_ns - within_ns
+        return any(
+            it.member.status in ("suspect", "failed") or (it.member.status == "alive" and it.since_ns > since_ns)
+            for stack in self._state.lowest_first()
+            for it in stack.table
+            if it.member.tier != "cluster" and it.member.region == self._state.settings.region
+        )
 
     def release(self, cluster: ClusterId) -> None:
         """Give up this hub's copy of a cluster, which is no deregistration. Raises `NotFoundError`."""

@@ -351,8 +351,8 @@ class Directory(Feature):
 
 
 def _subscribes(tier: PoolTier, writer: Member, member: Member) -> bool:
-    """Hubs get each other's tables. In a local pool, only the leader needs that of a hub that stands by."""
-    return "cluster" not in (writer.tier, member.tier) and (tier != "local" or not writer.leads(tier))
+    """Hubs get each other's tables."""
+    return "cluster" not in (writer.tier, member.tier)
 
 
 def _leads(stack: PoolStack, member: Member) -> bool:

@@ -25,7 +25,7 @@ from mpreg_client.clusters import Cluster
 from mpreg_client.errors import InvalidInputError, MpregError
 from mpreg_client.names import Name
 from mpreg_client.registering import check_cluster, is_reachable
-from mpreg_core.contracts.events import ClusterTakenOver, MemberChanged, PoolLeft, SuccessionChanged
+from mpreg_core.contracts.events import ClusterTakenOver, MemberChanged, PoolLeft
 from mpreg_core.contracts.members import Member
 from mpreg_core.features.agenda import Agenda
 from mpreg_core.features.registry.clusters import VERSION_MAX, Clusters, Copy, Removal
@@ -100,7 +100,7 @@ class Takeover(Feature):
         clusters.observers.append(self._on_cluster)
         clusters.copies, clusters.on_buried = self._copies, self._on_buried
         self._table = tables.open(TOPIC, _subscribes, _check_row, self._on_rows)
-        self._tier = self._pool_tier()
+        self._tier: PoolTier = "regional" if state.settings.tier == "regional" else state.upper  # the region's pool
         self._orphans: dict[ClusterId, Orphan] = {}
         self._orphaned: dict[NodeId, int] = {}
         self._adopted: dict[ClusterId, Orphan] = {}
@@ -109,16 +109,12 @@ class Takeover(Feature):
         self._turns: Agenda[ClusterId] = Agenda(self._adopt)
         self._burials: Agenda[tuple[ClusterId, NodeId]] = Agenda(self._drop_tombstones)
         self.timed = (self._turns, self._burials)
-        self.events = {MemberChanged: self._on_member, PoolLeft: self._on_left, SuccessionChanged: self._on_role}
+        self.events = {MemberChanged: self._on_member, PoolLeft: self._on_left}
 
     def start(self) -> None:
         """Replicate the tombstones of an earlier life."""
         for name, home in self._buried():
             self._on_buried(name, home)
-
-    def _pool_tier(self) -> PoolTier:
-        """The pool with the other hubs of this one's region."""
-        return "regional" if self._state.settings.tier == "regional" else self._state.upper
 
     def unclaimed(self, stack: PoolStack, hub: NodeId) -> list[ClusterId] | None:
         """The registrations of a failed hub that nobody has taken over. None if they were not replicated here."""
@@ -174,30 +170,22 @@ class Takeover(Feature):
             self._table.put(self._state.upper, key, row)
 
     def _drop_tombstones(self) -> None:
-        """A tombstone stays until its home hub has been back for a while, or is forgotten."""
-        state = self._state
+        """A tombstone stays until its home hub has been back for a while, or is forgotten.
+
+        The home hub itself keeps it while another hub is away, which may come back with a guest.
+        """
+        state, is_sibling_away = self._state, self._clusters.is_sibling_away(TOMBSTONE_NS)
         for name, home in self._burials.due(state.now_ns):
             entries = filter(None, (stack.table.get(home) for stack in state.lowest_first()))
             is_back = any(
                 it.member.status == "alive" and not it.member.draining and state.now_ns - it.since_ns > TOMBSTONE_NS
                 for it in entries
             )
+            is_back = is_back and not (home == state.id and is_sibling_away)
             if is_back or (state.wall_ms - self._clusters.tombstones[name][home]) * NS_PER_MS > REAP_AFTER_NS:
                 self._clusters.drop_tombstone(name, home)
             else:
                 self._burials.plan((name, home), state.now_ns + TOMBSTONE_NS)
-            self._publish(name, home)
-
-    def _on_role(self, _: PoolStack, event: SuccessionChanged) -> None:
-        """A local hub that stands by is in a local pool, and one that leads in a regional pool."""
-        before, self._tier = self._tier, self._pool_tier()
-        if before == self._tier:
-            return
-        for key in sorted(self._table.exported(before)):
-            self._table.put(before, key, None)
-        for cluster in self._clusters.known():
-            self._table.put(self._tier, cluster.id, _encode(cluster, self._clusters.versions[cluster.id]))
-        for name, home in self._buried():
             self._publish(name, home)
 
     # what other hubs replicate

@@ -165,3 +165,39 @@ def test_what_is_deregistered_at_a_draining_hub_is_gone_also_on_its_way(pay, aft
     pay.world.run(after_s)
     deregister(pay, HOME)
     assert holders(pay) == []
+
+
+def test_a_hub_that_was_cut_off_does_not_bring_back_what_was_deregistered_at_home(pay):
+    pay.place(HOME, ttl=30.0, check="tcp://app:80", check_interval=1.0)
+    pay.world.network.partition(["l-us-2"])
+    pay.world.run(15)
+    assert holders(pay) == [HOME, "l-us-2"]
+    deregister(pay, HOME)
+    pay.world.run(25)
+    pay.world.network.heal()
+    pay.world.run(60)
+    assert holders(pay) == []
+    assert not pay.core(HOME).clusters.tombstones
+
+
+def test_a_guest_in_another_region_goes_home(pay):
+    def change(hub, how):
+        node = pay.world.nodes[hub]
+        pay.world._do(node, getattr(node.core, how)(pay.world._now(node)))
+        pay.world.run(20)
+
+    pay.place(HOME)
+    change("r-us", "drain")
+    for hub in ("l-us-2", "l-us-3"):
+        change(hub, "drain")
+    pay.world.crash(HOME)
+    pay.world.run(15)
+    assert [pay.core(hub).state.settings.region for hub in holders(pay)] in (["eu"], ["ap"])
+    change("r-us", "resume")
+    restart(pay, HOME, 60)
+    assert holders(pay) == [HOME]
+
+
+def test_a_program_cannot_say_that_its_cluster_is_a_guest(pay):
+    pay.place(HOME, home="l-us-2")
+    assert (pay.core(HOME).clusters.get("app-0").home, pay.core(HOME).clusters.guests) == ("", set())
