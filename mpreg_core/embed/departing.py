@@ -27,11 +27,12 @@ def remaining(driver: Driver) -> Remaining:
     core = driver.core
     state, tier = core.state, core.state.settings.tier
     others = [hub for hub in core.joining.book.in_pools().values() if hub.tier == tier and hub.is_usable]
+    lending = core.lending.under_way()
     return Remaining(
-        requests=driver.under_way,
+        requests=max(0, driver.under_way - len(lending)),
         clients=len(core.clients),
         nodes=[member.id for member in children(state)] if others else [],
-        clusters=[cluster.id for cluster in core.lending.left()],
+        clusters=[*lending, *(cluster.id for cluster in core.lending.left())],
         leads=[stack.pool for stack in state.lowest_first() if _could_hand_over(stack)],
     )
 

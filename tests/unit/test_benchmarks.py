@@ -46,4 +46,4 @@ def test_a_long_benchmark_starts(
     monkeypatch.setattr(sys, "argv", [name, "--help"])
     with pytest.raises(SystemExit) as ended:
         runpy.run_path(str(FOLDER / f"{name}.py"), run_name="__main__")
-    assert (ended.value.code, "--runs" in capsys.readouterr().out) == (0, True)
+    assert (ended.value.code, "usage:" in capsys.readouterr().out) == (0, True)

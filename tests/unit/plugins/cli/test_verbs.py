@@ -314,7 +314,9 @@ def test_events_list_what_happened_oldest_first(ask):
 
 
 def test_a_drained_node_is_unhealthy_until_it_resumes(ask):
-    assert data(ask("drain")) == {"state": "draining", "left": {}}
+    done = ask("drain")
+    assert (done.exit_code, json.loads(done.stdout)) == (0, {"state": "draining", "left": {}})
+    assert "request" not in done.stderr, "it only lends the clusters that other tests have registered"
     drained = ask("health")
     assert (drained.exit_code, json.loads(drained.stdout)["status"]) == (1, "draining")
     refused = ask("clusters", "register", "shop", "--service", "pay").stderr
