@@ -137,7 +137,7 @@ class Plan:
         if health.failing and turn * MIXING % 1 < health.canary_share(backend, caller):
             others = (it for level in self.levels for it in level if it.backend not in (None, backend))
             return next((it for it in others if it.backend is not None and not it.backend.is_ejected), choice)
-        if backend.active > 1:
+        if backend.active > 1 and len(self._level_of[at]) > 1:
             level, start = self._level_of[at], int(turn * 1e6)
             for other in (level[(start + step) % len(level)] for step in range(min(OTHERS_COMPARED, len(level)))):
                 if other.backend is not None and _is_busier(

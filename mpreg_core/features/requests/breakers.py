@@ -365,7 +365,8 @@ class Breakers:
         is_failed = not is_timed and result != "rejected"
         if backend.windows is not None:
             _count(backend, now_ns, took_ns, is_failed=is_failed)
-        baseline_ns = health.baseline_ns(backend, now_ns) if took_ns > SLOW_MARGIN_NS and is_timed else 0.0
+        may_be_slow = is_timed and took_ns > SLOW_MARGIN_NS and len(health.backends) > 1
+        baseline_ns = health.baseline_ns(backend, now_ns) if may_be_slow else 0.0
         is_slow = baseline_ns > 0 and took_ns > SLOW_TIMES * baseline_ns + SLOW_MARGIN_NS
         if result == "ok":
             backend.latency_ns += (took_ns - backend.latency_ns) * (LATENCY_SMOOTHING if backend.latency_ns else 1)

@@ -59,29 +59,11 @@ class Locating:
 
     def places(self, frame: RequestFrame, avoid: frozenset[NodeId]) -> Iterator[Place]:
         """Candidates, best first; none that `avoid` names. For a frame without an id, nothing changes here."""
-        me = self._state.id
-        if frame.climb is not None:
-            if self._state.stack_of(frame.climb) is not None:
-                yield Place(frame)
-            elif self._state.parent is not None:
-                yield Place(frame, Target(node=self._state.parent))
-        elif frame.node == me:
-            yield from self._here(frame, avoid)
-        elif frame.node is not None:
-            if not frame.service.startswith(INTERNAL) and self._directory.is_instance(frame.node):
-                yield from self._to_instance(structs.replace(frame, node=None, cluster=frame.node), avoid)
-            else:
-                yield from self._to_node(frame, frame.node)
-        elif frame.hub is not None and frame.hub != me:
-            yield Place(frame, Target(hub=frame.hub, region=frame.region))
-        elif frame.hub is None and frame.region is not None:
-            yield Place(frame, Target(region=frame.region))
-        elif frame.cluster is not None and frame.cluster != me:
-            yield from self._to_instance(frame, avoid)
-        elif frame.cluster is not None or frame.service.startswith(INTERNAL):
-            yield from self._here(frame, avoid)
-        else:
-            yield from self._to_service(frame, avoid)
+        is_open = frame.node is None and frame.cluster is None and frame.climb is None
+        is_mine = frame.hub == self._state.id or (frame.hub is None and frame.region is None)
+        if is_open and is_mine and not frame.service.startswith(INTERNAL):
+            return self._to_service(frame, avoid)
+        return self._to_target(frame, avoid)
 
     def why_not(self, frame: RequestFrame, reason: str = "") -> str:
         """Why there was no place; or if there was one, why there was no way to it: `reason` is the last router's."""
@@ -123,6 +105,29 @@ class Locating:
         return self._state.upper == "global" or self._state.parent is None
 
     # to a target
+
+    def _to_target(self, frame: RequestFrame, avoid: frozenset[NodeId]) -> Iterator[Place]:
+        me = self._state.id
+        if frame.climb is not None:
+            if self._state.stack_of(frame.climb) is not None:
+                yield Place(frame)
+            elif self._state.parent is not None:
+                yield Place(frame, Target(node=self._state.parent))
+        elif frame.node == me:
+            yield from self._here(frame, avoid)
+        elif frame.node is not None:
+            if not frame.service.startswith(INTERNAL) and self._directory.is_instance(frame.node):
+                yield from self._to_instance(structs.replace(frame, node=None, cluster=frame.node), avoid)
+            else:
+                yield from self._to_node(frame, frame.node)
+        elif frame.hub is not None and frame.hub != me:
+            yield Place(frame, Target(hub=frame.hub, region=frame.region))
+        elif frame.hub is None and frame.region is not None:
+            yield Place(frame, Target(region=frame.region))
+        elif frame.cluster is not None and frame.cluster != me:
+            yield from self._to_instance(frame, avoid)
+        else:
+            yield from self._here(frame, avoid)
 
     def _here(self, frame: RequestFrame, avoid: frozenset[NodeId]) -> Iterator[Place]:
         """The request names this node. If nobody serves it here, the driver says so."""
@@ -167,7 +172,6 @@ class Locating:
     # to a service
 
     def _to_service(self, frame: RequestFrame, avoid: frozenset[NodeId]) -> Iterator[Place]:
-        """With a failover policy the first hub on the way decides on the region; the hubs above it keep to that."""
         state = self._state
         here, policy = state.settings.region, self.failover(frame)
         scope: Scope = "all"
@@ -180,8 +184,15 @@ class Locating:
         zone = frame.zone or (state.settings.tags.get(ZONE, "") if scope != "below" else "")
         demand = Demand(scope, frame.served_in or here, zone)
         if policy is None:
-            yield from self._planned(frame, avoid, self._plan(frame, demand), demand)
-        elif state.upper == "local":  # it serves its own callers, and its hub decides for the rest
+            return self._planned(frame, avoid, self._plan(frame, demand), demand)
+        return self._with_policy(frame, avoid, demand, policy)
+
+    def _with_policy(
+        self, frame: RequestFrame, avoid: frozenset[NodeId], demand: Demand, policy: Failover
+    ) -> Iterator[Place]:
+        """The first hub on the way decides on the region; the hubs above it keep to that."""
+        state, scope, zone, here = self._state, demand.scope, demand.zone, self._state.settings.region
+        if state.upper == "local":  # it serves its own callers, and its hub decides for the rest
             places = self._planned(frame, avoid, self._plan(frame, demand), demand)
             yield from (place for place in places if place.target is None or not place.is_known)
         else:
