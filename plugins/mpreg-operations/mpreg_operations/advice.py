@@ -25,12 +25,12 @@ ADVICE: dict[str, tuple[str, str]] = {
     "no_healthy_instance": (
         "Requests to the service fail.",
         "Repair an instance, or start one: `mpreg services` shows each with its check. If one is gone for good, "
-        "`mpreg clusters deregister ID` at the node that lost it ends this report. If that node has failed, start it.",
+        "`mpreg clusters deregister ID` ends this report. If the node that lost it has failed, start it.",
     ),
     "served_from_far_away": (
         "Requests from these regions go to another region, and take longer.",
         "Repair or start an instance there: `mpreg services` shows each with its check. If an instance is gone for "
-        "good, `mpreg clusters deregister ID` at the node that lost it ends this report.",
+        "good, `mpreg clusters deregister ID` ends this report.",
     ),
     "service_degraded": (
         "The service answers, but has less capacity.",

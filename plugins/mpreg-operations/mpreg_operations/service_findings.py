@@ -155,6 +155,6 @@ def _reasons(groups: Sequence[Group]) -> str:
 
 
 def _named(group: Group) -> str:
-    """A lost instance is deregistered at the node that lost it. If that has failed, the reason names it."""
+    """The node that lost an instance. If that has failed, the reason names it."""
     is_lost = not group.instances and group.hub and not group.reason.endswith(" has failed")
     return f"{group.sample}, lost at {group.hub}" if is_lost else group.sample
