@@ -18,6 +18,11 @@ TLS = (
 )
 ALIEN = TLS.replace("=own.", "=other/alien.").replace("=ca.", "=other/ca.")
 CLIENT = "import anyio; from mpreg_client import Client; anyio.run(Client('127.0.0.1:8080').__aenter__)"
+FAILING = (
+    "import concurrent.futures as f, mpreg_client.sync as s; c = s.Client('127.0.0.1:8084').__enter__(); "
+    "print(len(f.wait([f.ThreadPoolExecutor().submit(c.request, 'worse', 1) for _ in range(25)]).done)); "
+    "c.__exit__(None, None, None)"
+)
 
 PROVOKED_BY = {
     "cannot reach": ["mpreg members --api http://127.0.0.9:8080"],
@@ -60,6 +65,7 @@ PROVOKED_BY = {
         "mpreg request ill 1",
     ],
     "service ... has no": ["mpreg clusters register down --service down --status unhealthy # down", "mpreg doctor"],
+    "service ... fails": ["mpreg serve worse -- false &", f'python -c "{FAILING}" # 25', "mpreg doctor"],
     "handler_failed": ["mpreg serve bad -- false &", "mpreg request bad 1"],
     "timeout": ["mpreg serve slow -- sleep 3 &", "mpreg request slow 1 --timeout 0.5"],
     "no hub answers in": [f'python -c "{CLIENT}"'],

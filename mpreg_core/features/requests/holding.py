@@ -83,7 +83,7 @@ class Holding:
         is_early = pending.previous is None and frame.node is None and now_ns < pending.started_ns + GONE_NS
         if is_early and any(hub.draining and hub.is_present for hub in self._state.summaries().values()):
             return True  # its programs are on their way, and this node may never have asked them before
-        if frame.node is None and self._has_hub_changed():
+        if is_early and self._has_hub_changed():
             return True
         lost = self._gone.things(now_ns)
         if pending.previous is not None or not lost:
