@@ -243,6 +243,15 @@ class Table:
                 subscriber.probe_ns, subscriber.backoff_ns = self._state.now_ns, GREET_NS
                 self.due_ns = self._state.now_ns
 
+    def push(self, stack: PoolStack, leader: Member) -> None:
+        """Send a small table unasked, which saves a round trip. While a hub moves, no way leads to what it has."""
+        export = self._exports.get(stack.tier)
+        if export is None or not self._is_subscriber(stack, self._me(stack), leader):
+            return
+        rows = next(_frames(export.rows.items()), {})
+        if rows and len(rows) == len(export.rows):
+            self._send((leader,), Page(self._topic, stack.tier, self._state.settings.started_ms, rows, True, True))
+
     def on_ack(self, stack: PoolStack, source: Member, ack: Ack) -> None:
         """Go on with a snapshot, begin one, or note that the subscriber is up to date."""
         export = self._exports.get(ack.tier)
@@ -390,6 +399,8 @@ class Tables(Feature):
     def _on_member(self, stack: PoolStack, event: MemberChanged) -> None:
         if event.member.status == "alive":
             for table in self._tables.values():
+                if event.change == "joined" and event.member.leads(stack.tier):
+                    table.push(stack, event.member)
                 table.on_member(stack, event.member)
 
     def _on_frame(self, source: NodeId, _: Endpoint, message: Delta | Page | Ack) -> None:

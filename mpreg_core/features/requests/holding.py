@@ -81,7 +81,8 @@ class Holding:
         if seen is not None and (pending.is_known or now_ns < sum(seen)):
             return True
         is_early = pending.previous is None and frame.node is None and now_ns < pending.started_ns + GONE_NS
-        if is_early and any(hub.draining and hub.is_present for hub in self._state.summaries().values()):
+        may_move = is_early or (seen is not None and pending.previous is None and frame.node is None)
+        if may_move and any(hub.draining and hub.is_present for hub in self._state.summaries().values()):
             return True  # its programs are on their way, and this node may never have asked them before
         if is_early and self._has_hub_changed():
             return True
