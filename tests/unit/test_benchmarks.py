@@ -46,4 +46,5 @@ def test_a_long_benchmark_starts(
     monkeypatch.setattr(sys, "argv", [name, "--help"])
     with pytest.raises(SystemExit) as ended:
         runpy.run_path(str(FOLDER / f"{name}.py"), run_name="__main__")
-    assert (ended.value.code, "usage:" in capsys.readouterr().out) == (0, True)
+    option = {"detours": "--seed", "planet": "--regions"}.get(name, "--runs")  # a simulated run needs no repeats
+    assert (ended.value.code, option in capsys.readouterr().out) == (0, True)
