@@ -14,6 +14,7 @@ import msgspec
 from msgspec import Meta, Struct
 
 from mpreg_client.errors import did_you_mean
+from mpreg_config.placeholders import why_no_secret
 from mpreg_config.problems import Origins, Path, Problem, problem_at
 
 StructT = TypeVar("StructT", bound=Struct)
@@ -27,8 +28,15 @@ HIDDEN: Final = "***"
 FAILED: Final = object()
 """What `Decoder.value` returns when it reported a problem instead."""
 
+_SECRET_KEY = re.compile(
+    r"(?:pass(?:word|wd|phrase)|secret|credential|private)(?!.*_file$)|(?:^|_)(?:tokens?|keys?|pass)$", re.IGNORECASE
+)
+_ANY_KEY = re.compile(r"(?!.*(?:secret|private|api|access|auth|sign|crypt|hmac|shared))(?:.*_)?keys?", re.IGNORECASE)
+"""Such as `cache_key`: it is hidden to be safe, but it may well be a template."""
+
 _USER_IN_URL = re.compile(r"://[^/\s]*@")
 _USER_ALONE = re.compile(r"^[^/\s@:]+:[^/\s@]+@(?=\S+$)")
+_CREDENTIALS = re.compile(r"://(?:[^/@:]*:)?(?P<secret>[^/@]+)@")
 _WORDS = {"yes": "true", "on": "true", "no": "false", "off": "false"}
 _SIGNS = {"gt": ">", "ge": ">=", "lt": "<", "le": "<="}
 # bool before int, of which it is a subclass.
@@ -73,7 +81,7 @@ class Decoder:
             if key not in types_of:
                 self.problem((*path, key), unknown_key(key, list(types_of)))
                 continue
-            value = self.value(types_of[key], item, (*path, key))
+            value = self.value(types_of[key], item, (*path, key), isinstance(item, str | list) and is_secret_key(key))
             if value is not FAILED:
                 values[key] = value
         required = {field.encode_name for field in msgspec.structs.fields(kind) if field.required}
@@ -136,6 +144,11 @@ class Decoder:
             return self.problem(path, f"{_complaint(kind, bare, given, secret, error)}{self.suffix}")
         if isinstance(result, float) and not math.isfinite(result):
             return self.problem(path, f"expected a finite number, got {shown(given, secret)}{self.suffix}")
+        if isinstance(result, str):
+            name = next((key for key in reversed(path) if isinstance(key, str)), "")
+            is_certain = secret and (is_secret(kind) or not _ANY_KEY.fullmatch(name))
+            if why := why_no_secret(_secret_in(result, is_certain)):
+                return self.problem(path, f"{why}{self.suffix}")
         return str(result) if isinstance(result, Text) else result
 
 
@@ -202,6 +215,17 @@ def shown(value: object, secret: bool) -> str:
         return str(value).lower()
     text = repr(without_user(value)) if isinstance(value, str) else str(value)
     return text if len(text) <= _SHOWN_MAX else f"{text[: _SHOWN_MAX - 3]}..."
+
+
+def is_secret_key(key: str) -> bool:
+    """True if what stands under this key of a free-form mapping should not be shown."""
+    return _SECRET_KEY.search(key) is not None
+
+
+def _secret_in(text: str, secret: bool) -> str:
+    """All of a secret text. Of a URL, the password, or the user if it stands alone, as a token does."""
+    user = _CREDENTIALS.search(text)
+    return text if secret else user["secret"] if user else ""
 
 
 def without_user(text: str) -> str:

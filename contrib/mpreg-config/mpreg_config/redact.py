@@ -1,16 +1,12 @@
 """Keeps secrets out of all that is printed, served or logged."""
 
-import re
 from collections.abc import Iterator, Mapping
 
 from msgspec import Struct
 from msgspec.structs import FieldInfo, fields
 
 from mpreg_config.decode import HIDDEN, is_secret, without_user
-
-_SECRET_KEY = re.compile(
-    r"(?:pass(?:word|wd|phrase)|secret|credential|private)(?!.*_file$)|(?:^|_)(?:tokens?|keys?|pass)$", re.IGNORECASE
-)
+from mpreg_config.decode import is_secret_key as is_secret_key
 
 
 def redact(value: object, secret: bool = False) -> object:
@@ -50,8 +46,3 @@ def _is_hidden(struct: Struct, item: FieldInfo) -> bool:
     value = getattr(struct, item.name)
     is_text = isinstance(value, str) or (isinstance(value, list | tuple) and any(isinstance(it, str) for it in value))
     return is_secret(item.type) or (is_text and is_secret_key(item.name))
-
-
-def is_secret_key(key: str) -> bool:
-    """True if what stands under this key of a free-form mapping should not be shown."""
-    return _SECRET_KEY.search(key) is not None
