@@ -19,7 +19,6 @@ from mpreg_config.problems import ConfigProblems, Problem, problem_at
 from mpreg_core.config.load import POOL_TIERS
 from mpreg_core.config.model import NodeConfig, SecuritySection
 from mpreg_core.config.resolve import Chosen, Resolved, resolve, resolve_sockets
-from mpreg_core.contracts.access import Authenticator
 from mpreg_core.contracts.service import ServicePlan
 from mpreg_core.ids import LOWER_POOL, UPPER_POOL, PoolTier, Tier
 from mpreg_core.observe.health import judge
@@ -27,7 +26,7 @@ from mpreg_core.plugin.registry import Plugins
 from mpreg_core.runtime import clock
 from mpreg_core.runtime.journal import Journal
 from mpreg_core.security.certificates import Certificates, certificates_of, own_certificate
-from mpreg_core.security.tokens import tokens_of
+from mpreg_core.security.tokens import FileAuthenticator, tokens_of
 
 ResultT = TypeVar("ResultT")
 
@@ -58,7 +57,7 @@ class Plan:
     transport: Chosen
     relays: Mapping[PoolTier, Chosen]
     tls: Certificates | None
-    authenticator: Authenticator | None
+    authenticator: FileAuthenticator | None
     services: ServicePlan
     journal: Journal
     warnings: tuple[Problem, ...]

@@ -23,12 +23,12 @@ Report = Callable[[Path, str], None]
 
 def check(config: NodeConfig) -> list[Problem]:
     """The problems that no single key's type shows."""
-    return _found_by((_node, _federation, _hubs, _ports, _security, _plugins), config)
+    return _found_by((_node, _federation, _hubs, _ports, _security, _roles, _plugins), config)
 
 
 def advise(config: NodeConfig) -> list[Problem]:
     """What is odd, and does not keep a node from running."""
-    return _found_by((_hub_to_join, _half_secured), config)
+    return _found_by((_hub_to_join, _half_secured, _outside_roles), config)
 
 
 def _found_by(rules: Sequence[Callable[[NodeConfig, Report], None]], config: NodeConfig) -> list[Problem]:
@@ -132,6 +132,17 @@ def _security(config: NodeConfig, report: Report) -> None:
             report(path, f"expected at least {_TOKEN_KEY_BYTES_MIN} bytes (`openssl rand -base64 32`), got {size}")
 
 
+def _roles(config: NodeConfig, report: Report) -> None:
+    roles = config.security.authorization
+    if roles is None or not roles.listed_roles_only:
+        return
+    path = ("security", "authorization", "listed_roles_only")
+    if not roles.rbac_enabled:
+        report(path, "rbac_enabled is false, so every token may do everything: remove one of the two keys")
+    elif not (roles.admin_roles or roles.operator_roles or roles.viewer_roles):
+        report(path, "expected a name in admin_roles, operator_roles or viewer_roles, or no token is accepted")
+
+
 def _plugins(config: NodeConfig, report: Report) -> None:
     for index, text in enumerate(config.plugins.require):
         try:
@@ -168,3 +179,16 @@ def _half_secured(config: NodeConfig, report: Report) -> None:
     if security.strangers_are_nodes and not security.gossip_keys and not security.tls_enabled:
         why = "whoever reaches this node's ports counts as a node, and can read and change everything"
         report(("security", "strangers_are_nodes"), why)
+
+
+def _outside_roles(config: NodeConfig, report: Report) -> None:
+    authentication, roles = config.security.authentication, config.security.authorization
+    if authentication is None or authentication.method != "jwt" or authentication.keys_file is None:
+        return
+    if roles is None or not roles.listed_roles_only:
+        who = "every token" if roles and not roles.rbac_enabled else "a token with the role `admin`"
+        report(
+            ("security", "authentication", "keys_file"),
+            f"{who} of this issuer is an administrator's here: list your roles in security.authorization, "
+            "and set listed_roles_only: true",
+        )

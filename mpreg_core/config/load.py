@@ -11,6 +11,7 @@ from typing import Any, cast
 
 import msgspec
 
+from mpreg_client.identity import ROLES
 from mpreg_config.decode import Decoder, Text, field_types, kind_of, unknown_key
 from mpreg_config.problems import NOWHERE, ConfigProblems, Layer, Origin, Path, Problem, dotted
 from mpreg_config.references import substitute
@@ -160,6 +161,7 @@ def _decode(layers: _Layers, warnings: tuple[Problem, ...]) -> tuple[NodeConfig,
     if not config.node.id and ("node", "id") not in layers.origins:
         host_name = socket.gethostname().partition(".")[0]
         config = msgspec.structs.replace(config, node=msgspec.structs.replace(config.node, id=host_name))
+    config = _with_listed_roles(config, layers.tree)
     config = msgspec.structs.replace(config, warnings=(*warnings, *advise(config)))
     # One problem is told once: a variable that is not set, then a wrong type, then a rule between keys.
     problems = layers.problems
@@ -173,6 +175,21 @@ def _decode(layers: _Layers, warnings: tuple[Problem, ...]) -> tuple[NodeConfig,
         open_to_all = msgspec.structs.replace(config.security, gossip_keys=(), strangers_are_nodes=True)
         config = msgspec.structs.replace(config, security=open_to_all)  # that there are no keys is no other problem
     return config, sorted(set(problems))
+
+
+def _with_listed_roles(config: NodeConfig, tree: Mapping[str, Any]) -> NodeConfig:
+    """With `listed_roles_only`, a list of roles that nobody wrote is empty: its default would let `admin` in."""
+    authorization = config.security.authorization
+    if authorization is None or not authorization.listed_roles_only:
+        return config
+    written = tree["security"]["authorization"]
+    if not isinstance(written, Mapping):  # a program gave the section itself
+        return config
+    unlisted = {f"{role}_roles": () for role in ROLES if f"{role}_roles" not in written}
+    security = msgspec.structs.replace(
+        config.security, authorization=msgspec.structs.replace(authorization, **unlisted)
+    )
+    return msgspec.structs.replace(config, security=security)
 
 
 def _tiers(data: object, decoder: Decoder, layers: _Layers) -> dict[PoolTier, dict[Family, Choice]]:

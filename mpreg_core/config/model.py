@@ -260,7 +260,7 @@ class AuthenticationSection(Section, frozen=True, kw_only=True):
     """Who may call the API. Without this section, a node answers only programs on its own machine.
 
     - `method`: `jwt` accepts callers with a token. `none` accepts everybody.
-    - `secret_key`: the secret that signs tokens, 32 bytes or more.
+    - `secret_key`: the secret that signs tokens, 32 bytes or more. A placeholder is refused.
     - `keys_file`: a JSON Web Key Set. Tokens that were signed with one of these public keys are accepted, too.
     - `token_expiry`: how long the tokens of `mpreg token issue` last.
     - `issuer`: what the claim `iss` of a token must be.
@@ -285,12 +285,15 @@ class AuthorizationSection(Section, frozen=True, kw_only=True):
 
     - `rbac_enabled`: whether roles count. If false, every token may do everything.
     - `admin_roles`, `operator_roles`, `viewer_roles`: names that tokens may use for this role.
+    - `listed_roles_only`: whether only the names that the configuration lists count. If false, `admin`, `operator` and
+      `viewer` count, too. Set it if you use `keys_file`.
     """
 
     rbac_enabled: bool = True
     admin_roles: tuple[str, ...] = ("admin",)
     operator_roles: tuple[str, ...] = ("operator",)
     viewer_roles: tuple[str, ...] = ("viewer",)
+    listed_roles_only: bool = False
 
 
 class SecuritySection(Section, frozen=True, kw_only=True):

@@ -42,6 +42,7 @@ from mpreg_core.units import ns
 
 if TYPE_CHECKING:
     from mpreg_core.observe.traces import Traces
+from mpreg_core.security.tokens import check_of_files
 
 logger = logging.getLogger("mpreg.node")
 
@@ -132,6 +133,7 @@ class Node:
         for service, handler in handlers(node, driver.core).items():
             node.add_handler(service, handler)
         open_features(node, driver, self._plugins.of(FeatureSpec))
+        self._watch_token_files()
         tasks.start_soon(self._watch_health, node, plan.tls)
         self._exit.push_async_exit(_unless_failed(partial(leave, driver)))
         self._exit.push_async_exit(_unless_failed(node.keys.give_back))
@@ -180,6 +182,13 @@ class Node:
         assert self._node is not None
         self._node.add_check("configuration", lambda _: check)
 
+    def _watch_token_files(self) -> None:
+        """If the node has `keys_file` or `revoked_file`, its health says from now on whether they are understood."""
+        assert self._node is not None
+        settings = self._config.security.authentication
+        if settings is not None and (settings.keys_file or settings.revoked_file):
+            self._node.add_check("tokens", lambda _: check_of_files(self._plan.authenticator, clock.wall_ms()))
+
     def _read_again(self, read: Callable[[], NodeConfig]) -> tuple[Plan, Mapping[str, str]]:
         """The new plan without what needs a restart; and the keys that do, with the reason."""
         assert self.driver is not None, "the node does not run"
@@ -208,6 +217,7 @@ class Node:
             self._write_log(config)
         self._config, self._plan = config, after
         self._node.plan, self._node.waits = after, waits
+        self._watch_token_files()
         self._shown.clear()
         self._shown.update(after.services.config)
         if moves_services(before, after):

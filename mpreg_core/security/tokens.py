@@ -1,13 +1,22 @@
 """Who checks the tokens of callers, as configured. The library `mpreg_tokens` does it."""
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Protocol
 
 from mpreg_client.errors import ConfigError
 from mpreg_client.identity import ROLES, Role
 from mpreg_core.config.model import NodeConfig
+from mpreg_core.contracts.access import Authenticator
+from mpreg_core.contracts.api import Check
 
 if TYPE_CHECKING:
     from mpreg_tokens import Tokens
+
+
+class FileAuthenticator(Authenticator, Protocol):
+    """An authenticator that reads files again while the node runs."""
+
+    def problems(self, wall_ms: int) -> list[str]:
+        """The errors in these files."""
 
 
 def tokens_of(config: NodeConfig) -> "Tokens | None":
@@ -34,4 +43,11 @@ def tokens_of(config: NodeConfig) -> "Tokens | None":
         keys_file=settings.keys_file,
         audience=settings.audience,
         revoked_file=settings.revoked_file,
+        listed_roles_only=authorization is not None and authorization.listed_roles_only,
     )
+
+
+def check_of_files(tokens: FileAuthenticator | None, wall_ms: int) -> Check:
+    """The health check `tokens`: degraded if `keys_file` or `revoked_file` has an error."""
+    problems = tokens.problems(wall_ms) if tokens is not None else []
+    return Check("degraded", {"reasons": [*problems]}) if problems else Check("healthy", {})

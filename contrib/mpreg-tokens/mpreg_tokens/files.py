@@ -1,12 +1,30 @@
 """Files that a node reads again if they change: who may sign tokens, and which tokens are revoked."""
 
 import json
+import re
+import unicodedata
 import warnings
 
 from joserfc.errors import JoseError, SecurityWarning
 from joserfc.jwk import KeySet
 
 from mpreg_client.errors import ConfigError
+
+LINES_NAMED = 5
+"""Of the lines that cannot be understood, an error names so many, and counts the others."""
+
+_INVISIBLE = dict.fromkeys(map(ord, "\0\ufeff\u200b\u200e\u200f\u2060"))
+"""Left by copying from a web page, by joining files, or by appending UTF-16."""
+
+_APPENDED = re.compile(rb"(?i)(?:jti|sub)[ \t:=]")
+"""A line in UTF-8, as `echo` appends it to a file in UTF-16."""
+
+_NOT_DECODED = "\ufffd"
+_COMMENT_LINE = ("#", ";", "//")
+_ENTRY = re.compile(r"(?:-\s+)?(?P<kind>jti|sub)(?:\s*[:=]\s*|\s+)(?P<rest>\S.*)", re.IGNORECASE)
+_QUOTED = re.compile(r"""["'\u201c\u2018](?P<name>.+?)["'\u201d\u2019][,;]?\s*(?:(?:#|//).*)?""")
+_COMMENT = re.compile(r"\s+(?:#|//|;)|#\s")
+_WHOLE_TOKEN = re.compile(r"eyJ[\w-]+\.[\w-]+\.[\w-]*")
 
 
 def public_keys(file: str | None) -> KeySet:
@@ -31,21 +49,69 @@ def revocations(file: str | None) -> frozenset[tuple[str, str]]:
 
     Raises `ConfigError`.
     """
+    found, errors = read_revocations(file)
+    if errors:
+        raise errors[0]
+    return found
+
+
+def read_revocations(file: str | None) -> tuple[frozenset[tuple[str, str]], list[ConfigError]]:
+    """The revocations of all lines that can be understood, and the error about the others, if there are any."""
     if file is None:
-        return frozenset()
-    where, found = "security.authentication.revoked_file", set()
-    for number, line in enumerate(_read(file, where).splitlines(), 1):
-        kind, _, name = line.partition("#")[0].strip().partition(" ")
-        if kind in ("jti", "sub") and name:
-            found.add((kind, name.strip()))
-        elif kind:
-            raise ConfigError(f"expected `jti ID` or `sub NAME` in line {number} of {file}", where=where)
-    return frozenset(found)
+        return frozenset(), []
+    where = "security.authentication.revoked_file"
+    try:
+        text = _read(file, where)
+    except ConfigError as error:
+        return frozenset(), [error]
+    found: set[tuple[str, str]] = set()
+    wrong: list[int] = []
+    for number, raw in enumerate(text.translate(_INVISIBLE).splitlines(), 1):
+        line = raw.strip().lstrip(_NOT_DECODED)
+        if line and not line.startswith(_COMMENT_LINE):
+            entries = _entries(line)
+            found |= entries
+            if not entries:
+                wrong.append(number)
+    if not wrong:
+        return frozenset(found), []
+    more = f" and {len(wrong) - LINES_NAMED} more" if len(wrong) > LINES_NAMED else ""
+    lines = ", ".join(map(str, wrong[:LINES_NAMED])) + more
+    message = f"expected `jti ID` or `sub NAME` in line {lines} of {file}; write one a line, in UTF-8"
+    return frozenset(found), [ConfigError(message, where=where)]
+
+
+def _entries(line: str) -> set[tuple[str, str]]:
+    """What a line revokes; nothing if it cannot be understood.
+
+    A name may contain spaces and `#`. So `sub agent #3` has two readings, and both are revoked. Quotes leave only one.
+    """
+    entry = _ENTRY.fullmatch(line)
+    if entry is None:
+        return set()
+    kind, rest = entry["kind"].lower(), entry["rest"]
+    if quoted := _QUOTED.fullmatch(rest):
+        names = [quoted["name"]]
+    else:
+        names = [*(rest[: comment.start()] for comment in _COMMENT.finditer(rest)), rest]
+        names.append(names[0].rstrip(",;"))
+        if names[0].strip("\"'#") == "" or names[0][0] in "\"'" or (kind == "jti" and len(names[0].split()) > 1):
+            return set()
+    if _NOT_DECODED in names[0] or _WHOLE_TOKEN.fullmatch(names[0]):
+        return set()
+    composed = [unicodedata.normalize(form, name) for name in names for form in ("NFC", "NFD")]
+    return {(kind, name) for name in (*names, *composed) if name}
 
 
 def _read(file: str, where: str) -> str:
+    """The text of a file in UTF-8, UTF-16 or UTF-32, with or without a byte order mark."""
     try:
-        with open(file, encoding="utf-8") as opened:
-            return opened.read()
-    except (OSError, UnicodeDecodeError) as error:
-        raise ConfigError(f"cannot read {file}: {getattr(error, 'strerror', None) or error}", where=where) from None
+        with open(file, "rb") as opened:
+            raw = opened.read()
+    except OSError as error:
+        raise ConfigError(f"cannot read {file}: {error.strerror or error}", where=where) from None
+    encoding = json.detect_encoding(raw)
+    if encoding.startswith("utf-16") and (appended := _APPENDED.search(raw)):
+        cut = appended.start()
+        return raw[:cut].decode(encoding, errors="replace") + "\n" + raw[cut:].decode(errors="replace")
+    return raw.decode(encoding, errors="replace")

@@ -18,7 +18,7 @@ from joserfc.jwk import GuestProtocol, Key, OctKey
 from mpreg_client.errors import ConfigError, ForbiddenError, UnauthenticatedError
 from mpreg_client.files import version_of
 from mpreg_client.identity import ROLES, Identity, Role
-from mpreg_tokens.files import public_keys, revocations
+from mpreg_tokens.files import public_keys, read_revocations, revocations
 
 logger = logging.getLogger("mpreg.tokens")
 
@@ -40,7 +40,7 @@ REMEMBERED_MAX = 1_024
 class Tokens:
     """Issues and checks tokens. `roles` says as which role a name in a token counts, beside the roles' own names.
 
-    With None every token is an administrator's.
+    With None every token is an administrator's. With `listed_roles_only`, the roles' own names do not count.
 
     A token has the claims `iss`, `sub` and `exp`, and `role` (a name) or `roles` (several: the strongest counts). Its
     `aud` must name the federation, or what the configuration says. Without such a setting, tokens that were signed with
@@ -57,36 +57,49 @@ class Tokens:
         keys_file: str | None = None,
         audience: str | None = None,
         revoked_file: str | None = None,
+        listed_roles_only: bool = False,
     ) -> None:
         self._issuer = issuer
         self._secret = OctKey.import_key(secret.encode()) if secret else None
         self._algorithms = [WITH_SECRET] * bool(secret) + [*WITH_PUBLIC_KEY] * bool(keys_file)
         self._audience = audience or federation
         self._needs_audience = audience is not None
-        self._roles = None if roles is None else {role: role for role in ROLES} | dict(roles)
+        own: dict[str, Role] = {} if listed_roles_only else {role: role for role in ROLES}
+        self._roles = None if roles is None else own | dict(roles)
         self._known: dict[str, Identity] = {}
         self._files = keys_file, revoked_file
         self._looked_ms = 0
         self._version = version_of(*self._files)
-        self._read()
-
-    def _read(self) -> None:
-        keys, revoked = public_keys(self._files[0]), revocations(self._files[1])
-        self._public, self._revoked = keys, revoked
+        self._public, self._revoked = public_keys(keys_file), revocations(revoked_file)
+        self._errors: list[ConfigError] = []
 
     def _read_again(self, wall_ms: int) -> None:
-        """If a file has changed, use it. If it is no good, nothing changes but the log. Looks once a second."""
+        """If a file has changed, use it. Looks once a second.
+
+        An error in one file does not keep the other from being used. An error never lifts a revocation.
+        """
         if abs(wall_ms - self._looked_ms) < MS_PER_S:
             return
         self._looked_ms = wall_ms
         version = version_of(*self._files)
-        if version != self._version:
-            self._version = version
-            try:
-                self._read()
-            except ConfigError as error:
-                logger.error("a file has changed and is not used: %s", error)
-            self._known.clear()
+        if version == self._version:
+            return
+        self._version = version
+        keys_file, revoked_file = self._files
+        revoked, self._errors = read_revocations(revoked_file)
+        self._revoked = revoked | self._revoked if self._errors else revoked
+        try:
+            self._public = public_keys(keys_file)
+        except ConfigError as error:
+            self._errors.append(error)
+        for each in self._errors:
+            logger.error("a file has changed and is not used in full: %s", each)
+        self._known.clear()
+
+    def problems(self, wall_ms: int) -> list[str]:
+        """The errors in the two files as they are now."""
+        self._read_again(wall_ms)
+        return [str(error) for error in self._errors]
 
     @property
     def names(self) -> Sequence[str]:

@@ -144,6 +144,10 @@ ADVICE: dict[str, tuple[str, str]] = {
         "Other nodes and clients refuse the node as soon as its certificate has expired.",
         "Write a new certificate over the old file: the node takes it without a restart.",
     ),
+    "tokens": (
+        "A token that was to be revoked may still be accepted, or a new key of the issuer is not known.",
+        "Correct the file that the finding names. The node reads it again within a second.",
+    ),
     "configuration": (
         "The node goes on with its old configuration, and could not start again with the new one.",
         "Correct its file. `mpreg validate` says what is wrong, and `mpreg reload` takes it.",

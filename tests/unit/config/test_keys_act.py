@@ -36,7 +36,7 @@ READ_BY = {
         security.authentication.method security.authentication.secret_key security.authentication.issuer
         security.authentication.audience security.authentication.keys_file security.authentication.revoked_file
         security.authorization.rbac_enabled security.authorization.admin_roles security.authorization.operator_roles
-        security.authorization.viewer_roles""",
+        security.authorization.viewer_roles security.authorization.listed_roles_only""",
     "mpreg_recorder.feature:watch": "recorder.minutes recorder.bytes_max",
     "mpreg_cli.token:issue": "security.authentication.token_expiry",
     "assembly:seals_of": "security.gossip_keys security.gossip_keys_optional",

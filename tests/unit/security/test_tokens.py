@@ -5,7 +5,7 @@ import time
 
 import pytest
 
-from mpreg_client.errors import ConfigError
+from mpreg_client.errors import ConfigError, ForbiddenError
 from mpreg_core.config.load import read_config
 from mpreg_core.security.tokens import tokens_of
 from mpreg_tokens import Tokens
@@ -38,3 +38,30 @@ def test_a_node_without_the_extra_for_tokens_says_what_to_install(monkeypatch):
     monkeypatch.setitem(sys.modules, "mpreg_tokens", None)
     with pytest.raises(ConfigError, match=r"security.authentication.method: .*pip install 'mpreg-core\[jwt\]'"):
         tokens_of(config)
+
+
+@pytest.mark.parametrize("listed", [{"admin_roles": ["boss"]}, {"operator_roles": ["boss"]}])
+def test_with_listed_roles_only_no_other_name_counts(listed):
+    tokens = configured(authentication={"secret_key": SECRET}, authorization=listed | {"listed_roles_only": True})
+    assert tokens.identify(tokens.issue("ann", "boss", 1000, 60), 1_000_000).subject == "ann"
+    for role in ("admin", "operator", "viewer"):
+        with pytest.raises(ForbiddenError, match=r"has none of the roles boss$"):
+            tokens.identify(tokens.issue("eve", role, 1000, 60), 1_000_000)
+
+
+@pytest.mark.parametrize(
+    ("authorization", "warning", "problem"),
+    [
+        (None, "a token with the role `admin`", ""),
+        ({"admin_roles": ["boss"]}, "set listed_roles_only: true", ""),
+        ({"rbac_enabled": False}, "every token", ""),
+        ({"admin_roles": ["admin"], "listed_roles_only": True}, "", ""),
+        ({"listed_roles_only": True}, "", "no token is accepted"),
+        ({"rbac_enabled": False, "listed_roles_only": True}, "", "remove one of the two"),
+    ],
+)
+def test_the_keys_of_another_issuer_want_listed_roles(authorization, warning, problem):
+    security = {"authentication": {"keys_file": "keys.json"}, "authorization": authorization}
+    config, problems = read_config(data={"node": {"hub_tier": "global"}, "security": security}, env={})
+    assert [warning in each.message for each in config.warnings] == [True] * bool(warning)
+    assert [problem in each.message for each in problems] == [True] * bool(problem)

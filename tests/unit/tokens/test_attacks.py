@@ -148,3 +148,19 @@ def test_a_file_that_is_no_good_stops_the_start_and_later_changes_nothing_but_th
     assert why in refused.value.message
     assert tokens.identify(token, (NOW + 2) * 1000)
     assert why in caplog.text
+
+
+def test_a_broken_key_set_does_not_hold_up_a_revocation(files):
+    tokens, token = trusting(files), signed()
+    (files / "keys.json").write_text("{")
+    (files / "revoked").write_text("sub billing")
+    with pytest.raises(UnauthenticatedError, match="was revoked"):
+        tokens.identify(token, NOW * 1000)
+    assert "expected a JSON Web Key Set" in tokens.problems(NOW * 1000)[0]
+
+
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+def test_a_key_set_may_be_saved_by_windows(files, encoding):
+    keys = files / "keys.json"
+    keys.write_text(keys.read_text(), encoding=encoding)
+    assert trusting(files).identify(signed(), NOW * 1000).subject == "billing"

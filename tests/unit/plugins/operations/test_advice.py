@@ -77,6 +77,8 @@ def test_each_kind_of_finding_has_advice():
     ):
         kinds.update(re.findall(r'Finding\("(\w+)"', (FOLDER / name).read_text()))
     assert (
-        kinds | _CHECKS.keys() | {"draining", "configuration", "undecided", "mixed_strategies", "broken_strategy"}
+        kinds
+        | _CHECKS.keys()
+        | {"draining", "configuration", "tokens", "undecided", "mixed_strategies", "broken_strategy"}
         == ADVICE.keys()
     )

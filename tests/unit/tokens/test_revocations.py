@@ -1,0 +1,82 @@
+"""Lists of revoked tokens, as people type and save them."""
+
+import pytest
+
+from mpreg_client.identity import Identity
+from mpreg_tokens import Tokens
+from mpreg_tokens.files import read_revocations
+
+TEXT = "# lost laptops\r\nsub billing\r\njti 3f2a # stolen\r\n"
+
+
+@pytest.fixture
+def file(tmp_path):
+    (tmp_path / "revoked").touch()
+    return tmp_path / "revoked"
+
+
+def revoked(tokens, subject, at_s=0, token_id=""):
+    return tokens.is_revoked(Identity(subject, "viewer", token_id=token_id), at_s * 1000)
+
+
+@pytest.mark.parametrize(
+    "raw",
+    [
+        *(TEXT.encode(encoding) for encoding in ("utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-16-be", "utf-32")),
+        TEXT.replace("\r\n", "\r").encode(),
+        "# für Jörg\nsub billing # Jörg\njti 3f2a".encode("latin-1"),
+        "sub billing\n".encode("utf-8-sig") + "jti 3f2a\n".encode("utf-8-sig"),
+        b"sub billing\n" + "jti 3f2a\r\n".encode("utf-16"),
+        "sub billing\r\n".encode("utf-16") + b"jti 3f2a\n",
+        b"  SUB\tbilling \nJti:  3f2a\n",
+        b"- sub: \"billing\"  # gone\n// too\njti='3f2a'\n",
+        "sub\u00a0billing\u200b\njti 3f2a# stolen\n".encode(),
+    ],
+)
+def test_a_file_means_the_same_however_it_was_saved(file, raw):
+    file.write_bytes(raw)
+    tokens = Tokens("planet", revoked_file=str(file))
+    assert revoked(tokens, "billing")
+    assert revoked(tokens, "ops", token_id="3f2a")
+    assert not revoked(tokens, "ops")
+
+
+@pytest.mark.parametrize(
+    ("line", "ended", "spared"),
+    [
+        ("sub guest_example.org#EXT#@corp.example # left", "guest_example.org#EXT#@corp.example", "guest_example.org"),
+        ("sub agent #3", "agent #3", "agent #4"),
+        ("sub agent #3 # stolen", "agent #3", "agent #4"),
+        ('sub "agent #3"', "agent #3", "agent"),
+        ("sub #ops", "#ops", ""),
+        ("sub CN=Ann Lee, O=Corp", "CN=Ann Lee, O=Corp", "CN=Ann"),
+        ("sub Jo\u0308rg", "J\u00f6rg", "Jorg"),
+    ],
+)
+def test_a_name_is_not_cut(file, line, ended, spared):
+    file.write_text(line, encoding="utf-8")
+    tokens = Tokens("planet", revoked_file=str(file))
+    assert (revoked(tokens, ended), revoked(tokens, spared)) == (True, False)
+
+
+@pytest.mark.parametrize(
+    "line",
+    [b"billing", b"sub", b"sub # who?", b'sub ""', b'sub "a', b"jti a b", b"sub J\xf6rg", b"jti eyJhb.eyJz.c2ln"],
+)
+def test_a_line_that_is_not_understood_is_named_and_voids_no_other(file, line):
+    file.write_bytes(b"sub a\n" + line + b"\nsub b\n")
+    found, (error,) = read_revocations(str(file))
+    assert found == {("sub", "a"), ("sub", "b")}
+    assert "in line 2 of" in error.message
+
+
+def test_an_error_never_lifts_a_revocation(file):
+    file.write_text("sub a\n")
+    tokens = Tokens("planet", revoked_file=str(file))
+    file.write_text("sbu a\nsub b\n")
+    assert (revoked(tokens, "a", 2), revoked(tokens, "b", 2)) == (True, True)
+    file.unlink()
+    assert "cannot read" in tokens.problems(4000)[0]
+    assert revoked(tokens, "b", 4)
+    file.write_text("sub b\n")
+    assert (revoked(tokens, "a", 6), revoked(tokens, "b", 6), tokens.problems(6000)) == (False, True, [])
