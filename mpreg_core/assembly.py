@@ -1,7 +1,6 @@
 """From a configuration and the installed plugins to the parts of a node. The only file that sees everything."""
 
 import os
-import socket
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import replace
@@ -27,6 +26,7 @@ from mpreg_core.node.parts import NodeSettings, Part, PartsOf, PoolParts
 from mpreg_core.planning import Plan
 from mpreg_core.plugin.registry import Plugins
 from mpreg_core.runtime import clock
+from mpreg_core.runtime.addresses import addresses_of, guess_address
 from mpreg_core.runtime.callers import Callers
 from mpreg_core.runtime.driver import Driver
 from mpreg_core.runtime.transports import Relay, Transports
@@ -58,7 +58,9 @@ def assemble(
     }
 
     def make_core(bound: Mapping[Plane, Endpoint]) -> NodeCore:
-        settings = settings_of(config, bound, records, chance)
+        settings = settings_of(config, bound, records, chance, dual_stack=plan.dual_stack)
+        if relays:  # a broker knows the node by its first address
+            settings = replace(settings, ip_versions=())
         core = NodeCore(replace(settings, merges=merges, authenticator=plan.authenticator, relays=relays), parts)
         core.bring(plugins.of(FeatureSpec), plugins.find)
         for watch in filter(None, (spec.watch for spec in plugins.of(FeatureSpec))):
@@ -97,14 +99,18 @@ def _transports(plan: Plan) -> Transports:
         )
         for chosen in {(each.spec.name, each.options): each for each in plan.relays.values()}.values()
     ]
-    return Transports(carrier(plan, plan.transport), relays, partial(_own_address, plan.config))
+    own = partial(_own_address, plan.config, dual_stack=plan.dual_stack)
+    return Transports(carrier(plan, plan.transport), relays, lambda bound: own(bound)["address"])
 
 
 def carrier(plan: Plan, chosen: Chosen) -> Transport:
     """A transport, which does not listen yet."""
     config, spec = plan.config, chosen.spec
     context = TransportContext(
-        node=config.node.id, federation=config.federation.name, tls=plan.tls if spec.encrypts else None
+        node=config.node.id,
+        federation=config.federation.name,
+        tls=plan.tls if spec.encrypts else None,
+        dual_stack=plan.dual_stack,
     )
     with _blaming(chosen):
         made: Transport = spec.create(context, chosen.options)
@@ -157,7 +163,12 @@ def part_of(chosen: Chosen) -> Part:
 
 
 def settings_of(
-    config: NodeConfig, bound: Mapping[Plane, Endpoint], records: Mapping[str, tuple[bytes, ...]], seed: int
+    config: NodeConfig,
+    bound: Mapping[Plane, Endpoint],
+    records: Mapping[str, tuple[bytes, ...]],
+    seed: int,
+    *,
+    dual_stack: bool = False,
 ) -> NodeSettings:
     """The node's place in the federation. Raises `ConfigError` where two keys do not go together."""
     node = config.node
@@ -168,7 +179,6 @@ def settings_of(
         federation=config.federation.name,
         tier=node.hub_tier,
         region=node.region,
-        address=_own_address(config, bound),
         started_ms=clock.wall_ms(),
         seed=seed,
         stands_by_for=node.stands_by_for,
@@ -177,6 +187,7 @@ def settings_of(
         durable=node.data_dir is not None,
         is_new=not config.network.membership_port,
         secured=not config.security.takes_plain,
+        **_own_address(config, bound, dual_stack=dual_stack),
         **changeable_settings(config),
     )
 
@@ -192,6 +203,7 @@ def changeable_settings(config: NodeConfig) -> dict[str, Any]:
         "goes_home": node.goes_home,
         "clusters_max": hubs.max_clusters,
         "seeds": tuple(Address(seed.host, membership=seed.port) for seed in config.seeds()),
+        "bootstrap_expect": config.federation.bootstrap_expect or 0,
         "coordinates": node.coordinates,
         "tags": dict(node.tags),
         "capacity": most[node.hub_tier],
@@ -208,36 +220,20 @@ def _peer_address(peer: Peer) -> Address:
     )
 
 
-def _own_address(config: NodeConfig, bound: Mapping[Plane, Endpoint]) -> Address:
-    host = config.network.advertise_host or config.network.listen_host
+def _own_address(config: NodeConfig, bound: Mapping[Plane, Endpoint], *, dual_stack: bool) -> dict[str, Any]:
+    """The settings that say where others reach the node."""
+    host, doubt, versions = config.network.advertise_host or config.network.listen_host, "", tuple[int, ...]()
     if host in WILDCARDS:
-        listens = {endpoint.host for endpoint in bound.values()}
-        host = outward_address(_first_contact(config)) if listens & WILDCARDS else listens.pop()
+        host = next(iter(bound.values())).host
+    if host in WILDCARDS:
+        versions = (4, 6) if dual_stack or host == "::" else (4,)
+        host, doubt = guess_address((each for name in _contacts(config) for each in addresses_of(name)), versions)
     ports = {plane: endpoint.port for plane, endpoint in bound.items()}
-    return Address(host, http=config.network.listen_port, **ports)
+    address = Address(host, http=config.network.listen_port, **ports)
+    return {"address": address, "address_doubt": doubt, "ip_versions": versions}
 
 
-def _first_contact(config: NodeConfig) -> Endpoint | None:
-    """Where this node will knock first."""
+def _contacts(config: NodeConfig) -> list[str]:
+    """The host that this node asks first for a place, if there is one."""
     first = config.node.stands_by_for or config.node.parent_hub
-    if first:
-        peer = config.peer(first)
-        return Endpoint(peer.host, peer.membership_port)
-    return next(iter(config.seeds()), None)
-
-
-def outward_address(contact: Endpoint | None) -> str:
-    """The address by which others reach this host: that of the interface towards `contact`, or towards the internet.
-
-    Connecting a datagram socket chooses the interface without sending anything. Without any way out it is loopback.
-    """
-    for host, port in ((contact.host, contact.port),) if contact else (("192.0.2.1", 9), ("2001:db8::1", 9)):
-        try:
-            family, kind, protocol, _, address = socket.getaddrinfo(host, port or 9, type=socket.SOCK_DGRAM)[0]
-            with socket.socket(family, kind, protocol) as probe:
-                probe.connect(address)
-                own: str = probe.getsockname()[0]
-                return own
-        except OSError:
-            continue
-    return "127.0.0.1"
+    return [config.peer(first).host] if first else [seed.host for seed in config.seeds()[:1]]

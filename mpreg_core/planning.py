@@ -24,13 +24,12 @@ from mpreg_core.ids import LOWER_POOL, UPPER_POOL, PoolTier, Tier
 from mpreg_core.observe.health import judge
 from mpreg_core.plugin.registry import Plugins
 from mpreg_core.runtime import clock
+from mpreg_core.runtime.addresses import is_assigned, loopback
 from mpreg_core.runtime.journal import Journal
 from mpreg_core.security.certificates import Certificates, certificates_of, own_certificate
 from mpreg_core.security.tokens import FileAuthenticator, tokens_of
 
 ResultT = TypeVar("ResultT")
-
-LOOPBACK = "127.0.0.1"
 
 LOOPBACK_ONLY = "no authentication is configured: the HTTP API listens on loopback only"
 NO_KEYS = (
@@ -49,6 +48,7 @@ class Plan:
 
     `host` is where the node listens for other nodes and for clients. `transport` is the one over sockets, and `relays`
     are the others, which pools have as their own. `at_next_start` is the plan of the whole file, if a part of it waits.
+    `dual_stack`: the host `0.0.0.0` stands for the IPv6 addresses, too.
     """
 
     config: NodeConfig
@@ -62,6 +62,7 @@ class Plan:
     journal: Journal
     warnings: tuple[Problem, ...]
     at_next_start: "Plan | None" = None
+    dual_stack: bool = False
 
 
 def plan_of(
@@ -105,7 +106,8 @@ def plan_of(
     is_local = not _has_host(config) and not _may_meet_others(config)
     return Plan(
         config=config,
-        host=LOOPBACK if is_local else config.network.listen_host,
+        host=loopback() if is_local else config.network.listen_host,
+        dual_stack=not _has_host(config) and is_assigned("::"),
         resolved=resolved,
         transport=transport,
         relays=relays,
@@ -215,7 +217,7 @@ def _may_meet_others(config: NodeConfig) -> bool:
 
 def _service_plan(config: NodeConfig, backend: str) -> ServicePlan:
     authentication = config.security.authentication
-    host, monitoring = config.network.listen_host if _is_open(config) else LOOPBACK, config.monitoring
+    host, monitoring = config.network.listen_host if _is_open(config) else loopback(), config.monitoring
     return ServicePlan(
         http=Endpoint(host, config.network.listen_port),
         metrics=Endpoint(host, monitoring.metrics_port) if monitoring.metrics_enabled else None,

@@ -70,6 +70,9 @@ def _federation(config: NodeConfig, report: Report) -> None:
     federation = config.federation
     if not is_id(federation.name):
         report(("federation", "name"), f"{_ID_FORM}, got {federation.name!r}")
+    if federation.bootstrap_expect is not None and config.node.hub_tier != "global":
+        message = f"only global hubs wait for each other, and hub_tier is {config.node.hub_tier}: remove the key"
+        report(("federation", "bootstrap_expect"), message)
     for index, seed in enumerate(federation.seeds):
         try:
             parse_endpoint(seed, 1)

@@ -98,20 +98,25 @@ class FederationSection(Section, frozen=True, kw_only=True):
     """What the node belongs to.
 
     - `name`: the federation's name. All its nodes need the same one.
-    - `seeds`: some members, as `host:membership_port`. A node without `parent_hub` asks them for a hub.
+    - `seeds`: some members, as `host:membership_port`. A node without `parent_hub` asks them for a hub. If a name
+      has several addresses, it asks at each.
     - `peers`: where other nodes are: an id, and a host or a host with its ports.
+    - `bootstrap_expect`: for global hubs: how many of them must meet before a new federation decides anything or takes
+      in other nodes. Give all global hubs the same number. It has no effect once the global pool has voters.
     """
 
     name: str = "mpreg"
     seeds: tuple[str, ...] = ()
     peers: dict[str, Peer | Host] = {}
+    bootstrap_expect: Count | None = None
 
 
 class NetworkSection(Section, frozen=True, kw_only=True):
     """Where the node listens, and what it tells others. Port 0 takes a free port.
 
-    - `listen_host`: the address on which all ports listen.
-    - `advertise_host`: the address at which others reach this node. By default, it is `listen_host`.
+    - `listen_host`: the address on which all ports listen. If it is not set, they listen on IPv4 and IPv6.
+    - `advertise_host`: the address at which others reach this node. By default, it is `listen_host`, or this machine's
+      address on the route to its hub.
     - `listen_port`: the HTTP API, the health endpoints and the page at `/`. TCP.
     - `gossip_port`: values and news about members. TCP and UDP.
     - `membership_port`: joining and failure detection. TCP and UDP.

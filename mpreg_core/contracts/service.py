@@ -43,6 +43,7 @@ class ServiceContext:
     - `plugins`: what `mpreg plugins list --output json` prints.
     - `authenticator`: it checks tokens. None if callers need no token.
     - `tls`: the node's certificates. None if it does not encrypt.
+    - `dual_stack`: no `network.listen_host` is configured, so `0.0.0.0` stands for the IPv6 addresses, too.
     """
 
     node: NodeApi
@@ -52,6 +53,7 @@ class ServiceContext:
     plugins: Json
     authenticator: Authenticator | None = None
     tls: Tls | None = None
+    dual_stack: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

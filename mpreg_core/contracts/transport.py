@@ -126,11 +126,13 @@ class TransportContext:
     """For whom a transport works: the id of the `node`, and its `federation`.
 
     `tls` has the node's certificates. It is None if the node has none, or if the transport does not encrypt.
+    `dual_stack`: no `network.listen_host` is configured, so `0.0.0.0` stands for the IPv6 addresses, too.
     """
 
     node: str = ""
     federation: str = ""
     tls: "Tls | None" = None
+    dual_stack: bool = False
 
 
 class Tls(Protocol):

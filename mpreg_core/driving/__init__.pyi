@@ -18,6 +18,7 @@ from mpreg_core.node.actions import Action as Action
 from mpreg_core.node.actions import AskOutside as AskOutside
 from mpreg_core.node.actions import CheckHealth as CheckHealth
 from mpreg_core.node.actions import Invoke as Invoke
+from mpreg_core.node.actions import Resolve as Resolve
 from mpreg_core.node.actions import Transmit as Transmit
 from mpreg_core.node.actions import WriteRecord as WriteRecord
 from mpreg_core.node.beside import Beside as Beside

@@ -262,6 +262,7 @@ class Node:
                     plugins=self._plugins.as_json(),
                     authenticator=plan.authenticator,
                     tls=plan.tls,
+                    dual_stack=plan.dual_stack,
                 )
                 for name, spec in sorted(self._plugins.services.items()):
                     run = partial(spec.run, context, plan.resolved.services[name])
@@ -292,6 +293,7 @@ class Node:
             if node.status().node.state == "stopped":
                 return
             overflows.report()
+            self.driver.resolver.review_address()
             report = node.examine()
             if clock.now_ns() - told_ns >= ns(interval_s):
                 told_ns = clock.now_ns()

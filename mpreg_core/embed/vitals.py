@@ -38,10 +38,20 @@ def health(driver: Driver, tls: Certificates | None, status: Status, added: Mapp
             is_stranded=core.uplink.is_stranded(),
             locked_out_s=seconds(driver.refused_ns - driver.opened_ns),
             cut_off=core.state.cut_off,
+            alone=core.joining.alone(),
+            address_doubt=_address_doubt(core),
             certificate=own_certificate(tls, clock.wall_ms()) if tls is not None else None,
         ),
         added,
     )
+
+
+def _address_doubt(core: NodeCore) -> str:
+    """A choice among several addresses counts as right once another node uses it."""
+    settings = core.state.settings
+    host, stacks = settings.address.host, core.state.lowest_first()
+    is_used = any(len(stack.table.present()) > 1 for stack in stacks)
+    return f"this node advertises {host}: {settings.address_doubt}" if settings.address_doubt and not is_used else ""
 
 
 def _quorum(core: NodeCore, stack: PoolStack) -> Quorum:

@@ -144,6 +144,7 @@ class Twins(Feature):
     def on_answer(self, answer: NodeHere) -> None:
         """A node is there. Raises `FrameError` if the certificate is that of another node."""
         self._state.check_owner(answer.member.id, answer.member)
+        self._joining.on_here(answer)
         question = self._open.get(answer.token)
         if question is None or answer.member.id != question.id or self._state.life == "stopped":
             return

@@ -76,5 +76,11 @@ class AskOutside(Struct, frozen=True):
     question: Struct | None
 
 
-Action: TypeAlias = Transmit | WriteRecord | Occurrence | Invoke | Abandon | CheckHealth | AskOutside
+class Resolve(Struct, frozen=True):
+    """Resolve the hosts at which the node joins. Call `on_resolved(host, addresses, error)` for each that is a name."""
+
+    hosts: tuple[str, ...]
+
+
+Action: TypeAlias = Transmit | WriteRecord | Occurrence | Invoke | Abandon | CheckHealth | AskOutside | Resolve
 """All that a driver needs to carry out. It shows an `Occurrence` to observers."""

@@ -20,7 +20,7 @@ from mpreg_core.units import NS_PER_S
 PAGE_BYTES_MAX = FRAME_BYTES_MAX * 7 // 8
 """Of the members in a `Welcome`. The rest of the frame is for its other fields."""
 
-ASK_OTHERS = ("tier", "full", "draining")
+ASK_OTHERS = ("tier", "full", "draining", "bootstrap")
 """These refusals name other hubs. For other reasons, those hubs would refuse the node as well."""
 
 
@@ -110,6 +110,9 @@ class Admission:
             return "id_in_use", reason, "give this node another id, or wait until the other is known to be gone"
         if stack.tier != settings.tier or self._state.stands_by or member.tier == settings.tier:
             return None  # it becomes no child of this node
+        if awaited := stack.awaited():  # the node would vote, and could found the pool's engine without this hub
+            reason = f"{settings.id} waits for {awaited} more of the global hubs of federation.bootstrap_expect"
+            return "bootstrap", reason, "start the other global hubs"
         if self._state.draining:
             return "draining", f"{settings.id} is draining", ""
         if reason := self._limit.refusal(member, children_of(stack)):

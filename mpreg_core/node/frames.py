@@ -56,7 +56,7 @@ class Welcome(Struct, frozen=True, array_like=True, tag=2):
 class Refused(Struct, frozen=True, array_like=True, tag=3):
     """No. `hubs` are others to ask.
 
-    `code`: `certificate`, `federation`, `wire`, `tier`, `region`, `full`, `id_in_use`, `draining`.
+    `code`: `certificate`, `federation`, `wire`, `tier`, `region`, `full`, `id_in_use`, `draining`, `bootstrap`.
     """
 
     wants: PoolTier

@@ -2,7 +2,8 @@
 
 A node asks with `Hello`, by stream, at the membership port of its home hub and of the seeds. If these do not answer, or
 the home hub is known to be gone, it also asks the hubs in its `HubBook`, one at a time: first those of the parent's
-tier, then hubs of higher tiers, which cannot take it in but name others. Attempts back off with jitter.
+tier, then hubs of higher tiers, which cannot take it in but name others. Attempts back off with jitter. Each attempt
+resolves the names again, and goes to all their addresses.
 
 If the hub fails or drains, a hub that stands by in the pool is given a moment to take over before the node asks
 elsewhere. `Homing` decides when the node goes back to its home hub.
@@ -17,8 +18,9 @@ from mpreg_client.names import Endpoint
 from mpreg_core.contracts.events import JoinRefused, MemberChanged
 from mpreg_core.contracts.members import Address
 from mpreg_core.ids import NodeId, PoolId, is_pool_id
-from mpreg_core.node.frames import Goodbye, Hello, Refused, Welcome
+from mpreg_core.node.frames import Goodbye, Hello, NodeHere, Refused, Welcome, WhoIsThere
 from mpreg_core.node.hub_book import HubBook
+from mpreg_core.node.names import Names
 from mpreg_core.node.overcommit import placement
 from mpreg_core.node.pool_stack import PoolStack
 from mpreg_core.node.pools import Pools
@@ -53,6 +55,10 @@ PLAN_MAX = 3
 STAND_IN_NS = 3 * NS_PER_S
 """How long a node waits for a hub that stands by to take over, before it asks those of other pools."""
 
+UNREACHED_NS = 6 * NS_PER_S
+"""A hub answers `WhoIsThere` on the connection that asked, and `Hello` at the address that the node advertises. If for
+so long it answers only the first, it cannot use that address. Its transport tries again within 5 s."""
+
 
 class Joining:
     """Whom to ask for a place, when, and what the answers mean.
@@ -66,6 +72,9 @@ class Joining:
         self._uplink = uplink
         self._attached = attached
         self.book = HubBook(state)
+        self._names = Names(state)
+        self._welcomed_by: NodeId = ""
+        self._here_ns: int | None = None  # since when a hub answers `WhoIsThere`, and not `Hello`
         self.refusal = ""
         self.due_ns = NEVER_NS
         self._attempts = 0
@@ -73,7 +82,7 @@ class Joining:
         self._asked_ns = 0
         self._token = state.stream("hello").getrandbits(63)  # whoever repeats it was asked
         self._guides: frozenset[NodeId] = frozenset()  # the ones that were asked last
-        self._guide_ns = 0
+        self._guide_ns = self._seeds_ns = 0
         self._said = ("", 0)  # the reason that was told last, and when
 
     @property
@@ -143,7 +152,7 @@ class Joining:
     def _look_for_peers(self) -> int:
         """A global hub that is alone in its pool asks its seeds; when none answers it leads the pool, and asks on.
 
-        Once it is not alone it asks only those global hubs that its pool lacks: else two halves might never meet.
+        Once it is not alone it asks only the seeds and global hubs that its pool lacks, so that two halves meet.
         """
         state = self._state
         upper = state.upper_stack()
@@ -151,18 +160,28 @@ class Joining:
             self._attempts = 0
             self._settle("others have joined it")
             missing = [hub for hub in self.book.to_join() if upper.table.get(hub.hub) is None]
-            has_peer = any(each.member.id != state.id and each.member.leads("global") for each in upper.table)
-            seeds = () if has_peer else state.settings.seeds
+            seeds: tuple[Address, ...] = ()
+            if self._seeds_ns <= state.now_ns:
+                self._seeds_ns, seeds = state.now_ns + HOME_GUIDE_NS, self._unmet(upper)
+                self._names.refresh(state.settings.seeds)
             if not missing and not seeds:
                 return CHECK_NS
             first = self._turn * GUIDES_ASKED % len(missing) if missing else 0  # some may be gone for good
             self._hello(seeds, missing[first : first + GUIDES_ASKED])
-            return HOME_GUIDE_NS
+            return HOME_GUIDE_NS if missing else CHECK_NS
         if self._attempts >= HOME_TRIES:
             self._say_alone()
             self._settle("no seed answers: it leads the pool alone")
         self._hello(state.settings.seeds, self._others())
         return self._backoff()
+
+    def _unmet(self, upper: PoolStack) -> tuple[Address, ...]:
+        """The seeds at which no member of the pool listens."""
+        met = {(member.address.host, member.address.membership) for member in upper.table.present()}
+        me = self._state.settings.address
+        met.discard((me.host, me.membership))  # a name may stand for this node and for others
+        named = (seed for seed in self._state.settings.seeds if (seed.host, seed.membership) not in met)
+        return tuple(seed for seed in self._names.expand(named) if (seed.host, seed.membership) not in met)
 
     def _backoff(self) -> int:
         upper = self._state.upper_stack()
@@ -181,7 +200,23 @@ class Joining:
         has_hub = state.parent_tier is not None and self._uplink.attached()
         me, federation = state.own_record(state.upper), state.settings.federation
         hello = Hello(federation, me, state.upper, WIRE_VERSION, has_hub, self._token)
+        self._names.refresh(filter(None, (state.home_address, *state.settings.seeds)))
+        addresses = self._expanded(addresses)
         state.tell(addresses + tuple(hub.address for hub in others), hello)
+        if self._attempts > HOME_TRIES and not has_hub:
+            state.tell(addresses, WhoIsThere(self._token))
+
+    def _expanded(self, addresses: tuple[Address, ...]) -> tuple[Address, ...]:
+        """A hub's record may have another name than the configured ones: the transport resolves that one."""
+        configured = {each.host for each in (self._state.home_address, *self._state.settings.seeds) if each}
+        others = tuple(each for each in addresses if each.host not in configured)
+        return self._names.expand(each for each in addresses if each.host in configured) + others
+
+    def on_resolved(self, host: str, addresses: tuple[str, ...], error: str) -> None:
+        """If a name has a new address, ask there at once."""
+        if self._names.on_resolved(host, addresses, error) and self.due_ns < NEVER_NS:
+            self._attempts, self._seeds_ns = min(self._attempts, HOME_TRIES - 1), 0
+            self.hurry()
 
     def ask_home(self) -> None:
         """Ask the home hub for a place, and now and then others where it is now."""
@@ -255,6 +290,8 @@ class Joining:
             if member.id == source:
                 state.check_owner(source, member)
         self._hear(welcome)
+        if welcome.token == self._token:
+            self._welcomed_by = source
         stack = state.stacks.get(welcome.pool)
         if stack is None:
             is_answer = welcome.joins and welcome.token == self._token
@@ -322,8 +359,21 @@ class Joining:
             self._turn = 0
             self.due_ns = min(self.due_ns, max(self._state.now_ns, self._asked_ns + FIRST_WAIT_NS))
 
+    def on_here(self, answer: NodeHere) -> None:
+        """A node answers on the connection that asked. If no answer comes to this node's own address, say so."""
+        state, hub = self._state, answer.member.id
+        if answer.token != self._token or hub == state.id or self._attempts <= HOME_TRIES:
+            return
+        if self._here_ns is None:
+            self._here_ns = state.now_ns
+        elif state.now_ns - self._here_ns >= UNREACHED_NS:
+            reason = f"unreachable: {hub} answers, but does not reach this node at {listens_at(state.settings.address)}"
+            self._say(hub, reason, "set network.advertise_host to an address that it can use, or open the port")
+
     def _hear(self, answer: Welcome | Refused) -> bool:
         """Write the hubs that an answer names into the book, if this node has asked. True if one of them is news."""
+        if answer.token == self._token:
+            self._here_ns = None
         return answer.token == self._token and self.book.hear(answer.hubs)
 
     # for people
@@ -335,6 +385,25 @@ class Joining:
             return []
         lost = f"{self._state.parent} {uplink.why_lost()}" if uplink.lost_ns is not None else ""
         return [each for each in (lost, self.refusal, self._plan()) if each]
+
+    def alone(self) -> str:
+        """For a global hub with seeds: that it has met none of them, and no other global hub. Else empty."""
+        state, upper = self._state, self._state.upper_stack()
+        seeds = state.settings.seeds
+        if upper is None or not seeds or state.parent_tier is not None or state.settings.bootstrap_expect == 1:
+            return ""
+        own, wanted = (
+            state.settings.address,
+            {(host, s.membership) for s in seeds for host in self._names.hosts_of(s.host)},
+        )
+        if all(each.host == own.host and each.membership == own.membership for each in seeds):
+            return ""
+        for member in (entry.member for entry in upper.table if entry.member.status != "left"):
+            is_seed = member.id == self._welcomed_by or (member.address.host, member.address.membership) in wanted
+            if member.id != state.id and (is_seed or member.tier == "global"):
+                return ""
+        why = self.refusal or f"no other hub answers at {', '.join(map(self._place, seeds))}"
+        return f"this hub has seeds, and leads the global pool alone: {why}"
 
     def _say(self, by: str, reason: str, hint: str) -> None:
         """Tell why this node has no hub. Repeat the same reason only now and then."""
@@ -362,7 +431,7 @@ class Joining:
 
     def _place(self, address: Address) -> str:
         """An address, and why the transport does not reach it."""
-        trouble = self._state.troubles.get(Endpoint(address.host, address.membership))
+        trouble = self._names.trouble(address)
         return f"{listens_at(address)} ({trouble})" if trouble else listens_at(address)
 
     def _plan(self) -> str:

@@ -8,8 +8,9 @@ The kernel knows no feature by name. `features/core.py` adds them.
 
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import replace
 
-from msgspec import Struct, msgpack
+from msgspec import Struct, msgpack, structs
 
 from mpreg_client.identity import Identity
 from mpreg_client.names import Endpoint, pool_id
@@ -261,6 +262,23 @@ class Kernel:
         stack = self.step(now_ns).stacks.get(pool)
         if stack is not None and stack.consensus.part.companion is not None:
             stack.consensus.call("on_answer", answer)
+        return self.finish()
+
+    def on_resolved(self, now_ns: int, host: str, addresses: Sequence[str], error: str = "") -> list[Action]:
+        """A name has these IP addresses now. If it has none, `error` says why."""
+        self.step(now_ns)
+        self.joining.on_resolved(host, tuple(addresses), error)
+        return self.finish()
+
+    def on_address(self, now_ns: int, host: str, doubt: str = "") -> list[Action]:
+        """The node is to advertise another host. `doubt` says why other machines may be unable to use it."""
+        state = self.step(now_ns)
+        before = state.settings.address
+        state.settings = replace(state.settings, address=structs.replace(before, host=host), address_doubt=doubt)
+        if host != before.host and state.life != "stopped":
+            state.announce()
+            state.review_by(now_ns)
+            self.joining.hurry()
         return self.finish()
 
     # a step

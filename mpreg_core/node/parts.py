@@ -107,6 +107,9 @@ class NodeSettings:
     merges: Mapping[str, MergeFunction] = field(default_factory=dict)  # the functions of `custom` policies, by name
     cleanup_ns: int = 300 * NS_PER_S  # how often the node forgets what is long gone
     proposals_max: int = PROPOSALS_MAX  # how many proposals of this node may be open at once
+    bootstrap_expect: int = 0  # how many global hubs must meet before the global pool first decides; 0: not set
+    ip_versions: tuple[int, ...] = ()  # if the node chooses its address itself: the versions on which it listens
+    address_doubt: str = ""  # why other machines may be unable to use the address that the node chose
 
 
 PartsOf = Callable[[PoolTier], PoolParts]

@@ -44,6 +44,9 @@ AWAY_NS = 7 * NS_PER_S
 """If a node has no memory of a pool and knows nobody there, it may have forgotten the members. They call within
 `ALONE_NS`. If others remember the node, its members may be guests of another hub. These call within `AWAY_NS`."""
 
+BOOTSTRAP_NS = NS_PER_S
+"""How often a hub that waits for others looks whether its engine has learned who votes."""
+
 MANY = 256
 VOTER_NS = NS_PER_MS // 10
 """If a pool has `MANY` members or more, this time for each passes until its voters are set again: thousands of members
@@ -86,6 +89,7 @@ class PoolStack(PoolWithoutMachines):
         super().__init__(state, pool, tier, keys, ItemStore(lambda item: is_news(self, item)))
         self.voters = Voters(0, ())
         self._voters_ns = 0  # when they were set last
+        self._has_had_voters = False
         self._proofs = Proofs(state.stream("proof", pool, str(state.now_ns)).randbytes)
         self.hub: NodeId | None = None
         self.summaries: dict[NodeId, HubSummary] = {}
@@ -305,9 +309,26 @@ class PoolStack(PoolWithoutMachines):
         if len(self.table) == 1 and self._may_have_forgotten and self.state.now_ns < due_ns:
             ids = ()
             self.state.emit(self, VotersDue(due_ns))
+        if self.awaited():
+            ids = ()
+            self.state.emit(self, VotersDue(self.state.now_ns + BOOTSTRAP_NS))
+        self._has_had_voters = self._has_had_voters or bool(ids)
         if ids != self.voters.ids or not self.voters.epoch:
             self.voters = Voters(self.voters.epoch + 1, ids)
             self.consensus.call("on_voters", self.voters)
+
+    def awaited(self) -> int:
+        """How many more global hubs this one must meet before the pool first decides: `federation.bootstrap_expect`.
+
+        None if the engine knows its voters, from its journal or from other members, or if something outside decides.
+        """
+        expected = self.state.settings.bootstrap_expect
+        if not expected or self._has_had_voters or self.tier != "global" or self.state.stands_by:
+            return 0
+        if self.consensus.part.companion is not None or self.counted():
+            return 0
+        hubs = sum(entry.member.leads("global") and entry.member.status != "left" for entry in self.table)
+        return max(0, expected - hubs)
 
     def is_to_vote(self, member: Member) -> bool:
         """True for members at home here that did not leave, and for the hub whose name the pool has: it comes back."""
@@ -346,6 +367,9 @@ class PoolStack(PoolWithoutMachines):
         """Why the pool decides nothing, as its engine tells, however many voters answer. Empty if it decides."""
         if not self.needs_voters():
             return self.trouble() or ""
+        if awaited := self.awaited():
+            expected = self.state.settings.bootstrap_expect
+            return f"it has met {expected - awaited} of the {expected} global hubs of federation.bootstrap_expect"
         is_new = self.state.now_ns - self.led_ns <= ELECTION_NS
         if is_new or self.consensus.stopped or self.state.id not in self.voters.ids:
             return ""

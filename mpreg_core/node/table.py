@@ -45,7 +45,7 @@ def supersedes(new: Member, held: Member | None) -> bool:
 
 def listens_at(address: Address) -> str:
     """As people write it: the host, and the port of the membership plane."""
-    return f"{address.host}:{address.membership}"
+    return str(Endpoint(address.host, address.membership))
 
 
 def is_credible(member: Member) -> bool:

@@ -69,7 +69,8 @@ class Observed:
     `is_stranded` says that nobody reaches the node, for it leads no pool and has had no hub for a while. `stopped`
     names the strategies that broke too often, with their pools. `certificate` is None without TLS. `locked_out_s` says
     for how long datagrams have come of which none could be opened. `cut_off` says, by tier, why a pool's transport
-    reaches nobody.
+    reaches nobody. `alone` says that a global hub has met none of its seeds. `address_doubt` says why other machines
+    may be unable to use the node's address.
     """
 
     status: Status
@@ -86,6 +87,8 @@ class Observed:
     certificate: Certificate | None = None
     locked_out_s: float = 0.0
     cut_off: Mapping[PoolTier, str] = field(default_factory=dict)
+    alone: str = ""
+    address_doubt: str = ""
 
 
 Finding: TypeAlias = tuple[Health, str]
@@ -181,6 +184,8 @@ def _transport(observed: Observed) -> Seen:
         reason = "no datagram of other nodes can be opened: compare security.gossip_keys by `mpreg keys list`"
         found.append(("degraded", reason))
     found += [("degraded", f"nobody in the {tier} pool is reached: {why}") for tier, why in observed.cut_off.items()]
+    if observed.address_doubt:
+        found.append(("degraded", observed.address_doubt))
     return {"outbox_bytes": observed.outbox_bytes}, found
 
 
@@ -229,6 +234,8 @@ def _hub(observed: Observed) -> Seen:
         found = [("unhealthy" if observed.is_stranded else "degraded", f"no hub; as far as this node knows, {left}")]
     if found:
         found += [(found[0][0], why) for why in status.hub_trouble]
+    elif observed.alone:
+        found = [("degraded", observed.alone)]
     return {"parent": parent, "children": len(status.children), "state": node.state}, found
 
 

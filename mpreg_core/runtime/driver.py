@@ -31,6 +31,7 @@ from mpreg_core.node.actions import (
     AskOutside,
     CheckHealth,
     Invoke,
+    Resolve,
     Transmit,
     WriteRecord,
 )
@@ -40,6 +41,7 @@ from mpreg_core.runtime.companions import Companions
 from mpreg_core.runtime.handlers import Handlers
 from mpreg_core.runtime.journal import Journal
 from mpreg_core.runtime.outbox import Outbox
+from mpreg_core.runtime.resolver import Resolver
 from mpreg_core.runtime.traffic import Traffic
 from mpreg_core.units import NS_PER_MS, ns, seconds
 
@@ -117,6 +119,7 @@ class Driver:
         self.traffic, self._step = Traffic(), Step(self)
         self.outbox: Outbox  # this one and the handlers are there once `run` has started
         self.handlers: Handlers
+        self.resolver: Resolver
         self._ways: dict[type, Callable[[Any], object]]  # how each kind of action is carried out
 
     async def run(self, listen: Mapping[Plane, Endpoint], *, task_status: TaskStatus[Mapping[Plane, Endpoint]]) -> None:
@@ -144,7 +147,9 @@ class Driver:
         self.outbox = Outbox(self.transport, tasks, self._on_outbox_dropped, self._told("on_unsent"))
         self.handlers = Handlers(tasks, self._on_handled, self._told("on_checked"), self._callers)
         companions = Companions(tasks, self._told("on_answer"))
+        self.resolver = Resolver(tasks, lambda: self.core.itself.state, self._told("on_resolved"), self._on_address)
         self._ways = {
+            Resolve: self.resolver.start,
             Transmit: lambda action: (self._said.append if action.plane == "consensus" else self._transmit)(action),
             Occurrence: self._occurrences.append,
             Invoke: self.handlers.start,
@@ -249,6 +254,12 @@ class Driver:
     def _told(self, name: str) -> Callable[..., None]:
         """What tells the node, by the method of that name, that something happened."""
         return lambda *what: self.carry_out(getattr(self.core, name)(clock.now_ns(), *what))
+
+    def _on_address(self, host: str, doubt: str) -> None:
+        before = self.core.itself.state.settings.address.host
+        if host != before:
+            logger.info("this node advertises %s instead of %s", host, before, extra={"event": "AddressChanged"})
+        self.carry_out(self.core.on_address(clock.now_ns(), host, doubt))
 
     def _on_storage_failed(self, error: str) -> None:
         self.core.step(clock.now_ns()).emit(None, StorageFailed(error))

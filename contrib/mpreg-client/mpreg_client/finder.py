@@ -8,7 +8,7 @@ from anyio.abc import TaskGroup
 
 from mpreg_client.errors import ConfigError, MpregError, UnauthenticatedError, UnavailableError, in_words
 from mpreg_client.link import MAYBE_TLS, BrokenLinkError, Link
-from mpreg_client.names import is_id
+from mpreg_client.names import Endpoint, is_id
 
 
 class Finder:
@@ -39,7 +39,7 @@ class Finder:
         """What to tell who waited so long in vain. With 0, the hub has just been lost: then TLS is not the reason."""
         if self.refusal is not None:
             return self.refusal
-        hubs = ", ".join(f"{host}:{port}" for host, port in self._addresses)
+        hubs = ", ".join(str(Endpoint(host, port)) for host, port in self._addresses)
         trouble = self.trouble or "expected the routing_port of a hub that can be reached from here"
         if not timeout_s:
             return UnavailableError(f"no hub answers: {trouble.removesuffix(MAYBE_TLS)}", where=hubs)
@@ -64,7 +64,7 @@ class Finder:
                 refusals.append(refusal)
                 return
             except BrokenLinkError as broken:
-                self.trouble = str(broken) if len(self._addresses) == 1 else f"{host}:{port}: {broken}"
+                self.trouble = str(broken) if len(self._addresses) == 1 else f"{Endpoint(host, port)}: {broken}"
                 return
             if found:
                 await link.close()

@@ -11,6 +11,7 @@ import anyio.to_thread
 from starlette.types import Scope
 
 from mpreg_core import ConfigError, Identity
+from mpreg_core.sockets import endpoint_of
 
 _log = logging.getLogger(__name__)
 
@@ -55,7 +56,7 @@ class Audit:
             "who": _cut(user.subject),
             "role": user.role if user is not NOBODY else "",
             "token": _cut(user.token_id),
-            "from": ":".join(map(str, scope["client"] or ())),
+            "from": str(endpoint_of(scope["client"])) if scope["client"] else "",
             "method": _cut(scope["method"]),
             "path": _cut(scope["path"]),
             "status": status,

@@ -22,10 +22,14 @@ GRACE_S = 0.4
 BACKLOG = 256
 
 
-async def bind(endpoint: Endpoint, setting: str) -> socket.socket:
-    """Listen on the endpoint. `setting` is the configuration key that moves it. Raises `TransportError`."""
+async def bind(endpoint: Endpoint, setting: str, *, dual_stack: bool = False) -> socket.socket:
+    """Listen on the endpoint. `setting` is the configuration key that moves it. Raises `TransportError`.
+
+    With `dual_stack`, `0.0.0.0` takes IPv6, too. `::` always takes IPv4.
+    """
+    host = "::" if dual_stack and endpoint.host == "0.0.0.0" else endpoint.host
     try:
-        found = await anyio.getaddrinfo(endpoint.host, endpoint.port, type=socket.SOCK_STREAM)
+        found = await anyio.getaddrinfo(host, endpoint.port, type=socket.SOCK_STREAM)
     except OSError as error:
         message = f"expected a host name or address of this machine, got {endpoint.host!r} ({error.strerror})"
         raise TransportError(message, where=setting) from None
@@ -34,6 +38,8 @@ async def bind(endpoint: Endpoint, setting: str) -> socket.socket:
     sock = socket.socket(family, kind, protocol)
     try:
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        if address[0] == "::":
+            sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
         sock.bind(address)
         sock.listen(BACKLOG)
         sock.setblocking(False)

@@ -32,11 +32,14 @@ async def run(
     wanted = {"http": context.http, "metrics": context.metrics}
     with ExitStack() as sockets:
         listening: dict[str, tuple[socket.socket, frozenset[str] | None]] = {}
+        bounds: dict[str, Endpoint] = {}
         me = context.node.status().node.id
         for name, endpoint in wanted.items():
             if endpoint is not None:
-                sock = sockets.enter_context(await bind(endpoint, SETTINGS[name]))
-                bound = endpoint_of(sock)
+                sock = sockets.enter_context(await bind(endpoint, SETTINGS[name], dual_stack=context.dual_stack))
+                bound = bounds[name] = endpoint_of(sock)
+                if endpoint.host == "0.0.0.0":  # also if it takes IPv6
+                    bound = bounds[name] = Endpoint(endpoint.host, bound.port)
                 if not reachable:
                     refuse_exposure(bound, SETTINGS[name])
                 listening[name] = sock, allowed_hosts(bound, endpoint.host, me)
@@ -49,7 +52,6 @@ async def run(
         async with anyio.create_task_group() as group:
             backend = Backend(context, group)
             try:
-                bounds = {name: endpoint_of(sock) for name, (sock, _) in listening.items()}
                 for name, (sock, hosts) in listening.items():
                     guard = Guard(build_app(tables[name], backend), hosts, metrics.counted, audit)
                     await group.start(serve, guard, sock, tls, backend.stopping)

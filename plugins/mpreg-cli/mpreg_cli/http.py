@@ -2,6 +2,7 @@
 
 import json
 import re
+import socket
 from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from ipaddress import ip_address
@@ -20,6 +21,7 @@ Answer: TypeAlias = Any
 """JSON as the API sent it."""
 
 API_URL = "http://127.0.0.1:8080"
+API_URL_V6 = "http://[::1]:8080"
 CONNECT_S = 5.0
 ANSWER_S = 15.0
 QUIET_S = 45.0
@@ -49,6 +51,8 @@ class NodeHttp:
     def __init__(self, url: str, token: str) -> None:
         import httpx2
 
+        if url == API_URL and not _has_ipv4_loopback():
+            url = API_URL_V6
         self.url = (url if "://" in url else f"http://{url}").rstrip("/")
         host = _host(self.url)
         token = token.strip()
@@ -230,6 +234,16 @@ def _host(url: str) -> str:
     if host is None or parts.scheme not in ("http", "https"):
         raise typer.BadParameter(f"expected a URL such as http://HOST:8080, got {url!r}", param_hint="--api")
     return host
+
+
+def _has_ipv4_loopback() -> bool:
+    """If the machine has none, its node listens on `::1`."""
+    try:
+        with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
+            probe.bind(("127.0.0.1", 0))
+    except OSError:
+        return False
+    return True
 
 
 def _is_loopback(host: str) -> bool:

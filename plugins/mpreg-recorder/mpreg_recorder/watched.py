@@ -19,7 +19,7 @@ from mpreg_recorder.tape import ANSWER, ERRANDS, LARGE, PLAIN, SET, STEP, Tape, 
 
 INPUTS = (
     "start", "drain", "resume", "leave", "on_closed", "on_dropped", "on_evidence", "on_unsent",
-    "on_persisted", "on_refused", "on_answer", "on_checked",
+    "on_persisted", "on_refused", "on_answer", "on_checked", "on_resolved", "on_address",
 )  # fmt: skip
 """Methods of a node that are a whole step. The first argument is the time. The most frequent ones are not here: they
 have functions of their own, which take less time.

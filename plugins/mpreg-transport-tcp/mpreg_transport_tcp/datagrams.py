@@ -135,7 +135,7 @@ class DatagramPort:
         address: SockAddr | None = None
         try:
             with anyio.move_on_after(timeout), suppress(OSError, ValueError):
-                address = (await resolve(to, self._socket.family, socket.SOCK_DGRAM))[0].address
+                address = await self._address_of(to)
         finally:
             frames = self._waiting.pop(to, [])
         old = self._resolved.get(to)
@@ -145,6 +145,15 @@ class DatagramPort:
         self._remember(to, Resolved(address, anyio.current_time() + ttl))
         for frame in frames:
             self.cast(to, frame)
+
+    async def _address_of(self, to: Endpoint) -> SockAddr:
+        """A dual-stack socket prefers IPv4 if there is a route: the other node may listen on IPv4 only."""
+        if self._socket.getsockname()[0] == "::":
+            with suppress(OSError), socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
+                host, port = (await resolve(to, socket.AF_INET, socket.SOCK_DGRAM))[0].address[:2]
+                probe.connect((host, port))  # it sends nothing
+                return f"::ffff:{host}", port, 0, 0
+        return (await resolve(to, self._socket.family, socket.SOCK_DGRAM))[0].address
 
     async def receive(self) -> None:
         """Hand datagrams on as they come, until cancelled."""

@@ -10,7 +10,7 @@ def create(context: TransportContext, options: TcpOptions) -> Transport:
     """Build the transport of one node."""
     from mpreg_transport_tcp.transport import TcpTransport  # imported by the nodes that run it
 
-    return TcpTransport(options, context.tls)
+    return TcpTransport(options, context.tls, dual_stack=context.dual_stack)
 
 
 SPEC = TransportSpec(

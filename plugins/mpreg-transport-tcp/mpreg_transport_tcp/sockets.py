@@ -3,7 +3,7 @@
 import errno
 import socket
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from mpreg_core import Endpoint, Plane, TransportError
 from mpreg_core.sockets import SockAddr, endpoint_of, reason_of, resolve
@@ -40,16 +40,22 @@ class PlanePort:
         self.datagram.close()
 
 
-async def bind_all(listen: Mapping[Plane, Endpoint]) -> dict[Plane, PlanePort]:
-    """Bind every plane. Raises `TransportError` naming the plane and endpoint that failed; the others are closed."""
+async def bind_all(listen: Mapping[Plane, Endpoint], *, dual_stack: bool = False) -> dict[Plane, PlanePort]:
+    """Bind every plane. Raises `TransportError` naming the plane and endpoint that failed; the others are closed.
+
+    With `dual_stack`, `0.0.0.0` takes IPv6, too.
+    """
     ports: dict[Plane, PlanePort] = {}
     try:
         for plane, endpoint in listen.items():
             try:
                 if not 0 <= endpoint.port < 65_536:  # getaddrinfo would take the rest of a division
                     raise ValueError(f"expected a port of 0 to 65535, got {endpoint.port}")
-                addresses = await resolve(endpoint, socket.AF_UNSPEC, socket.SOCK_STREAM)
-                ports[plane] = bind_pair(*addresses[0])
+                if dual_stack and endpoint.host == "0.0.0.0":
+                    port = bind_pair(socket.AF_INET6, ("::", endpoint.port))
+                    ports[plane] = replace(port, endpoint=Endpoint(endpoint.host, port.endpoint.port))
+                else:
+                    ports[plane] = bind_pair(*(await resolve(endpoint, socket.AF_UNSPEC, socket.SOCK_STREAM))[0])
             except (OSError, ValueError) as error:
                 raise bind_error(plane, endpoint, error) from error
     except BaseException:

@@ -56,7 +56,8 @@ class TcpTransport:
     whose remote end it is. One task reads each connection; one looks after all of them.
     """
 
-    def __init__(self, options: TcpOptions, tls: Tls | None = None) -> None:
+    def __init__(self, options: TcpOptions, tls: Tls | None = None, *, dual_stack: bool = False) -> None:
+        self._dual_stack = dual_stack
         self._options = options
         self._tls = tls
         self._backoff = Backoff(random.Random())
@@ -87,7 +88,7 @@ class TcpTransport:
         """See `mpreg_core.Transport`. `listen` may be empty: a client is answered on the connections that it opens."""
         if self._closed or self._group is not None:
             raise TransportError(f"expected a new transport, got one that {'is closed' if self._closed else 'serves'}")
-        ports = await bind_all(listen)
+        ports = await bind_all(listen, dual_stack=self._dual_stack)
         self._stopped = anyio.Event()
         try:
             async with anyio.create_task_group() as group:

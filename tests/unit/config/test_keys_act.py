@@ -15,7 +15,7 @@ READ_BY = {
         node.id node.region node.hub_tier node.stands_by_for federation.name""",
     "assembly:changeable_settings": """
         node.coordinates node.parent_hub node.goes_home node.tags hubs.max_regional_hubs hubs.max_child_hubs
-        hubs.max_clusters hubs.check_commands memory.cleanup_interval""",
+        hubs.max_clusters hubs.check_commands memory.cleanup_interval federation.bootstrap_expect""",
     "assembly:assemble": """
         network.gossip_port network.membership_port network.consensus_port network.routing_port
         hubs.application_networks""",

@@ -8,7 +8,7 @@ from mpreg_core.contracts.events import JoinRefused, NodeStateChanged, Occurrenc
 from mpreg_core.contracts.members import Address
 from mpreg_core.node import joining as module
 from mpreg_core.node.actions import Transmit
-from mpreg_core.node.frames import Hello, Refused
+from mpreg_core.node.frames import Hello, Refused, WhoIsThere
 from mpreg_core.node.joining import CHECK_NS, FIRST_WAIT_NS, HOME_TRIES, REFUSED_LOG_NS, STAND_IN_NS
 from mpreg_core.node.uplink import MOVED_NS, MOVING_NS
 from mpreg_core.units import NEVER_NS, NS_PER_S
@@ -16,7 +16,7 @@ from mpreg_core.wire.channels import CONTROL_CHANNEL
 from mpreg_core.wire.hub_summary import HubSummary
 from mpreg_testkit.sim.world import address_of
 
-CONTROL = MessageDecoder((Hello,))
+CONTROL = MessageDecoder((Hello, WhoIsThere))
 
 
 def hub(name, tier="local", **more):
@@ -41,8 +41,10 @@ class Seeker:
             if isinstance(action, Occurrence):
                 self.events.append(action.event)
             elif isinstance(action, Transmit) and decode_frame(action.frame).channel == CONTROL_CHANNEL:
-                self.hellos.append(CONTROL.decode(decode_frame(action.frame).body))
-                asked += [endpoint.host for endpoint in action.to]
+                message = CONTROL.decode(decode_frame(action.frame).body)
+                if isinstance(message, Hello):
+                    self.hellos.append(message)
+                    asked += [endpoint.host for endpoint in action.to]
         return asked
 
     def asks(self):

@@ -21,6 +21,6 @@ def connections_max(at_most: int) -> int:
 @lru_cache(maxsize=4096)
 def network_of(host: str) -> str:
     """Whose share of the places a connection takes: an IPv4 address, or a /64 of IPv6, which one machine has whole."""
-    if ":" not in host:
-        return host
+    if ":" not in host or "." in host.partition("%")[0]:  # a dual-stack socket maps IPv4 into one /64
+        return host.removeprefix("::ffff:")
     return str(IPv6Network((host.partition("%")[0], 64), strict=False))

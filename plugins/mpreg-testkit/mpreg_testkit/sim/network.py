@@ -53,6 +53,7 @@ class Network:
     slow: dict[NodeId, Link] = field(default_factory=dict)
     links: dict[tuple[NodeId, NodeId], Link] = field(default_factory=dict)
     moved: dict[str, NodeId] = field(default_factory=dict)  # who is at a host, if that is not named after the node
+    names: dict[str, tuple[str, ...]] = field(default_factory=dict)  # DNS: the hosts of a name; none: it is not found
 
     def __post_init__(self) -> None:
         self._places: dict[NodeId, Coordinates] = {}

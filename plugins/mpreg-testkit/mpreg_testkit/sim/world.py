@@ -35,6 +35,7 @@ from mpreg_core.driving import (
     NodeCore,
     NodeSettings,
     PartsOf,
+    Resolve,
     Transmit,
     WriteRecord,
 )
@@ -304,6 +305,14 @@ class World:
             self.outsides.ask(node, action)
         elif isinstance(action, CheckHealth):
             self._at(self.now_ns + NS_PER_MS, partial(self._checked, node, node.life, action))
+        elif isinstance(action, Resolve):
+            for name in filter(self.network.names.__contains__, action.hosts):
+                self._at(self.now_ns + NS_PER_MS, partial(self._resolved, node, node.life, name))
+
+    def _resolved(self, node: SimNode, life: int, name: str) -> None:
+        if node.life == life and node.alive and not node.paused:
+            hosts = self.network.names.get(name, ())
+            self._do(node, node.core.on_resolved(self._now(node), name, hosts, "" if hosts else "name not known"))
 
     def _count(self, node: SimNode) -> None:
         """Refuse to go on with a node that takes steps without end in one instant."""
