@@ -65,7 +65,7 @@ INCARNATION_STEP_MAX = 1 << 20  # a detector believes no larger jump; a record m
 """Harmless: only a false record jumps further."""
 INCARNATION_MAX = 1 << 62  # no record may hold more; the clock keeps all members far below it
 """Harmless: only a false record has more."""
-CLOCK_AHEAD_MS_MAX = 24 * 3600 * 1000  # the subscribers of a node whose clock is further ahead are not heard of
+CLOCK_AHEAD_MS_MAX = 24 * 3600 * 1000  # a notice dated further after now, and after its node's start, is refused
 """Finding `limit_exceeded`, at the nodes that ignore it."""
 POOL_KEYS_MAX = 4  # that seal a pool's datagrams, while those who have different ones tell each other
 """Harmless: all members keep the highest key, and use that one."""

@@ -240,8 +240,8 @@ class NodeApi(MessagesApi, OperationsApi, Protocol):
     def health(self) -> HealthReport:
         """The checks of the node.
 
-        They are `gossip_protocol`, `membership_protocol`, `consensus_manager`, `transport`, `storage`, `certificates`
-        and `hub`.
+        They are `gossip_protocol`, `membership_protocol`, `consensus_manager`, `transport`, `storage`, `certificates`,
+        `hub` and `clock`.
         """
 
     def feature(self, name: str) -> Any:

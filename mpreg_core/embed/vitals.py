@@ -40,6 +40,8 @@ def health(driver: Driver, tls: Certificates | None, status: Status, added: Mapp
             cut_off=core.state.cut_off,
             alone=core.joining.alone(),
             address_doubt=_address_doubt(core),
+            clock_ahead_s=core.clock.error_ms / MS_PER_S,
+            clock_reference=core.clock.reference,
             certificate=own_certificate(tls, clock.wall_ms()) if tls is not None else None,
         ),
         added,

@@ -20,7 +20,9 @@ from mpreg_core.features.requests.holding import Holding
 from mpreg_core.features.requests.locating import Locating
 from mpreg_core.features.requests.requests import Requests
 from mpreg_core.features.standby.succession import Succession
+from mpreg_core.features.state.clock import ClockSync
 from mpreg_core.features.state.decisions import Decisions
+from mpreg_core.features.state.future_writes import FutureWrites
 from mpreg_core.features.state.leases import Leases
 from mpreg_core.features.state.replication import Replication
 from mpreg_core.features.tables import Tables
@@ -48,12 +50,15 @@ class NodeCore(Kernel):
         self.takeover = Takeover(state, self.tables, self.clusters, self.directory)
         super().__init__(state)
         self.hierarchy = Hierarchy(state, LegacySummaries(state, self.directory))
+        self.clock = ClockSync(state)
         self.replication = Replication(state)
+        future_writes = FutureWrites(state, self.clock, self.replication)
+        self.clock.on_corrected, self.clock.on_polled = future_writes.on_corrected, future_writes.repair
         locating = Locating(state, self.directory, self.uplink, self.replication.failover)
         services = ClientServices(state, self.registry)
         self.requests = Requests(state, locating, Holding(state, self.uplink, self.directory), services)
         self.decisions = Decisions(state, self.replication)
-        self.leases = Leases(state, self.replication)
+        self.leases = Leases(state, self.replication, self.clock)
         self.messages = Messages(state, self.tables)
         self.clients = Clients(state, self.requests, self.registry, services, self.messages)
         self.succession = Succession(state, self.joining, self.pools, self.decisions)
@@ -62,7 +67,7 @@ class NodeCore(Kernel):
         self.twins = Twins(state, self.pools, self.uplink, self.joining, self.admission)
         self.lending = Lending(state, self.clusters, self.takeover, self.requests)
         for feature in (
-            self.hierarchy, self.replication, self.decisions, self.leases,
+            self.clock, self.hierarchy, self.replication, self.decisions, self.leases,
             self.clusters, self.directory, self.registry, self.takeover,
             self.messages.audience.propagation, self.messages, self.requests,
             self.clients, self.succession, self.round_trips, self.homing, self.twins, self.lending,

@@ -74,6 +74,10 @@ class Keeping:
         else:
             self._journal.when_durable(act)
 
+    def rewrite(self) -> None:
+        """Have a checkpoint replace all records at the end of this step."""
+        self._journal.wants_all = self._state.settings.durable
+
     def write(self) -> None:
         """At the end of a step: have what it changed written. Each frame is a step, and few change anything."""
         if self._kept.unsaved or self._journal.wants_all:

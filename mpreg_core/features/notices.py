@@ -103,7 +103,7 @@ class Notices(Generic[NoticeT, HeldT]):
     def on_member(self, stack: PoolStack, node: NodeId, started_ms: int) -> bool:
         """A member changed. If it has started anew, its notice is no longer true: forget it, and return True."""
         held = self.of(stack).get(node)
-        if held is None or held.record.life >= started_ms:
+        if held is None or (held.record.life >= started_ms and self._is_possible(held.record)):
             return False
         stack.items.remove(f"{self._topic}/{node}")
         del self.of(stack)[node]
@@ -126,10 +126,17 @@ class Notices(Generic[NoticeT, HeldT]):
         notice = self._decode(item.payload)
         if item.key != f"{self._topic}/{notice.node}":
             raise ValueError("a notice under another key")
-        if notice.life > incarnation_limit(self._state.wall_ms + CLOCK_AHEAD_MS_MAX):
-            self._state.exceeded("CLOCK_AHEAD_MS_MAX")  # its own finding `wrong_clock` is such a notice, too
+        if not self._is_possible(notice):
+            self._state.exceeded("CLOCK_AHEAD_MS_MAX")
             raise ValueError(f"a notice from a life in the future: {notice.life}")
         return notice
+
+    def _is_possible(self, notice: Notice) -> bool:
+        """A life in the future is that of a member that started with a wrong clock, or it is false."""
+        if notice.life <= incarnation_limit(self._state.wall_ms + CLOCK_AHEAD_MS_MAX):
+            return True
+        member = self._state.member(notice.node)
+        return member is not None and 0 <= notice.life - member.started_ms <= CLOCK_AHEAD_MS_MAX
 
     def _is_news(self, stack: PoolStack, notice: NoticeT) -> bool:
         """True if a notice is newer than the one held, and not of an earlier life of its member."""
@@ -137,7 +144,7 @@ class Notices(Generic[NoticeT, HeldT]):
         if member is not None and notice.life < member.started_ms:
             return False
         held = self.of(stack).get(notice.node)
-        return held is None or notice.version > held.record.version
+        return held is None or notice.version > held.record.version or not self._is_possible(held.record)
 
     def _refute(self, stack: PoolStack, false: Version) -> None:
         """A pool was told something else in the name of this node: tell it again, in another life."""

@@ -128,7 +128,7 @@ class Kernel:
     def start(self, now_ns: int, wall_offset_ns: int) -> list[Action]:
         """Begin: lead the pool below, join the one above. `wall_offset_ns` added to `now_ns` is the wall clock."""
         state = self.step(now_ns)
-        state.wall_offset_ns = wall_offset_ns
+        state.wall_offset_ns = state.system_offset_ns = wall_offset_ns
         self._start_features()
         state.incarnation += 1
         settings = state.settings
@@ -361,7 +361,8 @@ class Kernel:
     def _remember(self) -> None:
         """Write down what a restart needs, if that has changed."""
         keys = {stack.pool: stack.keys for stack in self.state.lowest_first()}
-        known = Remembered(self.state.incarnation, self.joining.book.remember(), keys, self.pools.failed())
+        hubs, failed = self.joining.book.remember(), self.pools.failed()
+        known = Remembered(self.state.incarnation, hubs, keys, failed, self.state.has_peers())
         if known != self._remembered:
             self._remembered = known
             record = msgpack.encode(known)

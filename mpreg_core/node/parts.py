@@ -59,6 +59,7 @@ class Remembered(Struct, frozen=True, array_like=True):
     hubs: tuple[HubSummary, ...] = ()
     keys: dict[PoolId, tuple[bytes, ...]] = {}
     failed: tuple[FailedMember, ...] = ()
+    has_peers: bool = False
 
 
 _remembered = msgpack.Decoder(Remembered)

@@ -142,7 +142,7 @@ class PoolStack(PoolWithoutMachines):
         held, now_ns = self.table.member(member.id), self.state.now_ns
         if held is None and member.status in ("failed", "left"):
             now_ns -= age_ns
-        if member.id == self.state.id and member.started_ms < self.state.settings.started_ms:
+        if member.id == self.state.id and member.started_ms != self.state.settings.started_ms:
             self.state.is_remembered = True
         teller = self.state.sender if cause == "gossip" else None
         outcome = self.table.merge(now_ns, member, cause, is_proven=is_proven, teller=teller)

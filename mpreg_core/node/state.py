@@ -62,6 +62,15 @@ class NodeState(NodeWithoutPools):
         self._lowest_first = tuple(sorted(stacks, key=lambda stack: TIERS.index(stack.tier), reverse=True))
         self.stacks = {stack.pool: stack for stack in self._lowest_first}
 
+    def has_peers(self) -> bool:
+        """True if a pool has another member that has not left. Until the node hears of one, its journal says so."""
+        others = [entry.member for stack in self._lowest_first for entry in stack.table if entry.member.id != self.id]
+        return any(member.status != "left" for member in others) if others else self.remembered.has_peers
+
+    def is_standalone(self) -> bool:
+        """True if the node neither has peers nor is configured to look for any."""
+        return self.home_address is None and not self.settings.seeds and not self.has_peers()
+
     def address_of(self, node: NodeId) -> Address | None:
         """Where a member listens. Also one of the pool that this node left last: a reply may still go there."""
         member = self.member(node)

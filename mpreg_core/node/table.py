@@ -98,7 +98,7 @@ def compact(member: Member) -> Member:
 class Entry(Struct, gc=False):
     """A member with what this node keeps beside the record: last change and last frame (monotonic ns), the last two
     round trips, and what proves that the member leaves. `teller` is the connection that told of a member, until the
-    member itself sends something."""
+    member itself sends something. `former_ms` is `started_ms` of the member's previous process, if one was seen."""
 
     member: Member
     since_ns: int
@@ -107,6 +107,7 @@ class Entry(Struct, gc=False):
     rtt_before_ns: int | None = None
     heard_ns: int = -(1 << 62)
     teller: Endpoint | None = None
+    former_ms: int | None = None
 
 
 class Outcome(Struct, frozen=True):
@@ -166,6 +167,13 @@ class PoolTable:
     def present(self) -> list[Member]:
         """Alive and suspect members, by id."""
         return sorted((e.member for e in self if e.member.status not in _GONE), key=lambda member: member.id)
+
+    def has_restarted(self, node: NodeId, started_ms: int) -> bool:
+        """True if another process has replaced this one of a member. Start times do not tell: clocks may go back."""
+        entry = self._entries.get(node)
+        if entry is None or entry.member.started_ms == started_ms:
+            return False
+        return node == self._me or entry.former_ms == started_ms
 
     def gone_ns(self, now_ns: int, node: NodeId) -> int:
         """How long ago a member failed or left. It is 0 for the others."""
@@ -328,6 +336,8 @@ class PoolTable:
             if entry.member.status in _GONE:  # it has started anew, and may leave at once
                 entry.lock = Lock()
             entry.lock.show(now_ns, member.proof)
+            if entry.member.started_ms != member.started_ms:
+                entry.former_ms = entry.member.started_ms
             entry.member = member
             entry.since_ns = now_ns if changed else entry.since_ns
         return MemberChanged(_name_of(held, member), member, held.status if held else None, cause, by)

@@ -33,9 +33,9 @@ from mpreg_core.wire.channels import CONTROL_CHANNEL
 IMPOSTOR = "impostor"
 """The reason for which a frame is dropped if its sender is not the owner of the certificate."""
 
-CORE_PROTOCOL = Speaks("transport", "mpreg.core", 2, 2)
-"""Says in a member's record that the node replicates tables. Older nodes pass this entry on, but would drop a new
-field of the record."""
+CORE_PROTOCOL = Speaks("transport", "mpreg.core", 2, 3)
+"""Says in a member's record that the node replicates tables (2) and compares clocks (3). Older nodes pass this entry
+on, but would drop a new field of the record."""
 
 CounterKey = tuple[str, tuple[tuple[str, str], ...]]
 
@@ -100,7 +100,8 @@ class NodeWithoutPools:
     consensus engine of each pool that has changed it, and how the one before ended.
 
     The driver writes into these: `cut_off` says why a pool's transport reaches nobody, by tier. `troubles` says why an
-    endpoint was not reached when that was last tried.
+    endpoint was not reached when that was last tried. `system_offset_ns` added to `now_ns` is the system clock.
+    `features/state/clock.py` makes `wall_offset_ns` of it.
     """
 
     def __init__(self, settings: NodeSettings, parts_of: PartsOf) -> None:
@@ -124,7 +125,7 @@ class NodeWithoutPools:
         self.shown: Identity | None = None
         self.sender: Endpoint | None = None
         self.sender_plane: Plane | None = None
-        self.wall_offset_ns = 0
+        self.wall_offset_ns = self.system_offset_ns = 0
         self.lag_ns = 0
         self.cut_off: Mapping[PoolTier, str] = {}
         self.troubles: Mapping[Endpoint, str] = {}
@@ -164,7 +165,7 @@ class NodeWithoutPools:
 
     @property
     def wall_ms(self) -> int:
-        """The wall clock of this step."""
+        """The time of this step: the system clock, corrected if that is wrong."""
         return (self.now_ns + self.wall_offset_ns) // NS_PER_MS
 
     @property

@@ -70,7 +70,8 @@ class Observed:
     names the strategies that broke too often, with their pools. `certificate` is None without TLS. `locked_out_s` says
     for how long datagrams have come of which none could be opened. `cut_off` says, by tier, why a pool's transport
     reaches nobody. `alone` says that a global hub has met none of its seeds. `address_doubt` says why other machines
-    may be unable to use the node's address.
+    may be unable to use the node's address. `clock_ahead_s` is the error of the system clock, and `clock_reference`
+    the node that shows it.
     """
 
     status: Status
@@ -89,6 +90,8 @@ class Observed:
     cut_off: Mapping[PoolTier, str] = field(default_factory=dict)
     alone: str = ""
     address_doubt: str = ""
+    clock_ahead_s: float = 0.0
+    clock_reference: str = ""
 
 
 Finding: TypeAlias = tuple[Health, str]
@@ -198,6 +201,17 @@ def _storage(observed: Observed) -> Seen:
     return {}, []
 
 
+def _clock(observed: Observed) -> Seen:
+    ahead_s, node = observed.clock_ahead_s, observed.clock_reference
+    if not ahead_s:
+        return {}, []
+    if node:
+        reason = f"is {abs(ahead_s):.0f} s {'ahead of' if ahead_s > 0 else 'behind'} that of {node}, whose time is used"
+    else:
+        reason = f"was set {'forward' if ahead_s > 0 else 'back'} by {abs(ahead_s):.0f} s; the time before is used"
+    return {"ahead_s": round(ahead_s, 1)}, [("degraded", f"the system clock {reason}")]
+
+
 def _certificates(observed: Observed) -> Seen:
     own = observed.certificate
     if own is None:
@@ -255,4 +269,5 @@ _CHECKS: dict[str, Callable[[Observed], Seen]] = {
     "storage": _storage,
     "certificates": _certificates,
     "hub": _hub,
+    "clock": _clock,
 }

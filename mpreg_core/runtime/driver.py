@@ -406,6 +406,6 @@ class Driver:
             if self.lag_s > FROZEN_S:
                 text = "this node stood still for %.0f s: the others may have taken it for dead"
                 logger.warning(text, self.lag_s, extra={"event": "StoodStill"})
-            for name, value in (("lag_ns", ns(self.lag_s)), ("wall_offset_ns", clock.wall_offset_ns())):
+            for name, value in (("lag_ns", ns(self.lag_s)), ("system_offset_ns", clock.wall_offset_ns())):
                 if abs(value - getattr(self.core.itself.state, name)) >= NS_PER_MS:  # the recorder keeps each change
                     setattr(self.core.state, name, value)

@@ -169,6 +169,10 @@ class StateStore:
         assert isinstance(version.state, Last)
         return self._keep(full, Version(version.epoch, version.state.lapse()))
 
+    def replace(self, full: FullKey, version: Version) -> Change | None:
+        """Put a version in place of a higher one that no other replica takes."""
+        return self._keep(full, version)
+
     # reading
 
     def get(self, full: FullKey) -> StateEntry:
@@ -257,7 +261,7 @@ class StateStore:
     def excerpt(self, keys: Iterable[FullKey]) -> bytes:
         """What `restore` takes, of some keys; those that are forgotten are left out."""
         entries = [(full.scope, full.path, slot.payload) for full in keys if (slot := self._slots.get(full))]
-        return msgspec.msgpack.encode(Snapshot(self.revision, self.clock.last, entries))
+        return msgspec.msgpack.encode(Snapshot(self.revision, self.clock.highest, entries))
 
     def restore(self, data: bytes, *, wall_ms: int) -> None:
         """Take in a snapshot, of an earlier life or another replica; what is newer here stays. Raises `ProtocolError`.
@@ -266,7 +270,7 @@ class StateStore:
         """
         snapshot, entries = read_snapshot(data)
         versions = [(full, decode_checked(payload), payload) for full, payload in entries]
-        self.clock.last = max(self.clock.last, snapshot.clock)
+        self.clock.resume(snapshot.clock)
         self.history.skip_to(snapshot.revision)
         for full, version, payload in versions:
             self._take(full, version, payload, wall_ms)

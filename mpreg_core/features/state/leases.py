@@ -3,6 +3,9 @@
 Every replica can tell that a time is over, every member of the holder's pool that the holder failed, left or came back
 as another process. Whoever sees it first removes the key, in a way that comes out the same wherever it is done. One
 that was taken for dead and is not writes its keys again, ever more seldom while that goes on.
+
+A replica turns the end of a key into a deadline on its monotonic clock when it first sees the write, so no later change
+of its time ends a key. While no majority has confirmed its time, it counts the whole TTL from then.
 """
 
 from typing import NamedTuple
@@ -12,6 +15,7 @@ from msgspec import structs
 from mpreg_client.api import Json
 from mpreg_client.errors import InvalidInputError, MpregError
 from mpreg_client.keys import Scope
+from mpreg_core.features.state.clock import ClockSync
 from mpreg_core.features.state.replication import Replication
 from mpreg_core.limits import LEASE_S_MAX, LEASE_S_MIN
 from mpreg_core.node.feature import Feature
@@ -36,11 +40,21 @@ class Mine(NamedTuple):
     not_before_ns: int = 0
 
 
+class Deadline(NamedTuple):
+    """When the write with this stamp ends. `is_exact`: by its date, which takes a confirmed time."""
+
+    stamp: int
+    at_ns: int
+    is_exact: bool
+
+
 class Leases(Feature):
     """What ends by itself here, and the keys of this node that must not while it lives."""
 
-    def __init__(self, state: NodeState, replication: Replication) -> None:
+    def __init__(self, state: NodeState, replication: Replication, clock: ClockSync) -> None:
         self._state = state
+        self._clock = clock
+        self._deadlines: dict[FullKey, Deadline] = {}
         self._replication = replication
         self._mine: dict[FullKey, Mine] = {}
         self._due_ns = 0
@@ -73,25 +87,42 @@ class Leases(Feature):
         """Remove what ended; write again what should not have."""
         self._due_ns = self._state.now_ns + CHECK_NS
         store = self._replication.store
+        known, self._deadlines, is_confirmed = self._deadlines, {}, self._clock.is_confirmed
         for full, held in sorted(store.leased.items(), key=lambda each: each[0]):
-            if isinstance(held, Last) and held.lease is not None and self._is_over(held.lease):
-                self._replication.tell(full, store.lapse(full), self._state.own_pool())
+            if isinstance(held, Last) and held.lease is not None:
+                deadline = self._deadline(held.stamp(), held.lease, known.get(full), is_confirmed)
+                if deadline.at_ns <= self._state.now_ns or self._has_lost_holder(held.lease):
+                    self._replication.tell(full, store.lapse(full), self._state.own_pool())
+                else:
+                    self._deadlines[full] = deadline
         for full, mine in sorted(self._mine.items(), key=lambda each: each[0]):
-            if self._is_over(mine.lease):
+            if 0 < mine.lease.expires_ms <= self._state.wall_ms:
                 del self._mine[full]
             else:
                 self._defend(full, mine)
 
-    def _is_over(self, lease: Lease) -> bool:
+    def _deadline(self, stamp: int, lease: Lease, known: Deadline | None, is_confirmed: bool) -> Deadline:
         state = self._state
-        is_mine = (lease.holder, lease.started_ms) == (state.id, state.settings.started_ms)
-        if lease.expires_ms and state.wall_ms >= lease.expires_ms + (0 if is_mine else GRACE_MS):
-            return True
-        stack = state.stacks.get(lease.pool)
-        if stack is None or is_mine:
+        is_mine = self._is_mine(lease)
+        grace_ms = 0 if is_mine else GRACE_MS
+        if known is None or known.stamp != stamp:
+            latest_ns = state.now_ns + (lease.ttl_ms + grace_ms) * NS_PER_MS if lease.ttl_ms else NEVER_NS
+            known = Deadline(stamp, latest_ns, is_exact=not lease.expires_ms)
+        if known.is_exact or not (is_confirmed or is_mine):
+            return known
+        dated_ns = state.now_ns + (lease.expires_ms + grace_ms - state.wall_ms) * NS_PER_MS
+        return Deadline(stamp, min(known.at_ns, dated_ns), is_exact=True)
+
+    def _is_mine(self, lease: Lease) -> bool:
+        return (lease.holder, lease.started_ms) == (self._state.id, self._state.settings.started_ms)
+
+    def _has_lost_holder(self, lease: Lease) -> bool:
+        stack = self._state.stacks.get(lease.pool)
+        holder = stack.table.member(lease.holder) if stack is not None and not self._is_mine(lease) else None
+        if stack is None or holder is None:
             return False
-        holder = stack.table.member(lease.holder)
-        return holder is not None and (holder.status in ("failed", "left") or holder.started_ms > lease.started_ms)
+        is_later = holder.started_ms > lease.started_ms
+        return holder.status in ("failed", "left") or is_later or stack.table.has_restarted(holder.id, lease.started_ms)
 
     def _defend(self, full: FullKey, mine: Mine) -> None:
         """Write a key again if it was taken for over, or if this node is in another pool now: that one watches it."""

@@ -72,6 +72,7 @@ class Replication(Feature):
     def start(self) -> None:
         """Take in the keys of an earlier life. Raises `StorageError`."""
         self.keeping.restore(partial(self.store.restore, wall_ms=self._state.wall_ms))
+        self.store.clock.set_back(self._state.wall_ms)
 
     def _counted(self, name: str, merge: MergeFunction) -> MergeFunction:
         """A plugin's function that counts its errors: a reader only sees that values conflict."""

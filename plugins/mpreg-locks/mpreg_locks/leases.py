@@ -98,7 +98,11 @@ class Leases:
         if stack is None or held.lease is None or self._state.id not in voters:
             return NEVER_NS
         holder = stack.table.member(held.lease.holder) if held.lease.pool else None
-        is_gone = holder is not None and (holder.status == "left" or holder.started_ms > held.lease.started_ms)
+        is_gone = holder is not None and (
+            holder.status == "left"
+            if holder.started_ms == held.lease.started_ms
+            else stack.table.has_restarted(holder.id, held.lease.started_ms)
+        )
         return (0 if is_gone else term_ns(held.lease)) + TURN_NS * list(voters).index(self._state.id) - age_ns
 
     def _end(self, full: FullKey, held: Decision) -> None:

@@ -97,7 +97,7 @@ ADVICE: dict[str, tuple[str, str]] = {
         "Compare `mpreg keys list` on both: nodes need the same key. One authority signs all certificates.",
     ),
     "wrong_clock": (
-        "Tokens and certificates may be refused. Of two writes, the older one may win.",
+        "Tokens and certificates may be refused there. If it reaches no other node, its writes may get a wrong order.",
         "Have the clock set by NTP: `timedatectl` shows whether it is.",
     ),
     "late_work": (
@@ -210,7 +210,8 @@ def findings_of(
                     continue
             why = "; ".join(map(str, reasons)) if isinstance(reasons, list) else f"it is {check.status}"
             what = shortened(f"{node}: {why}")
-            yield Finding(name[:WHAT_CHARACTERS_MAX], node, what, wall_ms, check.status == "unhealthy")
+            kind = "wrong_clock" if name == "clock" else name[:WHAT_CHARACTERS_MAX]
+            yield Finding(kind, node, what, wall_ms, check.status == "unhealthy")
     if broken:
         what = shortened(f"{node}: a strategy stopped after errors: {', '.join(broken)}")
         yield Finding("broken_strategy", node, what, wall_ms, True)

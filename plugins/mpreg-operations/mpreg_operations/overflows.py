@@ -19,7 +19,7 @@ LATELY_NS = 300 * NS_PER_S
 NAMED_MAX = 5
 
 LOST = {
-    "CLOCK_AHEAD_MS_MAX": "records of a member whose clock is over a day ahead were ignored",
+    "CLOCK_AHEAD_MS_MAX": "records that are dated over a day ahead were ignored",
     "CUSTODY_BYTES_MAX": "at-least-once messages for failed hubs or absent workers were dropped to make room",
     "CUSTODY_MESSAGES_MAX": "at-least-once messages for failed hubs or absent workers were dropped to make room",
     "CUSTODY_S_MAX": "at-least-once messages were dropped because nobody took them in ten minutes",

@@ -29,7 +29,7 @@ READS = frozenset(("registry/split_target", "leases/lease"))
 """Frequent calls that change nothing. Nobody needs to make them again."""
 
 
-CLOCKS = {name: f"state/{name}" for name in ("lag_ns", "wall_offset_ns")}
+CLOCKS = {name: f"state/{name}" for name in ("lag_ns", "system_offset_ns")}
 """Paths of what the driver sets each second, between two steps. At rest, this is a fifth of all that goes in."""
 
 

@@ -74,6 +74,7 @@ ROWS = [
     (observed(strangers={"gossip": ["b speaks plumtree"]}), "gossip_protocol", "degraded", "degraded"),
     (observed(strangers={"consensus": ["b speaks raft"]}), "consensus_manager", "degraded", "degraded"),
     (observed(strangers={"routing": ["b speaks graph"]}), "hub", "degraded", "degraded"),
+    (observed(clock_ahead_s=-60.0, clock_reference="g"), "clock", "degraded", "degraded"),
     (observed(certificate=Certificate(1, 14.1 * DAY_S)), "certificates", "healthy", "healthy"),
     (observed(certificate=Certificate(1, 13.9 * DAY_S)), "certificates", "degraded", "degraded"),
     (observed(certificate=Certificate(1, 90 * DAY_S, "no such file")), "certificates", "degraded", "degraded"),
@@ -113,6 +114,7 @@ def test_the_checks_are_those_of_the_contract():
         "storage",
         "certificates",
         "hub",
+        "clock",
     ]
 
 

@@ -45,7 +45,7 @@ class Core:
     """A node that has nothing to do for an hour."""
 
     def __init__(self):
-        self.itself, self.state = self, SimpleNamespace(life="ready", id="a", wall_offset_ns=0, lag_ns=0)
+        self.itself, self.state = self, SimpleNamespace(life="ready", id="a", system_offset_ns=0, lag_ns=0)
         self.state.core_errors = CoreErrors(self.state)
         self.deadline = clock.now_ns() + 3600 * NS_PER_S
         self.woken = anyio.Event()
@@ -455,7 +455,7 @@ async def test_the_event_loops_lag_and_the_wall_clock_are_looked_at_again_and_ag
         driver.lag_s = 100
         await until(lambda: driver.lag_s == pytest.approx(lag_s))
         assert ("this node stood still for 5 s" in caplog.text) is bool(step_s)
-        await until(lambda: driver.core.state.wall_offset_ns)
+        await until(lambda: driver.core.state.system_offset_ns)
 
 
 async def test_what_a_command_asks_for_is_done_at_its_end_also_if_it_raises():

@@ -107,7 +107,7 @@ class World:
         node = self.nodes[node_id]
         assert not node.alive
         records = node.disk.records()
-        settings = replace(node.settings, started_ms=self.wall_ms, records=records)
+        settings = replace(node.settings, started_ms=self.wall_ms + node.jumped_ns // NS_PER_MS, records=records)
         node.core = self._make_core(settings, node.parts_of)
         node.alive, node.paused = True, False
         node.life += 1
@@ -135,10 +135,11 @@ class World:
         self._reschedule(node)
 
     def jump(self, node_id: NodeId, seconds_: float) -> None:
-        """A node's wall clock is set by so much; its monotonic clock goes on."""
+        """A node's wall clock is set by so much; its monotonic clock goes on. A restart does not set it back."""
         node = self.nodes[node_id]
         node.jumped_ns += ns(seconds_)
-        node.core.state.wall_offset_ns += ns(seconds_)
+        node.core.state.system_offset_ns += ns(seconds_)
+        self._reschedule(node)
 
     def crash(self, node_id: NodeId) -> None:
         """Kill a node: what was not yet on its disk is gone."""

@@ -78,7 +78,7 @@ def test_each_kind_of_finding_has_advice():
         kinds.update(re.findall(r'Finding\("(\w+)"', (FOLDER / name).read_text()))
     assert (
         kinds
-        | _CHECKS.keys()
+        | (_CHECKS.keys() - {"clock"})  # it is told as wrong_clock
         | {"draining", "configuration", "tokens", "undecided", "mixed_strategies", "broken_strategy"}
         == ADVICE.keys()
     )

@@ -80,22 +80,29 @@ def test_a_dead_node_has_no_closed_ports(fed):
         assert found(fed) == set()
 
 
+def set_uncorrected(fed, seconds):
+    """As at a node that started with a wrong clock among nodes of an older release, which tell it no time."""
+    core = fed.world.nodes["c-us-1-2"].core
+    core.clock._peers = list
+    core.state.wall_offset_ns += round(seconds * 1e9)
+
+
 @pytest.mark.parametrize(("seconds", "how"), [(60, "ahead of"), (-60, "behind")])
 def test_a_node_whose_clock_is_wrong_says_so_and_no_other_does(fed, seconds, how):
-    fed.world.jump("c-us-1-2", seconds)
+    set_uncorrected(fed, seconds)
     fed.world.run(15)
     neighbours = ("c-us-1-1", "c-us-1-3")
     ((node, what),) = found(fed)
     assert node == "c-us-1-2"
     assert what in {f"the clock of c-us-1-2 is 60 s {how} that of {each}" for each in neighbours}
-    fed.world.jump("c-us-1-2", APART_MS / MS_PER_S / 2 - seconds)
+    set_uncorrected(fed, APART_MS / MS_PER_S / 2 - seconds)
     fed.world.run(15)
     assert found(fed) == set()
 
 
 @pytest.mark.parametrize("seconds", [90, -90])
 def test_a_node_with_a_wrong_clock_says_since_when_by_the_clocks_of_the_others(fed, seconds):
-    fed.world.jump("c-us-1-2", seconds)
+    set_uncorrected(fed, seconds)
     fed.world.run(15)
     healthy = Examined(HealthReport("healthy", {}))
     fed.world.command("c-us-1-2", lambda core: core.brought["operations"].on_examined(healthy))

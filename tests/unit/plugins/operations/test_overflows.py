@@ -100,12 +100,9 @@ def large_merge(fed, monkeypatch):
 
 
 def clock_far_ahead(fed, monkeypatch):
-    fed.world.crash(LEAF)
-    fed.world.jump(LEAF, 2 * 86_400)
-    with monkeypatch.context() as patch:
-        patch.setattr(type(fed.world), "wall_ms", fed.world.wall_ms + 2 * 86_400_000)
-        fed.world.start(LEAF)
-    fed.world.run(2)
+    monkeypatch.setattr(
+        fed.world.nodes[LEAF].core.brought["operations"].findings._notices, "_life", 2 * fed.world.wall_ms
+    )
     fed.world.command(LEAF, lambda core: core.state.exceeded("QUESTIONS_MAX"))  # so it has a notice to tell
     found(fed)
 

@@ -1,0 +1,39 @@
+"""Repairs keys that this node wrote while its time was more than a day ahead, in this process or in an earlier one.
+
+Other replicas refuse such versions, and each later write of the key would be stamped above them. A node can write them
+only while no peer tells it the time. So it looks for them after peers did.
+"""
+
+from mpreg_core.features.state.clock import ClockSync
+from mpreg_core.features.state.replication import Replication
+from mpreg_core.node.state import NodeState
+from mpreg_values.registers import Decision
+from mpreg_values.restamping import is_too_far_ahead, restamped
+from mpreg_values.version import decode
+
+
+class FutureWrites:
+    """Reads the keys only if the hybrid clock has been too far ahead."""
+
+    def __init__(self, state: NodeState, clock: ClockSync, replication: Replication) -> None:
+        self._state = state
+        self._clock = clock
+        self._replication = replication
+
+    def on_corrected(self) -> None:
+        """The node's time changed: new writes are stamped by it."""
+        self._replication.store.clock.set_back(self._state.wall_ms)
+
+    def repair(self) -> None:
+        """Give new stamps to the versions that others refuse, and publish them."""
+        store, wall_ms = self._replication.store, self._state.wall_ms
+        if not is_too_far_ahead(store.clock.highest, wall_ms):
+            return
+        floor = max((stamp for stamp in store.clock.before_leaps if not is_too_far_ahead(stamp, wall_ms)), default=0)
+        for full, payload in store.frozen():
+            version = decode(payload)
+            if not isinstance(version.state, Decision) and is_too_far_ahead(version.stamp(), wall_ms):
+                change = store.replace(full, restamped(version, wall_ms, self._clock.corrections_ms, floor))
+                self._replication.tell(full, change, self._state.own_pool())
+        store.clock.forget_highest()
+        self._replication.keeping.rewrite()  # a replay would merge the old stamps in again
