@@ -213,15 +213,6 @@ def test_a_late_ack_frees_no_job_of_a_key_while_another_worker_has_the_one_befor
     assert [job.payload for job in ask(fed, "l-us-1", take()).jobs] == [b"b"]
 
 
-def test_a_job_of_a_replaced_page_is_kept_again_if_it_is_not_late_as_in_a_restore(fleet):
-    fed = region(fleet, clusters=0)
-    for number in (*range(40), 0):
-        assert ask(fed, "l-us-2", put(b"%d" % number)) == Kept()
-        given = ask(fed, "l-us-2", take())
-        assert [job.payload for job in given.jobs] == [b"%d" % number]
-        assert ask(fed, "l-us-2", done(given)) == Kept()
-
-
 def test_a_hub_that_stood_still_may_be_behind_until_a_read_has_a_quorum(fleet):
     fed = region(fleet, clusters=0)
     engine = fed.world.nodes["l-us-1"].core.brought["queues"].desks["regional:us"].engine

@@ -4,6 +4,7 @@ import logging
 from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
+from math import ceil
 from random import getrandbits, uniform
 from typing import Any, Generic, get_args
 
@@ -20,6 +21,7 @@ from mpreg_client.typed import typed_value
 from mpreg_client.wire import jobs as wire
 from mpreg_client.wire.jobs import (
     DAY_MS,
+    ENDS_MAX,
     FOREVER,
     JOBS_MAX,
     Answer,
@@ -50,6 +52,12 @@ LATE_S = 5.0
 UNFIT_MS = 5000
 """When a job is free again that is not of the type of the queue: another worker may know a newer type."""
 
+TELL_S, TELL_BURST = 0.05, 32
+"""After a burst of so many calls, a worker tells its hub only so often which jobs it has begun."""
+
+SEND_TURNS = 2
+"""Turns of the event loop until a new task has written its request to the socket."""
+
 RETRY_S = 0.5
 FINISH_S, FINISH_LOOK_S = 1.0, 0.01
 TIME_S_MAX = DAY_MS / 1000
@@ -62,6 +70,8 @@ class Desk:
         self._request = request
         self._going_back = 0
         self._lost_until: dict[tuple[str, Scope], float] = {}
+        self._begun: dict[tuple[str, Scope], list[Job[Any]]] = {}  # what the hub is yet to hear of
+        self._told_until = 0.0
         self.together = Together(self._send)
 
     async def ask(self, call: Call) -> Answer:
@@ -89,6 +99,34 @@ class Desk:
             self.lose(take)
         finally:
             self._going_back -= 1
+
+    def begin(self, take: Take, job: "Job[Any]") -> bool:
+        """Tell the hub that a job was begun that was got ahead. True if a task was started that does so at once.
+
+        A quick worker tells it a moment later, when most jobs are done. If that is lost, an attempt is not charged.
+        """
+        queue = take.queue, take.scope
+        if queue in self._begun:
+            self._begun[queue].append(job)
+            return False
+        self._begun[queue] = [job]
+        now = anyio.current_time()
+        is_urgent = self._told_until < now + TELL_BURST * TELL_S
+        if is_urgent:
+            self._told_until = max(now, self._told_until) + TELL_S
+        return start_alone(partial(self._tell_begun, queue, is_urgent=is_urgent)) and is_urgent
+
+    async def _tell_begun(self, queue: tuple[str, Scope], *, is_urgent: bool) -> None:
+        try:
+            while self._begun[queue]:
+                if not is_urgent:
+                    await anyio.sleep(TELL_S)
+                jobs, self._begun[queue], is_urgent = self._begun[queue], [], False
+                ends = tuple(end for job in jobs if (end := job._begun_end()))
+                for first in range(0, len(ends), ENDS_MAX):
+                    await self.ask(Settle(*queue, ends[first : first + ENDS_MAX]))
+        finally:
+            del self._begun[queue]
 
     async def finish(self, most_s: float = FINISH_S) -> None:
         """Wait until the hub has what goes back, for so long at most."""
@@ -134,7 +172,8 @@ class Queue(Generic[T]):
 
         Jobs with the same `key` are done one after the other, in the order in which they were put. Raises
         `OverloadedError` if the queue is full, and `InvalidInputError` if it can never take so many at once, or if a
-        job is not of the type of the queue. If a hub fails meanwhile, a job may be kept twice.
+        job is not of the type of the queue.
+        If a hub fails meanwhile, the client asks another one, and each job is kept once.
         """
         check_texts(key=key)
         jobs, size = [], 0
@@ -161,6 +200,7 @@ class Queue(Generic[T]):
 
         A job that is not acknowledged `within` so many seconds goes to another worker. After so many `attempts`, it
         goes to the queue `<name>.dead`. The worker gets up to `ahead` jobs at once, and their time begins then.
+        If it dies, the jobs that the loop had not reached are not charged an attempt.
 
         If a job is not of the type of the queue, the loop leaves it out and logs why. That counts as an attempt.
         """
@@ -169,24 +209,30 @@ class Queue(Generic[T]):
         for name, number, most in (("attempts", attempts, 1_000_000), ("ahead", ahead, JOBS_MAX)):
             if not (isinstance(number, int) and 1 <= number <= most):
                 raise InvalidInputError(f"expected 1 to {most}, got {number!r:.80}", where=name)
-        take = Take(
-            self._name, self._scope, ahead, round(within * 1000), attempts, 0 if until_empty else round(WAIT_S * 1000)
-        )
+        wait_ms = 0 if until_empty else round(WAIT_S * 1000)
+        take = Take(self._name, self._scope, ahead, round(within * 1000), attempts, wait_ms, tells_begun=True)
         return Jobs(self._desk, take, self._kind)
 
 
 @explains_wrong_calls
 class Job(Generic[T]):
-    """A job that a worker has. `attempt` counts from 1, and says how often the job was given to a worker."""
+    """A job that a worker has. `attempt` counts from 1, and says how often a worker's loop got the job."""
 
     def __init__(self, desk: Desk, take: Take, given: GivenJob, ends_at: float, payload: T) -> None:
         self.payload = payload
-        self.attempt = given.attempt
+        self.attempt = given.attempt - given.spared
         self.key = given.key
         self.given = given
         self._desk = desk
         self._take = take
         self._ends_at = ends_at
+        self._has_spoken = False  # the hub hears of this job anyway
+
+    def _begun_end(self) -> End | None:
+        """What tells the hub that this job was begun. None if it needs not hear that."""
+        if self._has_spoken:
+            return None
+        return End(self.given.id, self.given.attempt, min(DAY_MS, ceil(self.left_s * 1000)), is_begun=True)
 
     @property
     def left_s(self) -> float:
@@ -211,13 +257,14 @@ class Job(Generic[T]):
     async def extend(self) -> None:
         """Begin the time anew that this worker has for the job. Raises `ConflictError` if another one has the job."""
         asked_at, take = anyio.current_time(), self._take
-        end = End(self.given.id, self.attempt, take.within_ms, must=True)
+        end = End(self.given.id, self.given.attempt, take.within_ms, must=True)
         await self._desk.ask(Settle(take.queue, take.scope, (end,)))
         self._ends_at = asked_at + take.within_ms / 1000
 
     async def _settle(self, free_ms: int) -> None:
         """Tell the pool. If it cannot decide now, try again until the time for the job is over."""
-        end, take = End(self.given.id, self.attempt, free_ms, may_fail=True), self._take
+        end, take = End(self.given.id, self.given.attempt, free_ms, may_fail=True), self._take
+        self._has_spoken = True
         while True:
             try:
                 kept = await self._desk.together.add((Settle, take.queue, take.scope), (end,))
@@ -271,7 +318,15 @@ class Jobs(Generic[T]):
                     await self._desk.finish(ANSWER_S)
                 await self._fetch()
                 least_s = 0.0
-            return self._ready.popleft()
+            job = self._ready.popleft()
+        if job.given.is_ahead and self._desk.begin(self._take, job):
+            try:
+                for _ in range(SEND_TURNS):  # the job may kill this process
+                    await anyio.lowlevel.checkpoint()
+            except BaseException:
+                self._desk.give_back(self._take, [job.given.unseen])
+                raise
+        return job
 
     async def _fetch(self) -> None:
         """Ask for more. Raises `StopAsyncIteration` if there are none and the worker does not want to wait.

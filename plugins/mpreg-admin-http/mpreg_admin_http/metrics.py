@@ -67,7 +67,7 @@ _HELP = {
     "mpreg_request_retries_total": "Retries at another instance: those sent, and those that the retry budget refused.",
     "mpreg_service_records_cut_total": "Times that this node could not tell its hub how many clients serve what.",
     "mpreg_table_snapshots_total": "Whole tables that were sent to a member, because it was new or missed a delta.",
-    "mpreg_jobs_total": "Jobs of queues that this hub had put, given to workers, done, or given up as dead letters.",
+    "mpreg_jobs_total": "Jobs that this hub had put, given to workers, done, or given up as dead or as duplicates.",
     "mpreg_joins_refused_total": "Nodes that this hub refused, by the reason.",
     "mpreg_leader_changes_total": "How often a pool's consensus leader changed.",
     "mpreg_limit_exceeded_total": "Things that were dropped for a bound without an error to a caller, by the bound.",

@@ -24,7 +24,7 @@ LABELLED = {
         "federation", "forbidden", "invalid", "overloaded", "unauthenticated", "unavailable", "wire",
     ),
     ("mpreg_cluster_checks_total", "outcome"): ("failed", "passed"),
-    ("mpreg_jobs_total", "step"): ("put", "given", "done", "dead"),
+    ("mpreg_jobs_total", "step"): ("put", "given", "done", "dead", "duplicate"),
     ("mpreg_joins_refused_total", "code"): (
         "draining", "federation", "full", "id_in_use", "region", "tier", "wire",
     ),

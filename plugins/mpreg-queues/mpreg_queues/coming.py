@@ -7,8 +7,9 @@ from mpreg_core import InvalidInputError, MpregError, NoQuorumError, OverloadedE
 from mpreg_core.inside import NodeState
 from mpreg_queues.engine import Engine
 from mpreg_queues.options import QueueOptions
+from mpreg_queues.place import Place
 from mpreg_queues.records import JOBS, NO_MARK, Job, Mark, Page, encode
-from mpreg_queues.stock import Place, Queue, Stock
+from mpreg_queues.stock import Queue, Stock
 from mpreg_queues.waiting import Asked, Change, Taker, Ticket
 
 PAGE_BYTES_MAX = 192 * 1024
@@ -52,9 +53,24 @@ class Coming:
             while waiting and not self._engine.is_busy:
                 if len(waiting) < FULL and self._engine.is_putting(name):
                     break
-                self._put(self._stock.queue(name), waiting, takers.get(name))
+                if not self._skip(waiting):
+                    self._put(self._stock.queue(name), waiting, takers.get(name))
             if not waiting:
                 del self._jobs[name]
+
+    def _skip(self, waiting: deque[tuple[Job, Ticket]]) -> bool:
+        """Leave out the first job if it is kept already, or if its time ended while this hub stood still."""
+        job, ticket = waiting[0]
+        is_kept = job.id in self._stock.ids
+        if not is_kept and ticket.end_ns > self._state.woke_ns:
+            return False
+        waiting.popleft()
+        self.bytes -= len(job.payload)
+        if is_kept:
+            ticket.done()
+        else:
+            ticket.fail(NoQuorumError("this hub stood still, and the time is over", where=self._state.id))
+        return True
 
     def _put(self, queue: Queue, waiting: deque[tuple[Job, Ticket]], takers: deque[Taker] | None) -> None:
         """Have one page decided."""
@@ -65,11 +81,12 @@ class Coming:
                 self.bytes -= len(job.payload)
                 ticket.fail(OverloadedError(f"all {PLACES_MAX} places of {self._engine.pool} have jobs"))
             return
-        before = place.page if place.left else Page(max(self._state.wall_ms, self._stock.newest + 1), queue.name)
-        self._stock.newest = max(self._stock.newest, before.number)
+        before = place.page if place.left else self._stock.next_page(place, queue.name, self._state.wall_ms)
         asked = Asked(place, queue.name, [], Change())
         size = 0
         while waiting and len(before.jobs) + len(asked.jobs) < JOBS_MAX:
+            if self._skip(waiting):
+                continue
             size += len(waiting[0][0].payload)
             if asked.jobs and size > PAGE_BYTES_MAX:
                 size -= len(waiting[0][0].payload)
@@ -78,9 +95,9 @@ class Coming:
         self.bytes -= size
         jobs = [job for job, _ in asked.jobs]
         marks = before.marks
-        if takers and not queue.free and not any(job.key for job in jobs):
+        if takers and not queue.free and not queue.unread and not any(job.key for job in jobs):
             marks = marks | self._hand_over(takers, before, len(jobs), asked.change)
-        page = Page(before.number, queue.name, (*before.jobs, *jobs), marks)
+        page = Page(before.number, queue.name, (*before.jobs, *jobs), marks, before.former)
         self._engine.propose(f"{JOBS}{place.number}", encode(page), place.page_index, asked)
 
     def _hand_over(self, takers: deque[Taker], before: Page, count: int, change: Change) -> dict[int, Mark]:
@@ -90,7 +107,7 @@ class Coming:
         while takers and first < end:
             taker = takers.popleft()
             positions = list(range(first, min(first + taker.take.most, end)))
-            found |= dict.fromkeys(positions, NO_MARK.next(taker.take.within_ms, 1))
+            found |= {each: NO_MARK.given(taker.take, is_first=each == first) for each in positions}
             taker.asked_ns = self._state.now_ns
             change.claims.append((taker, before.number, positions))
             first += len(positions)

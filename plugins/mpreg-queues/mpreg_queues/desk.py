@@ -8,23 +8,26 @@ Whoever changes marks names the marks that he knows (`Proposal.after`). So of tw
 is refused. A job that was given away is free again when its time is over, as each hub measures it from the moment when
 it learned of the decision. The worker counts from before it asked, so its own time is always over first.
 
-Jobs with the same key keep their order. Its hub puts such a job, or gives it away, only when it knows all that was
-decided before: then it knows the earlier jobs of the key, too.
+A hub gives a job away only when it knows all that was decided before the job. So it knows the earlier jobs of the same
+key, and other copies of the job (`duplicates`). One read does that for all jobs that have come since the last one.
 """
 
 from collections import deque
 from collections.abc import Callable
 from functools import partial
+from math import inf
 
 from mpreg_client.wire.jobs import FOREVER, JOBS_MAX, End, Given, GivenJob, JobId, Kept, Put, Settle, Take
 from mpreg_core import NS_PER_MS, ConflictError, Decided, NoQuorumError, OverloadedError, ns
 from mpreg_core.inside import NodeState, PoolStack
 from mpreg_queues.coming import Coming
 from mpreg_queues.dead import DEAD, undertaker
+from mpreg_queues.emptying import Emptying
 from mpreg_queues.engine import TRY_NS, Engine
 from mpreg_queues.options import QueueOptions
+from mpreg_queues.place import Place
 from mpreg_queues.records import JOBS, MARKS, NO_MARK, Job, Mark, Marks, dead_id, encode, marks, pages
-from mpreg_queues.stock import Place, Queue, Stock
+from mpreg_queues.stock import Queue, Stock
 from mpreg_queues.waiting import Asked, Change, Reply, Taker, Ticket
 
 TURN_NS = 20 * NS_PER_MS
@@ -35,6 +38,15 @@ REST_NS = 10 * NS_PER_MS
 
 SEARCH_READS, SEARCH_NS = 2, 3 * TRY_NS
 """If a worker does not want to wait for a job, so many reads say that there is none. They take so long at most."""
+
+SEARCH_READS_MORE = 8
+"""So many more reads may follow while jobs wait for a read, or for a duplicate to be discarded."""
+
+UNREAD_MAX = 64
+"""Unread jobs that are with workers need no read. If there are more, a read costs less than to look at them."""
+
+BEGUN_NS = 100 * NS_PER_MS
+"""If a worker has begun a job that it got ahead, that is written down so much later. Most jobs are done by then."""
 
 TAKERS_MAX = 5_000
 """Workers that wait at this hub."""
@@ -53,6 +65,11 @@ class Desk:
         self.stock = Stock()
         self.engine = Engine(state, stack)
         self._coming = Coming(state, self.stock, self.engine)
+        self._emptying = Emptying(state, self.stock, self.engine)
+        self._begun: dict[int, list[End]] = {}  # by place, until `_begun_ns`
+        self._begun_ns = NEVER_NS
+        self._woke = 0, 0.0
+        self._read_ns = 0  # after a read has failed, the next one begins then
         self._takers: dict[str, deque[Taker]] = {}
         self._changes: dict[int, Change] = {}  # by place
         self._rests: dict[int, int] = {}  # places that this hub leaves alone until then
@@ -65,18 +82,23 @@ class Desk:
     def put(self, put: Put, answer: Reply) -> None:
         """Keep jobs. One that is kept already is not kept twice. Raises `OverloadedError` or `InvalidInputError`.
 
-        If this hub stood still, the producer may have put the same jobs at another one meanwhile.
+        If this hub stood still, the producer may have put the same jobs at another one meanwhile. If the pool may
+        have forgotten them since, they are refused.
         """
         self._coming.check_room(self.stock.queue(put.queue), self.stock.unknown(put.jobs), self._options())
         end_ns, is_late = self._state.now_ns + TRY_NS, self.engine.may_be_behind
+        may_have_waited = self._state.now_ns < self._state.woke_ns + TRY_NS
+        turnover = self._turnover_before_waking() if is_late and may_have_waited else inf
 
         def add(has_quorum: bool) -> None:
-            fresh = self.stock.unknown(put.jobs, are_late=is_late)
+            fresh = self.stock.unknown(put.jobs)
             jobs = [Job(job.id, job.payload, self._state.wall_ms, job.key) for job in fresh]
             if not jobs:
                 answer(Kept())
             elif not has_quorum:
                 answer(NoQuorumError("the pool did not answer in time", where=self.engine.pool, definite=True))
+            elif self.stock.turnover >= turnover + 1:
+                answer(NoQuorumError("this hub stood still, and missed jobs that may be these", where=self._state.id))
             else:
                 self._coming.add(put.queue, jobs, Ticket(answer, len(jobs), end_ns))
                 self._go_on()
@@ -85,6 +107,12 @@ class Desk:
             self.engine.after_read(add)
         else:
             add(True)
+
+    def _turnover_before_waking(self) -> float:
+        """`Stock.turnover` when this hub last went on after a freeze. Call it before each change of that."""
+        if self._woke[0] != self._state.woke_ns:
+            self._woke = self._state.woke_ns, self.stock.turnover
+        return self._woke[1]
 
     def take(self, take: Take, answer: Reply) -> Taker:
         """Give a worker jobs, now or as soon as there are some. Raises `OverloadedError`."""
@@ -106,18 +134,27 @@ class Desk:
         if not has_quorum:
             self._takers[taker.take.queue].remove(taker)
             taker.answer(NoQuorumError("the pool did not answer in time", where=self.engine.pool))
-        elif reads:
+        elif reads > 0 or (reads > -SEARCH_READS_MORE and self._is_unsettled(taker.take.queue)):
             taker.end_ns = self._state.now_ns + SEARCH_NS
             self.engine.after_read(partial(self._search, taker, reads - 1))
         else:
             taker.end_ns = self._state.now_ns + 2 * TURN_NS
             self._wake(taker.end_ns)
 
+    def _is_unsettled(self, queue: str) -> bool:
+        return bool(self.stock.queue(queue).unread or self.stock.ids.contested)
+
     def settle(self, settle: Settle, answer: Reply) -> None:
         """Workers are done with jobs, or give them back."""
         ticket = Ticket(answer, len(settle.ends), self._state.now_ns + TRY_NS)
         for end in settle.ends:
-            self._changes.setdefault(end.id.place, Change()).ends.append((end, ticket))
+            if end.is_begun:
+                self._begun.setdefault(end.id.place, []).append(end)
+                self._begun_ns = min(self._begun_ns, self._state.now_ns + BEGUN_NS)
+                self._wake(self._begun_ns)
+                ticket.done()
+            else:
+                self._changes.setdefault(end.id.place, Change()).ends.append((end, ticket))
         self._go_on()
 
     def leave(self, taker: Taker) -> None:
@@ -132,7 +169,7 @@ class Desk:
         """Nobody began these jobs: the next worker may have them at once."""
         if given:
             ends = tuple(job.unseen for job in given)
-            self.settle(Settle(taker.take.queue, taker.take.scope, ends), lambda _: None)
+            self.settle(Settle(taker.take.queue, taker.take.scope, ends), _ignore)
 
     def dismiss(self) -> None:
         """This node drains: the workers are to wait at another one."""
@@ -150,6 +187,13 @@ class Desk:
 
         Each hub measures the time by its own monotonic clock.
         """
+        self._emptying.clean()
+        if any(queue.unread for queue in self.stock.queues.values()):
+            self._read(list(self.stock.queues.values()), self._bury_old)
+        else:
+            self._bury_old()
+
+    def _bury_old(self) -> None:
         for place, positions in self.stock.old(self._state.now_ns - ns(self._options().max_age)):
             queue = place.page.queue
             taker = undertaker(self, Take(queue, "pool", JOBS_MAX, 0, 0, 0), self._state.now_ns)
@@ -172,17 +216,30 @@ class Desk:
         self._rests = {number: until_ns for number, until_ns in self._rests.items() if until_ns > now_ns}
         for proposal in self.engine.overdue():
             self.on_decided(Decided(proposal, "", b"", self._state.id, "timeout", {}))
+        if self._begun_ns <= now_ns:
+            self._begun_ns = NEVER_NS
+            for number in list(self._begun):
+                self._write_begun(number)
         self._go_on()  # a job may be free only since now
         for taker in [each for waiting in self._takers.values() for each in waiting if each.end_ns <= now_ns]:
             self._takers[taker.take.queue].remove(taker)
             taker.answer(Given())
         takers = (taker.end_ns for waiting in self._takers.values() for taker in waiting)
         opens = (asked.due_ns for asked in self.engine.open.values())
-        self.due_ns = min([*self._looks.values(), *self._rests.values(), *takers, *opens], default=NEVER_NS)
+        times = [at_ns for at_ns in (self._read_ns, self._begun_ns, self._emptying.quiet_ns or 0) if at_ns > now_ns]
+        self.due_ns = min([NEVER_NS, *times, *self._looks.values(), *self._rests.values(), *takers, *opens])
+
+    def _write_begun(self, number: int) -> None:
+        """What workers have begun at a place goes into its next marks. Nobody waits for that."""
+        ends = self._begun.pop(number, [])
+        ticket = Ticket(_ignore, len(ends), self._state.now_ns + TRY_NS)
+        self._changes.setdefault(number, Change()).ends.extend((end, ticket) for end in ends)
 
     def _go_on(self) -> None:
         """Ask the engine for all that it may be asked for now."""
         self._coming.go_on(self._takers)
+        for place, position in self.stock.to_discard() if self.stock.ids.contested else ():
+            self._changes.setdefault(place.number, Change()).discards.add(position)
         has_news = True
         while has_news:  # a worker that missed its jobs is the first one to get others
             for name, waiting in self._takers.items():
@@ -193,6 +250,7 @@ class Desk:
                     has_news |= self._mark(self.stock.place(number), self._changes.pop(number))
         for name in [name for name, waiting in self._takers.items() if not waiting]:
             del self._takers[name]
+        self._emptying.go_on()
         self._wake(min((asked.due_ns for asked in self.engine.open.values()), default=NEVER_NS))
 
     def on_decided(self, event: Decided) -> None:
@@ -201,29 +259,43 @@ class Desk:
             free_ns = self._state.now_ns + (0 if event.proposer == self._state.id else TURN_NS)
             if event.key.startswith(JOBS):
                 place = self.stock.place(int(event.key[len(JOBS) :]))
-                ordered = self.stock.learn_page(place, event.index, pages.decode(event.value), free_ns)
-                if ordered:
-                    self.engine.after_read(partial(self._release, place, place.page.number, ordered))
+                self._turnover_before_waking()
+                self.stock.learn_page(place, event.index, pages.decode(event.value), free_ns)
             else:
                 place = self.stock.place(int(event.key[len(MARKS) :]))
                 self.stock.learn_marks(place, event.index, marks.decode(event.value), free_ns)
             self._look(place)
         asked = self.engine.open.pop(event.proposal, None)
-        if asked is not None:
+        if asked is not None and not asked.is_emptying:
             if asked.queue:
                 self._on_put(asked, event)
             else:
                 self._on_marked(asked, is_taken=event.status == "committed")
         self._go_on()
 
-    def _release(self, place: Place, page: int, positions: list[int], has_quorum: bool) -> None:
-        """If there was a quorum, this hub knows all earlier jobs of the keys of some jobs."""
+    def _read(self, queues: list[Queue], then: Callable[[], None]) -> None:
+        """Release the jobs of some queues after a read, and go on."""
+        unread = [(place, place.page.number, set(place.unread)) for it in queues for place in it.unread.values()]
+        for queue in queues:
+            queue.is_reading = True
+        self.engine.after_read(partial(self._release, queues, unread, then))
+
+    def _release(
+        self,
+        queues: list[Queue],
+        unread: list[tuple[Place, int, set[int]]],
+        then: Callable[[], None],
+        has_quorum: bool,
+    ) -> None:
+        for queue in queues:
+            queue.is_reading = False
         if has_quorum:
-            self.stock.release(place, page, positions, self._state.now_ns)
-            self._look(place)
-            self._go_on()
+            for place, page, positions in unread:
+                self.stock.release(place, page, positions)
+            then()
         else:
-            self.engine.after_read(partial(self._release, place, page, positions))
+            self._read_ns = self._state.now_ns + REST_NS
+            self._wake(self._read_ns)
 
     def _look(self, place: Place) -> None:
         """Free the jobs of a place whose time is over, and look again when the next one's is."""
@@ -247,7 +319,7 @@ class Desk:
         """If there is a quorum, this hub knows now what became of a page."""
         if self.engine.open.pop(proposal, None) is not None:  # else the jobs were given up meanwhile
             self.stock.review(asked.place)
-            is_there = any(job.id in self.stock.ids for job, _ in asked.jobs)
+            is_there = asked.jobs[0][0] in asked.place.page.jobs
             self._has_put(asked, is_kept=has_quorum and is_there, is_taken=has_quorum, has_room=True)
             self._go_on()
 
@@ -256,12 +328,24 @@ class Desk:
             self._state.count("mpreg_jobs_total", len(asked.jobs), step="put")
             for _, ticket in asked.jobs:
                 ticket.done()
-            for taker, page, positions in asked.change.claims:
-                self._give(asked.place, taker, page, positions)
+            if asked.change.claims:
+                self.engine.after_read(partial(self._hand_over, asked.place, asked.change))
             return
         for taker, _, _ in reversed(asked.change.claims):
             self._missed(asked.place, taker, 0, [])
         self._coming.on_refused(asked, is_taken=is_taken, has_room=has_room)
+
+    def _hand_over(self, place: Place, change: Change, has_quorum: bool) -> None:
+        """Give workers the jobs that were put for them. A job that may be a duplicate goes back."""
+        for taker, page, positions in change.claims:
+            is_here = page == place.page.number and not place.is_outdated
+            held = [each for each in positions if is_here and place.mark(each) == place.page.marks.get(each)]
+            if has_quorum:
+                self.stock.release(place, page, positions)
+            sure = [each for each in held if has_quorum and self.stock.ids.verdict(place, each) == "give"]
+            self._take_back(taker, _given(place, page, sorted({*held}.difference(sure))))
+            self._give(place, taker, page, sure)
+        self._go_on()
 
     def _on_marked(self, asked: Asked, *, is_taken: bool) -> None:
         place, change = asked.place, asked.change
@@ -271,6 +355,11 @@ class Desk:
             return
         done = sum(end.free_ms == FOREVER for end, _ in change.ends)
         self._state.count("mpreg_jobs_total", done, step="done")
+        if change.discards:
+            self._state.count("mpreg_jobs_total", len(change.discards), step="duplicate")
+        if not place.left:
+            self._emptying.on_finished(place)
+            self._wake(self._emptying.quiet_ns or NEVER_NS)
         for _, ticket in change.ends:
             ticket.done()
         for taker, page, positions in change.claims:
@@ -283,19 +372,26 @@ class Desk:
         while waiting and (picked := self.stock.pick(queue, waiting[0].take.most)):
             take = waiting[0].take
             place, positions = picked
-            is_dead = {each for each in positions if place.mark(each).attempts >= take.attempts}
+            is_dead = {each for each in positions if place.mark(each).charged >= take.attempts}
             claims = self._changes.setdefault(place.number, Change()).claims
             if is_dead and not queue.name.endswith(DEAD):
                 claims.append((undertaker(self, take, self._state.now_ns), place.page.number, sorted(is_dead)))
                 positions = [each for each in positions if each not in is_dead]
             if positions:
                 claims.append((waiting.popleft(), place.page.number, positions))
+        if waiting and not queue.is_reading and self._read_ns <= self._state.now_ns and _waits_for_read(queue):
+            self._read([queue], self._go_on)
 
     def _mark(self, place: Place, change: Change) -> bool:
         """Have new marks decided. What needs no decision is answered at once. True if a worker missed its jobs."""
         found, asked = place.known(), Change()
         for end, ticket in change.ends:
             self._end(place, end, ticket, found, asked)
+        for position in place.left.intersection(change.discards):
+            mark = place.mark(position)
+            if found.get(position, NO_MARK) == mark and self.stock.ids.verdict(place, position) == "discard":
+                found[position] = mark.next(FOREVER, 0)
+                asked.discards.add(position)
         has_missed = False
         for taker, page, positions in change.claims:
             free = [each for each in positions if self._is_still_free(place, page, each, found)]
@@ -305,11 +401,10 @@ class Desk:
                 continue
             self.stock.unask(place, page, set(positions).difference(free))
             for position in free:
-                mark = found.get(position, NO_MARK)
-                found[position] = mark.next(taker.take.within_ms, mark.attempts + 1)
+                found[position] = found.get(position, NO_MARK).given(taker.take, is_first=position == free[0])
             taker.asked_ns = self._state.now_ns
             asked.claims.append((taker, page, free))
-        if asked.ends or asked.claims:
+        if asked.ends or asked.claims or asked.discards:
             self._rests[place.number] = NEVER_NS  # until this is decided
             value = encode(Marks(place.page.number, found))
             self.engine.propose(f"{MARKS}{place.number}", value, place.marks_index, Asked(place, "", [], asked))
@@ -324,13 +419,21 @@ class Desk:
             self._changes.setdefault(place.number, Change()).ends.append((end, ticket))
         elif end.id.page > page or place.marks_page > page:  # this hub has not heard of the page, and may have to ask
             self.engine.after_read(lambda _: self._again(place, Change(ends=[(end, ticket)])))
+        elif end.is_begun:
+            if end.id.page == page and mark.is_ahead and mark.attempts == end.attempt:
+                left_ns = max(0, place.busy.get(end.id.position, 0) - self._state.now_ns)
+                found[end.id.position] = Mark(mark.change, mark.attempts, -(-left_ns // NS_PER_MS), mark.spared)
+                asked.ends.append((end, ticket))
         elif self._is_dead(end, page, mark):
             ticket.dead += (end.id,)
             ticket.done()
         elif end.id.page == page and _would_overtake(end, mark, place):
             ticket.taken += (end,)
             ticket.done()
-        elif end.id.page < page or mark.is_done or not _is_with(end, mark):
+        elif end.id.page == page and end.free_ms == FOREVER and not mark.is_acknowledged:
+            found[end.id.position] = mark.next(FOREVER, max(1, mark.attempts))  # also if it was discarded meanwhile
+            asked.ends.append((end, ticket))
+        elif end.id.page < page or end.free_ms == FOREVER or mark.is_done or not _is_with(end, mark):
             if end.must:
                 ticket.fail(ConflictError("the time for the job was over, and another worker has it or did it"))
             ticket.done()
@@ -368,20 +471,41 @@ class Desk:
     def _give(self, place: Place, taker: Taker, page: int, positions: list[int]) -> None:
         """The engine has given a worker jobs."""
         place.asked.difference_update(positions)
-        given = []
-        for position in positions if page == place.page.number else ():
-            job, mark = place.page.jobs[position], place.mark(position)
-            if not mark.is_done:  # else another hub has learned of this sooner, and of an acknowledgement, too
-                job_id = JobId(place.number, page, position)
-                given.append(GivenJob(job_id, job.payload, mark.attempts, job.key, job.born_ms, mark.change))
+        given = _given(place, page, positions)
         if taker.is_gone and given:
-            self._take_back(taker, tuple(given))
+            self._take_back(taker, given)
         elif given:
             self._state.count("mpreg_jobs_total", len(given), step="given" if taker.wants_others else "dead")
-            taker.given = tuple(given)
+            taker.given = given
             taker.answer(Given(taker.given, (taker.asked_ns - taker.since_ns) // NS_PER_MS))
         else:
             self._missed(place, taker, page, [])
+
+
+def _given(place: Place, page: int, positions: list[int]) -> tuple[GivenJob, ...]:
+    """Jobs as a worker gets them. Another hub may have learned of them sooner, and of an acknowledgement, too."""
+    given = []
+    for position in positions if page == place.page.number else ():
+        job, mark = place.page.jobs[position], place.mark(position)
+        if not mark.is_done:
+            at = JobId(place.number, page, position)
+            given.append(
+                GivenJob(at, job.payload, mark.attempts, job.key, job.born_ms, mark.change, mark.spared, mark.is_ahead)
+            )
+    return tuple(given)
+
+
+def _waits_for_read(queue: Queue) -> bool:
+    """True if a read may free a job: it is unread, and with no worker. Also if there are too many to look at."""
+    unread = ((place, position) for place in queue.unread.values() for position in place.unread)
+    return any(
+        count >= UNREAD_MAX or position not in place.busy or not place.mark(position).free_ms
+        for count, (place, position) in enumerate(unread)
+    )
+
+
+def _ignore(_: object) -> None:
+    """The reply to nobody."""
 
 
 def _would_overtake(end: End, mark: Mark, place: Place) -> bool:
@@ -391,7 +515,7 @@ def _would_overtake(end: End, mark: Mark, place: Place) -> bool:
 
 
 def _is_with(end: End, mark: Mark) -> bool:
-    """True if no other worker got the job since. Whoever has done a job may say so in any case."""
+    """True if no other worker got the job since."""
     if end.unseen:
         return mark.change == end.unseen
-    return end.free_ms == FOREVER or mark.attempts == end.attempt
+    return mark.attempts == end.attempt

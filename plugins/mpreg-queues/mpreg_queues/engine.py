@@ -4,7 +4,7 @@ from collections.abc import Callable, Iterator
 
 from mpreg_core import NS_PER_S, Proposal, ReadDone
 from mpreg_core.inside import NodeState, PoolStack
-from mpreg_queues.stock import Place
+from mpreg_queues.place import Place
 from mpreg_queues.waiting import Asked
 
 TRY_NS = 5 * NS_PER_S

@@ -6,102 +6,64 @@ second one, whose hub looks again.
 """
 
 from bisect import insort
-from collections import OrderedDict, deque
+from collections import deque
 from collections.abc import Iterable, Iterator
 from heapq import heappop, heappush
 from itertools import islice
 from typing import TypeAlias
 
-from mpreg_client.wire.jobs import PLACES_MAX, NewJob
+from mpreg_client.wire.jobs import JOBS_MAX, PLACES_MAX, NewJob
 from mpreg_core import NS_PER_MS
-from mpreg_queues.records import NO_MARK, Mark, Marks, Page
+from mpreg_queues.duplicates import FORMER_MIN, Duplicates, former_of
+from mpreg_queues.place import Place
+from mpreg_queues.records import Mark, Marks, Page
 
 Spot: TypeAlias = tuple[int, int, int]
 """A job: the number of its page, its place and its position. So the oldest comes first."""
 
-VACANT_MIN = 8
+CHOICE = 8
 """So many free places are there to choose from, so that two hubs rarely choose the same one."""
 
-FORMER_MAX = 20_000
-"""So many jobs are remembered after their page was replaced, so that a late copy of one is not kept."""
-
-UNREAD_NS = 1 << 61
-"""In place of the time when a job with a key is free: this hub may not know all earlier jobs of the key."""
-
-
-class Place:
-    """A place, its page and the marks of that. Indexes are those of the engine's decisions, 0 for none.
-
-    `since_ns` is when this hub learned of the last change of the page.
-
-    `busy`: when jobs that nobody may have are free again, by position. `asked`: jobs that this hub has asked the engine
-    for. `left` are the jobs that are not done, by position.
-    """
-
-    __slots__ = (
-        "asked",
-        "busy",
-        "left",
-        "marks",
-        "marks_index",
-        "marks_page",
-        "number",
-        "page",
-        "page_index",
-        "since_ns",
-    )
-
-    def __init__(self, number: int) -> None:
-        self.number = number
-        self.page = Page(0, "")
-        self.page_index = self.since_ns = 0
-        self.marks: dict[int, Mark] = {}
-        self.marks_page = 0
-        self.marks_index = 0
-        self.busy: dict[int, int] = {}
-        self.asked: set[int] = set()
-        self.left: set[int] = set()
-
-    def known(self) -> dict[int, Mark]:
-        """The marks of the page, a copy."""
-        return {**self.page.marks, **self.marks} if self.marks_page == self.page.number else dict(self.page.marks)
-
-    def mark(self, position: int) -> Mark:
-        """What became of a job."""
-        marks = self.marks if self.marks_page == self.page.number else self.page.marks
-        return marks.get(position) or self.page.marks.get(position, NO_MARK)
+VACANT_MIN = 256
+"""So many free places are used in turn. Each remembers some jobs that are done: see `duplicates`."""
 
 
 class Queue:
-    """One queue. `free` may have spots that are not free any more. `lines` are the jobs of each key, in order."""
+    """One queue. `free` may have spots that are not free any more. `lines` are the jobs of each key, in order.
 
-    __slots__ = ("bytes", "count", "free", "lines", "name")
+    `unread` are the places with `Place.unread` jobs. `is_reading`: a read for them is under way.
+    """
+
+    __slots__ = ("bytes", "count", "free", "is_reading", "lines", "name", "unread")
 
     def __init__(self, name: str) -> None:
         self.name = name
         self.count = self.bytes = 0
         self.free: list[Spot] = []
         self.lines: dict[str, deque[Spot]] = {}
+        self.unread: dict[int, Place] = {}
+        self.is_reading = False
 
 
 class Stock:
     """The places and queues of a pool. `newest` is the highest number of a page, `ids` has the jobs in all pages.
 
-    `bytes` are those of all jobs that are not done. `vacant` places may take another page.
+    `bytes` are those of all jobs that are not done. `vacant` places may take another page, the one that has
+    waited longest first. `turnover` grows by 1 for as many new jobs as the pool remembers, and if this hub missed some.
     """
 
     def __init__(self) -> None:
         self.places: dict[int, Place] = {}
         self.queues: dict[str, Queue] = {}
         self.newest = self.bytes = 0
-        self.ids: set[int] = set()
-        self._former: OrderedDict[int, None] = OrderedDict()
+        self.turnover = 0.0
+        self.ids = Duplicates()
         self.vacant: dict[int, None] = {}
         self._next = 0  # all places with lower numbers were made
 
-    def unknown(self, jobs: Iterable[NewJob], *, are_late: bool = False) -> list[NewJob]:
-        """The jobs that are in no page. If they `are_late`, former pages count, too; a restore may bring those back."""
-        return [job for job in jobs if job.id not in self.ids and not (are_late and job.id in self._former)]
+    def unknown(self, jobs: Iterable[NewJob]) -> list[NewJob]:
+        """The jobs that are in no page, and that no page remembers."""
+        return [job for job in jobs if job.id not in self.ids]
 
     def place(self, number: int) -> Place:
         """A place, made when it is new."""
@@ -116,7 +78,12 @@ class Stock:
         while len(self.vacant) < VACANT_MIN and self._next < PLACES_MAX:
             self.place(self._next)
             self._next += 1
-        return list(islice(self.vacant, VACANT_MIN))
+        return list(islice(self.vacant, CHOICE))
+
+    def next_page(self, place: Place, queue: str, wall_ms: int) -> Page:
+        """A page without jobs that may follow at a vacant place."""
+        self.newest = max(wall_ms, self.newest + 1)
+        return Page(self.newest, queue, former=former_of(place))
 
     def queue(self, name: str) -> Queue:
         """A queue. It is remembered only while it has jobs: callers may name any number of others."""
@@ -124,45 +91,48 @@ class Stock:
 
     # what the engine decided
 
-    def learn_page(self, place: Place, index: int, page: Page, free_ns: int) -> list[int]:
-        """There is a page at a place. Nobody may take its new jobs before `free_ns`.
-
-        Gives the positions of new jobs with keys: nobody may take them before they are released.
-        """
+    def learn_page(self, place: Place, index: int, page: Page, free_ns: int) -> None:
+        """There is a page at a place. Nobody may take its new jobs before `free_ns`, nor before they are released."""
         if index <= place.page_index:
-            return []
+            return
         place.page_index, place.since_ns = index, free_ns
         self.newest = max(self.newest, page.number)
         known = len(place.page.jobs)
         if page.number != place.page.number:
+            self.turnover += len(page.former) >= FORMER_MIN and page.former[-1] not in self.ids
+            self.ids.replace(place, page)
             self._clear(place)
             known = 0
         place.page = page
-        queue, ordered = self.queue(page.queue), []
+        queue = self.queue(page.queue)
         if known < len(page.jobs):
             self.queues[page.queue] = queue
+            queue.unread[place.number] = place
+            self.turnover += (len(page.jobs) - known) / (VACANT_MIN * FORMER_MIN)
         for position in range(known, len(page.jobs)):
             job = page.jobs[position]
-            self.ids.add(job.id)
+            self.ids.add(job.id, place)
             place.left.add(position)
+            place.unread.add(position)
             place.busy[position] = free_ns
             queue.count += 1
             self._weigh(queue, len(job.payload))
             if job.key:
                 insort(queue.lines.setdefault(job.key, deque()), (page.number, place.number, position))
-                place.busy[position] = UNREAD_NS
-                ordered.append(position)
         for position, mark in place.known().items():
             if known <= position < len(page.jobs):
                 self._apply(place, queue, position, mark, free_ns)
         self.review(place)
-        return ordered
 
-    def release(self, place: Place, page: int, positions: Iterable[int], now_ns: int) -> None:
-        """This hub knows all earlier jobs of the keys."""
-        for position in positions if page == place.page.number else ():
-            if place.busy.get(position) == UNREAD_NS:
-                place.busy[position] = now_ns
+    def release(self, place: Place, page: int, positions: Iterable[int]) -> None:
+        """This hub knows all that was decided before these jobs."""
+        if page == place.page.number:
+            queue = self.queue(place.page.queue)
+            for position in place.unread.intersection(positions):
+                place.unread.remove(position)
+                heappush(queue.free, (page, place.number, position))
+            if not place.unread:
+                queue.unread.pop(place.number, None)
 
     def learn_marks(self, place: Place, index: int, marks: Marks, free_ns: int) -> None:
         """Jobs at a place have other marks. What counts from now on counts from `free_ns`."""
@@ -191,9 +161,14 @@ class Stock:
         """A job is done. The next one of its key is free."""
         job = place.page.jobs[position]
         place.left.remove(position)
+        place.unread.discard(position)
+        if not place.unread:
+            queue.unread.pop(place.number, None)
         queue.count -= 1
         if not queue.count:
             self.queues.pop(queue.name, None)
+        elif len(queue.free) > 2 * queue.count + JOBS_MAX:  # the workers are at other hubs
+            queue.free = sorted({spot for spot in queue.free if self._is_left(spot)})
         self._weigh(queue, -len(job.payload))
         if job.key:
             line = queue.lines[job.key]
@@ -203,6 +178,10 @@ class Stock:
             else:
                 del queue.lines[job.key]
 
+    def _is_left(self, spot: Spot) -> bool:
+        place = self.places[spot[1]]
+        return spot[0] == place.page.number and spot[2] in place.left
+
     def _weigh(self, queue: Queue, size: int) -> None:
         queue.bytes += size
         self.bytes += size
@@ -210,10 +189,6 @@ class Stock:
     def _clear(self, place: Place) -> None:
         """The page of a place is replaced, so all its jobs are done. This hub may not have heard of all of that."""
         queue = self.queue(place.page.queue)
-        self.ids.difference_update(job.id for job in place.page.jobs)
-        self._former.update((job.id, None) for job in place.page.jobs)
-        while len(self._former) > FORMER_MAX:
-            self._former.popitem(last=False)
         for position in sorted(place.left):
             self._leave(place, queue, position)
         place.busy.clear()
@@ -257,18 +232,30 @@ class Stock:
         number, _, position = spot
         if number != place.page.number or position in place.busy or position in place.asked:
             return False
-        if (
-            place.marks_page > number or place.mark(position).is_done
-        ):  # the place has another page already, or it is done
+        if place.is_outdated or position in place.unread or place.mark(position).is_done:
+            return False
+        if self.ids.verdict(place, position) != "give":
             return False
         key = place.page.jobs[position].key
         return not key or queue.lines[key][0] == spot
+
+    def to_discard(self) -> Iterator[tuple[Place, int]]:
+        """The duplicates that are to be discarded now. A job whose duplicates are gone is free again."""
+        for job in list(self.ids.contested):
+            live = [(place, position) for place, position in self.ids.copies(job) if position in place.left]
+            verdicts = [self.ids.verdict(place, position) for place, position in live]
+            yield from (each for each, verdict in zip(live, verdicts, strict=True) if verdict == "discard")
+            if verdicts in ([], ["give"]):
+                del self.ids.contested[job]
+                for place, position in live:
+                    heappush(self.queue(place.page.queue).free, (place.page.number, place.number, position))
 
     def old(self, before_ns: int) -> Iterator[tuple[Place, list[int]]]:
         """Free jobs at places without news since then. They are marked as asked for."""
         for place in self.places.values():
             if place.left and place.since_ns < before_ns:
-                found = sorted(place.left - place.busy.keys() - place.asked)
+                found = sorted(place.left - place.busy.keys() - place.asked - place.unread)
+                found = [each for each in found if self.ids.verdict(place, each) == "give"]
                 place.asked.update(found)
                 if found:
                     yield place, found

@@ -7,8 +7,8 @@ from msgspec import Struct, field
 
 from mpreg_client.wire.jobs import Answer, End, GivenJob, JobId, Kept, Take
 from mpreg_core import MpregError
+from mpreg_queues.place import Place
 from mpreg_queues.records import Job
-from mpreg_queues.stock import Place
 
 Reply: TypeAlias = Callable[[Answer | MpregError], None]
 
@@ -52,16 +52,17 @@ class Taker(Struct, eq=False):
 
 
 class Change(Struct, eq=False):
-    """What is to change at a place: jobs that go to workers, and what workers said."""
+    """What is to change at a place: jobs that go to workers, what workers said, and duplicates that go."""
 
     claims: list[tuple[Taker, int, list[int]]] = field(default_factory=list)  # the worker, the page, positions
     ends: list[tuple[End, Ticket]] = field(default_factory=list)
+    discards: set[int] = field(default_factory=set)
 
 
 class Asked(Struct, eq=False):
     """A proposal that is open: a page for a `queue` with `jobs` and those who put them, or else a change of marks.
 
-    Workers that wait may get jobs of the page. Then there is a change, too.
+    Workers that wait may get jobs of the page. Then there is a change, too. `is_emptying`: it is a page without jobs.
     """
 
     place: Place
@@ -69,3 +70,4 @@ class Asked(Struct, eq=False):
     jobs: list[tuple[Job, Ticket]]
     change: Change
     due_ns: int = 0
+    is_emptying: bool = False

@@ -54,7 +54,11 @@ class JobId(Struct, frozen=True, array_like=True, gc=False):
 
 
 class GivenJob(Struct, frozen=True, array_like=True, gc=False):
-    """A job for a worker. `attempt` counts from 1. `change` is another one each time when the job is given away."""
+    """A job for a worker. `attempt` counts from 1. `change` is another one each time when the job is given away.
+
+    `spared`: so many earlier attempts are not charged, because their workers got the job ahead and never began it.
+    `is_ahead`: neither is this one, until the worker says that it has begun.
+    """
 
     id: JobId
     payload: bytes
@@ -62,6 +66,8 @@ class GivenJob(Struct, frozen=True, array_like=True, gc=False):
     key: str
     born_ms: int
     change: int = 0
+    spared: int = 0
+    is_ahead: bool = False
 
     @property
     def unseen(self) -> "End":
@@ -75,6 +81,9 @@ class End(Struct, frozen=True, array_like=True, gc=False):
     If somebody else has the job meanwhile, only the second one counts. With `must`, that is an error. If nobody began
     the job, `unseen` is its `change`: then it is given back, and the attempt does not count. `may_fail`: the worker
     reads `Kept.taken`, which those of older versions do not.
+
+    `is_begun`: the worker only says that it has begun a job that it got ahead, and the answer waits for no decision.
+    `free_ms` is the time that it has left, so that an older hub changes nothing.
     """
 
     id: JobId
@@ -83,6 +92,7 @@ class End(Struct, frozen=True, array_like=True, gc=False):
     must: bool = False
     unseen: int = 0
     may_fail: bool = False
+    is_begun: bool = False
 
 
 class Put(Struct, frozen=True, array_like=True, tag=1):
@@ -97,7 +107,8 @@ class Take(Struct, frozen=True, array_like=True, tag=2):
     """Give a worker up to `most` jobs for `within_ms` each, as soon as there is one. The answer is `Given`.
 
     Without a job, the answer comes after `wait_ms` and is empty. With 0, it is empty if no job is free that was put
-    before. A job that was given `attempts` times already goes to the dead letters.
+    before. A job that was given `attempts` times already goes to the dead letters. `tells_begun`: the worker sends
+    `End.is_begun`.
     """
 
     queue: QueueName
@@ -106,6 +117,7 @@ class Take(Struct, frozen=True, array_like=True, tag=2):
     within_ms: Annotated[int, Meta(ge=0, le=DAY_MS)]
     attempts: Natural
     wait_ms: Annotated[int, Meta(ge=0, le=int(REQUEST_TIMEOUT_S_MAX * 1000))]
+    tells_begun: bool = False
 
 
 class Settle(Struct, frozen=True, array_like=True, tag=3):

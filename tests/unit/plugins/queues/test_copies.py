@@ -7,6 +7,7 @@ import pytest
 
 from mpreg_client.errors import NotFoundError
 from mpreg_queues import copies
+from mpreg_queues.duplicates import Duplicates
 
 pytestmark = pytest.mark.anyio
 
@@ -75,7 +76,7 @@ async def test_a_pool_that_was_recovered_does_not_rely_on_what_it_knows(node):
         await hub.queue("mail", scope="pool").put("a")
         lines, _ = await copied(hub)
         assert await done(hub, "mail") == [("mail", "a", "")]
-        hub.feature("queues")._queues.desks["local:hub"].stock.ids.clear()  # as if the place had got another page
+        hub.feature("queues")._queues.desks["local:hub"].stock.ids = Duplicates()  # as long after the job
         await put_back(hub, lines)
         assert await done(hub, "mail") == []
         await hub.feature("queues").rename("local:hub")

@@ -147,7 +147,7 @@ async def test_a_loop_until_the_queue_is_empty_waits_for_jobs_that_were_lost_on_
         await mail.put(1, 2, 3)
         attached.room.answer = lose
         with anyio.fail_after(20):
-            assert await done(mail.work(ahead=2, within=1.0, until_empty=True)) == [(3, 1), (1, 2), (2, 2)]
+            assert await done(mail.work(ahead=2, within=1.0, until_empty=True)) == [(3, 1), (1, 2), (2, 1)]
 
 
 async def test_after_the_context_of_a_loop_another_client_gets_the_jobs_that_were_got_ahead(node):
