@@ -30,5 +30,12 @@ class StateApi(KeysApi, Protocol):
         last one. Each node counts its own revisions. Raises `CompactedError`.
         """
 
+    async def catch_up(self, revision: int, key: str, *, scope: Scope = "federation", is_prefix: bool = False) -> None:
+        """Get a key, or the keys that begin with it, at least as far as they were at a revision of any node.
+
+        Call it before you go on with a watch that began elsewhere. Raises `UnavailableError` if this node reaches too
+        few others to be sure.
+        """
+
     def pool(self, scope: Scope = "federation") -> PoolId:
         """The pool that a scope means at this node. Raises `InvalidInputError` or `UnavailableError`."""

@@ -16,6 +16,7 @@ from mpreg_client.errors import InvalidInputError, NotFoundError
 from mpreg_client.keys import ANYTHING, Consistency, PolicyName, Scope, StateChange, StateEntry, typed_entry
 from mpreg_client.wire.services import WatchAnswer, WatchCall, to_json
 from mpreg_core.contracts.keys import StateApi
+from mpreg_core.embed.catching_up import CatchUp, Span
 from mpreg_core.embed.commands import Commands
 from mpreg_core.embed.deciding import Decided, StateCall
 from mpreg_core.embed.watching import Watchers
@@ -38,7 +39,8 @@ class Keys(StateApi):
         self._driver = driver
         self._commands = commands
         self._core = driver.core.itself
-        self.watchers = Watchers(driver.core.itself)
+        self.catching_up = CatchUp(driver, commands)
+        self.watchers = Watchers(driver.core.itself, self.catching_up)
         self.decided = Decided(driver, commands, feature)
         self._feature = feature
 
@@ -147,6 +149,11 @@ class Keys(StateApi):
         self, since: int, prefix: str = "", *, scope: Scope | None = None, most: int | None = None
     ) -> tuple[Sequence[StateChange], int]:
         return self._core.replication.changes(since, prefix, scope, most)
+
+    async def catch_up(self, revision: int, key: str, *, scope: Scope = "federation", is_prefix: bool = False) -> None:
+        replication = self._core.replication
+        if not replication.first_revision - 1 <= revision <= replication.store.revision:
+            await self.catching_up.reach(Span(scope, replication.scopes.domain(scope), key, is_prefix))
 
     def pool(self, scope: Scope = "federation") -> PoolId:
         return self._core.replication.scopes.full(scope).pool

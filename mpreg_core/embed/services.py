@@ -14,6 +14,7 @@ from mpreg_client.wire.catalog import CatalogCall, PartCall
 from mpreg_client.wire.services import ClustersCall, DiscoverCall, ProposeCall, to_json
 from mpreg_core.embed import telling
 from mpreg_core.embed.answering import answering, decode_call
+from mpreg_core.embed.catching_up import VERSIONS_SERVICE, VersionsCall
 from mpreg_core.embed.deciding import STATE_SERVICE, StateCall
 from mpreg_core.embed.finding import as_cluster, caller_of
 from mpreg_core.embed.gathering import GatherCall
@@ -71,6 +72,7 @@ def handlers(node: RunningNode, core: NodeCore) -> dict[str, Handler]:
         calls.DISCOVER: discover,
         calls.CLUSTERS: clusters,
         STATE_SERVICE: state,
+        VERSIONS_SERVICE: answering(VersionsCall, node.keys.catching_up.answer),
         **for_clients(node, core.state),
         **for_catalog(node),
     }

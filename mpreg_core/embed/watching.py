@@ -3,20 +3,31 @@
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from itertools import islice
 
 import anyio
 
 from mpreg_client.errors import CompactedError
 from mpreg_client.keys import StateChange
 from mpreg_client.running.timing import OneShot, one_shots
-from mpreg_client.wire.services import WatchAnswer, WatchCall
+from mpreg_client.wire.services import Rank, WatchAnswer, WatchCall
 from mpreg_core.contracts.events import StateChanged
 from mpreg_core.embed.answering import fitting
+from mpreg_core.embed.catching_up import CatchUp, Span, rank_of
 from mpreg_core.embed.ring import rest_s
 from mpreg_core.features.core import NodeCore
+from mpreg_values.clock import COUNTER_BITS
 from mpreg_values.policies import entry_of
 
 WAIT_S_MAX = 60.0
+
+SETTLED_MS = 120_000
+"""If a node that has caught up has no trace of an eventual key that was written so long ago, the key was removed."""
+
+AHEAD_MS_MAX = 60_000
+"""A rank further ahead of this node's time holds no watch back."""
+
+NUMBER_MAX = (1 << 63) - 1
 
 CROWD_MIN = 100
 """Fewer watchers of a key need no rest."""
@@ -28,30 +39,53 @@ class Watchers:
     `_crowds` has how many watch a key. The more there are, the longer each rests after a change.
     """
 
-    def __init__(self, core: NodeCore) -> None:
+    def __init__(self, core: NodeCore, catch_up: CatchUp) -> None:
         self._core = core
+        self._catch_up = catch_up
         self._waiting: dict[tuple[str, str], list[OneShot[int]]] = {}
         self._below: dict[tuple[str, str], list[OneShot[int]]] = {}
         self._crowds: Counter[tuple[str, str]] = Counter()
 
     async def look(self, call: WatchCall) -> WatchAnswer:
-        """See `KeysApi`. Raises `InvalidInputError` if the node has no such scope."""
-        state, replication = self._core.state, self._core.replication
-        full, store = replication.scopes.full(call.scope, call.key), replication.store
-        life = f"{state.id}/{state.settings.started_ms:x}"
+        """See `KeysApi`. Raises `InvalidInputError` for a scope that is not here, `UnavailableError` while behind."""
+        state, store, life = self._core.state, self._core.replication.store, self._catch_up.life
+        span = Span(call.scope, self._core.replication.scopes.domain(call.scope), call.key, call.is_prefix)
+        answer = None
         if call.life == life and not call.after:
             with suppress(CompactedError), self._in_crowd(call) as others:
                 if others >= CROWD_MIN:
                     await anyio.sleep(rest_s(others))
-                found = self._next(call, call.revision)
-                if found is None and (revision := await self._changed(call)):
-                    found = self._next(call, revision - 1)
-                return found or WatchAnswer(life, store.revision, is_news=False)
+                answer = self._next(call, call.revision)
+                if answer is None and (revision := await self._changed(call)):
+                    answer = self._next(call, max(call.revision, revision - 1))
+                answer = answer or WatchAnswer(life, store.revision, is_news=False)
+        is_resumed = call.life not in ("", life)
+        is_unrelated = is_resumed and self._catch_up.is_unrelated(span, call.life, call.seen)
+        if is_resumed and not is_unrelated:
+            await self._catch_up.reach(span, call.life, call.seen)
+        answer = answer or self._as_it_is(call, span)
+        answer.pool, answer.is_unrelated = span.full.pool, is_unrelated
+        answer.settled, answer.newest = store.epoch(span.full), NUMBER_MAX  # a restore removes keys without a trace
+        if self._core.clock.is_confirmed:
+            answer.settled = max(answer.settled, (state.wall_ms - SETTLED_MS) << COUNTER_BITS)
+            answer.newest = (state.wall_ms + AHEAD_MS_MAX) << COUNTER_BITS
+        if not state.settings.durable and state.is_standalone():  # there is no other copy of the keys
+            answer.settled = NUMBER_MAX
+        return answer
+
+    def _as_it_is(self, call: WatchCall, span: Span) -> WatchAnswer:
+        """A key, or the next part of the keys of a prefix."""
+        store, life = self._core.replication.store, self._catch_up.life
         if not call.is_prefix:
-            return WatchAnswer(life, store.revision, store.entry(full))
-        entries = replication.entries(call.key, call.scope, (call.after, call.scope))
-        changes = [StateChange(entry.revision, entry.key, call.scope, entry) for entry in fitting(entries)]
-        return WatchAnswer(life, store.revision, changes=changes)
+            ranks = [rank_of(payload) for _, payload in self._catch_up.versions(span)]
+            return WatchAnswer(life, store.revision, store.entry(span.full), ranks=ranks)
+        found = (
+            (StateChange(store.revision_of(full), full.key, call.scope, entry), rank_of(payload))
+            for full, payload in self._catch_up.versions(span, call.after)
+            if (entry := store.entry(full)) is not None or call.seen is not None
+        )
+        part = list(fitting(found))
+        return WatchAnswer(life, store.revision, changes=[it for it, _ in part], ranks=[rank for _, rank in part])
 
     @contextmanager
     def _in_crowd(self, call: WatchCall) -> Iterator[int]:
@@ -68,20 +102,22 @@ class Watchers:
     def _next(self, call: WatchCall, after: int) -> WatchAnswer | None:
         """The first change of a key after a revision, or those of a prefix. Raises `CompactedError`."""
         found = self._changes(call, after)
+        part = list(fitting(found) if call.is_prefix else islice(found, 1))
+        if not part:
+            return None
+        changes, ranks = [change for change, _ in part], [rank for _, rank in part]
         if call.is_prefix:
-            changes = list(fitting(found))
-            return WatchAnswer(call.life, changes[-1].revision, is_next=True, changes=changes) if changes else None
-        change = next(found, None)
-        return None if change is None else WatchAnswer(call.life, change.revision, change.entry, is_next=True)
+            return WatchAnswer(call.life, changes[-1].revision, is_next=True, changes=changes, ranks=ranks)
+        return WatchAnswer(call.life, changes[0].revision, changes[0].entry, is_next=True, ranks=ranks)
 
-    def _changes(self, call: WatchCall, after: int) -> Iterator[StateChange]:
+    def _changes(self, call: WatchCall, after: int) -> Iterator[tuple[StateChange, Rank]]:
         replication = self._core.replication
         full, policies = replication.scopes.full(call.scope, call.key), replication.store.policies
         for change in replication.store.history.since(after):
             key, revision = change.full, change.revision
             if key == full or (call.is_prefix and key.scope == full.scope and key.path.startswith(full.path)):
                 entry = None if change.deleted else entry_of(key, change.payload, revision, policies)
-                yield StateChange(revision, key.key, call.scope, entry)
+                yield StateChange(revision, key.key, call.scope, entry), rank_of(change.payload)
 
     async def _changed(self, call: WatchCall) -> int:
         """Wait for a change of a key: its revision, or 0 if there is none in time."""

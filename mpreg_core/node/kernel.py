@@ -110,6 +110,8 @@ class Kernel:
 
     def _on_member(self, stack: PoolStack, event: MemberChanged) -> None:
         self.joining.on_member(stack, event)
+        if not self._remembered.has_peers:
+            self._remembering.hurry()
         if event.change == "failed":
             self._remembering.hurry(self.state.now_ns + FAILED_NS)
 

@@ -187,7 +187,7 @@ class KeysApi(Protocol):
         """The value of a key now, then each new value that the node gets. It goes on if a node or a connection fails.
 
         It never misses the last value. It may miss earlier ones, because gossip carries only the newest value of a key.
-        If every value matters, use a queue.
+        If every value matters, use a queue. It never goes back: at a node that is behind, it waits.
 
         While there is no such key, the value is `default`; without one, the watch waits for the key. If a value is not
         of the type `kind`, the watch raises `InvalidInputError`.

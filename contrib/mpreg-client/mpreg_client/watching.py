@@ -2,7 +2,8 @@
 
 Each step is one question to a node: the next change after a revision, please, as soon as there is one. So nothing of a
 watch is left at a node if the program stops to look. If another node answers, its revisions are others. Then the watch
-asks how the key is now: it may miss changes in between, and never the last one.
+asks how the key is now: it may miss changes in between, and never the last one. It shows no value that is older than
+one it has shown (`progress.py`).
 """
 
 from collections import deque
@@ -16,6 +17,7 @@ from mpreg_client.api import T
 from mpreg_client.errors import MpregError
 from mpreg_client.keys import NOTHING, Scope, StateEntry, typed_entry
 from mpreg_client.members import Happening
+from mpreg_client.progress import NO_RANK, ask, is_older, may_arrive, note_answer, note_version
 from mpreg_client.wire.services import EventsAnswer, EventsCall, WatchAnswer, WatchCall
 
 A = TypeVar("A")
@@ -61,15 +63,17 @@ class Watch(Generic[T]):
         self._default = default
         self._next = WatchCall(key, scope, wait=WAIT_S)
         self._has_begun = False
+        self._rank, self._life = NO_RANK, ""  # of the last value, and the node that gave it
+        self._is_missing = False  # the node has no trace of the key, which may still be on its way
 
     def __aiter__(self) -> "Watch[T]":
         return self
 
     async def __anext__(self) -> T:
         while True:
-            answer = await lasting(lambda: self._look(self._next))
+            answer = await lasting(lambda: ask(self._look, self._next))
             self._next.life, self._next.revision = answer.life, answer.revision
-            if not answer.is_news or (self._has_begun and not answer.is_next and not self._differs(answer.entry)):
+            if not self._is_new(answer):
                 continue
             self.gaps += self._has_begun and not answer.is_next
             self._has_begun, self.entry = True, answer.entry
@@ -79,6 +83,27 @@ class Watch(Generic[T]):
             if self._default is not NOTHING:
                 default: T = self._default
                 return default
+
+    def _is_new(self, answer: WatchAnswer) -> bool:
+        """If an answer has something to show. Notes how far the watch has come."""
+        note_answer(self._next, answer)
+        if answer.is_unrelated:
+            self._rank = NO_RANK
+        if not answer.is_news and not self._is_missing:
+            return False
+        is_elsewhere = answer.life != self._life
+        has_no_trace = answer.entry is None and not answer.ranks
+        self._is_missing = has_no_trace and is_elsewhere and self.entry is not None and may_arrive(self._rank, answer)
+        if self._is_missing:
+            return False
+        rank = answer.ranks[0] if answer.ranks else (self._rank[0], self._rank[1] + (self.entry is not None))
+        if is_elsewhere and is_older(rank, self._rank, answer):
+            return False
+        is_repeat = not self._differs(answer.entry) and (not answer.is_next or (is_elsewhere and bool(answer.ranks)))
+        if answer.ranks or self.entry is not None:
+            self._rank, self._life = rank if answer.pool else NO_RANK, answer.life
+            note_version(self._next, self._next.key, self._rank)
+        return not (self._has_begun and is_repeat)
 
     def _differs(self, entry: StateEntry | None) -> bool:
         """If an entry is another one than the last that the program saw."""

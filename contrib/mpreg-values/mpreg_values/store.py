@@ -70,6 +70,7 @@ class StateStore:
         self._slots: dict[FullKey, Slot] = {}  # also of removed keys that are still remembered
         self.held_keys = self._slots.keys
         self._order = Order(self._slots.keys())
+        self.keys_since = self._order.since
         self.bytes = 0  # of all paths and payloads
         self._removed: dict[FullKey, None] = {}
         self.unsaved: dict[FullKey, None] = {}
@@ -206,6 +207,10 @@ class StateStore:
         """The encoded version of a key, removed ones included, for other replicas; empty if nothing is known of it."""
         slot = self._slots.get(full)
         return slot.payload if slot is not None else b""
+
+    def revision_of(self, full: FullKey) -> int:
+        """The revision that last changed a key that is held; 0 if nobody could see it here."""
+        return self._slots[full].revision
 
     def frozen(self) -> Iterator[tuple[FullKey, bytes]]:
         """The versions of all keys as they are now. Later writes do not change them."""

@@ -2,6 +2,9 @@
 
 Other replicas refuse such versions, and each later write of the key would be stamped above them. A node can write them
 only while no peer tells it the time. So it looks for them after peers did.
+
+If one clock is all that the new time rests on, that clock may be the wrong one. Then only keys that changed in this
+process are repaired.
 """
 
 from mpreg_core.features.state.clock import ClockSync
@@ -19,21 +22,27 @@ class FutureWrites:
         self._state = state
         self._clock = clock
         self._replication = replication
+        self._is_corrected = False
 
     def on_corrected(self) -> None:
         """The node's time changed: new writes are stamped by it."""
         self._replication.store.clock.set_back(self._state.wall_ms)
+        self._is_corrected = True
 
     def repair(self) -> None:
         """Give new stamps to the versions that others refuse, and publish them."""
         store, wall_ms = self._replication.store, self._state.wall_ms
-        if not is_too_far_ahead(store.clock.highest, wall_ms):
+        is_confirmed, is_corrected, self._is_corrected = self._clock.is_confirmed, self._is_corrected, False
+        if not (is_too_far_ahead(store.clock.highest, wall_ms) and (is_confirmed or is_corrected)):
             return
         floor = max((stamp for stamp in store.clock.before_leaps if not is_too_far_ahead(stamp, wall_ms)), default=0)
         for full, payload in store.frozen():
+            if not is_confirmed and store.revision_of(full) <= self._replication.first_revision:
+                continue
             version = decode(payload)
             if not isinstance(version.state, Decision) and is_too_far_ahead(version.stamp(), wall_ms):
                 change = store.replace(full, restamped(version, wall_ms, self._clock.corrections_ms, floor))
                 self._replication.tell(full, change, self._state.own_pool())
-        store.clock.forget_highest()
+        if is_confirmed:
+            store.clock.forget_highest()
         self._replication.keeping.rewrite()  # a replay would merge the old stamps in again

@@ -7,6 +7,7 @@ change from one to the other; merging is idempotent, so relays need no memory of
 from collections.abc import Iterable, Iterator, Sequence
 from functools import partial
 from itertools import islice
+from zlib import crc32
 
 from mpreg_client import limits
 from mpreg_client.api import Json
@@ -18,7 +19,7 @@ from mpreg_core.contracts.merge import MergeFunction
 from mpreg_core.features.keeping import STATE_JOURNAL, Keeping
 from mpreg_core.features.registry.failover import PREFIX, Failover, check_failover, read_failover
 from mpreg_core.features.state.scopes import Scopes
-from mpreg_core.ids import NodeId
+from mpreg_core.ids import NodeId, PoolId
 from mpreg_core.node.feature import Feature
 from mpreg_core.node.items import make_item
 from mpreg_core.node.pool_stack import PoolStack
@@ -34,6 +35,9 @@ from mpreg_values.store import StateStore
 
 STATE = "s"
 """The topic of replicated keys. An item's key is `s/<first letter of the scope>/<domain>/<key>`."""
+
+REVISIONS_APART = 1 << 24
+"""A process that continues from a journal leaves out at least so many revisions."""
 
 _SCOPES: dict[str, Scope] = {scope[0]: scope for scope in SCOPES}
 
@@ -57,13 +61,16 @@ def _read(key: str) -> FullKey:
 
 
 class Replication(Feature):
-    """The node's replicated keys."""
+    """The node's replicated keys. `first_revision` is the store's revision when this process began to serve."""
 
     def __init__(self, state: NodeState) -> None:
         self._state = state
         self.scopes = Scopes(state)
         merges = {name: self._counted(name, merge) for name, merge in state.settings.merges.items()}
         self.store = StateStore(state.id, state.settings.started_ms, merges)
+        # A revision of another node that started at the same time must not pass for one of this node.
+        self.store.history.skip_to(self.store.revision + crc32(state.id.encode()) * 64)
+        self.first_revision = self.store.revision
         without_it = "this node then has the keys from its pools alone"
         self.keeping = Keeping(state, self.store, STATE_JOURNAL, without_it)
         self.at_end = self.keeping.write
@@ -73,6 +80,9 @@ class Replication(Feature):
         """Take in the keys of an earlier life. Raises `StorageError`."""
         self.keeping.restore(partial(self.store.restore, wall_ms=self._state.wall_ms))
         self.store.clock.set_back(self._state.wall_ms)
+        if self.store.revision > self.first_revision:  # the disk may be an old copy, and the clock may have gone back
+            self.store.history.skip_to(self.store.revision + REVISIONS_APART + self._state.settings.started_ms % 2**24)
+            self.first_revision = self.store.revision
 
     def _counted(self, name: str, merge: MergeFunction) -> MergeFunction:
         """A plugin's function that counts its errors: a reader only sees that values conflict."""
@@ -218,6 +228,13 @@ class Replication(Feature):
             stack.items.put(item)
         if after != before:
             self.tell(full, change, stack)
+
+    def merge(self, pool: PoolId, origin: NodeId, versions: Sequence[tuple[FullKey, bytes]]) -> None:
+        """Take in versions that were read at another member of a pool, as if gossip had brought them."""
+        stack = self._state.stacks.get(pool)
+        for full, payload in versions:
+            if stack is not None and self.scopes.belongs(stack, full):
+                self.on_remote(stack, state_item(full, payload, origin, self._state.wall_ms))
 
     def on_pool(self, stack: PoolStack) -> None:
         """What this node holds for a pool that it entered is there to be found by the pool's anti-entropy."""

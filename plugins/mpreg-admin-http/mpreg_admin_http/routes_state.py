@@ -4,8 +4,9 @@ A key may hold slashes. One that ends in `/watch` can be written, deleted and li
 """
 
 from collections.abc import Mapping, Sequence
-from itertools import takewhile
+from itertools import chain, pairwise, takewhile
 
+import anyio
 from msgspec import json
 
 from mpreg_admin_http.call import Call
@@ -21,13 +22,23 @@ from mpreg_admin_http.messages import (
 )
 from mpreg_admin_http.route import AnyRoute, Route
 from mpreg_admin_http.sse import EventStream, Sink, frame
-from mpreg_core import KEY_BYTES_MAX, CompactedError, InvalidInputError, StateChange, StateEntry
+from mpreg_core import (
+    KEY_BYTES_MAX,
+    CompactedError,
+    InvalidInputError,
+    StateApi,
+    StateChange,
+    StateEntry,
+    UnavailableError,
+)
 
 PAGE_BYTES_MAX = 4 * 1024 * 1024
 """A list ends with the entry that reaches this size. The next page has the others."""
 
 CHANGES_AT_ONCE = ENTRIES_AT_ONCE = 100
 """Then others have their turn."""
+
+CATCH_UP_RETRY_S = 0.5
 
 LAST = "\U0010ffff"
 """It comes after each scope."""
@@ -88,7 +99,11 @@ async def entries(call: Call[StateListQuery, Nothing]) -> EntriesAnswer:
 
 
 async def watch(call: Call[WatchQuery, Nothing]) -> EventStream:
-    """Every change once, in order. A frame's id is the revision, which a later watch goes on from."""
+    """Every change once, in order. A frame's id is the revision, which a later watch goes on from.
+
+    In a listing, only the last frame has that id. The others have one that is compacted, so that a stream which breaks
+    there begins the listing again.
+    """
     key, query, state, ring = key_of(call.path), call.query, call.node.state, call.node.recent
     resumed = _revision(call.last_event_id)
     since = query.since if resumed is None else resumed
@@ -108,15 +123,28 @@ async def watch(call: Call[WatchQuery, Nothing]) -> EventStream:
         """What is there now; gives the revision. What changes meanwhile is left out: it comes later, as a change."""
         found, revision = state.iterate(key, scope=query.scope)
         if not query.prefix:
-            found = takewhile(lambda entry: entry.key == key, found)
-            first = next(found, None)
+            first = next(takewhile(lambda entry: entry.key == key, found), None)
             await sink.write(_frame(first, gone(key, revision)))
-        seen = (entry for entry in found if entry.revision <= revision)
-        await sink.write_all(_frame(entry, gone(entry.key, revision)) for entry in seen)
+            return revision
+        seen, compacted = (entry for entry in found if entry.revision <= revision), _compacted_revision(state)
+        await sink.write_all(
+            _frame(entry, gone(key, compacted if following is not None else revision))
+            for entry, following in pairwise(chain(seen, [None]))
+        )
         return revision
+
+    async def catch_up(revision: int) -> None:
+        """The stream stays open meanwhile: a browser does not come back after an answer 503."""
+        while True:
+            try:
+                return await state.catch_up(revision, key, scope=query.scope, is_prefix=query.prefix)
+            except UnavailableError:
+                await anyio.sleep(CATCH_UP_RETRY_S)
 
     async def source(sink: Sink) -> None:
         await sink.open()
+        if resumed:
+            await catch_up(resumed)
         after, number = since, ring.last
         if after is None:
             after = await show_all(sink)
@@ -144,6 +172,15 @@ def _revision(last_event_id: str) -> int | None:
         return None
     is_number = last_event_id.isascii() and last_event_id.isdigit() and len(last_event_id) < 19
     return int(last_event_id) if is_number else 0
+
+
+def _compacted_revision(state: StateApi) -> int:
+    """A revision of this node from which no watch can go on."""
+    try:
+        state.changes(-1, most=0)
+    except CompactedError as error:
+        return max(0, error.oldest - 1)
+    raise AssertionError("no revision is negative")
 
 
 def _frame(entry: StateEntry | None, gone: DeletedAnswer) -> bytes:

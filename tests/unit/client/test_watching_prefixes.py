@@ -115,7 +115,7 @@ async def test_another_hub_that_answers_in_the_middle_is_asked_for_all_keys_agai
     watch = PrefixWatch(look, "k", str, "pool")
     assert await seen(watch, 4) == [("k1", "v1"), ("k2", "v2"), ("k1", "v3"), ("k1", None)]
     assert asked == [
-        ("", 0, ""), ("a", 5, "k1"), ("", 5, ""), ("b", 91, "k2"), ("b", 91, ""), ("b", 93, ""), ("b", 94, ""),
+        ("", 0, ""), ("a", 5, "k1"), ("a", 0, ""), ("b", 91, "k2"), ("b", 91, ""), ("b", 93, ""), ("b", 94, ""),
     ]  # fmt: skip
 
 

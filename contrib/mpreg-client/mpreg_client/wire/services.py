@@ -3,7 +3,7 @@
 The fields of a call are the arguments of the method that it stands for. Fields are only ever appended, with defaults.
 """
 
-from typing import Annotated, Any, cast
+from typing import Annotated, Any, TypeAlias, cast
 
 import msgspec
 
@@ -166,10 +166,29 @@ class EventsAnswer(msgspec.Struct):
     lost: int = 0
 
 
+UNORDERED, STAMPED, DECIDED = range(3)
+
+Rank: TypeAlias = tuple[Annotated[int, msgspec.Meta(ge=UNORDERED, le=DECIDED)], int]
+"""Where a version stands among those of its key, at every node: a kind, and a number that grows with each change.
+
+The number is a stamp of the hybrid clock, or the index of a decision. Counters and `first_write_wins` have none.
+"""
+
+
+class Seen(msgspec.Struct, array_like=True):
+    """What a watch has seen of a pool's keys: the key with the highest rank, and a bit for each kind of rank."""
+
+    pool: str
+    key: str = ""
+    rank: Rank = (UNORDERED, 0)
+    kinds: int = 0
+
+
 class WatchCall(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True):
     """The next change of a key after `revision`, as soon as there is one, for `wait` seconds at most.
 
-    A node counts its revisions anew in each life. If `life` is not the node's own, it answers at once how the key is.
+    A node counts its revisions anew in each life. If `life` is not the node's own, it answers how the key is, once
+    it is not behind what the watch has `seen`. If it cannot catch up, it refuses with `unavailable`.
 
     With `is_prefix`, all keys are meant that begin with `key`. How they are comes in parts: with `after`, only the keys
     after that one, as many as fit into an answer.
@@ -182,6 +201,7 @@ class WatchCall(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True):
     wait: Seconds = 0.0
     is_prefix: bool = False
     after: str = ""
+    seen: Seen | None = None
 
 
 class WatchAnswer(msgspec.Struct, omit_defaults=True):
@@ -189,7 +209,12 @@ class WatchAnswer(msgspec.Struct, omit_defaults=True):
 
     `is_next`: it is the very next change after the revision that the caller named. Else changes may lie between.
 
-    For a prefix, the next `changes` are told, or a part of how its keys are.
+    For a prefix, the next `changes` are told, or a part of how its keys are. If the call has `seen`, a part has the
+    removed keys, too.
+
+    `ranks` has the rank of each change, or of the key; it is empty if the node has no trace of the key. If such a key
+    was seen with a number up to `settled`, it is gone. A number above `newest` came from a wrong clock. `is_unrelated`:
+    the watch comes from the keys of another pool or federation, so its ranks do not count here.
     """
 
     life: str
@@ -198,6 +223,11 @@ class WatchAnswer(msgspec.Struct, omit_defaults=True):
     is_news: bool = True
     is_next: bool = False
     changes: list[StateChange] = []
+    pool: str = ""
+    ranks: list[Rank] = []
+    settled: int = 0
+    newest: int = 0
+    is_unrelated: bool = False
 
 
 _BYTES = (bytes, bytearray, memoryview)

@@ -155,6 +155,9 @@ class FakeState:
         self._node.emit(StateChanged(key, scope, self.revision, True))
         return self.revision
 
+    async def catch_up(self, revision: int, key: str, *, scope: str = "federation", is_prefix: bool = False) -> None:
+        self._node.fail_if_told()
+
     def pool(self, scope: str = "federation") -> str:
         return {"federation": "global", "region": "regional:eu"}.get(scope, POOL)
 

@@ -1,5 +1,6 @@
 """The server over real sockets, on each event loop: it starts, serves and ends with its task."""
 
+import json
 import logging
 import socket
 import sys
@@ -428,6 +429,21 @@ async def test_a_watch_goes_on_from_a_revision_with_every_change_since(node, ser
             assert (await stream.event())["id"] == "3"
         async with streaming(running.http, "/api/state/a/watch?prefix=true&since=2") as stream:
             assert [(await stream.event())["id"] for _ in range(2)] == ["3", "4"]
+
+
+async def test_a_watch_that_breaks_in_its_first_listing_gets_all_keys_when_it_resumes(node, service):
+    for key in ("old", "a/1", "a/2", "a/3"):
+        await node.state.put(key, 1)
+    node.state.oldest, path = 2, "/api/state/a/watch?prefix=true"
+    async with service(node) as running:
+        async with streaming(running.http, path) as stream:
+            ids = [(await stream.event())["id"] for _ in range(3)]
+        async with streaming(running.http, path, ids[1]) as stream:
+            assert (await stream.event())["event"] == "compacted"
+            assert [json.loads((await stream.event())["data"])["key"] for _ in range(3)] == ["a/1", "a/2", "a/3"]
+        await node.state.put("a/4", 1)
+        async with streaming(running.http, path, ids[2]) as stream:
+            assert json.loads((await stream.event())["data"])["key"] == "a/4"
 
 
 async def test_a_watch_of_changes_that_are_forgotten_says_so(node, service):

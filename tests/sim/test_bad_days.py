@@ -1,0 +1,263 @@
+"""Watches, locks and queues under clock steps, freezes, cuts and restarts from stale disks, in any order.
+
+`MPREG_SEEDS=1000 pytest tests/sim/test_bad_days.py` plays 1,000 days of each. Even seeds run `quorum`, odd ones `raft`.
+"""
+
+import random
+from collections import defaultdict
+from contextlib import suppress
+from itertools import count, pairwise
+from random import Random
+from types import SimpleNamespace
+
+import anyio
+import pytest
+from bad_days import HUBS, Connection, Day
+from seeds import seeds
+
+from mpreg_client import leases
+from mpreg_client.errors import MpregError
+from mpreg_client.recipes import Federation
+from mpreg_client.wire.jobs import End, Given, Kept, NewJob, Put, Settle, Take
+from mpreg_core.embed.catching_up import CatchUp
+from mpreg_values.keys import full_key
+
+SCOPE = "region"
+CALM_S = 40
+"""All is well again so long after the last fault, at the latest."""
+
+
+@pytest.fixture
+def day_of(fleet):
+    return lambda seed, **how: Day(fleet(seed, ("default", "raft")[seed % 2], loss=0.01), seed, **how)
+
+
+# watches
+
+KEYS = {f"{kind}/{number}": kind for kind in ("linearizable", "eventual") for number in range(3)}
+
+
+class Writes:
+    """Each value is written once. `made` says when a node took it: a frozen one does so late.
+
+    `unordered` are the keys that a node wrote while it did not know the time.
+    """
+
+    def __init__(self, day):
+        self.day, self.values, self.made, self.unordered = day, count(1), {}, set()
+
+    async def run(self, name):
+        day, rng = self.day, Random(f"{self.day.world.seed}/{name}/writes")
+        keys = Connection(day, name, day.nodes)
+        while not day.is_calm:
+            key, value = rng.choice(list(KEYS)), next(self.values) if rng.random() < 0.75 else None
+            with suppress(MpregError):
+                await keys.call(lambda process, key=key, value=value: self.write(process, key, value))
+            await anyio.sleep(rng.uniform(0, 0.5))
+
+    async def write(self, process, key, value):
+        self.made[value] = self.day.now_s
+        if abs(process.core.state.wall_offset_ns / 1e6 + self.day.now_s * 1e3 - self.day.world.wall_ms) > 100:
+            self.unordered.add(key)
+        if value is None:
+            await process.keys.delete(key, scope=SCOPE, consistency=KEYS[key])
+        else:
+            await process.keys.put(key, value, scope=SCOPE, consistency=KEYS[key])
+
+
+class Watcher:
+    """`shown` has the entries of each key in the order in which a watch gave them, None for a removal."""
+
+    def __init__(self, day, name, is_prefix):
+        self.name, self.shown = name, defaultdict(list)
+        self.keys = [key for key in KEYS if key.startswith(name)]
+        connection = Connection(day, f"watch {name}", day.nodes)
+        day.start(self.of_prefix(connection) if is_prefix else self.of_key(connection))
+
+    async def of_key(self, connection):
+        watch = connection.watch(self.name, default=None, scope=SCOPE)
+        async for _ in watch:
+            self.shown[self.name].append(watch.entry)
+
+    async def of_prefix(self, connection):
+        async for change in connection.watch_prefix(self.name, scope=SCOPE):
+            self.shown[change.key].append(change.entry)
+
+    def view(self):
+        return {key: shown[-1].value for key, shown in self.shown.items() if shown[-1] is not None}
+
+    def check(self, writes):
+        for key, shown in self.shown.items():
+            values = [entry and entry.value for entry in shown]
+            what = f"the watch of {self.name!r} went back: {key} was {values}"
+            if KEYS[key] == "linearizable":
+                indexes = [entry.index for entry in shown if entry is not None]
+                assert all(one < other for one, other in pairwise(indexes)), what
+            elif key not in writes.unordered:
+                written = [value for value in values if value is not None]
+                assert len(set(written)) == len(written), what
+                assert all(writes.made[one] < writes.made[other] + 0.1 for one, other in pairwise(written)), what
+
+
+def play_watches(day):
+    with day:
+        writes = Writes(day)
+        for name in ("a", "b"):
+            day.start(writes.run(name))
+        watchers = [Watcher(day, key, is_prefix=False) for key in ("linearizable/0", "eventual/0")]
+        watchers += [Watcher(day, prefix, is_prefix=True) for prefix in ("", "linearizable/", "eventual/")]
+        day.run_troubled()
+
+        def outdated():
+            found = []
+            for sim in day.world.nodes.values():
+                entries = {key: sim.core.replication.store.entry(full_key(SCOPE, "us", key)) for key in KEYS}
+                for each in watchers:
+                    held = {key: entries[key].value for key in each.keys if entries[key] is not None}
+                    if each.view() != held:
+                        found.append(f"the watch of {each.name!r} ends with {each.view()}, and {sim.id} has {held}")
+            return found
+
+        day.run(CALM_S, until=lambda: not outdated())
+        for each in watchers:
+            each.check(writes)
+        assert outdated() == []
+        assert any(each.shown for each in watchers)
+
+
+@pytest.mark.parametrize("seed", seeds(2, 20))
+def test_a_watch_never_goes_back(day_of, seed):
+    play_watches(day_of(seed, has_leaf=True))
+
+
+def test_a_hub_that_does_not_catch_up_is_noticed(day_of, monkeypatch):
+    async def at_once(*_):
+        pass
+
+    monkeypatch.setattr(CatchUp, "reach", at_once)
+    with pytest.raises(AssertionError, match="went back"):
+        [play_watches(day_of(seed, has_leaf=True)) for seed in range(20)]
+
+
+# locks
+
+
+class Holder(Federation):
+    """Takes the lock again and again. `turns` has the begin, the end and the fencing token of each time."""
+
+    def __init__(self, day, name):
+        self.name, self.day, self.turns = name, day, []
+        self.connection = Connection(day, name)
+        day.start(self.run(Random(f"{day.world.seed}/{name}/work")))
+
+    @property
+    def state(self):
+        return self.connection
+
+    async def run(self, rng):
+        while True:
+            with suppress(MpregError):
+                async with self.lock("vault", ttl=4.0, scope=SCOPE) as lock:
+                    begun_s = self.day.now_s
+                    try:
+                        await anyio.sleep(rng.choice((0.2, 1, 6)))
+                    finally:
+                        self.turns.append((begun_s, self.day.now_s, lock.token, self.name))
+            await anyio.sleep(rng.uniform(0, 0.5))
+
+
+def play_locks(day, monkeypatch):
+    monkeypatch.setattr(leases, "token_hex", lambda size: f"{random.getrandbits(8 * size):0{2 * size}x}")
+    monkeypatch.setattr(leases, "time", SimpleNamespace(time=lambda: 1.5))
+    with day:
+        holders = [Holder(day, name) for name in ("a", "b", "c")]
+        day.run_troubled()
+        calm_s = day.now_s
+
+        def is_taken_again():
+            return any(turn[0] > calm_s for each in holders for turn in each.turns)
+
+        day.run(CALM_S, until=is_taken_again)
+        for one, other in pairwise(sorted(turn for each in holders for turn in each.turns)):
+            assert one[1] <= other[0], f"two holders: {one} and {other}"
+            assert one[2] < other[2], f"the token went back: {one}, then {other}"
+        assert is_taken_again()
+
+
+@pytest.mark.parametrize("seed", seeds(2, 20))
+def test_a_lock_never_has_two_holders(day_of, seed, monkeypatch):
+    play_locks(day_of(seed), monkeypatch)
+
+
+# queues
+
+
+class Jobs:
+    """Producers that put each job until a hub says that it is kept, and workers that do every job they get.
+
+    A job comes again under its id if a worker's time is over. A put that is stored twice comes under two ids.
+    """
+
+    def __init__(self, day):
+        self.day, self.numbers = day, count(1)
+        self.kept, self.ids, self.done, self.order = set(), defaultdict(set), set(), defaultdict(list)
+
+    async def ask(self, connection, call):
+        return await connection.call(
+            lambda process: process.perform(lambda core, answer: core.brought["queues"].act(call, answer))
+        )
+
+    async def insist(self, connection, call):
+        while True:
+            with suppress(MpregError):
+                return await self.ask(connection, call)
+            await anyio.sleep(0.1)
+
+    async def produce(self, name, key):
+        connection, rng = Connection(self.day, name), Random(f"{self.day.world.seed}/{name}/jobs")
+        while not self.day.is_calm:
+            numbers = [next(self.numbers) for _ in range(1 if key else rng.randint(1, 3))]
+            jobs = tuple(NewJob(number, b"%d" % number, key) for number in numbers)
+            assert await self.insist(connection, Put("mail", SCOPE, jobs)) == Kept()
+            self.kept.update(numbers)
+            await anyio.sleep(rng.uniform(0, 0.8))
+
+    async def work(self, name):
+        connection = Connection(self.day, name)
+        while True:
+            given: Given = await self.insist(connection, Take("mail", SCOPE, 4, 3_000, 1_000, 1_000))
+            for job in given.jobs:
+                number = int(job.payload)
+                self.ids[number].add(job.id)
+                if job.key and number not in self.order[job.key]:
+                    self.order[job.key].append(number)
+            if given.jobs:
+                ends = tuple(End(job.id, job.attempt) for job in given.jobs)
+                await self.insist(connection, Settle("mail", SCOPE, ends))
+                self.done.update(int(job.payload) for job in given.jobs)
+
+
+def play_queues(day):
+    with day:
+        jobs = Jobs(day)
+        producers = [day.start(jobs.produce(name, key)) for name, key in (("a", ""), ("b", "b"))]
+        for name in ("v", "w"):
+            day.start(jobs.work(name))
+        day.run_troubled()
+
+        def is_drained():
+            desks = [day.world.nodes[hub].core.brought["queues"].desks.get("regional:us") for hub in HUBS]
+            is_empty = all(desk is not None and not desk.stock.queues for desk in desks)
+            return all(each.done() for each in producers) and jobs.kept <= jobs.done and is_empty
+
+        day.run(CALM_S, until=is_drained)
+        assert {number: ids for number, ids in jobs.ids.items() if len(ids) > 1} == {}, "puts were stored twice"
+        assert jobs.order["b"] == sorted(jobs.order["b"]), "jobs with one key came out of order"
+        assert jobs.kept - jobs.done == set(), "jobs are lost"
+        assert jobs.kept
+        assert is_drained()
+
+
+@pytest.mark.parametrize("seed", seeds(2, 20))
+def test_a_put_is_never_stored_twice(day_of, seed):
+    play_queues(day_of(seed))

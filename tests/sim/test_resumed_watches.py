@@ -1,0 +1,138 @@
+"""A watch that comes to another node: when that node answers, and what the watch shows."""
+
+from itertools import pairwise
+
+import pytest
+from bad_days import HUBS, LEAF, Connection, Day
+
+from mpreg_client.errors import InvalidInputError, UnavailableError
+from mpreg_core.embed import catching_up, watching
+
+FIRST, SECOND, THIRD = HUBS
+SCOPE = "region"
+
+
+@pytest.fixture
+def day(fleet):
+    with Day(fleet(1), 1, has_leaf=True) as day:
+        day.is_calm = True
+        yield day
+
+
+def at(day, node):
+    return Connection(day, node, (node,))
+
+
+def done(day, work):
+    task = day.loop.create_task(work)
+    day.run(20, until=task.done)
+    return task.result()
+
+
+class Watching:
+    """The changes of the prefix `k`, and the values of the key `k/1`."""
+
+    def __init__(self, day, node):
+        self.connection, self.changes, self.values = at(day, node), [], []
+        day.start(self.of_prefix())
+        day.start(self.of_key())
+        day.run(0.5)
+
+    async def of_prefix(self):
+        async for change in self.connection.watch_prefix("k", scope=SCOPE):
+            self.changes.append((change.key, change.value))
+
+    async def of_key(self):
+        async for value in self.connection.watch("k/1", default=None, scope=SCOPE):
+            self.values.append(value)
+
+    def move(self, node):
+        self.connection._nodes = (node,)
+
+
+@pytest.mark.parametrize("consistency", ["linearizable", "eventual"])
+@pytest.mark.parametrize("stale", [SECOND, LEAF])
+def test_a_node_that_returns_first_with_its_old_disk_waits_for_the_others(day, consistency, stale, monkeypatch):
+    monkeypatch.setattr(catching_up, "COMPARED_MAX", 2)
+    monkeypatch.setattr(watching, "SETTLED_MS", 0)
+    keys, world, how = at(day, FIRST), day.world, {"scope": SCOPE, "consistency": consistency}
+    for key in ("k/0", "k/1"):
+        done(day, keys.put(key, 1, **how))
+    day.run(1)
+    world.crash(stale)
+    done(day, keys.delete("k/0", **how))
+    for key in ("k/1", "k/2", "k/3", "k/4"):
+        done(day, keys.put(key, 2, **how))
+    watch = Watching(day, THIRD)
+    seen = list(watch.changes)
+    revision = world.nodes[THIRD].core.replication.store.revision
+    watch.move(stale)
+    for node in {*day.nodes} - {stale}:
+        world.crash(node)
+    world.start(stale)
+    day.run(8)
+    with pytest.raises(UnavailableError, match="may be behind"):
+        done(day, at(day, stale)._ask("catch_up", revision, "k", scope=SCOPE, is_prefix=True))
+    for node in sorted({*day.nodes} - {stale, THIRD}):
+        world.start(node)
+    day.run(15)
+    done(day, keys.put("k/1", 3, **how))
+    day.run(20, until=lambda: watch.values[-1] == 3 and watch.changes != seen)
+    assert (watch.values, watch.changes) == ([2, 3], [*seen, ("k/1", 3)])
+
+
+def test_eventual_keys_are_watched_on_at_the_last_hub_if_it_has_what_the_watch_saw(day):
+    done(day, at(day, FIRST).put("k/1", 1, scope=SCOPE))
+    watch = Watching(day, FIRST)
+    watch.move(THIRD)
+    day.world.crash(FIRST)
+    day.world.crash(SECOND)
+    done(day, at(day, THIRD).put("k/1", 2, scope=SCOPE))
+    day.run(5)
+    assert (watch.values, watch.changes) == ([1, 2], [("k/1", 1), ("k/1", 2)])
+
+
+def test_eventual_writes_that_only_a_lost_hub_has_are_not_taken_back_at_once(day, monkeypatch):
+    monkeypatch.setattr(watching, "SETTLED_MS", 20_000)
+    keys = at(day, THIRD)
+    for key in ("k/0", "k/1"):
+        done(day, keys.put(key, 1, scope=SCOPE))
+    watch = Watching(day, THIRD)
+    day.world.network.partition([THIRD])
+    done(day, keys.delete("k/0", scope=SCOPE))
+    for key in ("k/1", "k/2"):
+        done(day, keys.put(key, 2, scope=SCOPE))
+    day.run(0.5)
+    seen = list(watch.changes)
+    watch.move(FIRST)
+    day.world.crash(THIRD)
+    done(day, at(day, FIRST).put("k/3", 3, scope=SCOPE))
+    day.run(10)
+    assert (watch.values, watch.changes) == ([1, 2], [*seen, ("k/3", 3)])
+    day.run(40)
+    assert watch.changes == [*seen, ("k/3", 3), ("k/2", None)]
+
+
+def test_a_watch_goes_on_at_a_hub_of_an_older_release(day):
+    done(day, at(day, FIRST).put("k/1", 1, scope=SCOPE))
+    watch, old = Watching(day, FIRST), day.process(SECOND).keys
+    look = old.look
+
+    async def look_as_before(call):
+        if call.seen is not None:
+            raise InvalidInputError("mpreg.watch: Object contains unknown field `seen`")
+        answer = await look(call)
+        answer.pool, answer.ranks, answer.settled, answer.newest = "", [], 0, 0
+        return answer
+
+    old.look = look_as_before
+    watch.move(SECOND)
+    day.world.crash(FIRST)
+    done(day, at(day, SECOND).delete("k/1", scope=SCOPE))
+    day.run(10)
+    assert (watch.values, watch.changes) == ([1, None], [("k/1", 1), ("k/1", None)])
+
+
+def test_revisions_of_nodes_that_started_at_the_same_moment_are_far_apart(day):
+    revisions = sorted(sim.core.replication.store.revision for sim in day.world.nodes.values())
+    assert min(later - earlier for earlier, later in pairwise(revisions)) > 1_000_000
