@@ -19,8 +19,9 @@ async def by_a_scope(program):
 
 async def by_its_task(program):
     """Cancelled as asyncio does it at Ctrl-C, and `asyncio.wait_for` when the time is up."""
+    task = asyncio.create_task(program(lambda: task.cancel()))
     with suppress(asyncio.CancelledError):
-        await asyncio.create_task(program(lambda: asyncio.current_task().cancel()))
+        await task
 
 
 ways_to_cancel = pytest.mark.parametrize(
@@ -30,15 +31,26 @@ ways_to_cancel = pytest.mark.parametrize(
 )
 
 
-async def each_run(make, cancelled):
-    """Run `make()` until it ends before its turn to be cancelled comes; yields after each run."""
+async def each_run(make, cancelled, *, is_late=False):
+    """Run `make()` until it ends before its turn to be cancelled comes; yields after each run.
+
+    If it `is_late`, the program is cancelled when what it waits for has come, before it goes on. Only asyncio can.
+    """
     waited, turn = 0, 0
     while waited >= turn:
         turn += 1
         waits = count(1)
 
         async def program(cancel, waits=waits, turn=turn):
-            await _watched(make(), lambda: cancel() if next(waits) == turn else None)
+            def on_wait(waits_for):
+                if next(waits) != turn:
+                    return
+                if is_late and asyncio.isfuture(waits_for):
+                    waits_for.add_done_callback(lambda _: cancel())
+                else:
+                    cancel()
+
+            await _watched(make(), on_wait)
 
         with anyio.fail_after(TIMEOUT_S):
             await cancelled(program)
@@ -52,7 +64,7 @@ def _watched(program, on_wait):
     try:
         waits_for = program.send(None)
         while True:
-            on_wait()
+            on_wait(waits_for)
             try:
                 value = yield waits_for
             except BaseException as error:

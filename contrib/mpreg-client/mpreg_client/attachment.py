@@ -118,6 +118,11 @@ class Attachment:
             while any(map(len, self._calls.values())):
                 await anyio.sleep(FINISH_LOOK_S)
 
+    async def hear_late_answers(self) -> None:
+        """If the hub may have answered a call that was cancelled, wait until that answer has come."""
+        if self.room.has_unread and self.link is not None:
+            await self._heard(self.link)
+
     async def _heard(self, link: Link) -> None:
         """Wait until the hub has read all that was put: a call that it sent before has come then."""
         number = self.room.new_number()

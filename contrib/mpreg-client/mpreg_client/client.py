@@ -5,6 +5,7 @@ others fail when the connection breaks, for nobody knows whether they took effec
 """
 
 import inspect
+import os
 import random
 import sys
 import time
@@ -13,6 +14,7 @@ from contextlib import asynccontextmanager
 from functools import partial
 from ssl import SSLContext
 from typing import Any, Never, TypeVar
+from weakref import WeakSet
 
 import anyio
 from msgspec import Struct
@@ -40,6 +42,7 @@ from mpreg_client.hub_calls import HubCalls
 from mpreg_client.limits import MESSAGE_BYTES_MAX, REQUEST_TIMEOUT_S_MAX
 from mpreg_client.recipes import Federation
 from mpreg_client.registered import Registered
+from mpreg_client.running.alone import despite_cancel
 from mpreg_client.running.leaving import Leaving
 from mpreg_client.serving import Serving
 from mpreg_client.slow_consumer import report_drops
@@ -52,6 +55,9 @@ from mpreg_client.wire.payload import decode_payload, encode_payload
 from mpreg_client.wire.services import WORK
 
 T = TypeVar("T")
+
+GIVE_BACK_S = 1.0
+"""How long a client that closes tries to give back the jobs that no loop has seen."""
 
 SPARE_S = 0.25
 """How much longer than its hub a client waits for an answer, which then is the hub's own."""
@@ -99,15 +105,24 @@ class Client(HubCalls, Federation):
         for option, seconds in (("connect_timeout", connect_timeout), ("drain_timeout", drain_timeout)):
             if not isinstance(seconds, int | float | None):
                 raise ConfigError(f"expected a number of seconds, got {seconds!r:.80}", where=option)
-        self.name = name or f"client-{random.getrandbits(32):08x}"  # no node bears such a name by chance
-        self._finder = Finder(hubs, self.name, federation, token if callable(token) else lambda: token, tls)
+        self._given_name = name
+        get_token = token if callable(token) else lambda: token
+        self._make_finder = partial(Finder, hubs, federation=federation, token=get_token, tls=tls)
         self._connect_timeout = connect_timeout
         self._drain_timeout = drain_timeout
+        self._begin()
+        _all.add(self)
+
+    def _begin(self) -> None:
+        """Set all that belongs to one process."""
+        self.name = self._given_name or f"client-{random.getrandbits(32):08x}"  # no node bears such a name by chance
+        self._finder = self._make_finder(self.name)
         self._serving = Serving()
         self._subscriptions = Subscriptions()
         self._registered = Registered()
         self._entered: Attachment | None = None  # it knows the event loop
         self._exit = Leaving()
+        self.__dict__.pop("_desk", None)
 
     @property
     def hub(self) -> str | None:
@@ -137,16 +152,23 @@ class Client(HubCalls, Federation):
     async def _enter(self) -> MpregError | None:
         self._exit.callback(self._end)
         tasks = await self._exit.enter_async_context(anyio.create_task_group())
-        self._exit.callback(tasks.cancel_scope.cancel)
+        connected = anyio.CancelScope(shield=True)
+        self._exit.callback(connected.cancel)
         self._entered = Attachment(self._finder, self._connect_timeout, self._serving, self._subscriptions)
-        tasks.start_soon(self._entered.room.run)
-        tasks.start_soon(self._entered.run)
-        tasks.start_soon(self._registered.run, self, lambda: self._entered and self._entered.link)
-        tasks.start_soon(report_drops, self._subscriptions.drops, self.request)
+        tasks.start_soon(self._run, self._entered, connected)
         self._exit.push_async_exit(self._finish)
         with anyio.move_on_after(self._connect_timeout):
             await self._entered.settled.wait()
         return self._finder.why(self._connect_timeout) if self._entered.link is None else None
+
+    async def _run(self, attached: Attachment, connected: anyio.CancelScope) -> None:
+        """The client's own tasks. They outlive a cancelled body, which needs the connection to free what it holds."""
+        with connected:
+            async with anyio.create_task_group() as tasks:
+                tasks.start_soon(attached.room.run)
+                tasks.start_soon(attached.run)
+                tasks.start_soon(self._registered.run, self, lambda: attached.link)
+                tasks.start_soon(report_drops, self._subscriptions.drops, self.request)
 
     def _end(self) -> None:
         if self._entered is not None:
@@ -155,10 +177,15 @@ class Client(HubCalls, Federation):
             self._entered = None
 
     async def _finish(self, kind: type[BaseException] | None, error: object, trace: object) -> None:
+        if self._entered is not None and "_desk" in self.__dict__:  # it had to do with queues
+            await despite_cancel(self._give_jobs_back)
         if kind is None and self._entered is not None:
-            if "_desk" in self.__dict__:  # it had to do with queues
-                await self._desk.finish()
             await self._entered.finish(self._drain_timeout)
+
+    async def _give_jobs_back(self) -> None:
+        with anyio.move_on_after(GIVE_BACK_S, shield=True):
+            await self._attached.hear_late_answers()
+            await self._desk.close()
 
     async def __aexit__(self, *error: Any) -> bool | None:
         return await self._exit.__aexit__(*error)
@@ -331,3 +358,19 @@ def _not_connected() -> UnavailableError:
     error = UnavailableError("the client is not connected: use it within `async with`")
     error.retryable = False  # it will never be again
     return error
+
+
+_all: WeakSet[Client] = WeakSet()
+_inherited: list[object] = []
+"""The connections of the parent process. If they were collected, their tasks would run their `finally` blocks here."""
+
+
+def _after_fork() -> None:
+    """In the child of a fork, each client is as new: `async with` connects it."""
+    for client in _all:
+        _inherited.append(dict(vars(client)))
+        client._begin()
+
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_after_fork)

@@ -72,10 +72,15 @@ class Finder:
                 found.append(link)
                 tasks.cancel_scope.cancel()
 
-        with anyio.move_on_after(timeout_s):
-            async with anyio.create_task_group() as tasks:
-                for host, port in self._addresses:
-                    tasks.start_soon(attempt, host, port, tasks)
+        try:
+            with anyio.move_on_after(timeout_s):
+                async with anyio.create_task_group() as tasks:
+                    for host, port in self._addresses:
+                        tasks.start_soon(attempt, host, port, tasks)
+        except BaseException:  # cancelled, perhaps just when a hub had welcomed it
+            for link in found:
+                await link.close()
+            raise
         self.refusal = None if found else refusals[-1] if refusals else self.refusal
         lasting = [refusal for refusal in refusals if not refusal.retryable]
         self.refused_for_good = len(lasting) == len(self._addresses)

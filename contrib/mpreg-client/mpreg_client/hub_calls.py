@@ -7,8 +7,10 @@ at the next hub if the first one fails. If another call loses its hub, its error
 from abc import abstractmethod
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
+from functools import partial
 from typing import get_args
 
+import anyio
 import msgspec
 
 from mpreg_client.api import Body, Json, Reply, T, TypeForm, Value
@@ -32,6 +34,7 @@ from mpreg_client.limits import REQUEST_TIMEOUT_S_MAX
 from mpreg_client.members import MemberSeen
 from mpreg_client.registered import Registered
 from mpreg_client.registering import check_cluster
+from mpreg_client.running.alone import start_alone
 from mpreg_client.watching import WAIT_S, Events
 from mpreg_client.wire import services as calls
 from mpreg_client.wire.catalog import SERVICES_LISTED, CatalogCall, fetch
@@ -49,6 +52,11 @@ class HubCalls(Browsing):
     """The part of a client that asks its hub."""
 
     _registered: Registered
+
+    @property
+    @abstractmethod
+    def hub(self) -> str | None:
+        """The hub it is connected to."""
 
     @abstractmethod
     async def request(self, service: str, payload: Body, *, timeout: float = 5.0, idempotent: bool = False) -> Reply:
@@ -108,17 +116,38 @@ class HubCalls(Browsing):
         """Register an application that takes requests over HTTP, or change it. Raises `InvalidInputError`.
 
         If the hub dies, another hub of its region takes the application over. If none does, the client registers it
-        at its next hub.
+        at its next hub. If the call is cancelled, an application that this client had not registered yet is removed.
         """
         check_cluster(cluster)
-        kept = await self._ask(calls.CLUSTERS, calls.ClustersCall("register", cluster), Cluster, idempotent=True)
-        self._registered.clusters[cluster.id] = cluster
+        registered, call = self._registered, calls.ClustersCall("register", cluster)
+        registered.under_way.append(cluster.id)
+        try:
+            kept = await self._ask(calls.CLUSTERS, call, Cluster, idempotent=True)
+        except anyio.get_cancelled_exc_class():
+            if self.hub is not None:  # else no hub has heard of it
+                start_alone(partial(self._remove_unwanted, cluster.id))
+            raise
+        finally:
+            registered.under_way.remove(cluster.id)
+        registered.clusters[cluster.id] = cluster
         return kept
 
     async def deregister(self, cluster: str) -> None:
         """Remove a registered cluster. Raises `NotFoundError`."""
         self._registered.clusters.pop(cluster, None)
+        try:
+            await self._remove(cluster)
+        except anyio.get_cancelled_exc_class():
+            start_alone(partial(self._remove_unwanted, cluster))
+            raise
+
+    async def _remove(self, cluster: str) -> None:
         await self._ask(calls.CLUSTERS, calls.ClustersCall("deregister", id=cluster), type(None))
+
+    async def _remove_unwanted(self, cluster: str) -> None:
+        """Remove a cluster after a call was cancelled, unless the program has registered it, or does so now."""
+        if cluster not in self._registered.clusters and cluster not in self._registered.under_way:
+            await self._remove(cluster)
 
     async def heartbeat(self, cluster: str, *, load: float | None = None, status: str | None = None) -> Cluster:
         """Say that a registered cluster is alive. If the hub does not know it, the client registers it there.

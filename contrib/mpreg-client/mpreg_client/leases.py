@@ -30,7 +30,7 @@ from mpreg_client.errors import (
     RequestTimeoutError,
 )
 from mpreg_client.keys import KeysApi, Scope, StateEntry
-from mpreg_client.running.alone import Later
+from mpreg_client.running.alone import Later, despite_cancel
 from mpreg_client.running.timing import loop_clock
 
 logger = logging.getLogger("mpreg.leases")
@@ -171,6 +171,9 @@ class Lease:
         if self.is_lost:
             return
         end = self._now() + (GIVE_BACK_S if self._entry is not None else GIVE_UP_S)
+        await despite_cancel(partial(self._give_back_by, end))
+
+    async def _give_back_by(self, end: float) -> None:
         while (now := self._now()) < end:
             with anyio.CancelScope(deadline=min(end, now + GIVE_BACK_TRY_S), shield=True):
                 if await self._given_back():

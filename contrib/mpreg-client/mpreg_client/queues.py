@@ -7,6 +7,7 @@ from functools import partial
 from math import ceil
 from random import getrandbits, uniform
 from typing import Any, Generic, get_args
+from weakref import WeakSet
 
 import anyio
 
@@ -72,6 +73,7 @@ class Desk:
         self._lost_until: dict[tuple[str, Scope], float] = {}
         self._begun: dict[tuple[str, Scope], list[Job[Any]]] = {}  # what the hub is yet to hear of
         self._told_until = 0.0
+        self.loops: WeakSet[Jobs[Any]] = WeakSet()
         self.together = Together(self._send)
 
     async def ask(self, call: Call) -> Answer:
@@ -88,7 +90,7 @@ class Desk:
         return await self.ask(call(queue, scope, tuple(things)))
 
     def give_back(self, take: Take, ends: Sequence[End]) -> None:
-        """No program will see these jobs. Returns at once."""
+        """Settle jobs for which no program waits. Returns at once."""
         if ends:
             self._going_back += start_alone(partial(self._give_back, take, tuple(ends)))
 
@@ -127,6 +129,12 @@ class Desk:
                     await self.ask(Settle(*queue, ends[first : first + ENDS_MAX]))
         finally:
             del self._begun[queue]
+
+    async def close(self) -> None:
+        """The client closes: the jobs that its loops got ahead go back."""
+        for jobs in tuple(self.loops):
+            jobs.close()
+        await self.finish()
 
     async def finish(self, most_s: float = FINISH_S) -> None:
         """Wait until the hub has what goes back, for so long at most."""
@@ -262,6 +270,14 @@ class Job(Generic[T]):
         self._ends_at = asked_at + take.within_ms / 1000
 
     async def _settle(self, free_ms: int) -> None:
+        """Tell the pool, also if the caller is cancelled meanwhile."""
+        try:
+            await self._tell(free_ms)
+        except anyio.get_cancelled_exc_class():
+            self._desk.give_back(self._take, [End(self.given.id, self.given.attempt, free_ms, may_fail=True)])
+            raise
+
+    async def _tell(self, free_ms: int) -> None:
         """Tell the pool. If it cannot decide now, try again until the time for the job is over."""
         end, take = End(self.given.id, self.given.attempt, free_ms, may_fail=True), self._take
         self._has_spoken = True
@@ -291,6 +307,7 @@ class Jobs(Generic[T]):
         self._lock = anyio.Lock(fast_acquire=True)
         self._ready: deque[Job[T]] = deque()
         self._kind = kind
+        desk.loops.add(self)
 
     def close(self) -> None:
         """Give the jobs back that were got ahead. Returns at once."""

@@ -26,10 +26,11 @@ CANDIDATES_MAX = 100
 
 
 class Registered:
-    """`clusters` are those that the program registered and did not deregister, by id."""
+    """`clusters` are those that the program registered and did not deregister, by id. `under_way` are ids, too."""
 
     def __init__(self) -> None:
         self.clusters: dict[str, Cluster] = {}
+        self.under_way: list[str] = []
         self._looks_left: dict[str, int] = {}
 
     async def run(self, hub: "HubCalls", link_now: Callable[[], object | None]) -> None:

@@ -74,6 +74,11 @@ class WaitingRoom:
         self._unread: dict[int, Callable[[bytes], None]] = {}
         self.run = self._deadlines.run
 
+    @property
+    def has_unread(self) -> bool:
+        """True if somebody wants to hear of the answer to a call that was cancelled."""
+        return bool(self._unread)
+
     def new_number(self) -> int:
         """For one call."""
         self._last += 1

@@ -44,6 +44,8 @@ from mpreg_client.errors import (
     OverloadedError,
     UnavailableError,
 )
+from mpreg_client.running.alone import despite_cancel, start_alone
+from mpreg_client.traces import current_trace
 from mpreg_client.wire.endings import NO_ROOM
 from mpreg_client.wire.payload import carry
 
@@ -110,7 +112,7 @@ async def _exchange(
                 yield exchange
             finally:
                 if not exchange.is_over:
-                    await exchange.stop()
+                    await despite_cancel(exchange.stop)
             tasks.cancel_scope.cancel()
 
 
@@ -126,10 +128,38 @@ class Exchange:
         self._body = self._parts = self._server = ""
 
     async def open(self, service: str, payload: Body, target: str | None) -> None:
-        """Find the server."""
+        """Find the server. If this is cancelled, a body that is opened within `STOP_S` is stopped."""
+        scope, is_over, errors, trace = anyio.CancelScope(), anyio.Event(), list[Exception](), current_trace()
+
+        async def ask() -> None:
+            try:
+                with scope:
+                    await self._open(service, payload, target, trace)
+            except Exception as error:
+                errors.append(error)
+            is_over.set()
+
+        async def abandon() -> None:
+            scope.deadline = anyio.current_time() + STOP_S
+            await is_over.wait()
+            if self._body:
+                await self.stop()
+
+        start_alone(ask)
+        try:
+            await is_over.wait()
+        except anyio.get_cancelled_exc_class():
+            start_alone(abandon)
+            raise
+        if errors:
+            raise errors.pop()
+
+    async def _open(self, service: str, payload: Body, target: str | None, trace: str) -> None:
         begin: Json = msgspec.to_builtins(Open(*carry(payload), body_follows=True))
         try:
-            answer = await self._asker.request(opening(service), begin, target=target, timeout=self._timeout_s)
+            answer = await self._asker.request(
+                opening(service), begin, target=target, timeout=self._timeout_s, trace=trace
+            )
         except (NoRouteError, NotFoundError) as error:
             error.message += f"; {service} may be a service that takes no body: ask such a service with `request`"
             raise

@@ -3,6 +3,7 @@
 from collections import deque
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
 from contextlib import aclosing, asynccontextmanager, suppress
+from functools import partial
 from typing import TypeAlias
 from uuid import uuid4
 
@@ -26,6 +27,7 @@ from mpreg_client.errors import (
 )
 from mpreg_client.limits import BODIES_OPEN_MAX, BODY_BYTES_MAX, REQUEST_TIMEOUT_S_MAX
 from mpreg_client.names import PARTS
+from mpreg_client.running.alone import despite_cancel
 from mpreg_client.running.handling import stops_task
 from mpreg_client.wire.payload import carry
 
@@ -134,7 +136,11 @@ class BodyServer:
         self._open[incoming.name] = incoming
         self._tasks.start_soon(self._run, msgspec.structs.replace(request, payload=opened.whole), incoming)
         self._tasks.start_soon(self._stay, request, incoming)
-        await incoming.stays.wait()
+        try:
+            await incoming.stays.wait()
+        except BaseException:  # the caller is gone, and never hears the name
+            incoming.scope.cancel()
+            raise
         return {"body": incoming.name, "parts": self.parts}
 
     async def _stay(self, request: Request, incoming: Incoming) -> None:
@@ -244,16 +250,16 @@ async def serving_body(
     with unwrapped():
         async with anyio.create_task_group() as tasks:
             bodies = BodyServer(server, handler, tasks)
-            await server.serve(bodies.parts, bodies.take)
             offered = (opening(service), service)  # under its own name it tells whoever asks without a body
-            for each in offered:
-                await server.serve(each, bodies.open)
             try:
+                await server.serve(bodies.parts, bodies.take)
+                for each in offered:
+                    await server.serve(each, bodies.open)
                 yield
                 await _withdraw(server, *offered)
                 await bodies.finish(drain_timeout)
             finally:
-                await _withdraw(server, *offered, bodies.parts)
+                await despite_cancel(partial(_withdraw, server, *offered, bodies.parts))
                 tasks.cancel_scope.cancel()
 
 

@@ -44,6 +44,24 @@ def start_alone(work: Work) -> bool:
     return True
 
 
+async def to_the_end(work: Work) -> None:
+    """Do something that frees what is held. If the caller is cancelled, it is done again in a task of its own."""
+    try:
+        await work()
+    except anyio.get_cancelled_exc_class():
+        start_alone(work)
+        raise
+
+
+async def despite_cancel(work: Work) -> None:
+    """Do something that shields itself. asyncio's `Task.cancel` passes a shield: then do it again before giving way."""
+    try:
+        await work()
+    except anyio.get_cancelled_exc_class():
+        await to_the_end(work)
+        raise
+
+
 class Later:
     """Work that begins after a time, in a task that nobody waits for.
 
