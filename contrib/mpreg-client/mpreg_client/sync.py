@@ -1,15 +1,13 @@
 """The client for programs that are not async: the same names without `await`, for scripts, Django and Celery."""
 
+import threading
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, contextmanager
 from functools import partial, update_wrapper, wraps
 from operator import attrgetter
 from os import getpid
-from threading import get_ident
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Self, TypeVar, Unpack, overload
-
-from anyio import to_thread
 
 from mpreg_client.api import Asking, Message, Payload, Reply, T, TypeForm
 from mpreg_client.arguments import check_plain_handler, explains_wrong_calls
@@ -24,7 +22,7 @@ from mpreg_client.prefixes import PrefixWatch as AsyncPrefixWatch
 from mpreg_client.queues import Job as AsyncJob
 from mpreg_client.queues import Jobs as AsyncJobs
 from mpreg_client.recipes import LEADERS, LOCKS, SEMAPHORES, once
-from mpreg_client.running.thread import ClientThread, is_exiting, run_handler
+from mpreg_client.running.thread import ClientThread, in_worker, is_exiting
 from mpreg_client.typed import taken_by
 from mpreg_client.watching import Watch as AsyncWatch
 from mpreg_client.wire.services import WatchAnswer, WatchCall
@@ -74,7 +72,8 @@ class Client(_Blocking):
     """A client for programs that are not async. It takes the same arguments as `mpreg_client.Client`.
 
     It connects when a `with` block begins, or at its first call. It closes at the end of the block, by `close`, or when
-    the program ends. Threads may share it. After a fork, the child's first call connects anew.
+    the program ends. Threads, or the greenlets of gevent, may share it. After a fork, the child's first call connects
+    anew.
 
         with Client("hub-1:8084", "hub-2:8084") as client:
             reply = client.request("billing.total", {"customer": 7}, timeout=2.0)
@@ -127,10 +126,7 @@ class Client(_Blocking):
     def serve(self, service: str, handler: Callable[[Any], Payload], *, timeout: float = 5.0) -> None:
         """Offer a service from now on. The handler is a plain function. Each of its calls has a thread of its own."""
         check_plain_handler(handler)
-
-        async def handle(payload: Any) -> Payload:
-            return await to_thread.run_sync(run_handler, handler, payload)
-
+        handle = in_worker(handler)
         handle.__annotations__["payload"] = taken_by(handler)
         self._thread.run(lambda client: client.serve(service, handle, timeout=timeout))
 
@@ -189,7 +185,7 @@ class Client(_Blocking):
         opened: Callable[[AsyncClient], AbstractAsyncContextManager[AsyncLease]],
         places: int = 1,
     ) -> Iterator["Lease"]:
-        with once(self, get_ident(), f"{kind}{name}", scope, places), self._thread.entered(opened) as lease:
+        with once(self, threading.get_ident(), f"{kind}{name}", scope, places), self._thread.entered(opened) as lease:
             yield Lease(self._thread, lease)
             if lease.is_given_back and not (lease.is_lost or is_exiting()):
                 raise LeaseLostError("the client was closed, and gave it back: close the client after the block")
@@ -279,7 +275,7 @@ class Queue(_Blocking, Generic[T]):
 
 
 class Job(_Blocking, Generic[T]):
-    """A job that a worker has. `attempt` counts from 1, and says how often the job was given to a worker."""
+    """A job that a worker has. `attempt` counts from 1, and says how often a worker's loop got the job."""
 
     def __init__(self, thread: ClientThread, job: AsyncJob[T]) -> None:
         super().__init__(thread)

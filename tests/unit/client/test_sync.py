@@ -1,9 +1,9 @@
 """The client without `await`: from several threads, after a fork, and at the end of the program."""
 
-import asyncio
 import inspect
 import subprocess
 import sys
+import threading
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
@@ -16,6 +16,7 @@ from mpreg.sync import Client
 from mpreg_client import Client as AsyncClient
 from mpreg_client.errors import ConfigError, InvalidInputError, LeaseLostError, NotFoundError, UnavailableError
 from mpreg_client.hub_calls import HubKeys
+from mpreg_client.running.portal import Task
 from mpreg_client.sync import Keys
 
 pytestmark = pytest.mark.anyio
@@ -165,37 +166,29 @@ async def test_threads_share_one_client_that_nobody_opened(address):
 
 
 async def test_an_interrupted_call_is_cancelled(address, monkeypatch):
-    cancelled = anyio.Event()
+    begun, cancelled = threading.Event(), threading.Event()
 
     async def wait(client, *args, **kwargs):
         try:
+            begun.set()
             await anyio.sleep_forever()
         finally:
-            loop.call_soon_threadsafe(cancelled.set)
+            cancelled.set()
 
-    class Interrupted:
-        """The future of a call at which Ctrl-C was pressed."""
-
-        def __init__(self, future):
-            self._future = future
-            self.cancel = future.cancel
-
-        def result(self):
-            raise KeyboardInterrupt
+    def interrupted(task):
+        """Ctrl-C is pressed while the caller waits."""
+        assert begun.wait(10)
+        raise KeyboardInterrupt
 
     def work():
         with Client(address) as client:
-            portal, _ = client._thread.start()
-            start = portal.start_task_soon
-            monkeypatch.setattr(portal, "start_task_soon", lambda *call: Interrupted(start(*call)), raising=False)
+            monkeypatch.setattr(Task, "get", interrupted)
             with pytest.raises(KeyboardInterrupt):
                 client._thread.run(wait)
             monkeypatch.undo()
+            assert cancelled.wait(10)
 
-    loop = asyncio.get_running_loop()
     await in_thread(work)
-    with anyio.fail_after(5):
-        await cancelled.wait()
 
 
 def test_what_is_wrong_is_told_when_the_client_is_made_or_opened():

@@ -7,19 +7,22 @@ Daemon threads that use a client then end without a word.
 
 import atexit
 import os
+import threading
 from collections.abc import Awaitable, Callable
-from concurrent.futures import CancelledError, Future
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, suppress
-from threading import Event, Lock, Thread, current_thread, local
+from contextvars import ContextVar
+from functools import partial
 from types import TracebackType
 from typing import Any, TypeAlias, TypeVar
 from weakref import WeakSet
 
 import anyio
-from anyio.from_thread import BlockingPortal
+from anyio import to_thread
 
 from mpreg_client.client import Client
-from mpreg_client.errors import InvalidInputError, UnavailableError
+from mpreg_client.errors import InvalidInputError, MpregError
+from mpreg_client.running.green import Outcome, greenlet_starter, start_thread, unpatched
+from mpreg_client.running.portal import ClosedError, Portal, Task, elsewhere
 
 T = TypeVar("T")
 _Error: TypeAlias = tuple[type[BaseException] | None, BaseException | None, TracebackType | None]
@@ -30,55 +33,61 @@ class ClientThread:
 
     def __init__(self, make: Callable[[], Client]) -> None:
         self._make = make
+        self._portal: Portal | None = None
         self.forget()
         _all.add(self)
 
     def forget(self) -> None:
         """The process has no thread for this client."""
-        self._lock = Lock()
-        self._thread: Thread | None = None
-        self._running: tuple[BlockingPortal, Client] | None = None
+        self._portal = None
+        self._lock = unpatched("_thread", "allocate_lock")()  # nobody waits for anything while it is held
 
     @property
     def client(self) -> Client:
         """The client of this process."""
         return self.start()[1]
 
-    def start(self) -> tuple[BlockingPortal, Client]:
+    def _running(self) -> Portal | None:
+        portal = self._portal
+        if portal is not None and portal.process != os.getpid():  # a server in C has forked, and told nobody
+            self.forget()
+            return None
+        return None if portal is None or portal.ended.is_set else portal
+
+    def start(self) -> tuple[Portal, Client]:
         """Connect, if that is not done yet. Raises as entering the client does."""
-        running = self._running
-        if running is not None:
-            return running  # without the lock: `stop` has the lock while it waits for watches and handlers
-        with self._lock:
-            if self._running is None:
-                _end_daemon_at_exit()
-                ready: Future[tuple[BlockingPortal, Client]] = Future()
-                self._thread = Thread(target=anyio.run, args=(_live, self._make, ready), daemon=True, name="mpreg")
-                self._thread.start()
-                self._running = ready.result()
-                _connected.add(self)
-            return self._running
+        portal = self._running()
+        if portal is None:
+            _end_daemon_at_exit()
+            made = Portal(self._make)
+            with self._lock:
+                portal = self._portal = self._running() or made
+            if portal is made:
+                try:
+                    start_thread(made.run)
+                except RuntimeError as error:  # the system allows no more threads
+                    made.ended.set(None)
+                    made.connected.fail(error)
+                _connected.difference_update([each for each in tuple(_connected) if each.ended.is_set])
+                _connected.add(made)
+        return portal, portal.connected.get()
 
     def stop(self) -> None:
         """Leave the client's context, and end the thread."""
-        with self._lock:
-            if self._running is not None and self._thread is not None:
-                portal, _ = self._running
-                portal.call(portal.stop, True)
-                self._thread.join()
-                self._running = self._thread = None
-                _connected.discard(self)
+        portal = self._running()
+        if portal is not None:
+            _stop(portal)
 
     def run(self, call: Callable[[Client], Awaitable[T]]) -> T:
         """Wait for a call. If that is interrupted, as by Ctrl-C, the call is cancelled."""
         portal, client = self.start()
-        answer = _begin(portal, call, client)
-        return _wait(answer, answer)
+        task = portal.begin(partial(call, client))
+        return _wait(portal, task, task)
 
     def run_in(self, process: int, call: Callable[[Client], Awaitable[T]]) -> T:
         """Wait for a call about what a process has, by its id. Raises `InvalidInputError` in a child of the process.
 
-        There, the call would write to the connection of the parent.
+        There, the call would need the connection of the parent.
         """
         if process != os.getpid():
             raise InvalidInputError(
@@ -89,13 +98,9 @@ class ClientThread:
 
     def post(self, call: Callable[[], object]) -> None:
         """Have something done in the client's thread, if it runs, and do not wait."""
-
-        async def do() -> None:
-            call()
-
-        if self._running is not None:
-            with suppress(RuntimeError):  # this is that thread, or it has just ended
-                self._running[0].start_task_soon(do)
+        portal = self._running()
+        if portal is not None and portal.connected.is_set:
+            portal.post(call)
 
     def entered(self, opened: Callable[[Client], AbstractAsyncContextManager[T]]) -> AbstractContextManager[T]:
         """An async context as a plain one. If the process forks inside, only the parent leaves the async context."""
@@ -104,26 +109,17 @@ class ClientThread:
 
 
 class _Entered(AbstractContextManager[T]):
-    """As anyio's portal has it. But if the wait in `__enter__` is interrupted, as by Ctrl-C, nothing stays open."""
+    """An async context in one task. If the wait in `__enter__` is interrupted, as by Ctrl-C, nothing stays open."""
 
-    def __init__(self, portal: BlockingPortal, context: AbstractAsyncContextManager[T]) -> None:
+    def __init__(self, portal: Portal, context: AbstractAsyncContextManager[T]) -> None:
         self._portal = portal
         self._context = context
-        self._process = os.getpid()
-        self._entered: Future[T] = Future()
+        self._entered = Outcome[T]()
         self._error: _Error = (None, None, None)  # that of the block
 
     async def _live(self) -> bool | None:
         self._left = anyio.Event()
-        try:
-            value = await self._context.__aenter__()
-        except anyio.get_cancelled_exc_class():
-            self._entered.cancel()
-            raise
-        except BaseException as error:
-            self._entered.set_exception(error)
-            raise
-        self._entered.set_result(value)
+        self._entered.set(await self._context.__aenter__())
         try:
             await self._left.wait()
         finally:
@@ -131,91 +127,93 @@ class _Entered(AbstractContextManager[T]):
         return result
 
     def __enter__(self) -> T:
-        self._ended = _begin(self._portal, self._live)
-        return _wait(self._entered, self._ended)
+        self._ended = self._portal.begin(self._live, self._entered)
+        return _wait(self._portal, self._entered, self._ended)
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> bool | None:
-        if self._process != os.getpid():
+        if self._portal.process != os.getpid():
             return None
         self._error = (kind, error, trace)
-        try:
-            self._portal.call(self._left.set)
-        except RuntimeError:  # the client has closed, and has left the context then
-            return None
-        with suppress(CancelledError):  # it does so just now
-            return self._ended.result()
+        self._portal.post(self._left.set)
+        if not self._portal.is_own_thread:  # the garbage collector may end a block there
+            with suppress(ClosedError):  # the client has left the context when it closed
+                return self._ended.get()
         return None
 
 
-def _begin(portal: BlockingPortal, call: Callable[..., Awaitable[T]], *args: object) -> Future[T]:
-    """Have the client's thread begin a call. Raises `UnavailableError` if the client closes."""
-    try:
-        return portal.start_task_soon(call, *args)
-    except RuntimeError:
-        _end_daemon_at_exit()
-        raise _closed(definite=True) from None
+def _stop(portal: Portal) -> None:
+    with suppress(MpregError):  # it was still connecting, and in vain
+        portal.connected.get()
+        portal.close()
+    if not portal.is_own_thread:
+        portal.ended.get()
+    _connected.discard(portal)
 
 
-def _wait(answer: Future[T], task: Future[Any]) -> T:
+def _wait(portal: Portal, answer: Outcome[T], task: Task[Any]) -> T:
     """Wait for what a task gives. Raises `UnavailableError` if the client closes. An interruption cancels the task."""
     try:
-        return answer.result()
-    except CancelledError:
+        return answer.get()
+    except ClosedError as closed:
         _end_daemon_at_exit()
-        raise _closed(definite=False) from None
+        raise closed.for_callers() from None
     except BaseException:
-        task.cancel()
+        if not task.is_set:
+            portal.post(task.cancel)
         raise
 
 
-def _closed(*, definite: bool) -> UnavailableError:
-    error = UnavailableError("the client was closed during this call: close it after its last call", definite=definite)
-    error.retryable = False  # a retry would open it again
-    return error
+def in_worker(handler: Callable[[Any], T]) -> Callable[[Any], Awaitable[T]]:
+    """A plain handler as an async one. Each call has a thread, or with gevent a greenlet in the current thread."""
+    start = greenlet_starter()
 
+    def run(payload: Any) -> T:
+        _runs_handler.set(True)
+        return handler(payload)
 
-def run_handler(handler: Callable[[Any], T], payload: Any) -> T:
-    """Run a handler in this thread. The thread is a daemon, but the end of the program waits for its answer."""
-    _this_thread.runs_handlers = True
-    return handler(payload)
+    async def handle(payload: Any) -> T:
+        if start is None:
+            return await to_thread.run_sync(run, payload)
+        with anyio.CancelScope(shield=True):  # as a thread, it is not interrupted
+            answer = await elsewhere(start, partial(run, payload))
+        return answer
+
+    return handle
 
 
 def _end_daemon_at_exit() -> None:
-    """If the program ends, a daemon thread ends, too. Python prints nothing for this exception."""
-    if _exiting.is_set() and current_thread().daemon and not hasattr(_this_thread, "runs_handlers"):
+    """If the program ends, a daemon thread ends, too, unless it runs a handler. Python prints nothing for this."""
+    if is_exiting() and threading.current_thread().daemon and not _runs_handler.get():
         raise SystemExit
 
 
-async def _live(make: Callable[[], Client], ready: Future[tuple[BlockingPortal, Client]]) -> None:
-    try:
-        async with make() as client, BlockingPortal() as portal:
-            ready.set_result((portal, client))
-            await portal.sleep_until_stopped()
-    except BaseException as error:
-        if ready.done():
-            raise
-        ready.set_exception(error)
-
-
 _all: WeakSet[ClientThread] = WeakSet()
-_connected: set[ClientThread] = set()
-_exiting = Event()
-is_exiting = _exiting.is_set
-_this_thread = local()
+_connected: set[Portal] = set()
+_inherited: list[Portal] = []
+"""The event loops of the parent process. If they were collected, their tasks would run their `finally` blocks here."""
+_exiting = Outcome[None]()
+_runs_handler = ContextVar("runs_handler", default=False)
+
+
+def is_exiting() -> bool:
+    """True if the program ends."""
+    return _exiting.is_set
 
 
 def _after_fork() -> None:
+    _inherited.extend(_connected)
     _connected.clear()
     for each in _all:
         each.forget()
 
 
 def _at_exit() -> None:
-    _exiting.set()
+    _exiting.set(None)
     for each in tuple(_connected):
-        each.stop()
+        if each.process == os.getpid() and not each.ended.is_set:
+            _stop(each)
 
 
 if hasattr(os, "register_at_fork"):

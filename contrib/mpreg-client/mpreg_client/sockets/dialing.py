@@ -13,6 +13,7 @@ import anyio
 
 from mpreg_client.names import Endpoint
 from mpreg_client.sockets.addresses import Address, resolve
+from mpreg_client.sockets.forks import not_inherited
 from mpreg_client.sockets.trouble import evidence_of
 
 HEAD_START_S = 0.25  # RFC 8305, section 8, "Connection Attempt Delay"
@@ -71,7 +72,7 @@ async def race(addresses: Sequence[Address]) -> socket.socket:
 
 async def connect(address: Address) -> socket.socket:
     """A connection to one address. Raises `OSError`."""
-    made = socket.socket(address.family, socket.SOCK_STREAM)
+    made = not_inherited(socket.socket(address.family, socket.SOCK_STREAM))
     try:
         made.setblocking(False)
         number = made.connect_ex(address.address)

@@ -7,6 +7,7 @@ datagram or frame two to three times cheaper. Every other backend waits in a tas
 
 import asyncio
 import socket
+import sys
 from collections.abc import Callable
 from contextvars import copy_context
 from functools import partial
@@ -41,7 +42,7 @@ class Readiness:
         if self._loop is None:
             await self._wait_and_call()
         elif not self._stopped:
-            _say_asyncio()
+            say_asyncio()
             self._ended = self._loop.create_future()
             self._loop.add_reader(self._socket, self._call)
             is_libuv = not isinstance(self._loop, asyncio.BaseEventLoop)
@@ -98,16 +99,14 @@ class Readiness:
             pass  # by `stop`
 
 
-def _say_asyncio() -> None:
+def say_asyncio() -> None:
     """Let what the loop calls know where it runs: in a program of plain `asyncio.run` only tasks are known to.
 
     A callback has this task's context, and anyio asks sniffio, where that is installed.
     """
-    try:
-        from sniffio import current_async_library_cvar
-    except ModuleNotFoundError:
-        return
-    current_async_library_cvar.set("asyncio")
+    sniffio = sys.modules.get("sniffio")
+    if sniffio is not None:
+        sniffio.current_async_library_cvar.set("asyncio")
 
 
 def running_asyncio_loop() -> asyncio.AbstractEventLoop | None:
@@ -122,7 +121,7 @@ def end_of_turn(tasks: TaskGroup) -> Callable[[Callable[[], None]], object]:
     """What has a function called once those who can run now have had their turn; of `tasks` where that takes a task."""
     loop = running_asyncio_loop()
     if loop is not None:
-        _say_asyncio()
+        say_asyncio()
         return partial(loop.call_soon, context=copy_context())
 
     async def call(function: Callable[[], None]) -> None:
@@ -135,7 +134,7 @@ def from_any_thread() -> Callable[..., object]:
     """What has a function called in the event loop that runs this, with arguments, whichever thread asks for it."""
     loop = running_asyncio_loop()
     if loop is not None:
-        _say_asyncio()
+        say_asyncio()
         return partial(loop.call_soon_threadsafe, context=copy_context())
     import trio
 

@@ -6,6 +6,8 @@ from contextlib import suppress
 
 import anyio
 
+from mpreg_client.sockets.forks import not_inherited
+
 RECORD_BYTES_MAX = 16 * 1024  # of plain text: RFC 8446, 5.1
 HEAR_OUT_S = 0.5
 WOULD_BLOCK = (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError)
@@ -13,7 +15,7 @@ WOULD_BLOCK = (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError)
 
 async def secure(connected: socket.socket, context: ssl.SSLContext, *, server_side: bool) -> ssl.SSLSocket:
     """The same connection after a handshake. Takes the socket over. Raises `OSError`."""
-    secured = context.wrap_socket(connected, server_side=server_side, do_handshake_on_connect=False)
+    secured = not_inherited(context.wrap_socket(connected, server_side=server_side, do_handshake_on_connect=False))
     try:
         while True:
             try:

@@ -1,0 +1,38 @@
+"""Sockets that the child of a fork does not keep.
+
+A connection stays open as long as any process has it. So if a child kept one, a hub would not notice that the parent
+has died.
+"""
+
+import os
+import socket
+from typing import TypeVar
+from weakref import WeakSet
+
+SocketT = TypeVar("SocketT", bound=socket.socket)
+
+_sockets: WeakSet[socket.socket] = WeakSet()
+
+
+def not_inherited(made: SocketT) -> SocketT:
+    """The same socket. The child of a fork lets go of it, and the parent notices nothing."""
+    _sockets.add(made)
+    return made
+
+
+def _let_go() -> None:
+    """The descriptors lead to the null device from now on.
+
+    They are not closed: objects that have their numbers would later close, or write to, what the child has opened.
+    """
+    numbers = [number for each in _sockets if (number := each.fileno()) >= 0]
+    _sockets.clear()
+    if numbers:
+        null = os.open(os.devnull, os.O_RDWR)
+        for number in numbers:
+            os.dup2(null, number, inheritable=False)
+        os.close(null)
+
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_let_go)
