@@ -58,6 +58,7 @@ from mpreg_client.limits import FRAME_BYTES_MAX as FRAME_BYTES_MAX
 from mpreg_client.limits import ITEM_BYTES_MAX as ITEM_BYTES_MAX
 from mpreg_client.limits import KEY_BYTES_MAX as KEY_BYTES_MAX
 from mpreg_client.limits import REQUEST_BYTES_MAX as REQUEST_BYTES_MAX
+from mpreg_client.limits import STATE_BYTES_MAX as STATE_BYTES_MAX
 from mpreg_client.limits import STATE_KEYS_MAX as STATE_KEYS_MAX
 from mpreg_client.limits import WIRE_VERSION as WIRE_VERSION
 from mpreg_client.members import MemberSeen as MemberSeen
@@ -99,6 +100,7 @@ from mpreg_core.contracts.caller import Caller as Caller
 from mpreg_core.contracts.caller import CallerSpec as CallerSpec
 from mpreg_core.contracts.command import CommandSpec as CommandSpec
 from mpreg_core.contracts.consensus import ConsensusEngine as ConsensusEngine
+from mpreg_core.contracts.consensus import Horizon as Horizon
 from mpreg_core.contracts.consensus import Proposal as Proposal
 from mpreg_core.contracts.consensus import ProposalView as ProposalView
 from mpreg_core.contracts.consensus import Voters as Voters
@@ -115,6 +117,7 @@ from mpreg_core.contracts.events import Closed as Closed
 from mpreg_core.contracts.events import ClusterChanged as ClusterChanged
 from mpreg_core.contracts.events import ClusterMisplaced as ClusterMisplaced
 from mpreg_core.contracts.events import ClusterTakenOver as ClusterTakenOver
+from mpreg_core.contracts.events import Compacted as Compacted
 from mpreg_core.contracts.events import CoreFailed as CoreFailed
 from mpreg_core.contracts.events import Decided as Decided
 from mpreg_core.contracts.events import Delivered as Delivered

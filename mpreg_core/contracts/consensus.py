@@ -30,7 +30,10 @@ class Proposal(Struct, frozen=True, array_like=True):
     that other nodes still hold. Such an engine may get an `after` that is higher than the newest index it knows. Then
     the condition holds.
 
-    `gone`: the value removes the key. An engine may forget the decision after a day.
+    `gone`: the value removes the key. An engine may forget such a tombstone by compaction (`Horizon`).
+
+    `or_absent`: the condition also holds if the engine has no decision of the key. Without it, an `after` that the
+    engine's `Horizon` covers names a value that was removed since, and the proposal ends as `rejected`.
     """
 
     id: str
@@ -42,6 +45,22 @@ class Proposal(Struct, frozen=True, array_like=True):
     after: int | None = None
     above: int = 0
     gone: bool = False
+    or_absent: bool = False
+
+
+class Horizon(Struct, frozen=True, array_like=True):
+    """The range of indexes in which an engine has forgotten its tombstones: from `oldest`, and below `floor`.
+
+    The first decision of a key that the engine does not hold gets an index above `floor`. So the indexes of a key still
+    only grow. Indexes below `oldest` are from before the engine's memory begins.
+    """
+
+    oldest: int = 1
+    floor: int = 0
+
+    def covers(self, index: int) -> bool:
+        """True if a key with a decision of this index was removed since, provided that the engine does not hold it."""
+        return self.oldest <= index < self.floor
 
 
 class ProposalView(Struct, frozen=True):
@@ -71,6 +90,10 @@ class ConsensusEngine(Machine[MessageT], Protocol[MessageT]):
     An engine may also have `on_recover(now_ns) -> Effects`. `mpreg recover` calls it at one member if most voters are
     lost for good: this member is then the only voter, with all that it knows. All others have to come over to it, also
     lost ones that are back.
+
+    An engine may forget removed keys. Then it has `horizon() -> Horizon` and `holds(key) -> bool`. It emits `Compacted`
+    whenever its horizon has moved, also at a restart. It holds each key that is not removed and had a decision within
+    the horizon. If an engine lacks these methods, its members keep all tombstones.
 
     An engine may also have `on_close(now_ns) -> Effects`, so that a pool can change to another engine while it serves.
     It decides nothing new then, and emits `Closed` as soon as that is true. After that, it helps others to close.

@@ -78,7 +78,8 @@ class Decided(Event, frozen=True):
     index, and every member gives a decision the same index. A committed decision has an index of 1 or more, above
     `Proposal.above`. There may be gaps between two indexes.
 
-    `created_ms` is that of the proposal, for the metrics. 0: not told.
+    `created_ms` is that of the proposal, for the metrics. 0: not told. `gone` is that of the proposal, for the engine
+    that follows this one.
     """
 
     proposal: str
@@ -89,6 +90,13 @@ class Decided(Event, frozen=True):
     votes: dict[NodeId, bool]
     index: int = 0
     created_ms: int = 0
+    gone: bool = False
+
+
+class Compacted(Event, frozen=True):
+    """The consensus engine has forgotten the removed keys whose last decision has an index below `floor`."""
+
+    floor: int
 
 
 class LeaderChanged(Event, frozen=True):

@@ -36,11 +36,20 @@ class Entry(Struct, frozen=True):
 class Write(Struct, frozen=True):
     """Write a decision, if the key's last revision is still `before` (0: there is no such key). The news tell of it.
 
-    If there is the key `END`, nothing is written.
+    If there is the key `END`, nothing is written. A key that is not there is written only if the last revision of the
+    compaction's key is still `compacted`: the index of the decision is above that horizon.
     """
 
     before: int
     record: Record
+    compacted: int | None = None
+
+
+class Delete(Struct, frozen=True):
+    """Delete a tombstone, if its last revision is still `before`. The news tell of it."""
+
+    key: str
+    before: int
 
 
 class Touch(Struct, frozen=True):
@@ -112,5 +121,5 @@ class Trouble(Struct, frozen=True):
     writing: bool
 
 
-Question = Write | Touch | Follow | Load
+Question = Write | Delete | Touch | Follow | Load
 Answer = News | Reached | Page | Missing | Lost | Trouble

@@ -46,9 +46,9 @@ class Closing:
                 self._last[entry.key] = entry.record
 
     def decided(self) -> Sequence[Decided]:
-        """The last decision of each key. etcd forgets a key that is gone after a day, so here it is forgotten now."""
+        """The last decision of each key."""
         kept = sorted(self._last.items())
-        return [committed(record.proposal, record.index) for _, record in kept if not record.proposal.gone]
+        return [committed(record.proposal, record.index) for _, record in kept]
 
     def write(self, now_ns: int, voters: Sequence[NodeId]) -> Write:
         """What to ask of etcd: the first one to write it decides."""

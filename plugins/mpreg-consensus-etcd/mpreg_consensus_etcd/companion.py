@@ -16,6 +16,7 @@ from anyio.abc import TaskGroup
 from mpreg_consensus_etcd.asks import (
     END,
     Answer,
+    Delete,
     Entry,
     Follow,
     Load,
@@ -29,9 +30,10 @@ from mpreg_consensus_etcd.asks import (
     Trouble,
     Write,
 )
-from mpreg_consensus_etcd.gateway import Done, EtcdError, Event, Found, Gateway, Granted, Key
+from mpreg_consensus_etcd.gateway import Done, EtcdError, Event, Found, Gateway, Key
 from mpreg_consensus_etcd.options import EtcdOptions
 from mpreg_core import CompanionContext
+from mpreg_toolbox import COMPACTION_KEY
 
 WRITERS = 2
 """So many transactions at once: while etcd's disk writes one, the next is on its way."""
@@ -39,12 +41,6 @@ WRITERS = 2
 BATCH_MAX = 100
 BATCH_BYTES_MAX = 1 << 20
 """etcd takes 128 operations and 1.5 MiB in one request, unless it is set up otherwise."""
-
-GONE_S = 86_400
-"""So long etcd keeps the decision that a key is gone. Whoever missed it has heard of it by then."""
-
-LEASE_S = 3_600.0
-"""All keys that are removed in this time share a lease."""
 
 ALONE = 5
 """After so many writes of this node in a row, it stops to watch: the answers to its own writes tell everything. This
@@ -74,12 +70,10 @@ class Companion:
         self._all = pool.encode(), (pool[:-1] + "0").encode()  # "0" comes after "/"
         self._last = f"{pool}last".encode()
         self._keys = f"{pool}keys/"
-        self._writes: dict[str, Write | None] = {}
+        self._writes: dict[str, Write | Delete | None] = {}
         self._looks: dict[type, Follow | Load] = {}
         self._writers = 0
         self._delays_s: dict[bool, float] = {}
-        self._lease = 0
-        self._lease_until = -1.0
         self._is_looking = False
         self._told: int | None = None
         self._watch = anyio.CancelScope()
@@ -102,6 +96,8 @@ class Companion:
             return
         if isinstance(question, Write):
             self._writes[question.record.proposal.key] = question
+        elif isinstance(question, Delete):
+            self._writes.setdefault(question.key, question)
         else:
             self._writes.setdefault("", None)
         if self._writers < WRITERS:
@@ -130,20 +126,17 @@ class Companion:
                 await self._back_off(error, writing=True)
         self._writers -= 1
 
-    def _batch(self) -> Sequence[Write]:
+    def _batch(self) -> Sequence[Write | Delete]:
         size, names = 0, list[str]()
         for name, write in islice(self._writes.items(), BATCH_MAX):
-            size += len(write.record.proposal.value) if write is not None else 0
+            size += len(write.record.proposal.value) if isinstance(write, Write) else 0
             if names and size > BATCH_BYTES_MAX:
                 break
             names.append(name)
         taken = [self._writes.pop(name) for name in names]
         return [write for write in taken if write is not None]
 
-    async def _commit(self, writes: Sequence[Write]) -> None:
-        if any(write.record.proposal.gone for write in writes) and anyio.current_time() > self._lease_until:
-            self._lease = (await self._etcd.call("/v3/lease/grant", {"TTL": GONE_S}, Granted)).ID
-            self._lease_until = anyio.current_time() + LEASE_S
+    async def _commit(self, writes: Sequence[Write | Delete]) -> None:
         last = {"request_put": {"key": self._last, "prev_kv": True}}
         if len(writes) == 1:
             done = await self._etcd.call("/v3/kv/txn", self._condition(writes[0], last), Done)
@@ -154,6 +147,9 @@ class Companion:
             outcomes = [part.response_txn or done for part in done.responses[1:]]
         entries, revision = list[Entry](), done.header.revision
         for write, outcome in zip(writes, outcomes, strict=True):
+            if isinstance(write, Delete):
+                entries += [Entry(write.key, revision, None)] if outcome.succeeded else []
+                continue
             found, name = outcome.responses[-1].response_range, write.record.proposal.key
             if outcome.succeeded:
                 entries.append(Entry(name, revision, write.record))
@@ -175,15 +171,19 @@ class Companion:
         if changes:
             self._watch.cancel()
 
-    def _condition(self, write: Write, *first: object) -> object:
+    def _condition(self, write: Write | Delete, *first: object) -> object:
         """A transaction that writes if the key is unchanged, and else looks at it."""
-        key, gone = (self._keys + write.record.proposal.key).encode(), write.record.proposal.gone
-        unchanged = {"key": key, "target": "MOD", "result": "EQUAL", "mod_revision": write.before}
+        key = (self._keys + (write.key if isinstance(write, Delete) else write.record.proposal.key)).encode()
         not_over = {"key": (self._keys + END).encode(), "target": "CREATE", "result": "EQUAL", "create_revision": 0}
-        put = {"key": key, "value": msgspec.msgpack.encode(write.record), "lease": self._lease if gone else 0}
+        conditions = [_unchanged(key, write.before), not_over]
+        change: object = {"request_delete_range": {"key": key}}
+        if isinstance(write, Write):
+            change = {"request_put": {"key": key, "value": msgspec.msgpack.encode(write.record)}}
+            if write.compacted is not None:
+                conditions.append(_unchanged((self._keys + COMPACTION_KEY).encode(), write.compacted))
         return {
-            "compare": [unchanged, not_over],
-            "success": [*first, {"request_put": put}],
+            "compare": conditions,
+            "success": [*first, change],
             "failure": [*first, {"request_range": {"key": key, "keys_only": True}}],
         }
 
@@ -267,6 +267,10 @@ class Companion:
         except msgspec.MsgspecError:  # somebody else wrote it
             record = None
         return Entry(name, found.mod_revision, record)
+
+
+def _unchanged(key: bytes, revision: int) -> dict[str, object]:
+    return {"key": key, "target": "MOD", "result": "EQUAL", "mod_revision": revision}
 
 
 def _revision(found: Found) -> int:

@@ -85,12 +85,6 @@ class Done(Struct, frozen=True):
     responses: tuple[Part, ...] = ()
 
 
-class Granted(Struct, frozen=True):
-    """A lease: etcd removes its keys when it ends."""
-
-    ID: int
-
-
 class Event(Struct, frozen=True):
     """A key was written or removed."""
 

@@ -39,16 +39,19 @@ from mpreg_consensus_etcd.asks import (
 )
 from mpreg_consensus_etcd.beginning import Beginning
 from mpreg_consensus_etcd.closing import Closing
+from mpreg_consensus_etcd.compaction import Compaction
 from mpreg_consensus_etcd.options import EtcdOptions
 from mpreg_consensus_etcd.waiting import Open, Reads
 from mpreg_core import (
     NOTHING,
     Ask,
+    Compacted,
     ConsensusContext,
     Decided,
     Effect,
     Effects,
     Emit,
+    Horizon,
     Member,
     NodeId,
     Persist,
@@ -58,9 +61,10 @@ from mpreg_core import (
     Voters,
     ns,
 )
+from mpreg_toolbox import COMPACTION_KEY, ENGINE_KEYS_MAX, overtaken_at
 
 LATE_NS = ns(0.01)
-KEYS_MAX = 100_000
+KEYS_MAX = ENGINE_KEYS_MAX
 NEVER_NS = 1 << 63
 RECENT = 100
 RETRY_NS = ns(0.5)
@@ -85,7 +89,10 @@ class Snapshot(Struct, frozen=True):
 
 
 class Etcd:
-    """`_known` has the last revision and index of each key. While keys are loaded, `_loaded` has those so far."""
+    """`_known` has the last revision and index of each key. While keys are loaded, `_loaded` has those so far.
+
+    `_compaction` belongs to `_known`, and `_reloaded` to `_loaded`.
+    """
 
     def __init__(self, context: ConsensusContext, options: EtcdOptions) -> None:
         self._options = options
@@ -93,6 +100,8 @@ class Etcd:
         self._revision = self._heard_of = 0  # `_heard_of`: news that came before those between
         self._known: dict[str, tuple[int, int]] = {}
         self._loaded: dict[str, tuple[int, int]] | None = {}
+        self._me = context.me.id
+        self._compaction, self._reloaded = Compaction(self._me), Compaction(self._me)
         self._cursor = ""
         self._open: dict[str, Open] = {}
         self._waiting: dict[str, dict[str, Open]] = {}  # by key: the first one is being written
@@ -137,13 +146,16 @@ class Etcd:
         while can_write and (queue := self._waiting.get(key)):
             made, (revision, index) = next(iter(queue.values())), self._known.get(key, ABSENT)
             proposal = made.proposal
-            if proposal.after is None or proposal.after >= index:
-                if made.before != revision or now_ns - made.asked_ns >= RETRY_NS:
-                    made.before, made.asked_ns = revision, now_ns
-                    effects.append(Ask(Write(revision, Record(max(index, proposal.above) + 1, proposal))))
+            horizon, compacted = self._compaction.horizon, None if revision else self._compaction.revision
+            overtaken = overtaken_at(proposal, index, horizon)
+            if not overtaken:
+                if (made.before, made.compacted) != (revision, compacted) or now_ns - made.asked_ns >= RETRY_NS:
+                    made.before, made.compacted, made.asked_ns = revision, compacted, now_ns
+                    record = Record(max(index or horizon.floor, proposal.above) + 1, proposal)
+                    effects.append(Ask(Write(revision, record, compacted)))
                 break
             self._drop(proposal)
-            effects.append(self._end(now_ns, proposal, "rejected", index))
+            effects.append(self._end(now_ns, proposal, "rejected", overtaken))
         return effects
 
     def _follow(self, *, again: bool = False) -> list[Effect]:
@@ -171,8 +183,8 @@ class Etcd:
         if not closing.is_due or not closing.is_known or self._loaded is not None:
             return []
         if not closing.has_all:
-            closing.has_all, self._loaded, self._cursor = True, {}, ""
-            return self._follow()
+            closing.has_all = True
+            return self._load()
         effects = list[Effect]()
         for proposal in [made.proposal for made in self._open.values()]:
             index, is_queued = (
@@ -181,8 +193,8 @@ class Etcd:
             )
             if not is_queued:  # nobody knows any more whether it was written
                 effects.append(self._end(now_ns, proposal, "timeout", 0))
-            elif proposal.after is not None and proposal.after < index:
-                effects.append(self._end(now_ns, proposal, "rejected", index))
+            elif overtaken := overtaken_at(proposal, index, self._compaction.horizon):
+                effects.append(self._end(now_ns, proposal, "rejected", overtaken))
             else:
                 continue
             self._drop(proposal)
@@ -209,10 +221,14 @@ class Etcd:
         if isinstance(answer, Missing):
             if self._known.get(answer.key, ABSENT)[0] == answer.before:
                 self._known.pop(answer.key, None)
+                self._compaction.learn(Entry(answer.key, 0, None))
             return self._write(now_ns, answer.key)
         if answer.after != self._revision:  # it was about an earlier question
             return NOTHING
-        self._loaded, self._cursor = {}, ""
+        return self._load()
+
+    def _load(self) -> list[Effect]:
+        self._loaded, self._reloaded, self._cursor = {}, Compaction(self._me), ""
         return self._follow()
 
     def _on_news(self, now_ns: int, news: News) -> Effects:
@@ -224,9 +240,18 @@ class Etcd:
             return NOTHING
         self._revision, self._refused = news.revision, ""
         effects = self._learn(now_ns, self._known, news.entries)
-        for key in dict.fromkeys(entry.key for entry in news.entries):
+        keys = dict.fromkeys(entry.key for entry in news.entries)
+        if COMPACTION_KEY in keys:
+            effects.append(Emit(Compacted(self._compaction.horizon.floor)))
+        for key in list(self._waiting) if COMPACTION_KEY in keys else keys:
             effects += self._write(now_ns, key)
-        return [*effects, *self._done_reads(), *self._close(now_ns)]
+        return [*effects, *self._compact(now_ns), *self._done_reads(), *self._close(now_ns)]
+
+    def _compact(self, now_ns: int) -> list[Effect]:
+        if self._loaded is not None or not self._is_open or self._closing.is_due:
+            return []
+        turn = self._voters.index(self._me) if self._me in self._voters else len(self._voters)
+        return self._compaction.go_on(now_ns, turn, self._known)
 
     def _learn(self, now_ns: int, known: dict[str, tuple[int, int]], entries: Sequence[Entry]) -> list[Effect]:
         """These keys were written, or loaded."""
@@ -255,12 +280,13 @@ class Etcd:
             return []
         if entry.revision <= known.get(entry.key, ABSENT)[0]:  # a page was newer
             return []
+        (self._compaction if known is self._known else self._reloaded).learn(entry)
         if entry.record is None:
             known.pop(entry.key, None)
             return []
         told = self._known.get(entry.key, ABSENT)[0]
         known[entry.key] = entry.revision, entry.record.index
-        if entry.revision <= told:
+        if entry.revision <= told or entry.key == COMPACTION_KEY:
             return []
         self._drop(entry.record.proposal)
         return [self._end(now_ns, entry.record.proposal, "committed", entry.record.index)]
@@ -274,10 +300,13 @@ class Etcd:
         self._cursor = page.next
         if page.next:
             return [*effects, *self._follow()]
-        self._known, self._loaded = self._loaded, None
+        self._known, self._loaded, self._compaction = self._loaded, None, self._reloaded
+        if self._compaction.revision:
+            effects.append(Emit(Compacted(self._compaction.horizon.floor)))
         for key, queue in list(self._waiting.items()):
             made = next(iter(queue.values()))
-            if made.before not in (-1, self._known.get(key, ABSENT)[0]):
+            is_compacted = made.compacted not in (None, self._compaction.revision)
+            if is_compacted or made.before not in (-1, self._known.get(key, ABSENT)[0]):
                 self._unqueue(made.proposal)  # nobody knows any more whether it was written: let it time out
             effects += self._write(now_ns, key)
         return [*effects, *self._beginning.go_on(now_ns), *self._close(now_ns), *self._follow()]
@@ -293,7 +322,7 @@ class Etcd:
         if self._refused:
             effects.append(Ask(Touch()))
         if self._loaded is None:
-            effects += self._beginning.go_on(now_ns)
+            effects += [*self._beginning.go_on(now_ns), *self._compact(now_ns)]
         if self._closing.is_due:
             effects.append(Ask(self._closing.write(now_ns, self._voters)))
         for made in [made for made in self._open.values() if made.until_ns <= now_ns]:
@@ -344,6 +373,12 @@ class Etcd:
             return "most members use another engine: it decides until they have this one, too"
         why = self._troubled or self._silent or self._refused
         return f"etcd at {', '.join(self._options.endpoints)}: {why}" if why else ""
+
+    def horizon(self) -> Horizon:
+        return self._compaction.horizon
+
+    def holds(self, key: str) -> bool:
+        return key in self._known
 
     def proposals(self) -> Sequence[ProposalView]:
         pending = (ProposalView(made.proposal, "pending", {}, 0, 0) for made in self._open.values())

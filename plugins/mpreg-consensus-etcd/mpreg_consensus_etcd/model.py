@@ -8,8 +8,23 @@ from collections.abc import Sequence
 
 from msgspec import Struct
 
-from mpreg_consensus_etcd.asks import END, Answer, Entry, Follow, Load, Lost, Missing, News, Page, Reached, Touch, Write
+from mpreg_consensus_etcd.asks import (
+    END,
+    Answer,
+    Delete,
+    Entry,
+    Follow,
+    Load,
+    Lost,
+    Missing,
+    News,
+    Page,
+    Reached,
+    Touch,
+    Write,
+)
 from mpreg_core import NodeId
+from mpreg_toolbox import COMPACTION_KEY
 
 PAGE_KEYS = 200
 HISTORY = 1_000
@@ -33,14 +48,23 @@ class Model:
             return [(sender, self._page(question.cursor))]
         if isinstance(question, Touch):
             return self._written(())
+        if isinstance(question, Delete):
+            if END in self.keys or question.before != self._revision_of(question.key):
+                return self._written(())
+            del self.keys[question.key]
+            return self._written((Entry(question.key, self.revision + 1, None),))
         assert isinstance(question, Write)
         key, before = question.record.proposal.key, question.before
         held = self.keys.get(key)
-        if END in self.keys or before != (held.revision if held is not None else 0):
+        is_late = question.compacted not in (None, self._revision_of(COMPACTION_KEY))
+        if END in self.keys or is_late or before != self._revision_of(key):
             missing = [(sender, Missing(key, before))] if held is None else []
             return [*missing, *self._written(())]
         self.keys[key] = Entry(key, self.revision + 1, question.record)
         return self._written((self.keys[key],))
+
+    def _revision_of(self, key: str) -> int:
+        return self.keys[key].revision if key in self.keys else 0
 
     def _written(self, entries: tuple[Entry, ...]) -> Sequence[tuple[NodeId, Answer]]:
         self.revision += 1

@@ -6,14 +6,15 @@ from mpreg_core import Proposal
 
 
 class Open:
-    """An open proposal. It was last sent at `asked_ns`, to follow the key's revision `before`."""
+    """An open proposal. It was last sent at `asked_ns`, with `before` and `compacted` as in `Write`."""
 
-    __slots__ = ("asked_ns", "before", "proposal", "until_ns")
+    __slots__ = ("asked_ns", "before", "compacted", "proposal", "until_ns")
 
     def __init__(self, proposal: Proposal, until_ns: int) -> None:
         self.proposal = proposal
         self.until_ns = until_ns
         self.before = -1
+        self.compacted: int | None = None
         self.asked_ns = 0
 
 

@@ -22,7 +22,7 @@ from mpreg_consensus_quorum.messages import END_KEY, Decision, is_own
 from mpreg_consensus_quorum.proposer import Proposer
 from mpreg_consensus_quorum.reader import Reader
 from mpreg_core import ConsensusContext, Decided, NodeId, Proposal, ns
-from mpreg_toolbox import begun_ms, committed, ending, next_number, read_ending
+from mpreg_toolbox import COMPACTION_KEY, begun_ms, committed, encode_horizon, ending, next_number, read_ending
 
 PIECE_BYTES = 64 * 1024
 TURN_NS = ns(0.1)
@@ -72,7 +72,7 @@ class Closing:
     def go_on(self, now_ns: int) -> None:
         """Look what is next: to propose the end, to find out what is missing, or to say that it is over."""
         desk = self._desk
-        if not desk.ledger.seat.closes:
+        if not desk.ledger.seat.closes or desk.is_paused:
             return
         self._since_ns = now_ns if self._since_ns is None else self._since_ns
         pieces = self._pieces()
@@ -93,8 +93,11 @@ class Closing:
         desk.timers.set(("end", ""), now_ns + desk.wait_ns(LOOK_NS * min(self._looks, 5), self._looks))
 
     def decided(self) -> Sequence[Decided]:
-        """The last decision of each key, for the engine that follows."""
-        return [committed(each.proposal, each.index) for each in _last(self._desk.ledger)]
+        """The last decision of each key, for the engine that follows, and the horizon if there is one."""
+        ledger = self._desk.ledger
+        horizon = Proposal("compaction-last", COMPACTION_KEY, encode_horizon(ledger.horizon), "-", 0, 1)
+        first = [committed(horizon, 1)] if ledger.horizon.floor else []
+        return first + [committed(each.proposal, each.index) for each in _last(ledger)]
 
     def _pieces(self) -> list[End]:
         ledger, found = self._desk.ledger, list[End]()
@@ -142,7 +145,7 @@ class Closing:
             return False
         slots = self._desk.ledger.slots
         are_refused = any(each.key in slots and each.id in slots[each.key].noes for _, each in end.left)
-        if not are_refused and digest_of(self._desk.ledger, end.left) == end.digest:
+        if not are_refused and not self._desk.is_paused and digest_of(self._desk.ledger, end.left) == end.digest:
             return True
         self._reader.look_around()
         return False

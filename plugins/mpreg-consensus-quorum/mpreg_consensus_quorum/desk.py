@@ -11,7 +11,7 @@ from mpreg_consensus_quorum.options import QuorumOptions
 from mpreg_consensus_quorum.out import Out
 from mpreg_consensus_quorum.tracker import Status, Tracker
 from mpreg_core import NS_PER_MS, Decided, NodeId, Proposal, ns
-from mpreg_toolbox import Timers
+from mpreg_toolbox import Timers, is_compaction_due
 
 AHEAD_MS_MAX = 100 * 365 * 24 * 3600 * 1000
 """A number that another member names is at most so far ahead of the clock.
@@ -55,10 +55,24 @@ class Desk:
 
         self.agrees_to_end: Callable[[Proposal], bool] = lambda proposal: False
         """True if this node votes for an end of the engine; the closing sets it."""
+        self.agrees_to_compact: Callable[[Proposal], bool] = lambda proposal: False
+        """True if this node votes for a compaction; the compaction sets it."""
 
     def is_over(self, key: str) -> bool:
-        """True if nobody may vote about a key any more."""
-        return self.ledger.seat.closes and not is_own(key)
+        """True if this node neither proposes nor votes about a key: for good, or during a compaction."""
+        return (self.ledger.seat.closes or self.is_paused) and not is_own(key)
+
+    @property
+    def is_paused(self) -> bool:
+        """True from the list of voters that begins a compaction until that has taken effect here."""
+        return self.ledger.generation < self.ledger.seat.generation
+
+    @property
+    def wants_compaction(self) -> bool:
+        """True if the next list of voters should begin a compaction."""
+        ledger = self.ledger
+        is_held_up = self.is_paused or self.is_closing or ledger.seat.closes or self.electorate.cannot_compact
+        return not is_held_up and is_compaction_due(len(ledger.tombstones), len(ledger.slots))
 
     @property
     def forgetful(self) -> set[NodeId]:

@@ -12,7 +12,8 @@ class Electorate:
 
     `ready` is false while the record of them, or of this life of the node, is not durable, and for a voter until it
     knows what the voters before may have chosen: nothing is proposed or voted on then. `forgot` are voters that lost
-    what they did in this epoch and do not vote in it any more. `older` are members with an older version than `WIRE`.
+    what they did in this epoch and do not vote in it any more. `older` are members with a version below 3, and
+    `cannot_compact` those below 4.
     """
 
     def __init__(self, me: NodeId, threshold: float) -> None:
@@ -20,6 +21,7 @@ class Electorate:
         self.ready = False
         self.forgot: set[NodeId] = set()
         self.older: set[NodeId] = set()
+        self.cannot_compact: set[NodeId] = set()
         self.ids: frozenset[NodeId] = frozenset()
         self.others: tuple[NodeId, ...] = ()
         self.needed = 0

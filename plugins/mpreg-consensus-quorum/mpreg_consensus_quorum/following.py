@@ -2,10 +2,11 @@
 
 import msgspec
 
+from mpreg_consensus_quorum.compaction import imposed
 from mpreg_consensus_quorum.messages import NO_BALLOT, VOTERS_KEY, Cluster, Decision, Roll
 from mpreg_consensus_quorum.records import Checkpoint, Record, Seated, SlotRecord, decode_all
-from mpreg_core import ConsensusContext, Proposal
-from mpreg_toolbox import proposal_of
+from mpreg_core import ConsensusContext, Horizon, Proposal
+from mpreg_toolbox import COMPACTION_KEY, proposal_of, read_horizon
 
 LIFE = 1
 """All founders are voters since this life. One that forgot what it did begins to remember in a later one."""
@@ -29,8 +30,11 @@ def records_of(context: ConsensusContext) -> list[Record]:
     closed = context.follows
     if closed is None or not has_begun(context):
         return decode_all(context.records)
-    founder, boot = closed.voters[0], context.me.started_ms
-    roll = Roll(closed.voters, (LIFE,) * len(closed.voters), (founder,))
+    decided = {each.key: each for each in context.decided or ()}
+    compaction = decided.pop(COMPACTION_KEY, None)
+    horizon = (compaction and read_horizon(compaction.value)) or Horizon()
+    founder, boot, generation = closed.voters[0], context.me.started_ms, int(horizon.floor > 0)
+    roll = Roll(closed.voters, (LIFE,) * len(closed.voters), (founder,), generation=generation)
     voters = Proposal("voters-first", VOTERS_KEY, msgspec.msgpack.encode(roll), founder, 0, 1)
     seat = Seated(
         boot,
@@ -40,8 +44,10 @@ def records_of(context: ConsensusContext) -> list[Record]:
         active=0 if closed.forgot else 2,
         boots=roll.boots,
         since=boot if closed.forgot else LIFE,
+        generation=generation,
     )
     made = [Decision(1, voters, 1, (founder,), ())]
-    made += [Decision(1, proposal_of(each), 1, (), ()) for each in context.decided or ()]
+    made += [imposed(generation, horizon, founder)] if generation else []
+    made += [Decision(1, proposal_of(each), 1, (), ()) for each in decided.values()]
     slots = (SlotRecord(each.proposal.key, each, NO_BALLOT, None, ()) for each in made)
-    return [Checkpoint(seat, tuple(slots), (), ())]
+    return [Checkpoint(seat, tuple(slots), (), (), generation, horizon)]

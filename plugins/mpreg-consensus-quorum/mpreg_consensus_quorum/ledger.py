@@ -1,14 +1,16 @@
 """A node's memory of every key: what was decided, and as a voter what it promised, voted for and refused.
 
-Each key has its own sequence of instances 1, 2, 3 ...; only the one after the last that is known as decided is open
-here. A voter's rules are those of single-decree Paxos (Lamport, "Paxos Made Simple", 2001, section 2.2): no answer to
-a ballot below the highest promised one; a vote is kept until the instance is decided. All changes go through `apply`,
-with a record that the caller makes durable before anyone hears of it; the journal read back goes the same way.
+Each key has its own sequence of instances, which begins above the floor of the last compaction. Only the one after the
+last that is known as decided is open here. A voter's rules are those of single-decree Paxos (Lamport, "Paxos Made
+Simple", 2001, section 2.2): no answer to a ballot below the highest promised one; a vote is kept until the instance is
+decided. All changes go through `apply`, with a record that the caller makes durable before anyone hears of it; the
+journal read back goes the same way.
 """
 
 from bisect import bisect_right
 from collections import OrderedDict
 from collections.abc import Iterable
+from hashlib import blake2b
 
 from mpreg_consensus_quorum.messages import (
     INVENTORY_MAX,
@@ -23,11 +25,13 @@ from mpreg_consensus_quorum.messages import (
     Entry,
     Open,
     is_key,
+    is_own,
 )
 from mpreg_consensus_quorum.records import (
     NOBODY,
     Checkpoint,
     Promised,
+    Rebased,
     Record,
     Refused,
     Seated,
@@ -36,12 +40,13 @@ from mpreg_consensus_quorum.records import (
     Together,
     Voted,
 )
-from mpreg_core import STATE_KEYS_MAX
+from mpreg_core import Horizon, Proposal
+from mpreg_toolbox import COMPACTION_KEY, ENGINE_BYTES_MAX, ENGINE_KEYS_MAX
 
-HELD_BYTES_MAX = 16 * 1024 * 1024
+HELD_BYTES_MAX = ENGINE_BYTES_MAX
 """Keys and values held for all keys together; a voter that holds more votes for nothing that would add to it.
 
-Votes for values that take no more than those that they replace are held beside them, so that a full pool can shrink.
+Votes for removals, and for values no larger than those that they replace, are held beside them: a full pool can shrink.
 """
 
 RECENT_BYTES_MAX = 4 * 1024 * 1024
@@ -58,11 +63,15 @@ _LOG_STALE_MAX = 1_024
 
 
 class Slot:
-    """One key. `round` is the highest round of the open instance heard of, `held` a vote left to the operator."""
+    """One key. `round` is the highest round of the open instance heard of, `held` a vote left to the operator.
 
-    __slots__ = ("accepted", "decided", "held", "noes", "promised", "round")
+    The key's first instance is the one after `base`.
+    """
 
-    def __init__(self) -> None:
+    __slots__ = ("accepted", "base", "decided", "held", "noes", "promised", "round")
+
+    def __init__(self, base: int = 0) -> None:
+        self.base = base
         self.decided: Decision | None = None
         self.promised: Ballot = NO_BALLOT
         self.accepted: Accepted | None = None
@@ -72,8 +81,8 @@ class Slot:
 
     @property
     def known(self) -> int:
-        """The last instance that is known as decided, 0 for none."""
-        return self.decided.instance if self.decided else 0
+        """The last instance that is known as decided."""
+        return self.decided.instance if self.decided else self.base
 
     @property
     def may_be_chosen(self) -> bool:
@@ -87,11 +96,16 @@ class Slot:
 
 
 class Ledger:
-    """All slots, the recent decisions, and the order in which keys changed in this life of the node."""
+    """All slots, the recent decisions, and the order in which keys changed in this life of the node.
+
+    `generation` counts the compactions that took effect here. `tombstones` has the index of each removed key.
+    `digest` stands for the last decisions of all keys but the engine's own.
+    """
 
     def __init__(self, recent_max: int, records: Iterable[Record]) -> None:
         self.stances: OrderedDict[str, bool] = OrderedDict()
         self._recent_max = recent_max
+        self._sequence = 0
         self._clear()
         for record in records:
             self.apply(record)
@@ -104,7 +118,11 @@ class Ledger:
         self._recent_bytes = 0
         self._changes: list[tuple[int, str]] = []
         self._changed: dict[str, int] = {}
-        self._sequence = 0
+        self.own: list[Slot] = []
+        self.generation = 0
+        self.horizon = Horizon()
+        self.tombstones: dict[str, int] = {}
+        self.digest = 0
 
     @property
     def boot(self) -> int:
@@ -116,7 +134,10 @@ class Ledger:
     def known(self, key: str) -> int:
         """The last instance of a key that is known as decided here."""
         slot = self.slots.get(key)
-        return slot.known if slot else 0
+        return slot.known if slot else self._base(key)
+
+    def _base(self, key: str) -> int:
+        return 0 if not self.horizon.floor or is_own(key) else self.horizon.floor
 
     def newest(self, key: str) -> int:
         """The index of the last decision of a key that is known here, 0 for none."""
@@ -126,13 +147,26 @@ class Ledger:
     def has_room(self, key: str, value_bytes: int) -> bool:
         """True if a value of that size may be added for a key."""
         return key in self.slots or (
-            len(self.slots) < STATE_KEYS_MAX and self.held_bytes + _SLOT_BYTES + value_bytes <= HELD_BYTES_MAX
+            len(self.slots) < ENGINE_KEYS_MAX and self.held_bytes + _SLOT_BYTES + value_bytes <= HELD_BYTES_MAX
         )
 
-    def has_bytes(self, slot: Slot, value_bytes: int) -> bool:
-        """True if a value of that size takes no more than the one that it would replace, or if there is room for it."""
-        decided = len(slot.decided.proposal.value) if slot.decided else 0
-        return value_bytes <= decided or self.held_bytes + value_bytes <= HELD_BYTES_MAX
+    def has_bytes(self, slot: Slot, proposal: Proposal) -> bool:
+        """True if there is room for a proposal's value, or if it makes nothing larger."""
+        size, decided = len(proposal.value), len(slot.decided.proposal.value) if slot.decided else 0
+        return size <= decided or self.held_bytes + size <= HELD_BYTES_MAX or proposal.gone or is_own(proposal.key)
+
+    def holds(self, key: str) -> bool:
+        """True if a key has a decision here, or was exempt from the last compaction."""
+        slot = self.slots.get(key)
+        return slot is not None and (slot.decided is not None or slot.base < self.horizon.floor)
+
+    def digest_without(self, keys: Iterable[str]) -> int:
+        """`digest`, as if these keys had no decision."""
+        digest = self.digest
+        for key in dict.fromkeys(keys):
+            if (slot := self.slots.get(key)) is not None and slot.decided is not None and not is_own(key):
+                digest ^= _digest(slot.decided)
+        return digest
 
     def decisions_after(self, key: str, after: int) -> list[Decision]:
         """The decisions of a key after an instance that are still held, in order; the last one always is."""
@@ -190,8 +224,10 @@ class Ledger:
         slot = self.slots.get(key)
         if slot is None:
             assert is_key(key)
-            slot = self.slots[key] = Slot()
+            slot = self.slots[key] = Slot(self._base(key))
             self.held_bytes += _SLOT_BYTES + len(key)
+            if is_own(key):
+                self.own.append(slot)
         return slot
 
     def apply(self, record: Record) -> None:
@@ -221,6 +257,8 @@ class Ledger:
                     self.stances.popitem(last=False)
             case Seated():
                 self.seat = record
+            case Rebased():
+                self._rebase(record)
             case Checkpoint():
                 self._restore(record)
             case Together(records):
@@ -235,11 +273,12 @@ class Ledger:
     def checkpoint(self) -> Checkpoint:
         """A record of all there is."""
         slots = (
-            SlotRecord(key, slot.decided, slot.promised, slot.accepted, tuple(slot.noes))
+            SlotRecord(key, slot.decided, slot.promised, slot.accepted, tuple(slot.noes), slot.base)
             for key, slot in self.slots.items()
         )
         stances = (Stance(proposal, yes) for proposal, yes in self.stances.items())
-        return Checkpoint(self.seat, tuple(slots), tuple(self.recent.values()), tuple(stances))
+        recent = tuple(self.recent.values())
+        return Checkpoint(self.seat, tuple(slots), recent, tuple(stances), self.generation, self.horizon)
 
     def _decide(self, decision: Decision) -> None:
         key = decision.proposal.key
@@ -247,11 +286,35 @@ class Ledger:
         if decision.instance <= slot.known:
             return
         before = slot.value_bytes()
-        slot.decided, slot.promised, slot.accepted = decision, NO_BALLOT, None
+        self._set_last(key, slot, decision)
+        slot.promised, slot.accepted = NO_BALLOT, None
         slot.noes, slot.held, slot.round = [], None, 0
-        if key != VOTERS_KEY:  # each of its lists stands for itself
+        if key not in (VOTERS_KEY, COMPACTION_KEY):  # each of their decisions stands for itself
             self._remember(decision)
         self._touch(key, slot.value_bytes() - before)
+
+    def _set_last(self, key: str, slot: Slot, decision: Decision | None) -> None:
+        if not is_own(key):
+            self.digest ^= _digest(slot.decided) ^ _digest(decision)
+            if decision is not None and decision.proposal.gone:
+                self.tombstones[key] = decision.index
+            else:
+                self.tombstones.pop(key, None)
+        slot.decided = decision
+
+    def _rebase(self, record: Rebased) -> None:
+        for key in record.dropped:
+            if (slot := self.slots.pop(key, None)) is not None:
+                self.held_bytes -= _SLOT_BYTES + len(key) + slot.value_bytes()
+                self._set_last(key, slot, None)
+                self._changed.pop(key, None)
+        self._changes = [change for change in self._changes if self._changed.get(change[1]) == change[0]]
+        for name in [name for name in self.recent if name[0] not in self.slots]:
+            self._recent_bytes -= len(self.recent.pop(name).proposal.value)
+        for key, base in record.bases:
+            self.slot(key).base = base
+            self._touch(key, 0)
+        self.generation, self.horizon = record.generation, record.horizon
 
     def _remember(self, decision: Decision) -> None:
         self.recent[decision.proposal.key, decision.instance] = decision
@@ -268,12 +331,13 @@ class Ledger:
             self._changes = [change for change in self._changes if self._changed[change[1]] == change[0]]
 
     def _restore(self, record: Checkpoint) -> None:
-        self.seat = record.seat
+        self.seat, self.generation, self.horizon = record.seat, record.generation, record.horizon
         for saved in record.slots:
             slot = self.slot(saved.key)
-            slot.decided, slot.promised, slot.accepted = saved.decided, saved.promised, saved.accepted
+            self._set_last(saved.key, slot, saved.decided)
+            slot.base, slot.promised, slot.accepted = saved.base, saved.promised, saved.accepted
             slot.noes = list(saved.noes)
-            if slot.decided or slot.accepted:
+            if slot.accepted or self.holds(saved.key):
                 self._touch(saved.key, slot.value_bytes())
         for decision in record.recent:
             slot = self.slot(decision.proposal.key)
@@ -282,6 +346,13 @@ class Ledger:
             self._remember(kept)
         for stance in record.stances:
             self.stances[stance.proposal] = stance.yes
+
+
+def _digest(decision: Decision | None) -> int:
+    if decision is None:
+        return 0
+    name = b"%d %b" % (decision.instance, decision.proposal.key.encode())
+    return int.from_bytes(blake2b(name, digest_size=8).digest())
 
 
 def checkpoint_due(journal_bytes: int, checkpoint_bytes: int) -> bool:

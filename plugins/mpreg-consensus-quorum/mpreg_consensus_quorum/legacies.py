@@ -20,6 +20,7 @@ class Source:
         self.boot = boot
         self.upto = 0
         self.complete = False
+        self.is_active = False
         self.ahead: dict[str, int] = {}
         self.open: dict[str, tuple[int, Accepted]] = {}
 
@@ -37,14 +38,14 @@ class Legacies:
         """These are to tell. Of one that told before, only what is new since."""
         self._sources = {node: self._sources.get(node, Source()) for node in before}
         for source in self._sources.values():
-            source.complete = False
+            source.complete = source.is_active = False
         self._asked = 0
 
     def ask(self) -> None:
         """Ask whoever has not told."""
         self._asked += 1
         for node, source in sorted(self._sources.items()):
-            if node != self._desk.me and not source.complete:
+            if node != self._desk.me and (not source.complete or self._was_away):
                 self._ask(node, source)
 
     def _ask(self, node: NodeId, source: Source) -> None:
@@ -70,7 +71,7 @@ class Legacies:
             if entry.accepted is not None:
                 source.open[entry.key] = (entry.decided + 1, entry.accepted)
         source.upto = message.upto
-        source.complete = not message.more
+        source.complete, source.is_active = not message.more, message.is_active
         if message.more:
             self._ask(sender, source)
         return True
@@ -94,17 +95,27 @@ class Legacies:
         else:
             since = message.since if message.boot == desk.boot else 0
             entries, upto, more = desk.ledger.legacy(since)
-            desk.out.answer(heir, Legacy(stamp, desk.boot, since, upto, more, entries))
+            desk.out.answer(heir, Legacy(stamp, desk.boot, since, upto, more, entries, seat.active >= stamp.epoch))
         return True
 
     def are_enough(self) -> bool:
         """True if one at least of those who told is in every set of the voters before that may have chosen a value.
 
         If operators vote, all others are waited for, too: they know whether a proposal still needs votes.
+
+        A voter that was away for the list before has nothing to tell itself. One voter of the present list that has
+        taken over is enough for it. Otherwise, two voters of three could not go on after a compaction.
         """
         told, sources = self._told(), len(self._sources)
+        if self._was_away and any(it.is_active and it.complete and not it.ahead for it in self._sources.values()):
+            return True
         is_patient = not self._desk.votes_alone and self._asked < PATIENCE
         return bool(sources) and told >= (sources if is_patient else sources - self._needed + 1)
+
+    @property
+    def _was_away(self) -> bool:
+        seat = self._desk.ledger.seat
+        return seat.generation > 0 and seat.active < seat.epoch - 1 and self._desk.me in seat.before
 
     @property
     def _needed(self) -> int:
@@ -116,7 +127,11 @@ class Legacies:
             if node == self._desk.me:
                 told += ledger.seat.active >= ledger.seat.epoch - 1
                 continue
-            source.ahead = {key: decided for key, decided in source.ahead.items() if ledger.known(key) < decided}
+            while source.ahead:  # one that is missing is enough to know
+                key, decided = source.ahead.popitem()
+                if ledger.known(key) < decided:
+                    source.ahead[key] = decided
+                    break
             told += source.complete and not source.ahead
         return told
 
@@ -129,7 +144,7 @@ class Legacies:
         votes = defaultdict[str, list[Accepted]](list)
         for source in self._sources.values():
             for key, (instance, accepted) in source.open.items() if source.complete else ():
-                if instance == ledger.known(key) + 1:
+                if instance == ledger.known(key) + 1 and not (self._was_away and accepted.epoch == ledger.seat.epoch):
                     votes[key].append(accepted)
         for key, told in sorted(votes.items()):
             own = slot.accepted if (slot := ledger.slots.get(key)) else None
@@ -142,4 +157,5 @@ class Legacies:
             record = Voted(ledger.known(key) + 1, best.ballot, proposal, best.epoch)
             ledger.apply(record)
             desk.out.persist(record)
-        self._sources = {}
+        for source in self._sources.values():  # the next list asks only for what is new since
+            source.open = {key: vote for key, vote in source.open.items() if vote[0] > ledger.known(key)}

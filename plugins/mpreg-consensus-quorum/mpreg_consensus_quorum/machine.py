@@ -1,6 +1,6 @@
 """The engine `quorum`: decides proposals by votes of the configured voters, one decision for (key, instance) for ever.
 
-A key may be decided again and again: its decisions are its instances 1, 2, 3 ..., in one order on every member.
+A key may be decided again and again: its decisions are its numbered instances, in one order on every member.
 `Decided.index` grows with them (`messages.Decision.index`). Inside an instance runs Paxos (Lamport, "Paxos Made
 Simple", 2001, section 2):
 
@@ -24,7 +24,8 @@ A proposal that loses an instance to another goes on to the next one until its t
 lost. A proposal's id is decided at most once.
 
 The voters of an epoch are decided by those of the epoch before, towards whom the node wants to vote (`on_voters`);
-messages name the epoch, and no vote is cast across two of them. See `seating`.
+messages name the epoch, and no vote is cast across two of them. See `seating`. Removed keys are forgotten by
+`compaction`.
 
 The roles `voter`, `proposer`, `reader` and `seating` share a `desk`; `records` has what of the `ledger` is durable.
 Voters are trusted to follow the protocol; all else, and what comes from strangers, is dropped and counted.
@@ -37,6 +38,7 @@ from typing import Any
 from msgspec import Struct
 
 from mpreg_consensus_quorum.closing import Closing
+from mpreg_consensus_quorum.compaction import Compaction
 from mpreg_consensus_quorum.desk import AHEAD_MS_MAX, Desk
 from mpreg_consensus_quorum.following import has_begun, records_of
 from mpreg_consensus_quorum.ledger import Ledger
@@ -56,6 +58,8 @@ from mpreg_consensus_quorum.messages import (
     Promise,
     QuorumMessage,
     Reject,
+    Scan,
+    ScanPage,
     Seats,
     Stamp,
     Vote,
@@ -72,9 +76,11 @@ from mpreg_core import (
     MEMBERS_PER_POOL_MAX,
     NOTHING,
     NS_PER_MS,
+    Compacted,
     ConsensusContext,
     Decided,
     Effects,
+    Horizon,
     Member,
     NodeId,
     Proposal,
@@ -87,6 +93,8 @@ REPLAY_MAX = 1_000
 
 VOTES = (Promise, Vote, Nack, Reject, Inventory)
 """What means nothing to a node that may not vote yet."""
+
+OF_ONE_CLUSTER = (Commit, Fetch, Scan, ScanPage)
 
 
 class Quorum:
@@ -111,6 +119,7 @@ class Quorum:
             self._desk, self._proposer, self._reader, context, ready=self._on_ready, learn=self._learn
         )
         self._closing = Closing(self._desk, self._proposer, self._reader, context, self._learn)
+        self._compaction = Compaction(self._desk, self._proposer, self._reader, self._on_rebased)
         self._members: set[NodeId] = set()
         self._has_begun = False
         self._replay: deque[Decision] = deque()
@@ -134,6 +143,8 @@ class Quorum:
             Seats: self._on_seats,
             Handover: lambda now_ns, sender, message: self._seating.on_handover(sender, message),
             Legacy: self._seating.on_legacy,
+            Scan: lambda now_ns, sender, message: self._compaction.on_scan(sender, message),
+            ScanPage: self._compaction.on_page,
         }
 
     # what the node tells
@@ -198,7 +209,7 @@ class Quorum:
             desk.drop("not_ready")
         else:
             self._seating.witnesses.hear(sender, message)
-            if isinstance(message, Commit | Fetch) and message.cluster != desk.electorate.stamp.cluster:
+            if isinstance(message, OF_ONE_CLUSTER) and message.cluster != desk.electorate.stamp.cluster:
                 desk.drop("other_cluster")
                 self._seating.compare(sender, Stamp(0, message.cluster))
             else:
@@ -237,6 +248,9 @@ class Quorum:
                 case "end":
                     self._closing.go_on(now_ns)
                     self._voter.look_again(now_ns)
+                case "compaction":
+                    self._compaction.on_timer(now_ns)
+                    self._voter.look_again(now_ns)
                 case "write":
                     self._desk.out.write()
         return self._finish(now_ns)
@@ -264,6 +278,7 @@ class Quorum:
 
     def on_recover(self, now_ns: int) -> Effects:
         """Vote alone, and let the others come."""
+        self._compaction.force(now_ns)
         self._seating.recover(now_ns)
         return self._finish(now_ns)
 
@@ -280,6 +295,14 @@ class Quorum:
         """The last decision of each key, for the engine that follows."""
         return self._closing.decided()
 
+    def horizon(self) -> Horizon:
+        """In which range of indexes tombstones are forgotten."""
+        return self._compaction.horizon
+
+    def holds(self, key: str) -> bool:
+        """True if the ledger has a decision of the key, or may lack one within the horizon."""
+        return self._desk.ledger.holds(key)
+
     def proposals(self) -> Sequence[ProposalView]:
         """Proposals that this member knows, ended ones first."""
         return self._desk.tracker.views()
@@ -293,7 +316,7 @@ class Quorum:
     def _learn(self, now_ns: int, decision: Decision) -> None:
         """A decision is known here from now on: in the memory, at the node, for what waits for it."""
         desk, proposal = self._desk, decision.proposal
-        known_before = desk.ledger.known(proposal.key)
+        known_before, wanted = desk.ledger.known(proposal.key), proposal.gone and desk.wants_compaction
         assert decision.instance > known_before
         desk.ledger.apply(decision)
         desk.note(now_ns, decision)
@@ -302,7 +325,12 @@ class Quorum:
             self._seating.on_decided(now_ns, decision)
         self._proposer.on_decided(now_ns, decision, known_before)
         self._reader.on_decided(now_ns, proposal.key, decision.instance)
+        self._compaction.on_change(now_ns)
         self._seating.take_part(now_ns)
+        if desk.is_paused:
+            self._voter.look_again(now_ns)
+        elif proposal.gone and not wanted and desk.wants_compaction:
+            self._seating.review(now_ns)
         if desk.ledger.seat.closes:
             desk.timers.set(("end", ""), now_ns + 1)
 
@@ -371,14 +399,26 @@ class Quorum:
             self._desk.timers.set(("replay", ""), now_ns + 1)
         else:
             self._desk.is_held = False
+            if floor := self._desk.ledger.horizon.floor:
+                self._desk.out.emit(Compacted(floor))
+            self._compaction.on_change(now_ns)
+            self._seating.take_part(now_ns)
+
+    def _on_rebased(self, now_ns: int) -> None:
+        if self._desk.electorate.ready:
+            self._on_ready(now_ns)
+            self._seating.review(now_ns)
+        else:
             self._seating.take_part(now_ns)
 
     def _on_ready(self, now_ns: int) -> None:
+        desk = self._desk
         self._proposer.on_ready(now_ns)
         self._reader.on_ready(now_ns)
         self._closing.go_on(now_ns)
-        if self._is_unknown or self._desk.ledger.seat.closes:  # others may have asked too early
-            self._is_unknown, desk = False, self._desk
+        self._compaction.on_change(now_ns)
+        if self._is_unknown or desk.ledger.seat.closes or desk.ledger.seat.generation:  # others may have asked early
+            self._is_unknown = False
             desk.out.send(desk.electorate.others, Seats(desk.electorate.stamp, desk.boot, votes=desk.is_voter))
 
     def _finish(self, now_ns: int) -> Effects:

@@ -10,10 +10,12 @@ from typing import TypeAlias
 import msgspec
 from msgspec import Struct
 
-from mpreg_core import ITEM_BYTES_MAX, KEY_BYTES_MAX, NodeId, Proposal
+from mpreg_core import ITEM_BYTES_MAX, KEY_BYTES_MAX, Horizon, NodeId, Proposal
+from mpreg_toolbox import COMPACTION_KEY
 
-WIRE = 3
-"""Members with version 1 refuse ballots of round 0. Up to version 2, they take a no to a list of voters for final."""
+WIRE = 4
+"""Members with version 1 refuse ballots of round 0. Up to version 2, they take a no to a list of voters for final. Up
+to version 3, they do not compact."""
 
 NUMBER_MAX = 1 << 53
 """Rounds, instances and times above this are nonsense."""
@@ -70,7 +72,7 @@ END_KEY = "\0end"
 
 def is_own(key: str) -> bool:
     """True if a key belongs to the engine itself."""
-    return key == VOTERS_KEY or key.startswith(END_KEY)
+    return key in (VOTERS_KEY, COMPACTION_KEY) or key.startswith(END_KEY)
 
 
 NOTHING = "nothing"
@@ -85,13 +87,15 @@ def nothing(key: str, proposer: NodeId) -> Proposal:
 class Roll(Struct, frozen=True, array_like=True):
     """The value of `VOTERS_KEY`: who votes from now on, in which of its lives each was made a voter, who did before.
 
-    `closes`: they vote about the end, and about nothing else.
+    `closes`: they vote about the end, and about nothing else. `generation`: how many compactions come before they vote
+    about keys (`compaction`).
     """
 
     ids: tuple[NodeId, ...]
     boots: tuple[int, ...]
     before: tuple[NodeId, ...]
     closes: bool = False
+    generation: int = 0
 
 
 class Accepted(Struct, frozen=True, array_like=True):
@@ -253,7 +257,10 @@ class Open(Struct, frozen=True, array_like=True):
 
 
 class Legacy(Struct, frozen=True, array_like=True, tag=13):
-    """The answer to `Handover`: the keys that changed after `since` and up to `upto`; `more` follow when asked for."""
+    """The answer to `Handover`: the keys that changed after `since` and up to `upto`; `more` follow when asked for.
+
+    `is_active`: the sender has taken over for the list `stamp`, so it holds all that may have been chosen before.
+    """
 
     stamp: Stamp
     boot: int
@@ -261,11 +268,46 @@ class Legacy(Struct, frozen=True, array_like=True, tag=13):
     upto: int
     more: bool
     entries: tuple[Open, ...]
+    is_active: bool = False
+
+
+class Scan(Struct, frozen=True, array_like=True, tag=14):
+    """By a member that missed a compaction: which keys do you hold, if your generation is later than this one?
+
+    It asks for those that changed after `since`, counted in the receiver's life `boot`.
+    """
+
+    cluster: Cluster
+    generation: int
+    boot: int
+    since: int
+
+
+class Held(Struct, frozen=True, array_like=True):
+    """A key's last instance. Without `is_decided` the key has no decision, and its first instance is the next one."""
+
+    key: str
+    known: int
+    is_decided: bool
+
+
+class ScanPage(Struct, frozen=True, array_like=True, tag=15):
+    """The answer to `Scan`: the keys that changed after `since` and up to `upto`; `more` follow when asked for."""
+
+    cluster: Cluster
+    generation: int
+    horizon: Horizon
+    boot: int
+    since: int
+    upto: int
+    more: bool
+    entries: tuple[Held, ...]
 
 
 QuorumMessage: TypeAlias = (
     Prepare | Promise | Accept | Vote | Nack | Commit | Reject | Fetch | Inquire | Inventory | Seats | Handover | Legacy
-)
+    | Scan | ScanPage
+)  # fmt: skip
 
 
 def roll_of(proposal: Proposal) -> Roll | None:

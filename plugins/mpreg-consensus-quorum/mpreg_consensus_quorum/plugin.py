@@ -16,6 +16,8 @@ from mpreg_consensus_quorum.messages import (
     Promise,
     QuorumMessage,
     Reject,
+    Scan,
+    ScanPage,
     Seats,
     Vote,
 )
@@ -48,6 +50,8 @@ SPEC: ConsensusSpec[QuorumOptions, QuorumMessage] = ConsensusSpec(
         Seats,
         Handover,
         Legacy,
+        Scan,
+        ScanPage,
     ),
     create=create,
     wire=(1, WIRE),

@@ -12,7 +12,7 @@ section 3), for each key.
 """
 
 from collections import OrderedDict, deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 
 from msgspec import structs
 
@@ -37,6 +37,7 @@ from mpreg_consensus_quorum.messages import (
 )
 from mpreg_consensus_quorum.voter import is_plausible_vote
 from mpreg_core import NodeId, Proposal
+from mpreg_toolbox import overtaken_at
 
 MINE_MAX = 10_000
 """Keys of which a node remembers that the next decision may be quick."""
@@ -66,7 +67,16 @@ class Proposer:
         """Campaigns that run or are parked."""
         return len(self._campaigns)
 
+    def is_deciding(self, key: str) -> bool:
+        """True while a proposal of this node for a key is under way."""
+        campaign = self._campaigns.get(key)
+        return campaign is not None and campaign.proposal is not None
+
     # inputs
+
+    def doubt(self, keys: Iterable[str]) -> None:
+        """Have the open votes for these keys settled, as soon as this node takes part again."""
+        self._in_doubt += keys
 
     def propose(self, now_ns: int, proposal: Proposal) -> None:
         """A new proposal of this node. The same id again changes nothing."""
@@ -88,8 +98,7 @@ class Proposer:
     def decide(self, now_ns: int, proposal: Proposal) -> None:
         """Have a proposal of the engine itself decided; no use while one for its key is being decided."""
         key = proposal.key
-        campaign = self._campaigns.get(key)
-        if campaign is None or campaign.proposal is None:
+        if not self.is_deciding(key):
             self._begin(now_ns, Campaign(key, self._desk.ledger.known(key) + 1, proposal, now_ns + proposal.timeout_ns))
 
     def recover(self, now_ns: int, key: str) -> None:
@@ -113,19 +122,38 @@ class Proposer:
                 self._begin(now_ns, self._campaigns[key])
         for key in sorted(self._queues):
             self._start_next(now_ns, key)
-        while self._in_doubt:
+        while self._in_doubt and not self._desk.is_paused:
             self.recover(now_ns, self._in_doubt.pop())
 
     def close(self, now_ns: int) -> None:
         """Nothing is decided here any more. What is open, and can still be decided, is for the next engine."""
         desk = self._desk
         for proposal in list(self.open.values()):
-            newest = desk.ledger.newest(proposal.key)
-            if proposal.after is not None and proposal.after < newest:
+            if index := overtaken_at(proposal, desk.ledger.newest(proposal.key), desk.ledger.horizon):
                 del self.open[proposal.id]
-                desk.end(now_ns, proposal, "rejected", {}, newest)
+                desk.end(now_ns, proposal, "rejected", {}, index)
             desk.timers.cancel(("proposal", proposal.id))
         desk.tracker.keep(self.open.values(), desk.electorate.needed, len(desk.electorate.ids))
+
+    def on_rebased(self, now_ns: int, *, knows_all: bool) -> None:
+        """A compaction took effect here. A campaign for an instance that it skipped begins anew.
+
+        Unless this node `knows_all` that was decided before, its proposal may have been decided, and forgotten since.
+        """
+        ledger = self._desk.ledger
+        for key, campaign in sorted(self._campaigns.items()):
+            if campaign.instance > ledger.known(key):
+                continue
+            self._remove(campaign)
+            own = campaign.proposal
+            if own is None or own.id not in self.open:
+                continue
+            if knows_all or own.id not in campaign.asked or own.above >= ledger.horizon.floor:
+                self._queues.setdefault(key, deque()).appendleft(own)
+            else:
+                del self.open[own.id]
+                self._desk.end(now_ns, own, "timeout", {})
+        self._next_is_mine = {key: at for key, at in self._next_is_mine.items() if at > ledger.known(key)}
 
     def start_over(self) -> None:
         """Nothing that was asked for counts any more: the open proposals wait for their turn again."""
@@ -276,7 +304,8 @@ class Proposer:
             proposal = queue.popleft()
             if proposal.id not in self.open:
                 continue
-            if proposal.after is None or proposal.after >= newest:
+            index = overtaken_at(proposal, newest, self._desk.ledger.horizon)
+            if not index:
                 if newest > max(known, proposal.above):
                     proposal = structs.replace(proposal, above=newest)
                 campaign = Campaign(key, known + 1, proposal, now_ns + proposal.timeout_ns)
@@ -287,7 +316,7 @@ class Proposer:
                     self._begin(now_ns, campaign)
                 break
             self.open.pop(proposal.id, None)  # another one took the place that it was for
-            self._desk.end(now_ns, proposal, "rejected", {}, newest)
+            self._desk.end(now_ns, proposal, "rejected", {}, index)
         if not queue:
             self._queues.pop(key, None)
 

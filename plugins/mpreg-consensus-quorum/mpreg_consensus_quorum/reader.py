@@ -22,6 +22,7 @@ from mpreg_consensus_quorum.messages import (
 )
 from mpreg_consensus_quorum.proposer import Proposer
 from mpreg_core import NS_PER_S, Lane, NodeId, ReadDone
+from mpreg_toolbox import ENGINE_KEYS_MAX
 
 SYNC_INTERVAL_NS = 5 * NS_PER_S
 """So long after a decision or a change of members, give or take a quarter, a member asks one voter what it missed.
@@ -32,7 +33,7 @@ While nothing happens it asks ever more seldom, up to eight times as long apart:
 READS_MAX = 1_000
 """Reads that wait; further ones are refused at once."""
 
-MIRROR_KEYS_MAX = 100_000
+MIRROR_KEYS_MAX = 2 * ENGINE_KEYS_MAX
 RECOVERIES_PER_ROUND_MAX = 16
 
 _NONCE_BITS = 20
@@ -217,8 +218,7 @@ class Reader:
             self._fetching.discard(key)
             self._fetch()
 
-    def on_decided(self, now_ns: int, key: str, instance: int) -> None:
-        """An instance is settled here."""
+    def _settle(self, key: str, instance: int) -> None:
         if key in self._behind and self._behind[key][0] <= instance:
             del self._behind[key]
         votes = self._votes.get(key)
@@ -228,11 +228,22 @@ class Reader:
                 self._votes[key] = left
             else:
                 del self._votes[key]
+
+    def on_decided(self, now_ns: int, key: str, instance: int) -> None:
+        """An instance is settled here."""
+        self._settle(key, instance)
         if key in self._fetching:
             self._fetching.discard(key)
+            self._fetches = 0
             self._fetch()
         self.on_change(now_ns)
         self._check(now_ns)
+
+    def on_rebased(self) -> None:
+        """A compaction took effect here: nothing is missing or open in the instances that it skipped."""
+        for key in [*self._behind, *self._votes]:
+            self._settle(key, self._desk.ledger.known(key))
+        self.fetch_again()
 
     def on_empty(self, now_ns: int, key: str) -> None:
         """A recovery found that nothing was chosen: the votes reported so far are of no account."""
@@ -299,7 +310,7 @@ class Reader:
         current, electorate = self._round, self._desk.electorate
         if self._desk.ledger.seat.closes:  # the next engine may have decided more
             return
-        if current is None or not electorate.ready or len(current.reported) < electorate.needed:
+        if current is None or not electorate.ready or self._desk.is_paused or len(current.reported) < electorate.needed:
             return
         if self._blocked(current):
             return

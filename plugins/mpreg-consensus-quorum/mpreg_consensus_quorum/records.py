@@ -7,7 +7,7 @@ import msgspec
 from msgspec import Struct, structs
 
 from mpreg_consensus_quorum.messages import NO_CLUSTER, Accepted, Ballot, Cluster, Decision, Roll
-from mpreg_core import NodeId, Proposal, StorageError
+from mpreg_core import Horizon, NodeId, Proposal, StorageError
 
 
 class Seated(Struct, frozen=True, array_like=True, tag=8):
@@ -15,7 +15,8 @@ class Seated(Struct, frozen=True, array_like=True, tag=8):
 
     `epoch` is the number of their list in their cluster, `before` the list before it, `boots` the life in which each
     was made a voter. `active` is the last epoch in which this node may vote: it knows what the voters before may have
-    chosen. `since` is the life of this node in which its memory of the cluster begins. `closes` is that of the list.
+    chosen. `since` is the life of this node in which its memory of the cluster begins. `closes` and `generation` are
+    those of the list.
     """
 
     boot: int
@@ -27,11 +28,20 @@ class Seated(Struct, frozen=True, array_like=True, tag=8):
     boots: tuple[int, ...] = ()
     since: int = 0
     closes: bool = False
+    generation: int = 0
 
     def after(self, instance: int, roll: Roll) -> "Seated":
         """The same with the next list of voters."""
         lives, closes = roll.boots, roll.closes or self.closes
-        return structs.replace(self, epoch=instance + 1, ids=roll.ids, before=roll.before, boots=lives, closes=closes)
+        return structs.replace(
+            self,
+            epoch=instance + 1,
+            ids=roll.ids,
+            before=roll.before,
+            boots=lives,
+            closes=closes,
+            generation=roll.generation,
+        )
 
     def lives(self) -> dict[NodeId, int]:
         """Voter -> the life in which it was made one."""
@@ -77,6 +87,15 @@ class Stance(Struct, frozen=True, array_like=True, tag=6):
     yes: bool
 
 
+class Rebased(Struct, frozen=True, array_like=True, tag=11):
+    """A compaction took effect here: the `dropped` keys are forgotten, and those in `bases` have no decision yet."""
+
+    generation: int
+    horizon: Horizon
+    dropped: tuple[str, ...] = ()
+    bases: tuple[tuple[str, int], ...] = ()
+
+
 class SlotRecord(Struct, frozen=True, array_like=True):
     """All that is held of one key."""
 
@@ -85,6 +104,7 @@ class SlotRecord(Struct, frozen=True, array_like=True):
     promised: Ballot
     accepted: Accepted | None
     noes: tuple[str, ...]
+    base: int = 0
 
 
 class Checkpoint(Struct, frozen=True, array_like=True, tag=9):
@@ -94,9 +114,11 @@ class Checkpoint(Struct, frozen=True, array_like=True, tag=9):
     slots: tuple[SlotRecord, ...]
     recent: tuple[Decision, ...]
     stances: tuple[Stance, ...]
+    generation: int = 0
+    horizon: Horizon = Horizon()
 
 
-SingleRecord: TypeAlias = Decision | Seated | Promised | Voted | Refused | Stance
+SingleRecord: TypeAlias = Decision | Seated | Promised | Voted | Refused | Stance | Rebased
 
 
 class Together(Struct, frozen=True, array_like=True, tag=10):

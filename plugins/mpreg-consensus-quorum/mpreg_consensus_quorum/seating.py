@@ -44,6 +44,7 @@ from mpreg_consensus_quorum.voter import commits_after
 from mpreg_consensus_quorum.wishes import JOIN_NS, Wishes
 from mpreg_consensus_quorum.witnesses import Witnesses
 from mpreg_core import NS_PER_MS, NS_PER_S, ConsensusContext, Member, NodeId, Proposal
+from mpreg_toolbox import COMPACTION_KEY
 
 CHANGE_NS = 500 * NS_PER_MS
 """The members are the same for about so long before they are made the voters."""
@@ -150,7 +151,8 @@ class Seating:
         if desk.is_voter:
             self._awaited = set(roll.ids)
             desk.timers.set(("stay", ""), now_ns + STAY_NS)
-        self._changed_ns = now_ns
+        if roll.generation == seat.generation:  # a compaction does not make the pool a forming one
+            self._changed_ns = now_ns
         self.witnesses.lists.clear()
         self.witnesses.unaware.clear()
         desk.electorate.count(seat.cluster, epoch, roll.ids)
@@ -248,7 +250,8 @@ class Seating:
         desk = self._desk
         desk.electorate.count(cluster, epoch, (desk.me,))
         self._changed_ns = now_ns
-        self._sit(Seated(desk.boot, cluster, epoch, (desk.me,), (), epoch, (desk.boot,), desk.boot))
+        seat = Seated(desk.boot, cluster, epoch, (desk.me,), (), epoch, (desk.boot,), desk.boot)
+        self._sit(structs.replace(seat, generation=desk.ledger.generation))
         target = self._wishes.roll(then) if then else self._wishes.target(now_ns)
         if target is not None:
             self._learn(now_ns, Decision(epoch, self._proposal(target), epoch, (desk.me,), ()))
@@ -310,7 +313,8 @@ class Seating:
         if desk.electorate.ready or not self._is_sealed or desk.electorate.stamp == NO_STAMP or desk.is_held:
             return
         if desk.is_voter and seat.active < seat.epoch:
-            if not seat.is_forgetful(desk.me) and self._legacies.are_enough():
+            has_missed = desk.ledger.known(COMPACTION_KEY) > desk.ledger.generation  # their votes have other instances
+            if not seat.is_forgetful(desk.me) and not has_missed and self._legacies.are_enough():
                 self._legacies.take_over()
                 self._sit(structs.replace(seat, active=seat.epoch))
             elif ("seat", "") not in desk.timers:

@@ -34,6 +34,7 @@ from mpreg_consensus_quorum.messages import (
 )
 from mpreg_consensus_quorum.records import Promised, Refused, Stance, Voted
 from mpreg_core import NodeId, Proposal
+from mpreg_toolbox import COMPACTION_KEY
 
 Validator: TypeAlias = Callable[[Proposal], bool]
 """Whether this node votes yes on a proposal. Pure; an exception of it stops the engine."""
@@ -132,6 +133,9 @@ class Voter:
             for commit in commits_after(desk, message.key, message.instance - 1):
                 out.answer(sender, commit)
             return None
+        if desk.is_paused and not is_own(message.key):
+            desk.drop("compacting")
+            return None
         if message.instance > known + 1:
             out.answer(sender, Fetch(electorate.stamp.cluster, ((message.key, known),)))
             return None
@@ -148,8 +152,8 @@ class Voter:
         return slot
 
     def look_again(self, now_ns: int) -> None:
-        """This node may agree now with a list of voters, or with an end, that it did not agree with before."""
-        for slot in [slot for key, slot in self._desk.ledger.slots.items() if is_own(key)]:
+        """This node may agree now with a list of voters, a compaction or an end that it did not agree with before."""
+        for slot in list(self._desk.ledger.own):
             if slot.held is not None:
                 held, slot.held = slot.held, None
                 self.on_accept(now_ns, held.ballot.proposer, held)
@@ -162,6 +166,8 @@ class Voter:
             return self._verdict_on_voters(now_ns, sender, slot, proposal)
         if proposal.id == NOTHING or (slot.accepted is not None and slot.accepted.proposal.id == proposal.id):
             return True
+        if proposal.key == COMPACTION_KEY:
+            return self._desk.agrees_to_compact(proposal) or None
         if is_own(proposal.key):
             return self._desk.agrees_to_end(proposal) or None
         stance = self._desk.ledger.stances.get(proposal.id)
@@ -182,7 +188,7 @@ class Voter:
 
     def _say_yes(self, sender: NodeId, slot: Slot, message: Accept) -> None:
         desk, proposal = self._desk, message.proposal
-        if not desk.ledger.has_bytes(slot, len(proposal.value)):
+        if not desk.ledger.has_bytes(slot, proposal):
             desk.drop("full")
             return
         last = slot.accepted

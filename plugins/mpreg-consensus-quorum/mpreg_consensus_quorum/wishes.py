@@ -33,12 +33,14 @@ class Wishes:
 
     def on_members(self, members: Sequence[Member]) -> None:
         """Whom not to wait for, and who is of an older version."""
-        older = self._desk.electorate.older
+        older, cannot_compact = self._desk.electorate.older, self._desk.electorate.cannot_compact
         for member in members:
             self._met.add(member.id)
             (self.gone.add if member.status in ("failed", "left") else self.gone.discard)(member.id)
-            is_older = any(each.family == "consensus" and each.wire_max < WIRE for each in member.speaks)
-            (older.add if is_older else older.discard)(member.id)
+            ours = (each for each in member.speaks if (each.family, each.strategy) == ("consensus", "quorum"))
+            wire = min((each.wire_max for each in ours), default=WIRE)
+            (older.add if wire < 3 else older.discard)(member.id)
+            (cannot_compact.add if wire < 4 else cannot_compact.discard)(member.id)
 
     def change(self, ids: Sequence[NodeId], due_ns: int) -> None:
         """The node says who is to vote. Newcomers are due at `due_ns`."""
@@ -46,6 +48,7 @@ class Wishes:
         concerned = {*ids, *self._desk.electorate.ids}
         self._met -= self.gone - concerned
         self._desk.electorate.older -= self.gone - concerned
+        self._desk.electorate.cannot_compact -= self.gone - concerned
         self.gone &= concerned
         self.leavers &= concerned
         self.boots = {node: boot for node, boot in self.boots.items() if node in concerned}
@@ -79,7 +82,7 @@ class Wishes:
         new = [node for node in self.newcomers(now_ns) if node in self.boots or node == desk.me]
         target = tuple(sorted(kept + new[: max(0, desk.voters_max - len(kept))]))
         is_last = desk.ledger.seat.closes or not desk.is_closing
-        is_same = set(target) == ids and not desk.electorate.forgot & ids and is_last
+        is_same = set(target) == ids and not desk.electorate.forgot & ids and is_last and not desk.wants_compaction
         return None if is_same or not target else self.roll(target)
 
     def doubts(self, now_ns: int, roll: Roll) -> list[NodeId]:
@@ -96,9 +99,10 @@ class Wishes:
     def agrees(self, now_ns: int, roll: Roll, sender: NodeId) -> bool:
         """True if a member's list names only who was heard of, and takes the vote from nobody that stays but itself."""
         ids = self._desk.electorate.ids
-        closes = self._desk.ledger.seat.closes
+        closes, generation = self._desk.ledger.seat.closes, self._desk.ledger.seat.generation
         return (
-            roll.closes in (closes, closes or self._desk.is_closing)
+            roll.generation in (generation, generation + 1)
+            and roll.closes in (closes, closes or self._desk.is_closing)
             and set(roll.ids) - ids - {self._desk.me} <= self.boots.keys() & set(self.ids)
             and roll.before == tuple(sorted(ids))
             and not set(self.doubts(now_ns, roll)) - {self._desk.me, sender}
@@ -122,4 +126,5 @@ class Wishes:
         boots = dict.fromkeys(ids, 0) | self.boots | {desk.me: desk.boot}
         boots |= {node: boot for node, boot in desk.ledger.seat.lives().items() if node not in electorate.forgot}
         closes = desk.is_closing or desk.ledger.seat.closes
-        return Roll(ids, tuple(boots[node] for node in ids), tuple(sorted(electorate.ids)), closes)
+        generation = desk.ledger.seat.generation + desk.wants_compaction
+        return Roll(ids, tuple(boots[node] for node in ids), tuple(sorted(electorate.ids)), closes, generation)

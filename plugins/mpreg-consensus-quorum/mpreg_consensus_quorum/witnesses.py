@@ -3,7 +3,7 @@
 A list of voters counts if two members tell it. This node is one of them if it voted for the list. An older cluster
 counts if two of its members are heard. One is enough if nobody else can know: if all other members said that they know
 nothing, if those that voted with this node forgot it, if this node has no companions, or if its own cluster has lost so
-many voters that it decides nothing.
+many voters that it decides nothing. For a list that only begins a compaction, voters that have failed are not awaited.
 """
 
 from collections.abc import Mapping, Sequence
@@ -134,7 +134,13 @@ class Witnesses:
                 return True
         present = set(desk.electorate.others) & set(self._wishes.ids)
         knowing = present - self.unaware - desk.forgetful
+        if self._only_compacts(decision):
+            knowing -= self._wishes.gone
         return len(tellers) + has_voted > 1 or (knowing <= tellers and (bool(knowing) or not present))
+
+    def _only_compacts(self, decision: Decision) -> bool:
+        roll, seat = roll_of(decision.proposal), self._desk.ledger.seat
+        return roll is not None and roll.generation > seat.generation and roll.ids == seat.ids
 
     @property
     def is_new(self) -> bool:

@@ -9,15 +9,17 @@ from collections import OrderedDict
 from msgspec import Struct, msgpack
 
 from mpreg_consensus_raft.messages import Cluster, Config, Entry
-from mpreg_core import Decided, NodeId, Proposal
-from mpreg_toolbox import committed
+from mpreg_core import Decided, Horizon, NodeId, Proposal
+from mpreg_toolbox import COMPACTION_KEY, ENGINE_BYTES_MAX, ENGINE_KEYS_MAX, committed, overtaken_at, read_horizon
 
 CLOSED_KEY = "\0closed"
 """The engine's own key: after its decision, nothing in the log counts."""
 
+OWN_KEYS = (CLOSED_KEY, COMPACTION_KEY)
+
 RECENT_MAX = 10_000
-KEYS_MAX = 100_000
-HELD_BYTES_MAX = 256 * 1024 * 1024
+KEYS_MAX = ENGINE_KEYS_MAX
+HELD_BYTES_MAX = ENGINE_BYTES_MAX
 
 
 class Kept(Struct, frozen=True, array_like=True):
@@ -72,18 +74,20 @@ states = msgpack.Decoder(State)
 
 
 class Applied:
-    """The state machine."""
+    """The state machine. `tombstones` has the index of each key whose last decision removed it."""
 
     def __init__(self) -> None:
         self.index = 0
         self.held_bytes = 0
         self.keys: dict[str, Kept] = {}
         self.recent: OrderedDict[str, None] = OrderedDict()
+        self.tombstones: dict[str, int] = {}
+        self.horizon = Horizon()
 
     def has_room(self, proposal: Proposal) -> bool:
-        """False if the state is full and the proposal adds a key or bytes. One that adds nothing always fits."""
+        """False if the state is full and the proposal adds a key or bytes. A removal always fits."""
         before = self.keys.get(proposal.key)
-        if proposal.key == CLOSED_KEY:
+        if proposal.key in OWN_KEYS or (proposal.gone and before is not None):
             return True
         if before is None and len(self.keys) >= KEYS_MAX:
             return False
@@ -103,12 +107,30 @@ class Applied:
             self.recent.popitem(last=False)
         before = self.keys.get(proposal.key)
         newest = before.instance if before is not None else 0
-        if proposal.after is not None and proposal.after < newest:
+        if overtaken_at(proposal, newest, self.horizon):
             return None
         self.held_bytes += len(proposal.value) - (len(before.proposal.value) if before else 0)
-        kept = Kept(max(newest, proposal.above) + 1, proposal)
+        kept = Kept(max(newest or self.horizon.floor, proposal.above) + 1, proposal)
         self.keys[proposal.key] = kept
+        if proposal.gone:
+            self.tombstones[proposal.key] = kept.instance
+        else:
+            self.tombstones.pop(proposal.key, None)
+        if proposal.key == COMPACTION_KEY:
+            self._compact()
         return kept.instance
+
+    def _compact(self) -> None:
+        """Forget the tombstones below the floor that the log has decided."""
+        kept = self.keys.get(COMPACTION_KEY)
+        self.horizon = (kept and read_horizon(kept.proposal.value)) or Horizon()
+        for key in [key for key, index in self.tombstones.items() if index < self.horizon.floor]:
+            del self.tombstones[key]
+            self.held_bytes -= len(self.keys.pop(key).proposal.value)
+
+    def overtaken_at(self, proposal: Proposal) -> int:
+        """The index with which a proposal is rejected now; 0 if its condition holds."""
+        return overtaken_at(proposal, self.place(proposal.key), self.horizon)
 
     @property
     def is_closed(self) -> bool:
@@ -135,4 +157,6 @@ class Applied:
         self.recent = OrderedDict.fromkeys(state.recent)
         self.held_bytes = sum(len(kept.proposal.value) for kept in state.kept)
         self.index = state.index
+        self.tombstones = {key: kept.instance for key, kept in self.keys.items() if kept.proposal.gone}
+        self._compact()
         return [kept for key, kept in self.keys.items() if key not in before or before[key].instance < kept.instance]

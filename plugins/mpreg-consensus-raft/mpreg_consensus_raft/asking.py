@@ -8,12 +8,13 @@ from collections import OrderedDict
 from collections.abc import Sequence
 from typing import Literal
 
-from mpreg_consensus_raft.applied import CLOSED_KEY
+from mpreg_consensus_raft.applied import OWN_KEYS
 from mpreg_consensus_raft.desk import Desk
 from mpreg_consensus_raft.leading import Leading
 from mpreg_consensus_raft.majority import members
 from mpreg_consensus_raft.messages import NUMBER_MAX, Forward, ReadAsk, ReadAt
 from mpreg_core import ITEM_BYTES_MAX, KEY_BYTES_MAX, NS_PER_MS, Decided, NodeId, Proposal, ProposalView, ReadDone
+from mpreg_toolbox import COMPACTION_KEY
 
 RETRY_NS = 300 * NS_PER_MS
 RETRIED_MAX = 256
@@ -60,7 +61,7 @@ class Asking:
         desk = self._desk
         if proposal.id in self._open or proposal.id in desk.applied.recent:
             return
-        is_refused = proposal.key == CLOSED_KEY or not is_well_formed(proposal)
+        is_refused = proposal.key in OWN_KEYS or not is_well_formed(proposal) or not desk.applied.has_room(proposal)
         if len(self._open) >= desk.options.max_proposals or is_refused:
             self._end(now_ns, proposal, "rejected")
             return
@@ -72,7 +73,7 @@ class Asking:
 
     def on_forward(self, now_ns: int, forward: Forward) -> None:
         """Another member's."""
-        if not is_well_formed(forward.proposal):
+        if not is_well_formed(forward.proposal) or forward.proposal.key == COMPACTION_KEY:
             self._desk.drop("malformed")
         elif self._desk.role == "leader":
             self._leading.propose(now_ns, forward.proposal)
@@ -80,13 +81,13 @@ class Asking:
     def on_decided(self, now_ns: int, proposal: Proposal, instance: int) -> None:
         """It is committed and applied, with this index."""
         self._open.pop(proposal.id, None)
-        if proposal.key != CLOSED_KEY:
+        if proposal.key not in OWN_KEYS:
             self._end(now_ns, proposal, "committed", instance)
 
     def on_late(self, now_ns: int, proposal: Proposal) -> None:
         """Another proposal took the place that this one was for: its proposer hears of it."""
         if self._open.pop(proposal.id, None) is not None:
-            self._end(now_ns, proposal, "rejected", self._desk.applied.place(proposal.key))
+            self._end(now_ns, proposal, "rejected", self._desk.applied.overtaken_at(proposal))
 
     def close(self, now_ns: int) -> tuple[str, ...]:
         """Nothing here is decided any more. Open proposals and reads are for the next engine: gives the reads."""
@@ -95,7 +96,7 @@ class Asking:
             if proposal.id in applied.recent:  # it was decided, and overwritten before this member heard of it
                 del self._open[proposal.id]
                 self._end(now_ns, proposal, "timeout")
-            elif proposal.after is not None and proposal.after < applied.place(proposal.key):
+            elif applied.overtaken_at(proposal):
                 self.on_late(now_ns, proposal)
         self._is_closed = True
         reads, self._reads = tuple(self._reads), OrderedDict()

@@ -4,12 +4,12 @@ from collections.abc import Callable
 
 import msgspec
 
-from mpreg_consensus_raft.applied import State, states
+from mpreg_consensus_raft.applied import HELD_BYTES_MAX, State, states
 from mpreg_consensus_raft.desk import Desk
 from mpreg_consensus_raft.messages import Append, Chunk, Chunked
 from mpreg_core import NodeId
 
-SNAPSHOT_BYTES_MAX = 512 * 1024 * 1024
+SNAPSHOT_BYTES_MAX = 2 * HELD_BYTES_MAX
 
 
 class Following:

@@ -107,12 +107,17 @@ class Leading:
 
     # proposals
 
+    @property
+    def has_room(self) -> bool:
+        """False while too much of the log waits for its commit."""
+        return self._open_bytes <= UNCOMMITTED_BYTES_MAX
+
     def propose(self, now_ns: int, proposal: Proposal) -> None:
         """Put it in the log, once; with all others of this turn, so that they are one record and one message."""
         desk = self._desk
         if proposal.id in desk.applied.recent or proposal.id in self._in_log or desk.applied.is_closed:
             return
-        if self._open_bytes > UNCOMMITTED_BYTES_MAX or not desk.applied.has_room(proposal):
+        if not self.has_room or not desk.applied.has_room(proposal):
             desk.drop("full")
             return
         self._in_log[proposal.id] = len(proposal.value)

@@ -17,6 +17,7 @@ from msgspec import Struct
 from mpreg_consensus_raft.applied import Kept, State
 from mpreg_consensus_raft.asking import Asking
 from mpreg_consensus_raft.closing import Closing
+from mpreg_consensus_raft.compaction import Compaction
 from mpreg_consensus_raft.desk import NEVER_NS, Desk
 from mpreg_consensus_raft.following import Following
 from mpreg_consensus_raft.founding import Founding
@@ -46,6 +47,7 @@ from mpreg_core import (
     ConsensusContext,
     Decided,
     Effects,
+    Horizon,
     Member,
     NodeId,
     Proposal,
@@ -90,6 +92,7 @@ class Raft:
         self._founding = Founding(desk, context.now_ns, is_first=context.follows is None)
         self._replay: deque[Kept] = deque()
         self._closing = Closing(desk, self._asking, self._replay, context)
+        self._compaction = Compaction(desk, self._leading)
         self._leader_seen: NodeId = ""
         desk.rebuild(context.records)
         self._replay.extend(desk.applied.keys.values())
@@ -139,6 +142,7 @@ class Raft:
             elif len(desk.members) < MEMBERS_PER_POOL_MAX:
                 desk.members.add(member.id)
         self._closing.on_members(members)
+        self._compaction.on_members(members)
         self._leading.retire_if_draining(now_ns)
         return self._finish(now_ns)
 
@@ -249,6 +253,14 @@ class Raft:
     def decided(self) -> Sequence[Decided]:
         """The last decision of each key, for the engine that follows."""
         return self._desk.applied.decided()
+
+    def horizon(self) -> Horizon:
+        """In which range of indexes tombstones are forgotten."""
+        return self._compaction.horizon
+
+    def holds(self, key: str) -> bool:
+        """True if the applied log has a decision of the key."""
+        return key in self._desk.applied.keys
 
     def proposals(self) -> Sequence[ProposalView]:
         """Proposals of this node and decisions it has seen, ended ones first."""
@@ -364,7 +376,7 @@ class Raft:
                 self._asking.on_decided(now_ns, proposal, instance)
             elif instance is None:
                 self._asking.on_late(now_ns, proposal)
-        self._closing.on_applied(now_ns)
+        self._on_applied(now_ns)
         if applied.index - desk.log.base > desk.options.snapshot_after + desk.tail:
             desk.checkpoint()
 
@@ -379,7 +391,7 @@ class Raft:
         desk.checkpoint()
         for kept in newer:
             self._asking.on_decided(now_ns, kept.proposal, kept.instance)
-        self._closing.on_applied(now_ns)
+        self._on_applied(now_ns)
 
     def _tell_again(self, now_ns: int) -> None:
         """After a restart the node has lost what was applied: tell it all that the journal's state holds."""
@@ -389,7 +401,11 @@ class Raft:
         if self._replay:
             self._desk.wait("replay", now_ns + 1)
         else:
-            self._closing.on_applied(now_ns)
+            self._on_applied(now_ns)
+
+    def _on_applied(self, now_ns: int) -> None:
+        self._compaction.on_applied(now_ns)  # before reads are answered: the node drops what was removed meanwhile
+        self._closing.on_applied(now_ns)
 
     def _finish(self, now_ns: int) -> Effects:
         desk = self._desk

@@ -6,6 +6,9 @@ from msgspec import Meta, Struct
 
 from mpreg_core import NodeId, Proposal
 
+WIRE = 2
+"""Members with version 1 do not compact: they would apply the log differently."""
+
 NUMBER_MAX = 1 << 53
 AHEAD_MS_MAX = 100 * 365 * 24 * 3600 * 1000
 """A term or index that another member names is at most so far ahead of the clock: a higher one is never far away."""

@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 
-from mpreg_consensus_raft.messages import MESSAGES, RaftMessage
+from mpreg_consensus_raft.messages import MESSAGES, WIRE, RaftMessage
 from mpreg_consensus_raft.options import RaftOptions
 from mpreg_core import ConsensusContext, ConsensusEngine, ConsensusSpec, hookimpl
 
@@ -20,6 +20,7 @@ SPEC: ConsensusSpec[RaftOptions, RaftMessage] = ConsensusSpec(
     options=RaftOptions,
     messages=MESSAGES,
     create=create,
+    wire=(1, WIRE),
 )
 
 

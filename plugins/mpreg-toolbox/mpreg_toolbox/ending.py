@@ -42,13 +42,13 @@ def next_number(begun_ms: int, age_ns: int, last: int) -> int:
 def committed(proposal: Proposal, index: int) -> Decided:
     """A decision, as the next engine gets it."""
     made = proposal.id, proposal.key, proposal.value, proposal.proposer
-    return Decided(*made, "committed", {}, index, proposal.created_ms)
+    return Decided(*made, "committed", {}, index, proposal.created_ms, proposal.gone)
 
 
 def proposal_of(decided: Decided) -> Proposal:
     """A decision of the engine before, as if it had been proposed in this one. Its index stays the same."""
     made = decided.proposal, decided.key, decided.value, decided.proposer
-    return Proposal(*made, decided.created_ms, 1, above=decided.index - 1)
+    return Proposal(*made, decided.created_ms, 1, above=decided.index - 1, gone=decided.gone)
 
 
 read_ending = msgpack.Decoder(Ending).decode

@@ -90,7 +90,7 @@ def desk():
 
 def test_a_proposal_is_written_and_the_news_decide_it(desk):
     made = proposal("a", above=6)
-    assert desk.propose(made) == [Write(0, Record(7, made))]
+    assert desk.propose(made) == [Write(0, Record(7, made), compacted=0)]
     assert desk.propose(made) == []
     assert desk.hear(News(10, 11, (entry(made, 11, 7),))) == [("a", "committed", 7)]
     assert desk.hear(News(10, 11, (entry(made, 11, 7),))) == []
@@ -104,7 +104,7 @@ def test_if_another_write_was_first_the_proposal_goes_behind_it(desk):
 
 def test_a_proposal_with_a_condition_is_rejected_if_it_cannot_hold_any_more(desk):
     made, rival, free = proposal("a", after=0), proposal("b"), proposal("c", after=7)
-    assert desk.propose(made) == [Write(0, Record(1, made))]
+    assert desk.propose(made) == [Write(0, Record(1, made), compacted=0)]
     assert desk.propose(free) == []  # one after the other
     heard = desk.hear(News(10, 11, (entry(rival, 11, 5),)))
     assert heard == [("b", "committed", 5), ("a", "rejected", 5), Write(11, Record(6, free))]
@@ -114,7 +114,7 @@ def test_what_gets_no_answer_is_asked_again_and_ends_in_time(desk):
     made = proposal("a")
     desk.propose(made)
     assert desk.engine.next_deadline() == desk.now_ns + S // 2
-    assert desk.wait(0.5) == [Follow(10, 2), Write(0, Record(1, made))]
+    assert desk.wait(0.5) == [Follow(10, 2), Write(0, Record(1, made), compacted=0)]
     assert desk.wait(4.5) == [Follow(10, 3), ("a", "timeout", 0)]
     assert desk.hear(News(10, 11, (entry(made, 11),))) == [("a", "committed", 1)]
 
@@ -136,8 +136,12 @@ def test_after_lost_history_nobody_knows_whether_an_overwritten_proposal_was_dec
     assert desk.hear(Page("", 60, (rival,), "k")) == [("d", "committed", 9), Load("k")]
     assert desk.hear(Page("", 60, (rival,), "k")) == []
     heard = desk.hear(Page("k", 61, (), ""))
-    assert heard == [Write(0, Record(1, late)), Follow(60, 2)]
-    assert desk.wait(1) == [Follow(60, 3), Write(0, Record(1, safe)), Write(0, Record(1, late))]
+    assert heard == [Write(0, Record(1, late), compacted=0), Follow(60, 2)]
+    assert desk.wait(1) == [
+        Follow(60, 3),
+        Write(0, Record(1, safe), compacted=0),
+        Write(0, Record(1, late), compacted=0),
+    ]
     assert ("a", "timeout", 0) in desk.wait(4)
 
 
@@ -155,10 +159,10 @@ def test_a_key_that_somebody_removed_is_written_anew(desk):
     desk.hear(News(10, 11, (entry(proposal("a"), 11, 3),)))
     made = proposal("b")
     assert desk.propose(made) == [Write(11, Record(4, made))]
-    assert desk.hear(Missing("k", 11)) == [Write(0, Record(1, made))]
+    assert desk.hear(Missing("k", 11)) == [Write(0, Record(1, made), compacted=0)]
     desk.hear(News(11, 12, (entry(made, 12, 1),)))
     assert desk.hear(News(12, 13, (Entry("k", 13, None),))) == []
-    assert desk.propose(proposal("c")) == [Write(0, Record(1, proposal("c")))]
+    assert desk.propose(proposal("c")) == [Write(0, Record(1, proposal("c")), compacted=0)]
 
 
 def test_a_read_waits_for_all_that_was_written_before_it(desk):
@@ -201,7 +205,7 @@ def test_while_most_members_use_another_engine_nothing_is_decided(desk):
     assert desk.engine.health().startswith("most members use another engine")
     desk.engine.on_members(0, [member("b", "raft", "left")])
     assert desk.engine.health() == ""
-    assert desk.wait(0.5) == [Follow(10, 3), Write(0, Record(1, made))]
+    assert desk.wait(0.5) == [Follow(10, 3), Write(0, Record(1, made), compacted=0)]
     assert desk.hear(Reached(3, 0, 10)) == [("r", True)]
 
 

@@ -10,7 +10,8 @@ from etcd_members import companions, record
 from etcd_servers import Etcd, needs_etcd
 
 from mpreg_consensus_etcd import companion
-from mpreg_consensus_etcd.asks import Follow, Load, News, Page, Reached, Touch, Trouble, Write
+from mpreg_consensus_etcd.asks import Delete, Follow, Load, News, Page, Reached, Touch, Trouble, Write
+from mpreg_toolbox import COMPACTION_KEY
 
 pytestmark = [pytest.mark.anyio, needs_etcd]
 
@@ -124,15 +125,19 @@ async def test_tls_with_certificates_on_both_sides(tmp_path, files):  # noqa: F8
             assert "certificate verify failed" in (await told(members)).why
 
 
-async def test_a_key_that_is_removed_goes_away_after_a_while(tmp_path, monkeypatch):
-    monkeypatch.setattr(companion, "GONE_S", 1)
+async def test_a_tombstone_is_deleted_only_if_it_is_unchanged_and_a_new_key_needs_the_last_horizon(tmp_path):
     with Etcd(tmp_path) as servers:
         servers.wait()
         async with companions(servers) as members:
             await members.follow("a")
-            for name in ("kept", "gone"):
-                members.ask("a", Write(0, record(name, gone=name == "gone")))
-                (entry,) = (await members.next("a", News)).entries
-                assert entry.record is not None
-            (entry,) = (await members.next("a", News)).entries
-            assert (entry.key, entry.record) == ("gone", None)
+
+            async def written(question):
+                members.ask("a", question)
+                return (await members.next("a", News)).entries
+
+            (gone,) = await written(Write(0, record("k", gone=True), compacted=0))
+            (horizon,) = await written(Write(0, record(COMPACTION_KEY)))
+            assert await written(Delete("k", gone.revision - 1)) == ()
+            assert [(it.key, it.record) for it in await written(Delete("k", gone.revision))] == [("k", None)]
+            assert await written(Write(0, record("k"), compacted=0)) == ()
+            assert [it.key for it in await written(Write(0, record("k"), horizon.revision))] == ["k"]

@@ -267,7 +267,8 @@ def test_a_full_disk_queue_refuses_work(make_solo: Any) -> None:
     assert [e.event.status for e in effects if isinstance(e, Emit)] == ["rejected"]
 
 
-def test_a_voter_without_room_keeps_silent(make_solo: Any) -> None:
+def test_a_voter_without_room_keeps_silent(make_solo: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(module, "HELD_BYTES_MAX", 16 * 1024 * 1024)
     solo = make_solo()
     for number in range(80):
         proposal = Proposal(f"p{number}", f"k{number}", b"x" * 262_144, "a", 0, 10**9)

@@ -1,0 +1,73 @@
+"""Compaction of tombstones: one member writes the next horizon, and then deletes the tombstones below its floor."""
+
+from collections.abc import Mapping
+from itertools import islice
+
+from mpreg_consensus_etcd.asks import Delete, Entry, Record, Write
+from mpreg_core import Ask, Effect, Horizon, NodeId, Proposal, ns
+from mpreg_toolbox import COMPACTION_KEY, encode_horizon, is_compaction_due, next_horizon, read_horizon
+
+BATCH = 500
+"""So many deletes are on their way at a time."""
+
+TURN_NS = ns(2.0)
+"""The first member by name begins at once. Each other one waits so much longer, and helps if nothing happens."""
+
+
+class Compaction:
+    """What is known of the pool's keys in etcd. `revision` is that of the horizon; 0 before the first compaction.
+
+    `_tombstones` has the index of each removed key, `_deletable` those below the floor.
+    """
+
+    def __init__(self, me: NodeId) -> None:
+        self._me = me
+        self.revision = self._index = 0
+        self.horizon = Horizon(oldest=1 << 62)
+        self._tombstones: dict[str, int] = {}
+        self._deletable: dict[str, None] = {}
+        self._sent: set[str] = set()
+        self._due_ns: int | None = None
+
+    def learn(self, entry: Entry) -> None:
+        """A key was written or deleted."""
+        key, record = entry.key, entry.record
+        self._tombstones.pop(key, None)
+        self._deletable.pop(key, None)
+        if key in self._sent:
+            self._sent.discard(key)
+            self._due_ns = self._due_ns if self._sent else 0
+        elif record is None:
+            self._due_ns = None  # another member is at it
+        if record is None:
+            return
+        if key == COMPACTION_KEY:
+            self.revision, self._index = entry.revision, record.index
+            self.horizon = read_horizon(record.proposal.value) or self.horizon
+            self._deletable |= {key: None for key, index in self._tombstones.items() if index < self.horizon.floor}
+            self._tombstones = {key: index for key, index in self._tombstones.items() if key not in self._deletable}
+        elif not self.revision and record.index < self.horizon.oldest:
+            self.horizon = Horizon(record.index)
+        if record.proposal.gone and record.index < self.horizon.floor:
+            self._deletable[key] = None
+        elif record.proposal.gone:
+            self._tombstones[key] = record.index
+
+    def go_on(self, now_ns: int, turn: int, known: Mapping[str, tuple[int, int]]) -> list[Effect]:
+        """Ask for the next step if it is this member's turn, or again for one that did not happen."""
+        if not self._deletable and not is_compaction_due(len(self._tombstones), len(known)):
+            self._due_ns = None
+            return []
+        if self._due_ns is None:
+            self._due_ns = now_ns + turn * TURN_NS
+        if now_ns < self._due_ns:
+            return []
+        self._due_ns = now_ns + TURN_NS
+        if self._deletable:
+            keys = list(islice(self._deletable, BATCH))
+            self._sent = set(keys)
+            return [Ask(Delete(key, known[key][0])) for key in keys]
+        value = encode_horizon(next_horizon(self.horizon, self._tombstones.values()))
+        self._sent = {COMPACTION_KEY}
+        proposal = Proposal(f"compaction-{self._me}-{self.revision}", COMPACTION_KEY, value, self._me, 0, 1)
+        return [Ask(Write(self.revision, Record(self._index + 1, proposal)))]
