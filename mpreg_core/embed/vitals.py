@@ -32,6 +32,7 @@ def health(driver: Driver, tls: Certificates | None, status: Status, added: Mapp
             undecided={stack.pool: why for stack in stacks if (why := stack.undecided())},
             storage_error=driver.journal.failure,
             room=driver.journal.room,
+            usage=[usage for feature in (core.replication, *core.brought.values()) for usage in feature.usage()],
             outbox_bytes=float(driver.outbox.fullest_bytes),
             strangers=_strangers(stacks),
             stopped={} if core.state.life == "stopped" else _stopped(stacks),  # by itself

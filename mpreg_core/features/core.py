@@ -24,6 +24,7 @@ from mpreg_core.features.state.clock import ClockSync
 from mpreg_core.features.state.decisions import Decisions
 from mpreg_core.features.state.future_writes import FutureWrites
 from mpreg_core.features.state.leases import Leases
+from mpreg_core.features.state.reclaiming import Reclaiming
 from mpreg_core.features.state.replication import Replication
 from mpreg_core.features.tables import Tables
 from mpreg_core.features.twins import Twins
@@ -58,6 +59,7 @@ class NodeCore(Kernel):
         services = ClientServices(state, self.registry)
         self.requests = Requests(state, locating, Holding(state, self.uplink, self.directory), services)
         self.decisions = Decisions(state, self.replication)
+        self.reclaiming = Reclaiming(state, self.replication, self.decisions)
         self.leases = Leases(state, self.replication, self.clock)
         self.messages = Messages(state, self.tables)
         self.clients = Clients(state, self.requests, self.registry, services, self.messages)
@@ -67,7 +69,7 @@ class NodeCore(Kernel):
         self.twins = Twins(state, self.pools, self.uplink, self.joining, self.admission)
         self.lending = Lending(state, self.clusters, self.takeover, self.requests)
         for feature in (
-            self.clock, self.hierarchy, self.replication, self.decisions, self.leases,
+            self.clock, self.hierarchy, self.replication, self.decisions, self.reclaiming, self.leases,
             self.clusters, self.directory, self.registry, self.takeover,
             self.messages.audience.propagation, self.messages, self.requests,
             self.clients, self.succession, self.round_trips, self.homing, self.twins, self.lending,

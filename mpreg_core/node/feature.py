@@ -38,6 +38,17 @@ OnEvent: TypeAlias = Callable[[Any, Any], object]
 """Arguments: the pool in which something happened (None: the whole node), and the event."""
 
 
+class Usage(Struct, frozen=True):
+    """How much of a store's bound is used. It is full if an entry of the `largest` size has no room."""
+
+    store: str
+    used: int
+    limit: int
+    unit: str
+    advice: str
+    largest: int = 1
+
+
 class Feature:
     """Base of all features. Each one has its own tables, and overrides the calls that it needs.
 
@@ -73,6 +84,10 @@ class Feature:
 
     def clean(self) -> None:
         """Now and then: forget what is long gone."""
+
+    def usage(self) -> Sequence[Usage]:
+        """How full the feature's stores are, for the health check `storage`."""
+        return ()
 
     def gauges(self) -> Mapping[CounterKey, float]:
         """The figures of a brought feature as of now, for the metrics: (name, sorted label pairs) -> value."""

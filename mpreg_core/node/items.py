@@ -10,6 +10,7 @@ from mpreg_core.contracts.gossip import DIGEST_FANOUT, Item
 from mpreg_core.ids import NodeId
 from mpreg_core.limits import SEEN_ITEMS_MAX
 
+ITEMS_PER_KEY = 3
 STAMP_MASK = (1 << 63) - 1
 
 
@@ -38,7 +39,7 @@ class ItemStore:
 
     The hash of a key is its place in the tree, so all replicas have it in the same place. A digest is the exclusive or
     of the stamps below it, which are hashes already. An update changes three digests. `judge` says whether an unknown
-    item would change anything here. At most `limits.STATE_KEYS_MAX` items are kept, and between half of
+    item would change anything here. Items are kept until it `is_full`, and between half of
     `SEEN_ITEMS_MAX` and all of it stamps of other items are remembered, in two generations.
     """
 
@@ -56,6 +57,11 @@ class ItemStore:
     def __len__(self) -> int:
         return len(self._items)
 
+    @property
+    def is_full(self) -> bool:
+        """True if it takes no new key. The bound is above that of the store, with its tombstones and its spare room."""
+        return len(self._items) >= ITEMS_PER_KEY * limits.STATE_KEYS_MAX
+
     def is_news(self, item: Item) -> bool:
         """See `Replica`. An item with a wrong stamp is a forgery: it would hide the true one."""
         if not item.kept:
@@ -63,15 +69,15 @@ class ItemStore:
         elif (held := self._items.get(item.key)) is not None:
             is_new = held.stamp != item.stamp
         else:
-            is_new = len(self._items) < limits.STATE_KEYS_MAX
+            is_new = not self.is_full
         return is_new and item.stamp == make_stamp(item.payload, item.key) and self._judge(item)
 
     def put(self, item: Item) -> None:
         """Hold a kept item in place of what its key held. Raises `UnavailableError` when a new key has no room."""
         assert item.kept, f"{item.key} is a message: mark it seen"
         held = self._items.get(item.key)
-        if held is None and len(self._items) >= limits.STATE_KEYS_MAX:
-            raise UnavailableError(f"expected at most {limits.STATE_KEYS_MAX} items, the replica is full")
+        if held is None and self.is_full:
+            raise UnavailableError(f"expected at most {len(self._items)} items, the replica is full")
         place = _place(item.key)
         self._items[item.key] = item
         if held is None:

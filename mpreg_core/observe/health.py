@@ -15,11 +15,13 @@ from mpreg_client.limits import OUTBOX_BYTES_MAX
 from mpreg_core.contracts.api import AddedCheck, Check, Health, HealthReport, PoolStatus, Status
 from mpreg_core.errors import place_of
 from mpreg_core.ids import Family, PoolId, PoolTier
+from mpreg_core.node.feature import Usage
 
 SILENCE_S = 120.0
 """A pool with other live members that sends nothing for this long is worth a look: at rest, gossip is rare."""
 
 OUTBOX_FULL_SHARE = 0.8
+STORE_WARNING_SHARE = 0.8
 
 STRANGERS_NAMED = 5
 """Of the members that speak another protocol; of the others there is only the number."""
@@ -81,6 +83,7 @@ class Observed:
     undecided: Mapping[PoolId, str] = field(default_factory=dict)
     storage_error: str = ""
     room: tuple[int, int] | None = None
+    usage: Sequence[Usage] = ()
     outbox_bytes: float = 0.0
     strangers: Mapping[Family, Sequence[str]] = field(default_factory=dict)
     is_stranded: bool = False
@@ -193,12 +196,20 @@ def _transport(observed: Observed) -> Seen:
 
 
 def _storage(observed: Observed) -> Seen:
+    found: list[Finding] = [("degraded", why) for usage in observed.usage if (why := _shortage(usage))]
     if observed.storage_error:
-        return {}, [("unhealthy", f"the journal cannot be written: {observed.storage_error}")]
+        return {}, [("unhealthy", f"the journal cannot be written: {observed.storage_error}"), *found]
     left, size = observed.room or (ROOM_BYTES_MIN, 0)
     if left < min(ROOM_BYTES_MIN, ROOM_SHARE_MIN * size):
-        return {}, [("degraded", f"the disk of node.data_dir is nearly full: {left / MIB:.0f} MiB are left")]
-    return {}, []
+        found.append(("degraded", f"the disk of node.data_dir is nearly full: {left / MIB:.0f} MiB are left"))
+    return {}, found
+
+
+def _shortage(usage: Usage) -> str:
+    if usage.used < STORE_WARNING_SHARE * usage.limit:
+        return ""
+    state = "full" if usage.used + usage.largest > usage.limit else f"{100 * usage.used // usage.limit} % full"
+    return f"{usage.store} is {state}: {usage.used} of {usage.limit} {usage.unit}; {usage.advice}"
 
 
 def _clock(observed: Observed) -> Seen:

@@ -46,5 +46,7 @@ def test_a_long_benchmark_starts(
     monkeypatch.setattr(sys, "argv", [name, "--help"])
     with pytest.raises(SystemExit) as ended:
         runpy.run_path(str(FOLDER / f"{name}.py"), run_name="__main__")
-    option = {"detours": "--seed", "planet": "--regions"}.get(name, "--runs")  # a simulated run needs no repeats
+    option = {"detours": "--seed", "planet": "--regions", "churn": "--count"}.get(
+        name, "--runs"
+    )  # a simulated run needs no repeats
     assert (ended.value.code, option in capsys.readouterr().out) == (0, True)

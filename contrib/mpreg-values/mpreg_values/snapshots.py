@@ -16,12 +16,21 @@ class Snapshot(Struct, frozen=True, array_like=True):
     revision: int
     clock: int
     entries: list[tuple[Scope, str, bytes]]
+    dormant: list[tuple[Scope, str, bytes]] = []
 
 
 def read_snapshot(data: bytes) -> tuple[Snapshot, Sequence[tuple[FullKey, bytes]]]:
     """A snapshot, and the version of each key in it. Raises `ProtocolError`."""
     try:
         snapshot = msgspec.msgpack.decode(data, type=Snapshot)
-        return snapshot, [(read_path(scope, path), payload) for scope, path, payload in snapshot.entries]
     except (ValueError, msgspec.MsgspecError) as error:
+        raise ProtocolError(f"expected a snapshot of the store, got bytes that are none: {error}") from None
+    return snapshot, read_entries(snapshot.entries)
+
+
+def read_entries(entries: Sequence[tuple[Scope, str, bytes]]) -> Sequence[tuple[FullKey, bytes]]:
+    """The keys in a list of a snapshot, with their versions. Raises `ProtocolError`."""
+    try:
+        return [(read_path(scope, path), payload) for scope, path, payload in entries]
+    except ValueError as error:
         raise ProtocolError(f"expected a snapshot of the store, got bytes that are none: {error}") from None

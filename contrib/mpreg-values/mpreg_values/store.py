@@ -25,12 +25,18 @@ from mpreg_values.order import FIRST, Order, Place
 from mpreg_values.policies import Merge, Policies, entry_of
 from mpreg_values.registers import Decision, Last, Lease
 from mpreg_values.restored import Epochs, check_free
-from mpreg_values.snapshots import Snapshot, read_snapshot
+from mpreg_values.snapshots import Snapshot, read_entries, read_snapshot
+from mpreg_values.tombstones import ROUNDS_MIN, Kind, Tombstones, kind_of
 from mpreg_values.value import Write
 from mpreg_values.version import AnyState, Version, arrived, decode, decode_checked, encode, policy_of, version_of
 
 TOMBSTONE_MS = 24 * 3600 * 1000
-"""A removed key is remembered this long after its removal. A replica that was cut off for longer may bring it back."""
+"""An eventual key's tombstone is active for at most this long. `tombstones` says which ones are forgotten sooner."""
+
+WOKEN_ROUNDS = 30
+"""A dormant tombstone that had to become active stays so for so many rounds."""
+
+MAKE_ROOM = "remove some, then retry"
 
 ABSENT = "0"
 """The version of a key that does not exist, for `if_version`."""
@@ -38,19 +44,23 @@ ABSENT = "0"
 REVISIONS_PER_MS = 1024
 
 Spare: TypeAlias = Literal[0, 1, 2]
-"""How many eighths of `limits.STATE_BYTES_MAX` a write may use above it.
+"""How many eighths of the store's bounds a write may use above them.
 
 New writes may use none. The first eighth is for what other replicas took meanwhile, and the second for decisions: all
-members of a pool have to take them. Versions that are smaller than what they replace always have room.
+members of a pool have to take them. Removals, and versions no larger than what they replace, always have room.
 """
 
 
 class Slot(Struct, gc=False):
-    """A key's place: its encoded version, the revision that last changed it, whether it is alive."""
+    """A key's place: its encoded version, the revision that last changed it, whether it is alive.
+
+    `born` is `Tombstones.absences` as of when the key came to life here.
+    """
 
     payload: bytes
     revision: int
     alive: bool
+    born: int = 0
 
 
 class StateStore:
@@ -72,7 +82,12 @@ class StateStore:
         self._order = Order(self._slots.keys())
         self.keys_since = self._order.since
         self.bytes = 0  # of all paths and payloads
-        self._removed: dict[FullKey, None] = {}
+        self._removed: dict[FullKey, None] = {}  # eventual keys, in the order of their removal
+        self.tombstones = Tombstones()
+        self.decided: dict[FullKey, int] = {}  # live keys that an engine decided, with their newest index
+        self.removal_of: Callable[[FullKey, Version], Version | None] = lambda full, version: None
+        """The tombstone of a decided version, if the key's engine knows that it was removed."""
+        self.refuted: dict[FullKey, Version] = {}  # tombstones against stale versions that came; see `wake`
         self.unsaved: dict[FullKey, None] = {}
         self.leased: dict[FullKey, Last | Decision] = {}
         self._epochs = Epochs()
@@ -86,6 +101,11 @@ class StateStore:
     def __len__(self) -> int:
         """Keys held, removed ones that are still remembered included."""
         return len(self._slots)
+
+    @property
+    def keys_used(self) -> int:
+        """What counts against `limits.STATE_KEYS_MAX`: live keys, and tombstones that cannot be forgotten."""
+        return len(self._slots) - self.tombstones.count
 
     # writing
 
@@ -131,6 +151,7 @@ class StateStore:
             state = structs.replace(state, lease=lease)
         version = Version(base.epoch, state)
         payload = encode(version)
+        self._check_size(full, payload)
         self.check_bytes(full, len(payload))
         return self._keep(full, version, payload)
 
@@ -157,11 +178,13 @@ class StateStore:
         version, held = Version(epoch, decision), self.state(full)
         payload = encode(version)
         if epoch or self._epochs.are_used or (type(held) is Decision and decision.newest <= held.newest):
-            change = self._take(full, version, payload, wall_ms, spare=2)
+            change = self._take(full, version, payload, wall_ms, spare=2, is_committed=True)
         else:  # nearly always: it replaces what is held, and a merge would only take time
-            self.check_bytes(full, len(payload), spare=2)
+            if decision.alive():
+                self.check_bytes(full, len(payload), spare=2)
             change = self._keep(full, version, payload)
-        self.unsaved.pop(full, None)
+        if full not in self.tombstones.dormant:
+            self.unsaved.pop(full, None)
         return change
 
     def lapse(self, full: FullKey) -> Change | None:
@@ -240,8 +263,9 @@ class StateStore:
         try:
             merged = self._merged(full, arrived(payload, wall_ms), payload, wall_ms)
             if merged is not None:
-                self._check_room(full, merged[1])
-                self.check_bytes(full, len(merged[1]), spare=1)
+                self._check_size(full, merged[1])
+                if merged[0].state.alive():
+                    self.check_bytes(full, len(merged[1]), spare=1)
         except MpregError as error:
             if refused is not None:
                 refused(error)
@@ -255,18 +279,48 @@ class StateStore:
             if not _forgettable(decode(self._slots[full].payload), wall_ms):
                 break
             forgotten.append(full)
-        for full in forgotten:
-            self.bytes -= len(full.path) + len(self._slots[full].payload)
-            del self._removed[full], self._slots[full]
-        self._order.remove(forgotten)
-        return forgotten
+        return self._forget(forgotten)
+
+    def trim(self, may_forget: Callable[[FullKey], bool]) -> Sequence[FullKey]:
+        """Forget the tombstones that have no room, as `collect` does. Call it every few seconds while they are busy."""
+        return self._forget(self.tombstones.trim(may_forget))
+
+    def _forget(self, removed: Sequence[FullKey]) -> Sequence[FullKey]:
+        for full in removed:
+            self.bytes -= len(full.path) + len(self._slots.pop(full).payload)
+            self._removed.pop(full, None)
+            self.tombstones.discard(full)
+        self._order.remove(removed)
+        return removed
+
+    def on_absence(self) -> None:
+        """A replica may be away from now on: the keys that it may hold get dormant tombstones when they are removed."""
+        for full in self.tombstones.on_absence():
+            if self.tombstones.dormant.get(full) is not self._slots[full].payload:
+                self.tombstones.keep_dormant(full, self._slots[full].payload)
+                self.unsaved[full] = None
+
+    def wake(self) -> Sequence[FullKey]:
+        """Make the tombstones active that stale versions have met. They are to be published."""
+        refuted, self.refuted = self.refuted, {}
+        woken = [full for full in refuted if full not in self._slots]
+        for full in woken:
+            self._keep(full, refuted[full], rounds=WOKEN_ROUNDS)
+        return woken
 
     # over a restart
 
+    def known_keys(self) -> Sequence[FullKey]:
+        """The keys of a checkpoint: those with a dormant tombstone, oldest first, and all that are held."""
+        dormant = self.tombstones.dormant
+        return [*dormant, *(full for full in self._slots if full not in dormant)]
+
     def excerpt(self, keys: Iterable[FullKey]) -> bytes:
         """What `restore` takes, of some keys; those that are forgotten are left out."""
+        keys, asleep = list(keys), self.tombstones.dormant
         entries = [(full.scope, full.path, slot.payload) for full in keys if (slot := self._slots.get(full))]
-        return msgspec.msgpack.encode(Snapshot(self.revision, self.clock.highest, entries))
+        dormant = [(full.scope, full.path, asleep[full]) for full in keys if full in asleep] if asleep else []
+        return msgspec.msgpack.encode(Snapshot(self.revision, self.clock.highest, entries, dormant))
 
     def restore(self, data: bytes, *, wall_ms: int) -> None:
         """Take in a snapshot, of an earlier life or another replica; what is newer here stays. Raises `ProtocolError`.
@@ -275,10 +329,13 @@ class StateStore:
         """
         snapshot, entries = read_snapshot(data)
         versions = [(full, decode_checked(payload), payload) for full, payload in entries]
+        dormant = [(full, decode_checked(payload), payload) for full, payload in read_entries(snapshot.dormant)]
         self.clock.resume(snapshot.clock)
         self.history.skip_to(snapshot.revision)
         for full, version, payload in versions:
-            self._take(full, version, payload, wall_ms)
+            self._take(full, version, payload, wall_ms, is_committed=True)
+        for full, _, payload in dormant:
+            self.tombstones.keep_dormant(full, payload)
         self.dropped.clear()
 
     def _held(self, full: FullKey, wall_ms: int) -> Version | None:
@@ -298,24 +355,36 @@ class StateStore:
             raise ConflictError(message, where=full.key)
 
     def _take(
-        self, full: FullKey, version: Version, came: bytes, wall_ms: int, spare: Spare | None = None
+        self,
+        full: FullKey,
+        version: Version,
+        came: bytes,
+        wall_ms: int,
+        spare: Spare | None = None,
+        *,
+        is_committed: bool = False,
     ) -> Change | None:
         """Keep what a version that came makes of the key, if that is something else than before.
 
-        Without `spare`, the store takes it even if it is over its limit of bytes.
+        Without `spare`, the store takes it even if it is over its bounds. A version that `is_committed` is from the
+        engine or the journal, not from another replica.
         """
-        merged = self._merged(full, version, came, wall_ms)
+        merged = self._merged(full, version, came, wall_ms, is_committed=is_committed)
         if merged is None:
             return None
-        if spare is not None:
+        if spare is not None and merged[0].state.alive():
             self.check_bytes(full, len(merged[1]), spare)
         return self._keep(full, *merged)
 
-    def _merged(self, full: FullKey, version: Version, came: bytes, wall_ms: int) -> tuple[Version, bytes] | None:
+    def _merged(
+        self, full: FullKey, version: Version, came: bytes, wall_ms: int, *, is_committed: bool = False
+    ) -> tuple[Version, bytes] | None:
         """What is held together with a version that came, also as bytes; None if that is what is held."""
         if version.epoch < self._epochs.since(full):
             return None
         held = self._held(full, wall_ms)
+        if not is_committed and self._is_stale(full, version, held):
+            return None
         if held is None:
             return None if _forgettable(version, wall_ms) else (version, came)
         merged = held.merge(version)
@@ -324,26 +393,42 @@ class StateStore:
         payload = came if is_theirs else encode(merged)
         return (merged, payload) if payload != self._slots[full].payload else None
 
+    def _is_stale(self, full: FullKey, version: Version, held: Version | None) -> bool:
+        """True for another replica's version that is older than a tombstone which is no longer active here."""
+        kind = self._kind(full, version)
+        if not version.state.alive():
+            is_ordered = held is not None and kind != "merging" and kind == self._kind(full, held)
+            return not is_ordered and self.tombstones.is_forgotten(full, version, kind)
+        if kind == "merging" or (held is not None and (kind == "last" or isinstance(held.state, Decision))):
+            return False
+        dormant = decode(payload) if (payload := self.tombstones.dormant.get(full)) else None
+        is_older = (
+            dormant is not None and self._kind(full, dormant) == kind and not dormant.merge(version).state.alive()
+        )
+        tombstone = dormant if is_older else self.removal_of(full, version) if kind == "decided" else None
+        if tombstone is not None:
+            self.refuted[full] = tombstone
+        return tombstone is not None
+
+    def _kind(self, full: FullKey, version: Version) -> Kind:
+        return kind_of(version, self._epochs.since(full))
+
     def check_bytes(self, full: FullKey, size: int, spare: Spare = 0) -> None:
-        """Raise `UnavailableError` if a version of so many bytes makes the store larger than it may be."""
+        """Raise `UnavailableError` if a live version of so many bytes makes the store larger than it may be."""
         slot = self._slots.get(full)
         more = size - len(slot.payload) if slot is not None else size + len(full.path)
         if more > 0 and self.bytes + more > limits.STATE_BYTES_MAX * (8 + spare) // 8:
-            message = (
-                f"the replicated keys take {self.bytes} of {limits.STATE_BYTES_MAX} bytes; remove some, then retry"
-            )
+            message = f"the store is full: its keys take {self.bytes} of {limits.STATE_BYTES_MAX} bytes; {MAKE_ROOM}"
+            raise UnavailableError(message, where=full.key)
+        most = limits.STATE_KEYS_MAX * (8 + spare) // 8
+        if (slot is None or not slot.alive) and self.keys_used >= most:
+            message = f"the store is full: expected at most {limits.STATE_KEYS_MAX} keys; {MAKE_ROOM}"
             raise UnavailableError(message, where=full.key)
 
-    def _check_room(self, full: FullKey, payload: bytes) -> None:
+    def _check_size(self, full: FullKey, payload: bytes) -> None:
         if len(payload) > limits.ITEM_BYTES_MAX:
             message = f"expected at most {limits.ITEM_BYTES_MAX} bytes with what the key keeps, got {len(payload)}"
             raise PayloadTooLargeError(message, where=full.key)
-        if full not in self._slots and len(self) >= limits.STATE_KEYS_MAX:
-            message = (
-                f"expected at most {limits.STATE_KEYS_MAX} keys, the store is full; removed keys count, too: "
-                f"eventual ones for a day ({len(self._removed)} now), linearizable ones for ever"
-            )
-            raise UnavailableError(message, where=full.key)
 
     def _drop_older(self, mark: FullKey) -> None:
         """A domain was restored: forget what is of an earlier epoch."""
@@ -352,19 +437,28 @@ class StateStore:
             if decode(slot.payload).epoch < self._epochs.since(full):
                 del self._slots[full]
                 self.bytes -= len(full.path) + len(slot.payload)
-                for by_key in (self._removed, self.unsaved, self.leased):
+                self.tombstones.discard(full)
+                for by_key in (self._removed, self.unsaved, self.leased, self.decided):
                     by_key.pop(full, None)
                 self.dropped.append(self.history.record(full, True, b""))
 
-    def _keep(self, full: FullKey, version: Version, payload: bytes = b"") -> Change | None:
-        """Put a version in its place. Raises when there is no room for it."""
+    def _keep(self, full: FullKey, version: Version, payload: bytes = b"", rounds: int = ROUNDS_MIN) -> Change | None:
+        """Put a version in its place; a tombstone is active for so many `rounds`. Raises if it is too large."""
         payload, state = payload or encode(version), version.state
-        self._check_room(full, payload)
+        self._check_size(full, payload)
         slot, alive = self._slots.get(full), state.alive()
         if slot is None:
             slot = self._slots[full] = Slot(b"", 0, False)
             self.bytes += len(full.path)
             self._order.add(full)
+        elif not slot.alive:
+            self.tombstones.discard(full)
+        if not alive:
+            self._bury(full, version, payload, slot, rounds)
+        elif not slot.alive:
+            slot.born = self.tombstones.absences
+        if alive and type(state) is Decision:
+            self.decided[full] = state.newest
         self.bytes += len(payload) - len(slot.payload)
         seen = payload != slot.payload and (alive or slot.alive)
         if type(state) is Decision and state.renewed and slot.alive:
@@ -385,13 +479,20 @@ class StateStore:
         slot.revision = change.revision
         return change
 
+    def _bury(self, full: FullKey, version: Version, payload: bytes, before: Slot, rounds: int) -> None:
+        kind = self._kind(full, version)
+        self.decided.pop(full, None)
+        self.tombstones.add(full, version, kind, rounds)
+        if kind != "merging" and before.alive and before.born < self.tombstones.absences:
+            self.tombstones.keep_dormant(full, payload)
+
 
 def _missing(full: FullKey) -> NotFoundError:
     return NotFoundError(f"there is no key {full.key!r} in scope {full.scope} ({full.pool})", where=full.key)
 
 
 def _forgettable(version: Version, wall_ms: int) -> bool:
-    """True for a removal whose time is over. Removals by decision stand for ever."""
+    """True for a removal whose time is over. Removals by decision have no such time."""
     if version.state.alive() or isinstance(version.state, Decision):
         return False
     return stamp_ms(version.stamp()) + TOMBSTONE_MS < wall_ms

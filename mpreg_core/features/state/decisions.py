@@ -68,7 +68,7 @@ class Decree(Struct, array_like=True):
 
 
 OWN_KEYS = "mpreg."
-"""How the federation's own keys begin: they may be written even if users have filled the store."""
+"""How the federation's own keys begin: they have room left if users have filled the store."""
 
 
 class DecisionMade(Struct, frozen=True):
@@ -124,7 +124,7 @@ _decrees = msgspec.msgpack.Decoder(Decree)
 
 
 class Decisions(Feature):
-    """Proposals and reads of this node that wait, and the newest index known for each key.
+    """Proposals and reads of this node that wait, and the newest index of each key that the store did not take.
 
     The feature `locks` sets `on_leased`, which is told of each key that is decided with a lease, and of the index; and
     `hand_on`, which may give a key to the program that waits for it, instead of its removal.
@@ -174,8 +174,8 @@ class Decisions(Feature):
         if not own:
             check_free(full)
         text = encode_value(value)
-        if not gone and not key.startswith(OWN_KEYS):
-            self._replication.store.check_bytes(full, len(text))  # afterwards it is too late: all have to take it
+        if not gone and not own:  # afterwards it is too late: all have to take it
+            self._replication.store.check_bytes(full, len(text), spare=1 if key.startswith(OWN_KEYS) else 0)
         return self._submit(answer, full, Decree(scope, text, gone, None, lease), timeout_ns, exactly_next=exactly_next)
 
     def remove(self, answer: Answer, scope: Scope, key: str, timeout_ns: int) -> None:
@@ -194,10 +194,15 @@ class Decisions(Feature):
         self._submit(answer, full, decree, timeout_ns, exactly_next=True)
 
     def decider(self, full: FullKey) -> NodeId:
-        """Who made the last decision about a key, if it is another member of the pool that lives; else this node."""
+        """Who gave a key its lease, if it is another member of the pool that lives; else this node."""
         stack, decider = self._state.stacks.get(full.pool), self._deciders.get(full, "")
         member = stack.table.member(decider) if stack is not None else None
         return decider if member is not None and member.status == "alive" else self._state.id
+
+    def forget(self, full: FullKey) -> None:
+        """A key was removed, and this node missed that decision."""
+        self._indexes.pop(full, None)
+        self._deciders.pop(full, None)
 
     def _newest(self, full: FullKey) -> int:
         """The index of the last decision about a key, as far as is known here."""
@@ -241,14 +246,18 @@ class Decisions(Feature):
             after=decree.after,
             above=max(newest, wall_ms),
             gone=decree.gone,
+            or_absent=self._replication.store.decided.get(full) != newest,
         )
         self._wait(proposal.id, answer, timeout_ns)
         stack.consensus.call("on_proposal", proposal)
         return proposal.id
 
-    def read(self, answer: Answer, scope: Scope, timeout_ns: int) -> None:
-        """Wait until all that was committed before now is here. Then `answer` gets `ReadReady`."""
-        stack = self._engine(self._replication.scopes.full(scope))
+    def read(self, answer: Answer, scope: Scope, timeout_ns: int, pool: PoolId = "") -> None:
+        """Wait until all that was committed before now is here. Then `answer` gets `ReadReady`.
+
+        `pool` names a pool of this node, instead of the one that the scope means.
+        """
+        stack = self._engine(full_key("pool", pool, "") if pool else self._replication.scopes.full(scope))
         read = f"read-{self._state.new_id()}"
         self._wait(read, answer, timeout_ns)
         stack.consensus.call("on_read", read, timeout_ns)
@@ -295,8 +304,10 @@ class Decisions(Feature):
             return None
         if len(self._indexes) < INDEXES_MAX or full in self._indexes:
             self._indexes[full] = max(event.index, self._indexes.get(full, 0))
-            if decree.renews is None:
-                self._deciders[full] = event.proposer
+        if decree.lease is None:
+            self._deciders.pop(full, None)
+        elif decree.renews is None and (len(self._deciders) < INDEXES_MAX or full in self._deciders):
+            self._deciders[full] = event.proposer
         if event.index <= decree.above or decree.epoch < self._replication.store.epoch(full):
             self._state.count("mpreg_state_refused_total", code="old_decision")
             return None
@@ -305,6 +316,8 @@ class Decisions(Feature):
         decision = Decision(index, proposal, GONE if decree.gone else text, decree.lease, renewed)
         if not self._replication.decide(stack, full, decision, decree.epoch):
             return None
+        if self._indexes.get(full, 0) <= event.index:  # the store knows it now
+            self._indexes.pop(full, None)
         if decree.lease is not None:
             self.on_leased(full, decision.newest)
         return full

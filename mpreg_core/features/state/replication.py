@@ -4,7 +4,7 @@ A key lives in a domain: one pool, one region, or the federation. A hub that sit
 change from one to the other; merging is idempotent, so relays need no memory of their own.
 """
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from itertools import islice
 from zlib import crc32
@@ -20,7 +20,7 @@ from mpreg_core.features.keeping import STATE_JOURNAL, Keeping
 from mpreg_core.features.registry.failover import PREFIX, Failover, check_failover, read_failover
 from mpreg_core.features.state.scopes import Scopes
 from mpreg_core.ids import NodeId, PoolId
-from mpreg_core.node.feature import Feature
+from mpreg_core.node.feature import Feature, Usage
 from mpreg_core.node.items import make_item
 from mpreg_core.node.pool_stack import PoolStack
 from mpreg_core.node.state import NodeState
@@ -72,7 +72,8 @@ class Replication(Feature):
         self.store.history.skip_to(self.store.revision + crc32(state.id.encode()) * 64)
         self.first_revision = self.store.revision
         without_it = "this node then has the keys from its pools alone"
-        self.keeping = Keeping(state, self.store, STATE_JOURNAL, without_it)
+        self.keeping = Keeping(state, self.store, STATE_JOURNAL, without_it, self.store.known_keys)
+        self.on_merged: Callable[[FullKey], None] = lambda full: None  # another replica's version changed a key
         self.at_end = self.keeping.write
         self.items = {STATE: Topic(self.on_remote, self._is_news)}
 
@@ -209,7 +210,9 @@ class Replication(Feature):
         if isinstance(error, PayloadTooLargeError):
             self._state.exceeded("ITEM_BYTES_MAX")
         elif isinstance(error, UnavailableError):
-            self._state.exceeded("STATE_KEYS_MAX" if len(self.store) >= limits.STATE_KEYS_MAX else "STATE_BYTES_MAX")
+            self._state.exceeded(
+                "STATE_KEYS_MAX" if self.store.keys_used >= limits.STATE_KEYS_MAX else "STATE_BYTES_MAX"
+            )
 
     def on_remote(self, stack: PoolStack, item: Item) -> None:
         """A version came in by a pool's gossip. One of a domain that this pool is not part of is not taken."""
@@ -227,6 +230,7 @@ class Replication(Feature):
         if after == item.payload:
             stack.items.put(item)
         if after != before:
+            self.on_merged(full)
             self.tell(full, change, stack)
 
     def merge(self, pool: PoolId, origin: NodeId, versions: Sequence[tuple[FullKey, bytes]]) -> None:
@@ -242,11 +246,20 @@ class Replication(Feature):
             if self.scopes.belongs(stack, full):
                 stack.items.put(self._item(full))
 
-    def clean(self) -> None:
-        """Forget removals that everybody has heard of."""
-        self._forget(self.store.collect(self._state.wall_ms))
+    def usage(self) -> Sequence[Usage]:
+        """Both bounds of the store."""
+        name, advice = "the store of replicated keys", "remove keys, for a full store refuses new ones"
+        return (
+            Usage(name, self.store.bytes, limits.STATE_BYTES_MAX, "bytes", advice, limits.ITEM_BYTES_MAX),
+            Usage(name, self.store.keys_used, limits.STATE_KEYS_MAX, "keys", advice),
+        )
 
-    def _forget(self, keys: Iterable[FullKey]) -> None:
+    def clean(self) -> None:
+        """Forget removals that are a day old."""
+        self.forget(self.store.collect(self._state.wall_ms))
+
+    def forget(self, keys: Iterable[FullKey]) -> None:
+        """The store has forgotten these keys: they leave the pools' items."""
         for full in keys:
             for stack in self._state.stacks.values():
                 stack.items.remove(item_key(full))
@@ -257,7 +270,7 @@ class Replication(Feature):
         for each in dropped if change is None else (*dropped, change):
             self._state.emit(pool, StateChanged(each.full.key, each.full.scope, each.revision, each.deleted))
         if dropped:
-            self._forget(each.full for each in dropped)
+            self.forget(each.full for each in dropped)
         has_it = pool if item is not None else None
         for stack in self._state.lowest_first():
             if stack is not has_it and self.scopes.belongs(stack, full):

@@ -93,6 +93,7 @@ _HELP = {
     "mpreg_services": "Services by status: of the `federation` at the highest hubs, elsewhere those of the `node`.",
     "mpreg_state_bytes": "What the replicated keys of this node take, in bytes. New writes end at 268435456.",
     "mpreg_state_keys": "Replicated keys that this node holds.",
+    "mpreg_state_dormant_dropped_total": "Dormant tombstones without room. A node that is away may restore such a key.",
     "mpreg_state_refused_total": "Writes to replicated keys that were refused, by the error's code.",
     "mpreg_strategy_info": "The strategies that run.",
     "mpreg_uptime_seconds": "Seconds since the node started.",

@@ -137,8 +137,8 @@ ADVICE: dict[str, tuple[str, str]] = {
     ),
     "transport": ("Messages to other nodes are late or lost.", "See `mpreg health` there, and test the line."),
     "storage": (
-        "A node whose disk is full promises to keep nothing. What is written then is lost if the node restarts.",
-        "Make room on the disk of `node.data_dir`, or repair it. The node goes on by itself.",
+        "A full store refuses new keys or jobs. What is written while the disk is full is lost if the node restarts.",
+        "Make room in the store that is named, or on the disk of `node.data_dir`. The node goes on by itself.",
     ),
     "certificates": (
         "Other nodes and clients refuse the node as soon as its certificate has expired.",

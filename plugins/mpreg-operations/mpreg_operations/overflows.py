@@ -7,7 +7,7 @@ the tables that are full now. Another one reports the nodes that do not fit into
 from collections.abc import Iterator
 from typing import NamedTuple
 
-from mpreg_core import MEMBERS_PER_POOL_MAX, NS_PER_S, STATE_KEYS_MAX
+from mpreg_core import MEMBERS_PER_POOL_MAX, NS_PER_S
 from mpreg_core.inside import NodeState, children, listed_nodes, nodes_below
 from mpreg_operations.findings import Finding, shortened
 
@@ -102,8 +102,6 @@ def _full(state: NodeState) -> Iterator[str]:
         is_crowded = len(stack.table) >= MEMBERS_PER_POOL_MAX and len(stack.table.present()) >= MEMBERS_PER_POOL_MAX
         if is_crowded or len(stack.summaries) >= MEMBERS_PER_POOL_MAX:
             yield "MEMBERS_PER_POOL_MAX"
-        if len(stack.items) >= STATE_KEYS_MAX:
-            yield "STATE_KEYS_MAX"
 
 
 def _unlisted(state: NodeState) -> Iterator[Finding]:

@@ -145,6 +145,7 @@ def test_an_item_whose_stamp_is_not_its_payloads_is_no_news(kept: bool) -> None:
 
 def test_a_full_replica_takes_new_versions_but_no_new_keys(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "STATE_KEYS_MAX", 2)
+    monkeypatch.setattr("mpreg_core.node.items.ITEMS_PER_KEY", 1)
     store = holding(item("a", "1"), item("b", "1"))
     assert not store.is_news(item("c", "1"))
     with pytest.raises(UnavailableError, match="full"):

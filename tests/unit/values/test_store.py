@@ -413,7 +413,7 @@ def test_replicas_that_exchanged_everything_agree(steps: list[tuple[int, str, Po
 
 
 def snapshot_entries(store: Replica) -> list[tuple[str, str, bytes]]:
-    _, _, entries = msgspec.msgpack.decode(store.store.excerpt(store.store.held_keys()))
+    _, _, entries, _ = msgspec.msgpack.decode(store.store.excerpt(store.store.held_keys()))
     return sorted(tuple(entry) for entry in entries)
 
 
@@ -589,13 +589,16 @@ def test_a_full_store_takes_no_new_key_but_writes_the_ones_it_has(
     assert [entry.value for entry in store.list()] == [2, 1]
 
 
-def test_a_full_store_says_how_many_of_its_keys_were_removed(store: Replica, monkeypatch: pytest.MonkeyPatch) -> None:
-    put(store, "a", 1)
-    put(store, "b", 1)
-    store.delete("b", wall_ms=WALL_MS)
-    monkeypatch.setattr(limits, "STATE_KEYS_MAX", 2)
-    with pytest.raises(UnavailableError, match=r"removed keys count, too: eventual ones for a day \(1 now\)"):
+def test_a_full_store_allows_removals_and_each_makes_room(store: Replica, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(limits, "STATE_KEYS_MAX", 20)
+    for number in range(20):
+        put(store, f"k{number}", 1)
+    with pytest.raises(UnavailableError, match="the store is full: expected at most 20 keys; remove some"):
         put(store, "c", 1)
+    store.delete("k0", wall_ms=WALL_MS)
+    put(store, "c", 1)
+    with pytest.raises(UnavailableError, match="the store is full"):
+        put(store, "k0", 1)
 
 
 def test_large_values_take_the_memory_that_the_store_counts(store: Replica) -> None:

@@ -84,7 +84,7 @@ def write_both(fed, first, second, policy=None):
 def many_keys(fed, monkeypatch):
     store = fed.world.nodes[HUB].core.replication.store
     with monkeypatch.context() as patch:
-        patch.setattr(type(store), "__len__", lambda self: limits.STATE_KEYS_MAX if self is store else len(self._slots))
+        patch.setattr(type(store), "keys_used", property(lambda self: 2 * limits.STATE_KEYS_MAX * (self is store)))
         write_both(fed, ("a", 1), ("b", 2))
         fed.world.run(1)
 
@@ -122,10 +122,6 @@ def full_pool(fed, monkeypatch):
     monkeypatch.setattr(overflows, "MEMBERS_PER_POOL_MAX", 3)
 
 
-def full_replica(fed, monkeypatch):
-    monkeypatch.setattr(overflows, "STATE_KEYS_MAX", len(fed.world.nodes[HUB].core.state.own_pool().items))
-
-
 @pytest.mark.parametrize(
     ("provoke", "limit"),
     [
@@ -135,7 +131,6 @@ def full_replica(fed, monkeypatch):
         (many_events, "EVENTS_PER_STEP_MAX"),
         (many_rounds, "WIRING_ROUNDS_MAX"),
         (many_keys, "STATE_KEYS_MAX"),
-        (full_replica, "STATE_KEYS_MAX"),
         (many_bytes, "STATE_BYTES_MAX"),
         (clock_far_ahead, "CLOCK_AHEAD_MS_MAX"),
         (no_room_for(True), "UNHEARD_BYTES_MAX"),

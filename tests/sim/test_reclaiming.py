@@ -1,0 +1,257 @@
+"""Keys that are created and removed for ever take bounded room, and a node that returns does not bring them back."""
+
+from dataclasses import replace
+
+import pytest
+from seeds import seeds
+
+from mpreg_client import limits
+from mpreg_core import NS_PER_S
+from mpreg_core.features.state.decisions import DecisionMade, ReadReady
+from mpreg_core.features.state.replication import item_key
+from mpreg_swap.record import Pick
+from mpreg_testkit import Fleet, installed_parts
+from mpreg_toolbox import compaction
+from mpreg_values.keys import full_key
+from mpreg_values.registers import Decision
+
+ENGINES = ("quorum", "raft", "etcd")
+KEYS_MAX = 600
+ACTIVE = KEYS_MAX // 20
+LEAF = "us-east-1-c1"
+
+
+@pytest.fixture(autouse=True)
+def small_bounds(monkeypatch):
+    monkeypatch.setattr(limits, "STATE_KEYS_MAX", KEYS_MAX)
+    monkeypatch.setattr(compaction, "TOMBSTONES_MIN", 16)
+
+
+class Shop:
+    """Two global hubs and a regional one decide. A local hub and a cluster node below them only replicate."""
+
+    def __init__(self, engine="quorum", seed=1):
+        self.fleet = Fleet.of_shape(installed_parts(f"consensus={engine}"), 2, 1, 1, 1, seed=seed)
+        self.world, self.orders = self.fleet.world, 0
+        self.until(self.fleet.is_whole)
+        self.world.run(5)
+
+    def until(self, holds, within_s=120):
+        assert self.world.run_until(holds, within_s) < within_s
+
+    def core(self, node):
+        return self.world.nodes[node].core
+
+    def ask(self, node, act):
+        token, results = self.world.ask(node, act), self.world.nodes[node].results
+        self.until(lambda: token in results)
+        return results[token]
+
+    def decide(self, key, value=None, at="global-1"):
+        """Write by compare-and-swap; without a value, remove."""
+        how = {"gone": value is None, "exactly_next": True}
+        made = self.ask(
+            at, lambda c, answer: c.decisions.propose(answer, "federation", key, value, 20 * NS_PER_S, **how)
+        )
+        assert isinstance(made, DecisionMade)
+        return made
+
+    def read(self, key, at):
+        assert self.ask(at, lambda c, answer: c.decisions.read(answer, "federation", 60 * NS_PER_S)) == ReadReady()
+        return self.fleet.values(key)[at]
+
+    def churn(self, count):
+        for self.orders in range(self.orders + 1, self.orders + count + 1):  # noqa: B020
+            assert self.decide(f"orders/{self.orders}", 1).applied
+            assert self.decide(f"orders/{self.orders}").applied
+            self.world.run(0.25)
+
+    def put(self, key, value, policy=None, at="global-1"):
+        self.world.command(at, lambda core: core.replication.put(key, value, "federation", policy, None))
+
+    def delete(self, key, at="global-1"):
+        self.world.command(at, lambda core: core.replication.delete(key, "federation", None))
+
+    def churn_eventual(self, count, policy=None):
+        for self.orders in range(self.orders + 1, self.orders + count + 1):  # noqa: B020
+            self.put(f"carts/{self.orders}", 1, policy)
+            self.delete(f"carts/{self.orders}")
+            self.world.run(0.1)
+
+    def everywhere(self, key):
+        return set(self.fleet.values(key).values())
+
+    def holders(self, key):
+        """The nodes that have a value or an active tombstone of a key."""
+        full = full_key("federation", "", key)
+        return [node for node in self.fleet.alive() if self.core(node).replication.store.payload(full)]
+
+    def sizes(self):
+        return {len(self.core(node).replication.store) for node in self.fleet.alive()}
+
+    def agree(self):
+        """True if the members of each pool have the same items, so that anti-entropy is at rest."""
+        stacks = [stack for node in self.fleet.alive() for stack in self.core(node).state.stacks.values()]
+        return len({(it.pool, it.items.root()) for it in stacks}) == len({it.pool for it in stacks})
+
+
+@pytest.mark.parametrize("engine", ENGINES)
+def test_decided_keys_that_were_removed_free_their_room(engine):
+    shop = Shop(engine)
+    shop.decide("kept", "for good")
+    first = shop.decide("again", 1).decided.index
+    shop.decide("again")
+    shop.churn(150)
+    shop.until(lambda: max(shop.sizes()) <= ACTIVE + 2 and shop.agree())
+    for hub in ("global-1", "global-2", "us-east"):
+        assert shop.core(hub).state.stacks["global"].consensus.machine.snapshot().keys <= 20
+    assert shop.holders("again") == []
+    assert shop.decide("again", 2, at="global-2").decided.index > first + 1
+    shop.until(lambda: shop.everywhere("again") == {2})
+    assert shop.everywhere("kept") == {"for good"}
+
+
+@pytest.mark.parametrize("seed", seeds(1, 10))
+@pytest.mark.parametrize("engine", ENGINES)
+@pytest.mark.parametrize("has_dormant", [True, False], ids=["dormant", "engine alone"])
+def test_nodes_that_return_after_a_long_time_bring_no_decided_key_back(engine, has_dormant, seed):
+    shop = Shop(engine, seed)
+    for key in ("kept", "removed"):
+        shop.decide(key, 1)
+    shop.until(lambda: shop.everywhere("removed") == {1})
+    shop.world.run(2)
+    for node in ("global-2", LEAF):
+        shop.world.crash(node)
+    shop.world.run(15)
+    shop.decide("removed")
+    shop.churn(100)
+    shop.until(lambda: not shop.holders("removed"))
+    for node in () if has_dormant else shop.fleet.alive():
+        shop.core(node).replication.store.tombstones.dormant.clear()
+    for node in ("global-2", LEAF):
+        shop.world.start(node)
+    shop.until(lambda: "global" in shop.core("global-2").state.stacks)
+    assert shop.read("removed", "global-2") is None
+    unaffected = ["global-1", "us-east", *(["us-east-1"] if has_dormant else [])]
+
+    def is_gone():
+        values = shop.fleet.values("removed")
+        assert [values[node] for node in unaffected] == [None] * len(unaffected)
+        return set(values.values()) == {None} and shop.fleet.is_whole()
+
+    shop.until(is_gone, 300)
+    shop.until(shop.agree, 300)
+    assert (shop.everywhere("removed"), shop.everywhere("kept")) == ({None}, {1})
+
+
+@pytest.mark.parametrize("engine", ENGINES)
+def test_a_member_that_was_cut_off_cannot_swap_a_value_that_was_removed_and_forgotten(engine):
+    shop = Shop(engine)
+    shop.decide("lock", "mine")
+    shop.until(lambda: shop.everywhere("lock") == {"mine"})
+    shop.world.run(2)
+    shop.world.network.partition(("global-2",))
+    shop.world.run(15)
+    shop.decide("lock")
+    shop.churn(40)
+    shop.world.network.heal()
+    assert shop.decide("lock", "still mine", at="global-2").overtaken
+    shop.until(lambda: shop.everywhere("lock") == {None})
+
+
+@pytest.mark.parametrize("engine", ENGINES)
+def test_a_key_that_only_the_stores_have_outlives_compactions(engine):
+    shop = Shop(engine)
+    shop.churn(1)
+    full = full_key("federation", "", "orphan")
+    decision = Decision(shop.world.wall_ms, "elsewhere-1", b'"kept"')  # as after `mpreg recover`
+    shop.world.command(LEAF, lambda core: core.replication.store.decide(full, decision, wall_ms=core.state.wall_ms))
+    shop.world.command(LEAF, lambda core: core.replication.tell(full, None, None))
+    shop.world.run(15)
+    shop.churn(60)
+    assert shop.everywhere("orphan") == {"kept"}
+    assert shop.decide("orphan", "swapped").applied
+
+
+@pytest.mark.parametrize(("first", "second"), [("quorum", "raft"), ("raft", "quorum"), ("etcd", "quorum")])
+def test_the_next_engine_takes_over_the_horizon_and_the_tombstones(first, second):
+    shop = Shop(first)
+    shop.decide("kept", 1)
+    shop.churn(30)
+    horizon = shop.core("global-1").state.stacks["global"].consensus.machine.horizon()
+
+    def swap(core, answer):
+        core.brought["swap"].swap(answer, "global", "consensus", Pick(second), within_ns=30 * NS_PER_S, dry_run=False)
+
+    shop.ask("global-1", swap)
+    engine = shop.core("global-1").state.stacks["global"].consensus
+    assert (engine.part.strategy, engine.machine.horizon()) == (second, horizon)
+    shop.fleet.add("eu-west", "regional", "eu-west", "global-1")
+    shop.until(shop.fleet.is_whole)
+    shop.world.run(10)
+    assert shop.decide("new", 1, at="eu-west").applied
+    shop.churn(30)
+    assert engine.machine.snapshot().keys <= 20
+    assert shop.read("kept", "eu-west") == 1
+
+
+@pytest.mark.parametrize("policy", [None, "counter"])
+def test_eventual_keys_can_be_created_and_removed_for_ever(policy):
+    shop = Shop()
+    shop.put("again", 5, policy)
+    shop.delete("again")
+    shop.churn_eventual(KEYS_MAX + 200, policy)
+    shop.until(lambda: max(shop.sizes()) <= KEYS_MAX // (4 if policy else 20) + 1 and shop.agree())
+    assert (
+        shop.core(LEAF).state.stacks["local:us-east-1"].items.get(item_key(full_key("federation", "", "again"))) is None
+    )
+    shop.put("again", 1, policy, at=LEAF)
+    shop.until(lambda: shop.everywhere("again") == {1})
+
+
+@pytest.mark.parametrize("away_s", [0, 2 * 86_400])
+def test_a_node_that_returns_brings_no_eventual_key_back_and_loses_no_write(away_s):
+    shop = Shop()
+    shop.put("removed", 1)
+    shop.until(lambda: shop.everywhere("removed") == {1})
+    shop.world.network.partition((LEAF,))
+    shop.put("written apart", 1, at=LEAF)
+    shop.world.run(1)
+    shop.world.crash(LEAF)
+    shop.delete("removed")
+    shop.world.run(30)
+    shop.churn_eventual(0 if away_s else 300)
+    for node in shop.fleet.alive() if away_s else ():
+        store = shop.core(node).replication
+        shop.world.command(node, lambda core, it=store: it.forget(it.store.collect(core.state.wall_ms + away_s * 1000)))
+    shop.until(lambda: not shop.holders("removed"))
+    shop.world.command("us-east-1", lambda core: core.replication.keeping.rewrite())
+    shop.world.run(1)
+    shop.world.crash("us-east-1")  # its dormant tombstones are on its disk
+    shop.world.start("us-east-1")
+    shop.world.network.heal()
+    shop.world.start(LEAF)
+
+    def is_gone():
+        values = shop.fleet.values("removed")
+        assert {value for node, value in values.items() if node != LEAF} == {None}
+        return values[LEAF] is None
+
+    shop.until(is_gone, 300)
+    shop.until(lambda: shop.everywhere("written apart") == {1})
+
+
+@pytest.mark.parametrize("engine", ["quorum", "raft"])
+def test_nothing_is_compacted_while_a_member_has_a_version_that_cannot(engine):
+    shop = Shop(engine)
+    hub, older = shop.world.nodes["global-2"], {"quorum": 3, "raft": 1}[engine]
+    newer = hub.parts_of
+    hub.parts_of = lambda tier: [replace(it, wire=(1, older)) if it.family == "consensus" else it for it in newer(tier)]
+    for is_older in (True, False):
+        shop.world.crash("global-2")
+        shop.world.start("global-2")
+        shop.until(shop.fleet.is_whole)
+        shop.world.run(5)
+        shop.churn(25)
+        assert (shop.core("global-1").state.stacks["global"].consensus.machine.horizon().floor == 0) == is_older
+        hub.parts_of = newer
