@@ -63,6 +63,7 @@ from mpreg_core.node.admission import children as children
 from mpreg_core.node.feature import CONTROL as CONTROL
 from mpreg_core.node.feature import Channel as Channel
 from mpreg_core.node.feature import Feature as Feature
+from mpreg_core.node.feature import Usage as Usage
 from mpreg_core.node.hosted import Hosted as Hosted
 from mpreg_core.node.hub_book import hubs_in as hubs_in
 from mpreg_core.node.items import make_item as make_item

@@ -3,13 +3,14 @@
 A queue belongs to the pool of a scope. If this node is in that pool, it acts itself. Else it asks the hub above.
 """
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from typing import Any
 
 from msgspec import MsgspecError
 
 from mpreg_client.wire.jobs import (
+    PLACES_MAX,
     Call,
     Look,
     Put,
@@ -23,7 +24,7 @@ from mpreg_client.wire.jobs import (
     service_of,
 )
 from mpreg_core import NS_PER_MS, NS_PER_S, Decided, NodeStateChanged, PoolLeft, ReadDone, UnavailableError
-from mpreg_core.inside import Feature, FeatureContext, Outcome, PoolStack, error_of
+from mpreg_core.inside import Feature, FeatureContext, Outcome, PoolStack, Usage, error_of
 from mpreg_queues.copies import Copies
 from mpreg_queues.desk import NEVER_NS, Desk
 from mpreg_queues.options import QueueOptions
@@ -91,6 +92,19 @@ class Queues(Feature):
         if event.state == "draining":
             for desk in self.desks.values():
                 desk.dismiss()
+
+    def usage(self) -> Sequence[Usage]:
+        """The bounds of each pool's queues, and of its longest queue."""
+        options, advice = self.options(), "start more workers, for a full queue refuses new jobs"
+        found: list[Usage] = []
+        for pool, desk in self.desks.items():
+            stock, name = desk.stock, f"the queue storage of {pool}"
+            pages = sum(bool(place.left) for place in stock.places.values())
+            found.append(Usage(name, stock.bytes, options.max_bytes, "bytes", advice))
+            found.append(Usage(name, pages, PLACES_MAX, "pages", advice))
+            if longest := max(stock.queues.values(), key=lambda queue: queue.count, default=None):
+                found.append(Usage(f"the queue {longest.name!r}", longest.count, options.max_jobs, "jobs", advice))
+        return found
 
     def clean(self) -> None:
         for desk in self.desks.values():

@@ -64,3 +64,16 @@ async def test_a_store_warns_before_it_is_full_and_still_allows_removals_and_loc
             await hub.state.delete(f"k{number}", consistency="linearizable")
         assert storage() == ("healthy", "")
         await put([40])
+
+
+async def test_a_queue_warns_before_it_is_full(node):
+    async with node("g", "global", "us", options={"queues": {"max_jobs": 10}}) as hub:
+        for jobs, words in (
+            (7, ""),
+            (1, "the queue 'mail' is 80 % full: 8 of 10 jobs"),
+            (2, "the queue 'mail' is full"),
+        ):
+            await hub.queue("mail").put(*range(jobs))
+            check = hub.health().checks["storage"]
+            assert check.status == ("degraded" if words else "healthy")
+            assert words in " ".join(check.details.get("reasons", ()))

@@ -512,7 +512,7 @@ def votes_on_list(solo: Any, round: int, ids: tuple[str, ...], life_of_d: int = 
     return [each.yes for _ in range(2) for each in solo.hear("a", accept) if isinstance(each, Vote)]
 
 
-@pytest.mark.parametrize(("wire_max", "yes"), [(WIRE, True), (WIRE - 1, False)])
+@pytest.mark.parametrize(("wire_max", "yes"), [(WIRE, True), (3, True), (2, False)])
 @pytest.mark.parametrize("status", ["alive", "failed"])
 @pytest.mark.parametrize("ids", [ALL, ("a", "b", "c", "me")])
 def test_a_refused_list_is_finished_once_a_voter_lost_its_memory_unless_an_older_voter_counts_on_the_no(
