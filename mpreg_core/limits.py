@@ -51,6 +51,8 @@ MEMBERS_PER_POOL_MAX = 5_000  # for how many members a machine keeps data
 """Finding `limit_exceeded`, while a pool is full. A hub also refuses the next node."""
 ADDRESSES_PER_NAME_MAX = 64  # of a seed's name, at which a node asks for a place
 """Harmless: all nodes ask at the same ones, and each member names all the others."""
+PATH_TESTS_MAX = 32  # ports of members that a node probes at once
+"""Harmless: the others wait for their turn."""
 WAYS_MAX = 80_000  # endpoints of which a node with several transports remembers the way: four of each member
 """Harmless: a cache. The way to a member is looked up again."""
 MEMBERS_TOLD_MAX = 1_000  # in a pool: of whom one connection told, and who never sent anything to this node

@@ -241,7 +241,7 @@ class NodeApi(MessagesApi, OperationsApi, Protocol):
         """The checks of the node.
 
         They are `gossip_protocol`, `membership_protocol`, `consensus_manager`, `transport`, `storage`, `certificates`,
-        `hub` and `clock`.
+        `hub`, `clock` and `reachability`.
         """
 
     def feature(self, name: str) -> Any:

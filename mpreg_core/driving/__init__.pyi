@@ -7,10 +7,15 @@ from mpreg_client.wire.codec import MessageDecoder as MessageDecoder
 from mpreg_config.decode import Decoder as Decoder
 from mpreg_config.yaml import read_file as read_file
 from mpreg_core.assembly import parts_of as parts_of
+from mpreg_core.assembly import seals_of as seals_of
 from mpreg_core.config.load import read_config as read_config
 from mpreg_core.config.resolve import resolve as resolve
 from mpreg_core.errors import place_of as place_of
 from mpreg_core.features.core import NodeCore as NodeCore
+from mpreg_core.features.probes.messages import UDP_PLANES as UDP_PLANES
+from mpreg_core.features.probes.messages import answers_probes as answers_probes
+from mpreg_core.features.probes.messages import is_probe_ack as is_probe_ack
+from mpreg_core.features.probes.messages import probe_frame as probe_frame
 from mpreg_core.features.requests.pending import Outcome as Outcome
 from mpreg_core.features.state.decisions import DecisionMade as DecisionMade
 from mpreg_core.features.state.decisions import ReadReady as ReadReady
@@ -37,5 +42,6 @@ from mpreg_core.plugin.hashes import hash_of as hash_of
 from mpreg_core.plugin.registry import Found as Found
 from mpreg_core.plugin.registry import Loaded as Loaded
 from mpreg_core.plugin.registry import Plugins as Plugins
+from mpreg_keys.seals import Seals as Seals
 from mpreg_values.value import decode_value as decode_value
 from mpreg_values.value import encode_value as encode_value

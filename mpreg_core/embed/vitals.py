@@ -1,6 +1,7 @@
 """A node's own health and numbers."""
 
 from collections.abc import Iterable, Mapping
+from dataclasses import replace
 
 from mpreg_core.contracts.api import AddedCheck, HealthReport, Status
 from mpreg_core.features.core import NodeCore
@@ -21,31 +22,38 @@ FOLLOWS_NS = 10 * NS_PER_S
 
 def health(driver: Driver, tls: Certificates | None, status: Status, added: Mapping[str, AddedCheck]) -> HealthReport:
     """The checks, as of now, with those that a program added."""
-    core = driver.core.itself
-    stacks = core.state.lowest_first()
-    return assess(
-        Observed(
-            status=status,
-            gossip_age_s={stack.pool: _age_s(stack.gossip.heard_ns, stack) for stack in stacks},
-            heard_age_s={stack.pool: _age_s(max(each.heard_ns for each in stack.hosted), stack) for stack in stacks},
-            quorums={stack.pool: _quorum(core, stack) for stack in stacks},
-            undecided={stack.pool: why for stack in stacks if (why := stack.undecided())},
-            storage_error=driver.journal.failure,
-            room=driver.journal.room,
-            usage=[usage for feature in (core.replication, *core.brought.values()) for usage in feature.usage()],
-            outbox_bytes=float(driver.outbox.fullest_bytes),
-            strangers=_strangers(stacks),
-            stopped={} if core.state.life == "stopped" else _stopped(stacks),  # by itself
-            is_stranded=core.uplink.is_stranded(),
-            locked_out_s=seconds(driver.refused_ns - driver.opened_ns),
-            cut_off=core.state.cut_off,
-            alone=core.joining.alone(),
-            address_doubt=_address_doubt(core),
-            clock_ahead_s=core.clock.error_ms / MS_PER_S,
-            clock_reference=core.clock.reference,
-            certificate=own_certificate(tls, clock.wall_ms()) if tls is not None else None,
-        ),
-        added,
+    observed = replace(
+        observed_in(driver.core.itself, status, clock.now_ns()),
+        storage_error=driver.journal.failure,
+        room=driver.journal.room,
+        outbox_bytes=float(driver.outbox.fullest_bytes),
+        locked_out_s=seconds(driver.refused_ns - driver.opened_ns),
+        certificate=own_certificate(tls, clock.wall_ms()) if tls is not None else None,
+    )
+    return assess(observed, added)
+
+
+def observed_in(core: NodeCore, status: Status, now_ns: int) -> Observed:
+    """What the checks need of the node itself, without its driver. So the simulator can ask, too."""
+    stacks, probes = core.state.lowest_first(), core.probes
+    return Observed(
+        status=status,
+        gossip_age_s={stack.pool: _age_s(now_ns, stack.gossip.heard_ns, stack) for stack in stacks},
+        heard_age_s={stack.pool: _age_s(now_ns, max(it.heard_ns for it in stack.hosted), stack) for stack in stacks},
+        quorums={stack.pool: _quorum(core, stack) for stack in stacks},
+        undecided={stack.pool: why for stack in stacks if (why := stack.undecided())},
+        strangers=_strangers(stacks),
+        stopped={} if core.state.life == "stopped" else _stopped(stacks),  # by itself
+        is_stranded=core.uplink.is_stranded(),
+        cut_off=core.state.cut_off,
+        alone=core.joining.alone(),
+        address_doubt=_address_doubt(core),
+        unspread={stack.pool: why for stack, probe in probes.gossip.items() if (why := probe.failure())},
+        unreachable=[each.what for each in probes.reachability.failures()],
+        disk_delay=probes.disk.failure(),
+        clock_ahead_s=core.clock.error_ms / MS_PER_S,
+        clock_reference=core.clock.reference,
+        usage=[usage for feature in (core.replication, *core.brought.values()) for usage in feature.usage()],
     )
 
 
@@ -68,9 +76,9 @@ def _quorum(core: NodeCore, stack: PoolStack) -> Quorum:
     return Quorum(views[-1].needed if is_of_these else len(voters) // 2 + 1, reachable)
 
 
-def _age_s(heard_ns: int, stack: PoolStack) -> float:
+def _age_s(now_ns: int, heard_ns: int, stack: PoolStack) -> float:
     """Since something was heard; a pool entered a moment ago has not been silent for longer."""
-    return seconds(clock.now_ns() - max(heard_ns, stack.entered_ns))
+    return seconds(now_ns - max(heard_ns, stack.entered_ns))
 
 
 def counters(driver: Driver, tls: Certificates | None) -> Mapping[CounterKey, float]:

@@ -27,6 +27,7 @@ if TYPE_CHECKING:
     from mpreg_client.api import Handler, Reply
     from mpreg_core.contracts.api import NodeApi
     from mpreg_core.features.messages.messages import Messages
+    from mpreg_core.features.probes.probes import Probes
     from mpreg_core.features.registry.clusters import Clusters
     from mpreg_core.features.registry.directory import Directory
     from mpreg_core.features.registry.takeover import Takeover
@@ -64,6 +65,7 @@ class FeatureContext:
     - `takeover`: the registrations of other hubs.
     - `tables`: what this node replicates to others by deltas.
     - `messages`: publishes, subscribes, and knows the subscribers elsewhere.
+    - `probes`: test the ports of members, gossip, the engines and the disk.
     """
 
     state: NodeState
@@ -77,6 +79,7 @@ class FeatureContext:
     takeover: Takeover = _NOT_GIVEN
     tables: Tables = _NOT_GIVEN
     messages: Messages = _NOT_GIVEN
+    probes: Probes = _NOT_GIVEN
 
 
 @dataclass(frozen=True, slots=True)

@@ -10,6 +10,7 @@ from mpreg_core.features.hierarchy import Hierarchy
 from mpreg_core.features.homing import Homing
 from mpreg_core.features.lending import Lending
 from mpreg_core.features.messages.messages import Messages
+from mpreg_core.features.probes.probes import Probes
 from mpreg_core.features.registry.clusters import Clusters
 from mpreg_core.features.registry.directory import Directory
 from mpreg_core.features.registry.instances import Instances
@@ -66,14 +67,15 @@ class NodeCore(Kernel):
         self.succession = Succession(state, self.joining, self.pools, self.decisions)
         self.round_trips = RoundTrips(state)
         self.homing = Homing(state, self.uplink, self.joining)
-        self.twins = Twins(state, self.pools, self.uplink, self.joining, self.admission)
+        self.probes = Probes(state, self.decisions)
+        self.twins = Twins(state, self.pools, self.uplink, self.joining, self.admission, self.probes.reachability)
         self.lending = Lending(state, self.clusters, self.takeover, self.requests)
         for feature in (
             self.clock, self.hierarchy, self.replication, self.decisions, self.reclaiming, self.leases,
             self.clusters, self.directory, self.registry, self.takeover,
             self.messages.audience.propagation, self.messages, self.requests,
             self.clients, self.succession, self.round_trips, self.homing, self.twins, self.lending,
-            self.tables,
+            self.tables, self.probes,
         ):  # fmt: skip
             self.add(feature)
         self.brought: dict[str, Feature] = {}
@@ -87,6 +89,7 @@ class NodeCore(Kernel):
         context = FeatureContext(
             self.state, self.requests, self.clusters, self.replication, self.decisions,
             Beside(self.state, self.pools), find, self.directory, self.takeover, self.tables, self.messages,
+            self.probes,
         )  # fmt: skip
         for spec in specs:
             try:

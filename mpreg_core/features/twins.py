@@ -20,6 +20,7 @@ from mpreg_client.names import Endpoint, Plane
 from mpreg_client.wire.codec import FrameEncoder
 from mpreg_core.contracts.events import NameConflict, Verdict
 from mpreg_core.contracts.members import Member
+from mpreg_core.features.probes.reachability import Reachability
 from mpreg_core.ids import NodeId
 from mpreg_core.node.actions import Transmit
 from mpreg_core.node.admission import Admission
@@ -60,7 +61,16 @@ class Question(NamedTuple):
 class Twins(Feature):
     """`_open` are the questions by their tokens, in the order of their time."""
 
-    def __init__(self, state: NodeState, pools: Pools, uplink: Uplink, joining: Joining, admission: Admission) -> None:
+    def __init__(
+        self,
+        state: NodeState,
+        pools: Pools,
+        uplink: Uplink,
+        joining: Joining,
+        admission: Admission,
+        reachability: Reachability,
+    ) -> None:
+        self._reachability = reachability
         self._state = state
         self._pools = pools
         self._uplink = uplink
@@ -137,6 +147,7 @@ class Twins(Feature):
 
     def on_question(self, asker: Endpoint, question: WhoIsThere) -> None:
         """Say who this is, on the connection that asked."""
+        self._reachability.expect_guest(question.token)
         me = self._state.own_record(self._state.upper)
         here = NodeHere(question.token, me, tuple(self._state.stacks), self._state.settings.federation)
         self._send(asker, here, self._state.sender_plane or "membership")

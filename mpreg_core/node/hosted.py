@@ -237,9 +237,23 @@ class Hosted:
             if lane != "datagram" or len(frame := self.sealer.frame(body)) > DATAGRAM_BYTES_MAX - SEAL_BYTES_MAX:
                 lane, frame = "stream", self.streamed.frame(body)
             self.sent_bytes += len(frame) * len(endpoints)
-            self._state.actions.append(Transmit(endpoints, self.plane, lane, frame))
+            if lane == "datagram":
+                endpoints = self._by_datagram(send.to, endpoints, body)
+            if endpoints:
+                self._state.actions.append(Transmit(endpoints, self.plane, lane, frame))
         except (FrameError, TypeError, ValueError, OverflowError) as error:
             self._broke(f"message cannot be sent: {error}")
+
+    def _by_datagram(self, to: Iterable[NodeId], endpoints: tuple[Endpoint, ...], body: bytes) -> tuple[Endpoint, ...]:
+        """The endpoints that datagrams reach. The others get the message by stream."""
+        state, paths = self._state, self._state.paths
+        for node in to:
+            paths.sent.setdefault((node, self.plane), state.now_ns)
+        if paths.by_stream.isdisjoint(endpoints):
+            return endpoints
+        blocked = tuple(each for each in endpoints if each in paths.by_stream)
+        state.actions.append(Transmit(blocked, self.plane, "stream", self.streamed.frame(body)))
+        return tuple(each for each in endpoints if each not in paths.by_stream)
 
     def _reachable(self, to: Iterable[NodeId]) -> tuple[Endpoint, ...]:
         stack, family, plane = self.stack, self.part.family, self.plane

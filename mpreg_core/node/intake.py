@@ -89,6 +89,8 @@ class Intake:
             self._to_strategy(place, envelope, endpoint)
             if place[0].table.get(envelope.source) is None:
                 self._sealing.on_unknown(envelope.source, endpoint)
+            else:
+                self._state.paths.heard[envelope.source, plane] = self._state.now_ns
         elif envelope.channel in self._pools.channels:
             self._pools.channels[envelope.channel][1].decoder.decode(envelope.body)  # no message: counted as such
             raise FrameError("not_sealed", "a datagram of a pool without the seal of its members")

@@ -4,6 +4,34 @@ from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 
 from mpreg_core.node.actions import WriteRecord
+from mpreg_core.units import NS_PER_S
+
+SLOW_NS = NS_PER_S
+"""A record that takes longer to become durable is slow. etcd warns of its own at the same time."""
+
+
+class WriteTimes:
+    """Times one record of each journal at a time. `open` has its token, and when it was handed to the driver.
+
+    `took_ns` is the time of the last one. All that ended from `slow_since_ns` to `slow_until_ns` were slow.
+    """
+
+    def __init__(self) -> None:
+        self.open: dict[str, tuple[int, int]] = {}
+        self.took_ns = self.slow_until_ns = 0
+        self.slow_since_ns: int | None = None
+
+    def on_durable(self, now_ns: int, journal: str, token: int) -> None:
+        """A record is durable, and with it all before."""
+        timed = self.open.get(journal)
+        if timed is None or token < timed[0]:
+            return
+        del self.open[journal]
+        self.took_ns, self.slow_until_ns = now_ns - timed[1], now_ns
+        if self.took_ns < SLOW_NS:
+            self.slow_since_ns = None
+        elif self.slow_since_ns is None:
+            self.slow_since_ns = timed[1]
 
 
 class Journal:

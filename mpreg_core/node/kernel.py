@@ -251,7 +251,9 @@ class Kernel:
 
     def on_persisted(self, now_ns: int, journal: str, token: int) -> list[Action]:
         """A record is durable."""
-        self.step(now_ns).persisted.append((journal, token))
+        state = self.step(now_ns)
+        state.persisted.append((journal, token))
+        state.writes.on_durable(state.now_ns, journal, token)
         return self.finish()
 
     def on_refused(self, now_ns: int, journal: str) -> list[Action]:

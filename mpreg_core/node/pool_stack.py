@@ -73,6 +73,7 @@ class PoolStack(PoolWithoutMachines):
     `led_ns` is when its engine or leader last changed.
     `told` is what features hold of what members told, by topic and member: one item each, `<topic>/<member>`.
     `unheard` bounds what it takes.
+    `published` is the last kept item of this node, for the gossip probe. The engine probe sets `engine_failure`.
     """
 
     def __init__(
@@ -90,6 +91,8 @@ class PoolStack(PoolWithoutMachines):
         self.voters = Voters(0, ())
         self._voters_ns = 0  # when they were set last
         self._has_had_voters = False
+        self.published: Item | None = None
+        self.engine_failure = ""
         self._proofs = Proofs(state.stream("proof", pool, str(state.now_ns)).randbytes)
         self.hub: NodeId | None = None
         self.summaries: dict[NodeId, HubSummary] = {}
@@ -125,6 +128,7 @@ class PoolStack(PoolWithoutMachines):
             self.state.exceeded("ITEM_BYTES_MAX")
         if item.kept:
             self.items.put(item)
+            self.published = item
         else:
             self.items.mark_seen(item.stamp)
         self.gossip.call("on_publish", item)
@@ -364,12 +368,15 @@ class PoolStack(PoolWithoutMachines):
         self.state.count("mpreg_leader_changes_total", pool=self.pool)
 
     def undecided(self) -> str:
-        """Why the pool decides nothing, as its engine tells, however many voters answer. Empty if it decides."""
+        """Why the pool decides nothing, by its engine or its probe, however many voters answer. Empty if it decides."""
         if not self.needs_voters():
             return self.trouble() or ""
         if awaited := self.awaited():
             expected = self.state.settings.bootstrap_expect
             return f"it has met {expected - awaited} of the {expected} global hubs of federation.bootstrap_expect"
+        return self._leaderless() or self.engine_failure
+
+    def _leaderless(self) -> str:
         is_new = self.state.now_ns - self.led_ns <= ELECTION_NS
         if is_new or self.consensus.stopped or self.state.id not in self.voters.ids:
             return ""

@@ -25,8 +25,9 @@ from mpreg_core.errors import place_of
 from mpreg_core.ids import LOWER_POOL, PARENT_TIER, UPPER_POOL, Family, Lane, NodeId, Plane, PoolId, PoolTier, Tier
 from mpreg_core.limits import REPEATS_MAX, REPEATS_TOLD_NS
 from mpreg_core.node.actions import Action, Transmit, WriteRecord
-from mpreg_core.node.journals import Journal
+from mpreg_core.node.journals import Journal, WriteTimes
 from mpreg_core.node.parts import NODE_JOURNAL, NodeSettings, Part, PartsOf, decode_remembered
+from mpreg_core.node.paths import Paths
 from mpreg_core.units import MS_PER_S, NEVER_NS, NS_PER_MS
 from mpreg_core.wire.channels import CONTROL_CHANNEL
 
@@ -34,8 +35,8 @@ IMPOSTOR = "impostor"
 """The reason for which a frame is dropped if its sender is not the owner of the certificate."""
 
 CORE_PROTOCOL = Speaks("transport", "mpreg.core", 2, 3)
-"""Says in a member's record that the node replicates tables (2) and compares clocks (3). Older nodes pass this entry
-on, but would drop a new field of the record."""
+"""Says in a member's record that the node replicates tables (2), compares clocks and answers probes (3). Older nodes
+pass this entry on, but would drop a new field of the record."""
 
 CounterKey = tuple[str, tuple[tuple[str, str], ...]]
 
@@ -129,6 +130,8 @@ class NodeWithoutPools:
         self.lag_ns = 0
         self.cut_off: Mapping[PoolTier, str] = {}
         self.troubles: Mapping[Endpoint, str] = {}
+        self.paths = Paths()
+        self.writes = WriteTimes()
         self.counters: dict[CounterKey, int] = {}
         self.core_errors = CoreErrors(self)
         self._drops = Seldom()
@@ -156,6 +159,7 @@ class NodeWithoutPools:
     def _write(self, record: WriteRecord) -> None:
         if self.settings.durable:
             self.actions.append(record)
+            self.writes.open.setdefault(record.journal, (record.token, self.now_ns))
         else:  # nobody needs to wait
             self.persisted.append((record.journal, record.token))
 
@@ -323,5 +327,7 @@ class NodeWithoutPools:
             if error.code == "oversized":
                 self.exceeded("FRAME_BYTES_MAX")
             return
+        if lane == "datagram" and not self.paths.by_stream.isdisjoint(to):
+            lane = "stream"
         back = self.sender_plane if to == (self.sender,) else None  # an answer takes the connection of the question
         self.actions.append(Transmit(to, back or plane, lane, frame))

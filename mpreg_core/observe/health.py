@@ -73,7 +73,8 @@ class Observed:
     for how long datagrams have come of which none could be opened. `cut_off` says, by tier, why a pool's transport
     reaches nobody. `alone` says that a global hub has met none of its seeds. `address_doubt` says why other machines
     may be unable to use the node's address. `clock_ahead_s` is the error of the system clock, and `clock_reference`
-    the node that shows it.
+    the node that shows it. The probes tell of gossip that does not arrive (`unspread`), of paths that do not work
+    (`unreachable`) and of a disk that is late (`disk_delay`).
     """
 
     status: Status
@@ -95,6 +96,9 @@ class Observed:
     address_doubt: str = ""
     clock_ahead_s: float = 0.0
     clock_reference: str = ""
+    unspread: Mapping[PoolId, str] = field(default_factory=dict)
+    unreachable: Sequence[str] = ()
+    disk_delay: str = ""
 
 
 Finding: TypeAlias = tuple[Health, str]
@@ -153,7 +157,8 @@ def _silence(observed: Observed, ages: Mapping[PoolId, float], what: str) -> lis
 
 def _gossip(observed: Observed) -> Seen:
     details: dict[str, Json] = {pool.id: {"alive": pool.alive} for pool in observed.status.pools}
-    return details, _silence(observed, observed.gossip_age_s, "gossip")
+    found = _silence(observed, observed.gossip_age_s, "gossip")
+    return details, found + [("degraded", f"{pool}: {why}") for pool, why in observed.unspread.items()]
 
 
 def _membership(observed: Observed) -> Seen:
@@ -195,10 +200,16 @@ def _transport(observed: Observed) -> Seen:
     return {"outbox_bytes": observed.outbox_bytes}, found
 
 
+def _reachability(observed: Observed) -> Seen:
+    return {}, [("degraded", why) for why in observed.unreachable]
+
+
 def _storage(observed: Observed) -> Seen:
     found: list[Finding] = [("degraded", why) for usage in observed.usage if (why := _shortage(usage))]
     if observed.storage_error:
         return {}, [("unhealthy", f"the journal cannot be written: {observed.storage_error}"), *found]
+    if observed.disk_delay:
+        found.append(("degraded", observed.disk_delay))
     left, size = observed.room or (ROOM_BYTES_MIN, 0)
     if left < min(ROOM_BYTES_MIN, ROOM_SHARE_MIN * size):
         found.append(("degraded", f"the disk of node.data_dir is nearly full: {left / MIB:.0f} MiB are left"))
@@ -281,4 +292,5 @@ _CHECKS: dict[str, Callable[[Observed], Seen]] = {
     "certificates": _certificates,
     "hub": _hub,
     "clock": _clock,
+    "reachability": _reachability,
 }

@@ -24,6 +24,9 @@ SWAP_CHANNEL = 4
 TABLE_CHANNEL = 5
 """Deltas of the tables that nodes replicate, on the gossip plane."""
 
+PROBE_CHANNEL = 6
+"""The probes by which a node proves its health, on all planes."""
+
 _RESERVED = 16
 """Numbers below are not computed. `mpreg_client.wire.codec.CLIENT_CHANNEL` is one."""
 

@@ -12,6 +12,7 @@ from mpreg_client.wire import frames as client
 from mpreg_client.wire import services
 from mpreg_client.wire.codec import Envelope
 from mpreg_core.features.messages import records
+from mpreg_core.features.probes import messages as probes
 from mpreg_core.features.requests import frames as request
 from mpreg_core.node import frames as control
 from mpreg_core.plugin.discovery import load_plugins
@@ -23,7 +24,7 @@ FILE = Path(__file__).parent / "wire.json"
 def messages() -> Iterator[tuple[str, type[Struct]]]:
     """Every message that goes between nodes, or between a client and its node, by a name that stays."""
     yield "core/envelope", Envelope
-    for module in (control, records, spread, request, checkups, afar):
+    for module in (control, records, spread, request, checkups, afar, probes):
         for name, kind in vars(module).items():
             is_own = isinstance(kind, type) and issubclass(kind, Struct) and kind.__module__ == module.__name__
             if is_own and kind.__struct_config__.tag is not None:

@@ -434,6 +434,8 @@ class Requests(Feature):
         """Tell the router how one of its ways did. A way to a handler here is in no pool."""
         stack = self._state.stacks.get(way.pool)
         if stack is not None:
+            if not ok:
+                self._state.paths.doubt(way.to, "routing")
             stack.router.call("on_outcome", way.to, ok, self._state.now_ns - way.sent_ns)
 
 

@@ -277,6 +277,11 @@ class Decisions(Feature):
         pools = ", ".join(stack.pool for stack in stacks)
         raise NotFoundError(f"no proposal {proposal!r} is known in this node's pools: {pools}", where=self._state.id)
 
+    @property
+    def is_waiting(self) -> bool:
+        """True while a proposal or a read of this node is open."""
+        return bool(self._waiting)
+
     def views(self, stack: PoolStack) -> list[ProposalView]:
         """The proposals a pool's engine knows."""
         if stack.consensus.stopped:

@@ -2,6 +2,7 @@
 
 It asks on a gossip or membership port which node listens there. The node answers anybody, so this works before the
 caller is a member. If the node has keys or a certificate, it answers only nodes, so the caller shows what a node has.
+Then it probes each UDP port with the token of that question.
 """
 
 import secrets
@@ -19,11 +20,13 @@ from mpreg_cli.output import Asked, write
 from mpreg_cli.program.exits import DONE, NO, REFUSED, UNREACHABLE, fail
 from mpreg_cli.program.options import OutputOption
 from mpreg_cli.program.waiting import waiting
+from mpreg_cli.udp_probe import udp_answers
 
 if TYPE_CHECKING:
     from rich.console import RenderableType
 
     from mpreg_core import Family, Member, Plane
+    from mpreg_core.driving import Seals
 
 FAMILY_OF: "dict[Plane, Family]" = {
     "gossip": "gossip",
@@ -32,6 +35,8 @@ FAMILY_OF: "dict[Plane, Family]" = {
     "routing": "routing",
 }
 """Plane -> the family of strategies that speaks there."""
+
+UDP_WORDS = {True: "yes", False: "no answer", None: None}
 
 CHUNK_BYTES = 64 * 1024
 TLS_RECORDS = (b"\x15\x03", b"\x16\x03")
@@ -73,7 +78,7 @@ def command(
     ] = 3.0,
     output: OutputOption = None,
 ) -> None:
-    """Test whether this machine reaches a node: each port, its round trip, TLS and versions.
+    """Test whether this machine reaches a node: each port by TCP and UDP, its round trip, TLS and versions.
 
     Example: mpreg network-test --target regional-hub-us-east:8081
     """
@@ -84,32 +89,40 @@ def command(
     with waiting(f"testing {target}"):
         answer = look(host, int(port), Files(cert_file, key_file, ca_file, config), timeout)
     write(answer, draw, Asked("", "", output))
-    raise SystemExit(DONE if answer["node"] and all(plane["reachable"] for plane in answer["planes"]) else NO)
+    is_open = all(plane["reachable"] and plane["udp"] is not False for plane in answer["planes"])
+    raise SystemExit(DONE if answer["node"] and is_open else NO)
 
 
 def look(host: str, port: int, files: Files, timeout_s: float) -> Answer:
     """All that can be found out from here. Ends the program if nobody listens at the port."""
-    from mpreg_core import PLANES, WIRE_VERSION
+    from mpreg_core import PLANES, WIRE_VERSION, Endpoint
 
     reached = reach(host, port, timeout_s)
     if reached["error"]:
-        fail(f"cannot reach {host}:{port}: {reached['error']}", UNREACHABLE)
-    tls, member, why = None, None, ""
+        fail(f"cannot reach {Endpoint(host, port)}: {reached['error']}", UNREACHABLE)
+    tls, member, why, token = None, None, "", secrets.randbits(63)
     try:
-        member = ask(host, port, None, timeout_s)
+        member = ask(host, port, None, timeout_s, token)
     except Ended as error:
         why = str(error)
         if error.speaks_tls:
-            tls, member, why = ask_secured(host, port, files, timeout_s)
-    answer = {"target": f"{host}:{port}", "tls": tls, "wire": None, "node": None, "problem": why or None}
+            tls, member, why = ask_secured(host, port, files, timeout_s, token)
+    answer = {"target": str(Endpoint(host, port)), "tls": tls, "wire": None, "node": None, "problem": why or None}
     if member is None:
-        return answer | {"planes": [{"plane": None, "port": port, "speaks": None, **reached}]}
+        return answer | {"planes": [{"plane": None, "port": port, "speaks": None, **reached, "udp": None}]}
     speaks = {each.family: f"{each.strategy}/{each.wire_max}" for each in member.speaks}
     planes = [
         {"plane": plane, "port": at, "speaks": speaks.get(FAMILY_OF[plane]), **reach(host, at, timeout_s)}
         for plane in PLANES
         for at in (member.address.port(plane),)
     ]
+    seals = _own_seals(files.config) if tls and (files.config or not files.cert) else None
+    udp = udp_answers(host, member, token, seals, timeout_s)
+    planes = [each | {"udp": udp.get(plane)} for plane, each in zip(PLANES, planes, strict=True)]
+    if silent := [str(member.address.port(plane)) for plane, answers in udp.items() if not answers]:
+        why = f"UDP gets no answer on port {', '.join(silent)}: a firewall drops it in one direction or both"
+        unsealed = ", or the node has keys and needs --config" if tls and seals is None else ""
+        answer["problem"] = f"{why}{unsealed}; nodes use TCP instead"
     node = {"id": member.id, "hub_tier": member.tier, "region": member.region, "version": member.version}
     return answer | {"wire": WIRE_VERSION, "node": node, "planes": planes}
 
@@ -126,7 +139,9 @@ def reach(host: str, port: int, timeout_s: float) -> dict[str, object]:
     return {"reachable": True, "round_trip_ms": round((time.perf_counter() - began) * 1000, 3), "error": None}
 
 
-def ask_secured(host: str, port: int, files: Files, timeout_s: float) -> "tuple[str | None, Member | None, str]":
+def ask_secured(
+    host: str, port: int, files: Files, timeout_s: float, token: int
+) -> "tuple[str | None, Member | None, str]":
     """The version of TLS, and the node if it answers with this certificate, else why not."""
     from mpreg_core.sockets import reason_of
 
@@ -136,7 +151,7 @@ def ask_secured(host: str, port: int, files: Files, timeout_s: float) -> "tuple[
         context = own or _context_of(files)
         with socket.create_connection((host, port), timeout_s) as plain, context.wrap_socket(plain) as secured:
             version = secured.version()
-        return version, ask(host, port, context, timeout_s), ""
+        return version, ask(host, port, context, timeout_s, token), ""
     except (OSError, Ended) as error:
         why = reason_of(error) if isinstance(error, OSError) else str(error)
         if not files.cert and own is None:
@@ -155,6 +170,16 @@ def _own_context(config: str | None) -> ssl.SSLContext | None:
     return certificates.outgoing() if certificates is not None else None
 
 
+def _own_seals(config: str | None) -> "Seals | None":
+    from mpreg_core import ConfigError, load_config
+    from mpreg_core.driving import seals_of
+
+    try:
+        return seals_of(load_config(config))
+    except ConfigError as error:
+        fail(str(error), REFUSED)
+
+
 def _context_of(files: Files) -> ssl.SSLContext:
     context = ssl.create_default_context(cafile=files.ca or None)
     context.check_hostname = False  # the certificate names a node, not a host
@@ -165,12 +190,12 @@ def _context_of(files: Files) -> ssl.SSLContext:
     return context
 
 
-def ask(host: str, port: int, context: ssl.SSLContext | None, timeout_s: float) -> "Member":
+def ask(host: str, port: int, context: ssl.SSLContext | None, timeout_s: float, token: int) -> "Member":
     """Ask which node listens at a port. Raises `Ended` if the answer is none, or none comes."""
     from mpreg_core import Framer, ProtocolError, member_in, one_batch, question_frame
     from mpreg_core.sockets import reason_of
 
-    token, framer, first = secrets.randbits(63), Framer(), b""
+    framer, first = Framer(), b""
     try:
         with socket.create_connection((host, port), timeout_s) as plain:
             connected = context.wrap_socket(plain) if context is not None else plain
@@ -209,9 +234,16 @@ def draw(answer: Answer) -> "RenderableType":
         **({"problem": answer["problem"]} if answer["problem"] else {}),
     }
     planes = Rows(
-        ("PLANE", "PORT", "REACHED", "ROUND TRIP", "SPEAKS"),
+        ("PLANE", "PORT", "TCP", "UDP", "ROUND TRIP", "SPEAKS"),
         (
-            (each["plane"], each["port"], each["error"] or "yes", millis(each["round_trip_ms"]), each["speaks"])
+            (
+                each["plane"],
+                each["port"],
+                each["error"] or "yes",
+                UDP_WORDS[each["udp"]],
+                millis(each["round_trip_ms"]),
+                each["speaks"],
+            )
             for each in answer["planes"]
         ),
         right=("PORT", "ROUND TRIP"),

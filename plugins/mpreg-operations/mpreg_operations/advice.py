@@ -92,6 +92,16 @@ ADVICE: dict[str, tuple[str, str]] = {
         "All that goes through this port is late or lost: news, decisions or requests.",
         "Open the port in the firewalls between the two. `mpreg network-test` shows whether it worked.",
     ),
+    "udp_blocked": (
+        "Nothing is lost, because the nodes use TCP instead. That takes a connection to each port of each member.",
+        "Allow UDP in both directions on the gossip, membership and consensus ports, or find out why datagrams are "
+        "lost. `mpreg network-test` shows whether it worked. The nodes go back to UDP by themselves.",
+    ),
+    "unresponsive_node": (
+        "Requests and decisions that need this node wait, or time out.",
+        "Look whether it is frozen or overloaded, and test the line: `mpreg network-test`. If one node says this of "
+        "all others, the cause is at that node.",
+    ),
     "different_keys": (
         "A node or a program there cannot join: one of the two refuses the key or the certificate of the other.",
         "Compare `mpreg keys list` on both: nodes need the same key. One authority signs all certificates.",
@@ -190,7 +200,7 @@ def findings_of(
     if report.status == "draining":
         yield Finding("draining", node, f"node {node} takes no new requests", wall_ms)
     for name, check in report.checks.items():
-        if check.status != "healthy":
+        if check.status != "healthy" and name != "reachability":  # that one has findings of its own
             reasons = check.details.get("reasons")
             if isinstance(reasons, list):
                 broken += [reason.removesuffix(f" {STOPPED}") for reason in reasons if str(reason).endswith(STOPPED)]

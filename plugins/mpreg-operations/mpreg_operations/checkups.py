@@ -82,6 +82,7 @@ class Checkups(Feature):
     def _look(self) -> None:
         for asked in self._asked.values():
             self._silent.setdefault((asked.node, asked.plane), asked.at_ns)
+            self._state.paths.doubt(asked.node, asked.plane)
         self._asked.clear()
         near: dict[NodeId, Member] = {}
         for stack in self._state.lowest_first():
@@ -129,7 +130,7 @@ class Checkups(Feature):
         for node, planes in sorted(ports.items()):
             address = state.address_of(node)
             if address is not None:
-                named = ", ".join(f"{address.host}:{address.port(plane)} ({plane})" for plane in planes)
+                named = ", ".join(f"{Endpoint(address.host, address.port(plane))} ({plane})" for plane in planes)
                 since_ns = min(self._silent[node, plane] for plane in planes)
                 what = f"{state.id} cannot reach node {node} at {named}"
                 yield Finding("closed_port", node, what, (since_ns + state.wall_offset_ns) // NS_PER_MS)

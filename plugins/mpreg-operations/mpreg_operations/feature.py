@@ -1,17 +1,17 @@
 """The inner part: what each node looks at, and tells the pools."""
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 
 from msgspec.structs import replace
 
-from mpreg_core import FindingView
+from mpreg_core import NS_PER_MS, FindingView
 from mpreg_core.inside import CounterKey, Examined, Feature, FeatureContext, PoolStack, is_present
 from mpreg_operations.advice import advise, findings_of
 from mpreg_operations.afar import Afar
 from mpreg_operations.capacity import capacity_findings
 from mpreg_operations.census import Census
 from mpreg_operations.checkups import CHECKUPS, Checkups
-from mpreg_operations.findings import Findings
+from mpreg_operations.findings import Finding, Findings, shortened
 from mpreg_operations.lateness import Lateness
 from mpreg_operations.overflows import Overflows
 from mpreg_operations.queue_groups import truncated_groups
@@ -64,13 +64,21 @@ class Operations(Feature):
             if (why := stack.undecided()) and not _is_changing(stack)
         }
         own = findings_of(event.report, self.state.id, self.state.wall_ms, undecided)
-        found = [*own, *self.checkups.found(), *self.refusals.found(), *self.lateness.found()]
+        found = [*own, *self._paths(), *self.checkups.found(), *self.refusals.found(), *self.lateness.found()]
         found += capacity_findings(self.state)
         found += truncated_groups(self._context)
         found += self.overflows.found()
         _, ahead_ms = self.checkups.right_clock()  # others read the times by their clocks
         ahead_ms = min(ahead_ms, AHEAD_MS_MAX)
         self.findings.say(replace(each, since_ms=max(0, each.since_ms + ahead_ms)) for each in found)
+
+    def _paths(self) -> Iterator[Finding]:
+        """What the probes of ports found. Unlike the health check `reachability`, it names the node at fault."""
+        probed = self._context.probes.reachability
+        found = [("udp_blocked" if each.lane == "datagram" else "closed_port", each) for each in probed.failures()]
+        for kind, each in (*found, *(("unresponsive_node", each) for each in probed.unresponsive())):
+            since_ms = max(0, (each.since_ns + self.state.wall_offset_ns) // NS_PER_MS)
+            yield Finding(kind, each.where, shortened(each.what), since_ms)
 
     def views(self) -> list[FindingView]:
         """All that is wrong, as people see it: the worst first."""

@@ -5,14 +5,17 @@ watched changes by coming in one order everywhere.
 """
 
 import signal
+import subprocess
 import sys
+import time
 from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
 from chaos import Client, Record, clients_of
+from diagnosis import RULE_S, names
 from etcd_servers import Etcd, needs_etcd
-from network_hosts import ApiInside, network_of
+from network_hosts import ApiInside, ip, network_of
 from slow_switch import CUT, Way
 from watching import disagreement, watchers_of
 
@@ -148,6 +151,23 @@ class Troubles:
         self._hosts.set_all_ways(Way())
 
     @contextmanager
+    def filtered(self, name, *selectors):
+        """The other hosts drop what they send to this one, if it matches one of the selectors of `ip rule`."""
+        others = [host for each, host in self._hosts.of.items() if each != name]
+        rules = [(host, f"to {self._hosts.address(name)} {it} table 7".split()) for host in others for it in selectors]
+        for host in others:  # to a hardware address that nobody has: the sender sees no error
+            ip("-n", host, *["neigh", "replace", "10.87.0.250", "lladdr", "02:00:00:00:00:99", "dev", "eth0"])
+            ip("-n", host, *["route", "replace", "10.87.0.0/24", "via", "10.87.0.250", "table", "7"])
+        for host, rule in rules:
+            if complaint := ip("-n", host, "rule", "add", *rule):
+                pytest.skip(f"`ip rule` cannot select ports here: {complaint}")
+        try:
+            yield
+        finally:
+            for host, rule in rules:
+                ip("-n", host, "rule", "del", *rule)
+
+    @contextmanager
     def jumped(self):
         file = self._folder / "clock"
         if file.exists():
@@ -204,6 +224,66 @@ def test_what_clients_saw_through_all_troubles_is_linearizable_and_no_acknowledg
 
     assert len(record.eventual) > STEP
     tools.until(lambda: not missing(), 30, lambda: f"acknowledged and not there: {missing()}")
+
+
+def findings(node):
+    """All but that the hub has no hub above it."""
+    found = [(each["kind"], each["where"], each["what"]) for each in node.get("/api/doctor")["findings"]]
+    return [each for each in found if each[:2] != ("hub", HUB)]
+
+
+@pytest.mark.parametrize("pool", ["quorum"], indirect=True)
+def test_if_an_operation_fails_for_ten_seconds_doctor_names_the_cause(pool, tools, hosts, tmp_path):
+    """The detector of these nodes waits 30 s. Only an answer of doctor that was asked for after the 10 s counts."""
+    troubles = Troubles(tools, pool, hosts, tmp_path)
+
+    def echoes():
+        body = {"service": "mpreg.echo", "payload": 1, "target": ONE, "timeout": 1}
+        return pool[TWO].ask("POST", "/api/requests", body)[0] == 200
+
+    def decides():
+        body = {"key": "k", "value": 1, "scope": "pool", "timeout": 1}
+        return pool[ONE].ask("POST", "/api/consensus/proposals", body)[1].get("status") == "committed"
+
+    for kind, trouble, works, at in (
+        ("pause", troubles.stopped(ONE), echoes, TWO),
+        ("closed-routing", troubles.filtered(ONE, "ipproto tcp dport 8084"), echoes, TWO),
+        ("closed-consensus", troubles.filtered(ONE, "ipproto tcp dport 8083", "ipproto udp dport 8083"), decides, ONE),
+        ("block", troubles.deaf(ONE), echoes, TWO),
+        ("crash", troubles.killed(ONE), echoes, TWO),
+    ):
+        tools.until(lambda: echoes() and decides(), 60, f"all works before {kind}")
+        tools.until(lambda: not any(map(findings, pool.values())), 60, lambda: f"no finding: {findings(pool[TWO])}")
+        with trouble:
+            tools.until(lambda works=works: not works(), 30, f"{kind} makes the operation fail")
+            failing_since, found = time.monotonic(), []
+            while not names(kind, [ONE], found):
+                if works():
+                    failing_since = time.monotonic()
+                failed_s, found = time.monotonic() - failing_since, findings(pool[at])
+                assert failed_s < RULE_S or names(kind, [ONE], found), (kind, found)
+
+
+@pytest.mark.parametrize("pool", ["quorum"], indirect=True)
+def test_nodes_use_tcp_and_name_udp_while_datagrams_to_one_of_them_are_dropped(pool, tools, hosts, tmp_path):
+    def network_test():
+        words = ("network-test", "--target", f"{ONE}:8082", "--config", str(pool[TWO].file))
+        command = ("ip", "netns", "exec", hosts.of[TWO], sys.executable, "-m", "mpreg_cli", *words)
+        done = subprocess.run(command, capture_output=True, text=True, check=False)
+        return done.returncode, "UDP gets no answer on port 8081, 8082, 8083" in done.stdout
+
+    def health():
+        return {node.ask("GET", "/health")[1]["checks"]["reachability"]["status"] for node in pool.values()}
+
+    with Troubles(tools, pool, hosts, tmp_path).filtered(ONE, "ipproto udp"):
+        assert pool[TWO].ask("PUT", "/api/state/k?scope=pool", {"value": 1})[0] == 200
+        tools.until(lambda: pool[ONE].ask("GET", "/api/state/k?scope=pool")[0] == 200, 30, "the value arrives")
+        tools.until(lambda: health() == {"degraded"}, 30, "each node is degraded")
+        assert names("udp-block-in", [ONE], findings(pool[TWO]))
+        assert {member["status"] for member in pool[HUB].members(f"local:{HUB}").values()} == {"alive"}
+        assert network_test() == (1, True)
+    tools.until(lambda: health() == {"healthy"}, 30, "the nodes are back on UDP")
+    assert network_test() == (0, False)
 
 
 def test_the_checker_bites_when_stale_reads_are_allowed(pool, tools, hosts):

@@ -11,6 +11,7 @@ from prometheus_client import REGISTRY, Gauge
 from real_nodes import until
 
 from mpreg_core import Check, Endpoint, ServiceSpec, hookimpl
+from mpreg_core.observe.health import _CHECKS
 from mpreg_core.plugin.discovery import load_plugins
 from mpreg_core.plugin.registry import Plugins
 
@@ -23,7 +24,7 @@ async def test_checks_and_metrics_of_the_program_are_shown_with_the_nodes_own(no
     try:
         async with runner as g, httpx2.AsyncClient(trust_env=False) as client:
             g.add_check("shop", lambda checks: Check("degraded", {"sees": len(checks)}))
-            assert (g.health().status, g.health().checks["shop"].details) == ("degraded", {"sees": 7})
+            assert (g.health().status, g.health().checks["shop"].details) == ("degraded", {"sees": len(_CHECKS)})
             g.add_check("shop", lambda checks: 1 / 0)
             (reason,) = g.health().checks["shop"].details["reasons"]
             assert "ZeroDivisionError" in reason

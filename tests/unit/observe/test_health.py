@@ -115,6 +115,7 @@ def test_the_checks_are_those_of_the_contract():
         "certificates",
         "hub",
         "clock",
+        "reachability",
     ]
 
 

@@ -9,8 +9,8 @@ from typing import Literal
 
 from msgspec import Struct
 
-from mpreg_core import InvalidInputError, NodeId, did_you_mean
-from mpreg_testkit.sim.network import Link
+from mpreg_core import PLANES, InvalidInputError, NodeId, did_you_mean
+from mpreg_testkit.sim.network import Closed, Link
 from mpreg_testkit.sim.world import World, address_of
 
 
@@ -99,6 +99,22 @@ def _link(world: World, fault: Fault, nodes: Sequence[NodeId]) -> None:
 
 def _unlink(world: World, fault: Fault, nodes: Sequence[NodeId]) -> None:
     world.network.links.pop(_ends(nodes), None)
+
+
+def _firewall(rules: Callable[[Sequence[NodeId]], Sequence[Closed]]) -> tuple[Act, Act]:
+    def begin(world: World, fault: Fault, nodes: Sequence[NodeId]) -> None:
+        world.network.closed.update(rules(nodes))
+
+    def end(world: World, fault: Fault, nodes: Sequence[NodeId]) -> None:
+        world.network.closed.difference_update(rules(nodes))
+
+    return begin, end
+
+
+def _closed_port(plane: str) -> Kind:
+    """TCP and UDP, also the answers on connections that the node has opened."""
+    acts = _firewall(lambda nodes: [Closed(lane, "", nodes[0], plane) for lane in ("datagram", "stream")])
+    return Kind(f"a firewall drops all that comes to a node's {plane} port", "node", *acts, blames="anyone")
 
 
 def _slow(world: World, fault: Fault, nodes: Sequence[NodeId]) -> None:
@@ -216,6 +232,22 @@ KINDS: Mapping[str, Kind] = {
     "link-loss": Kind(
         "a share of datagrams is lost one way between two nodes", "pair", _link, _unlink, 0.5, blames="anyone"
     ),
+    "udp-block": Kind(
+        "a firewall drops all datagrams", "", *_firewall(lambda _: [Closed("datagram")]), blames="anyone"
+    ),
+    "udp-block-in": Kind(
+        "a firewall drops the datagrams that come to a node",
+        "node",
+        *_firewall(lambda nodes: [Closed("datagram", target=nodes[0])]),
+        blames="anyone",
+    ),
+    "udp-block-out": Kind(
+        "a firewall drops the datagrams that a node sends",
+        "node",
+        *_firewall(lambda nodes: [Closed("datagram", source=nodes[0])]),
+        blames="anyone",
+    ),
+    **{f"closed-{plane}": _closed_port(plane) for plane in PLANES},
     "slow": Kind("all from and to a node is late, in seconds", "node", _slow, _fast, 0.2),
     "loss": Kind("a share of all datagrams is lost", "", *_set("loss"), 0.1, "anyone"),
     "burst": Kind("losses come in bursts of so many datagrams", "", *_set("burst"), 10.0, "anyone"),

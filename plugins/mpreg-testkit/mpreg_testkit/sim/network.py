@@ -3,8 +3,9 @@
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from random import Random
+from typing import NamedTuple
 
-from mpreg_core import NS_PER_MS, NS_PER_S, Coordinates, NodeId, great_circle_km
+from mpreg_core import NS_PER_MS, NS_PER_S, Coordinates, Lane, NodeId, great_circle_km
 
 KM_PER_S = 200_000
 """Light in glass fibre, about two thirds of its speed in vacuum."""
@@ -44,6 +45,15 @@ class Link:
     delay_s: float = 0.0
 
 
+class Closed(NamedTuple):
+    """A firewall rule: it drops what goes on a lane from `source` to the port of `target`. Empty means any."""
+
+    lane: Lane
+    source: NodeId = ""
+    target: NodeId = ""
+    plane: str = ""
+
+
 @dataclass
 class Network:
     """Delays, losses and partitions between named nodes."""
@@ -54,6 +64,7 @@ class Network:
     links: dict[tuple[NodeId, NodeId], Link] = field(default_factory=dict)
     moved: dict[str, NodeId] = field(default_factory=dict)  # who is at a host, if that is not named after the node
     names: dict[str, tuple[str, ...]] = field(default_factory=dict)  # DNS: the hosts of a name; none: it is not found
+    closed: set[Closed] = field(default_factory=set)
 
     def __post_init__(self) -> None:
         self._places: dict[NodeId, Coordinates] = {}
@@ -104,6 +115,16 @@ class Network:
         if group and group.get(source, 0) != group.get(target, 0):
             return False
         return not self._blocked or (source, target) not in self._blocked
+
+    def is_filtered(self, lane: Lane, source: NodeId, target: NodeId, plane: str) -> bool:
+        """True if a firewall drops this."""
+        return any(
+            rule.lane == lane
+            and rule.source in ("", source)
+            and rule.target in ("", target)
+            and rule.plane in ("", plane)
+            for rule in self.closed
+        )
 
     def datagram(self, now_ns: int, source: NodeId, target: NodeId, size: int = 0) -> tuple[int, ...]:
         """When copies of a datagram of `size` bytes arrive: none, one, or two."""

@@ -332,6 +332,8 @@ class World:
             target = self.nodes.get(self.network.moved.get(endpoint.host, endpoint.host))
             self.frames += 1
             self.bytes += size
+            if self.network.closed and target is not None and self._is_filtered(node, target, action):
+                continue
             if target is None or not target.alive:
                 self._unreachable(node, endpoint, target)
             elif action.lane == "datagram":
@@ -341,6 +343,9 @@ class World:
                 arrival = self.network.stream(self.now_ns, node.id, target.id, size)
                 if arrival is not None:
                     self._arrive(arrival, node, target, action)
+
+    def _is_filtered(self, source: SimNode, target: SimNode, action: Transmit) -> bool:
+        return self.network.is_filtered(action.lane, source.id, target.id, action.plane)
 
     def _arrive(self, at_ns: int, source: SimNode, target: SimNode, action: Transmit) -> None:
         life, plane, frame, lane = target.life, action.plane, action.frame, action.lane

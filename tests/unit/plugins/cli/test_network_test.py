@@ -36,6 +36,7 @@ def test_it_finds_out_which_node_listens_and_reaches_all_its_planes(cli, ports):
             name: ports[name] for name in ("gossip", "membership", "consensus", "routing")
         }
         assert all(each["reachable"] and 0 < each["round_trip_ms"] < 1000 for each in found["planes"])
+        assert [each["udp"] for each in found["planes"]] == [True, True, True, None]
         assert [each["speaks"] for each in found["planes"] if each["plane"] == "membership"] == ["swim/1"]
 
 

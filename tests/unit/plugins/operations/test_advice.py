@@ -78,7 +78,8 @@ def test_each_kind_of_finding_has_advice():
         kinds.update(re.findall(r'Finding\("(\w+)"', (FOLDER / name).read_text()))
     assert (
         kinds
-        | (_CHECKS.keys() - {"clock"})  # it is told as wrong_clock
+        | (_CHECKS.keys() - {"clock", "reachability"})  # these are told as wrong_clock, closed_port and udp_blocked
+        | {"udp_blocked", "unresponsive_node"}
         | {"draining", "configuration", "tokens", "undecided", "mixed_strategies", "broken_strategy"}
         == ADVICE.keys()
     )

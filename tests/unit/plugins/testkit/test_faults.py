@@ -19,7 +19,7 @@ def picture(world):
     ways = {(a, b) for a in nodes for b in nodes if network.connected(a, b)}
     wrong = (network.faults.loss, network.faults.burst, network.faults.duplicate, network.faults.reorder)
     times = (round(network.faults.delay_s, 9), round(network.faults.jitter_s, 9), network.faults.bandwidth_bytes_s)
-    return nodes, clocks, ways, wrong, times, dict(network.slow), dict(network.links)
+    return nodes, clocks, ways, wrong, times, dict(network.slow), dict(network.links), set(network.closed)
 
 
 @pytest.mark.parametrize("kind", KINDS)

@@ -1,0 +1,1 @@
+"""Probes: a node proves its health by a little real work."""

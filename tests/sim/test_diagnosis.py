@@ -1,0 +1,38 @@
+"""If an operation of a client fails or is wrong for 10 s, `doctor` at the nodes concerned names the cause."""
+
+import pytest
+from diagnosis import CAUSES, Trial
+from seeds import seeds
+
+from mpreg_operations.findings import Findings
+from mpreg_testkit import KINDS, installed_parts
+
+ENGINES = ("quorum", "raft")
+
+
+@pytest.fixture(scope="module")
+def parts():
+    return {engine: installed_parts(f"consensus={engine}") for engine in ENGINES}
+
+
+def test_each_kind_of_fault_has_its_causes():
+    assert CAUSES.keys() == KINDS.keys()
+
+
+@pytest.mark.parametrize("seed", seeds(1, 10))
+@pytest.mark.parametrize("kind", KINDS)
+def test_a_lasting_failure_has_a_finding_that_names_the_fault(parts, kind, seed):
+    trial = Trial(parts[ENGINES[seed % 2]], seed)
+    trial.work(2)
+    assert trial.findings() == set()
+    trial.suffer(trial.fault(kind, 18))
+    assert trial.violations == []
+    if kind != "bandwidth":  # what is queued takes minutes
+        assert trial.recovers(90), trial.findings()
+
+
+def test_the_rule_is_broken_if_doctor_finds_nothing(parts, monkeypatch):
+    trial = Trial(parts["quorum"], 1)
+    monkeypatch.setattr(Findings, "known", lambda _: [])
+    trial.suffer(trial.fault("closed-routing", 12))
+    assert any("a request" in each for each in trial.violations)
