@@ -8,6 +8,7 @@ figure is the highest one of a tenth of the run: for the first tenth, and for th
 """
 
 import argparse
+import gc
 import sys
 import tempfile
 import time
@@ -21,6 +22,7 @@ sys.path.insert(0, str(Path(__file__).parent))
 
 from many_keys import PLANES, resident_mb
 
+from mpreg_cli.program.main import GARBAGE_MIN
 from mpreg_core import Node, NodeApi, NodeConfig
 from mpreg_core.config.load import read_config
 
@@ -98,6 +100,7 @@ def main() -> None:
     asked = parser.parse_args()
     if asked.count < 10 * SAMPLE_EVERY or asked.hubs < 1:
         parser.error(f"expected at least {10 * SAMPLE_EVERY} names and one hub, got {asked.count} and {asked.hubs}")
+    gc.set_threshold(GARBAGE_MIN)  # as `mpreg run` does
     with tempfile.TemporaryDirectory() as folder:
         anyio.run(measure, asked, Path(folder), backend_options={"use_uvloop": True})
 

@@ -1,12 +1,15 @@
 """Keys that are created and removed for ever take bounded room, and a node that returns does not bring them back."""
 
+from collections import defaultdict
+from contextlib import suppress
 from dataclasses import replace
+from random import Random
 
 import pytest
 from seeds import seeds
 
 from mpreg_client import limits
-from mpreg_core import NS_PER_S
+from mpreg_core import NS_PER_S, UnavailableError
 from mpreg_core.features.state.decisions import DecisionMade, ReadReady
 from mpreg_core.features.state.replication import item_key
 from mpreg_swap.record import Pick
@@ -18,6 +21,7 @@ from mpreg_values.registers import Decision
 ENGINES = ("quorum", "raft", "etcd")
 KEYS_MAX = 600
 ACTIVE = KEYS_MAX // 20
+HUBS = ("global-1", "global-2", "us-east")
 LEAF = "us-east-1-c1"
 
 
@@ -103,7 +107,7 @@ def test_decided_keys_that_were_removed_free_their_room(engine):
     shop.decide("again")
     shop.churn(150)
     shop.until(lambda: max(shop.sizes()) <= ACTIVE + 2 and shop.agree())
-    for hub in ("global-1", "global-2", "us-east"):
+    for hub in HUBS:
         assert shop.core(hub).state.stacks["global"].consensus.machine.snapshot().keys <= 20
     assert shop.holders("again") == []
     assert shop.decide("again", 2, at="global-2").decided.index > first + 1
@@ -255,3 +259,76 @@ def test_nothing_is_compacted_while_a_member_has_a_version_that_cannot(engine):
         shop.churn(25)
         assert (shop.core("global-1").state.stacks["global"].consensus.machine.horizon().floor == 0) == is_older
         hub.parts_of = newer
+
+
+@pytest.mark.parametrize("seed", seeds(1, 40))
+@pytest.mark.parametrize("engine", ENGINES)
+def test_swaps_stay_exclusive_through_compactions_while_members_fail_and_lose_their_disks(engine, seed):
+    shop, rng = Shop(engine, seed), Random(seed)
+    world, keys, history = shop.world, [f"k{n}" for n in range(60)], defaultdict(dict)
+
+    def toggle(core):
+        """Create a key that seems absent, or remove one that seems alive."""
+        key = rng.choice(keys)
+        held = core.replication.store.decided.get(full_key("federation", "", key))
+
+        def note(made):
+            if isinstance(made, DecisionMade) and made.decided.status == "committed":
+                assert made.decided.index not in history[key]
+                history[key][made.decided.index] = held
+            elif not isinstance(made, DecisionMade) or made.decided.status == "timeout":
+                unsure.add(key)
+
+        with suppress(UnavailableError):
+            core.decisions.propose(note, "federation", key, 1, 9 * NS_PER_S, gone=held is not None, exactly_next=True)
+
+    def work(seconds, at):
+        for _ in range(seconds * 10):
+            world.command(rng.choice(at), toggle)
+            world.run(0.1)
+
+    unsure = set()
+    for _ in range(3):
+        victim, fault = rng.choice(HUBS), rng.choice(("crash", "replace", "partition"))
+        others = [hub for hub in HUBS if hub != victim]
+        work(2, others)
+        if fault == "partition":
+            world.network.partition((victim,))
+        else:
+            world.crash(victim)
+        work(rng.choice((1, 12)), others)
+        world.network.heal()
+        {"crash": world.start, "replace": world.replace, "partition": str}[fault](victim)
+        work(6, HUBS)
+        shop.until(shop.fleet.is_whole)
+        world.run(12)
+    for key in sorted(history.keys() - unsure):
+        holder = None
+        for index, removed in sorted(history[key].items()):
+            assert removed == holder, f"{key} at {index}"
+            holder = index if removed is None else None
+        assert [shop.read(key, hub) for hub in HUBS] == [holder and 1] * 3, key
+    assert len(unsure) < len(keys) // 2
+    assert shop.core("global-1").state.stacks["global"].consensus.machine.horizon().floor
+    shop.until(shop.agree, 300)
+
+
+@pytest.mark.parametrize("engine", ["quorum", "raft"])
+def test_a_pool_that_was_recovered_goes_on_compacting(engine):
+    shop = Shop(engine)
+    shop.decide("kept", 1)
+    shop.churn(25)
+    for hub in HUBS[1:]:
+        shop.world.crash(hub)
+    shop.world.run(20)
+    shop.world.command("global-1", lambda core: core.state.stacks["global"].consensus.call("on_recover"))
+    shop.churn(25)
+    for start, hub in ((shop.world.start, "global-2"), (shop.world.replace, "us-east")):
+        start(hub)
+        shop.world.run(70)
+    shop.until(shop.fleet.is_whole)
+    shop.churn(25)
+    for hub in HUBS:
+        assert shop.decide(f"new at {hub}", 1, at=hub).applied
+        assert shop.read("kept", hub) == 1
+        assert shop.core(hub).state.stacks["global"].consensus.machine.snapshot().keys <= 24

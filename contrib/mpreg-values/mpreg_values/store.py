@@ -54,7 +54,7 @@ members of a pool have to take them. Removals, and versions no larger than what 
 class Slot(Struct, gc=False):
     """A key's place: its encoded version, the revision that last changed it, whether it is alive.
 
-    `born` is `Tombstones.absences` as of when the key came to life here.
+    `born` is `Tombstones.absences` as of when the store first held the key.
     """
 
     payload: bytes
@@ -296,8 +296,9 @@ class StateStore:
     def on_absence(self) -> None:
         """A replica may be away from now on: the keys that it may hold get dormant tombstones when they are removed."""
         for full in self.tombstones.on_absence():
-            if self.tombstones.dormant.get(full) is not self._slots[full].payload:
-                self.tombstones.keep_dormant(full, self._slots[full].payload)
+            slot = self._slots.get(full)
+            if slot is not None and not slot.alive:
+                self.tombstones.keep_dormant(full, slot.payload)
                 self.unsaved[full] = None
 
     def wake(self) -> Sequence[FullKey]:
@@ -397,7 +398,9 @@ class StateStore:
         """True for another replica's version that is older than a tombstone which is no longer active here."""
         kind = self._kind(full, version)
         if not version.state.alive():
-            is_ordered = held is not None and kind != "merging" and kind == self._kind(full, held)
+            if held is None:
+                return self.tombstones.has_no_room(full, version, kind)
+            is_ordered = kind != "merging" and kind == self._kind(full, held)
             return not is_ordered and self.tombstones.is_forgotten(full, version, kind)
         if kind == "merging" or (held is not None and (kind == "last" or isinstance(held.state, Decision))):
             return False
@@ -448,15 +451,13 @@ class StateStore:
         self._check_size(full, payload)
         slot, alive = self._slots.get(full), state.alive()
         if slot is None:
-            slot = self._slots[full] = Slot(b"", 0, False)
+            slot = self._slots[full] = Slot(b"", 0, False, self.tombstones.absences)
             self.bytes += len(full.path)
             self._order.add(full)
         elif not slot.alive:
             self.tombstones.discard(full)
         if not alive:
             self._bury(full, version, payload, slot, rounds)
-        elif not slot.alive:
-            slot.born = self.tombstones.absences
         if alive and type(state) is Decision:
             self.decided[full] = state.newest
         self.bytes += len(payload) - len(slot.payload)

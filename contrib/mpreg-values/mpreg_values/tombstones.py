@@ -9,10 +9,12 @@ where it came from. A replica that is away can hold only keys that lived when it
 tombstone, however many other keys are created and removed meanwhile.
 """
 
-from collections import OrderedDict
+from collections import OrderedDict, deque
 from collections.abc import Callable
-from heapq import nsmallest
-from typing import Literal, NamedTuple, TypeAlias
+from heapq import heappop, heappush
+from typing import Literal, TypeAlias
+
+from msgspec import Struct
 
 from mpreg_client import limits
 from mpreg_client.keys import Scope
@@ -33,24 +35,57 @@ ROUNDS_MIN = 8
 """A tombstone is active for at least so many calls of `trim`. A replica that is away is noticed within that time."""
 
 
-class Active(NamedTuple):
+SKIPPED_MAX = 1_000
+"""A round gives up after so many old tombstones that cannot be forgotten yet."""
+
+
+class Active(Struct, frozen=True, order=True, gc=False):
     """`rank` is the stamp or the index of the removal. The tombstone stays active until a round."""
 
     rank: int
-    until: int
+    full: FullKey
+    until: int = 0
 
 
 class Group:
-    """The active tombstones of one kind in one domain. `horizon` is the highest one that was forgotten for room."""
+    """The active tombstones of one kind in one domain, by key and in a heap. The heap may have outdated entries.
+
+    `horizon` is the highest one that was forgotten for room. `lowest` is the lowest one that has room, if it is full.
+    """
 
     def __init__(self, kind: Kind) -> None:
         self.kind = kind
         self.active: dict[FullKey, Active] = {}
-        self.horizon = (-1, "")
+        self._heap: list[Active] = []
+        self.horizon = self.lowest = Active(-1, FullKey("pool", ""))
 
     @property
     def room(self) -> int:
         return limits.STATE_KEYS_MAX // SHARES[self.kind]
+
+    def add(self, active: Active) -> None:
+        self.active[active.full] = active
+        heappush(self._heap, active)
+        if len(self._heap) > 2 * len(self.active) + SKIPPED_MAX:
+            self._heap = sorted(self.active.values())
+
+    def trim(self, is_due: Callable[[Active], bool]) -> list[FullKey]:
+        """The keys of the lowest tombstones beyond the room, but for those that are not due."""
+        heap, excess, due, skipped = self._heap, len(self.active) - self.room, list[FullKey](), list[Active]()
+        while heap and excess >= 0 and len(skipped) < SKIPPED_MAX:
+            lowest = heappop(heap)
+            if self.active.get(lowest.full) is not lowest:
+                continue
+            if excess and is_due(lowest):
+                self.horizon = max(self.horizon, lowest)
+                due.append(lowest.full)
+            else:
+                self.lowest = lowest
+                skipped.append(lowest)
+            excess -= 1
+        for active in skipped:
+            heappush(heap, active)
+        return due
 
 
 class Tombstones:
@@ -59,6 +94,7 @@ class Tombstones:
     def __init__(self) -> None:
         self._groups: dict[tuple[Scope, str, Kind], Group] = {}
         self._round = self._busy_until = 0
+        self._recent: deque[tuple[int, FullKey]] = deque()  # removals since the last absence, with their rounds
         self.dormant: OrderedDict[FullKey, bytes] = OrderedDict()
         self.absences = 0
         self.dropped = 0
@@ -77,8 +113,10 @@ class Tombstones:
         """A key is removed."""
         name = full.scope, full.domain, kind
         group = self._groups.get(name) or self._groups.setdefault(name, Group(kind))
-        group.active[full] = Active(_rank(version), self._round + rounds)
+        group.add(Active(_rank(version), full, self._round + rounds))
         self._busy_until = max(self._busy_until, self._round + rounds)
+        if kind != "merging":
+            self._recent.append((self._round, full))
 
     def discard(self, full: FullKey) -> None:
         """A key has no active tombstone any more."""
@@ -88,27 +126,31 @@ class Tombstones:
     def is_forgotten(self, full: FullKey, version: Version, kind: Kind) -> bool:
         """True for a tombstone that is no newer than one that was forgotten here for room."""
         group = self._groups.get((full.scope, full.domain, kind))
-        return group is not None and (_rank(version), full.path) <= group.horizon
+        return group is not None and Active(_rank(version), full) <= group.horizon
+
+    def has_no_room(self, full: FullKey, version: Version, kind: Kind) -> bool:
+        """True for a tombstone that would be the first to be forgotten."""
+        group = self._groups.get((full.scope, full.domain, kind))
+        return group is not None and len(group.active) >= group.room and Active(_rank(version), full) < group.lowest
 
     def trim(self, may_forget: Callable[[FullKey], bool]) -> list[FullKey]:
         """The next round. Gives the tombstones to forget. One of a decision stays unless `may_forget` agrees."""
         self._round += 1
+        while self._recent and self._recent[0][0] + ROUNDS_MIN <= self._round:
+            self._recent.popleft()
         due: list[FullKey] = []
         for group in self._groups.values():
-            if (excess := len(group.active) - group.room) <= 0:
-                continue
-            ranked = [(active.rank, full.path, full) for full, active in group.active.items()]
-            for rank, path, full in nsmallest(excess, ranked):
-                if group.active[full].until <= self._round and (group.kind != "decided" or may_forget(full)):
-                    group.horizon = max(group.horizon, (rank, path))
-                    due.append(full)
+            if group.kind == "decided":
+                due += group.trim(lambda active: active.until <= self._round and may_forget(active.full))
+            else:
+                due += group.trim(lambda active: active.until <= self._round)
         return due
 
     def on_absence(self) -> list[FullKey]:
         """A replica may be away. Gives the keys that were removed so lately that it may not have heard of it."""
         self.absences += 1
-        groups = (group for group in self._groups.values() if group.kind != "merging")
-        return [full for group in groups for full, active in group.active.items() if active.until > self._round]
+        recent, self._recent = self._recent, deque()
+        return [full for _, full in recent]
 
     def keep_dormant(self, full: FullKey, payload: bytes) -> None:
         """Keep a tombstone also after it was active. The oldest one makes room."""

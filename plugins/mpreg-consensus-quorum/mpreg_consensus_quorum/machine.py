@@ -360,7 +360,7 @@ class Quorum:
         known = desk.ledger.known(key)
         if instance <= known:
             ours = next(iter(desk.ledger.decisions_after(key, instance - 1)), None)
-            if ours is not None and ours.instance == instance and ours.proposal != decision.proposal:
+            if ours is not None and ours.instance == instance and ours.proposal.id != decision.proposal.id:
                 self._conflicts += 1
         elif key == VOTERS_KEY:
             self._seating.on_list(now_ns, sender, decision)
