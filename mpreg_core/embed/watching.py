@@ -66,7 +66,7 @@ class Watchers:
         answer = answer or self._as_it_is(call, span)
         answer.pool, answer.is_unrelated = span.full.pool, is_unrelated
         answer.settled, answer.newest = store.epoch(span.full), NUMBER_MAX  # a restore removes keys without a trace
-        if self._core.clock.is_confirmed:
+        if state.is_time_confirmed():
             answer.settled = max(answer.settled, (state.wall_ms - SETTLED_MS) << COUNTER_BITS)
             answer.newest = (state.wall_ms + AHEAD_MS_MAX) << COUNTER_BITS
         if not state.settings.durable and state.is_standalone():  # there is no other copy of the keys

@@ -61,7 +61,7 @@ class NodeCore(Kernel):
         self.requests = Requests(state, locating, Holding(state, self.uplink, self.directory), services)
         self.decisions = Decisions(state, self.replication)
         self.reclaiming = Reclaiming(state, self.replication, self.decisions)
-        self.leases = Leases(state, self.replication, self.clock)
+        self.leases = Leases(state, self.replication)
         self.messages = Messages(state, self.tables)
         self.clients = Clients(state, self.requests, self.registry, services, self.messages)
         self.succession = Succession(state, self.joining, self.pools, self.decisions)

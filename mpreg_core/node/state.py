@@ -71,6 +71,10 @@ class NodeState(NodeWithoutPools):
         """True if the node neither has peers nor is configured to look for any."""
         return self.home_address is None and not self.settings.seeds and not self.has_peers()
 
+    def is_time_confirmed(self) -> bool:
+        """True if a majority vouched for `wall_ms`, or if there is no other node. Else nothing may expire by it."""
+        return self.has_majority_time or self.is_standalone()
+
     def address_of(self, node: NodeId) -> Address | None:
         """Where a member listens. Also one of the pool that this node left last: a reply may still go there."""
         member = self.member(node)

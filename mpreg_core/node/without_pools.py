@@ -102,7 +102,7 @@ class NodeWithoutPools:
 
     The driver writes into these: `cut_off` says why a pool's transport reaches nobody, by tier. `troubles` says why an
     endpoint was not reached when that was last tried. `system_offset_ns` added to `now_ns` is the system clock.
-    `features/state/clock.py` makes `wall_offset_ns` of it.
+    `features/state/clock.py` makes `wall_offset_ns` of it, and sets `has_majority_time`.
     """
 
     def __init__(self, settings: NodeSettings, parts_of: PartsOf) -> None:
@@ -127,6 +127,7 @@ class NodeWithoutPools:
         self.sender: Endpoint | None = None
         self.sender_plane: Plane | None = None
         self.wall_offset_ns = self.system_offset_ns = 0
+        self.has_majority_time = False
         self.lag_ns = 0
         self.cut_off: Mapping[PoolTier, str] = {}
         self.troubles: Mapping[Endpoint, str] = {}

@@ -145,6 +145,7 @@ class Custody:
         return Kept(record, born_ms, self._state.wall_ms + CUSTODY_S_MAX * MS_PER_S, group, came, served)
 
     def _keep(self, entry: Entry, but: NodeId = "") -> None:
+        entry.since_ns = self._state.now_ns
         if not entry.kept.group and not entry.kept.came:
             entry.open_ns = self._state.now_ns + LINGER_NS
         self.kept.put(entry)
@@ -290,11 +291,18 @@ class Custody:
         for key in self.due.due(self._state.now_ns):
             entry = self.kept.get(key)
             assert entry is not None
-            if entry.kept.expires_ms <= self._state.wall_ms:
+            if self._is_expired(entry):
                 self._count_lost("CUSTODY_S_MAX")
                 self._forget(entry)
             else:
                 self._go(entry)
+
+    def _is_expired(self, entry: Entry) -> bool:
+        """By the monotonic clock. Only its date says how old a restored one is, and that takes a confirmed time."""
+        state = self._state
+        if state.now_ns - entry.since_ns >= CUSTODY_S_MAX * NS_PER_S:
+            return True
+        return entry.is_restored and entry.kept.expires_ms <= state.wall_ms and state.is_time_confirmed()
 
     def restore(self) -> None:
         """Take in what an earlier life had, for whoever wants it, wherever that is now. Raises `StorageError`."""
@@ -302,6 +310,7 @@ class Custody:
         now_ns = self._state.now_ns
         for entry in self.kept:
             entry.kept, entry.open_ns = structs.replace(entry.kept, came=""), now_ns + YOUNG_NS
+            entry.since_ns, entry.is_restored = now_ns, True
             self.due.plan(entry.kept.key, now_ns)
             if not entry.kept.group:
                 self._remember(entry.kept.record, YOUNG_NS)

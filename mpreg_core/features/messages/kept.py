@@ -57,6 +57,7 @@ class Entry(Struct):
     Until `client_ns` a client has it, and may say that it is done with it. `size` are the bytes that it came with.
     `publisher` is the client that it came from, as `Session.publisher` names it; empty for nodes, and after a restart.
     `is_unconfirmed`: a leaf took the message without knowing a receiver, and none has been found since.
+    `since_ns` is when this process got it: from the journal if `is_restored`.
     """
 
     kept: Kept
@@ -68,6 +69,8 @@ class Entry(Struct):
     size: int = 0
     publisher: str = ""
     is_unconfirmed: bool = False
+    since_ns: int = 0
+    is_restored: bool = False
 
 
 class KeptMessages:

@@ -133,11 +133,6 @@ class ClockSync(Feature):
         return (self._system_ns - self._state.wall_offset_ns) // NS_PER_MS
 
     @property
-    def is_confirmed(self) -> bool:
-        """True if a majority vouched for the node's time, or if there is no other node."""
-        return self._basis > Basis.ONE_CLOCK or self._state.is_standalone()
-
-    @property
     def due_ns(self) -> int:
         return self._poll_ns if self._state.system_offset_ns == self._system_ns else self._state.now_ns
 
@@ -268,14 +263,15 @@ class ClockSync(Feature):
         self._basis = min(self._basis, Basis.EARLIER_MAJORITY)
         self._poll_ns = NEVER_NS if is_alone else state.now_ns + POLL_IN_DOUBT_NS
         if self.error_ms and state.now_ns >= follow_ns:
-            self._basis, self.reference = Basis.ONE_CLOCK, ""
+            self._rest_on(Basis.ONE_CLOCK)
+            self.reference = ""
             self._set(self._system_ns)
         elif self.error_ms:
             self._poll_ns = min(self._poll_ns, follow_ns)
 
     def _take(self, source: Sample, offset_ns: int, basis: Basis) -> None:
         """Use another node's time, by way of the own system clock if that shows it, too."""
-        self._basis = basis
+        self._rest_on(basis)
         if abs(offset_ns - self._system_ns) <= TOLERANCE_NS + source.error_ns:
             self.reference = ""
             self._set(self._system_ns)
@@ -283,6 +279,9 @@ class ClockSync(Feature):
             self.reference = source.node
             if abs(offset_ns - self._state.wall_offset_ns) > source.error_ns:
                 self._set(offset_ns)
+
+    def _rest_on(self, basis: Basis) -> None:
+        self._basis, self._state.has_majority_time = basis, basis > Basis.ONE_CLOCK
 
     def _set(self, offset_ns: int) -> None:
         """If the time changes by much, those who follow this node or vote with it poll at once."""

@@ -32,7 +32,8 @@ class FutureWrites:
     def repair(self) -> None:
         """Give new stamps to the versions that others refuse, and publish them."""
         store, wall_ms = self._replication.store, self._state.wall_ms
-        is_confirmed, is_corrected, self._is_corrected = self._clock.is_confirmed, self._is_corrected, False
+        is_confirmed = self._state.is_time_confirmed()
+        is_corrected, self._is_corrected = self._is_corrected, False
         if not (is_too_far_ahead(store.clock.highest, wall_ms) and (is_confirmed or is_corrected)):
             return
         floor = max((stamp for stamp in store.clock.before_leaps if not is_too_far_ahead(stamp, wall_ms)), default=0)

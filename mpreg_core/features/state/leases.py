@@ -15,7 +15,6 @@ from msgspec import structs
 from mpreg_client.api import Json
 from mpreg_client.errors import InvalidInputError, MpregError
 from mpreg_client.keys import Scope
-from mpreg_core.features.state.clock import ClockSync
 from mpreg_core.features.state.replication import Replication
 from mpreg_core.limits import LEASE_S_MAX, LEASE_S_MIN
 from mpreg_core.node.feature import Feature
@@ -51,9 +50,8 @@ class Deadline(NamedTuple):
 class Leases(Feature):
     """What ends by itself here, and the keys of this node that must not while it lives."""
 
-    def __init__(self, state: NodeState, replication: Replication, clock: ClockSync) -> None:
+    def __init__(self, state: NodeState, replication: Replication) -> None:
         self._state = state
-        self._clock = clock
         self._deadlines: dict[FullKey, Deadline] = {}
         self._replication = replication
         self._mine: dict[FullKey, Mine] = {}
@@ -87,7 +85,7 @@ class Leases(Feature):
         """Remove what ended; write again what should not have."""
         self._due_ns = self._state.now_ns + CHECK_NS
         store = self._replication.store
-        known, self._deadlines, is_confirmed = self._deadlines, {}, self._clock.is_confirmed
+        known, self._deadlines, is_confirmed = self._deadlines, {}, self._state.is_time_confirmed()
         for full, held in sorted(store.leased.items(), key=lambda each: each[0]):
             if isinstance(held, Last) and held.lease is not None:
                 deadline = self._deadline(held.stamp(), held.lease, known.get(full), is_confirmed)

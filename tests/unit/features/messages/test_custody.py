@@ -290,6 +290,19 @@ def test_what_is_never_taken_on_is_given_up_and_counted(fed, monkeypatch):
     assert [given_up(fed, node) for node in ("c-us-1-1", "l-us-1", "r-us")] == [0, 0, 1]
 
 
+def test_a_hub_that_restarts_with_its_clock_days_ahead_gives_up_no_message(fed):
+    subscribe(fed, "c-eu-1-1", "orders.#")
+    cut_off(fed, "eu")
+    publish(fed, "c-us-1-1", "orders.1")
+    fed.world.run(15)
+    fed.world.crash("r-us")
+    fed.world.jump("r-us", 2 * 86_400)
+    fed.world.start("r-us")
+    fed.world.network.heal()
+    until(fed, lambda: "orders.1" in came(fed, "c-eu-1-1"), LONG_S)
+    assert given_up(fed, "r-us") == 0
+
+
 def test_a_damaged_journal_stops_the_start_and_says_what_to_do(fed):
     fed.world.crash("g")
     fed.world.nodes["g"].disk.append(CUSTODY_JOURNAL, b"\xc1", checkpoint=False)
