@@ -1,7 +1,8 @@
 """Before a node goes on with a watch that began at another node, it makes sure that it is not behind that watch.
 
-The node reads the watched keys at some other members, removed keys included, and merges them (read repair). It is then
-up to date if one of these holds:
+The node reads the watched keys at some other members, removed keys included, and merges them (read repair). It sends
+them the live keys that they lack, because their tombstones may no longer be listed. It is then up to date if one of
+these holds:
 
 - The process that served the watch before was among those members.
 - The watch saw only eventual keys, and the node has the newest version that it saw.
@@ -13,7 +14,7 @@ Otherwise it refuses, and the watch asks again.
 
 from base64 import b64decode, b64encode
 from collections import Counter
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from itertools import count, islice, takewhile
 from typing import NamedTuple
@@ -28,7 +29,6 @@ from mpreg_core.embed.answering import fitting
 from mpreg_core.embed.commands import Commands
 from mpreg_core.ids import NodeId
 from mpreg_core.node.items import make_stamp
-from mpreg_core.node.pool_stack import PoolStack
 from mpreg_core.runtime.driver import Driver
 from mpreg_core.units import ns
 from mpreg_values.clock import COUNTER_BITS
@@ -67,7 +67,8 @@ class Span(Struct, frozen=True):
 class VersionsCall(Struct, omit_defaults=True):
     """The keys of a span from the one `after` up to `last`, or to the end. `digest` is of the caller's versions.
 
-    With `catches_up`, the asked node first catches up itself.
+    With `catches_up`, the asked node first catches up itself. With `offered`, it merges those versions instead, and
+    answers with the tombstones of the stale ones.
     """
 
     span: Span
@@ -75,15 +76,17 @@ class VersionsCall(Struct, omit_defaults=True):
     last: str
     digest: int
     catches_up: bool = False
+    offered: list[tuple[str, str]] = []
 
 
 class VersionsAnswer(Struct, omit_defaults=True):
-    """The first of those versions by key, in Base64; none if the digests are equal. See `Proof` for the rest."""
+    """The first of those versions by key, in Base64; none unless the digest `differs`. See `Proof` for the rest."""
 
     life: str
     versions: list[tuple[str, str]] = []
     has_majority: bool = False
     has_decisions: bool = False
+    differs: bool = False
 
 
 class Proof(NamedTuple):
@@ -187,7 +190,7 @@ class CatchUp:
 
         async def read(node: NodeId) -> None:
             try:
-                answers[node] = await self._read_at(node, span, stack, catches_up=node == hub)
+                answers[node] = await self._read_at(node, span, catches_up=node == hub)
             except NotFoundError:  # of an older release: gossip is all that there is
                 answers[node] = VersionsAnswer("", has_majority=True, has_decisions=True)
             except MpregError:
@@ -214,38 +217,68 @@ class CatchUp:
             return True
         return False
 
-    async def _read_at(self, node: NodeId, span: Span, stack: PoolStack, *, catches_up: bool) -> VersionsAnswer:
+    async def _read_at(self, node: NodeId, span: Span, *, catches_up: bool) -> VersionsAnswer:
         """Merge what another node holds of a span. Gives its first answer."""
         first, after = None, ""
         while True:
             mine = list(islice(self.versions(span, after), COMPARED_MAX))
             last = mine[-1][0].key if len(mine) == COMPARED_MAX else ""
             call = VersionsCall(span, after, last, _digest(mine), catches_up and first is None)
-            answer: VersionsAnswer = await self._commands.ask(
-                node, VERSIONS_SERVICE, call, VersionsAnswer, timeout_s=HUB_S if call.catches_up else PEER_S
-            )
+            answer = await self._ask(node, call)
             first = first or answer
-            if answer.versions:
-                versions = _decoded(answer, span, node)
-                with self._driver.step() as core:
-                    core.replication.merge(stack.pool, node, versions)
             following = answer.versions[-1][0] if answer.versions else last
+            if answer.differs:
+                listed = {key for key, _ in answer.versions}
+                covered = (it for it in mine if not following or it[0].key <= following or not span.is_prefix)
+                await self._offer(node, span, [it for it in covered if it[0].key not in listed])
             if following <= after or not span.is_prefix:
                 return first
             after = following
 
+    async def _offer(self, node: NodeId, span: Span, lacking: list[tuple[FullKey, bytes]]) -> None:
+        alive = (it for it in lacking if decode(it[1]).state.alive())
+        while part := _encoded(alive):
+            await self._ask(node, VersionsCall(span, "", "", 0, offered=part))
+
+    async def _ask(self, node: NodeId, call: VersionsCall) -> VersionsAnswer:
+        """Merges the versions of the answer. Raises `UnavailableError` if the store refuses one."""
+        timeout_s = HUB_S if call.catches_up else PEER_S
+        answer = await self._commands.ask(node, VERSIONS_SERVICE, call, VersionsAnswer, timeout_s=timeout_s)
+        refusals = self._core.replication.refusals
+        self._merge(node, call.span, answer.versions)
+        if self._core.replication.refusals > refusals:
+            raise UnavailableError(f"the store is full, or its time is wrong: it refuses versions of {node}")
+        return answer
+
+    def _merge(self, node: NodeId, span: Span, encoded: list[tuple[str, str]]) -> Sequence[tuple[FullKey, bytes]]:
+        if not encoded:
+            return ()
+        try:
+            versions = [(read_path(span.scope, f"{span.domain}/{key}"), b64decode(text)) for key, text in encoded]
+        except ValueError as error:
+            raise ProtocolError(f"expected versions of keys, got something else: {error}", where=node) from None
+        with self._driver.step() as core:
+            return core.replication.merge(node, versions)
+
     async def answer(self, call: VersionsCall) -> VersionsAnswer:
         """Serve `VERSIONS_SERVICE`."""
         answer = VersionsAnswer(self.life)
+        if call.offered:
+            answer.versions = _encoded(self._merge(self._core.state.id, call.span, call.offered))
+            return answer
         if call.catches_up:
             _, answer.has_majority, answer.has_decisions = await self._shared_round(call.span)
         asked = takewhile(lambda it: not call.last or it[0].key <= call.last, self.versions(call.span, call.after))
         held = list(islice(asked, COMPARED_MAX + 1))
         if _digest(held) != call.digest:
-            # Base64 makes the largest version a third larger, so less may come before it.
-            part = fitting(held, lambda it: 2 * (len(it[0].path) + len(it[1])))
-            answer.versions = [(full.key, b64encode(payload).decode()) for full, payload in part]
+            answer.versions, answer.differs = _encoded(held), True
         return answer
+
+
+def _encoded(versions: Iterable[tuple[FullKey, bytes]]) -> list[tuple[str, str]]:
+    """The first versions that fit into a call. Base64 makes the largest one a third larger, so fewer come before it."""
+    part = fitting(versions, lambda it: 2 * (len(it[0].path) + len(it[1])))
+    return [(full.key, b64encode(payload).decode()) for full, payload in part]
 
 
 def _digest(versions: Iterable[tuple[FullKey, bytes]]) -> int:
@@ -253,10 +286,3 @@ def _digest(versions: Iterable[tuple[FullKey, bytes]]) -> int:
     for full, payload in versions:
         digest ^= make_stamp(payload, full.key)
     return digest
-
-
-def _decoded(answer: VersionsAnswer, span: Span, node: NodeId) -> list[tuple[FullKey, bytes]]:
-    try:
-        return [(read_path(span.scope, f"{span.domain}/{key}"), b64decode(text)) for key, text in answer.versions]
-    except ValueError as error:
-        raise ProtocolError(f"expected versions of keys, got something else: {error}", where=node) from None

@@ -135,7 +135,7 @@ def test_a_hub_that_does_not_catch_up_is_noticed(day_of, monkeypatch):
         pass
 
     monkeypatch.setattr(CatchUp, "reach", at_once)
-    with pytest.raises(AssertionError, match="went back"):
+    with pytest.raises(AssertionError, match=r"went back|ends with"):
         [play_watches(day_of(seed, has_leaf=True)) for seed in range(20)]
 
 

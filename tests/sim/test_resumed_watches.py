@@ -7,6 +7,7 @@ from bad_days import HUBS, LEAF, Connection, Day
 
 from mpreg_client.errors import InvalidInputError, UnavailableError
 from mpreg_core.embed import catching_up, watching
+from mpreg_values import tombstones
 
 FIRST, SECOND, THIRD = HUBS
 SCOPE = "region"
@@ -79,6 +80,39 @@ def test_a_node_that_returns_first_with_its_old_disk_waits_for_the_others(day, c
     done(day, keys.put("k/1", 3, **how))
     day.run(20, until=lambda: watch.values[-1] == 3 and watch.changes != seen)
     assert (watch.values, watch.changes) == ([2, 3], [*seen, ("k/1", 3)])
+
+
+def test_a_node_catches_up_with_removals_whose_tombstones_are_forgotten(day, monkeypatch):
+    keys, world, how = at(day, FIRST), day.world, {"scope": SCOPE}
+    for key in ("k/0", "k/1", "k/2"):
+        done(day, keys.put(key, 1, **how))
+    day.run(1)
+    world.crash(LEAF)
+    day.run(3)
+    monkeypatch.setitem(tombstones.SHARES, "last", 10**9)
+    for key in ("k/0", "k/2"):
+        done(day, keys.delete(key, **how))
+    day.run(25)
+    transmit = world._transmit
+    world._transmit = lambda sim, action: action.plane == "gossip" or transmit(sim, action)
+    world.start(LEAF)
+    day.run(1)
+    stale = world.nodes[LEAF].core.replication
+    assert [entry.key for entry in stale.list("k", SCOPE)] == ["k/0", "k/1", "k/2"]
+    assert len(world.nodes[SECOND].core.replication.store) == 1
+    done(day, at(day, LEAF)._ask("catch_up", 1, "k", scope=SCOPE, is_prefix=True))
+    assert [entry.key for entry in stale.list("k", SCOPE)] == ["k/1"]
+
+
+def test_a_node_whose_store_refuses_what_it_reads_has_not_caught_up(day, monkeypatch):
+    day.world.crash(SECOND)
+    done(day, at(day, FIRST).put("k/1", 1, scope=SCOPE))
+    day.run(1)
+    monkeypatch.setattr("mpreg_client.limits.STATE_BYTES_MAX", 1)
+    day.world.start(SECOND)
+    day.run(5)
+    with pytest.raises(UnavailableError, match="may be behind"):
+        done(day, at(day, SECOND)._ask("catch_up", 1, "k/1", scope=SCOPE))
 
 
 def test_eventual_keys_are_watched_on_at_the_last_hub_if_it_has_what_the_watch_saw(day):

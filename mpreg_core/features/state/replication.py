@@ -19,7 +19,7 @@ from mpreg_core.contracts.merge import MergeFunction
 from mpreg_core.features.keeping import STATE_JOURNAL, Keeping
 from mpreg_core.features.registry.failover import PREFIX, Failover, check_failover, read_failover
 from mpreg_core.features.state.scopes import Scopes
-from mpreg_core.ids import NodeId, PoolId
+from mpreg_core.ids import NodeId
 from mpreg_core.node.feature import Feature, Usage
 from mpreg_core.node.items import make_item
 from mpreg_core.node.pool_stack import PoolStack
@@ -32,6 +32,7 @@ from mpreg_values.order import FIRST, Place
 from mpreg_values.policies import entry_of
 from mpreg_values.registers import Decision, Lease
 from mpreg_values.store import StateStore
+from mpreg_values.version import encode
 
 STATE = "s"
 """The topic of replicated keys. An item's key is `s/<first letter of the scope>/<domain>/<key>`."""
@@ -71,6 +72,7 @@ class Replication(Feature):
         # A revision of another node that started at the same time must not pass for one of this node.
         self.store.history.skip_to(self.store.revision + crc32(state.id.encode()) * 64)
         self.first_revision = self.store.revision
+        self.refusals = 0  # of other nodes' versions
         without_it = "this node then has the keys from its pools alone"
         self.keeping = Keeping(state, self.store, STATE_JOURNAL, without_it, self.store.known_keys)
         self.on_merged: Callable[[FullKey], None] = lambda full: None  # another replica's version changed a key
@@ -207,6 +209,7 @@ class Replication(Feature):
 
     def _on_refused(self, error: MpregError) -> None:
         """The store does not take what another node wrote. If a bound is the reason, the replicas stay different."""
+        self.refusals += 1
         if isinstance(error, PayloadTooLargeError):
             self._state.exceeded("ITEM_BYTES_MAX")
         elif isinstance(error, UnavailableError):
@@ -233,12 +236,13 @@ class Replication(Feature):
             self.on_merged(full)
             self.tell(full, change, stack)
 
-    def merge(self, pool: PoolId, origin: NodeId, versions: Sequence[tuple[FullKey, bytes]]) -> None:
-        """Take in versions that were read at another member of a pool, as if gossip had brought them."""
-        stack = self._state.stacks.get(pool)
+    def merge(self, origin: NodeId, versions: Sequence[tuple[FullKey, bytes]]) -> Sequence[tuple[FullKey, bytes]]:
+        """Take in versions of another node, as if gossip had brought them. Gives the tombstones of the stale ones."""
         for full, payload in versions:
-            if stack is not None and self.scopes.belongs(stack, full):
+            stack = next((each for each in self._state.lowest_first() if self.scopes.belongs(each, full)), None)
+            if stack is not None:
                 self.on_remote(stack, state_item(full, payload, origin, self._state.wall_ms))
+        return [(full, encode(self.store.refuted[full])) for full, _ in versions if full in self.store.refuted]
 
     def on_pool(self, stack: PoolStack) -> None:
         """What this node holds for a pool that it entered is there to be found by the pool's anti-entropy."""
