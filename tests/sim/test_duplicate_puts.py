@@ -180,6 +180,7 @@ def test_done_jobs_and_their_names_and_keys_leave_only_ids(fleet, engine):
     assert max(held("r-us")) < 70_000, "large ones go at once"
     world.run(3)
     assert [held(hub) for hub in HUBS] == [[1] * 5] * 3
+    assert len(desk_of(world, "l-us-1")._coming._last) <= 1
     world.command("r-us", lambda core: core.brought["queues"].clean())
     world.run(2)
     for hub in HUBS:

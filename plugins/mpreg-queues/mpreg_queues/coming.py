@@ -127,8 +127,8 @@ class Coming:
         free = self._stock.free_places()
         if not free:
             return None
-        if len(self._last) >= PLACES_MAX:  # only those count that still have their place
-            self._last = {each: at for each, at in self._last.items() if self._stock.places[at].page.queue == each}
+        if len(self._last) > 2 * len(self._stock.queues):  # only queues with jobs have a last page
+            self._last = {each: at for each, at in self._last.items() if each in self._stock.queues}
         self._last[name] = number = self._state.rng.choice(free)
         del self._stock.vacant[number]
         return self._stock.places[number]
