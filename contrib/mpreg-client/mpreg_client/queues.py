@@ -56,8 +56,8 @@ UNFIT_MS = 5000
 TELL_S, TELL_BURST = 0.05, 32
 """After a burst of so many calls, a worker tells its hub only so often which jobs it has begun."""
 
-SEND_TURNS = 2
-"""Turns of the event loop until a new task has written its request to the socket."""
+TELL_WAIT_S, TELL_WAIT_SHARE = 0.25, 0.1
+"""A job waits so long at most until the hub knows that it begins, and a worker for this share of its time."""
 
 RETRY_S = 0.5
 FINISH_S, FINISH_LOOK_S = 1.0, 0.01
@@ -102,33 +102,41 @@ class Desk:
         finally:
             self._going_back -= 1
 
-    def begin(self, take: Take, job: "Job[Any]") -> bool:
-        """Tell the hub that a job was begun that was got ahead. True if a task was started that does so at once.
+    async def begin(self, take: Take, job: "Job[Any]") -> None:
+        """Tell the hub that a job begins that was got ahead. Wait for its answer, because the job may kill the worker.
 
-        A quick worker tells it a moment later, when most jobs are done. If that is lost, an attempt is not charged.
+        A quick worker does not wait, and tells it a moment later, when most jobs are done. If that is lost, an attempt
+        is not charged.
         """
-        queue = take.queue, take.scope
-        if queue in self._begun:
-            self._begun[queue].append(job)
-            return False
-        self._begun[queue] = [job]
-        now = anyio.current_time()
-        is_urgent = self._told_until < now + TELL_BURST * TELL_S
-        if is_urgent:
-            self._told_until = max(now, self._told_until) + TELL_S
-        return start_alone(partial(self._tell_begun, queue, is_urgent=is_urgent)) and is_urgent
+        queue, now = (take.queue, take.scope), anyio.current_time()
+        if self._told_until >= now + TELL_BURST * TELL_S:
+            if queue not in self._begun:
+                start_alone(partial(self._tell_later, queue))
+            self._begun.setdefault(queue, []).append(job)
+            return
+        began = max(now, self._told_until)
+        self._told_until = began + TELL_S
+        is_told = anyio.Event()
 
-    async def _tell_begun(self, queue: tuple[str, Scope], *, is_urgent: bool) -> None:
-        try:
-            while self._begun[queue]:
-                if not is_urgent:
-                    await anyio.sleep(TELL_S)
-                jobs, self._begun[queue], is_urgent = self._begun[queue], [], False
-                ends = tuple(end for job in jobs if (end := job._begun_end()))
-                for first in range(0, len(ends), ENDS_MAX):
-                    await self.ask(Settle(*queue, ends[first : first + ENDS_MAX]))
-        finally:
-            del self._begun[queue]
+        async def tell() -> None:
+            try:
+                await self._tell_begun(queue, [job])
+            finally:
+                is_told.set()
+
+        start_alone(tell)
+        with anyio.move_on_after(TELL_WAIT_S):
+            await is_told.wait()
+        self._told_until = max(self._told_until, began + (anyio.current_time() - now) / TELL_WAIT_SHARE)
+
+    async def _tell_later(self, queue: tuple[str, Scope]) -> None:
+        await anyio.sleep(TELL_S)
+        await self._tell_begun(queue, self._begun.pop(queue))
+
+    async def _tell_begun(self, queue: tuple[str, Scope], jobs: "list[Job[Any]]") -> None:
+        ends = tuple(end for job in jobs if (end := job._begun_end()))
+        for first in range(0, len(ends), ENDS_MAX):
+            await self.ask(Settle(*queue, ends[first : first + ENDS_MAX]))
 
     async def close(self) -> None:
         """The client closes: the jobs that its loops got ahead go back."""
@@ -336,10 +344,9 @@ class Jobs(Generic[T]):
                 await self._fetch()
                 least_s = 0.0
             job = self._ready.popleft()
-        if job.given.is_ahead and self._desk.begin(self._take, job):
+        if job.given.is_ahead:
             try:
-                for _ in range(SEND_TURNS):  # the job may kill this process
-                    await anyio.lowlevel.checkpoint()
+                await self._desk.begin(self._take, job)
             except BaseException:
                 self._desk.give_back(self._take, [job.given.unseen])
                 raise

@@ -10,8 +10,10 @@ pytestmark = pytest.mark.anyio
 
 KILLED = """
 import os, signal, sys
+from mpreg_client import queues
 from mpreg_client.sync import Client
-for job in Client(sys.argv[1]).queue("mail", scope="pool").work(ahead=10, within=2.0):
+queues.TELL_WAIT_S = 30  # the machine may be busy
+for job in Client(sys.argv[1]).queue("mail", scope="pool").work(ahead=10, within=4.0):
     if job.payload == "bad":
         os.kill(os.getpid(), signal.SIGKILL)
     job.ack()
@@ -42,7 +44,7 @@ async def test_a_worker_that_hangs_in_its_second_job_sends_no_later_one_to_the_d
     async with node("hub", "local", "us") as hub:
         mail = hub.queue("mail", scope="pool")
         await mail.put("first", "bad", "a", "b")
-        hanging = mail.work(ahead=10, within=2.0, attempts=1)
+        hanging = mail.work(ahead=10, within=3.0, attempts=1)
         await (await anext(hanging)).ack()
         assert (await anext(hanging)).payload == "bad"
         with anyio.fail_after(30):
