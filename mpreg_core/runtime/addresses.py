@@ -28,11 +28,13 @@ def guess_address(contacts: Iterable[str], versions: Sequence[int]) -> Guess:
     `contacts` are the IP addresses of the nodes to join. `versions` are the IP versions on which the node listens, the
     preferred one first. It is a loopback address only if the machine has no other.
     """
-    for targets in (tuple(contacts), OUTSIDE):
-        if routed := _usable(map(_source_towards, targets), versions):
+    contacts = tuple(contacts)
+    is_near = any(ip_address(contact).is_link_local for contact in contacts)
+    for targets, link_local in ((contacts, is_near), (OUTSIDE, False)):
+        if routed := _usable(map(_source_towards, targets), versions, link_local=link_local):
             return Guess(routed[0])
     assigned = list(interface_addresses())
-    own = _usable(assigned, versions)
+    own = _usable(assigned, versions) or _usable(assigned, versions, link_local=True)
     if not own:
         other = _usable(assigned, (4, 6))
         doubt = (
@@ -44,10 +46,14 @@ def guess_address(contacts: Iterable[str], versions: Sequence[int]) -> Guess:
     return Guess(own[0], doubt if len(alike) > 1 else "")
 
 
-def _usable(hosts: Iterable[str], versions: Sequence[int]) -> list[str]:
-    """The addresses that another machine can use, in the order of `versions`."""
+def _usable(hosts: Iterable[str], versions: Sequence[int], *, link_local: bool = False) -> list[str]:
+    """The addresses that another machine can use, in the order of `versions`.
+
+    `link_local` allows those of 169.254.0.0/16. Those of IPv6 need the name of an interface, which differs by machine.
+    """
     parsed = [ip_address(host) for host in hosts if host]
-    usable = [each for each in parsed if not (each.is_loopback or each.is_link_local or each.is_unspecified)]
+    usable = [each for each in parsed if not (each.is_loopback or each.is_unspecified)]
+    usable = [each for each in usable if not each.is_link_local or (link_local and each.version == 4)]
     return [*dict.fromkeys(str(each) for version in versions for each in usable if each.version == version)]
 
 

@@ -59,15 +59,30 @@ class Resolver:
         self._resolved(host, addresses, error)
 
     def review_address(self) -> None:
-        """Choose the node's address again, unless it is configured, or others know it and it still works."""
+        """Choose the node's address again, unless it is configured, or others know it and can use it."""
         state = self._state()
         settings, host = state.settings, state.settings.address.host
         if not settings.ip_versions:
             return
-        is_known = any(len(stack.table) > 1 for stack in state.lowest_first())
-        if is_known and not is_loopback(host) and is_assigned(host):
+        contacts, versions = [each for found in self._contacts.values() for each in found], settings.ip_versions
+        if ":" not in host and 6 in versions and (member := _of_ipv6_pools(state)):  # they may have no IPv4
+            contacts, versions = [member], (6,)
+        elif (
+            any(len(stack.table) > 1 for stack in state.lowest_first()) and not is_loopback(host) and is_assigned(host)
+        ):
             return
-        guess = guess_address((each for found in self._contacts.values() for each in found), settings.ip_versions)
+        guess = guess_address(contacts, versions)
         is_offline = is_loopback(guess.host) and not is_loopback(host)  # the interface may come back
         if guess != (host, settings.address_doubt) and not is_offline:
             self._moved(*guess)
+
+
+def _of_ipv6_pools(state: NodeState) -> str:
+    """The address of another member, if all the others advertise IPv6. Else empty."""
+    found = ""
+    for member in (entry.member for stack in state.lowest_first() for entry in stack.table):
+        if member.id != state.id and member.status != "left":
+            found = member.address.host
+            if ":" not in found or not is_address(found):
+                return ""
+    return found

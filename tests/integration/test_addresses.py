@@ -98,11 +98,13 @@ def test_nodes_that_start_before_dns_or_the_network_advertise_an_address_that_ot
     assert "network.advertise_host" not in doctor(a)
 
 
-def test_hosts_with_ipv6_only_and_with_both_work_with_the_defaults(lab):
+@pytest.mark.parametrize("dual_stack", ["", "g"], ids=["all IPv6", "the hub has both"])
+def test_hosts_with_ipv6_only_work_with_the_defaults(lab, dual_stack):
     for number, host in enumerate(NAMES, 1):
-        lab.ip(host, "address flush dev eth0 scope global")
+        if host != dual_stack:
+            lab.ip(host, "address flush dev eth0 scope global")
         lab.ip(host, f"address add fd87::{number}/64 dev eth0 nodad")
-    lab.resolve("fd87::1 g", "10.87.0.1 g")  # the second one leads nowhere
+    lab.resolve("fd87::1 g", "10.87.0.1 g")  # the others have no route to the second one
     lab.ip("b", "address del 127.0.0.1/8 dev lo")
     anybody = lab.tools.keys | {"authentication": {"method": "none"}}
     g, a = lab.start("g", "global", security=anybody), lab.start("a", "regional", "g")

@@ -62,9 +62,10 @@ class Latency:
 
     def on_member(self, node: NodeId) -> None:
         """Probe a member if it is watched. A late one fails and recovers in turn, so a failure does not end that."""
-        watched, known = self._watched.get(node), self._state.member(node)
+        watched = self._watched.get(node)
         if watched is None:
             return
+        known = self._state.member(node)
         is_same = known is not None and known.status != "left" and known.started_ms == watched.started_ms
         if is_same and (member := self._member_of(node)) is not None:
             self._probe(member)
