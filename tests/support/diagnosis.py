@@ -25,7 +25,7 @@ POOR = DEAD | {"closed_port", "udp_blocked", "membership_protocol"}
 
 CAUSES = {
     **dict.fromkeys(("crash", "replace", "pause", "region-loss"), DEAD),
-    **dict.fromkeys(("leave", "rolling-restart"), frozenset({"hub", "no_quorum", "draining"})),
+    **dict.fromkeys(("leave", "rolling-restart"), frozenset({"hub", "no_quorum", "draining", "undecided"})),
     **dict.fromkeys(("partition", "block"), CUT),
     **dict.fromkeys(("link-loss", "slow", "loss", "burst", "delay", "jitter", "bandwidth"), POOR),
     **dict.fromkeys(("udp-block", "udp-block-in", "udp-block-out"), frozenset({"udp_blocked"})),

@@ -109,4 +109,7 @@ class EngineProbe:
             failure = f"linearizable reads have failed for {seconds(now_ns - self._unread[0]):.0f} s: {self._unread[1]}"
         elif self._stalled is not None and self._stalled[1] - self._stalled[0] >= FAILING_NS:
             failure = f"no proposal of this node was committed for {seconds(now_ns - self._stalled[0]):.0f} s"
-        self._stack.engine_failure = failure
+        state, stack = self._state, self._stack
+        if failure and state.id not in stack.voters.ids and state.home_hub not in (None, state.parent):
+            failure += f"; the node is only a guest there, until its hub {state.home_hub} is back"
+        stack.engine_failure = failure
