@@ -25,7 +25,7 @@ POOR = DEAD | {"closed_port", "udp_blocked", "membership_protocol"}
 
 CAUSES = {
     **dict.fromkeys(("crash", "replace", "pause", "region-loss"), DEAD),
-    **dict.fromkeys(("leave", "rolling-restart"), frozenset({"hub", "no_quorum", "draining", "undecided"})),
+    **dict.fromkeys(("leave", "rolling-restart"), frozenset({"hub", "no_quorum", "draining"})),
     **dict.fromkeys(("partition", "block"), CUT),
     **dict.fromkeys(("link-loss", "slow", "loss", "burst", "delay", "jitter", "bandwidth"), POOR),
     **dict.fromkeys(("udp-block", "udp-block-in", "udp-block-out"), frozenset({"udp_blocked"})),
@@ -36,6 +36,9 @@ CAUSES = {
     **dict.fromkeys(("join-storm", "duplicate", "reorder", "disk-torn", "disk-forgets", "clock-drift"), frozenset()),
 }
 """The kinds of findings that name a kind of fault. If there are none, no operation may fail for so long."""
+
+IS_GUEST = "is only a guest there, until its hub"
+"""A node that has lost its hub, for whatever reason, may be unable to decide in the pool of another one."""
 
 HARSH = {
     "link-loss": (0.9, 1),
@@ -53,7 +56,8 @@ HARSH = {
 def names(kind, targets, findings):
     """True if one of the findings, each (kind, where, what), names the fault, and one of its nodes if it has any."""
     return any(
-        found in CAUSES[kind] and (not targets or where in targets or not {*targets}.isdisjoint(words(what)))
+        (found in CAUSES[kind] or (CAUSES[kind] and IS_GUEST in what))
+        and (not targets or where in targets or not {*targets}.isdisjoint(words(what)))
         for found, where, what in findings
     )
 

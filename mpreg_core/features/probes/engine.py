@@ -32,6 +32,7 @@ class EngineProbe:
         self._turn = state.stream("engine probe", stack.pool).uniform(0.5, 1.5)
         self._read, self._read_ns = "", state.now_ns  # the one under way, and when the last one began
         self._is_doubted = False
+        self._oldest_read = ""
         self._unread: tuple[int, str] | None = None  # since when reads fail, and why
         self._stalled: tuple[int, int] | None = None  # when a proposal first and last made no progress
         self._pending: frozenset[str] = frozenset()
@@ -40,6 +41,9 @@ class EngineProbe:
         """Read if it is this node's turn, or if something has failed."""
         stack, now_ns = self._stack, self._state.now_ns
         self._watch_proposals()
+        before, self._oldest_read = self._oldest_read, self._decisions.oldest_read()
+        if before and before == self._oldest_read:  # its time-out may be far away
+            self._doubt()
         if self._read and now_ns - self._read_ns > 2 * READ_NS:
             self.on_read(ReadDone(self._read, False, "the engine does not answer"))
         is_due = self._is_doubted or now_ns - self._read_ns >= self._turn * REST_NS * len(stack.table)

@@ -282,6 +282,10 @@ class Decisions(Feature):
         """True while a proposal or a read of this node is open."""
         return bool(self._waiting)
 
+    def oldest_read(self) -> str:
+        """The id of the read that has been open longest. Empty if none is open."""
+        return next((name for name in self._waiting if name.startswith("read-")), "")
+
     def views(self, stack: PoolStack) -> list[ProposalView]:
         """The proposals a pool's engine knows."""
         if stack.consensus.stopped:
