@@ -290,3 +290,42 @@ def test_the_connection_of_a_parent_works_after_a_fork_and_ends_with_the_parent(
         parent.wait()
         until(lambda: hub.connections() == 1, "the child keeps the connection open")
         os.killpg(parent.pid, 0)  # the child still lives
+
+
+FORKED_NODE = """
+import asyncio, os, sys, time
+from mpreg_core import Node
+from mpreg_core.config.load import read_config
+
+async def main():
+    ports = {f"{plane}_port": 0 for plane in ("listen", "gossip", "membership", "consensus", "routing")}
+    data = {"node": {"id": "g", "hub_tier": "global"}, "network": {"listen_host": "127.0.0.1", **ports}}
+    async with (node := Node(read_config(data=data, env={})[0])):
+        print(node.endpoints["routing"].port, flush=True)
+        while not os.path.exists(sys.argv[1]):
+            await asyncio.sleep(0.05)
+        if not os.fork():
+            print("forked", flush=True)
+            time.sleep(200)
+        await asyncio.sleep(200)
+
+asyncio.run(main())
+"""
+
+
+def test_the_ports_of_an_embedded_node_close_when_it_dies_although_its_child_lives(tmp_path, caplog):
+    command = [sys.executable, "-c", FORKED_NODE, str(tmp_path / "connected")]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True, start_new_session=True) as parent:
+        try:
+            port = int(parent.stdout.readline())
+            with Client(f"127.0.0.1:{port}") as client:
+                (tmp_path / "connected").touch()
+                assert parent.stdout.readline() == "forked\n"
+                assert client.members()
+                parent.kill()
+                parent.wait()
+                until(lambda: "lost its hub" in caplog.text, "the child keeps the connection open")
+            with pytest.raises(ConnectionRefusedError):
+                socket.create_connection(("127.0.0.1", port))
+        finally:
+            os.killpg(parent.pid, signal.SIGKILL)

@@ -15,6 +15,7 @@ from anyio.abc import TaskStatus
 
 from mpreg_admin_http.guard import Guard
 from mpreg_core import ConfigError, Endpoint, Tls, TransportError
+from mpreg_core.sockets import not_inherited
 
 GRACE_S = 0.4
 """How long running requests may take to end once the service stops."""
@@ -35,7 +36,7 @@ async def bind(endpoint: Endpoint, setting: str, *, dual_stack: bool = False) ->
         raise TransportError(message, where=setting) from None
     # A name such as `localhost` may stand for both; what people type is the IPv4 one.
     family, kind, protocol, _, address = min(found, key=lambda info: info[0] != socket.AF_INET)
-    sock = socket.socket(family, kind, protocol)
+    sock = not_inherited(socket.socket(family, kind, protocol))
     try:
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         if address[0] == "::":

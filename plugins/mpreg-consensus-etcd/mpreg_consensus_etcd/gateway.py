@@ -181,7 +181,7 @@ class Gateway:
         return {"url": url, "headers": headers, "content": content, "extensions": {"timeout": time}}
 
     async def _log_in(self) -> None:
-        password = Path(self._options.password_file).read_text(encoding="utf-8").strip()
+        password = Path(self._options.password_file).read_text(encoding="utf-8-sig").strip()
         body = {"name": self._options.username, "password": password}
         self._token = (await self._post("/v3/auth/authenticate", body, Token)).token
 

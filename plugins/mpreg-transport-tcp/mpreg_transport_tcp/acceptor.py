@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 import anyio
 
-from mpreg_core.sockets import Readiness, SockAddr
+from mpreg_core.sockets import Readiness, SockAddr, not_inherited
 
 ACCEPTS_PER_TURN_MAX = 8  # then the connections that there are have their turn
 RETRY_S = 0.1  # after an accept that failed, mostly for want of file descriptors
@@ -45,7 +45,7 @@ class Acceptor:
         try:
             for _ in range(ACCEPTS_PER_TURN_MAX):
                 accepted, address = self._listener.accept()
-                accepted.setblocking(False)
+                not_inherited(accepted).setblocking(False)
                 self._enter(accepted, address)
         except BlockingIOError:
             return False

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, replace
 
 from mpreg_core import Endpoint, Plane, TransportError
-from mpreg_core.sockets import SockAddr, endpoint_of, reason_of, resolve
+from mpreg_core.sockets import SockAddr, endpoint_of, not_inherited, reason_of, resolve
 from mpreg_transport_tcp.options import TcpOptions
 
 BACKLOG = 1024
@@ -98,7 +98,7 @@ def bind_pair(family: int, address: SockAddr) -> PlanePort:
 
 def bound_socket(family: int, kind: int, address: SockAddr) -> socket.socket:
     """A non-blocking bound socket. `::` takes IPv4 too, as its users expect. Raises `OSError`."""
-    made = socket.socket(family, kind)
+    made = not_inherited(socket.socket(family, kind))
     try:
         made.setblocking(False)
         if family == socket.AF_INET6:

@@ -2,6 +2,7 @@
 
 from mpreg_client.sockets.addresses import Address, SockAddr, digits, endpoint_of, resolve
 from mpreg_client.sockets.dialing import dial
+from mpreg_client.sockets.forks import not_inherited
 from mpreg_client.sockets.places import connections_max, network_of
 from mpreg_client.sockets.readiness import Readiness, end_of_turn, from_any_thread, running_asyncio_loop, send_all
 from mpreg_client.sockets.secure import WOULD_BLOCK, end_writing, receive, secure
@@ -23,6 +24,7 @@ __all__ = [
     "evidence_of_errno",
     "from_any_thread",
     "network_of",
+    "not_inherited",
     "reason_of",
     "receive",
     "resolve",

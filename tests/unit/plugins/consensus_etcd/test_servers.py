@@ -73,7 +73,7 @@ async def test_an_etcd_without_space_says_what_to_do_and_goes_on_when_it_has_som
 
 async def test_users_and_their_rights(tmp_path):
     password = tmp_path / "password"
-    password.write_text("secret\n")
+    password.write_text("secret\r\n", encoding="utf-8-sig")
     with Etcd(tmp_path) as servers:
         servers.wait()
         servers.call("/v3/auth/user/add", name="root", password="r")
