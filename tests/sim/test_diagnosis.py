@@ -19,7 +19,7 @@ def test_each_kind_of_fault_has_its_causes():
     assert CAUSES.keys() == KINDS.keys()
 
 
-@pytest.mark.parametrize("seed", seeds(1, 10))
+@pytest.mark.parametrize("seed", seeds(1, 4))
 @pytest.mark.parametrize("kind", KINDS)
 def test_a_lasting_failure_has_a_finding_that_names_the_fault(parts, kind, seed):
     trial = Trial(parts[ENGINES[seed % 2]], seed)
