@@ -54,9 +54,10 @@ def test_without_udp_all_goes_by_tcp_until_udp_is_back(fleet, combination, rule)
     fed = settled(fleet(combination=combination))
     fed.world.network.closed.add(RULES[rule])
     fed.world.run(15)
-    put(fed, ONE, 1)
-    fed.world.run(1)
-    assert fed.values("k") == {1}
+    for node in (ONE, TWO):
+        put(fed, node, node)
+        fed.world.run(0.3)
+        assert fed.values("k") == {node}
     assert fed.propose(ONE, "d", 1, timeout_s=1).applied
     assert fed.complete()
     assert f"UDP gets no answer between {ONE} and {TWO}, {HUB}" in reasons(fed, ONE)["reachability"]
