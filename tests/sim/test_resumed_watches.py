@@ -147,6 +147,24 @@ def test_eventual_writes_that_only_a_lost_hub_has_are_not_taken_back_at_once(day
     assert watch.changes == [*seen, ("k/3", 3), ("k/2", None)]
 
 
+def test_a_removal_is_shown_though_the_new_hub_never_had_the_value(day):
+    keys = at(day, THIRD)
+    done(day, keys.put("k/1", 1, scope=SCOPE))
+    done(day, keys.delete("k/1", scope=SCOPE))
+    day.run(1)
+    day.world.network.partition([THIRD])
+    done(day, keys.put("k/1", 2, scope=SCOPE))
+    watch = Watching(day, THIRD)
+    watch.move(FIRST)
+    day.world.pause(THIRD)
+    day.run(8)
+    day.world.resume(THIRD)
+    done(day, keys.delete("k/1", scope=SCOPE))
+    day.world.network.heal()
+    day.run(40, until=lambda: len(watch.values) == len(watch.changes) == 2)
+    assert (watch.values, watch.changes) == ([2, None], [("k/1", 2), ("k/1", None)])
+
+
 def test_a_watch_goes_on_at_a_hub_of_an_older_release(day):
     done(day, at(day, FIRST).put("k/1", 1, scope=SCOPE))
     watch, old = Watching(day, FIRST), day.process(SECOND).keys

@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from mpreg_client.api import T
 from mpreg_client.keys import Scope, StateChange, typed_entry
 from mpreg_client.progress import NO_RANK, ask, is_older, may_arrive, note_answer, note_version
-from mpreg_client.watching import WAIT_S, lasting
+from mpreg_client.watching import RECHECK_S, WAIT_S, lasting
 from mpreg_client.wire.services import Rank, WatchAnswer, WatchCall
 
 REMOVALS_MAX = 10_000
@@ -48,7 +48,7 @@ class PrefixWatch(Generic[T]):
         self._ready: deque[StateChange] = deque()
         self._living: dict[str, Shown] = {}
         self._removed: dict[str, Shown] = {}  # the oldest first
-        self._missing: set[str] = set()  # living keys of which the node has not told yet
+        self._missing: set[str] = set()  # living keys that are absent at the node, or not listed yet
         self._parts: list[tuple[str, int]] = []  # of the listing: the last key of each, and its revision
         self._has_begun = False
 
@@ -58,6 +58,7 @@ class PrefixWatch(Generic[T]):
     async def __anext__(self) -> StateChange[T]:
         while not self._ready:
             self._take(await lasting(lambda: ask(self._look, self._next)))
+            self._next.wait = RECHECK_S if self._missing else WAIT_S
         change = self._ready.popleft()
         if change.entry is None:
             return change
@@ -69,6 +70,8 @@ class PrefixWatch(Generic[T]):
             call.revision = answer.revision
             self._tell_all(answer)
             self._remove_missing(answer)
+            if self._missing and not answer.is_news:
+                call.revision, self._has_begun = 0, False  # list them again, which is no gap
             return
         if call.after and answer.life != call.life:  # another node does not go on with this one's parts
             call.revision, call.after = 0, ""
@@ -112,6 +115,8 @@ class PrefixWatch(Generic[T]):
         shown = self._living.get(key) or self._removed.get(key, NEVER_SHOWN)
         if shown.life != answer.life:
             if is_older(rank, shown.rank, answer):
+                if shown.version and not version:
+                    self._missing.add(key)
                 return
         elif change.revision < shown.revision + bool(version):
             return

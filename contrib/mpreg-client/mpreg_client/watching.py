@@ -25,6 +25,10 @@ A = TypeVar("A")
 WAIT_S = 25.0
 """How long one question may wait for a change."""
 
+RECHECK_S = 5.0
+"""How often a watch asks anew for keys that it saw elsewhere, and that are absent at its node. If the removal of such a
+key arrives there, nothing changes visibly."""
+
 RETRY_MIN_S, RETRY_MAX_S = 0.02, 2.0
 
 
@@ -64,7 +68,7 @@ class Watch(Generic[T]):
         self._next = WatchCall(key, scope, wait=WAIT_S)
         self._has_begun = False
         self._rank, self._life = NO_RANK, ""  # of the last value, and the node that gave it
-        self._is_missing = False  # the node has no trace of the key, which may still be on its way
+        self._is_missing = False  # the key is absent at the node, and may still be on its way
 
     def __aiter__(self) -> "Watch[T]":
         return self
@@ -73,7 +77,11 @@ class Watch(Generic[T]):
         while True:
             answer = await lasting(lambda: ask(self._look, self._next))
             self._next.life, self._next.revision = answer.life, answer.revision
-            if not self._is_new(answer):
+            is_new = self._is_new(answer)
+            self._next.wait = RECHECK_S if self._is_missing else WAIT_S
+            if self._is_missing and not answer.is_news:
+                self._next.revision = 0
+            if not is_new:
                 continue
             self.gaps += self._has_begun and not answer.is_next
             self._has_begun, self.entry = True, answer.entry
@@ -98,6 +106,7 @@ class Watch(Generic[T]):
             return False
         rank = answer.ranks[0] if answer.ranks else (self._rank[0], self._rank[1] + (self.entry is not None))
         if is_elsewhere and is_older(rank, self._rank, answer):
+            self._is_missing = answer.entry is None and self.entry is not None
             return False
         is_repeat = not self._differs(answer.entry) and (not answer.is_next or (is_elsewhere and bool(answer.ranks)))
         if answer.ranks or self.entry is not None:
