@@ -9,12 +9,14 @@ import pytest
 from seeds import seeds
 
 from mpreg_client import limits
-from mpreg_core import NS_PER_S, UnavailableError
+from mpreg_consensus_etcd import beginning
+from mpreg_core import NS_PER_S, UnavailableError, Voters
 from mpreg_core.features.state.decisions import DecisionMade, ReadReady
 from mpreg_core.features.state.replication import item_key
 from mpreg_swap.record import Pick
 from mpreg_testkit import Fleet, installed_parts
 from mpreg_toolbox import compaction
+from mpreg_values import tombstones
 from mpreg_values.keys import full_key
 from mpreg_values.registers import Decision
 
@@ -81,6 +83,10 @@ class Shop:
             self.put(f"carts/{self.orders}", 1, policy)
             self.delete(f"carts/{self.orders}")
             self.world.run(0.1)
+
+    def swap(self, engine):
+        how = {"within_ns": 30 * NS_PER_S, "dry_run": False}
+        self.ask("global-1", lambda c, done: c.brought["swap"].swap(done, "global", "consensus", Pick(engine), **how))
 
     def everywhere(self, key):
         return set(self.fleet.values(key).values())
@@ -183,11 +189,7 @@ def test_the_next_engine_takes_over_the_horizon_and_the_tombstones(first, second
     shop.decide("kept", 1)
     shop.churn(30)
     horizon = shop.core("global-1").state.stacks["global"].consensus.machine.horizon()
-
-    def swap(core, answer):
-        core.brought["swap"].swap(answer, "global", "consensus", Pick(second), within_ns=30 * NS_PER_S, dry_run=False)
-
-    shop.ask("global-1", swap)
+    shop.swap(second)
     engine = shop.core("global-1").state.stacks["global"].consensus
     assert (engine.part.strategy, engine.machine.horizon()) == (second, horizon)
     shop.fleet.add("eu-west", "regional", "eu-west", "global-1")
@@ -197,6 +199,42 @@ def test_the_next_engine_takes_over_the_horizon_and_the_tombstones(first, second
     shop.churn(30)
     assert engine.machine.snapshot().keys <= 20
     assert shop.read("kept", "eu-west") == 1
+
+
+def test_no_key_is_taken_for_removed_while_etcd_gets_the_keys_of_the_engine_before(monkeypatch):
+    monkeypatch.setattr(beginning, "BATCH", 4)
+    shop, keys = Shop(), [f"kept/{n}" for n in range(12)]
+    for key in keys:
+        shop.decide(key, 1)
+    shop.churn(25)
+    shop.swap("etcd")
+    assert [shop.read(key, "global-2") for key in keys] == [1] * len(keys)
+    assert shop.core("global-1").state.stacks["global"].consensus.machine.horizon().floor
+
+
+def test_many_keys_that_only_the_stores_have_are_decided_again_at_once():
+    shop = Shop()
+    keys, decision = [full_key("federation", "", f"k{n}") for n in range(400)], Decision(shop.world.wall_ms, "a", b"1")
+    for full in keys:
+        shop.world.command(LEAF, lambda c, it=full: c.replication.store.decide(it, decision, wall_ms=c.state.wall_ms))
+        shop.world.command(LEAF, lambda c, it=full: c.replication.tell(it, None, None))
+    engine = shop.core("global-1").state.stacks["global"].consensus.machine
+    shop.until(lambda: any(engine.holds(full.path) for full in keys))
+    shop.until(lambda: all(engine.holds(full.path) for full in keys), 6)
+
+
+def test_tombstones_that_the_engine_holds_for_good_do_not_keep_newer_ones(monkeypatch):
+    """An earlier release did not tell the next engine which decisions were removals."""
+    monkeypatch.setattr(tombstones, "SKIPPED_MAX", 5)
+    shop = Shop()
+    for hub in HUBS:
+        engine = shop.core(hub).state.stacks["global"].consensus.machine
+        monkeypatch.setattr(engine, "holds", lambda key, holds=engine.holds: "old/" in key or holds(key))
+    for number in range(8):
+        shop.decide(f"old/{number}", 1)
+        shop.decide(f"old/{number}")
+    shop.churn(60)
+    shop.until(lambda: max(shop.sizes()) <= ACTIVE + 8)
 
 
 @pytest.mark.parametrize("policy", [None, "counter"])
@@ -332,3 +370,42 @@ def test_a_pool_that_was_recovered_goes_on_compacting(engine):
         assert shop.decide(f"new at {hub}", 1, at=hub).applied
         assert shop.read("kept", hub) == 1
         assert shop.core(hub).state.stacks["global"].consensus.machine.snapshot().keys <= 24
+
+
+@pytest.mark.parametrize("before", [1, 25], ids=["never compacted", "compacted"])
+@pytest.mark.parametrize("engine", ["quorum", "raft"])
+def test_a_key_that_the_recovered_hub_had_missed_outlives_compactions(engine, before):
+    shop = Shop(engine)
+    shop.churn(before)
+    shop.world.network.partition(("global-1",))
+    shop.world.run(15)
+    assert shop.decide("missed", 1, at="us-east").applied
+    shop.until(lambda: shop.fleet.values("missed")[LEAF] == 1)
+    for hub in HUBS[1:]:
+        shop.world.crash(hub)
+    shop.world.network.heal()
+    shop.world.command("global-1", lambda core: core.state.stacks["global"].consensus.call("on_recover"))
+    shop.world.run(3)
+    shop.churn(25)
+    shop.world.replace("us-east")
+    shop.until(lambda: shop.everywhere("missed") == {1})
+    shop.churn(25)
+    assert shop.read("missed", "us-east") == 1
+
+
+@pytest.mark.parametrize("engine", ["quorum", "raft"])
+def test_a_member_of_an_older_version_that_failed_and_was_forgotten_holds_nothing_up(engine):
+    shop = Shop(engine)
+    hub, older = shop.world.nodes["global-2"], {"quorum": 3, "raft": 1}[engine]
+    newer = hub.parts_of
+    hub.parts_of = lambda tier: [replace(it, wire=(1, older)) if it.family == "consensus" else it for it in newer(tier)]
+    shop.world.crash("global-2")
+    shop.world.start("global-2")
+    shop.until(shop.fleet.is_whole)
+    shop.world.crash("global-2")
+    shop.world.run(30)
+    for node in ("global-1", "us-east"):
+        voters = Voters(99, ("global-1", "us-east"))  # as a day later
+        shop.world.command(node, lambda c, it=voters: c.state.stacks["global"].consensus.call("on_voters", it))
+    shop.churn(25)
+    assert shop.core("global-1").state.stacks["global"].consensus.machine.horizon().floor

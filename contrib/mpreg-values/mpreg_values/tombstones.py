@@ -36,7 +36,7 @@ ROUNDS_MIN = 8
 
 
 SKIPPED_MAX = 1_000
-"""A round gives up after so many old tombstones that cannot be forgotten yet."""
+"""A round skips at most so many old tombstones that cannot be forgotten yet. The next one goes on after them."""
 
 
 class Active(Struct, frozen=True, order=True, gc=False):
@@ -57,6 +57,7 @@ class Group:
         self.kind = kind
         self.active: dict[FullKey, Active] = {}
         self._heap: list[Active] = []
+        self._skipped: list[Active] = []  # out of the heap until `trim` has come through all that have no room
         self.horizon = self.lowest = Active(-1, FullKey("pool", ""))
 
     @property
@@ -67,12 +68,15 @@ class Group:
         self.active[active.full] = active
         heappush(self._heap, active)
         if len(self._heap) > 2 * len(self.active) + SKIPPED_MAX:
-            self._heap = sorted(self.active.values())
+            self._heap, self._skipped = sorted(self.active.values()), []
 
     def trim(self, is_due: Callable[[Active], bool]) -> list[FullKey]:
         """The keys of the lowest tombstones beyond the room, but for those that are not due."""
-        heap, excess, due, skipped = self._heap, len(self.active) - self.room, list[FullKey](), list[Active]()
-        while heap and excess >= 0 and len(skipped) < SKIPPED_MAX:
+        heap, skipped, due = self._heap, self._skipped, list[FullKey]()
+        excess, most = len(self.active) - self.room - len(skipped), len(skipped) + SKIPPED_MAX
+        while heap and excess >= 0:
+            if len(skipped) == most:
+                return due
             lowest = heappop(heap)
             if self.active.get(lowest.full) is not lowest:
                 continue
@@ -83,8 +87,8 @@ class Group:
                 self.lowest = lowest
                 skipped.append(lowest)
             excess -= 1
-        for active in skipped:
-            heappush(heap, active)
+        while skipped:
+            heappush(heap, skipped.pop())
         return due
 
 

@@ -4,14 +4,14 @@
 none: if their engine does not hold a key, and its horizon covers the key's index, then the key was removed. They drop
 such a key from their store, refuse it from other replicas, and publish a tombstone for it.
 
-That is right only if the engine holds all live keys within its horizon. It may lack some after `mpreg recover`, or if
-two pools that decided apart became one. So members propose such a key again, unchanged, before the horizon reaches it.
+That is right only if the engine holds all live keys within its horizon. It may lack some if two pools that decided
+apart became one. Members propose such a key again, unchanged. It is lost if the horizon reaches it first.
 """
 
+from collections import OrderedDict
 from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
-from itertools import takewhile
 from typing import Any
 
 from mpreg_client.errors import MpregError
@@ -46,8 +46,9 @@ class Reclaiming(Feature):
         self._store = replication.store
         self._store.removal_of = self._removal_of
         replication.on_merged = self._on_merged
-        self._unconfirmed: dict[FullKey, int] = {}
+        self._unconfirmed: OrderedDict[FullKey, int] = OrderedDict()
         self._waiting = 0  # for the engine
+        self._is_answered = False
         self._round_ns = 0
         self._is_compacted = False
         self.timed = (self,)
@@ -69,7 +70,7 @@ class Reclaiming(Feature):
 
     @property
     def due_ns(self) -> int:
-        if self._store.refuted:
+        if self._store.refuted or self._is_answered:
             return 0
         return self._round_ns if self._store.tombstones.is_busy or self._unconfirmed or self._is_compacted else NEVER_NS
 
@@ -78,11 +79,11 @@ class Reclaiming(Feature):
         state, store = self._state, self._store
         for full in store.wake():
             self._replication.tell(full, None, state.own_pool())
+        self._check()
         if state.now_ns < self._round_ns:
             return
         self._round_ns, self._is_compacted = state.now_ns + ROUND_NS, False
         self._replication.forget(store.trim(self._may_forget))
-        self._check()
         if store.tombstones.dropped:
             state.count("mpreg_state_dormant_dropped_total", store.tombstones.dropped)
             store.tombstones.dropped = 0
@@ -144,11 +145,13 @@ class Reclaiming(Feature):
     def _check(self) -> None:
         """Have the engine catch up if it has not learned some keys in time."""
         now_ns, lacked = self._state.now_ns, list[FullKey]()
-        for full in list(takewhile(lambda full: self._unconfirmed[full] <= now_ns, self._unconfirmed)):
-            if self._lacked(full) is None:
-                del self._unconfirmed[full]
-            elif not self._waiting and len(lacked) < ADOPTED_MAX and (not lacked or lacked[0].pool == full.pool):
-                del self._unconfirmed[full]
+        self._is_answered = False
+        while self._unconfirmed and not self._waiting and len(lacked) < ADOPTED_MAX:
+            full, due_ns = next(iter(self._unconfirmed.items()))
+            if due_ns > now_ns or (lacked and lacked[0].pool != full.pool):
+                break
+            del self._unconfirmed[full]
+            if self._lacked(full) is not None:
                 self._unconfirmed[full] = now_ns + ADOPT_NS
                 lacked.append(full)
         if lacked:
@@ -166,3 +169,4 @@ class Reclaiming(Feature):
 
     def _on_answer(self, outcome: object) -> None:
         self._waiting -= 1
+        self._is_answered = not self._waiting  # the next keys do not wait for a round: the horizon moves on

@@ -7,6 +7,9 @@ from mpreg_consensus_etcd.asks import Delete, Entry, Record, Write
 from mpreg_core import Ask, Effect, Horizon, NodeId, Proposal, ns
 from mpreg_toolbox import COMPACTION_KEY, encode_horizon, is_compaction_due, next_horizon, read_horizon
 
+NO_HORIZON = Horizon(oldest=1 << 62)
+"""That of an engine that knows no key yet: every index is from before its memory."""
+
 BATCH = 500
 """So many deletes are on their way at a time."""
 
@@ -23,7 +26,7 @@ class Compaction:
     def __init__(self, me: NodeId) -> None:
         self._me = me
         self.revision = self._index = 0
-        self.horizon = Horizon(oldest=1 << 62)
+        self.horizon = NO_HORIZON
         self._tombstones: dict[str, int] = {}
         self._deletable: dict[str, None] = {}
         self._sent: set[str] = set()

@@ -39,7 +39,7 @@ from mpreg_consensus_etcd.asks import (
 )
 from mpreg_consensus_etcd.beginning import Beginning
 from mpreg_consensus_etcd.closing import Closing
-from mpreg_consensus_etcd.compaction import Compaction
+from mpreg_consensus_etcd.compaction import NO_HORIZON, Compaction
 from mpreg_consensus_etcd.options import EtcdOptions
 from mpreg_consensus_etcd.waiting import Open, Reads
 from mpreg_core import (
@@ -239,10 +239,11 @@ class Etcd:
         if news.revision <= self._revision:
             return NOTHING
         self._revision, self._refused = news.revision, ""
+        horizon = self.horizon()
         effects = self._learn(now_ns, self._known, news.entries)
         keys = dict.fromkeys(entry.key for entry in news.entries)
-        if COMPACTION_KEY in keys:
-            effects.append(Emit(Compacted(self._compaction.horizon.floor)))
+        if self.horizon().floor != horizon.floor:
+            effects.append(Emit(Compacted(self.horizon().floor)))
         for key in list(self._waiting) if COMPACTION_KEY in keys else keys:
             effects += self._write(now_ns, key)
         return [*effects, *self._compact(now_ns), *self._done_reads(), *self._close(now_ns)]
@@ -301,8 +302,8 @@ class Etcd:
         if page.next:
             return [*effects, *self._follow()]
         self._known, self._loaded, self._compaction = self._loaded, None, self._reloaded
-        if self._compaction.revision:
-            effects.append(Emit(Compacted(self._compaction.horizon.floor)))
+        if floor := self.horizon().floor:
+            effects.append(Emit(Compacted(floor)))
         for key, queue in list(self._waiting.items()):
             made = next(iter(queue.values()))
             is_compacted = made.compacted not in (None, self._compaction.revision)
@@ -375,7 +376,8 @@ class Etcd:
         return f"etcd at {', '.join(self._options.endpoints)}: {why}" if why else ""
 
     def horizon(self) -> Horizon:
-        return self._compaction.horizon
+        """It covers nothing until etcd has all keys of the engine before: a key that it lacks may be on its way."""
+        return NO_HORIZON if self._beginning.is_open else self._compaction.horizon
 
     def holds(self, key: str) -> bool:
         return key in self._known

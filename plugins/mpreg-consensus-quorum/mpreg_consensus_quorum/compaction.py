@@ -97,7 +97,8 @@ class Compaction:
     def horizon(self) -> Horizon:
         """That of the ledger. Before the first compaction, the cluster's memory begins when it was founded."""
         ledger = self._desk.ledger
-        return ledger.horizon if ledger.horizon.floor else Horizon(max(1, ledger.seat.cluster.founded_ms))
+        horizon = ledger.horizon
+        return horizon if horizon.floor else Horizon(max(horizon.oldest, ledger.seat.cluster.founded_ms))
 
     @property
     def is_open(self) -> bool:
@@ -143,14 +144,18 @@ class Compaction:
             self._ask(others[self._looks % len(others)], 0, 0)
         self.on_change(now_ns)
 
-    def force(self, now_ns: int) -> None:
-        """This member is the only voter that is left. Its keys count, whatever compactions it has missed."""
+    def force(self, now_ns: int, wall_ms: int) -> None:
+        """This member is the only voter that is left. Its keys count, whatever compactions it has missed.
+
+        It may lack keys that the lost voters decided, and that other nodes still hold. So its memory begins now.
+        """
         ledger = self._desk.ledger
-        if self.is_open:
-            decision = imposed(max(ledger.generation, ledger.known(COMPACTION_KEY)) + 1, ledger.horizon, self._desk.me)
+        if self.is_open or (ledger.seat.cluster != NO_CLUSTER and not self._desk.electorate.cannot_compact):
+            horizon = Horizon(max(ledger.horizon.oldest, wall_ms), ledger.horizon.floor)
+            decision = imposed(max(ledger.generation, ledger.known(COMPACTION_KEY)) + 1, horizon, self._desk.me)
             ledger.apply(decision)
             self._desk.out.persist(decision)
-            self._rebase(now_ns, Rebased(decision.instance, ledger.horizon), knows_all=False)
+            self._rebase(now_ns, Rebased(decision.instance, horizon), knows_all=False)
 
     # the plan
 

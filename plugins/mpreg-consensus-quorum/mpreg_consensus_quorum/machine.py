@@ -278,7 +278,7 @@ class Quorum:
 
     def on_recover(self, now_ns: int) -> Effects:
         """Vote alone, and let the others come."""
-        self._compaction.force(now_ns)
+        self._compaction.force(now_ns, self._wall_ms + now_ns // NS_PER_MS)
         self._seating.recover(now_ns)
         return self._finish(now_ns)
 

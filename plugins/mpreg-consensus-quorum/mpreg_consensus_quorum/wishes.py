@@ -48,7 +48,7 @@ class Wishes:
         concerned = {*ids, *self._desk.electorate.ids}
         self._met -= self.gone - concerned
         self._desk.electorate.older -= self.gone - concerned
-        self._desk.electorate.cannot_compact -= self.gone - concerned
+        self._desk.electorate.cannot_compact -= self.gone - {*ids}
         self.gone &= concerned
         self.leavers &= concerned
         self.boots = {node: boot for node, boot in self.boots.items() if node in concerned}

@@ -17,13 +17,13 @@ class Compaction:
         self._leading = leading
         self._older: set[NodeId] = set()
         self._proposed = ""
-        self._told = 0
+        self._told = self._recovered_ms = 0
 
     @property
     def horizon(self) -> Horizon:
         """That of the applied log. Before the first compaction, the log's memory begins when it was founded."""
         horizon, cluster = self._desk.applied.horizon, self._desk.cluster
-        return horizon if horizon.floor or cluster is None else Horizon(max(1, cluster.founded_ms))
+        return horizon if horizon.floor or cluster is None else Horizon(max(horizon.oldest, cluster.founded_ms))
 
     def on_members(self, members: Sequence[Member]) -> None:
         """Nothing is compacted while a member has a version that cannot do it."""
@@ -33,16 +33,30 @@ class Compaction:
             )
             (self._older.add if is_older and member.status != "left" else self._older.discard)(member.id)
 
+    def on_gone(self, node: NodeId) -> None:
+        """A member that failed is not to vote: its version holds nothing up any more."""
+        self._older.discard(node)
+
+    def on_recovered(self, wall_ms: int) -> None:
+        """The log may lack keys that the lost voters decided, and that other nodes hold. So its memory begins now."""
+        self._recovered_ms = wall_ms
+
     def on_applied(self, now_ns: int) -> None:
         """More of the log is applied, or a snapshot."""
         desk, applied = self._desk, self._desk.applied
         if applied.horizon.floor != self._told:
             self._told = applied.horizon.floor
             desk.emit(Compacted(self._told))
-        if desk.role != "leader" or self._older or not is_compaction_due(len(applied.tombstones), len(applied.keys)):
+        is_recovered = applied.horizon.oldest < self._recovered_ms
+        is_due = is_recovered or is_compaction_due(len(applied.tombstones), len(applied.keys))
+        if desk.role != "leader" or self._older or not is_due:
             return
-        name, last = f"compaction-{desk.term}-{applied.horizon.floor}", applied.place(COMPACTION_KEY)
+        last = applied.place(COMPACTION_KEY)
+        name = f"compaction-{desk.term}-{last}"
         if name != self._proposed and self._leading.has_room:
             self._proposed = name
-            value = encode_horizon(next_horizon(self.horizon, applied.tombstones.values()))
+            if is_recovered:
+                value = encode_horizon(Horizon(self._recovered_ms, applied.horizon.floor))
+            else:
+                value = encode_horizon(next_horizon(self.horizon, applied.tombstones.values()))
             self._leading.propose(now_ns, Proposal(name, COMPACTION_KEY, value, desk.me, 0, 1, after=last))

@@ -48,7 +48,7 @@ class Founding:
         assert desk.cluster is None
         assert self._begun_ns is not None
         desk.wait("found", now_ns + ASK_NS)
-        wall_ms = desk.boot + (now_ns - self._created_ns) // NS_PER_MS
+        wall_ms = self.wall_ms(now_ns)
         voters = [node for node in desk.desired if node not in desk.gone]
         if not voters or min(voters) != desk.me:
             return False
@@ -77,6 +77,10 @@ class Founding:
         desk.checkpoint()
         if not closed.forgot:
             desk.leader_heard_ns = NEVER_NS
+
+    def wall_ms(self, now_ns: int) -> int:
+        """The wall clock, as in `Cluster`."""
+        return self._desk.boot + (now_ns - self._created_ns) // NS_PER_MS
 
     def found_again(self) -> bool:
         """Go on alone with this log, which is older than itself from now on. False if there is none."""

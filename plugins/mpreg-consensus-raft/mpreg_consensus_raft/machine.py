@@ -153,6 +153,7 @@ class Raft:
         desk.desired = tuple(sorted(voters.ids))
         for node in desk.gone.keys() - set(desk.desired):
             del desk.gone[node]
+            self._compaction.on_gone(node)
         desk.since = {node: desk.since.get(node, now_ns) for node in desk.desired}
         if is_first:
             desk.restart_election(now_ns)
@@ -240,6 +241,7 @@ class Raft:
         """
         self._voting.step_down(now_ns, self._desk.term)
         if self._founding.found_again():
+            self._compaction.on_recovered(self._founding.wall_ms(now_ns))
             self._voting.stand(now_ns)
         return self._finish(now_ns)
 
