@@ -34,7 +34,7 @@ from mpreg_core.units import ns
 from mpreg_values.clock import COUNTER_BITS
 from mpreg_values.counter import Counter as CounterState
 from mpreg_values.keys import FullKey, full_key, read_path
-from mpreg_values.registers import Decision, First
+from mpreg_values.registers import Decision, First, Last
 from mpreg_values.version import decode
 
 VERSIONS_SERVICE = "mpreg.versions"
@@ -102,10 +102,10 @@ def rank_of(payload: bytes) -> Rank:
     """Where a version stands among those of its key."""
     version = decode(payload) if payload else None
     if version is None or isinstance(version.state, CounterState | First):  # a later state has no higher stamp
-        return UNORDERED, 0
+        return UNORDERED, 0, ""
     if isinstance(version.state, Decision):
-        return DECIDED, max(version.epoch, version.state.index << COUNTER_BITS)
-    return STAMPED, version.stamp()
+        return DECIDED, max(version.epoch, version.state.index << COUNTER_BITS), ""
+    return STAMPED, version.stamp(), version.state.register.node if isinstance(version.state, Last) else ""
 
 
 class CatchUp:
@@ -152,8 +152,8 @@ class CatchUp:
         raise UnavailableError(message, where=self._core.state.id)
 
     def _holds(self, span: Span, seen: Seen) -> bool:
-        kind, number = rank_of(self._core.replication.store.payload(full_key(span.scope, span.domain, seen.key)))
-        return kind == seen.rank[0] != UNORDERED and number >= seen.rank[1]
+        rank = rank_of(self._core.replication.store.payload(full_key(span.scope, span.domain, seen.key)))
+        return rank[0] == seen.rank[0] != UNORDERED and rank >= seen.rank
 
     def _concerns_decisions(self, span: Span, seen: Seen | None) -> bool:
         if seen is not None:

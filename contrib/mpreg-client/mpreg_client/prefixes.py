@@ -107,7 +107,7 @@ class PrefixWatch(Generic[T]):
                 self._missing.remove(key)
                 part = bisect_left(self._parts, key, hi=len(self._parts) - 1, key=lambda part: part[0])
                 change: StateChange = StateChange(self._parts[part][1], key, self._next.scope, None)
-                self._tell(change, (rank[0], rank[1] + 1), answer)
+                self._tell(change, (rank[0], rank[1] + 1, ""), answer)
 
     def _tell(self, change: StateChange, rank: Rank, answer: WatchAnswer) -> None:
         """Show a change, unless the program saw it already, or a later one."""

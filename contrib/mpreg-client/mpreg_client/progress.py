@@ -5,7 +5,7 @@ from collections.abc import Awaitable, Callable
 from mpreg_client.errors import InvalidInputError
 from mpreg_client.wire.services import DECIDED, UNORDERED, Rank, Seen, WatchAnswer, WatchCall
 
-NO_RANK: Rank = (UNORDERED, 0)
+NO_RANK: Rank = (UNORDERED, 0, "")
 
 
 async def ask(look: Callable[[WatchCall], Awaitable[WatchAnswer]], call: WatchCall) -> WatchAnswer:
@@ -30,13 +30,13 @@ def note_version(call: WatchCall, key: str, rank: Rank) -> None:
     seen = call.seen
     if seen is not None:
         seen.kinds |= 1 << rank[0]
-        if not seen.key or rank[1] > seen.rank[1]:
+        if not seen.key or rank[1:] > seen.rank[1:]:
             seen.key, seen.rank = key, rank
 
 
 def is_older(rank: Rank, seen: Rank, answer: WatchAnswer) -> bool:
     """True if a node's version of a key came before the one that the watch saw at another node."""
-    return rank[0] == seen[0] != UNORDERED and rank[1] < seen[1] <= answer.newest
+    return rank[0] == seen[0] != UNORDERED and rank < seen and seen[1] <= answer.newest
 
 
 def may_arrive(seen: Rank, answer: WatchAnswer) -> bool:

@@ -104,7 +104,7 @@ class Watch(Generic[T]):
         self._is_missing = has_no_trace and is_elsewhere and self.entry is not None and may_arrive(self._rank, answer)
         if self._is_missing:
             return False
-        rank = answer.ranks[0] if answer.ranks else (self._rank[0], self._rank[1] + (self.entry is not None))
+        rank = answer.ranks[0] if answer.ranks else (self._rank[0], self._rank[1] + (self.entry is not None), "")
         if is_elsewhere and is_older(rank, self._rank, answer):
             self._is_missing = answer.entry is None and self.entry is not None
             return False

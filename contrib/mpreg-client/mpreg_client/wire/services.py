@@ -168,10 +168,11 @@ class EventsAnswer(msgspec.Struct):
 
 UNORDERED, STAMPED, DECIDED = range(3)
 
-Rank: TypeAlias = tuple[Annotated[int, msgspec.Meta(ge=UNORDERED, le=DECIDED)], int]
+Rank: TypeAlias = tuple[Annotated[int, msgspec.Meta(ge=UNORDERED, le=DECIDED)], int, str]
 """Where a version stands among those of its key, at every node: a kind, and a number that grows with each change.
 
 The number is a stamp of the hybrid clock, or the index of a decision. Counters and `first_write_wins` have none.
+The text is the writer of a `last_write_wins` key: it orders writes with equal stamps.
 """
 
 
@@ -180,7 +181,7 @@ class Seen(msgspec.Struct, array_like=True):
 
     pool: str
     key: str = ""
-    rank: Rank = (UNORDERED, 0)
+    rank: Rank = (UNORDERED, 0, "")
     kinds: int = 0
 
 
