@@ -6,17 +6,19 @@ from dataclasses import replace
 from random import Random
 
 import pytest
+from msgspec import msgpack
 from seeds import seeds
 
 from mpreg_client import limits
 from mpreg_consensus_etcd import beginning
-from mpreg_core import NS_PER_S, UnavailableError, Voters
-from mpreg_core.features.state.decisions import DecisionMade, ReadReady
+from mpreg_core import NS_PER_S, Proposal, UnavailableError, Voters
+from mpreg_core.features.state.decisions import DecisionMade, Decree, ReadReady
 from mpreg_core.features.state.replication import item_key
 from mpreg_swap.record import Pick
 from mpreg_testkit import Fleet, installed_parts
 from mpreg_toolbox import compaction
 from mpreg_values import tombstones
+from mpreg_values.clock import COUNTER_BITS
 from mpreg_values.keys import full_key
 from mpreg_values.registers import Decision
 
@@ -251,8 +253,8 @@ def test_eventual_keys_can_be_created_and_removed_for_ever(policy):
     shop.until(lambda: shop.everywhere("again") == {1})
 
 
-@pytest.mark.parametrize("away_s", [0, 2 * 86_400])
-def test_a_node_that_returns_brings_no_eventual_key_back_and_loses_no_write(away_s):
+@pytest.mark.parametrize(("away_s", "removed_after_s"), [(0, 0), (2 * 86_400, 0), (0, 40)])
+def test_a_node_that_returns_brings_no_eventual_key_back_and_loses_no_write(away_s, removed_after_s):
     shop = Shop()
     shop.put("removed", 1)
     shop.until(lambda: shop.everywhere("removed") == {1})
@@ -260,6 +262,7 @@ def test_a_node_that_returns_brings_no_eventual_key_back_and_loses_no_write(away
     shop.put("written apart", 1, at=LEAF)
     shop.world.run(1)
     shop.world.crash(LEAF)
+    shop.world.run(removed_after_s)
     shop.delete("removed")
     shop.world.run(30)
     shop.churn_eventual(0 if away_s else 300)
@@ -409,3 +412,31 @@ def test_a_member_of_an_older_version_that_failed_and_was_forgotten_holds_nothin
         shop.world.command(node, lambda c, it=voters: c.state.stacks["global"].consensus.call("on_voters", it))
     shop.churn(25)
     assert shop.core("global-1").state.stacks["global"].consensus.machine.horizon().floor
+
+
+def test_a_key_from_a_backup_is_neither_dropped_nor_decided_again():
+    shop = Shop()
+    shop.churn(1)
+    full, decision = full_key("federation", "", "restored"), Decision(shop.world.wall_ms, "earlier-1", b"1")
+    shop.churn(25)
+    epoch = shop.world.wall_ms << COUNTER_BITS
+    shop.world.command(LEAF, lambda c: c.replication.store.decide(full, decision, epoch, wall_ms=c.state.wall_ms))
+    shop.world.command(LEAF, lambda c: c.replication.tell(full, None, None))
+    shop.churn(40)
+    assert shop.everywhere("restored") == {1}
+    assert shop.core("global-1").replication.store.state(full) == decision
+
+
+@pytest.mark.parametrize("engine", ENGINES)
+def test_a_forgotten_key_gets_a_higher_index_whatever_the_clock_of_its_proposer_shows(engine):
+    shop = Shop(engine)
+    shop.decide("lock", 1)
+    removed = shop.decide("lock").decided.index
+    shop.churn(25)
+    hosted, full = shop.core("global-1").state.stacks["global"].consensus, full_key("federation", "", "lock")
+    assert not hosted.machine.holds(full.path)
+    value = msgpack.encode(Decree("federation", b"2"))
+    proposal = Proposal("from-1970", full.path, value, "global-1", 0, 9 * NS_PER_S, above=0)
+    shop.world.command("global-1", lambda core: hosted.call("on_proposal", proposal))
+    shop.until(lambda: shop.everywhere("lock") == {2}, 20)
+    assert shop.core("global-1").replication.store.decided[full] > removed
