@@ -34,6 +34,11 @@ _SECRET_KEY = re.compile(
 _ANY_KEY = re.compile(r"(?!.*(?:secret|private|api|access|auth|sign|crypt|hmac|shared))(?:.*_)?keys?", re.IGNORECASE)
 """Such as `cache_key`: it is hidden to be safe, but it may well be a template."""
 
+_ABOUT_A_SECRET = re.compile(
+    r".*_(?:env|var|variable|name|id|arn|ref|path|dir|url|uri|command|cmd|header|field|template)", re.IGNORECASE
+)
+"""Such as `password_env`: it says where a secret is."""
+
 _USER_IN_URL = re.compile(r"://[^/\s]*@")
 _USER_ALONE = re.compile(r"^[^/\s@:]+:[^/\s@]+@(?=\S+$)")
 _CREDENTIALS = re.compile(r"://(?:[^/@:]*:)?(?P<secret>[^/@]+)@")
@@ -146,7 +151,8 @@ class Decoder:
             return self.problem(path, f"expected a finite number, got {shown(given, secret)}{self.suffix}")
         if isinstance(result, str):
             name = next((key for key in reversed(path) if isinstance(key, str)), "")
-            is_certain = secret and (is_secret(kind) or not _ANY_KEY.fullmatch(name))
+            may_be_none = _ANY_KEY.fullmatch(name) or _ABOUT_A_SECRET.fullmatch(name) or result.startswith("/")
+            is_certain = secret and (is_secret(kind) or not may_be_none)
             if why := why_no_secret(_secret_in(result, is_certain)):
                 return self.problem(path, f"{why}{self.suffix}")
         return str(result) if isinstance(result, Text) else result

@@ -41,6 +41,28 @@ VARIABLES = [
     "vault:secret/data/mpreg#jwt",
     "ENC[AES256_GCM,data:Tr7o=,type:str]",
     "/run/secrets/jwt",
+    "/etc/mpreg/jwt_secret.txt",
+    "\\$JWT_SECRET",
+    "\\${JWT_SECRET}",
+    "{$JWT_SECRET}",
+    "${JWT_SECRET",
+    "$JWT_SECRET;",
+    "JWT_SECRET=$JWT_SECRET",
+    "\ufeff$JWT_SECRET",
+    "\u201c$JWT_SECRET\u201d",
+    "$K8S_EU1_PROD_V2_2024_A1B2C3D4",
+    "$myAppJwtKeyV2ForEuProd",
+    "prod-$jwt_secret",
+    '${data.vault["jwt"].value}',
+    "$__file{/etc/jwt}",
+    "$(openssl rand -base64 32 | tr -d '\\n')",
+    "{{ lookup('env', 'JWT') ~ suffix }}",
+    "$ANSIBLE_VAULT;1.1;AES256\n6231336539666234",
+    "<path:secret/data/mpreg#jwt>",
+    "@Microsoft.KeyVault(SecretUri=https://vault.example/secrets/jwt/)",
+    "projects/shop/secrets/jwt/versions/latest",
+    "op://prod/h7k2m9x4q1w8e5r3t6y0/password",
+    "ENV['JWT_SECRET']",
 ]
 PLACEHOLDERS = [
     "<your secret>",
@@ -57,6 +79,8 @@ PLACEHOLDERS = [
     "your-super-secret-jwt-token-with-at-least-32-characters-long",
     "insert-a-long-random-text-here",
     "TODO: generate one",
+    "generate-with-openssl-rand-base64-32",
+    "(sensitive value)",
 ]
 
 
@@ -70,7 +94,18 @@ def test_a_secret_that_is_none_is_refused_and_not_shown(text):
 
 
 @pytest.mark.parametrize(
-    "text", ["correct horse battery staple, twice", "$2b$12$R9h/cIPz0gi.URNNX3kh2O", "exchange-messages-0123456789"]
+    "text",
+    [
+        "correct horse battery staple, twice",
+        "correct horse battery staple set it free",
+        "$2b$12$R9h/cIPz0gi.URNNX3kh2O",
+        "exchange-messages-0123456789",
+        "$Zk3pQ9vL2mX8rT5wY1nB7cD4fG6hJ0aE",
+        "!Zk3pQ9vL2mX8rT5wY1nB7cD4fG6hJ0a!",
+        "Zk3pQ9vL2mX8{rT5wY1n}B7cD4fG6hJ0a",
+        "UoeyC1UcbXbwgHRBLkIU95OJDQB2$KIU",
+        "PROD_KEY_8F3A9C0D1B7E4A568F3A9C0D1B7E4A56",
+    ],
 )
 def test_a_secret_that_only_resembles_one_is_taken(text):
     assert not why_no_secret(text)
@@ -91,6 +126,8 @@ class Options(Struct):
     tokens: tuple[str, ...] = ()
     servers: tuple[str, ...] = ()
     cache_key: str = ""
+    password_env: str = ""
+    private_key: str = ""
 
 
 @pytest.mark.parametrize(
@@ -102,6 +139,8 @@ class Options(Struct):
         ({"servers": ["nats://me:$PASSWORD@host"]}, True),
         ({"servers": ["nats://{{ token }}@host"]}, True),
         ({"servers": ["nats://me:b7c1@host", "nats://host:4222"]}, False),
+        ({"password_env": "DB_PASSWORD"}, False),
+        ({"private_key": "/run/secrets/key.pem"}, False),
         ({"cache_key": "user:{id}"}, False),
     ],
 )
