@@ -22,9 +22,23 @@ _APPENDED = re.compile(rb"(?i)(?:jti|sub)[ \t:=]")
 _NOT_DECODED = "\ufffd"
 _COMMENT_LINE = ("#", ";", "//")
 _ENTRY = re.compile(r"(?:-\s+)?(?P<kind>jti|sub)(?:\s*[:=]\s*|\s+)(?P<rest>\S.*)", re.IGNORECASE)
-_QUOTED = re.compile(r"""["'\u201c\u2018](?P<name>.+?)["'\u201d\u2019][,;]?\s*(?:(?:#|//).*)?""")
-_COMMENT = re.compile(r"\s+(?:#|//|;)|#\s")
+_QUOTED = re.compile(r"""["'\u201c\u2018](?P<name>(?:(?!["'][,;\s]+["']).)+?)["'\u201d\u2019][,;]?\s*(?:(?:#|//).*)?""")
+_COMMENT = re.compile(r"\s+(?:#|//|;)|#\s|(?<=\S)#(?=[^#\s]+\s+[^#/;\s]|[a-z]+$)")
+_DOUBTFUL = re.compile(
+    r"""
+      ^[^=]*[,;] | \t | \s(?:\(.*\)$|-+\s)  # a list, which `CN=Ann, O=Corp` is not, or a remark
+    | \S(?:jti|sub)\s | \s(?:jti|sub)[\s:=]  # two lines in one: `echo >>` to a file without a last line break
+    | ^[$<`\[{*=] | ^(?:null|None|undefined)$  # what a script or an example left
+    """,
+    re.VERBOSE,
+)
+"""A name without quotes that is allowed, but most likely not what its author meant."""
+
 _WHOLE_TOKEN = re.compile(r"eyJ[\w-]+\.[\w-]+\.[\w-]*")
+
+
+class DoubtfulNameError(ConfigError):
+    """A line counts as it is written, and probably revokes nobody."""
 
 
 def public_keys(file: str | None) -> KeySet:
@@ -47,16 +61,17 @@ def public_keys(file: str | None) -> KeySet:
 def revocations(file: str | None) -> frozenset[tuple[str, str]]:
     """What is revoked: `jti ID` ends one token, `sub NAME` all tokens and certificates of a client. One a line.
 
-    Raises `ConfigError`.
+    Raises `ConfigError`, but not for a `DoubtfulNameError`.
     """
     found, errors = read_revocations(file)
-    if errors:
-        raise errors[0]
+    for error in errors:
+        if not isinstance(error, DoubtfulNameError):
+            raise error
     return found
 
 
 def read_revocations(file: str | None) -> tuple[frozenset[tuple[str, str]], list[ConfigError]]:
-    """The revocations of all lines that can be understood, and the error about the others, if there are any."""
+    """The revocations of all lines that can be understood, and the errors about the others and doubtful ones."""
     if file is None:
         return frozenset(), []
     where = "security.authentication.revoked_file"
@@ -66,29 +81,42 @@ def read_revocations(file: str | None) -> tuple[frozenset[tuple[str, str]], list
         return frozenset(), [error]
     found: set[tuple[str, str]] = set()
     wrong: list[int] = []
+    doubtful: list[int] = []
     for number, raw in enumerate(text.translate(_INVISIBLE).splitlines(), 1):
         line = raw.strip().lstrip(_NOT_DECODED)
         if line and not line.startswith(_COMMENT_LINE):
-            entries = _entries(line)
+            entries, is_doubtful = _entries(line)
             found |= entries
             if not entries:
                 wrong.append(number)
-    if not wrong:
-        return frozenset(found), []
-    more = f" and {len(wrong) - LINES_NAMED} more" if len(wrong) > LINES_NAMED else ""
-    lines = ", ".join(map(str, wrong[:LINES_NAMED])) + more
-    message = f"expected `jti ID` or `sub NAME` in line {lines} of {file}; write one a line, in UTF-8"
-    return frozenset(found), [ConfigError(message, where=where)]
+            elif is_doubtful:
+                doubtful.append(number)
+    errors: list[ConfigError] = []
+    if wrong:
+        message = f"expected `jti ID` or `sub NAME` in line {_listed(wrong)} of {file}; write one a line, in UTF-8"
+        errors.append(ConfigError(message, where=where))
+    if doubtful:
+        message = (
+            f"expected one name in line {_listed(doubtful)} of {file}, got what looks like a list, a remark or a "
+            "placeholder; write one a line and remarks after ` #`, or put the name in quotes if it is right"
+        )
+        errors.append(DoubtfulNameError(message, where=where))
+    return frozenset(found), errors
 
 
-def _entries(line: str) -> set[tuple[str, str]]:
-    """What a line revokes; nothing if it cannot be understood.
+def _listed(numbers: list[int]) -> str:
+    more = f" and {len(numbers) - LINES_NAMED} more" if len(numbers) > LINES_NAMED else ""
+    return ", ".join(map(str, numbers[:LINES_NAMED])) + more
+
+
+def _entries(line: str) -> tuple[set[tuple[str, str]], bool]:
+    """What a line revokes, nothing if it cannot be understood; and whether its name is doubtful.
 
     A name may contain spaces and `#`. So `sub agent #3` has two readings, and both are revoked. Quotes leave only one.
     """
     entry = _ENTRY.fullmatch(line)
     if entry is None:
-        return set()
+        return set(), False
     kind, rest = entry["kind"].lower(), entry["rest"]
     if quoted := _QUOTED.fullmatch(rest):
         names = [quoted["name"]]
@@ -96,11 +124,14 @@ def _entries(line: str) -> set[tuple[str, str]]:
         names = [*(rest[: comment.start()] for comment in _COMMENT.finditer(rest)), rest]
         names.append(names[0].rstrip(",;"))
         if names[0].strip("\"'#") == "" or names[0][0] in "\"'" or (kind == "jti" and len(names[0].split()) > 1):
-            return set()
+            return set(), False
+    is_doubtful = not quoted and _DOUBTFUL.search(names[-1]) is not None
+    if kind == "jti" and not quoted:  # an id hardly has a `#`
+        names.append(rest.partition("#")[0].strip())
     if _NOT_DECODED in names[0] or _WHOLE_TOKEN.fullmatch(names[0]):
-        return set()
+        return set(), False
     composed = [unicodedata.normalize(form, name) for name in names for form in ("NFC", "NFD")]
-    return {(kind, name) for name in (*names, *composed) if name}
+    return {(kind, name) for name in (*names, *composed) if name}, is_doubtful
 
 
 def _read(file: str, where: str) -> str:

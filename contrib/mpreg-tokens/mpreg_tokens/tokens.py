@@ -71,7 +71,9 @@ class Tokens:
         self._looked_ms = 0
         self._version = version_of(*self._files)
         self._public, self._revoked = public_keys(keys_file), revocations(revoked_file)
-        self._errors: list[ConfigError] = []
+        self._errors = read_revocations(revoked_file)[1]
+        for each in self._errors:
+            logger.warning("a revocation may be without effect: %s", each)
 
     def _read_again(self, wall_ms: int) -> None:
         """If a file has changed, use it. Looks once a second.

@@ -28,6 +28,7 @@ def revoked(tokens, subject, at_s=0, token_id=""):
         "sub billing\n".encode("utf-8-sig") + "jti 3f2a\n".encode("utf-8-sig"),
         b"sub billing\n" + "jti 3f2a\r\n".encode("utf-16"),
         "sub billing\r\n".encode("utf-16") + b"jti 3f2a\n",
+        b"sub billing#left in May\njti 3f2a#stolen\n",
         b"  SUB\tbilling \nJti:  3f2a\n",
         b"- sub: \"billing\"  # gone\n// too\njti='3f2a'\n",
         "sub\u00a0billing\u200b\njti 3f2a# stolen\n".encode(),
@@ -48,6 +49,9 @@ def test_a_file_means_the_same_however_it_was_saved(file, raw):
         ("sub agent #3", "agent #3", "agent #4"),
         ("sub agent #3 # stolen", "agent #3", "agent #4"),
         ('sub "agent #3"', "agent #3", "agent"),
+        ("sub billing#gone", "billing", "gone"),
+        ("sub team#ops", "team#ops", "team#dev"),
+        ("sub ann#1234", "ann#1234", "ann"),
         ("sub #ops", "#ops", ""),
         ("sub CN=Ann Lee, O=Corp", "CN=Ann Lee, O=Corp", "CN=Ann"),
         ("sub Jo\u0308rg", "J\u00f6rg", "Jorg"),
@@ -61,7 +65,17 @@ def test_a_name_is_not_cut(file, line, ended, spared):
 
 @pytest.mark.parametrize(
     "line",
-    [b"billing", b"sub", b"sub # who?", b'sub ""', b'sub "a', b"jti a b", b"sub J\xf6rg", b"jti eyJhb.eyJz.c2ln"],
+    [
+        b"billing",
+        b"sub",
+        b"sub # who?",
+        b'sub ""',
+        b'sub "a',
+        b'sub "c", "d"',
+        b"jti a b",
+        b"sub J\xf6rg",
+        b"jti eyJhb.eyJz.c2ln",
+    ],
 )
 def test_a_line_that_is_not_understood_is_named_and_voids_no_other(file, line):
     file.write_bytes(b"sub a\n" + line + b"\nsub b\n")
@@ -80,3 +94,30 @@ def test_an_error_never_lifts_a_revocation(file):
     assert revoked(tokens, "b", 4)
     file.write_text("sub b\n")
     assert (revoked(tokens, "a", 6), revoked(tokens, "b", 6), tokens.problems(6000)) == (False, True, [])
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "sub ann, bob",
+        "jti 3f2a,9c0d",
+        "sub annsub bob",
+        "sub ann jti 3f2a",
+        "sub ann\\nsub bob",
+        "sub ann (left in May)",
+        "sub ann -- left",
+        "sub ann\tleft",
+        "sub $USER",
+        "sub <ann>",
+        "sub *",
+        "jti null",
+    ],
+)
+def test_a_line_that_probably_revokes_nobody_is_named_until_its_name_has_quotes(file, line):
+    kind, name = line.split(" ", 1)
+    file.write_text(f"sub a\n{line} # why\n")
+    tokens = Tokens("planet", revoked_file=str(file))
+    assert revoked(tokens, name, token_id=name)
+    assert "one name in line 2 of" in tokens.problems(0)[0]
+    file.write_text(f'{kind} "{name}"\nsub Ann Lee # left, at last (May)\nsub CN=Ann, O=Corp\nsub pubsub\nsub b,\n')
+    assert (tokens.problems(2000), revoked(tokens, name, 2, token_id=name)) == ([], True)
