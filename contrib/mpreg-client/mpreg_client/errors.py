@@ -31,6 +31,14 @@ class MpregError(Exception):
         names_place = not self.where or self.message.startswith(f"{self.where} ")
         return self.message if names_place else f"{self.where}: {self.message}"
 
+    def __reduce__(self) -> tuple[Any, ...]:
+        """For `pickle`, as between the processes of a pool. Its default needs a constructor that takes the message."""
+        return _restored, (type(self), self.args), self.__dict__
+
+
+def _restored(kind: type[MpregError], args: tuple[object, ...]) -> MpregError:
+    return kind.__new__(kind, *args)
+
 
 def in_words(error: BaseException) -> str:
     """`KeyError: 'x'`. A task group wraps the errors of its tasks: then those errors, and not the group."""

@@ -1,9 +1,11 @@
 """What is said of an error: its cause and its place, whatever wrapped it on the way."""
 
+import pickle
+
 import anyio
 import pytest
 
-from mpreg_client.errors import in_words
+from mpreg_client.errors import CompactedError, UnavailableError, in_words
 from mpreg_core.errors import place_of
 
 GROUP = ExceptionGroup("unhandled errors in a TaskGroup", [KeyError("x"), ExceptionGroup("inner", [OSError("gone")])])
@@ -36,3 +38,9 @@ def test_a_syntax_error_is_in_the_file_that_has_it():
     with pytest.raises(SyntaxError) as caught:
         compile("\ndef f(:", "/home/me/mine/machine.py", "exec")
     assert place_of(caught.value) == "mine/machine.py:2"
+
+
+@pytest.mark.parametrize("error", [CompactedError(1, 5, 9, where="hub"), UnavailableError("gone", definite=False)])
+def test_an_error_passes_between_the_processes_of_a_pool(error):
+    copy = pickle.loads(pickle.dumps(error))  # noqa: S301
+    assert (type(copy), copy.args, vars(copy)) == (type(error), error.args, vars(error))
