@@ -142,6 +142,7 @@ class Node:
             self._exit.callback(tasks.cancel_scope.cancel)
             await tasks.start(self._serve, node)
         self._exit.push_async_exit(_unless_failed(lambda: finish(driver, self.grace_s)))
+        self._exit.push_async_exit(_unless_failed(node.give_jobs_back))
         return node
 
     def change(self, config: NodeConfig) -> None:

@@ -2,6 +2,7 @@
 
 from collections.abc import Collection
 from contextlib import suppress
+from functools import partial
 from typing import TypeVar
 
 import anyio
@@ -15,7 +16,8 @@ from mpreg_client.errors import (
     RequestTimeoutError,
     UnavailableError,
 )
-from mpreg_client.registering import check_cluster
+from mpreg_client.registering import check_cluster, place
+from mpreg_client.running.alone import start_alone
 from mpreg_client.wire.services import CLUSTERS, ClustersCall
 from mpreg_core.embed.commands import Commands
 from mpreg_core.embed.gathering import GatherCall, Gathering
@@ -45,6 +47,54 @@ class Registrations:
         self._core = driver.core.itself
         self._commands = commands
         self._gathering = gathering
+        self._at_hub: set[ClusterId] = set()  # what the program has registered, if this node is no hub
+        self._under_way: list[ClusterId] = []
+        self._doubtful: set[ClusterId] = set()  # new ones whose call was cancelled, until they are removed
+
+    async def register_own(self, cluster: Cluster) -> Cluster:
+        """For the program of this node. If it is cancelled, an application that is new is removed again."""
+        check_cluster(cluster)
+        name, clusters = cluster.id, self._core.clusters
+        is_known = name in self._at_hub or name in clusters.held_keys() or clusters.copies(name)
+        is_new = name in self._doubtful or not is_known
+        self._under_way.append(name)
+        try:
+            kept = await self.register(cluster)
+        except anyio.get_cancelled_exc_class():
+            if is_new:
+                self._doubtful.add(name)
+                start_alone(partial(self._undo_register, cluster))
+            raise
+        finally:
+            self._under_way.remove(name)
+        self._doubtful.discard(name)
+        if self._core.state.settings.tier == "cluster":
+            self._at_hub.add(name)
+        return kept
+
+    async def _undo_register(self, cluster: Cluster) -> None:
+        """Not if the program has registered it since, or if another application has the id."""
+        name = cluster.id
+        try:
+            found = await self.heartbeat(name, None, None)
+            if name in self._doubtful and name not in self._under_way and place(found) == place(cluster):
+                await self.deregister(name)
+        finally:
+            if name not in self._under_way:
+                self._doubtful.discard(name)
+
+    async def deregister_own(self, cluster: ClusterId) -> None:
+        """For the program of this node. If it is cancelled, the node finishes the call by itself."""
+        self._at_hub.discard(cluster)
+        try:
+            await self.deregister(cluster)
+        except anyio.get_cancelled_exc_class():
+            start_alone(partial(self._finish_deregister, cluster))
+            raise
+
+    async def _finish_deregister(self, cluster: ClusterId) -> None:
+        if cluster not in self._at_hub and cluster not in self._under_way:
+            await self.deregister(cluster)
 
     async def register(self, cluster: Cluster, verb: str = "register") -> Cluster:
         """`verb` is that of a `ClustersCall`: register, lend or return."""

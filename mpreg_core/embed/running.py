@@ -269,6 +269,11 @@ class RunningNode(Federation, Browsing, Operated):
     def events(self, *kinds: type[Event]) -> AbstractAsyncContextManager[AsyncIterator[Occurrence]]:
         return self._events.listen(*kinds)
 
+    async def give_jobs_back(self) -> None:
+        """The node stops: the jobs that no loop has seen go back."""
+        if "_desk" in self.__dict__:  # it had to do with queues
+            await self._desk.close()
+
     # consensus
 
     async def propose(
@@ -304,10 +309,10 @@ class RunningNode(Federation, Browsing, Operated):
     # registry
 
     async def register(self, cluster: Cluster) -> Cluster:
-        return await self.registrations.register(cluster)
+        return await self.registrations.register_own(cluster)
 
     async def deregister(self, cluster: str) -> None:
-        await self.registrations.deregister(cluster)
+        await self.registrations.deregister_own(cluster)
 
     async def heartbeat(self, cluster: str, *, load: float | None = None, status: str | None = None) -> Cluster:
         return await self.registrations.heartbeat(cluster, load, status)

@@ -33,7 +33,7 @@ from mpreg_client.keys import (
 from mpreg_client.limits import REQUEST_TIMEOUT_S_MAX
 from mpreg_client.members import MemberSeen
 from mpreg_client.registered import Registered
-from mpreg_client.registering import check_cluster
+from mpreg_client.registering import check_cluster, place
 from mpreg_client.running.alone import start_alone
 from mpreg_client.watching import WAIT_S, Events
 from mpreg_client.wire import services as calls
@@ -125,7 +125,7 @@ class HubCalls(Browsing):
             kept = await self._ask(calls.CLUSTERS, call, Cluster, idempotent=True)
         except anyio.get_cancelled_exc_class():
             if self.hub is not None:  # else no hub has heard of it
-                start_alone(partial(self._remove_unwanted, cluster.id))
+                start_alone(partial(self._undo_register, cluster))
             raise
         finally:
             registered.under_way.remove(cluster.id)
@@ -143,6 +143,13 @@ class HubCalls(Browsing):
 
     async def _remove(self, cluster: str) -> None:
         await self._ask(calls.CLUSTERS, calls.ClustersCall("deregister", id=cluster), type(None))
+
+    async def _undo_register(self, cluster: Cluster) -> None:
+        """The hub may have refused the call, because another application has this id. That one stays."""
+        if cluster.id not in self._registered.clusters:
+            call = calls.ClustersCall("heartbeat", id=cluster.id)
+            if place(await self._ask(calls.CLUSTERS, call, Cluster, idempotent=True)) == place(cluster):
+                await self._remove_unwanted(cluster.id)
 
     async def _remove_unwanted(self, cluster: str) -> None:
         """Remove a cluster after a call was cancelled, unless the program has registered it, or does so now."""

@@ -10,6 +10,7 @@ from typing import Any, Generic, get_args
 from weakref import WeakSet
 
 import anyio
+from msgspec.structs import replace
 
 from mpreg_client.api import T
 from mpreg_client.arguments import check_choice, check_texts, explains_wrong_calls
@@ -36,6 +37,7 @@ from mpreg_client.wire.jobs import (
     Seen,
     Settle,
     Take,
+    Withdraw,
 )
 from mpreg_client.wire.payload import decode_payload, encode_payload
 
@@ -92,13 +94,23 @@ class Desk:
     def give_back(self, take: Take, ends: Sequence[End]) -> None:
         """Settle jobs for which no program waits. Returns at once."""
         if ends:
-            self._going_back += start_alone(partial(self._give_back, take, tuple(ends)))
+            self._going_back += start_alone(partial(self._give_back, take, Settle(take.queue, take.scope, tuple(ends))))
 
-    async def _give_back(self, take: Take, ends: tuple[End, ...]) -> None:
+    async def take(self, take: Take) -> Answer:
+        """Ask for jobs. If this is cancelled, they go back, wherever the answer is on its way."""
+        named = replace(take, id=getrandbits(62))
         try:
-            await self.ask(Settle(take.queue, take.scope, ends))
-        except MpregError:
-            self.lose(take)
+            return await self.ask(named)
+        except anyio.get_cancelled_exc_class():
+            self._going_back += start_alone(partial(self._give_back, take, Withdraw(take.scope, named.id)))
+            raise
+
+    async def _give_back(self, take: Take, call: Settle | Withdraw) -> None:
+        try:
+            await self.ask(call)
+        except MpregError as error:
+            if not (isinstance(call, Withdraw) and isinstance(error, InvalidInputError)):  # that is an older hub
+                self.lose(take)
         finally:
             self._going_back -= 1
 
@@ -139,7 +151,7 @@ class Desk:
             await self.ask(Settle(*queue, ends[first : first + ENDS_MAX]))
 
     async def close(self) -> None:
-        """The client closes: the jobs that its loops got ahead go back."""
+        """The client closes, or the node stops: the jobs that its loops got ahead go back."""
         for jobs in tuple(self.loops):
             jobs.close()
         await self.finish()
@@ -163,7 +175,10 @@ class Desk:
         return any(queue.name == take.queue and queue.working for queue in seen.queues)
 
     def unread(self, asked: bytes, answer: bytes) -> None:
-        """A program no longer waited when the answer to its `Take` came. Both are as they lie on the wire."""
+        """A program no longer waited when the answer to its `Take` came. Both are as they lie on the wire.
+
+        This is for older hubs, which know no `Withdraw`.
+        """
         take, given = wire.calls.decode(asked[1:]), wire.answers.decode(answer[1:])
         if isinstance(take, Take) and isinstance(given, Given):
             self.give_back(take, [job.unseen for job in given.jobs])
@@ -361,7 +376,7 @@ class Jobs(Generic[T]):
             await desk.finish(ANSWER_S)  # the loop before may have given jobs back
         asked_at = anyio.current_time()
         try:
-            given = await desk.ask(take)
+            given = await desk.take(take)
             assert isinstance(given, Given)
             if not given.jobs and not take.wait_ms:
                 if not await desk.has_lost(take):

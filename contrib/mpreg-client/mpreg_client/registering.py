@@ -121,3 +121,8 @@ def _takes_requests(endpoint: str) -> bool:
         return parts.scheme in ("http", "https") and bool(parts.hostname) and parts.port != 0
     except ValueError:  # its host or its port is none
         return False
+
+
+def place(cluster: Cluster) -> str:
+    """Where a cluster is, for people: what must be the same for two registrations to be one cluster's."""
+    return f"node {cluster.node}" if cluster.node else f"endpoints {', '.join(cluster.endpoints) or 'none'}"

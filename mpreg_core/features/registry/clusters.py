@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from mpreg_client.clusters import Cluster, ClusterStatus
 from mpreg_client.errors import ConflictError, InvalidInputError, NotFoundError, ProtocolError, UnavailableError
-from mpreg_client.registering import check_cluster
+from mpreg_client.registering import check_cluster, place
 from mpreg_core.contracts.events import ClusterChanged, ClusterMisplaced
 from mpreg_core.contracts.members import great_circle_km
 from mpreg_core.features.agenda import Agenda
@@ -467,8 +467,3 @@ def _taken(held: Cluster, cluster: Cluster, hub: NodeId) -> ConflictError:
         "choose another id, or deregister the other first"
     )
     return ConflictError(message, where=f"hub {hub}")
-
-
-def place(cluster: Cluster) -> str:
-    """Where a cluster is, for people: what must be the same for two registrations to be one cluster's."""
-    return f"node {cluster.node}" if cluster.node else f"endpoints {', '.join(cluster.endpoints) or 'none'}"

@@ -20,6 +20,7 @@ from math import inf
 from mpreg_client.wire.jobs import FOREVER, JOBS_MAX, End, Given, GivenJob, JobId, Kept, Put, Settle, Take
 from mpreg_core import NS_PER_MS, ConflictError, Decided, NoQuorumError, OverloadedError, ns
 from mpreg_core.inside import NodeState, PoolStack
+from mpreg_queues.answered import Answered
 from mpreg_queues.coming import Coming
 from mpreg_queues.dead import DEAD, undertaker
 from mpreg_queues.emptying import Emptying
@@ -71,6 +72,7 @@ class Desk:
         self._woke = 0, 0.0
         self._read_ns = 0  # after a read has failed, the next one begins then
         self._takers: dict[str, deque[Taker]] = {}
+        self._answered = Answered()
         self._changes: dict[int, Change] = {}  # by place
         self._rests: dict[int, int] = {}  # places that this hub leaves alone until then
         self._looks: dict[int, int] = {}  # places with jobs that are free again then
@@ -165,6 +167,14 @@ class Desk:
         if waiting is not None and taker in waiting:
             waiting.remove(taker)
 
+    def withdraw(self, take: int, answer: Reply) -> None:
+        """A worker never read the answer to a `Take`. If there was none yet, its request is called off: see `leave`."""
+        settle = self._answered.pop(take)
+        if settle is None:
+            answer(Kept())
+        else:
+            self.settle(settle, answer)
+
     def _take_back(self, taker: Taker, given: tuple[GivenJob, ...]) -> None:
         """Nobody began these jobs: the next worker may have them at once."""
         if given:
@@ -188,6 +198,7 @@ class Desk:
         Each hub measures the time by its own monotonic clock.
         """
         self._emptying.clean()
+        self._answered.expire(self._state.now_ns)
         if any(queue.unread for queue in self.stock.queues.values()):
             self._read(list(self.stock.queues.values()), self._bury_old)
         else:
@@ -477,6 +488,7 @@ class Desk:
         elif given:
             self._state.count("mpreg_jobs_total", len(given), step="given" if taker.wants_others else "dead")
             taker.given = given
+            self._answered.add(taker.take, given, self._state.now_ns)
             taker.answer(Given(taker.given, (taker.asked_ns - taker.since_ns) // NS_PER_MS))
         else:
             self._missed(place, taker, page, [])

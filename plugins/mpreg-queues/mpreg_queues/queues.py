@@ -18,6 +18,7 @@ from mpreg_client.wire.jobs import (
     Seen,
     Settle,
     Take,
+    Withdraw,
     answers,
     encode,
     is_idempotent,
@@ -138,6 +139,8 @@ class Queues(Feature):
                 return desk.take(call, answer)
             case Settle():
                 desk.settle(call, answer)
+            case Withdraw():
+                desk.withdraw(call.id, answer)
             case Look():
                 answer(Seen(tuple(self.seen(desk))))
         return None

@@ -108,7 +108,7 @@ class Take(Struct, frozen=True, array_like=True, tag=2):
 
     Without a job, the answer comes after `wait_ms` and is empty. With 0, it is empty if no job is free that was put
     before. A job that was given `attempts` times already goes to the dead letters. `tells_begun`: the worker sends
-    `End.is_begun`.
+    `End.is_begun`. `id` is random, for a `Withdraw`; workers of older versions give none.
     """
 
     queue: QueueName
@@ -118,6 +118,7 @@ class Take(Struct, frozen=True, array_like=True, tag=2):
     attempts: Natural
     wait_ms: Annotated[int, Meta(ge=0, le=int(REQUEST_TIMEOUT_S_MAX * 1000))]
     tells_begun: bool = False
+    id: int = 0
 
 
 class Settle(Struct, frozen=True, array_like=True, tag=3):
@@ -134,6 +135,16 @@ class Look(Struct, frozen=True, array_like=True, tag=4):
     scope: Scope
 
 
+class Withdraw(Struct, frozen=True, array_like=True, tag=5):
+    """A worker never read the answer to the `Take` with this id: its jobs go back. Older hubs refuse this call.
+
+    The answer is `Kept`, once the pool has decided on it.
+    """
+
+    scope: Scope
+    id: int
+
+
 class CopiedJob(Struct, frozen=True, array_like=True, gc=False):
     """A job in a backup. `id` is that of `NewJob`, and `at` is where the pool kept it."""
 
@@ -144,7 +155,7 @@ class CopiedJob(Struct, frozen=True, array_like=True, gc=False):
     at: JobId
 
 
-Call: TypeAlias = Put | Take | Settle | Look
+Call: TypeAlias = Put | Take | Settle | Look | Withdraw
 
 
 def service_of(call: Call) -> str:
