@@ -237,6 +237,27 @@ def test_under_gevent_a_client_serves_gives_up_at_a_timeout_and_ends(hub, tmp_pa
         assert (program.wait(2 * WITHIN_S), (tmp_path / "log").read_text()) == (0, "")
 
 
+FIRST_HUB = """
+from gevent import monkey; monkey.patch_all()
+import gevent.hub
+from mpreg_client.running.green import start_thread, unpatched
+thread_id, makers, init = unpatched("_thread", "get_ident"), [], gevent.hub.Hub.__init__
+gevent.hub.Hub.__init__ = lambda *args, **how: (makers.append(thread_id()), init(*args, **how))[1]
+is_done = unpatched("_thread", "allocate_lock")()
+is_done.acquire()
+start_thread(is_done.release)
+is_done.acquire()
+assert makers[0] == thread_id(), makers
+import os; os._exit(0)
+"""
+
+
+@needs("gevent")
+def test_gevent_has_loaded_its_hub_before_the_thread_of_a_client_needs_one():
+    """If two threads made the first hub at once, an import failed in one of them, and the first call never ended."""
+    subprocess.run([sys.executable, "-c", FIRST_HUB], check=True, timeout=WITHIN_S)
+
+
 FORKED = {
     "sync": """
 import os, time

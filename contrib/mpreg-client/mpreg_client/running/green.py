@@ -43,6 +43,7 @@ def start_thread(work: Callable[[], object]) -> None:
         finally:
             hub.destroy(destroy_loop=True)
 
+    gevent.get_hub()  # the first hub imports modules, and gevent fails if two threads make theirs at once
     unpatched("_thread", "start_new_thread")(run, ())
 
 
