@@ -23,6 +23,7 @@ from mpreg_core import (
 from mpreg_core.sockets import (
     WOULD_BLOCK,
     Readiness,
+    SockAddr,
     certificate_of,
     end_writing,
     evidence_of,
@@ -59,6 +60,8 @@ class Connection:
         self.plane = plane
         self.remote = remote
         self.to = to
+        host, _, *scope = connected.getsockname()
+        self.local: SockAddr = (host, 0, *scope)  # this machine's address, without the port
         self.open = True
         self.rest = b""
         self._socket = connected

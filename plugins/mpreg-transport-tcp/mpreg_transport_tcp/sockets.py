@@ -132,6 +132,16 @@ def tune(connected: socket.socket, options: TcpOptions) -> None:
         connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, milliseconds)
 
 
+def is_unassigned(local: SockAddr) -> bool:
+    """True if no interface has this address any more. The kernel keeps its connections open, and they carry nothing."""
+    try:
+        with socket.socket(socket.AF_INET6 if ":" in local[0] else socket.AF_INET, socket.SOCK_DGRAM) as probe:
+            probe.bind(local)
+    except OSError as error:
+        return error.errno == errno.EADDRNOTAVAIL
+    return False
+
+
 def has_ended(readable: socket.socket) -> bool:
     """True if the other side ended a connection, and there is nothing left to read."""
     try:

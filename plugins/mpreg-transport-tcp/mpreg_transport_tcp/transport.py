@@ -37,7 +37,7 @@ from mpreg_transport_tcp.machine import Backoff, Watch
 from mpreg_transport_tcp.options import TcpOptions
 from mpreg_transport_tcp.reports import Reports
 from mpreg_transport_tcp.room import Admission
-from mpreg_transport_tcp.sockets import CONNECTIONS_MAX, PlanePort, bind_all, has_ended, tune
+from mpreg_transport_tcp.sockets import CONNECTIONS_MAX, PlanePort, bind_all, has_ended, is_unassigned, tune
 
 FLUSH_S = 0.5
 IDLE_OUTBOUND_S = 300.0
@@ -282,8 +282,18 @@ class TcpTransport:
                 context = self._tls.outgoing()
                 for connection in list(self._connections):
                     connection.identify_again(self._tls)
+            self._end_those_of_lost_addresses()
             for connection in list(self._connections):
                 connection.look(anyio.current_time())
+
+    def _end_those_of_lost_addresses(self) -> None:
+        """The next frame then opens a connection from the machine's new address.
+
+        Inbound connections are left to their time-outs: a client would not hear that its session has ended.
+        """
+        lost = set(filter(is_unassigned, {connection.local for connection in self._outbound.values()}))
+        for connection in [each for each in self._outbound.values() if each.local in lost]:
+            connection.end()
 
     def change(self, options: TcpOptions) -> None:
         """See `mpreg_core.Transport`."""
