@@ -123,3 +123,30 @@ def test_hosts_with_ipv6_only_work_with_the_defaults(lab, dual_stack):
     lab.until(lambda: lab.mpreg("b", "members").returncode == 0, "the command finds its node on ::1")
     tested = lab.mpreg("a", "network-test", "--target", "[fd87::1]:8082", "--config", str(a.file))
     assert tested.returncode == 0, tested.stdout + tested.stderr
+
+
+def pair(lab, **sections):
+    lab.resolve("10.87.0.1 g")
+    g, a = lab.start("g", "global", **sections), lab.start("a", "regional", "g", **sections)
+    lab.until(lambda: len(alive(a)) == 2 and echoes(a, "g") and echoes(g, "a"), "requests pass")
+    return g, a
+
+
+def test_a_node_whose_machine_gets_another_address_does_not_wait_for_its_old_connections(lab):
+    g, a = pair(lab, network={"connection_timeout": 600})
+    lab.ip("a", "address flush dev eth0")
+    lab.ip("a", "address add 10.87.0.22/24 dev eth0")
+    lab.until(lambda: alive(g).get("a") == "10.87.0.22:8082", "the hub learns the address")
+    lab.until(lambda: echoes(a, "g") and echoes(g, "a"), "requests pass again")
+
+
+@pytest.mark.parametrize("sections", [{}, {"security": {"strangers_are_nodes": True}}], ids=["TLS", "plain"])
+def test_network_test_names_the_mtu_if_large_packets_are_lost(lab, sections):
+    _, a = pair(lab, **sections)
+    words = ("network-test", "--target", "g:8081", "--config", str(a.file))
+    assert lab.mpreg("a", *words).returncode == 0
+    for host in "ga":  # a virtual line passes packets of any size if they are still to be segmented
+        lab.ip(host, "link set eth0 gso_max_segs 1")
+    assert ip("-n", lab.hosts.bridge, "link", "set", "port1", "mtu", "1280") == ""
+    tested = lab.mpreg("a", *words)
+    assert (tested.returncode, "compare the MTU" in tested.stdout) == (1, True), tested.stdout

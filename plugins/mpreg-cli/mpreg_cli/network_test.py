@@ -2,7 +2,7 @@
 
 It asks on a gossip or membership port which node listens there. The node answers anybody, so this works before the
 caller is a member. If the node has keys or a certificate, it answers only nodes, so the caller shows what a node has.
-Then it probes each UDP port with the token of that question.
+Then it probes each UDP port with the token of that question, and repeats the question until it fills large packets.
 """
 
 import secrets
@@ -37,6 +37,14 @@ FAMILY_OF: "dict[Plane, Family]" = {
 """Plane -> the family of strategies that speaks there."""
 
 UDP_WORDS = {True: "yes", False: "no answer", None: None}
+
+LARGE_BYTES = 10_000
+"""More than fits into one packet, also with jumbo frames."""
+
+LARGE_LOST = (
+    "small packets pass, and large ones get no answer: compare the MTU of both machines with that of the line, and "
+    "let the firewalls pass ICMP"
+)
 
 CHUNK_BYTES = 64 * 1024
 TLS_RECORDS = (b"\x15\x03", b"\x16\x03")
@@ -90,7 +98,7 @@ def command(
         answer = look(host, int(port), Files(cert_file, key_file, ca_file, config), timeout)
     write(answer, draw, Asked("", "", output))
     is_open = all(plane["reachable"] and plane["udp"] is not False for plane in answer["planes"])
-    raise SystemExit(DONE if answer["node"] and is_open else NO)
+    raise SystemExit(DONE if answer["node"] and is_open and not answer["problem"] else NO)
 
 
 def look(host: str, port: int, files: Files, timeout_s: float) -> Answer:
@@ -123,6 +131,9 @@ def look(host: str, port: int, files: Files, timeout_s: float) -> Answer:
         why = f"UDP gets no answer on port {', '.join(silent)}: a firewall drops it in one direction or both"
         unsealed = ", or the node has keys and needs --config" if tls and seals is None else ""
         answer["problem"] = f"{why}{unsealed}; nodes use TCP instead"
+    context = (_own_context(files) or _context_of(files)) if tls else None
+    if not carries_large_packets(host, port, context, timeout_s, token):
+        answer["problem"] = LARGE_LOST
     node = {"id": member.id, "hub_tier": member.tier, "region": member.region, "version": member.version}
     return answer | {"wire": WIRE_VERSION, "node": node, "planes": planes}
 
@@ -146,25 +157,29 @@ def ask_secured(
     from mpreg_core.sockets import reason_of
 
     version = None
-    own = None if files.cert else _own_context(files.config)
+    own = _own_context(files)
     try:
         context = own or _context_of(files)
         with socket.create_connection((host, port), timeout_s) as plain, context.wrap_socket(plain) as secured:
             version = secured.version()
         return version, ask(host, port, context, timeout_s, token), ""
     except (OSError, Ended) as error:
+        if isinstance(error, TimeoutError):  # the port has just answered a short question, and a handshake is long
+            return version, None, f"the TLS handshake hangs: {LARGE_LOST}"
         why = reason_of(error) if isinstance(error, OSError) else str(error)
         if not files.cert and own is None:
             why += "; the node answers only nodes: give --config, or --cert-file and --key-file"
         return version, None, why
 
 
-def _own_context(config: str | None) -> ssl.SSLContext | None:
-    """As a node with this configuration connects to others. None without keys and certificate."""
+def _own_context(files: Files) -> ssl.SSLContext | None:
+    """As a node with this configuration connects to others. None without keys and certificate, or with `cert`."""
     from mpreg_core import ConfigError, certificates_of, load_config
 
+    if files.cert:
+        return None
     try:
-        certificates = certificates_of(load_config(config))
+        certificates = certificates_of(load_config(files.config))
     except ConfigError as error:
         fail(str(error), REFUSED)
     return certificates.outgoing() if certificates is not None else None
@@ -218,6 +233,24 @@ def ask(host: str, port: int, context: ssl.SSLContext | None, timeout_s: float, 
     except ProtocolError as error:
         raise Ended(f"the node speaks another version: {error}") from None
     raise Ended("it ended the connection", speaks_tls=context is None)
+
+
+def carries_large_packets(host: str, port: int, context: ssl.SSLContext | None, timeout_s: float, token: int) -> bool:
+    """False if many questions at once, or their answers, get stuck, as they do on a line with a smaller MTU."""
+    from mpreg_core import Framer, one_batch, question_frame
+
+    question, framer = question_frame(token), Framer()
+    unanswered = LARGE_BYTES // len(question)
+    try:
+        with socket.create_connection((host, port), timeout_s) as plain:
+            connected = context.wrap_socket(plain) if context is not None else plain
+            with connected:
+                connected.sendall(one_batch([question] * unanswered))
+                while unanswered > 0 and (chunk := connected.recv(CHUNK_BYTES)):
+                    unanswered -= len(framer.feed(chunk))
+    except OSError as error:
+        return not isinstance(error, TimeoutError)
+    return True
 
 
 def draw(answer: Answer) -> "RenderableType":
