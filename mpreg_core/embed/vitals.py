@@ -53,6 +53,7 @@ def observed_in(core: NodeCore, status: Status, now_ns: int) -> Observed:
         disk_delay=probes.disk.failure(),
         clock_ahead_s=core.clock.error_ms / MS_PER_S,
         clock_reference=core.clock.reference,
+        has_majority_time=core.state.has_majority_time,
         usage=[usage for feature in (core.replication, *core.brought.values()) for usage in feature.usage()],
     )
 

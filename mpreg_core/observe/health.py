@@ -73,8 +73,9 @@ class Observed:
     for how long datagrams have come of which none could be opened. `cut_off` says, by tier, why a pool's transport
     reaches nobody. `alone` says that a global hub has met none of its seeds. `address_doubt` says why other machines
     may be unable to use the node's address. `clock_ahead_s` is the error of the system clock, and `clock_reference`
-    the node that shows it. The probes tell of gossip that does not arrive (`unspread`), of paths that do not work
-    (`unreachable`) and of a disk that is late (`disk_delay`).
+    the node that shows it; without
+    `has_majority_time`, that node may be the wrong one. The probes tell of gossip that does not arrive (`unspread`),
+    of paths that do not work (`unreachable`) and of a disk that is late (`disk_delay`).
     """
 
     status: Status
@@ -96,6 +97,7 @@ class Observed:
     address_doubt: str = ""
     clock_ahead_s: float = 0.0
     clock_reference: str = ""
+    has_majority_time: bool = True
     unspread: Mapping[PoolId, str] = field(default_factory=dict)
     unreachable: Sequence[str] = ()
     disk_delay: str = ""
@@ -229,6 +231,8 @@ def _clock(observed: Observed) -> Seen:
         return {}, []
     if node:
         reason = f"is {abs(ahead_s):.0f} s {'ahead of' if ahead_s > 0 else 'behind'} that of {node}, whose time is used"
+        if not observed.has_majority_time:
+            reason += "; no majority says which is right, so check both"
     else:
         reason = f"was set {'forward' if ahead_s > 0 else 'back'} by {abs(ahead_s):.0f} s; the time before is used"
     return {"ahead_s": round(ahead_s, 1)}, [("degraded", f"the system clock {reason}")]

@@ -167,3 +167,10 @@ def test_a_check_says_how_long_a_certificate_is_good(left, days, says):
 def test_a_reason_names_the_pool_and_the_figures():
     (reason,) = assess(observed(quorums={"local:a": Quorum(3, 1)})).checks["consensus_manager"].details["reasons"]
     assert reason == "local:a: 1 voters are reachable, 3 are needed"
+
+
+@pytest.mark.parametrize("has_majority", [True, False])
+def test_of_two_clocks_that_differ_either_may_be_wrong(has_majority):
+    seen = observed(clock_ahead_s=-60.0, clock_reference="g", has_majority_time=has_majority)
+    (reason,) = assess(seen).checks["clock"].details["reasons"]
+    assert reason.endswith("check both") != has_majority
