@@ -20,7 +20,7 @@ from mpreg_core.contracts.members import Address
 from mpreg_core.ids import NodeId, PoolId, is_pool_id
 from mpreg_core.node.frames import Goodbye, Hello, NodeHere, Refused, Welcome, WhoIsThere
 from mpreg_core.node.hub_book import HubBook
-from mpreg_core.node.names import Names
+from mpreg_core.node.names import Names, is_loopback
 from mpreg_core.node.overcommit import placement
 from mpreg_core.node.pool_stack import PoolStack
 from mpreg_core.node.pools import Pools
@@ -366,7 +366,10 @@ class Joining:
             return
         if self._here_ns is None:
             self._here_ns = state.now_ns
-        elif state.now_ns - self._here_ns >= UNREACHED_NS:
+        is_loopback_only = is_loopback(state.settings.address.host) and not is_loopback(answer.member.address.host)
+        if state.now_ns - self._here_ns < UNREACHED_NS and not is_loopback_only:
+            self.due_ns = min(self.due_ns, self._here_ns + UNREACHED_NS)
+        else:
             reason = f"unreachable: {hub} answers, but does not reach this node at {listens_at(state.settings.address)}"
             self._say(hub, reason, "set network.advertise_host to an address that it can use, or open the port")
 

@@ -1,8 +1,10 @@
 """Seeds whose name has several addresses or comes late, and hubs that wait for each other: `bootstrap_expect`."""
 
 import pytest
+from diagnosis import health_of
 
 from mpreg_core.contracts.members import Address
+from mpreg_operations.advice import advise, findings_of
 from mpreg_testkit.sim.world import PORTS
 
 HUBS = ("g1", "g2", "g3")
@@ -100,14 +102,25 @@ def test_a_majority_that_restarts_with_its_disks_does_not_wait_for_the_rest(flee
     assert not any(fed.world.nodes[hub].core.state.stacks["global"].awaited() for hub in HUBS[:2])
 
 
-def test_a_node_whose_address_the_hub_cannot_use_names_the_key(fleet):
+@pytest.mark.parametrize(("host", "within_s"), [("behind-nat", 10), ("127.0.0.1", 5)])
+def test_a_node_whose_address_the_hub_cannot_use_names_the_key(fleet, host, within_s):
     fed = fleet()
     fed.add("g", "global", "us", None)
     fed.add("r", "regional", "us", "g")
     fed.world.crash("r")
-    fed.world.replace("r", "behind-nat")
-    fed.world.network.moved = {"behind-nat": ""}  # only answers on its own connections reach it
-    fed.world.run(30)
+    fed.world.replace("r", host)
+    fed.world.network.moved = {host: ""}  # only answers on its own connections reach it
+    fed.world.run_until(lambda: fed.world.nodes["r"].core.uplink.lost_ns is not None, 10)
+    fed.world.run(within_s)
     refusal = fed.world.nodes["r"].core.joining.refusal
-    assert "g answers, but does not reach this node at behind-nat:2" in refusal
+    assert f"g answers, but does not reach this node at {host}:2" in refusal
     assert "network.advertise_host" in refusal
+
+
+def test_the_advice_for_hubs_that_wait_for_others_is_to_start_those(fleet):
+    fed = fleet()
+    fed.world.network.names["hubs"] = HUBS
+    started(fed, HUBS[:2], bootstrap_expect=3).world.run(5)
+    why = fed.world.nodes["g1"].core.state.stacks["global"].undecided()
+    (found,) = findings_of(health_of(fed.world, "g1"), "g1", 0, {"global": (why, True)})
+    assert advise(found).do.startswith("Start the other global hubs")

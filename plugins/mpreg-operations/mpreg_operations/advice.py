@@ -6,12 +6,13 @@ from typing import Any
 
 from mpreg_core import Check, FindingView, HealthReport, NodeId, PoolId
 from mpreg_core.inside import MS_PER_S, ONE_STRATEGY, STOPPED, lacking
-from mpreg_operations.findings import FORGETFUL, FULL, MOVED, SILENT, WHAT_CHARACTERS_MAX, Finding, shortened
+from mpreg_operations.findings import AWAITED, FORGETFUL, FULL, MOVED, SILENT, WHAT_CHARACTERS_MAX, Finding, shortened
 
 ADVICE: dict[str, tuple[str, str]] = {
     "dead_hub": (
         "The nodes below it join other hubs. If some do not, they are listed here, too.",
-        "Start it again. If the machine is lost, start a new one with the same id.",
+        "Start it again. If the machine is lost, start a new one with the same id. If it runs, see `mpreg health` "
+        "there, and check its `network.advertise_host` and the firewalls.",
     ),
     "lost_nodes": (
         "They may be dead, or cut off with their hub. What only they served is missing.",
@@ -90,7 +91,8 @@ ADVICE: dict[str, tuple[str, str]] = {
     ),
     "closed_port": (
         "All that goes through this port is late or lost: news, decisions or requests.",
-        "Open the port in the firewalls between the two. `mpreg network-test` shows whether it worked.",
+        "Run `mpreg network-test --target HOST:PORT` at the one, with the gossip port of the other. It tells a port "
+        "that a firewall closes from a line that loses large packets (MTU).",
     ),
     "udp_blocked": (
         "Nothing is lost, because the nodes use TCP instead. That takes a connection to each port of each member.",
@@ -173,11 +175,16 @@ VOTERS = {
     SILENT: "Start the silent voters again, each with its old `node.data_dir`. If they run, repair the line to them.",
     MOVED: "Voters below another hub vote again when they come back. If they stay there, run `mpreg recover` for this "
     "pool, with `--pool`, at a voter that can still vote.",
+    AWAITED: "Start the other global hubs, with the same `federation.seeds`. If they run, `mpreg health` there says "
+    "why they do not join. If there are no more, lower `federation.bootstrap_expect`.",
     FULL: "Make room on the full disk.",
     FORGETFUL: "Voters without their memory get it from the others. If the pool decides nothing for longer than ten "
     "seconds, run `mpreg recover` at one with its memory.",
 }
 """What to do for voters that do not vote, by the reason."""
+
+BOOTSTRAP_KEY = "federation.bootstrap_expect"
+"""Ends the reason of a pool that waits for its first hubs."""
 
 OWN_CHECK = ("What the program checks there.", "See `mpreg health` at this node.")
 """For the checks that a program adds."""
@@ -213,7 +220,8 @@ def findings_of(
                 yield from (Finding("no_quorum", pool, f"pool {reason}", wall_ms, True) for pool, reason in few.items())
                 for pool, (why, is_critical) in undecided.items():
                     what = shortened(f"pool {pool} decides nothing at {node}: {why}")
-                    yield Finding("undecided", pool, what, wall_ms, is_critical)
+                    missing = (AWAITED,) if why.endswith(BOOTSTRAP_KEY) else ()
+                    yield Finding("undecided", pool, what, wall_ms, is_critical, lacking=missing)
                 told = {*few.values(), *(f"{pool}: {why}" for pool, (why, _) in undecided.items())}
                 reasons = [reason for reason in reasons if reason not in told]
                 if not reasons:

@@ -4,6 +4,7 @@ Each node looks at its own health and at the members of its pools. It tells each
 first. So every node hears of a dead node in another region. Nothing is told while all is well.
 """
 
+import re
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from functools import partial
@@ -11,6 +12,7 @@ from itertools import chain, islice, zip_longest
 from typing import Annotated, NamedTuple, TypeAlias
 
 from msgspec import Meta, Struct, structs
+from msgspec.structs import replace
 
 from mpreg_core import NS_PER_MS, NS_PER_S, ClusterId, Member, NodeId
 from mpreg_core.inside import (
@@ -40,11 +42,15 @@ LOOK_NS = NS_PER_S
 REWORD_NS = 60 * NS_PER_S
 """What is wrong with a node is told in other words no more often than this. Its texts have numbers, which change."""
 
+NEW_CAUSE_NS = 4 * NS_PER_S
+"""The same, if more than the numbers has changed: the old words may name a wrong cause."""
+
 TOLD_MAX = 32
 """What is wrong elsewhere, as one node tells it to a pool."""
 
 SILENT, MOVED = "silent", "running, but below another hub"
 FULL, FORGETFUL = "running, but with a full disk", "running, but without their memory"
+AWAITED = "not met yet"
 """Why voters do not vote."""
 
 LOST = ("lost_nodes", "lost_clusters")
@@ -120,7 +126,9 @@ class Findings(Feature):
     def say(self, found: Iterable[Finding]) -> None:
         """This node looked at itself and its neighbours. What goes on keeps its time and, for a while, its words."""
         held, now_ns = {(each.kind, each.where): each for each in self.own}, self._state.now_ns
-        is_due = now_ns - self._worded_ns >= REWORD_NS
+        found = list(found)
+        has_news = any(_words(held.get((each.kind, each.where), each)) != _words(each) for each in found)
+        is_due = now_ns - self._worded_ns >= (NEW_CAUSE_NS if has_news else REWORD_NS)
         if is_due:
             self._worded_ns = now_ns
         self.own = tuple(_go_on(held.get((each.kind, each.where)), each, reword=is_due) for each in found)
@@ -201,10 +209,14 @@ class Findings(Feature):
         )
 
 
+def _words(finding: Finding) -> str:
+    return re.sub(r"[\d.]+", "", finding.what)
+
+
 def _go_on(held: Finding | None, found: Finding, *, reword: bool) -> Finding:
     if held is None or held.is_critical != found.is_critical:
         return found
-    return Finding(found.kind, found.where, found.what, held.since_ms, found.is_critical) if reword else held
+    return replace(found, since_ms=held.since_ms) if reword else held
 
 
 def _sorted(found: Iterable[Finding]) -> list[Finding]:

@@ -209,7 +209,7 @@ def test_a_node_that_found_another_hub_does_not_say_any_more_that_it_has_none(fe
 
 def test_what_is_wrong_with_a_node_itself_is_known_in_other_regions_and_keeps_its_time(fed):
     sick, far = fed.world.nodes["c-us-1-1"].core, fed.world.nodes["c-eu-1-1"].core
-    late = Finding("gossip_protocol", "c-us-1-1", "no news", 7_000, is_critical=True)
+    late = Finding("gossip_protocol", "c-us-1-1", "no news for 1 s", 7_000, is_critical=True)
 
     def says(*found):
         sick.step(fed.world.now_ns)
@@ -223,6 +223,8 @@ def test_what_is_wrong_with_a_node_itself_is_known_in_other_regions_and_keeps_it
     assert says(later) == [late], "other numbers are not worth a message to everybody"
     fed.world.run(REWORD_NS / NS_PER_S)
     assert says(later) == [replace(later, since_ms=7_000)]
+    other = replace(later, what="gossip is refused")
+    assert says(other) == [replace(other, since_ms=7_000)], "another cause is told at once"
     assert says(replace(later, is_critical=False)) == [replace(later, is_critical=False)]
     assert says() == []
 
