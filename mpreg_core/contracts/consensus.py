@@ -53,10 +53,14 @@ class Horizon(Struct, frozen=True, array_like=True):
 
     The first decision of a key that the engine does not hold gets an index above `floor`. So the indexes of a key still
     only grow. Indexes below `oldest` are from before the engine's memory begins.
+
+    `origin` tells this engine from one that was founded apart, and whose decisions it never had. The core marks each
+    proposal with it. An engine that cannot be founded twice leaves it 0.
     """
 
     oldest: int = 1
     floor: int = 0
+    origin: int = 0
 
     def covers(self, index: int) -> bool:
         """True if a key with a decision of this index was removed since, provided that the engine does not hold it."""
@@ -92,8 +96,9 @@ class ConsensusEngine(Machine[MessageT], Protocol[MessageT]):
     lost ones that are back.
 
     An engine may forget removed keys. Then it has `horizon() -> Horizon` and `holds(key) -> bool`. It emits `Compacted`
-    whenever its horizon has moved, also at a restart. It holds each key that is not removed and had a decision within
-    the horizon. If an engine lacks these methods, its members keep all tombstones.
+    whenever its horizon has moved, also at a restart. It must hold each key that is not removed and had a decision
+    within the horizon, because members drop all others. While it lacks some, as after `on_recover`, its horizon must
+    not cover them. If an engine lacks these methods, its members keep all tombstones.
 
     An engine may also have `on_close(now_ns) -> Effects`, so that a pool can change to another engine while it serves.
     It decides nothing new then, and emits `Closed` as soon as that is true. After that, it helps others to close.

@@ -13,6 +13,7 @@ from mpreg_client import limits
 from mpreg_consensus_etcd import beginning
 from mpreg_core import NS_PER_S, Proposal, UnavailableError, Voters
 from mpreg_core.features.state.decisions import DecisionMade, Decree, ReadReady
+from mpreg_core.features.state.origins import marked
 from mpreg_core.features.state.replication import item_key
 from mpreg_swap.record import Pick
 from mpreg_testkit import Fleet, installed_parts
@@ -63,6 +64,11 @@ class Shop:
         )
         assert isinstance(made, DecisionMade)
         return made
+
+    def lost_decision(self, text):
+        """A decision of the pool's engine that it has lost, as an etcd that was restored from a snapshot has."""
+        horizon = self.core("global-1").state.stacks["global"].consensus.machine.horizon()
+        return Decision(self.world.wall_ms, marked("lost-1", horizon), text)
 
     def read(self, key, at):
         assert self.ask(at, lambda c, answer: c.decisions.read(answer, "federation", 60 * NS_PER_S)) == ReadReady()
@@ -176,7 +182,7 @@ def test_a_key_that_only_the_stores_have_outlives_compactions(engine):
     shop = Shop(engine)
     shop.churn(1)
     full = full_key("federation", "", "orphan")
-    decision = Decision(shop.world.wall_ms, "elsewhere-1", b'"kept"')  # as after `mpreg recover`
+    decision = shop.lost_decision(b'"kept"')
     shop.world.command(LEAF, lambda core: core.replication.store.decide(full, decision, wall_ms=core.state.wall_ms))
     shop.world.command(LEAF, lambda core: core.replication.tell(full, None, None))
     shop.world.run(15)
@@ -216,7 +222,7 @@ def test_no_key_is_taken_for_removed_while_etcd_gets_the_keys_of_the_engine_befo
 
 def test_many_keys_that_only_the_stores_have_are_decided_again_at_once():
     shop = Shop()
-    keys, decision = [full_key("federation", "", f"k{n}") for n in range(400)], Decision(shop.world.wall_ms, "a", b"1")
+    keys, decision = [full_key("federation", "", f"k{n}") for n in range(400)], shop.lost_decision(b"1")
     for full in keys:
         shop.world.command(LEAF, lambda c, it=full: c.replication.store.decide(it, decision, wall_ms=c.state.wall_ms))
         shop.world.command(LEAF, lambda c, it=full: c.replication.tell(it, None, None))
@@ -440,3 +446,18 @@ def test_a_forgotten_key_gets_a_higher_index_whatever_the_clock_of_its_proposer_
     shop.world.command("global-1", lambda core: hosted.call("on_proposal", proposal))
     shop.until(lambda: shop.everywhere("lock") == {2}, 20)
     assert shop.core("global-1").replication.store.decided[full] > removed
+
+
+@pytest.mark.parametrize("engine", ["quorum", "raft"])
+def test_a_part_that_was_founded_apart_keeps_its_keys_when_it_meets_a_pool_that_has_compacted(engine):
+    shop = Shop(engine)
+    shop.fleet.add("eu-west", "global", "eu-west", None, seed_hub="global-1")
+    shop.world.network.partition(("eu-west",))
+    shop.world.run(30)
+    assert shop.decide("apart", 1, at="eu-west").applied
+    shop.churn(25)
+    shop.world.network.heal()
+    shop.until(lambda: shop.fleet.is_whole() and shop.everywhere("apart") == {1})
+    shop.churn(25)
+    assert shop.everywhere("apart") == {1}
+    assert shop.decide("apart", 2).applied

@@ -81,7 +81,7 @@ class StateStore:
         self.held_keys = self._slots.keys
         self._order = Order(self._slots.keys())
         self.keys_since = self._order.since
-        self.bytes = 0  # of all paths and payloads
+        self.bytes = 0  # of the paths and payloads of live keys
         self._removed: dict[FullKey, None] = {}  # eventual keys, in the order of their removal
         self.tombstones = Tombstones()
         self.decided: dict[FullKey, int] = {}  # live keys that an engine decided, with their newest index
@@ -287,7 +287,7 @@ class StateStore:
 
     def _forget(self, removed: Sequence[FullKey]) -> Sequence[FullKey]:
         for full in removed:
-            self.bytes -= len(full.path) + len(self._slots.pop(full).payload)
+            del self._slots[full]
             self._removed.pop(full, None)
             self.tombstones.discard(full)
         self._order.remove(removed)
@@ -419,7 +419,7 @@ class StateStore:
     def check_bytes(self, full: FullKey, size: int, spare: Spare = 0) -> None:
         """Raise `UnavailableError` if a live version of so many bytes makes the store larger than it may be."""
         slot = self._slots.get(full)
-        more = size - len(slot.payload) if slot is not None else size + len(full.path)
+        more = size - len(slot.payload) if slot is not None and slot.alive else size + len(full.path)
         if more > 0 and self.bytes + more > limits.STATE_BYTES_MAX * (8 + spare) // 8:
             message = f"the store is full: its keys take {self.bytes} of {limits.STATE_BYTES_MAX} bytes; {MAKE_ROOM}"
             raise UnavailableError(message, where=full.key)
@@ -439,7 +439,7 @@ class StateStore:
             slot = self._slots[full]
             if decode(slot.payload).epoch < self._epochs.since(full):
                 del self._slots[full]
-                self.bytes -= len(full.path) + len(slot.payload)
+                self.bytes -= _size(full, slot.payload) * slot.alive
                 self.tombstones.discard(full)
                 for by_key in (self._removed, self.unsaved, self.leased, self.decided):
                     by_key.pop(full, None)
@@ -452,7 +452,6 @@ class StateStore:
         slot, alive = self._slots.get(full), state.alive()
         if slot is None:
             slot = self._slots[full] = Slot(b"", 0, False, self.tombstones.absences)
-            self.bytes += len(full.path)
             self._order.add(full)
         elif not slot.alive:
             self.tombstones.discard(full)
@@ -460,7 +459,7 @@ class StateStore:
             self._bury(full, version, payload, slot, rounds)
         if alive and type(state) is Decision:
             self.decided[full] = state.newest
-        self.bytes += len(payload) - len(slot.payload)
+        self.bytes += _size(full, payload) * alive - _size(full, slot.payload) * slot.alive
         seen = payload != slot.payload and (alive or slot.alive)
         if type(state) is Decision and state.renewed and slot.alive:
             seen = version_of(payload) != version_of(slot.payload)
@@ -486,6 +485,10 @@ class StateStore:
         self.tombstones.add(full, version, kind, rounds)
         if kind != "merging" and before.alive and before.born < self.tombstones.absences:
             self.tombstones.keep_dormant(full, payload)
+
+
+def _size(full: FullKey, payload: bytes) -> int:
+    return len(full.path) + len(payload)
 
 
 def _missing(full: FullKey) -> NotFoundError:

@@ -26,10 +26,11 @@ from mpreg_client.errors import (
 )
 from mpreg_client.keys import Scope, StateEntry
 from mpreg_client.limits import ITEM_BYTES_MAX
-from mpreg_core.contracts.consensus import Proposal, ProposalView
+from mpreg_core.contracts.consensus import Horizon, Proposal, ProposalView
 from mpreg_core.contracts.events import Decided, ReadDone, SnapshotInstalled
 from mpreg_core.features.agenda import Agenda
 from mpreg_core.features.registry.failover import check_failover
+from mpreg_core.features.state.origins import horizon_of, is_decided_by, marked
 from mpreg_core.features.state.replication import Replication, state_item
 from mpreg_core.ids import NodeId, PoolId
 from mpreg_core.node.feature import Feature
@@ -42,6 +43,7 @@ from mpreg_values.registers import Decision, Lease
 from mpreg_values.restored import check_free
 from mpreg_values.snapshots import read_snapshot
 from mpreg_values.value import GONE, decode_value, encode_value
+from mpreg_values.version import decode
 
 GRACE_NS = NS_PER_S
 """An engine that does not end a proposal this long after its time-out has failed."""
@@ -211,6 +213,11 @@ class Decisions(Feature):
         decided = held.newest if isinstance(held, Decision) else 0
         return max(self._indexes.get(full, 0), decided, stamp_ms(store.epoch(full)))
 
+    def _is_engines(self, full: FullKey, horizon: Horizon | None) -> bool:
+        """True if a key lives here by a decision of the present engine: if that lacks the key, it was removed."""
+        store = self._replication.store
+        return horizon is not None and full in store.decided and is_decided_by(decode(store.payload(full)), horizon)
+
     def _engine(self, full: FullKey) -> PoolStack:
         """The pool that decides about a key. Raises `UnavailableError`."""
         stack = self._state.stacks.get(full.pool)
@@ -235,9 +242,9 @@ class Decisions(Feature):
         encoded = msgspec.msgpack.encode(decree)
         if len(encoded) > ITEM_BYTES_MAX:
             raise PayloadTooLargeError(f"expected at most {ITEM_BYTES_MAX} bytes in a value, got {len(encoded)}")
-        state, wall_ms = self._state, self._state.wall_ms
+        state, wall_ms, horizon = self._state, self._state.wall_ms, horizon_of(stack)
         proposal = Proposal(
-            id=state.new_id(),
+            id=marked(state.new_id(), horizon),
             key=full.path,
             value=encoded,
             proposer=state.id,
@@ -246,7 +253,7 @@ class Decisions(Feature):
             after=decree.after,
             above=max(newest, wall_ms),
             gone=decree.gone,
-            or_absent=self._replication.store.decided.get(full) != newest,
+            or_absent=exactly_next and not self._is_engines(full, horizon),
         )
         self._wait(proposal.id, answer, timeout_ns)
         stack.consensus.call("on_proposal", proposal)

@@ -4,26 +4,25 @@
 none: if their engine does not hold a key, and its horizon covers the key's index, then the key was removed. They drop
 such a key from their store, refuse it from other replicas, and publish a tombstone for it.
 
-That is right only if the engine holds all live keys within its horizon. It may lack some if two pools that decided
-apart became one. Members propose such a key again, unchanged. It is lost if the horizon reaches it first.
+That holds only for keys that this engine decided (`origins`), and only if it has not lost any. An etcd that was
+restored from a snapshot has. So members propose such a key again, unchanged, before the horizon reaches it.
 """
 
 from collections import OrderedDict
 from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Any
 
 from mpreg_client.errors import MpregError
 from mpreg_core.contracts.consensus import Horizon
 from mpreg_core.contracts.events import Compacted, MemberChanged, PoolLeft
 from mpreg_core.features.state.decisions import Decisions, ReadReady
+from mpreg_core.features.state.origins import horizon_of, is_decided_by
 from mpreg_core.features.state.replication import Replication
 from mpreg_core.node.feature import Feature
 from mpreg_core.node.pool_stack import PoolStack
 from mpreg_core.node.state import NodeState
 from mpreg_core.units import NEVER_NS, NS_PER_S
-from mpreg_values.clock import stamp_ms
 from mpreg_values.keys import FullKey
 from mpreg_values.registers import Decision
 from mpreg_values.version import Version, decode
@@ -94,25 +93,20 @@ class Reclaiming(Feature):
 
     # decided keys
 
-    def _engine(self, full: FullKey) -> Any:
-        """The engine that decides a key, if it runs at this node and compacts."""
-        stack = self._state.stacks.get(full.pool)
-        if stack is None or stack.consensus.stopped or not hasattr(stack.consensus.machine, "horizon"):
-            return None
-        return stack.consensus.machine
+    def _is_held(self, full: FullKey) -> bool:
+        """True if the key's engine at this node has a decision of it, or cannot tell."""
+        stack = self._state.stacks[full.pool]
+        engine = stack.consensus.machine
+        return stack.consensus.stopped or not hasattr(engine, "holds") or bool(engine.holds(full.path))
 
     def _may_forget(self, full: FullKey) -> bool:
         """A member keeps a tombstone as long as its engine does: its next proposal has to name the index."""
-        engine = self._engine(full)
-        return not engine.holds(full.path) if engine is not None else full.pool not in self._state.stacks
+        return full.pool not in self._state.stacks or not self._is_held(full)
 
     def _lacking(self, full: FullKey, version: Version) -> Horizon | None:
-        """The engine's horizon if it does not hold a key that it should have decided. A restore bypasses the engine."""
-        engine, held = self._engine(full), version.state
-        if engine is None or not isinstance(held, Decision) or engine.holds(full.path):
-            return None
-        horizon: Horizon = engine.horizon()
-        return horizon if held.newest >= max(horizon.oldest, stamp_ms(version.epoch) + 1) else None
+        """The engine's horizon if it decided a version, and does not hold the key."""
+        horizon = horizon_of(self._state.stacks.get(full.pool))
+        return horizon if horizon is not None and not self._is_held(full) and is_decided_by(version, horizon) else None
 
     def _removal_of(self, full: FullKey, version: Version) -> Version | None:
         horizon = self._lacking(full, version)
@@ -125,8 +119,7 @@ class Reclaiming(Feature):
         store, self._is_compacted = self._store, True
         older = [full for full, index in store.decided.items() if index < event.floor and full.pool == stack.pool]
         for full in older:
-            engine = self._engine(full)
-            if engine is None or engine.holds(full.path):
+            if stack.is_left or self._is_held(full):
                 continue
             tombstone = self._removal_of(full, decode(store.payload(full)))
             if tombstone is not None and isinstance(tombstone.state, Decision):

@@ -36,7 +36,7 @@ from mpreg_consensus_quorum.proposer import Proposer
 from mpreg_consensus_quorum.reader import Reader
 from mpreg_consensus_quorum.records import Rebased
 from mpreg_core import ITEM_BYTES_MAX, Compacted, Horizon, NodeId, Proposal, ns
-from mpreg_toolbox import COMPACTION_KEY, next_horizon
+from mpreg_toolbox import COMPACTION_KEY, begun_at, next_horizon
 
 TIMER = ("compaction", "")
 LOOK_NS = ns(0.02)
@@ -98,7 +98,7 @@ class Compaction:
         """That of the ledger. Before the first compaction, the cluster's memory begins when it was founded."""
         ledger = self._desk.ledger
         horizon = ledger.horizon
-        return horizon if horizon.floor else Horizon(max(horizon.oldest, ledger.seat.cluster.founded_ms))
+        return horizon if horizon.floor else begun_at(horizon, ledger.seat.cluster.founded_ms)
 
     @property
     def is_open(self) -> bool:
@@ -151,7 +151,7 @@ class Compaction:
         """
         ledger = self._desk.ledger
         if self.is_open or (ledger.seat.cluster != NO_CLUSTER and not self._desk.electorate.cannot_compact):
-            horizon = Horizon(max(ledger.horizon.oldest, wall_ms), ledger.horizon.floor)
+            horizon = begun_at(ledger.horizon, wall_ms)
             decision = imposed(max(ledger.generation, ledger.known(COMPACTION_KEY)) + 1, horizon, self._desk.me)
             ledger.apply(decision)
             self._desk.out.persist(decision)

@@ -6,7 +6,7 @@ from mpreg_consensus_raft.desk import Desk
 from mpreg_consensus_raft.leading import Leading
 from mpreg_consensus_raft.messages import WIRE
 from mpreg_core import Compacted, Horizon, Member, NodeId, Proposal
-from mpreg_toolbox import COMPACTION_KEY, encode_horizon, is_compaction_due, next_horizon
+from mpreg_toolbox import COMPACTION_KEY, begun_at, encode_horizon, is_compaction_due, next_horizon
 
 
 class Compaction:
@@ -23,7 +23,7 @@ class Compaction:
     def horizon(self) -> Horizon:
         """That of the applied log. Before the first compaction, the log's memory begins when it was founded."""
         horizon, cluster = self._desk.applied.horizon, self._desk.cluster
-        return horizon if horizon.floor or cluster is None else Horizon(max(horizon.oldest, cluster.founded_ms))
+        return horizon if horizon.floor or cluster is None else begun_at(horizon, cluster.founded_ms)
 
     def on_members(self, members: Sequence[Member]) -> None:
         """Nothing is compacted while a member has a version that cannot do it."""
@@ -56,7 +56,7 @@ class Compaction:
         if name != self._proposed and self._leading.has_room:
             self._proposed = name
             if is_recovered:
-                value = encode_horizon(Horizon(self._recovered_ms, applied.horizon.floor))
+                value = encode_horizon(begun_at(applied.horizon, self._recovered_ms))
             else:
                 value = encode_horizon(next_horizon(self.horizon, applied.tombstones.values()))
             self._leading.propose(now_ns, Proposal(name, COMPACTION_KEY, value, desk.me, 0, 1, after=last))

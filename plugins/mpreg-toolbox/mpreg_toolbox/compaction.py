@@ -44,12 +44,20 @@ def is_compaction_due(tombstones: int, keys: int) -> bool:
     return tombstones >= min(max(TOMBSTONES_MIN, keys // 4), TOMBSTONES_MAX)
 
 
+def begun_at(horizon: Horizon, wall_ms: int) -> Horizon:
+    """The horizon of an engine with voters whose memory begins at this time at the earliest."""
+    oldest = max(horizon.oldest, wall_ms)
+    return Horizon(oldest, horizon.floor, origin=oldest)
+
+
 def next_horizon(horizon: Horizon, tombstones: Collection[int]) -> Horizon:
     """The horizon that covers the older half of the tombstones with these indexes.
 
     A wrong clock gives some decisions an index far ahead. The median keeps the floor from following them.
     """
-    return Horizon(horizon.oldest, max(horizon.floor, median_low(tombstones)) + 1) if tombstones else horizon
+    if not tombstones:
+        return horizon
+    return Horizon(horizon.oldest, max(horizon.floor, median_low(tombstones)) + 1, horizon.origin)
 
 
 def overtaken_at(proposal: Proposal, newest: int, horizon: Horizon) -> int:

@@ -645,7 +645,7 @@ def test_what_other_replicas_send_fills_no_store_without_end(store: Replica, mon
     assert 8_000 < store.store.bytes <= 9_000
 
 
-def test_a_store_counts_the_bytes_that_it_holds_and_takes_all_of_its_own_journal(
+def test_a_store_counts_the_bytes_of_live_keys_and_takes_all_of_its_own_journal(
     store: Replica, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for key in ("a", "b"):
@@ -653,7 +653,7 @@ def test_a_store_counts_the_bytes_that_it_holds_and_takes_all_of_its_own_journal
     put(store, "a", 1)
     store.delete("b", wall_ms=WALL_MS)
     held = store.store.held_keys()
-    assert store.store.bytes == sum(len(full.path) + len(store.store.payload(full)) for full in held)
+    assert store.store.bytes == len(full("a").path) + len(store.payload("a"))
     monkeypatch.setattr(limits, "STATE_BYTES_MAX", 1)
     later = Replica("a", LIFE + 1)
     later.store.restore(store.store.excerpt(held), wall_ms=WALL_MS)
