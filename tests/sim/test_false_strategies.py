@@ -4,6 +4,7 @@ import pytest
 
 from mpreg_client.errors import MpregError
 from mpreg_core.contracts.events import CoreFailed, StrategyFailed
+from mpreg_core.features.state.origins import horizon_of, marked
 from mpreg_swap.record import KEY, Change, Engine, Pick, Strategies, write
 from mpreg_values.registers import Decision
 from mpreg_values.value import encode_value
@@ -40,7 +41,8 @@ def test_what_a_member_invents_about_strategies_changes_no_pool(fleet, lie, engi
     world.run(5)
 
     def tell(core):
-        false = Decision(index=world.wall_ms, proposal="false", text=encode_value(write(LIES[lie])))
+        name = marked("false-1", horizon_of(core.state.own_pool()))
+        false = Decision(index=world.wall_ms, proposal=name, text=encode_value(write(LIES[lie])))
         core.replication.decide(core.state.own_pool(), core.replication.scopes.full("pool", KEY), false)
 
     for _ in range(3):

@@ -25,6 +25,7 @@ from mpreg_core.node.state import NodeState
 from mpreg_core.units import NEVER_NS, NS_PER_S
 from mpreg_values.keys import FullKey
 from mpreg_values.registers import Decision
+from mpreg_values.restored import PRESENT
 from mpreg_values.version import Version, decode
 
 ROUND_NS = 2 * NS_PER_S
@@ -104,8 +105,11 @@ class Reclaiming(Feature):
         return full.pool not in self._state.stacks or not self._is_held(full)
 
     def _lacking(self, full: FullKey, version: Version) -> Horizon | None:
-        """The engine's horizon if it decided a version, and does not hold the key."""
-        horizon = horizon_of(self._state.stacks.get(full.pool))
+        """The engine's horizon if it decided a version, and does not hold the key.
+
+        What steers a pool counts only from its engine. So one member's gossip about it is never proposed.
+        """
+        horizon = horizon_of(self._state.stacks.get(full.pool)) if full.key not in PRESENT else None
         return horizon if horizon is not None and not self._is_held(full) and is_decided_by(version, horizon) else None
 
     def _removal_of(self, full: FullKey, version: Version) -> Version | None:
