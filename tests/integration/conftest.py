@@ -284,8 +284,8 @@ class Federation:
         return time.monotonic() - last.started_at
 
     def until_whole(self) -> None:
-        """Wait until every pool is complete, and all its members vote."""
-        until(lambda: not self.missing(), 30, lambda: "\n".join(self.missing()))
+        """Wait until all pools are complete, and all members vote. A hub that returns late votes after a minute."""
+        until(lambda: not self.missing(), 90, lambda: "\n".join(self.missing()))
 
     def missing(self) -> list[str]:
         """Where a member of a pool does not see just the others alive and voting, and its parent as configured."""
