@@ -91,8 +91,8 @@ ADVICE: dict[str, tuple[str, str]] = {
     ),
     "closed_port": (
         "All that goes through this port is late or lost: news, decisions or requests.",
-        "Run `mpreg network-test --target HOST:PORT` at the one, with the gossip port of the other. It tells a port "
-        "that a firewall closes from a line that loses large packets (MTU).",
+        "Open the port in the firewall. If it is open, the line may lose large packets (MTU): run `mpreg network-test "
+        "--target HOST:PORT` at the one node, with the gossip port of the other.",
     ),
     "udp_blocked": (
         "Nothing is lost, because the nodes use TCP instead. That takes a connection to each port of each member.",
