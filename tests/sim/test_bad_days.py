@@ -6,7 +6,7 @@
 import random
 from collections import defaultdict
 from contextlib import suppress
-from itertools import count, groupby, pairwise
+from itertools import count, pairwise
 from random import Random
 from types import SimpleNamespace
 
@@ -94,10 +94,7 @@ class Watcher:
                 indexes = [entry.index for entry in shown if entry is not None]
                 assert all(one < other for one, other in pairwise(indexes)), what
             elif key not in writes.unordered:
-                versions = [entry.version for entry in shown if entry is not None]
-                assert len(set(versions)) == len(versions), what
-                # the repair of a stamp from a wrong clock gives a value another version
-                written = [value for value, _ in groupby(values) if value is not None]
+                written = [value for value in values if value is not None]
                 assert len(set(written)) == len(written), what
                 assert all(writes.made[one] < writes.made[other] + 0.1 for one, other in pairwise(written)), what
 
