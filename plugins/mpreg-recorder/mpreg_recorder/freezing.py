@@ -15,6 +15,7 @@ import re
 import sys
 from collections import Counter, deque
 from collections.abc import Callable, Iterator, Sequence
+from enum import Enum
 from functools import cache, lru_cache, partial
 from itertools import count
 from types import CellType, CodeType, FunctionType, MappingProxyType, ModuleType
@@ -72,6 +73,8 @@ class Freezer(pickle.Pickler):
             return NotImplemented if _is_named(value) else _remembering(value)
         if kind is CellType:
             return _cell(value)
+        if isinstance(value, Enum):  # early releases of Python 3.11 write a member as a call of `getattr`
+            return kind, (value.value,)
         if kind in _OTHERS:
             return _OTHERS[kind](value)
         return NotImplemented
