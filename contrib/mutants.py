@@ -301,7 +301,7 @@ def main() -> int:
         "-pno:terminal",
         "-oaddopts=",
         "-otimeout=0",
-        "-mnot bench and not planted",
+        "-mnot bench and not planted and not compat",
     ]
     return int(pytest.main([*options, *tests], plugins=[Mutants(args.only, args.seed, args.count, args.jobs)]))
 

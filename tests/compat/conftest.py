@@ -1,0 +1,28 @@
+"""The compatibility guard: each test holds the head against every release in `releases.RELEASES`.
+
+The head is reached only through imports, the `mpreg` program and HTTP, so its folders may move. The programs in
+`probes` run in the environment of a release or of the head, where a `DeprecationWarning` is no error.
+"""
+
+import json
+from pathlib import Path
+
+import pytest
+from releases import RELEASES, install
+
+PROBES = Path(__file__).with_name("probes")
+
+
+@pytest.fixture(scope="session", params=RELEASES)
+def release(request, tmp_path_factory):
+    return install(request.param, tmp_path_factory.mktemp(request.param))
+
+
+@pytest.fixture(scope="session")
+def probe():
+    """Run a program of `probes` in an installation, with JSON as its input and its output."""
+
+    def run(installation, name, given=None, **how):
+        return json.loads(installation.run(installation.python, PROBES / f"{name}.py", stdin=json.dumps(given), **how))
+
+    return run

@@ -1,0 +1,100 @@
+"""Every public Python name of a release still imports, and takes the calls that it took."""
+
+import re
+from collections import defaultdict
+
+import pytest
+from releases import HEAD
+
+pytestmark = [pytest.mark.compat, pytest.mark.timeout(300)]
+
+NOT_YET_RESTORED = (
+    r"on_identified|departed|_cluster$|registry_status|topology|default of scope|create_secure|ended$|sim:|testing:"
+)
+
+
+def public_modules(source):
+    """Module -> names beside its exports: what a release's reference lists, and what its pages import."""
+    modules = defaultdict(list)
+    reference = source / "docs/reference/python.md"
+    if reference.exists():
+        module = None
+        for line in reference.read_text().splitlines():
+            if line.startswith("## "):
+                module = None
+            elif found := re.search(r"`from (\w+) import NAME`", line):
+                module = found[1]
+            elif found := re.match(r"#+ `(mpreg[\w.]*)`|\| `(mpreg\w*\.[\w.]+)` \|", line):
+                modules.setdefault(found[1] or found[2], [])
+            elif module and (found := re.match(r"\| `(\w+)` \|", line)):
+                modules[module].append(found[1])
+        modules.setdefault("mpreg_testkit", [])
+    else:
+        modules.update({f"mpreg_core{part}": [] for part in ("", ".client", ".sim", ".testing")})
+    for page in (source / "README.md", *source.glob("docs/**/*.md")):
+        if page.parent.name != "decisions":
+            for module, names in re.findall(r"^from (mpreg[\w.]*) import ([\w, ]+)$", page.read_text(), re.M):
+                modules[module] += [name.split()[0] for name in names.split(",")]
+    guide = source / "contrib/mpreg"
+    for file in guide.glob("mpreg/**/*.py"):
+        parts = file.relative_to(guide).with_suffix("").parts
+        if "demo" not in parts:
+            modules.setdefault(".".join(parts).removesuffix(".__init__"), [])
+    return modules
+
+
+def signature_breaks(old, new):
+    """Why a call that fits `old` may not fit `new`, or may mean something else."""
+    if not old or not new:
+        return
+    if old["async"] != new["async"]:
+        yield "is async now" if new["async"] else "is no longer async"
+    now = {name: (place, kind, default) for place, (name, kind, default) in enumerate(new["parameters"])}
+    kinds = {kind for _, kind, _ in new["parameters"]}
+    for place, (name, kind, default) in enumerate(old["parameters"]):
+        if kind.startswith("VAR"):
+            if kind not in kinds:
+                yield f"lost *{name}"
+        elif name not in now:
+            if kind != "POSITIONAL_ONLY" and "VAR_KEYWORD" not in kinds:
+                yield f"lost {name}"
+        else:
+            new_place, new_kind, new_default = now[name]
+            if kind != "KEYWORD_ONLY" and (new_kind == "KEYWORD_ONLY" or place != new_place):
+                yield f"{name} moved"
+            if default and (not new_default or "..." not in (default, new_default)) and default != new_default:
+                yield f"default of {name} was {default}, is {new_default}"
+    before = {name for name, _, _ in old["parameters"]}
+    for name, kind, default in new["parameters"]:
+        if name not in before and default is None and kind in ("POSITIONAL_OR_KEYWORD", "KEYWORD_ONLY"):
+            yield f"needs {name}"
+
+
+def name_breaks(old, new):
+    yield from signature_breaks(old.get("signature"), new.get("signature"))
+    yield from (f"lost the value {value}" for value in old.get("values", ()) if value not in new.get("values", ()))
+    yield from (f"is no {base}" for base in old.get("bases", ()) if base not in new.get("bases", ()))
+    for member, signature in sorted(old.get("members", {}).items()):
+        if member not in new.get("members", ()):
+            yield f"lost .{member}"
+        else:
+            yield from (f".{member}: {why}" for why in signature_breaks(signature, new["members"][member]))
+
+
+def breaks(old, new):
+    for module, names in sorted(old.items()):
+        if new[module] is None:
+            yield f"{module}: is gone"
+            continue
+        for name, description in sorted(names.items()):
+            reasons = name_breaks(description, new[module][name]) if name in new[module] else ["is gone"]
+            yield from (f"{module}.{name}: {why}" for why in reasons)
+
+
+def test_public_names_and_signatures_hold(release, probe):
+    described = probe(release, "python_names", public_modules(release.source))
+    old = {module: names for module, names in described.items() if names is not None}  # pages make up some modules
+    assert len(old["mpreg_core"]) > 100, "the probe has not found the release"
+    new = probe(HEAD, "python_names", {module: list(names) for module, names in old.items()})
+    found = [text for text in breaks(old, new) if release.name != "eea0af2" or not re.search(NOT_YET_RESTORED, text)]
+    assert not found, "\n".join(found)
