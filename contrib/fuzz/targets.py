@@ -17,7 +17,6 @@ import msgspec
 from playing import Target
 from whole_node import WholeNode
 
-from mpreg_admin_http import plain
 from mpreg_admin_http.call import decode_body, decode_query
 from mpreg_admin_http.errors import error_body
 from mpreg_admin_http.payloads import PublishBody, RequestBody, payload_in
@@ -157,7 +156,6 @@ def http() -> Target:
     def read(data: bytes) -> None:
         route = ROUTES[data[0] % len(ROUTES) if data else 0]
         query, _, body = data[1:].partition(b"\n")
-        plain.read(data)
         try:
             decode_query(query, route.query)
             decoded = decode_body(body, route.body)

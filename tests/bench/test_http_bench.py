@@ -31,9 +31,10 @@ def hub(tmp_path):
 
 
 def ask(client, path):
-    """One request on a connection that stays open; returns the first part of the answer."""
+    """One request on a connection that stays open; returns the response, or the start of a stream."""
     client.sendall(f"GET {path} HTTP/1.1\r\nhost: localhost\r\n\r\n".encode())
-    return client.recv(65_536)
+    response = client.recv(65_536)
+    return response + client.recv(65_536) if response.endswith(b"\r\n\r\n") else response
 
 
 def test_a_thousand_idle_event_streams(figure, tmp_path):

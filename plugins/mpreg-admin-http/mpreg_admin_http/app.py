@@ -8,7 +8,6 @@ from starlette.responses import Response
 from starlette.types import ASGIApp, Receive, Scope, Send
 
 from mpreg_admin_http.backend import Backend
-from mpreg_admin_http.bounds import WHOLE
 from mpreg_admin_http.call import Call, certificate_of, decode_body, decode_query, headers_of, read_body
 from mpreg_admin_http.errors import HEADERS, HttpError, error_response
 from mpreg_admin_http.places import Place
@@ -30,14 +29,6 @@ class JsonResponse(Response):
         self.background = None
         self.body = _json.encode(content)
         self.raw_headers = [*_HEADERS, (b"content-length", b"%d" % len(self.body))]
-
-    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """The ASGI application of this one answer."""
-        if WHOLE in scope.get("extensions", ()):
-            start = {"type": "http.response.start", "status": self.status_code, "headers": self.raw_headers}
-            await send({**start, "body": self.body})
-        else:
-            await super().__call__(scope, receive, send)
 
 
 def build_app(routes: Sequence[AnyRoute], backend: Backend) -> ASGIApp:

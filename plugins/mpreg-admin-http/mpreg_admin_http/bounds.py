@@ -18,12 +18,8 @@ STOP_S = 0.8
 CONNECTIONS_MAX = 4096
 """Connections of a port. Fewer if the process may open few files."""
 
-
-AT_ONCE = frozenset(("/health", "/livez", "/readyz"))
-"""What is answered in the moment in which it comes, before all other requests. These answers wait for nothing."""
-
-WHOLE = "mpreg.whole"
-"""If the scope of a request has this ASGI extension, the message that starts an answer may have its whole body."""
+HEALTH_PATHS = frozenset(("/health", "/livez", "/readyz"))
+"""Health checks. They wait for nothing, and run before other requests that arrived with them."""
 
 
 def requests_max() -> int:

@@ -2,6 +2,7 @@
 
 import re
 from collections.abc import Mapping
+from contextlib import nullcontext
 from dataclasses import dataclass
 from functools import cache, lru_cache, partial
 from typing import Any, Generic, TypeVar
@@ -29,6 +30,12 @@ DISCARD_BYTES_MAX = 8 * HTTP_BODY_BYTES_MAX
 
 REMEMBERED_BYTES_MAX = 128
 """The same short queries come again and again, and are decoded once."""
+
+HEADERS_BY_NAME = "mpreg.headers"
+"""Key in the ASGI scope: the result of `headers_of`."""
+
+BODY_RECEIVED = "mpreg.body_received"
+"""Key in the ASGI scope: the server has the whole body, so reading it needs no timeout."""
 
 _AT = re.compile(r" - at `\$(.*)`$")
 _UNKNOWN = re.compile(r"unknown field `(.*)`$")
@@ -72,10 +79,11 @@ class Call(Generic[QueryT, BodyT]):
 
 def headers_of(scope: Scope) -> Mapping[str, str]:
     """The headers by lower-case names. The first one of a name counts."""
-    found: Mapping[str, str] | None = scope.get("mpreg.headers")
+    found: Mapping[str, str] | None = scope.get(HEADERS_BY_NAME)
     if found is None:
-        headers = reversed(scope["headers"])
-        found = scope["mpreg.headers"] = {name.decode("latin-1"): value.decode("latin-1") for name, value in headers}
+        found = scope[HEADERS_BY_NAME] = {
+            name.decode("latin-1"): value.rstrip(b" \t").decode("latin-1") for name, value in reversed(scope["headers"])
+        }
     return found
 
 
@@ -129,15 +137,13 @@ def decode_body(raw: bytes, type: type[BodyT]) -> BodyT:
 
 async def read_body(scope: Scope, receive: Receive) -> bytes:
     """The whole body, at most `HTTP_BODY_BYTES_MAX`. Raises `HttpError` when it is larger or does not come."""
-    headers, came = headers_of(scope), scope.get("state", {}).get("body")
-    if came is not None and len(came) <= HTTP_BODY_BYTES_MAX:
-        return bytes(came)
+    headers = headers_of(scope)
     if "content-length" not in headers and "transfer-encoding" not in headers:
         return b""  # RFC 9112, section 6.3
     body = bytearray()
     length, more = 0, True
     try:
-        with anyio.fail_after(BODY_S_MAX):
+        with nullcontext() if BODY_RECEIVED in scope else anyio.fail_after(BODY_S_MAX):
             while more and length <= DISCARD_BYTES_MAX:
                 message = await receive()
                 if message["type"] == "http.disconnect":

@@ -10,7 +10,7 @@ import anyio
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from mpreg_admin_http.audit import Audit
-from mpreg_admin_http.bounds import AT_ONCE, CONNECTIONS_MAX
+from mpreg_admin_http.bounds import CONNECTIONS_MAX, HEALTH_PATHS
 from mpreg_admin_http.browser import is_foreign
 from mpreg_admin_http.call import headers_of
 from mpreg_admin_http.connections import Connections
@@ -86,7 +86,7 @@ class Guard:
             await error_response(refusal)(scope, receive, note_start)
             return
 
-        if scope["path"] in AT_ONCE:
+        if scope["path"] in HEALTH_PATHS:
             await self._app(scope, receive, note_start)
             return
         with self.running() as running:

@@ -13,9 +13,10 @@ import pytest
 from msgspec import structs
 from real_nodes import anyio_backend  # noqa: F401  # a fixture
 
-from mpreg_admin_http import bounds, on_asyncio
+from mpreg_admin_http import bounds
 from mpreg_admin_http.exposure import refuse_plan
 from mpreg_admin_http.options import AdminHttpOptions
+from mpreg_admin_http.protocol import HttpConnection
 from mpreg_client.errors import UnauthenticatedError
 from mpreg_core import ConfigError, Endpoint, ServicePlan
 from mpreg_core.config.load import read_config
@@ -76,13 +77,13 @@ async def test_a_connection_that_has_ended_takes_no_memory(
 ):
     if anyio_backend_name == "trio":
         pytest.skip("its connections are hypercorn's")
-    held, made = weakref.WeakSet(), on_asyncio._Connection.connection_made
+    held, made = weakref.WeakSet(), HttpConnection.connection_made
 
     def note(connection, transport):
         held.update([connection, transport.get_extra_info("ssl_object") or connection])
         made(connection, transport)
 
-    monkeypatch.setattr(on_asyncio._Connection, "connection_made", note)
+    monkeypatch.setattr(HttpConnection, "connection_made", note)
     secured = {"ssl_context": ssl.create_default_context(cafile=files.ca), "tls_standard_compatible": False}
     async with service(node, **({"tls": certificates_of(config)} if has_tls else {})) as running:
         async with await anyio.connect_tcp("localhost", running.http.port, **(secured if has_tls else {})) as stream:

@@ -15,9 +15,9 @@ from real_nodes import anyio_backend  # noqa: F401  # a fixture
 from mpreg_admin_http import bounds
 from mpreg_admin_http.call import HTTP_BODY_BYTES_MAX
 from mpreg_admin_http.exposure import allowed_hosts
-from mpreg_admin_http.on_asyncio import Seldom
 from mpreg_admin_http.options import AdminHttpOptions
 from mpreg_admin_http.plugin import SPEC
+from mpreg_admin_http.protocol import LogThrottle
 from mpreg_admin_http.server import bind
 from mpreg_core import (
     ConfigError,
@@ -325,7 +325,7 @@ async def test_garbage_on_the_port_is_refused_and_harms_nobody(node, service):
 async def test_broken_requests_do_not_fill_the_log(node, service, monkeypatch, caplog, anyio_backend_name):
     if anyio_backend_name == "trio":
         pytest.skip("hypercorn does not log them")
-    monkeypatch.setattr("mpreg_admin_http.on_asyncio.SELDOM.said", {})
+    monkeypatch.setattr("mpreg_admin_http.protocol.LOG_THROTTLE.logged_at", {})
     async with service(node) as running:
         for _ in range(5):
             async with await anyio.connect_tcp(*running.http) as stream:
@@ -353,11 +353,11 @@ async def test_junk_after_a_request_leaves_no_traceback_in_the_log(node, service
 
 
 def test_a_warning_is_logged_again_after_a_minute_and_an_exception_always():
-    seldom, passed = Seldom(), []
+    throttle, passed = LogThrottle(), []
     for level, second in [("WARNING", 0), ("WARNING", 59), ("WARNING", 60), ("ERROR", 61), ("ERROR", 61)]:
         record = logging.makeLogRecord({"msg": "m", "levelno": getattr(logging, level), "created": 1e9 + second})
         record.exc_info = (KeyError, KeyError(), None) if level == "ERROR" else None
-        passed += [(level, second)] * seldom.filter(record)
+        passed += [(level, second)] * throttle.filter(record)
     assert passed == [("WARNING", 0), ("WARNING", 60), ("ERROR", 61), ("ERROR", 61)]
 
 
@@ -666,7 +666,7 @@ async def test_a_connection_ends_if_it_is_idle_for_long_and_counts_from_its_last
         assert anyio.current_time() > asked_at + 0.8
 
 
-async def test_a_stream_after_a_plain_request_is_not_taken_for_an_idle_connection(node, service, monkeypatch):
+async def test_a_stream_after_a_short_request_is_not_taken_for_an_idle_connection(node, service, monkeypatch):
     monkeypatch.setattr(bounds, "KEEP_ALIVE_S", 0.5)
     async with service(node) as running, await anyio.connect_tcp(*running.http) as client:
         answers = BufferedByteReceiveStream(client)
@@ -679,7 +679,7 @@ async def test_a_stream_after_a_plain_request_is_not_taken_for_an_idle_connectio
 
 
 async def test_a_client_may_send_requests_of_any_form_over_one_connection(node, service):
-    """Plain ones, some at once, one in parts, one whose body comes in chunks, and then plain ones again."""
+    """Whole ones, pipelined ones, one in parts, one with a chunked body, and then a whole one again."""
     ask = b"%b /api/state/k%b HTTP/1.1\r\nhost: localhost\r\n"
     read, head = ask % (b"GET", b"") + b"\r\n", ask % (b"HEAD", b"") + b"\r\n"
     write = ask % (b"PUT", b"") + b"content-length: 11\r\n\r\n"
