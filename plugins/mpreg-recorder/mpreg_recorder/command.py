@@ -95,16 +95,17 @@ def command(
         fail("several files go only with --until: name one file", USAGE)
     wishes = Wishes(until, route, detector, bool(redact), bool(report), test is not None)
     seen = apart(partial(_see, files, wishes))
-    for file, copy in zip(files, seen["copies"], strict=False):
+    for file, copy in seen["copies"]:
         _write_copy(copy, file, redact)
     found = seen["found"]
     moments = [found[number] for number in seen["moments"]]
-    if until and not moments:
-        fail(f"{', '.join(files)}: no event with the words {until!r}")
-    if report:
-        _write_report(seen["picture"], report)
-    if test is not None:
-        _write_test(seen["test"], until, test)
+    if any(each["same"] is not None for each in found):
+        if until and not moments:
+            fail(f"{', '.join(files)}: no event with the words {until!r}")
+        if report:
+            _write_report(seen["picture"], report)
+        if test is not None:
+            _write_test(seen["test"], until, test)
     _write(found, moments, as_json=wants_json(output))
     if not all(each["same"] for each in found):
         raise SystemExit(NO)
@@ -112,40 +113,85 @@ def command(
 
 def _see(files: list[str], wishes: Wishes) -> dict[str, Any]:
     """All that the command shows or writes, as plain data. The recordings may be hostile, so this runs apart."""
-    found: list[dict[str, Any]] = []
-    seen: dict[str, Any] = {"found": found, "moments": [], "copies": []}
+    seen: dict[str, Any] = {"found": [], "moments": [], "copies": []}
     secret = token_bytes()  # equal values are equal in all of the copies
     for file in files:
         recording = _read(file)
-        if wishes.copy:
-            seen["copies"].append(_redact(recording, secret, file))
-        run = _run(recording, wishes.until, looks=bool(wishes.detector or wishes.report))
-        if run.witness.is_there:
-            seen["moments"].append(len(found))
-        found.append(_found(recording, run, wishes.route, wishes.detector))
-    if wishes.report:
-        seen["picture"] = run.picture.as_json(run.contacts), found[0]["begun"]
-    if wishes.test and run.witness.is_there:
-        seen["test"] = _test_content(recording, file, wishes.until, run.witness)
-    if len(found) == 1:  # only now, because the replay goes on
-        found[0]["later"] = _lines(recording, run.witness.later(run.rest))
+        if not recording.head.is_replayable:
+            seen["found"].append(_not_replayed(recording, file, wishes))
+            continue
+        differs = _warn_of_other_code(recording)
+        try:
+            if wishes.copy:
+                seen["copies"].append((file, _redact(recording, secret, file)))
+            _replay_into(seen, recording, file, wishes, is_only_file=len(files) == 1)
+        except Exception as error:
+            if not differs:
+                raise
+            fail(f"{file}: the code of this machine cannot run it ({error!r}): {recording.head.install_hint}")
     return seen
 
 
-def _found(recording: "Recording", run: Run, route: str, detector: str) -> dict[str, Any]:
-    """What the replay of one file says."""
-    replay, witness = run.replay, run.witness
-    begun_ns = recording.pieces[0].begun_ns if recording.pieces else 0
+def _replay_into(
+    seen: dict[str, Any], recording: "Recording", file: str, wishes: Wishes, *, is_only_file: bool
+) -> None:
+    """Replay one recording, and add the results to those of `_see`."""
+    run = _run(recording, wishes.until, looks=bool(wishes.detector or wishes.report))
+    if run.witness.is_there:
+        seen["moments"].append(len(seen["found"]))
+    found = _found(recording, run, wishes.route, wishes.detector)
+    seen["found"].append(found)
+    if wishes.report:
+        seen["picture"] = run.picture.as_json(run.contacts), found["begun"]
+    if wishes.test and run.witness.is_there:
+        seen["test"] = _test_content(recording, file, wishes.until, run.witness)
+    if is_only_file:  # only now, because the replay goes on
+        found["later"] = _lines(recording, run.witness.later(run.rest))
+
+
+def _without_replay(recording: "Recording") -> dict[str, Any]:
+    """Return the result for one file as far as it is known before a replay. `same` is None until there was one."""
+    head = recording.head
     return {
-        "node": recording.head.node,
-        "release": recording.head.release,
-        "begun": _time(recording, begun_ns),
-        "taken": _time(recording, recording.head.taken_ms * 1_000_000 - recording.head.wall_offset_ns),
+        "node": head.node,
+        "release": head.release,
+        "build": head.build,
+        "replay_with": head.exact_release,
+        "begun": _time(recording, recording.pieces[0].begun_ns if recording.pieces else 0),
+        "taken": _time(recording, head.taken_ms * 1_000_000 - head.wall_offset_ns),
+        "same": None,
+        "differs": None,
+        "events": [],
+        "why": [],
+        "later": [],
+        "route": None,
+        "compared": [],
+    }
+
+
+def _not_replayed(recording: "Recording", file: str, wishes: Wishes) -> dict[str, Any]:
+    """Return the contents of a recording that this release cannot replay, and name the release that can."""
+    from mpreg_recorder.contents import contents_of
+    from mpreg_recorder.recording import BadRecordingError
+
+    say(f"mpreg: {file}: this release shows what it holds, but cannot run it: {recording.head.install_hint}")
+    flags = ("--until", "--route", "--plugins", "--redact", "--report", "--to-test")
+    if ignored := [flag for flag, is_given in zip(flags, wishes, strict=True) if is_given]:
+        say(f"mpreg: {file}: without a replay, nothing is done for {', '.join(ignored)}")
+    try:
+        return _without_replay(recording) | {"contents": contents_of(recording, partial(_time, recording))}
+    except BadRecordingError as error:
+        fail(f"{file}: {error.message}")
+
+
+def _found(recording: "Recording", run: Run, route: str, detector: str) -> dict[str, Any]:
+    """Return the result of the replay of one file."""
+    replay, witness = run.replay, run.witness
+    return _without_replay(recording) | {
         "same": replay.differs_ns is None,
         "differs": None if replay.differs_ns is None else _time(recording, replay.differs_ns),
         "events": _lines(recording, witness.told),
         "why": _lines(recording, witness.why()) if witness.is_there else [],
-        "later": [],
         "route": _route(replay, route) if route else None,
         "compared": _compared(recording, run, detector) if detector else [],
     }
@@ -156,18 +202,22 @@ def _read(file: str) -> "Recording":
 
     try:
         with open(file, encoding="utf-8") as lines:
-            recording = read(lines)
+            return read(lines)
     except FileNotFoundError:
         fail(f"{file}: there is no such file")
     except OSError as error:
         fail(f"{file}: cannot read it: {error.strerror}")
     except BadRecordingError as error:
         fail(f"{file}: {error.message}")
+
+
+def _warn_of_other_code(recording: "Recording") -> bool:
+    """Name the modules whose code differs from the node's. Return True if there are any."""
     if differing := recording.differing():
-        release = recording.head.release
+        release = recording.head.exact_release
         say(f"mpreg: the node ran release {release}, and this machine has other code for {', '.join(differing)}")
         say("mpreg: so the replay may decide otherwise, or fail: install the release of the node")
-    return recording
+    return bool(differing)
 
 
 def _wanted(plugins: str, to_test: str, until: str) -> "tuple[str, Path | None]":
@@ -296,7 +346,7 @@ def _lines(recording: "Recording", lines: "list[Line]") -> list[dict[str, str]]:
 
 
 def _write(found: list[dict[str, Any]], moments: list[dict[str, Any]], *, as_json: bool) -> None:
-    from mpreg_recorder import timeline
+    from mpreg_recorder import contents, timeline
 
     answer = found[0] if len(found) == 1 else timeline.together(found, moments)
     if as_json:
@@ -306,6 +356,10 @@ def _write(found: list[dict[str, Any]], moments: list[dict[str, Any]], *, as_jso
         _print(text)
     for each in found:
         same = "the replay took the same decisions" if each["same"] else f"other decisions from {each['differs']} on"
+        if each["same"] is None:
+            same = f"not replayed, for that takes mpreg {each['replay_with']}"
+            for text in contents.lines_of(each["node"], each["contents"]):
+                _print(text)
         _print(f"{each['node']}, {each['begun'][:23]} to {each['taken'][11:23]} UTC: {same}")
 
 

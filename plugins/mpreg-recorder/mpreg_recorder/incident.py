@@ -93,10 +93,12 @@ def _first_event(file: Path, text: str) -> tuple[str, str]:
             recording = read(lines)
     except BadRecordingError as error:
         return "", error.message
+    if not recording.head.is_replayable:
+        return "", f"this release cannot replay {file}: {recording.head.install_hint}"
     try:
         replay = Replay(recording.frozen)
     except Exception as error:
-        return "", f"the node in {file} cannot be made with this code: {error!r}"
+        return "", f"the node in {file} cannot be made with this code: {error!r}; {recording.head.install_hint}"
     witness = witness_of(recording, text, replay)
     seek(replay, recording.pieces, witness, lambda step: None)
     return witness.told[-1].says if witness.is_there else "", ""

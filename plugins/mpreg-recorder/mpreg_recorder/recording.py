@@ -18,10 +18,14 @@ import msgspec
 from msgspec import Struct
 
 from mpreg_core import MpregError, __version__
+from mpreg_recorder.release import build_digest, installed_commit
 from mpreg_recorder.tape import Piece
 
 FORMAT = 1
 """The version of the format. A reader refuses a higher one."""
+
+FIRST_COMMIT = "2c48a603"
+"""The only release that wrote recordings without `Head.build`. It calls itself 0.1.0."""
 
 PART_BYTES = 512 * 1024
 QUICKLY = 1
@@ -31,7 +35,8 @@ QUICKLY = 1
 class Head(Struct, frozen=True, kw_only=True):
     """What is recorded. `wall_offset_ns` added to a time of the tape gives the wall clock.
 
-    `code` has a checksum of each module of mpreg that the node had loaded.
+    `code` has a checksum of each module of mpreg that the node had loaded. `build` tells two builds of one `release`
+    apart (`release.build_digest`). `commit` is known if mpreg was installed from a git URL.
     """
 
     mpreg: str = "recording"
@@ -42,6 +47,25 @@ class Head(Struct, frozen=True, kw_only=True):
     wall_offset_ns: int
     taken_ms: int
     code: dict[str, int]
+    build: str = ""
+    commit: str = ""
+
+    @property
+    def is_replayable(self) -> bool:
+        """False for a recording of 0.1.0: its snapshot names modules and classes that have been moved since."""
+        return bool(self.build)
+
+    @property
+    def exact_release(self) -> str:
+        """The release that wrote the recording, with its commit and build as far as they are known."""
+        commit = self.commit if self.is_replayable else FIRST_COMMIT
+        details = [f"{name} {value}" for name, value in (("commit", commit), ("build", self.build)) if value]
+        return f"{self.release} ({', '.join(details)})"
+
+    @property
+    def install_hint(self) -> str:
+        """What to do if the code of this machine cannot replay the recording."""
+        return f"replay it with mpreg {self.exact_release} on Python {self.python}"
 
 
 class BadRecordingError(MpregError):
@@ -57,6 +81,8 @@ def head_of(node: str) -> Head:
         wall_offset_ns=wall_ns - time.monotonic_ns(),
         taken_ms=wall_ns // 1_000_000,
         code={name: checksum for name in modules if (checksum := code_of(name))},
+        build=build_digest(),
+        commit=installed_commit(),
     )
 
 
@@ -115,7 +141,7 @@ def read(lines: Iterable[str]) -> Recording:
                 pieces.append(Piece(begun_ns, _unpacked(entries), checksum))
             else:
                 end = found["pieces"]
-    except (ValueError, KeyError, TypeError, zlib.error):
+    except (ValueError, KeyError, TypeError, AttributeError, zlib.error, msgspec.ValidationError):
         end = None
     if head is None:
         raise BadRecordingError("expected a recording that `mpreg record` made, got another file")
@@ -129,7 +155,7 @@ def _head(found: dict[str, Any]) -> Head:
         raise ValueError("its first line is no head")
     if found["format"] > FORMAT:
         raise BadRecordingError(f"the recording has the format {found['format']}; this mpreg reads {FORMAT}: update it")
-    return Head(**{name: found[name] for name in Head.__struct_fields__})
+    return msgspec.convert(found, Head)
 
 
 def _packed(data: bytes) -> str:

@@ -4,6 +4,9 @@ from collections.abc import Iterator, Sequence
 from itertools import takewhile
 from typing import Any
 
+OF_ONE_REPLAY = ("events", "why", "later", "route", "compared")
+"""Fields that are left out of the list of recordings."""
+
 
 def together(found: Sequence[dict[str, Any]], moments: Sequence[dict[str, Any]]) -> dict[str, Any]:
     """What several replays found. `moments` are those with the event that was asked for: the earliest counts."""
@@ -15,9 +18,7 @@ def together(found: Sequence[dict[str, Any]], moments: Sequence[dict[str, Any]])
     if first is not None:
         last = {**first["events"][-1], "node": first["node"]}
         events = [*takewhile(lambda line: line != last, events), last]
-    recordings = [
-        {name: each[name] for name in ("node", "release", "begun", "taken", "same", "differs")} for each in found
-    ]
+    recordings = [{name: value for name, value in each.items() if name not in OF_ONE_REPLAY} for each in found]
     return {
         "recordings": recordings,
         "same": all(each["same"] for each in found),
