@@ -1,9 +1,10 @@
 """A recording names its release, and one of release 2c48a603 still opens.
 
-That release wrote `2c48a603.rec`, and replays it with the same decisions. The node `hub` sent three requests to the
-node `region`, and wrote one key.
+That release wrote the file in `2c48a603.rec.gz`, and replays it with the same decisions. The node `hub` sent three
+requests to the node `region`, and wrote one key.
 """
 
+import gzip
 import json
 import subprocess
 import sys
@@ -17,8 +18,14 @@ from mpreg_recorder import release
 from mpreg_recorder.incident import first_event
 from mpreg_recorder.recording import BadRecordingError, head_of, read
 
-OLD = Path(__file__).with_name("2c48a603.rec")
 HINT = "replay it with mpreg 0.1.0 (commit 2c48a603) on Python 3.11"
+
+
+@pytest.fixture
+def old(tmp_path_factory):
+    file = tmp_path_factory.mktemp("old") / "2c48a603.rec"
+    file.write_bytes(gzip.decompress(Path(__file__).with_name("2c48a603.rec.gz").read_bytes()))
+    return file
 
 
 def replay(*words):
@@ -28,8 +35,8 @@ def replay(*words):
     return ended
 
 
-def test_an_old_recording_shows_its_contents_and_names_the_release_that_replays_it():
-    ended = replay(OLD)
+def test_an_old_recording_shows_its_contents_and_names_the_release_that_replays_it(old):
+    ended = replay(old)
     found = json.loads(ended.stdout)
     assert (ended.returncode, ended.stderr.endswith(f"{HINT}\n")) == (1, True)
     assert (found["node"], found["same"], found["events"]) == ("hub", None, [])
@@ -39,27 +46,27 @@ def test_an_old_recording_shows_its_contents_and_names_the_release_that_replays_
     assert (sender["node"], found["begun"] <= sender["first"] < sender["last"]) == ("region", True)
 
 
-def test_nothing_that_needs_a_replay_is_written_for_an_old_recording(tmp_path):
+def test_nothing_that_needs_a_replay_is_written_for_an_old_recording(old, tmp_path):
     wanted = ("--until", "ready", "--report", tmp_path, "--redact", tmp_path, "--to-test", tmp_path / "test_a.py")
-    ended = replay(OLD, *wanted, "--output", "table")
+    ended = replay(old, *wanted, "--output", "table")
     assert (ended.returncode, [*tmp_path.iterdir()]) == (1, [])
     assert "nothing is done for --until, --redact, --report, --to-test" in ended.stderr
     assert "  3  requests/ask\n" in ended.stdout
     assert ended.stdout.endswith("not replayed, for that takes mpreg 0.1.0 (commit 2c48a603)\n")
 
 
-def test_a_test_that_was_made_from_an_old_recording_does_not_pass_in_silence():
+def test_a_test_that_was_made_from_an_old_recording_does_not_pass_in_silence(old):
     with pytest.raises(BadRecordingError) as caught:
-        first_event(OLD, "no such event")
+        first_event(old, "no such event")
     assert caught.value.message.endswith(HINT)
 
 
 @pytest.mark.anyio
-async def test_old_and_new_recordings_of_a_rolling_update_are_shown_together(node, tmp_path):
+async def test_old_and_new_recordings_of_a_rolling_update_are_shown_together(old, node, tmp_path):
     new = tmp_path / "new.rec"
     async with node("g", "global", "world") as g:
         new.write_text("".join([f"{line}\n" async for line in g.feature("recorder").recording()]))
-    found = json.loads(replay(OLD, new).stdout)
+    found = json.loads(replay(old, new).stdout)
     assert [(each["node"], each["build"], "contents" in each) for each in found["recordings"]] == [
         ("hub", "", True),
         ("g", release.build_digest(), False),
@@ -67,17 +74,17 @@ async def test_old_and_new_recordings_of_a_rolling_update_are_shown_together(nod
     assert (found["same"], {line["node"] for line in found["events"]}) == (False, {"g"})
 
 
-def test_a_recording_of_another_build_that_cannot_run_names_that_build(tmp_path):
-    head, rest = OLD.read_text().split("\n", 1)
+def test_a_recording_of_another_build_that_cannot_run_names_that_build(old, tmp_path):
+    head, rest = old.read_text().split("\n", 1)
     other = tmp_path / "other.rec"
     other.write_text(json.dumps(json.loads(head) | {"release": "9.0", "build": "ab12", "commit": "cd34"}) + f"\n{rest}")
     assert "the node ran release 9.0 (commit cd34, build ab12)" in replay(other).stderr
 
 
-def test_a_new_head_has_the_version_and_the_build():
+def test_a_new_head_has_the_version_and_the_build(old):
     head = head_of("a")
     assert (head.is_replayable, head.release, head.build) == (True, __version__, release.build_digest())
-    assert not read(OLD.read_text().splitlines()).head.is_replayable
+    assert not read(old.read_text().splitlines()).head.is_replayable
 
 
 def test_the_build_follows_the_source_and_not_its_folder(tmp_path, monkeypatch):
