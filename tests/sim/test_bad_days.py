@@ -246,8 +246,8 @@ def play_queues(day):
         day.run_troubled()
 
         def is_drained():
-            desks = [day.world.nodes[hub].core.brought["queues"].desks.get("regional:us") for hub in HUBS]
-            is_empty = all(desk is not None and not desk.stock.queues for desk in desks)
+            brokers = [day.world.nodes[hub].core.brought["queues"].brokers.get("regional:us") for hub in HUBS]
+            is_empty = all(broker is not None and not broker.job_index.queues for broker in brokers)
             return all(each.done() for each in producers) and jobs.kept <= jobs.done and is_empty
 
         day.run(CALM_S, until=is_drained)

@@ -6,7 +6,7 @@ import pytest
 from seeds import seeds
 
 from mpreg_client.wire.jobs import End, Given, Kept, Look, NewJob, Put, Settle, Take
-from mpreg_queues import duplicates, stock
+from mpreg_queues import deduplication, job_index
 
 pytestmark = pytest.mark.usefixtures("replays")
 
@@ -47,8 +47,8 @@ def done(jobs, queue="mail"):
     return Settle(queue, "region", tuple(End(job.id, job.attempt) for job in jobs))
 
 
-def desk_of(world, hub):
-    return world.nodes[hub].core.brought["queues"].desks["regional:us"]
+def broker_of(world, hub):
+    return world.nodes[hub].core.brought["queues"].brokers["regional:us"]
 
 
 def worker(world, hub, got):
@@ -102,9 +102,9 @@ def play(world, rng, key, has_workers):
         assert answer() == Kept()
         run(3)
         run(20, lambda: all("regional:us" in world.nodes[hub].core.state.stacks for hub in HUBS))
-    run(60, lambda: len(set(got)) == 8 and not desk_of(world, "r-us").stock.queues, at_work=True)
+    run(60, lambda: len(set(got)) == 8 and not broker_of(world, "r-us").job_index.queues, at_work=True)
     run(2, at_work=True)
-    assert not desk_of(world, "r-us").stock.queues
+    assert not broker_of(world, "r-us").job_index.queues
     return got
 
 
@@ -117,7 +117,7 @@ def test_a_put_that_reaches_two_hubs_is_done_once(fleet, engine, key, has_worker
 
 
 def test_without_deduplication_a_job_is_done_twice(fleet, monkeypatch):
-    monkeypatch.setattr(duplicates.Duplicates, "verdict", lambda *_: "give")
+    monkeypatch.setattr(deduplication.DeduplicationIndex, "verdict", lambda *_: "give")
     assert len(play(region(fleet), Random(1), "", has_workers=True)) > 8
 
 
@@ -131,7 +131,7 @@ def work_off(world, hub, numbers, **how):
 
 @pytest.fixture
 def few_places(monkeypatch):
-    monkeypatch.setattr(stock, "VACANT_MIN", 2)
+    monkeypatch.setattr(job_index, "VACANT_MIN", 2)
 
 
 @pytest.mark.usefixtures("few_places")
@@ -147,7 +147,7 @@ def test_a_hub_that_never_saw_a_job_knows_that_it_is_done(fleet):
 
 @pytest.mark.usefixtures("few_places")
 def test_a_hub_that_was_frozen_for_longer_than_the_pool_remembers_refuses_what_waited(fleet, monkeypatch):
-    for module in (duplicates, stock):
+    for module in (deduplication, job_index):
         monkeypatch.setattr(module, "FORMER_MIN", 2)
     world = region(fleet, engine="default")
     world.pause("l-us-1")
@@ -175,18 +175,18 @@ def test_done_jobs_and_their_names_and_keys_leave_only_ids(fleet, engine):
     world.run(1)
 
     def held(hub):
-        return [len(job.payload) for place in desk_of(world, hub).stock.places.values() for job in place.page.jobs]
+        return [len(job.payload) for slot in broker_of(world, hub).job_index.slots.values() for job in slot.page.jobs]
 
     assert max(held("r-us")) < 70_000, "large ones go at once"
     world.run(3)
     assert [held(hub) for hub in HUBS] == [[1] * 5] * 3
-    assert len(desk_of(world, "l-us-1")._coming._last) <= 1
+    assert len(broker_of(world, "l-us-1")._batcher._last) <= 1
     world.command("r-us", lambda core: core.brought["queues"].clean())
     world.run(2)
     for hub in HUBS:
-        kept = desk_of(world, hub).stock
+        kept = broker_of(world, hub).job_index
         assert (held(hub), kept.queues, kept.bytes) == ([], {}, 0)
-        assert {place.page.queue for place in kept.places.values()} == {""}
+        assert {slot.page.queue for slot in kept.slots.values()} == {""}
         assert all(number in kept.ids for number in range(10))
 
 
@@ -199,7 +199,7 @@ def test_a_hub_without_workers_keeps_nothing_of_the_jobs_that_passed_a_long_queu
             ask(world, "r-us", take(within_ms=60_000))  # so the queue is never empty
         world.run(0.1)
         assert ask(world, "r-us", done(ask(world, "r-us", take(most=200)).jobs)) == Kept()
-    assert len(desk_of(world, "l-us-1").stock.queues["mail"].free) < 600
+    assert len(broker_of(world, "l-us-1").job_index.queues["mail"].ready) < 600
 
 
 @pytest.mark.parametrize("is_begun", [False, True])

@@ -11,10 +11,10 @@ from mpreg_consensus_quorum.messages import Commit
 from mpreg_core import Decided
 from mpreg_core.node.hosted import Hosted
 from mpreg_core.units import NS_PER_S
-from mpreg_queues import queues as feature
-from mpreg_queues.engine import Engine
+from mpreg_queues import feature
+from mpreg_queues.consensus import ConsensusClient
 from mpreg_queues.options import QueueOptions
-from mpreg_queues.waiting import Change
+from mpreg_queues.pending import SlotChange
 
 HUBS = ["r-us", "l-us-1", "l-us-2"]
 
@@ -66,13 +66,13 @@ def test_a_hub_that_missed_what_became_of_a_job_finds_out_and_keeps_it_once(flee
     """As after a restart: the engine tells a hub at once that it cannot know it."""
     fed = region(fleet, clusters=0)
     core = fed.world.nodes["l-us-1"].core
-    desk = core.brought["queues"].desks["regional:us"]
+    broker = core.brought["queues"].brokers["regional:us"]
 
     def put_and_miss(core, answer):
         with nullcontext() if is_decided else patch.object(Hosted, "call"):
             core.brought["queues"].act(put(b"a"), answer)
-        (proposal,) = desk.engine.open
-        desk.on_decided(Decided(proposal, "", b"", "l-us-1", "timeout", {}))
+        (proposal,) = broker.consensus.open
+        broker.on_decided(Decided(proposal, "", b"", "l-us-1", "timeout", {}))
 
     token = fed.world.ask("l-us-1", put_and_miss)
     results = fed.world.nodes["l-us-1"].results
@@ -85,21 +85,21 @@ def test_a_hub_that_missed_what_became_of_a_job_finds_out_and_keeps_it_once(flee
 @pytest.mark.parametrize("status", ["rejected", "timeout"])
 def test_jobs_of_one_key_keep_their_order_if_their_first_page_is_put_again(fleet, status):
     fed = region(fleet, clusters=0)
-    desk = fed.world.nodes["l-us-1"].core.brought["queues"].desks["regional:us"]
-    propose, lost = Engine.propose_alone, []
+    broker = fed.world.nodes["l-us-1"].core.brought["queues"].brokers["regional:us"]
+    propose, lost = ConsensusClient.propose_untracked, []
 
     def lose_first(engine, key, value, after):
-        if engine is desk.engine and not lost and key.startswith("queues.jobs."):
+        if engine is broker.consensus and not lost and key.startswith("queues.jobs."):
             lost.append("lost")
             return lost[0]
         return propose(engine, key, value, after)
 
     pages = [letter * 100_000 for letter in (b"a", b"b", b"c")]
-    with patch.object(Engine, "propose_alone", lose_first):
+    with patch.object(ConsensusClient, "propose_untracked", lose_first):
         fed.world.ask("l-us-1", lambda core, answer: core.brought["queues"].act(put(*pages, key="k"), answer))
         assert fed.world.run_until(lambda: lost, 5) < 5
         ended = Decided("lost", "", b"", "l-us-1", status, {}, int(status == "rejected"))
-        fed.world.command("l-us-1", lambda core: desk.on_decided(ended))
+        fed.world.command("l-us-1", lambda core: broker.on_decided(ended))
         fed.world.run(5)
     for page in pages:
         given = ask(fed, "r-us", take(most=1))
@@ -215,7 +215,7 @@ def test_a_late_ack_frees_no_job_of_a_key_while_another_worker_has_the_one_befor
 
 def test_a_hub_that_stood_still_may_be_behind_until_a_read_has_a_quorum(fleet):
     fed = region(fleet, clusters=0)
-    engine = fed.world.nodes["l-us-1"].core.brought["queues"].desks["regional:us"].engine
+    engine = fed.world.nodes["l-us-1"].core.brought["queues"].brokers["regional:us"].consensus
     for name in HUBS:
         fed.world.pause(name)
     fed.world.run(2.5)
@@ -226,16 +226,16 @@ def test_a_hub_that_stood_still_may_be_behind_until_a_read_has_a_quorum(fleet):
         fed.world.resume(name)
     fed.world.run(10)
     assert ask(fed, "l-us-1", put(b"a")) == Kept()
-    assert not fed.world.nodes["l-us-1"].core.brought["queues"].desks["regional:us"].engine.may_be_behind
+    assert not fed.world.nodes["l-us-1"].core.brought["queues"].brokers["regional:us"].consensus.may_be_behind
 
 
 def test_a_change_that_is_tried_again_waits_for_the_marks_that_are_being_decided(fleet):
     fed = region(fleet, clusters=0)
     assert ask(fed, "r-us", put(b"a", b"b")) == Kept()
     first, second = (ask(fed, "l-us-1", take(most=1)) for _ in range(2))
-    desk = fed.world.nodes["l-us-1"].core.brought["queues"].desks["regional:us"]
+    broker = fed.world.nodes["l-us-1"].core.brought["queues"].brokers["regional:us"]
     fed.world.network.partition(["l-us-1"])
     assert ask(fed, "l-us-1", done(first), timeout_s=0.05) is None
-    fed.world.command("l-us-1", lambda _: desk._again(desk.stock.places[first.jobs[0].id.place], Change()))
+    fed.world.command("l-us-1", lambda _: broker._retry(broker.job_index.slots[first.jobs[0].id.place], SlotChange()))
     assert ask(fed, "l-us-1", done(second), timeout_s=0.1) is None
-    assert len(desk.engine.open) == 1
+    assert len(broker.consensus.open) == 1

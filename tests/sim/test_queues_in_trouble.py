@@ -7,7 +7,7 @@ import pytest
 from seeds import seeds
 
 from mpreg_client.wire.jobs import FOREVER, End, Given, Kept, NewJob, Put, Settle, Take
-from mpreg_queues import desk
+from mpreg_queues import broker
 
 pytestmark = pytest.mark.usefixtures("replays")
 
@@ -203,12 +203,12 @@ def test_dead_letters_are_not_lost_either(fleet):
 
 
 def test_an_acknowledgement_that_leaves_before_the_write_is_noticed(fleet, monkeypatch):
-    put = desk.Desk.put
+    put = broker.QueueBroker.put
 
     def hasty(self, call, answer):
         put(self, call, lambda outcome: None)
         answer(Kept())
 
-    monkeypatch.setattr(desk.Desk, "put", hasty)
+    monkeypatch.setattr(broker.QueueBroker, "put", hasty)
     with pytest.raises(AssertionError, match=r"are lost|before the last job of its key"):
         play(fleet(0, "raft", loss=0.02), 0)

@@ -1,3 +1,3 @@
-"""Queues that keep their jobs until a worker has done them."""
+"""Durable job queues with at-least-once delivery, visibility timeouts, deduplication and dead-letter queues."""
 
 __version__ = "0.1.0"

@@ -1,4 +1,4 @@
-"""How programs, other nodes and the HTTP API reach the queues of a node."""
+"""The async API of a node's queues, for programs, other nodes and the HTTP API."""
 
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
@@ -12,17 +12,17 @@ from msgspec import MsgspecError
 from mpreg_client.wire.jobs import QUEUES, WORK, Answer, Call, CopiedJob, Look, QueueSeen, Seen, calls, encode
 from mpreg_core import InvalidInputError, MpregError, NotFoundError, Request, Scope
 from mpreg_core.inside import FeatureAccess
-from mpreg_queues.copies import Copies, parts
-from mpreg_queues.queues import Errand, Queues
+from mpreg_queues.backup import QueueBackup, parts
+from mpreg_queues.feature import PendingCall, Queues
 
-NAME_S = 5.0
-"""How long a pool may take to name its memory."""
+HISTORY_ID_TIMEOUT_S = 5.0
+"""Time limit for a pool to decide on its history id."""
 
 SCOPES: tuple[Scope, ...] = get_args(Scope)
 
 
 class QueuesApi:
-    """`node.feature("queues")`."""
+    """The object that `node.feature("queues")` returns."""
 
     def __init__(self, queues: Queues, access: FeatureAccess) -> None:
         self._queues = queues
@@ -32,27 +32,27 @@ class QueuesApi:
             access.serve(service, self._serve)
 
     async def ask(self, call: Call) -> Answer:
-        """Do what a program asks, and wait for the outcome."""
-        errands: list[Errand] = []
+        """Run a call, and wait for its outcome."""
+        pending_calls: list[PendingCall] = []
         try:
             outcome: Answer = await self._access.perform(
-                lambda _, answer: errands.append(self._queues.act(call, answer))
+                lambda _, reply: pending_calls.append(self._queues.act(call, reply))
             )
-        except BaseException:  # whoever asked was cancelled
+        except BaseException:  # the caller was cancelled
             with self._access.step():
-                for errand in errands:
-                    errand.cancel()
+                for pending_call in pending_calls:
+                    pending_call.cancel()
             raise
         return outcome
 
     async def seen(self, scope: Scope = "federation") -> tuple[QueueSeen, ...]:
-        """The queues of a scope, by name."""
+        """Return the statistics of a scope's queues, sorted by name."""
         seen = await self.ask(Look(scope))
         assert isinstance(seen, Seen)
         return seen.queues
 
     async def all(self) -> list[QueueSeen]:
-        """The queues of all pools that this node is in, or that decide for it. One out of reach is left out."""
+        """Return the queues of all pools that this node is in, or that decide for it, except unreachable ones."""
         found: dict[tuple[str, str], QueueSeen] = {}
         for scope in SCOPES:
             with suppress(MpregError):
@@ -62,31 +62,31 @@ class QueuesApi:
     # backups
 
     async def copy(self, pool: str) -> tuple[str, Iterator[list[CopiedJob]]]:
-        """The name of the pool's memory, and the jobs of this moment in parts. Without a quorum, there is no name."""
-        copies, name = self._copies(pool), ""
-        if next(copies.held(), None) is None:
+        """Return the pool's history id, and a snapshot of its jobs in parts. Without a quorum, the id is empty."""
+        backups, name = self._backup_of(pool), ""
+        if next(backups.held(), None) is None:
             return name, iter(())
-        with anyio.move_on_after(NAME_S):
-            name = await self._access.perform(lambda _, answer: copies.ask_name(f"{getrandbits(64):x}", answer))
+        with anyio.move_on_after(HISTORY_ID_TIMEOUT_S):
+            name = await self._access.perform(lambda _, reply: backups.get_history_id(f"{getrandbits(64):x}", reply))
         with self._access.step():
-            return name, parts(copies.held())
+            return name, parts(backups.held())
 
     async def rename(self, pool: str) -> None:
-        """The pool may have lost decisions about jobs: no copy from before may rely on what it knows."""
-        copies = self._copies(pool)
-        if copies.name:
-            with anyio.move_on_after(NAME_S):
-                await self._access.perform(lambda _, answer: copies.rename(f"{getrandbits(64):x}", answer))
+        """Give the pool a new history id: it may have lost decisions, so no earlier backup may rely on its acks."""
+        backups = self._backup_of(pool)
+        if backups.name:
+            with anyio.move_on_after(HISTORY_ID_TIMEOUT_S):
+                await self._access.perform(lambda _, reply: backups.rename(f"{getrandbits(64):x}", reply))
 
     async def put_back(self, pool: str, name: str, jobs: Sequence[Any]) -> None:
-        """Take jobs of a copy, as its lines have them. Those that wait or work already are not put twice."""
-        copies, found = self._copies(pool), msgspec.convert(jobs, list[CopiedJob])
-        await self._access.perform(lambda _, answer: copies.put_back(name, found, answer))
+        """Restore jobs from the lines of a backup. Those that the pool still has are not enqueued twice."""
+        backups, found = self._backup_of(pool), msgspec.convert(jobs, list[CopiedJob])
+        await self._access.perform(lambda _, reply: backups.restore(name, found, reply))
 
-    def _copies(self, pool: str) -> Copies:
-        if pool not in self._queues.copies:
+    def _backup_of(self, pool: str) -> QueueBackup:
+        if pool not in self._queues.backups:
             raise NotFoundError(f"this node is not in pool {pool}; ask a member of it", where="pool")
-        return self._queues.copies[pool]
+        return self._queues.backups[pool]
 
     async def _serve(self, request: Request) -> bytes:
         payload: Any = request.payload

@@ -1,12 +1,12 @@
-"""What this distribution registers: the feature `queues`."""
+"""Entry point of the distribution: registers the feature `queues`."""
 
 from collections.abc import Sequence
 
 from mpreg_core import hookimpl
 from mpreg_core.inside import FeatureSpec
 from mpreg_queues.api import QueuesApi
+from mpreg_queues.feature import Queues
 from mpreg_queues.options import QueueOptions
-from mpreg_queues.queues import Queues
 
 
 @hookimpl

@@ -1,8 +1,8 @@
-"""What the engine of a pool keeps of its queues.
+"""The records that queues store in the consensus engine of a pool.
 
-The jobs lie in pages. A page is what was put together into one queue. The engine keeps each page under the name of a
-place, and beside it the marks: what became of its jobs. A place is used again and again, so that the engine's memory
-does not grow with the number of jobs that there ever were.
+A page holds jobs that were enqueued together into one queue. Each slot has two keys in the engine: one for its page,
+and one for the delivery states of that page. Slots are reused, so the engine's memory does not grow with the number of
+jobs that there ever were. The structs are positional: only append fields.
 """
 
 import msgspec
@@ -10,15 +10,15 @@ from msgspec import Struct
 
 from mpreg_client.wire.jobs import FOREVER, JobId, Take
 
-JOBS, MARKS = "queues.jobs.", "queues.marks."
-"""How the names of both are in the engine: with the number of the place behind. Keys of the store have a `/`."""
+PAGE_PREFIX, DELIVERIES_PREFIX = "queues.jobs.", "queues.marks."
+"""Prefixes of a slot's two keys; its number follows. They cannot collide with keys of the store, which have a `/`."""
 
-MEMORY = "queues.memory"
-"""The name of the pool's memory: see `copies`."""
+HISTORY_ID_KEY = "queues.memory"
+"""Key of the pool's history id: see `backup`."""
 
 
 class Job(Struct, frozen=True, array_like=True, gc=False):
-    """A job. `id` is the producer's, `born_ms` the wall clock of the hub that took it in."""
+    """A job. The producer chose `id`, for deduplication. `born_ms` is the wall clock of the hub that enqueued it."""
 
     id: int
     payload: bytes
@@ -26,74 +26,75 @@ class Job(Struct, frozen=True, array_like=True, gc=False):
     key: str = ""
 
 
-class Mark(Struct, frozen=True, array_like=True, gc=False, omit_defaults=True):
-    """What became of a job: it was given to workers `attempts` times, and is free `free_ms` after this was decided.
-
-    `FOREVER`: it is done, or with no attempts, discarded as a duplicate. `change` counts, so that each mark of a job
-    differs from the one before.
-
-    `is_ahead`: its last worker got it ahead, and has not said that it began. `spared`: so many earlier workers never
-    said so. These attempts are not charged.
-    """
+class DeliveryState(Struct, frozen=True, array_like=True, gc=False, omit_defaults=True):
+    """Delivery state of one job."""
 
     change: int = 0
+    """Version. Each delivery, ack and nack raises it by 1, so that it names one delivery."""
     attempts: int = 0
-    free_ms: int = 0
+    """Deliveries so far, without those that were returned unseen."""
+    visibility_timeout_ms: int = 0
+    """The job is invisible this long after the decision.
+
+    `FOREVER` means finished: acknowledged if `attempts` is above 0, else discarded as a duplicate.
+    """
     spared: int = 0
+    """Earlier deliveries that were prefetched and never begun. They do not count towards the dead-letter queue."""
     is_ahead: bool = False
+    """True if the latest delivery is a prefetch that its worker has not reported as begun."""
 
     @property
     def is_done(self) -> bool:
-        return self.free_ms == FOREVER
+        return self.visibility_timeout_ms == FOREVER
 
     @property
     def is_acknowledged(self) -> bool:
-        return self.free_ms == FOREVER and self.attempts > 0
+        return self.visibility_timeout_ms == FOREVER and self.attempts > 0
 
     @property
     def charged(self) -> int:
-        """The attempts that count towards the dead letters."""
+        """The attempts that count towards the dead-letter queue."""
         return self.attempts - self.spared - self.is_ahead
 
-    def next(self, free_ms: int, attempts: int) -> "Mark":
-        """The mark that follows this one if its worker has spoken."""
-        return Mark(self.change + 1, attempts, free_ms, self.spared)
+    def next(self, timeout_ms: int, attempts: int) -> "DeliveryState":
+        """Return the state after an ack, a nack, a new timeout or a discard."""
+        return DeliveryState(self.change + 1, attempts, timeout_ms, self.spared)
 
-    def given(self, take: Take, *, is_first: bool) -> "Mark":
-        """The mark that follows this one if a worker gets the job. The first job that it gets is always charged."""
+    def delivered(self, take: Take, *, is_first: bool) -> "DeliveryState":
+        """Return the state after a delivery. The first job of a batch is always charged."""
         is_ahead = take.tells_begun and not is_first
-        return Mark(self.change + 1, self.attempts + 1, take.within_ms, self.spared + self.is_ahead, is_ahead)
+        return DeliveryState(self.change + 1, self.attempts + 1, take.within_ms, self.spared + self.is_ahead, is_ahead)
 
 
-NO_MARK = Mark()
+UNDELIVERED = DeliveryState()
 
 
 class Page(Struct, frozen=True, array_like=True):
-    """Jobs of one queue. `number` grows with time, also from one page of a place to the next.
+    """Jobs of one queue. `number` grows with time, also from one page of a slot to the next.
 
-    If workers wait when jobs are put, they get them by the same decision. Then the page has the first `marks`.
-    `former` are the ids of the jobs that were last done at this place. A page without jobs only keeps these.
+    If workers wait when jobs are enqueued, the same decision delivers them. Then the page has the first `deliveries`.
+    `former` are the ids of the jobs last acknowledged in this slot. A page without jobs only keeps these.
     """
 
     number: int
     queue: str
     jobs: tuple[Job, ...] = ()
-    marks: dict[int, Mark] = {}
+    deliveries: dict[int, DeliveryState] = {}
     former: tuple[int, ...] = ()
 
 
-class Marks(Struct, frozen=True, array_like=True):
-    """The newer marks of the jobs in a page, by position. A job without any mark was never given to anybody."""
+class DeliveryStates(Struct, frozen=True, array_like=True):
+    """The later delivery states of the page with this number, by position. A job without any was never delivered."""
 
     page: int
-    marks: dict[int, Mark]
+    deliveries: dict[int, DeliveryState]
 
 
-def dead_id(job: JobId) -> int:
-    """The id of a dead letter: the same one if two hubs put it."""
+def dead_letter_id(job: JobId) -> int:
+    """Return the id of a job's dead letter. Two hubs derive the same one, so it is deduplicated."""
     return -(job.page << 22 | job.place << 8 | job.position)
 
 
 encode = msgspec.msgpack.Encoder().encode
-pages = msgspec.msgpack.Decoder(Page)
-marks = msgspec.msgpack.Decoder(Marks)
+page_decoder = msgspec.msgpack.Decoder(Page)
+deliveries_decoder = msgspec.msgpack.Decoder(DeliveryStates)

@@ -39,9 +39,9 @@ async def test_a_loop_until_the_queue_is_empty_ends_when_no_job_is_free(node):
 
 async def test_a_hub_that_drains_does_not_say_that_the_queue_is_empty(node):
     async with node("hub", "local", "us") as hub:
-        desk, said = hub.feature("queues")._queues.desks["local:hub"], []
-        desk.take(Take("mail", "pool", 1, 1_000, 5, 0), said.append)
-        desk.dismiss()
+        broker, said = hub.feature("queues")._queues.brokers["local:hub"], []
+        broker.take(Take("mail", "pool", 1, 1_000, 5, 0), said.append)
+        broker.dismiss()
         assert isinstance(said[0], UnavailableError)
 
 

@@ -44,7 +44,7 @@ async def test_a_call_that_no_client_of_ours_makes_is_refused_and_the_hub_goes_o
 
 async def test_a_hub_remembers_no_queue_without_jobs(node):
     async with node("hub", "local", "us") as hub:
-        desk = hub.feature("queues")._queues.desks["local:hub"]
+        broker = hub.feature("queues")._queues.brokers["local:hub"]
         for number in range(3):
             mail = hub.queue(f"mail-{number}", scope="pool")
             async for _ in mail.work(until_empty=True):
@@ -52,5 +52,5 @@ async def test_a_hub_remembers_no_queue_without_jobs(node):
             await mail.put(1)
             async for job in mail.work(until_empty=True):
                 await job.ack()
-        assert (desk.stock.queues, desk.workers()) == ({}, {})
-        assert len(desk._takers) <= 1, "the next call forgets the last one"
+        assert (broker.job_index.queues, broker.workers()) == ({}, {})
+        assert len(broker._consumers) <= 1, "the next call forgets the last one"

@@ -214,7 +214,7 @@ async def test_a_worker_that_waits_no_longer_takes_no_job_with_it(node):
         for who in (running, client):
             with anyio.move_on_after(0.2):
                 await anext(who.queue("mail", scope="pool").work())
-        await until(lambda: not running.feature("queues")._queues.desks["local:hub"].workers().get("mail"))
+        await until(lambda: not running.feature("queues")._queues.brokers["local:hub"].workers().get("mail"))
         await client.queue("mail", scope="pool").put("a")
         with anyio.fail_after(10):
             job = await anext(client.queue("mail", scope="pool").work())
@@ -239,9 +239,9 @@ async def test_a_node_that_drains_sends_its_workers_elsewhere(node):
         jobs = second.queue("mail").work()
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(anext, jobs)
-            await until(lambda: second.feature("queues")._queues.desks["global"].workers().get("mail"))
+            await until(lambda: second.feature("queues")._queues.brokers["global"].workers().get("mail"))
             await second.drain()
-            await until(lambda: not second.feature("queues")._queues.desks["global"].workers().get("mail"))
+            await until(lambda: not second.feature("queues")._queues.brokers["global"].workers().get("mail"))
             tasks.cancel_scope.cancel()
         assert first.ready()
 

@@ -6,8 +6,8 @@ import msgspec
 import pytest
 
 from mpreg_client.errors import NotFoundError
-from mpreg_queues import copies
-from mpreg_queues.duplicates import Duplicates
+from mpreg_queues import backup
+from mpreg_queues.deduplication import DeduplicationIndex
 
 pytestmark = pytest.mark.anyio
 
@@ -35,7 +35,7 @@ async def done(hub, *queues):
 
 
 async def test_a_pool_that_lost_its_disks_gets_all_jobs_back_in_order(node, monkeypatch):
-    monkeypatch.setattr(copies, "PART_BYTES", 250)
+    monkeypatch.setattr(backup, "PART_BYTES", 250)
     async with node("hub", "local", "us") as hub:
         assert await copied(hub) == ([], 0)
         for number in range(6):
@@ -76,7 +76,7 @@ async def test_a_pool_that_was_recovered_does_not_rely_on_what_it_knows(node):
         await hub.queue("mail", scope="pool").put("a")
         lines, _ = await copied(hub)
         assert await done(hub, "mail") == [("mail", "a", "")]
-        hub.feature("queues")._queues.desks["local:hub"].stock.ids = Duplicates()  # as long after the job
+        hub.feature("queues")._queues.brokers["local:hub"].job_index.ids = DeduplicationIndex()  # as long after the job
         await put_back(hub, lines)
         assert await done(hub, "mail") == []
         await hub.feature("queues").rename("local:hub")

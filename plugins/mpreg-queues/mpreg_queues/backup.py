@@ -1,0 +1,105 @@
+"""Backup and restore of the jobs of a pool.
+
+A restore must not lose a job, and it should not have a job done twice. So a backup has the pool's history id (its field
+`memory`). If the pool still has this id, it knows which jobs were acknowledged since. If all disks of the pool were
+lost, it has another id, and all jobs of the backup are enqueued again.
+"""
+
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from functools import partial
+from itertools import groupby
+
+from mpreg_client.wire.jobs import CopiedJob, JobId, Kept, NewJob, Put
+from mpreg_core import Decided, MpregError, NoQuorumError
+from mpreg_queues.broker import QueueBroker
+from mpreg_queues.pending import Reply
+from mpreg_queues.records import HISTORY_ID_KEY, Page
+
+PART_BYTES = 256 * 1024
+
+
+class QueueBackup:
+    """Backup and restore for one pool. `name` is its history id, empty until one is decided."""
+
+    def __init__(self, broker: QueueBroker) -> None:
+        self._broker = broker
+        self._waiting: list[Callable[[str], None]] = []
+        self.name = ""
+        self._decision_index = 0
+
+    def get_history_id(self, new: str, reply: Callable[[str], None]) -> None:
+        """Reply with the history id. If there is none yet, propose `new`."""
+        if self.name:
+            reply(self.name)
+        else:
+            self.rename(new, reply)
+
+    def rename(self, new: str, reply: Callable[[str], None]) -> None:
+        """Propose a new history id, because the pool may have lost decisions."""
+        self._waiting.append(reply)
+        self._broker.consensus.propose_untracked(HISTORY_ID_KEY, new.encode(), self._decision_index)
+
+    def on_decided(self, event: Decided) -> None:
+        """Learn the history id, and reply to those who wait for it."""
+        if event.status == "committed":
+            self.name, self._decision_index = event.value.decode(), event.index
+            waiting, self._waiting = self._waiting, []
+            for reply in waiting:
+                reply(self.name)
+
+    def held(self) -> Iterator[CopiedJob]:
+        """Return a snapshot of the unfinished jobs, in order. The iterator may be read in later steps."""
+        slots = [slot for slot in self._broker.job_index.slots.values() if slot.unfinished]
+        slots.sort(key=lambda slot: (slot.page.number, slot.number))
+        pages = [(slot.number, slot.page, sorted(slot.unfinished)) for slot in slots]
+        return (job for number, page, left in pages for job in _jobs(number, page, left))
+
+    def restore(self, name: str, jobs: Sequence[CopiedJob], reply: Reply) -> None:
+        """Enqueue the jobs of a backup that this pool neither has nor has finished. `name` is its history id."""
+        self._broker.consensus.after_read(partial(self._restore_after_read, name, jobs, reply))
+
+    def _restore_after_read(self, name: str, jobs: Sequence[CopiedJob], reply: Reply, has_quorum: bool) -> None:
+        if not has_quorum:
+            reply(NoQuorumError("the pool did not answer in time", where=self._broker.consensus.pool))
+            return
+        missing = [job for job in jobs if name != self.name or not self._is_done(job.at)]
+        puts = [
+            Put(queue, "pool", tuple(NewJob(job.id, job.payload, job.key) for job in group))
+            for queue, group in groupby(missing, key=lambda job: job.queue)
+        ]
+        self._put_next(iter(puts), reply, Kept())
+
+    def _put_next(self, puts: Iterator[Put], reply: Reply, outcome: object) -> None:
+        """Enqueue one batch after the other, so that jobs of the same key keep their order."""
+        put = next(puts, None)
+        if isinstance(outcome, MpregError) or put is None:
+            reply(outcome if isinstance(outcome, MpregError) else Kept())
+            return
+        try:
+            self._broker.put(put, partial(self._put_next, puts, reply))
+        except MpregError as error:
+            reply(error)
+
+    def _is_done(self, at: JobId) -> bool:
+        slot = self._broker.job_index.slot(at.place)
+        return at.page < slot.page.number or (at.page == slot.page.number and at.position not in slot.unfinished)
+
+
+def _jobs(slot: int, page: Page, left: Iterable[int]) -> Iterator[CopiedJob]:
+    for position in left:
+        job = page.jobs[position]
+        yield CopiedJob(page.queue, job.id, job.payload, job.key, JobId(slot, page.number, position))
+
+
+def parts(jobs: Iterable[CopiedJob]) -> Iterator[list[CopiedJob]]:
+    """Split jobs into parts of about `PART_BYTES`."""
+    part: list[CopiedJob] = []
+    size = 0
+    for job in jobs:
+        part.append(job)
+        size += len(job.payload) + 100
+        if size >= PART_BYTES:
+            yield part
+            part, size = [], 0
+    if part:
+        yield part

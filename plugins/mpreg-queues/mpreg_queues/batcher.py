@@ -1,0 +1,152 @@
+"""Batches enqueued jobs into pages, and proposes these."""
+
+from collections import deque
+
+from mpreg_client.wire.jobs import JOBS_MAX, PLACES_MAX, NewJob
+from mpreg_core import InvalidInputError, MpregError, NoQuorumError, OverloadedError
+from mpreg_core.inside import NodeState
+from mpreg_queues.consensus import ConsensusClient
+from mpreg_queues.job_index import JobIndex, QueueIndex
+from mpreg_queues.options import QueueOptions
+from mpreg_queues.pending import Consumer, OpenProposal, PendingReply, SlotChange
+from mpreg_queues.records import PAGE_PREFIX, UNDELIVERED, DeliveryState, Job, Page, encode
+from mpreg_queues.slot import PageSlot
+
+PAGE_BYTES_MAX = 192 * 1024
+BATCH_FULL = JOBS_MAX // 2
+"""If this many jobs of a queue wait, the next page is proposed before the last one is decided."""
+
+APPEND_BYTES_MAX = 8 * 1024
+"""Jobs are appended to a page with fewer bytes, so that single jobs do not need a slot each."""
+
+
+class EnqueueBatcher:
+    """Jobs that are not yet proposed, by queue, each with its caller. `bytes` is the size of their payloads."""
+
+    def __init__(self, state: NodeState, job_index: JobIndex, consensus: ConsensusClient) -> None:
+        self._state = state
+        self._job_index = job_index
+        self._consensus = consensus
+        self._jobs: dict[str, deque[tuple[Job, PendingReply]]] = {}
+        self._last: dict[str, int] = {}  # queue -> slot of the last page that this hub proposed
+        self.bytes = 0
+
+    def check_room(self, queue: QueueIndex, jobs: list[NewJob], options: QueueOptions) -> None:
+        """Raise `OverloadedError` if these jobs have no room now, and `InvalidInputError` if they never have."""
+        if len(jobs) > options.max_jobs:
+            raise InvalidInputError(f"the queue {queue.name} takes {options.max_jobs} jobs, got {len(jobs)} at once")
+        count, held = queue.count + len(self._jobs.get(queue.name, ())), self._job_index.bytes + self.bytes
+        if count + len(jobs) > options.max_jobs:
+            raise OverloadedError(f"the queue {queue.name} is full: it has {count} jobs of at most {options.max_jobs}")
+        if held + sum(len(job.payload) for job in jobs) > options.max_bytes:
+            most = f"{held} bytes of at most {options.max_bytes}"
+            raise OverloadedError(f"the queues of {self._consensus.pool} are full: their jobs have {most}")
+
+    def add(self, queue: str, jobs: list[Job], pending: PendingReply) -> None:
+        """Add jobs to the next page of a queue."""
+        self._jobs.setdefault(queue, deque()).extend((job, pending) for job in jobs)
+        self.bytes += sum(len(job.payload) for job in jobs)
+
+    def advance(self, consumers: dict[str, deque[Consumer]]) -> None:
+        """Propose pages. The same decision delivers jobs to waiting workers."""
+        for name, waiting in list(self._jobs.items()):
+            while waiting and not self._consensus.is_busy:
+                if len(waiting) < BATCH_FULL and self._consensus.is_putting(name):
+                    break
+                if not self._skip(waiting):
+                    self._propose_page(self._job_index.queue(name), waiting, consumers.get(name))
+            if not waiting:
+                del self._jobs[name]
+
+    def _skip(self, waiting: deque[tuple[Job, PendingReply]]) -> bool:
+        """Drop the first job if it is a duplicate, or if its deadline passed while this process was paused."""
+        job, pending = waiting[0]
+        is_kept = job.id in self._job_index.ids
+        if not is_kept and pending.end_ns > self._state.woke_ns:
+            return False
+        waiting.popleft()
+        self.bytes -= len(job.payload)
+        if is_kept:
+            pending.done()
+        else:
+            pending.fail(NoQuorumError("this hub stood still, and the time is over", where=self._state.id))
+        return True
+
+    def _propose_page(
+        self, queue: QueueIndex, waiting: deque[tuple[Job, PendingReply]], consumers: deque[Consumer] | None
+    ) -> None:
+        """Propose one page with the first waiting jobs."""
+        slot = self._choose_slot(queue.name, is_ordered=any(job.key for job, _ in waiting))
+        if slot is None:
+            while waiting:
+                job, pending = waiting.popleft()
+                self.bytes -= len(job.payload)
+                pending.fail(OverloadedError(f"all {PLACES_MAX} places of {self._consensus.pool} have jobs"))
+            return
+        before = slot.page if slot.unfinished else self._job_index.next_page(slot, queue.name, self._state.wall_ms)
+        proposed = OpenProposal(slot, queue.name, [], SlotChange())
+        size = 0
+        while waiting and len(before.jobs) + len(proposed.jobs) < JOBS_MAX:
+            if self._skip(waiting):
+                continue
+            size += len(waiting[0][0].payload)
+            if proposed.jobs and size > PAGE_BYTES_MAX:
+                size -= len(waiting[0][0].payload)
+                break
+            proposed.jobs.append(waiting.popleft())
+        self.bytes -= size
+        jobs = [job for job, _ in proposed.jobs]
+        deliveries = before.deliveries
+        if consumers and not queue.ready and not queue.unconfirmed and not any(job.key for job in jobs):
+            deliveries = deliveries | self._deliver_with_page(consumers, before, len(jobs), proposed.change)
+        page = Page(before.number, queue.name, (*before.jobs, *jobs), deliveries, before.former)
+        self._consensus.propose(f"{PAGE_PREFIX}{slot.number}", encode(page), slot.page_index, proposed)
+
+    def _deliver_with_page(
+        self, consumers: deque[Consumer], before: Page, count: int, change: SlotChange
+    ) -> dict[int, DeliveryState]:
+        """Assign the new jobs of a page to waiting workers. Return the delivery states of these jobs."""
+        found: dict[int, DeliveryState] = {}
+        first, end = len(before.jobs), len(before.jobs) + count
+        while consumers and first < end:
+            consumer = consumers.popleft()
+            positions = list(range(first, min(first + consumer.take.most, end)))
+            found |= {each: UNDELIVERED.delivered(consumer.take, is_first=each == first) for each in positions}
+            consumer.proposed_ns = self._state.now_ns
+            change.claims.append((consumer, before.number, positions))
+            first += len(positions)
+        return found
+
+    def _choose_slot(self, name: str, *, is_ordered: bool) -> PageSlot | None:
+        """Return the slot of the queue's last page if that is short, else a vacant one, else None.
+
+        Jobs with keys need a new page: their order is that of the pages.
+        """
+        last = self._job_index.slots.get(self._last.get(name, -1))
+        if not is_ordered and last is not None and last.unfinished and last.page.queue == name:
+            jobs = last.page.jobs
+            is_short = len(jobs) < JOBS_MAX and sum(len(job.payload) for job in jobs) < APPEND_BYTES_MAX
+            if is_short and not self._consensus.is_putting(name, last):
+                return last
+        free = self._job_index.vacant_slots()
+        if not free:
+            return None
+        if len(self._last) > 2 * len(self._job_index.queues):  # only queues with jobs have a last page
+            self._last = {each: at for each, at in self._last.items() if each in self._job_index.queues}
+        self._last[name] = number = self._state.rng.choice(free)
+        del self._job_index.vacant[number]
+        return self._job_index.slots[number]
+
+    def on_refused(self, proposed: OpenProposal, *, is_taken: bool, has_room: bool) -> None:
+        """Handle an uncommitted page: retry in another slot if another hub took this one, else fail its jobs."""
+        if is_taken:
+            self._jobs.setdefault(proposed.queue, deque()).extendleft(reversed(proposed.jobs))
+            self.bytes += sum(len(job.payload) for job, _ in proposed.jobs)
+            return
+        self._job_index.update_vacancy(proposed.slot)
+        pool = self._consensus.pool
+        error: MpregError = NoQuorumError("the pool did not decide in time", where=pool)
+        if not has_room:
+            error = OverloadedError("the pool's engine has no room for more jobs", where=pool)
+        for _, pending in proposed.jobs:
+            pending.fail(error)

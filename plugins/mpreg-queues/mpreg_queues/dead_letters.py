@@ -1,0 +1,52 @@
+"""Dead-letter queues: a job that has used up its attempts moves to a queue of its own, where people can inspect it.
+
+The hub takes such a job as a worker does, enqueues it in the dead-letter queue, and acknowledges it. If the hub dies
+meanwhile, another one does the same after the visibility timeout.
+"""
+
+from typing import Protocol
+
+from mpreg_client.wire.jobs import Answer, End, Given, Kept, NewJob, Put, Settle, Take
+from mpreg_core import MpregError
+from mpreg_queues.pending import Consumer, Reply
+from mpreg_queues.records import dead_letter_id
+
+MOVE_TIMEOUT_MS = 30_000
+DEAD_LETTER_SUFFIX = ".dead"
+"""A queue's name with this suffix names its dead-letter queue."""
+
+
+class Broker(Protocol):
+    """The part of `QueueBroker` that the dead-letter consumer calls."""
+
+    def put(self, put: Put, reply: Reply) -> None: ...
+
+    def settle(self, settle: Settle, reply: Reply) -> None: ...
+
+
+def dead_letter_consumer(broker: Broker, take: Take, now_ns: int) -> Consumer:
+    """Return a consumer that moves the jobs delivered to it from the queue of `take` to its dead-letter queue."""
+
+    def move_to_dead_letters(given: Answer | MpregError) -> None:
+        assert isinstance(given, Given)
+
+        def acknowledge(outcome: Answer | MpregError) -> None:
+            if not isinstance(outcome, MpregError):  # else a hub retries after `MOVE_TIMEOUT_MS`
+                ends = tuple(End(job.id, job.attempt) for job in given.jobs)
+                broker.settle(Settle(take.queue, take.scope, ends), lambda _: None)
+
+        if take.queue.endswith(DEAD_LETTER_SUFFIX):  # expired dead letters are dropped
+            acknowledge(Kept())
+            return
+        jobs = tuple(NewJob(dead_letter_id(job.id), job.payload, job.key) for job in given.jobs)
+        try:
+            broker.put(Put(f"{take.queue}{DEAD_LETTER_SUFFIX}", take.scope, jobs), acknowledge)
+        except MpregError as error:
+            acknowledge(error)
+
+    return Consumer(
+        Take(take.queue, take.scope, take.most, MOVE_TIMEOUT_MS, take.attempts, 0),
+        move_to_dead_letters,
+        now_ns,
+        is_worker=False,
+    )

@@ -1,0 +1,198 @@
+"""The feature `queues`: one broker for each pool of the node.
+
+A queue belongs to the pool of a scope. If this node is in that pool, its broker handles a call. Otherwise the call is
+forwarded to the hub above.
+"""
+
+from collections.abc import Callable, Iterator, Sequence
+from functools import partial
+from typing import Any
+
+from msgspec import MsgspecError
+
+from mpreg_client.wire.jobs import (
+    PLACES_MAX,
+    Call,
+    Look,
+    Put,
+    QueueSeen,
+    Seen,
+    Settle,
+    Take,
+    Withdraw,
+    answers,
+    encode,
+    is_idempotent,
+    service_of,
+)
+from mpreg_core import NS_PER_MS, NS_PER_S, Decided, NodeStateChanged, PoolLeft, ReadDone, UnavailableError
+from mpreg_core.inside import Feature, FeatureContext, Outcome, PoolStack, Usage, error_of
+from mpreg_queues.backup import QueueBackup
+from mpreg_queues.broker import NEVER_NS, QueueBroker
+from mpreg_queues.options import QueueOptions
+from mpreg_queues.pending import Consumer, Reply
+from mpreg_queues.records import DELIVERIES_PREFIX, HISTORY_ID_KEY, PAGE_PREFIX
+
+PARENT_TIMEOUT_NS = 8 * NS_PER_S
+"""Time limit of a forwarded call, in addition to the time that a worker wants to wait."""
+
+
+class Queues(Feature):
+    """The brokers and backups of this node's pools, by pool. `options` returns the options in force."""
+
+    def __init__(self, context: FeatureContext) -> None:
+        self._context = context
+        self._state = context.state
+        self.options: Callable[[], QueueOptions] = QueueOptions
+        self.brokers: dict[str, QueueBroker] = {}
+        self.backups: dict[str, QueueBackup] = {}
+        self.events = {
+            Decided: self._on_decided,
+            ReadDone: self._on_read,
+            PoolLeft: self._on_left,
+            NodeStateChanged: self._on_node_state,
+        }
+        self.timed = (self,)
+        self.due_ns = NEVER_NS  # the node reads it at each step, so it is no property
+
+    def _wake(self, at_ns: int) -> None:
+        self.due_ns = min(self.due_ns, at_ns)
+
+    def on_deadline(self) -> None:
+        for broker in self.brokers.values():
+            if broker.due_ns <= self._state.now_ns:
+                broker.on_deadline()
+        self.due_ns = min((broker.due_ns for broker in self.brokers.values()), default=NEVER_NS)
+
+    def on_pool(self, stack: PoolStack) -> None:
+        self.brokers[stack.pool] = QueueBroker(self._state, stack, lambda: self.options(), self._wake)
+        self.backups[stack.pool] = QueueBackup(self.brokers[stack.pool])
+
+    def _on_left(self, stack: PoolStack, _: PoolLeft) -> None:
+        self.backups.pop(stack.pool, None)
+        broker = self.brokers.pop(stack.pool, None)
+        if broker is not None:
+            broker.dismiss()
+
+    def _on_decided(self, stack: PoolStack, event: Decided) -> None:
+        broker = self.brokers.get(stack.pool)
+        if broker is not None and event.key == HISTORY_ID_KEY:
+            self.backups[stack.pool].on_decided(event)
+        elif broker is not None and event.key.startswith((PAGE_PREFIX, DELIVERIES_PREFIX)):
+            try:
+                broker.on_decided(event)
+            except (ValueError, MsgspecError):
+                self._state.count("mpreg_state_refused_total", code="bad_decree")
+
+    def _on_read(self, stack: PoolStack, event: ReadDone) -> None:
+        broker = self.brokers.get(stack.pool)
+        if broker is not None:
+            broker.consensus.on_read(event)
+
+    def _on_node_state(self, _: object, event: NodeStateChanged) -> None:
+        """Send waiting workers to other hubs when this node drains."""
+        if event.state == "draining":
+            for broker in self.brokers.values():
+                broker.dismiss()
+
+    def usage(self) -> Sequence[Usage]:
+        """Return the use of each pool's queue storage, and of its longest queue."""
+        options, advice = self.options(), "start more workers, for a full queue refuses new jobs"
+        found: list[Usage] = []
+        for pool, broker in self.brokers.items():
+            job_index, name = broker.job_index, f"the queue storage of {pool}"
+            pages = sum(bool(slot.unfinished) for slot in job_index.slots.values())
+            found.append(Usage(name, job_index.bytes, options.max_bytes, "bytes", advice))
+            found.append(Usage(name, pages, PLACES_MAX, "pages", advice))
+            if longest := max(job_index.queues.values(), key=lambda queue: queue.count, default=None):
+                found.append(Usage(f"the queue {longest.name!r}", longest.count, options.max_jobs, "jobs", advice))
+        return found
+
+    def clean(self) -> None:
+        for broker in self.brokers.values():
+            broker.clean()
+
+    # Calls of programs
+
+    def act(self, call: Call, reply: Reply) -> "PendingCall":
+        """Start a call of a program. `reply` gets the outcome. Raises `MpregError` if it fails at once."""
+        scopes = self._context.replication.scopes
+        above = scopes.above(call.scope)
+        if above is None:
+            broker = self.brokers[scopes.full(call.scope).pool]
+            if broker.consensus.has_failed:
+                message = f"the consensus engine of {broker.consensus.pool} has failed at this node; restart the node"
+                raise UnavailableError(message, where=self._state.id)
+            return PendingCall(self, broker, self._begin(broker, call, reply))
+        wait_ns = call.wait_ms * NS_PER_MS if isinstance(call, Take) else 0
+        on_reply = partial(_on_parent_reply, reply)
+        payload = b"\0" + encode(call)
+        request = self._context.requests.ask(
+            on_reply,
+            service_of(call),
+            payload,
+            wait_ns + PARENT_TIMEOUT_NS,
+            idempotent=is_idempotent(call),
+            climb=above,
+        )
+        return PendingCall(self, request=request)
+
+    def _begin(self, broker: QueueBroker, call: Call, reply: Reply) -> Consumer | None:
+        match call:
+            case Put():
+                broker.put(call, reply)
+            case Take():
+                return broker.take(call, reply)
+            case Settle():
+                broker.settle(call, reply)
+            case Withdraw():
+                broker.withdraw(call.id, reply)
+            case Look():
+                reply(Seen(tuple(self.seen(broker))))
+        return None
+
+    def seen(self, broker: QueueBroker) -> Iterator[QueueSeen]:
+        """Yield the statistics of a pool's queues, sorted by name."""
+        job_index, workers, wall_ms = broker.job_index, broker.workers(), self._state.wall_ms
+        working: dict[str, int] = {}
+        oldest: dict[str, int] = {}
+        for slot in job_index.slots.values():
+            if slot.unfinished:
+                name = slot.page.queue
+                working[name] = working.get(name, 0) + len(slot.invisible)
+                born_ms = min(slot.page.jobs[position].born_ms for position in slot.unfinished)
+                oldest[name] = min(born_ms, oldest.get(name, born_ms))
+        for name in sorted({*job_index.queues, *workers}):
+            queue, invisible = job_index.queue(name), working.get(name, 0)
+            age_s = max(0, wall_ms - oldest.get(name, wall_ms)) / 1000
+            waiting = workers.get(name, 0)
+            yield QueueSeen(
+                name, broker.consensus.pool, queue.count - invisible, invisible, queue.bytes, waiting, age_s
+            )
+
+
+class PendingCall:
+    """Handle of a running call, by which its caller can cancel it."""
+
+    def __init__(
+        self, queues: Queues, broker: QueueBroker | None = None, consumer: Consumer | None = None, request: str = ""
+    ) -> None:
+        self._queues = queues
+        self._broker = broker
+        self._taker = consumer
+        self._request = request
+
+    def cancel(self) -> None:
+        if self._request:
+            self._queues._context.requests.cancel(self._request)
+        elif self._broker is not None and self._taker is not None:
+            self._broker.leave(self._taker)
+
+
+def _on_parent_reply(reply: Reply, outcome: Outcome) -> None:
+    """Pass on the response to a forwarded call."""
+    response: Any = outcome.reply
+    if response.code:
+        reply(error_of(response.code, response.message, response.where, delivered=response.delivered))
+    else:
+        reply(answers.decode(response.payload[1:]))
