@@ -18,6 +18,7 @@ from mpreg_admin_http.errors import STATUS_OF
 from mpreg_admin_http.route import AnyRoute
 from mpreg_admin_http.routes import ROUTES
 from mpreg_cli.program.option_docs import kind
+from mpreg_core import DEFAULT_SCOPE
 from mpreg_core.config.environment import OTHER_VARIABLES, VARIABLES
 
 ROOT = Path(__file__).resolve().parents[1]
@@ -179,6 +180,8 @@ def _type(struct: type[Struct], field: structs.FieldInfo) -> str:
     words = kind(whole["properties"][field.encode_name], defs)
     if field.required:
         return f"{words}; required"
+    if field.default is DEFAULT_SCOPE:
+        return f"{words}; by default the node's `federation.default_scope`"
     if field.default is NODEFAULT or field.default in (None, "") or not isinstance(field.default, str | int | float):
         return words
     return f"{words}; by default `{json.encode(field.default).decode()}`"

@@ -48,6 +48,7 @@ from mpreg_client.identity import Identity as Identity
 from mpreg_client.identity import Role as Role
 from mpreg_client.identity import client_uri as client_uri
 from mpreg_client.identity import node_uri as node_uri
+from mpreg_client.keys import DEFAULT_SCOPE as DEFAULT_SCOPE
 from mpreg_client.keys import Consistency as Consistency
 from mpreg_client.keys import Decision as Decision
 from mpreg_client.keys import Scope as Scope

@@ -113,7 +113,7 @@ def carrier(plan: Plan, chosen: Chosen) -> Transport:
         dual_stack=plan.dual_stack,
     )
     with _blaming(chosen):
-        made: Transport = spec.create(context, chosen.options)
+        made: Transport = spec.build(context, chosen.options)
         return made
 
 
@@ -184,6 +184,7 @@ def settings_of(
         stands_by_for=node.stands_by_for,
         version=__version__,
         records=records,
+        default_scope=config.federation.default_scope,
         durable=node.data_dir is not None,
         is_new=not config.network.membership_port,
         secured=not config.security.takes_plain,

@@ -12,6 +12,7 @@ from msgspec import Meta, Struct, field
 from msgspec.structs import fields
 
 from mpreg_client.clusters import Coordinates
+from mpreg_client.keys import Scope
 from mpreg_client.names import Endpoint
 from mpreg_config.decode import SECRET
 from mpreg_config.endpoints import parse_endpoint
@@ -103,12 +104,16 @@ class FederationSection(Section, frozen=True, kw_only=True):
     - `peers`: where other nodes are: an id, and a host or a host with its ports.
     - `bootstrap_expect`: for global hubs: how many of them must meet before a new federation decides anything or takes
       in other nodes. Give all global hubs the same number. It has no effect once the global pool has voters.
+    - `default_scope`: the scope of a key, counter or proposal if the caller names none. Give all nodes the same one.
+      If it is not set, a node keeps the default of the release that last wrote its `data_dir`. A new node takes the
+      default of the hub that it joins, and a new federation has `federation`.
     """
 
     name: str = "mpreg"
     seeds: tuple[str, ...] = ()
     peers: dict[str, Peer | Host] = {}
     bootstrap_expect: Count | None = None
+    default_scope: Scope | None = None
 
 
 class NetworkSection(Section, frozen=True, kw_only=True):

@@ -4,6 +4,7 @@ The HTTP API, the demo and `mpreg_core.Node` use the same methods. What they ret
 Commands end in bounded time, or raise an `MpregError`.
 """
 
+import warnings
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from typing import Any, Literal, Protocol, TypeAlias
@@ -14,7 +15,7 @@ from mpreg_client.api import Body, Json, MessagesApi, Value
 from mpreg_client.catalog import Catalog, InstanceStatus, Service
 from mpreg_client.clusters import Candidate, Cluster, Coordinates
 from mpreg_client.hops import TraceView
-from mpreg_client.keys import Decision, Scope
+from mpreg_client.keys import DEFAULT_SCOPE, Decision, Scope
 from mpreg_client.members import PoolSeen
 from mpreg_client.members import Status as MemberStatus
 from mpreg_core.contracts.events import Event, Occurrence
@@ -30,6 +31,7 @@ class NodeStatus(Struct, frozen=True):
     """The node itself. `state` is starting, joining, ready, draining or stopped.
 
     `routing` is where clients connect, as `host:port`. `stands_by_for` is the hub that this node replaces if it fails.
+    `default_scope` is the scope of a key if the caller names none.
     """
 
     id: NodeId
@@ -43,6 +45,7 @@ class NodeStatus(Struct, frozen=True):
     coordinates: Coordinates | None
     routing: str = ""
     stands_by_for: NodeId | None = None
+    default_scope: Scope = "federation"
 
 
 class PoolStatus(Struct, frozen=True):
@@ -272,7 +275,7 @@ class NodeApi(MessagesApi, OperationsApi, Protocol):
         """Every counter and gauge of the node: (metric name, sorted label pairs) -> value."""
 
     async def propose(
-        self, key: str, value: Value, *, scope: Scope = "federation", timeout: float | None = None, wait: bool = True
+        self, key: str, value: Value, *, scope: Scope = DEFAULT_SCOPE, timeout: float | None = None, wait: bool = True
     ) -> Decision:
         """Propose a value in the pool of a scope, and wait for the end. If not `wait`, return at once.
 
@@ -294,6 +297,21 @@ class NodeApi(MessagesApi, OperationsApi, Protocol):
 
     async def heartbeat(self, cluster: str, *, load: float | None = None, status: str | None = None) -> Cluster:
         """Say that a registered cluster is alive, whichever hub has it. Raises `NotFoundError`."""
+
+    async def register_cluster(self, cluster: Cluster) -> Cluster:
+        """Deprecated: use `register`."""
+        _warn_renamed("register_cluster", "register")
+        return await self.register(cluster)
+
+    async def deregister_cluster(self, cluster: str) -> None:
+        """Deprecated: use `deregister`."""
+        _warn_renamed("deregister_cluster", "deregister")
+        await self.deregister(cluster)
+
+    async def heartbeat_cluster(self, cluster: str, *, load: float | None = None, status: str | None = None) -> Cluster:
+        """Deprecated: use `heartbeat`."""
+        _warn_renamed("heartbeat_cluster", "heartbeat")
+        return await self.heartbeat(cluster, load=load, status=status)
 
     def clusters(self) -> Sequence[Cluster]:
         """The clusters that this node knows in full, sorted by id."""
@@ -355,3 +373,8 @@ class NodeApi(MessagesApi, OperationsApi, Protocol):
 
     async def shutdown(self) -> None:
         """Drain, tell the pools that the node leaves, and stop. Returns when this has begun."""
+
+
+def _warn_renamed(old: str, new: str) -> None:
+    # The caller is above this function, the method, and the wrapper of `explains_wrong_calls`.
+    warnings.warn(f"NodeApi.{old} is deprecated: use NodeApi.{new}", DeprecationWarning, stacklevel=4)

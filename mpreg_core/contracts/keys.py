@@ -4,7 +4,7 @@ from collections.abc import Iterator, Sequence
 from typing import Protocol
 
 from mpreg_client.api import T, TypeForm
-from mpreg_client.keys import ANYTHING, KeysApi, Scope, StateChange, StateEntry
+from mpreg_client.keys import ANYTHING, DEFAULT_SCOPE, KeysApi, Scope, StateChange, StateEntry
 from mpreg_core.ids import PoolId
 
 
@@ -30,12 +30,12 @@ class StateApi(KeysApi, Protocol):
         last one. Each node counts its own revisions. Raises `CompactedError`.
         """
 
-    async def catch_up(self, revision: int, key: str, *, scope: Scope = "federation", is_prefix: bool = False) -> None:
+    async def catch_up(self, revision: int, key: str, *, scope: Scope = DEFAULT_SCOPE, is_prefix: bool = False) -> None:
         """Get a key, or the keys that begin with it, at least as far as they were at a revision of any node.
 
         Call it before you go on with a watch that began elsewhere. Raises `UnavailableError` if this node reaches too
         few others to be sure.
         """
 
-    def pool(self, scope: Scope = "federation") -> PoolId:
+    def pool(self, scope: Scope = DEFAULT_SCOPE) -> PoolId:
         """The pool that a scope means at this node. Raises `InvalidInputError` or `UnavailableError`."""

@@ -3,10 +3,11 @@
 A machine gets a narrow and frozen context: no host object, no way around the contract.
 """
 
+import warnings
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import KW_ONLY, dataclass
 from random import Random
-from typing import Any, ClassVar, Generic, TypeVar
+from typing import Any, ClassVar, Generic, TypeVar, cast
 
 from msgspec import Struct
 
@@ -14,10 +15,11 @@ from mpreg_core.contracts.consensus import ConsensusEngine
 from mpreg_core.contracts.events import Closed, Decided
 from mpreg_core.contracts.failure_detector import FailureDetector
 from mpreg_core.contracts.gossip import GossipStrategy, Replica
+from mpreg_core.contracts.legacy_transport import LegacySecureTransport, takes_no_context
 from mpreg_core.contracts.members import Member
 from mpreg_core.contracts.outside import CompanionContext, Outside
 from mpreg_core.contracts.router import Router
-from mpreg_core.contracts.transport import Transport, TransportContext
+from mpreg_core.contracts.transport import Tls, Transport, TransportContext
 from mpreg_core.ids import Family, PoolId, PoolTier
 
 API_MINOR = 0
@@ -155,6 +157,8 @@ class TransportSpec(StrategySpec[OptionsT], Generic[OptionsT]):
       which others know the node.
     - `encrypts`: it uses the certificates in its context. Otherwise `security.tls_enabled` refuses it.
     - `backends`: the event loops on which it runs.
+    - `create_secure`: deprecated. A transport whose `create` takes only its options is made by
+      `create_secure(options, tls)` if the node has certificates. It `encrypts` only if it has this factory.
     """
 
     family: ClassVar[Family] = "transport"
@@ -162,6 +166,22 @@ class TransportSpec(StrategySpec[OptionsT], Generic[OptionsT]):
     proves_source: bool = False
     encrypts: bool = False
     backends: tuple[str, ...] = ("asyncio", "trio")
+    create_secure: Callable[[OptionsT, Tls], Transport] | None = None
+
+    def __post_init__(self) -> None:
+        if self.create_secure is not None or takes_no_context(self.create):
+            text = f"transport {self.name}: use create(context, options) and context.tls, not create(options)"
+            warnings.warn(f"{text} and create_secure(options, tls)", DeprecationWarning, stacklevel=3)
+            object.__setattr__(self, "proves_source", True)  # that form of the contract knew only sockets
+            object.__setattr__(self, "encrypts", self.create_secure is not None)
+
+    def build(self, context: TransportContext, options: OptionsT) -> Transport:
+        """Make the transport with the factory that fits the context."""
+        if self.create_secure is not None and context.tls is not None:
+            return cast("Transport", LegacySecureTransport(self.create_secure(options, context.tls)))
+        if takes_no_context(self.create):
+            return cast("Callable[[OptionsT], Transport]", self.create)(options)
+        return self.create(context, options)
 
 
 AnyFailureDetectorSpec = FailureDetectorSpec[Any, Any]

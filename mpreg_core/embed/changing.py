@@ -33,6 +33,7 @@ FIXED: Mapping[str, str] = {
     **dict.fromkeys(("network.membership_port", "network.consensus_port", "network.routing_port"), OPEN),
     "network.advertise_host": KNOWN,
     "hubs.application_networks": MADE,
+    "federation.default_scope": CONNECTED,
     **dict.fromkeys(("plugins.block", "plugins.require"), LOADED),
     "monitoring.tracing": MADE,
     **dict.fromkeys(("recorder.minutes", "recorder.bytes_max"), MADE),

@@ -29,7 +29,7 @@ from mpreg_core.runtime.driver import Driver
 from mpreg_core.units import ns, seconds
 from mpreg_values.registers import Decision, First, Last, Lease, holder_of
 from mpreg_values.store import ABSENT
-from mpreg_values.version import policy_of, version_of
+from mpreg_values.version import legacy_version_of, policy_of, version_of
 
 STATE_SERVICE = "mpreg.state"
 """The service of every node that acts on linearizable keys for other nodes."""
@@ -162,6 +162,8 @@ class Decided:
             )
             raise ConflictError(message, where=call.key)
         if found != expected:
+            if found != ABSENT and expected == legacy_version_of(replication.store.payload(full)):
+                return
             now = "there is no key" if found == ABSENT else f"it has {found}"
             message = f"expected version {expected}, but {now}; another write came first: read the key again"
             raise ConflictError(message, where=call.key)

@@ -13,7 +13,16 @@ import msgspec
 from mpreg_client.api import Json, T, TypeForm, Value
 from mpreg_client.arguments import explains_wrong_calls
 from mpreg_client.errors import InvalidInputError, NotFoundError
-from mpreg_client.keys import ANYTHING, Consistency, PolicyName, Scope, StateChange, StateEntry, typed_entry
+from mpreg_client.keys import (
+    ANYTHING,
+    DEFAULT_SCOPE,
+    Consistency,
+    PolicyName,
+    Scope,
+    StateChange,
+    StateEntry,
+    typed_entry,
+)
 from mpreg_client.wire.services import WatchAnswer, WatchCall, to_json
 from mpreg_core.contracts.keys import StateApi
 from mpreg_core.embed.catching_up import CatchUp, Span
@@ -44,12 +53,16 @@ class Keys(StateApi):
         self.decided = Decided(driver, commands, feature)
         self._feature = feature
 
+    @property
+    def default_scope(self) -> Scope:
+        return self._core.state.default_scope
+
     async def put(
         self,
         key: str,
         value: Value,
         *,
-        scope: Scope = "federation",
+        scope: Scope = DEFAULT_SCOPE,
         policy: PolicyName | None = None,
         if_version: str | None = None,
         if_absent: bool = False,
@@ -58,6 +71,8 @@ class Keys(StateApi):
         ttl: float | None = None,
         ephemeral: bool = False,
     ) -> StateEntry:
+        if scope is DEFAULT_SCOPE:
+            scope = self._core.state.default_scope
         _check_condition(if_version, if_absent=if_absent)
         plain = to_json(value, from_program=True)
 
@@ -86,12 +101,16 @@ class Keys(StateApi):
             locks.hold(decided, lease, asked_ns)
         return decided
 
-    async def take(self, key: str, value: Json, *, ttl: float, wait: float, scope: Scope = "federation") -> StateEntry:
+    async def take(self, key: str, value: Json, *, ttl: float, wait: float, scope: Scope = DEFAULT_SCOPE) -> StateEntry:
+        if scope is DEFAULT_SCOPE:
+            scope = self._core.state.default_scope
         lease = self._core.leases.lease(ttl, ephemeral=False)  # it begins anew when it is this program's turn
         call = StateCall("take", key, scope, wait, value, lease=lease)
         return msgspec.convert(await self.decided.act(call), StateEntry)
 
     async def find(self, key: str, scope: Scope, consistency: Consistency, timeout: float) -> StateEntry:
+        if scope is DEFAULT_SCOPE:
+            scope = self._core.state.default_scope
         if consistency == "eventual":
             return self._here(key, scope)
         return msgspec.convert(await self.decided.act(StateCall("get", key, scope, timeout)), StateEntry)
@@ -109,10 +128,12 @@ class Keys(StateApi):
         self,
         key: str,
         *,
-        scope: Scope = "federation",
+        scope: Scope = DEFAULT_SCOPE,
         if_version: str | None = None,
         consistency: Consistency = "eventual",
     ) -> int:
+        if scope is DEFAULT_SCOPE:
+            scope = self._core.state.default_scope
         _check_condition(if_version)
         is_eventual = consistency == "eventual" and if_version is None
         if is_eventual and self._here(key, scope).policy != "consensus":
@@ -122,10 +143,14 @@ class Keys(StateApi):
         call = StateCall("delete", key, scope, DELETE_S, if_version=if_version)
         return msgspec.convert(await self.decided.act(call), int)
 
-    async def renew(self, key: str, index: int, *, scope: Scope = "federation", timeout: float = 3.0) -> None:
+    async def renew(self, key: str, index: int, *, scope: Scope = DEFAULT_SCOPE, timeout: float = 3.0) -> None:
+        if scope is DEFAULT_SCOPE:
+            scope = self._core.state.default_scope
         await self.decided.act(StateCall("renew", key, scope, timeout, index=index))
 
     async def look(self, call: WatchCall) -> WatchAnswer:
+        if call.scope is DEFAULT_SCOPE:
+            call.scope = self._core.state.default_scope
         return await self.watchers.look(call)
 
     async def give_back(self) -> None:
@@ -150,12 +175,16 @@ class Keys(StateApi):
     ) -> tuple[Sequence[StateChange], int]:
         return self._core.replication.changes(since, prefix, scope, most)
 
-    async def catch_up(self, revision: int, key: str, *, scope: Scope = "federation", is_prefix: bool = False) -> None:
+    async def catch_up(self, revision: int, key: str, *, scope: Scope = DEFAULT_SCOPE, is_prefix: bool = False) -> None:
+        if scope is DEFAULT_SCOPE:
+            scope = self._core.state.default_scope
         replication = self._core.replication
         if not replication.first_revision - 1 <= revision <= replication.store.revision:
             await self.catching_up.reach(Span(scope, replication.scopes.domain(scope), key, is_prefix))
 
-    def pool(self, scope: Scope = "federation") -> PoolId:
+    def pool(self, scope: Scope = DEFAULT_SCOPE) -> PoolId:
+        if scope is DEFAULT_SCOPE:
+            scope = self._core.state.default_scope
         return self._core.replication.scopes.full(scope).pool
 
 

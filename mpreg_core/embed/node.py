@@ -94,6 +94,11 @@ class Node:
         self.driver: Driver | None = None
         self.grace_s = config.node.drain_timeout
 
+    @property
+    def departed(self) -> bool:
+        """True once the node has announced that it leaves."""
+        return self.driver is not None and self.driver.core.state.life == "stopped"
+
     async def __aenter__(self) -> RunningNode:
         await self._exit.__aenter__()
         try:

@@ -64,6 +64,7 @@ class Reads(NodeApi):
             coordinates=settings.coordinates,
             routing=str(Endpoint(settings.address.host, settings.address.routing)),
             stands_by_for=settings.stands_by_for if state.stands_by else None,
+            default_scope=state.default_scope,
         )
         pools = [self._pool(stack) for stack in state.lowest_first()]
         below = [member.id for member in children(state)]

@@ -17,7 +17,7 @@ from mpreg_client.errors import (
     NotFoundError,
 )
 from mpreg_client.hops import TraceView
-from mpreg_client.keys import Decision, Scope, ended
+from mpreg_client.keys import DEFAULT_SCOPE, Decision, Scope, ended
 from mpreg_client.limits import NAME_CHARACTERS_MAX
 from mpreg_client.members import PoolSeen
 from mpreg_client.recipes import Federation
@@ -277,8 +277,10 @@ class RunningNode(Federation, Browsing, Operated):
     # consensus
 
     async def propose(
-        self, key: str, value: Value, *, scope: Scope = "federation", timeout: float | None = None, wait: bool = True
+        self, key: str, value: Value, *, scope: Scope = DEFAULT_SCOPE, timeout: float | None = None, wait: bool = True
     ) -> Decision:
+        if scope is DEFAULT_SCOPE:
+            scope = self._core.state.default_scope
         value = to_json(value, from_program=True)
         above, timeout_s = self._core.replication.scopes.above(scope), timeout or self._proposal_timeout_s
         if above is not None:

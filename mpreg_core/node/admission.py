@@ -63,7 +63,9 @@ class Admission:
             return
         hubs, page = self._book.named_to(member), _fitting(_page(stack, held))
         gone_s = tuple(stack.table.gone_ns(state.now_ns, each.id) // NS_PER_S for each in page)
-        state.tell((member.address,), Welcome(stack.pool, page, hubs, stack.keys, token=hello.token, gone_s=gone_s))
+        scope = state.chosen_scope()
+        welcome = Welcome(stack.pool, page, hubs, stack.keys, token=hello.token, gone_s=gone_s, default_scope=scope)
+        state.tell((member.address,), welcome)
 
     def take_back(self, stack: PoolStack, here: NodeHere) -> None:
         """A node says that it is a member already, but this one has forgotten it. A `Hello` must be as good."""

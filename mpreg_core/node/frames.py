@@ -8,6 +8,7 @@ from typing import Annotated
 
 from msgspec import Meta, Struct
 
+from mpreg_client.keys import Scope
 from mpreg_client.wire.codec import FrameEncoder, FrameError, MessageDecoder, decode_frame
 from mpreg_core.contracts.members import Member
 from mpreg_core.ids import PoolId, PoolTier
@@ -42,6 +43,7 @@ class Welcome(Struct, frozen=True, array_like=True, tag=2):
 
     `keys` seal the pool's datagrams (`wire/seal.py`). If `joins` is false, a member is only told what the pool knows
     of it. `gone_s` says for each of the members how long ago it failed or left, so that all forget it at the same time.
+    `default_scope` is the sender's, if its configuration, its journal or its own hub names one.
     """
 
     pool: PoolId
@@ -51,6 +53,7 @@ class Welcome(Struct, frozen=True, array_like=True, tag=2):
     joins: bool = True
     token: int = 0
     gone_s: tuple[Annotated[int, Meta(ge=0, le=1 << 31)], ...] = ()
+    default_scope: Scope | None = None
 
 
 class Refused(Struct, frozen=True, array_like=True, tag=3):

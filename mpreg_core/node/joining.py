@@ -291,6 +291,8 @@ class Joining:
                 state.check_owner(source, member)
         self._hear(welcome)
         if welcome.token == self._token:
+            if not self._welcomed_by:  # a move to another hub must not hide the keys of programs that run
+                state.inherit_scope(welcome.default_scope)
             self._welcomed_by = source
         stack = state.stacks.get(welcome.pool)
         if stack is None:

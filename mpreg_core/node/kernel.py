@@ -366,7 +366,8 @@ class Kernel:
         """Write down what a restart needs, if that has changed."""
         keys = {stack.pool: stack.keys for stack in self.state.lowest_first()}
         hubs, failed = self.joining.book.remember(), self.pools.failed()
-        known = Remembered(self.state.incarnation, hubs, keys, failed, self.state.has_peers())
+        scopes = self.state.remembered.data_scope, self.state.hub_scope
+        known = Remembered(self.state.incarnation, hubs, keys, failed, self.state.has_peers(), *scopes)
         if known != self._remembered:
             self._remembered = known
             record = msgpack.encode(known)

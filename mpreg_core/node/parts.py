@@ -4,9 +4,10 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
-from msgspec import MsgspecError, Struct, msgpack
+from msgspec import MsgspecError, Raw, Struct, msgpack, structs
 
 from mpreg_client.clusters import Coordinates
+from mpreg_client.keys import Scope
 from mpreg_core.contracts.access import Authenticator
 from mpreg_core.contracts.members import Address, Member
 from mpreg_core.contracts.merge import MergeFunction
@@ -53,6 +54,9 @@ class Remembered(Struct, frozen=True, array_like=True):
     """What a node keeps over a restart beside its engines' journals. `keys` seal the datagrams of its pools.
 
     `failed` are the members that failed in its pools. Without them, a pool that starts anew would miss nobody.
+
+    `data_scope` is the default scope of the earlier release that wrote this journal, and `hub_scope` the one that the
+    node's hub named last. Each is None if there is none.
     """
 
     incarnation: int = 0
@@ -60,17 +64,27 @@ class Remembered(Struct, frozen=True, array_like=True):
     keys: dict[PoolId, tuple[bytes, ...]] = {}
     failed: tuple[FailedMember, ...] = ()
     has_peers: bool = False
+    data_scope: Scope | None = None
+    hub_scope: Scope | None = None
 
 
 _remembered = msgpack.Decoder(Remembered)
+_fields = msgpack.Decoder(list[Raw])
+
+_SCOPE_OF_RELEASE: dict[int, Scope] = {2: "pool", 5: "federation"}
+"""Number of fields in the `Remembered` of a release without `data_scope` -> the default scope of that release."""
 
 
 def decode_remembered(records: Sequence[bytes]) -> Remembered:
     """What the node's own journal says. A damaged record is ignored: the pool knows the rest."""
+    if not records:
+        return Remembered()
     try:
-        return _remembered.decode(records[-1]) if records else Remembered()
+        remembered = _remembered.decode(records[-1])
     except MsgspecError:
         return Remembered()
+    implied = _SCOPE_OF_RELEASE.get(len(_fields.decode(records[-1])))
+    return structs.replace(remembered, data_scope=implied) if implied else remembered
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -111,6 +125,7 @@ class NodeSettings:
     bootstrap_expect: int = 0  # how many global hubs must meet before the global pool first decides; 0: not set
     ip_versions: tuple[int, ...] = ()  # if the node chooses its address itself: the versions on which it listens
     address_doubt: str = ""  # why other machines may be unable to use the address that the node chose
+    default_scope: Scope | None = None  # as configured
 
 
 PartsOf = Callable[[PoolTier], PoolParts]

@@ -15,11 +15,13 @@ from msgspec import Struct
 
 from mpreg_client.errors import UnavailableError, in_words
 from mpreg_client.identity import Identity
+from mpreg_client.keys import Scope
 from mpreg_client.limits import DRAIN_RETRY_MS
 from mpreg_client.names import PARTS, Endpoint
 from mpreg_client.wire.codec import FrameEncoder, FrameError
 from mpreg_client.wire.services import GATHERS
 from mpreg_core.contracts.events import Closed, CoreFailed, Event, FrameDropped, NodeStateChanged, Occurrence
+from mpreg_core.contracts.legacy_transport import UNNAMED_NODE
 from mpreg_core.contracts.members import Address, Member, NetworkCoordinates, Speaks
 from mpreg_core.errors import place_of
 from mpreg_core.ids import LOWER_POOL, PARENT_TIER, UPPER_POOL, Family, Lane, NodeId, Plane, PoolId, PoolTier, Tier
@@ -97,6 +99,10 @@ class NodeWithoutPools:
     `review_ns` is when a hub next looks whether its summary changed; never before the start. `shown` is the owner
     of the certificate that came with the frames of this step. `lag_ns` is how late the event loop was of late.
 
+    `default_scope` is the scope of calls that name none: the configured one, else that of the release that wrote the
+    journal, else `hub_scope`, else `federation`. `hub_scope` is what the first hub of this process run named as its
+    default; until then, what a hub named in an earlier run.
+
     `swapped` has what a pool runs instead of what is configured: first the strategy that leads. `engines` has the
     consensus engine of each pool that has changed it, and how the one before ended.
 
@@ -116,6 +122,8 @@ class NodeWithoutPools:
         self.persisted: deque[tuple[str, int]] = deque()  # journals, and up to which record
         self.remembered = decode_remembered(self.journal(NODE_JOURNAL).take())
         self.incarnation = self.remembered.incarnation
+        self.hub_scope = self.remembered.hub_scope
+        self.default_scope: Scope = self.chosen_scope() or "federation"
         self._encoders: dict[int, FrameEncoder] = {}
         self.stands_by = settings.stands_by_for is not None
         self.is_remembered = False
@@ -141,6 +149,15 @@ class NodeWithoutPools:
         self.review_ns = NEVER_NS
         self.rng = self.stream("node")
         self._numbers = count(1)
+
+    def chosen_scope(self) -> Scope | None:
+        """Return the default scope, or None if neither the configuration, the journal nor a hub has named one."""
+        return self.settings.default_scope or self.remembered.data_scope or self.hub_scope
+
+    def inherit_scope(self, scope: Scope | None) -> None:
+        """Note the default scope of the hub that this node has joined."""
+        self.hub_scope = scope or self.hub_scope
+        self.default_scope = self.chosen_scope() or "federation"
 
     def new_id(self) -> str:
         """A name that nothing else has in the federation, in no life of this node either."""
@@ -266,7 +283,7 @@ class NodeWithoutPools:
         if not self.settings.secured:
             return
         owner, certified = (self.shown.node, self.shown.tier) if self.shown is not None else ("", "")
-        if owner != name:
+        if owner != name and self.shown != UNNAMED_NODE:
             raise FrameError(IMPOSTOR, f"expected the certificate of node {name[:100]!r}, got that of node {owner!r}")
         if certified and member is not None and member.tier != certified:
             why = f"the certificate of node {name!r} is for the tier {certified}, and it says that it is {member.tier}"

@@ -8,9 +8,7 @@ from releases import HEAD
 
 pytestmark = [pytest.mark.compat, pytest.mark.timeout(300)]
 
-NOT_YET_RESTORED = (
-    r"on_identified|departed|_cluster$|registry_status|topology|default of scope|create_secure|ended$|sim:|testing:"
-)
+NOT_YET_RESTORED = r"registry_status|topology|sim:|testing:"
 
 
 def public_modules(source):

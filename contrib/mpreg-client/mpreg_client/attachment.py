@@ -21,6 +21,7 @@ from msgspec import Struct
 from mpreg_client.api import Message
 from mpreg_client.errors import UnavailableError
 from mpreg_client.finder import Finder
+from mpreg_client.keys import Scope
 from mpreg_client.link import BrokenLinkError, Link
 from mpreg_client.names import PARTS
 from mpreg_client.running.calls import Calls
@@ -71,6 +72,7 @@ class Attachment:
         self, finder: Finder, connect_timeout_s: float, serving: Serving, subscriptions: Subscriptions
     ) -> None:
         self.link: Link | None = None
+        self.default_scope: Scope = "federation"  # of the first hub: a failover must not hide a program's keys
         self.settled = anyio.Event()
         self.room = WaitingRoom()
         self._finder = finder
@@ -181,6 +183,11 @@ class Attachment:
             link.put(Subscribe(0, pattern, queue=queue, again=self._had_hub))
         for waiting in self.room.of(None):
             waiting.send(link)
+        if not self._had_hub:
+            self.default_scope = link.default_scope
+        elif link.default_scope != self.default_scope:
+            text = "hub %s has the default scope %s, the client keeps %s: give all hubs one federation.default_scope"
+            logger.warning(text, link.hub, link.default_scope, self.default_scope, extra={"event": "ConfigDoubted"})
         self.link, self._had_hub = link, True
         self._linked.set()
         self.settled.set()

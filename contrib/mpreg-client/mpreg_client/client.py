@@ -39,6 +39,7 @@ from mpreg_client.errors import (
 )
 from mpreg_client.finder import Finder
 from mpreg_client.hub_calls import HubCalls
+from mpreg_client.keys import Scope
 from mpreg_client.limits import MESSAGE_BYTES_MAX, REQUEST_TIMEOUT_S_MAX
 from mpreg_client.recipes import Federation
 from mpreg_client.registered import Registered
@@ -129,6 +130,10 @@ class Client(HubCalls, Federation):
         """The hub it is connected to."""
         link = self._entered.link if self._entered is not None else None
         return link.hub if link is not None else None
+
+    @property
+    def _default_scope(self) -> Scope:
+        return self._attached.default_scope
 
     @property
     def _attached(self) -> Attachment:

@@ -21,6 +21,7 @@ from mpreg_client.clusters import Candidate, Cluster, Coordinates
 from mpreg_client.errors import InvalidInputError, NotFoundError, WrongVersionError
 from mpreg_client.keys import (
     ANYTHING,
+    DEFAULT_SCOPE,
     Consistency,
     Decision,
     KeysApi,
@@ -58,6 +59,11 @@ class HubCalls(Browsing):
     def hub(self) -> str | None:
         """The hub it is connected to."""
 
+    @property
+    @abstractmethod
+    def _default_scope(self) -> Scope:
+        """The default scope of the client's first hub."""
+
     @abstractmethod
     async def request(self, service: str, payload: Body, *, timeout: float = 5.0, idempotent: bool = False) -> Reply:
         """Ask a service."""
@@ -66,6 +72,8 @@ class HubCalls(Browsing):
         self, service: str, call: msgspec.Struct, kind: type[T], timeout: float = 5.0, *, idempotent: bool = False
     ) -> T:
         check_timeout(timeout)
+        if getattr(call, "scope", None) is DEFAULT_SCOPE:
+            call.scope = self._default_scope  # type: ignore[attr-defined]
         longest = min(timeout + SPARE_S, REQUEST_TIMEOUT_S_MAX)
         reply = await self.request(service, _checked(call), timeout=longest, idempotent=idempotent)
         answer: T = msgspec.convert(reply.payload, kind)
@@ -76,7 +84,7 @@ class HubCalls(Browsing):
         """The replicated keys, as the hub knows them."""
         return HubKeys(self)
 
-    async def propose(self, key: str, value: Value, *, scope: Scope = "federation", timeout: float = 10.0) -> Decision:
+    async def propose(self, key: str, value: Value, *, scope: Scope = DEFAULT_SCOPE, timeout: float = 10.0) -> Decision:
         """Have the pool of a scope decide on a value. The answer's `status` is `committed` or `rejected`.
 
         Raises `NoQuorumError` if too few voters answer in time.
@@ -208,14 +216,19 @@ class HubKeys(KeysApi):
     """The replicated keys, by way of a client. The docstrings are those of `KeysApi`."""
 
     def __init__(self, client: HubCalls) -> None:
+        self._client = client
         self._ask = client._ask
+
+    @property
+    def default_scope(self) -> Scope:
+        return self._client._default_scope
 
     async def put(
         self,
         key: str,
         value: Value,
         *,
-        scope: Scope = "federation",
+        scope: Scope = DEFAULT_SCOPE,
         policy: PolicyName | None = None,
         if_version: str | None = None,
         if_absent: bool = False,
@@ -228,7 +241,7 @@ class HubKeys(KeysApi):
         call = calls.PutCall(key, value, scope, policy, if_version, if_absent, consistency, timeout, ttl, ephemeral)
         return await self._ask(calls.PUT, call, StateEntry, timeout)
 
-    async def take(self, key: str, value: Json, *, ttl: float, wait: float, scope: Scope = "federation") -> StateEntry:
+    async def take(self, key: str, value: Json, *, ttl: float, wait: float, scope: Scope = DEFAULT_SCOPE) -> StateEntry:
         call = calls.TakeCall(key, value, ttl, wait, scope)
         return await self._ask(calls.TAKE, call, StateEntry, wait + ANSWER_S, idempotent=True)
 
@@ -240,7 +253,7 @@ class HubKeys(KeysApi):
         self,
         key: str,
         *,
-        scope: Scope = "federation",
+        scope: Scope = DEFAULT_SCOPE,
         if_version: str | None = None,
         consistency: Consistency = "eventual",
     ) -> int:
@@ -260,7 +273,7 @@ class HubKeys(KeysApi):
             call.after = more[-1].key, more[-1].scope
         return [typed_entry(entry, kind) for entry in found]
 
-    async def renew(self, key: str, index: int, *, scope: Scope = "federation", timeout: float = 3.0) -> None:
+    async def renew(self, key: str, index: int, *, scope: Scope = DEFAULT_SCOPE, timeout: float = 3.0) -> None:
         call = calls.RenewCall(key, index, scope, timeout)
         await self._ask(calls.RENEW, call, type(None), timeout, idempotent=True)
 

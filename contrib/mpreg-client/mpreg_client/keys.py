@@ -1,5 +1,6 @@
 """Replicated keys and decisions, and what programs can do with them."""
 
+from enum import Enum
 from typing import TYPE_CHECKING, Any, Generic, Literal, Protocol, TypeAlias, cast
 
 from msgspec import Struct
@@ -32,6 +33,19 @@ PolicyName: TypeAlias = str
 ANYTHING: Any = Any
 NOTHING: "Never" = cast("Never", object())
 """No `default`."""
+
+
+class DefaultScope(Enum):
+    """The type of `DEFAULT_SCOPE`. Its value is the scope of a federation that has set no other, as schemas show it."""
+
+    DEFAULT_SCOPE = "federation"
+
+    def __repr__(self) -> str:
+        return self.name
+
+
+DEFAULT_SCOPE: Scope = cast("Scope", DefaultScope.DEFAULT_SCOPE)
+"""The scope of a call that names none: the node's `federation.default_scope`. A client uses that of its first hub."""
 
 
 class StateEntry(Struct, Generic[T], frozen=True):
@@ -113,12 +127,16 @@ def ended(decision: Decision) -> Decision:
 class KeysApi(Protocol):
     """What clients and nodes can do with replicated keys."""
 
+    @property
+    def default_scope(self) -> Scope:
+        """The scope of a call that names none. See `federation.default_scope`."""
+
     async def put(
         self,
         key: str,
         value: Value,
         *,
-        scope: Scope = "federation",
+        scope: Scope = DEFAULT_SCOPE,
         policy: PolicyName | None = None,
         if_version: str | None = None,
         if_absent: bool = False,
@@ -135,7 +153,7 @@ class KeysApi(Protocol):
         `NoQuorumError`, `PayloadTooLargeError` or `UnavailableError`.
         """
 
-    async def take(self, key: str, value: Json, *, ttl: float, wait: float, scope: Scope = "federation") -> StateEntry:
+    async def take(self, key: str, value: Json, *, ttl: float, wait: float, scope: Scope = DEFAULT_SCOPE) -> StateEntry:
         """Create a key as soon as there is none. Callers wait in a line, and the first one gets the key.
 
         The value must be unlike that of all other callers. If nobody gives the key back for `wait` seconds, it raises
@@ -148,7 +166,7 @@ class KeysApi(Protocol):
         key: str,
         kind: TypeForm[T] = ANYTHING,
         *,
-        scope: Scope = "federation",
+        scope: Scope = DEFAULT_SCOPE,
         consistency: Consistency = "eventual",
         timeout: float = 5.0,
     ) -> StateEntry[T]:
@@ -165,7 +183,7 @@ class KeysApi(Protocol):
         self,
         key: str,
         *,
-        scope: Scope = "federation",
+        scope: Scope = DEFAULT_SCOPE,
         if_version: str | None = None,
         consistency: Consistency = "eventual",
     ) -> int:
@@ -175,14 +193,14 @@ class KeysApi(Protocol):
         Without `if_version`, only the node that holds the lease of a linearizable key can remove that key.
         """
 
-    async def renew(self, key: str, index: int, *, scope: Scope = "federation", timeout: float = 3.0) -> None:
+    async def renew(self, key: str, index: int, *, scope: Scope = DEFAULT_SCOPE, timeout: float = 3.0) -> None:
         """Let the `ttl` of a linearizable key begin anew. `index` is that of the write that gave you the key.
 
         Raises `ConflictError` if the key is gone or was written since, `NoQuorumError` or `UnavailableError`.
         """
 
     def watch(
-        self, key: str, kind: TypeForm[T] = ANYTHING, *, default: "D" = NOTHING, scope: Scope = "federation"
+        self, key: str, kind: TypeForm[T] = ANYTHING, *, default: "D" = NOTHING, scope: Scope = DEFAULT_SCOPE
     ) -> "Watch[T | D]":
         """The value of a key now, then each new value that the node gets. It goes on if a node or a connection fails.
 
@@ -197,7 +215,7 @@ class KeysApi(Protocol):
         return Watch(self.look, key, kind, default, scope)
 
     def watch_prefix(
-        self, prefix: str, kind: TypeForm[T] = ANYTHING, *, scope: Scope = "federation"
+        self, prefix: str, kind: TypeForm[T] = ANYTHING, *, scope: Scope = DEFAULT_SCOPE
     ) -> "PrefixWatch[T]":
         """The keys that begin with `prefix` as they are now, then their changes. It goes on and misses as `watch` does.
 

@@ -16,6 +16,7 @@ from msgspec import Struct
 
 from mpreg_client.errors import ForbiddenError, UnavailableError, WrongFederationError
 from mpreg_client.identity import identify
+from mpreg_client.keys import Scope
 from mpreg_client.limits import OUTBOX_BYTES_MAX, WIRE_VERSION
 from mpreg_client.names import Endpoint
 from mpreg_client.sockets import WOULD_BLOCK, Readiness, dial, end_of_turn, end_writing, reason_of, receive, secure
@@ -51,6 +52,7 @@ class Link:
 
     def __init__(self, connected: socket.socket, frames: FrameEncoder) -> None:
         self.hub: str = ""
+        self.default_scope: Scope = "federation"  # the hub's
         self.heard_at = time.monotonic()
         self.left = anyio.Event()
         self._socket = connected
@@ -103,6 +105,7 @@ class Link:
         if welcome.code:
             advice = OTHER_FEDERATION if welcome.code == WrongFederationError.code else ""
             raise error_of(welcome.code, welcome.message + advice, welcome.node)
+        self.default_scope = welcome.default_scope
         return welcome.node
 
     async def run(self, tasks: TaskGroup, on_messages: Callable[[Sequence[Struct]], None]) -> None:

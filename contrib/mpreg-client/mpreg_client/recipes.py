@@ -12,7 +12,7 @@ import anyio
 from mpreg_client.api import MessagesApi, T, TypeForm
 from mpreg_client.arguments import check_texts, explains_wrong_calls
 from mpreg_client.errors import InvalidInputError, NotFoundError
-from mpreg_client.keys import ANYTHING, KeysApi, Scope
+from mpreg_client.keys import ANYTHING, DEFAULT_SCOPE, KeysApi, Scope
 from mpreg_client.leases import Lease, held
 
 if TYPE_CHECKING:
@@ -136,7 +136,7 @@ class Federation(MessagesApi, ABC):
             raise InvalidInputError(f"expected a time to live in seconds, got {ttl_s!r:.80}", where="ttl")
         return lambda key: Lease(self.state, key, self.name, ttl_s, scope)
 
-    def counter(self, name: str, *, scope: Scope = "federation") -> "Counter":
+    def counter(self, name: str, *, scope: Scope = DEFAULT_SCOPE) -> "Counter":
         """A number that many programs add to at the same time."""
         return Counter(self.state, name, scope)
 

@@ -15,7 +15,7 @@ from mpreg_client.catalog import InstanceStatus, Service
 from mpreg_client.client import Client as AsyncClient
 from mpreg_client.errors import LeaseLostError
 from mpreg_client.hub_calls import HubKeys
-from mpreg_client.keys import ANYTHING, NOTHING, Scope, StateChange, StateEntry
+from mpreg_client.keys import ANYTHING, DEFAULT_SCOPE, NOTHING, Scope, StateChange, StateEntry
 from mpreg_client.leases import Lease as AsyncLease
 from mpreg_client.members import Happening
 from mpreg_client.prefixes import PrefixWatch as AsyncPrefixWatch
@@ -190,7 +190,7 @@ class Client(_Blocking):
             if lease.is_given_back and not (lease.is_lost or is_exiting()):
                 raise LeaseLostError("the client was closed, and gave it back: close the client after the block")
 
-    def counter(self, name: str, *, scope: Scope = "federation") -> "Counter":
+    def counter(self, name: str, *, scope: Scope = DEFAULT_SCOPE) -> "Counter":
         """A number that many programs add to at the same time."""
         return Counter(self._thread, name, scope)
 
@@ -382,14 +382,24 @@ class Keys(_Blocking):
     list = _blocking(HubKeys.list, attrgetter("state"))
     renew = _blocking(HubKeys.renew, attrgetter("state"))
 
+    @property
+    def default_scope(self) -> Scope:
+        """The scope of a call that names none."""
+
+        async def read(client: AsyncClient) -> Scope:
+            return client.state.default_scope
+
+        scope: Scope = self._run(read)
+        return scope
+
     def watch(
-        self, key: str, kind: TypeForm[T] = ANYTHING, *, default: "D" = NOTHING, scope: Scope = "federation"
+        self, key: str, kind: TypeForm[T] = ANYTHING, *, default: "D" = NOTHING, scope: Scope = DEFAULT_SCOPE
     ) -> "Watch[T | D]":
         """The value of a key now, then newer ones. It may miss some, but not the last. See `mpreg_client.Client`."""
         return Watch(self._thread, AsyncWatch(self._look, key, kind, default, scope))
 
     def watch_prefix(
-        self, prefix: str, kind: TypeForm[T] = ANYTHING, *, scope: Scope = "federation"
+        self, prefix: str, kind: TypeForm[T] = ANYTHING, *, scope: Scope = DEFAULT_SCOPE
     ) -> "PrefixWatch[T]":
         """The keys that begin with `prefix` now, then their changes. See `mpreg_client.Client`."""
         return PrefixWatch(self._thread, AsyncPrefixWatch(self._look, prefix, kind, scope))

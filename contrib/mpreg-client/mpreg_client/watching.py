@@ -15,7 +15,7 @@ import anyio
 
 from mpreg_client.api import T
 from mpreg_client.errors import MpregError
-from mpreg_client.keys import NOTHING, Scope, StateEntry, typed_entry
+from mpreg_client.keys import DEFAULT_SCOPE, NOTHING, Scope, StateEntry, typed_entry
 from mpreg_client.members import Happening
 from mpreg_client.progress import NO_RANK, ask, is_older, may_arrive, note_answer, note_version
 from mpreg_client.wire.services import EventsAnswer, EventsCall, WatchAnswer, WatchCall
@@ -58,7 +58,7 @@ class Watch(Generic[T]):
         key: str,
         kind: Any,
         default: Any = NOTHING,
-        scope: Scope = "federation",
+        scope: Scope = DEFAULT_SCOPE,
     ) -> None:
         self.entry: StateEntry[T] | None = None
         self.gaps = 0

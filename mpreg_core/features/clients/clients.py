@@ -139,7 +139,7 @@ class Clients(Feature):
         self._sessions[source] = Session(source, name, identity, state.now_ns, to_renew)
         self._round.hurry(state.now_ns + LOOK_NS)
         self._look_by(identity.expires_ms)
-        tell(state, source, ClientWelcome(state.id))
+        tell(state, source, ClientWelcome(state.id, default_scope=state.default_scope))
 
     def _ask(self, session: Session, ask: Ask) -> None:
         def answered(outcome: Outcome) -> None:

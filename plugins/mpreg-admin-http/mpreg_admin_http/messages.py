@@ -5,6 +5,7 @@ from typing import Annotated, Literal
 from msgspec import UNSET, Meta, Struct, UnsetType
 
 from mpreg_core import (
+    DEFAULT_SCOPE,
     LEASE_S_MAX,
     LEASE_S_MIN,
     Candidate,
@@ -23,6 +24,7 @@ from mpreg_core import (
     StateEntry,
 )
 
+KeyScope = Annotated[Scope, Meta(description="If left out, the node's `federation.default_scope` applies.")]
 Timeout = Annotated[float, Meta(gt=0, le=300)]
 Key = Annotated[str, Meta(min_length=1, max_length=512)]
 Name = Annotated[str, Meta(min_length=1, max_length=256)]
@@ -200,7 +202,7 @@ class ProposeBody(Input, frozen=True):
 
     key: Key
     value: Json
-    scope: Scope = "federation"
+    scope: KeyScope = DEFAULT_SCOPE
     timeout: Timeout | None = None
 
 
@@ -254,7 +256,7 @@ class VotesAnswer(Struct, frozen=True):
 class StateQuery(Input, frozen=True):
     """Which copy of a key, and how fresh."""
 
-    scope: Scope = "federation"
+    scope: KeyScope = DEFAULT_SCOPE
     consistency: Consistency = "eventual"
 
 
@@ -280,7 +282,7 @@ class WatchQuery(Input, frozen=True):
     it the entries come as they are now.
     """
 
-    scope: Scope = "federation"
+    scope: KeyScope = DEFAULT_SCOPE
     since: Annotated[int, Meta(ge=0)] | None = None
     prefix: bool = False
 

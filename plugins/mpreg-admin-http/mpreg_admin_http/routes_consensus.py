@@ -14,6 +14,7 @@ from mpreg_admin_http.messages import (
     VotesAnswer,
 )
 from mpreg_admin_http.route import Answer, AnyRoute, Route
+from mpreg_admin_http.routes_state import scope_of
 from mpreg_core import Decision, Json, NoQuorumError, NotFoundError
 
 
@@ -53,9 +54,9 @@ async def proposal(call: Call[Nothing, Nothing]) -> ProposalAnswer:
 
 
 async def propose(call: Call[ProposeQuery, ProposeBody]) -> Answer:
-    body, wait = call.body, call.query.wait
+    body, wait, scope = call.body, call.query.wait, scope_of(call.node, call.body.scope)
     try:
-        decision = await call.node.propose(body.key, body.value, scope=body.scope, timeout=body.timeout, wait=wait)
+        decision = await call.node.propose(body.key, body.value, scope=scope, timeout=body.timeout, wait=wait)
     except NoQuorumError as error:
         if error.decision is None:
             raise

@@ -23,9 +23,12 @@ from mpreg_admin_http.messages import (
 from mpreg_admin_http.route import AnyRoute, Route
 from mpreg_admin_http.sse import EventStream, Sink, frame
 from mpreg_core import (
+    DEFAULT_SCOPE,
     KEY_BYTES_MAX,
     CompactedError,
     InvalidInputError,
+    NodeApi,
+    Scope,
     StateApi,
     StateChange,
     StateEntry,
@@ -52,9 +55,14 @@ def key_of(path: Mapping[str, str]) -> str:
     return key
 
 
+def scope_of(node: NodeApi, given: Scope) -> Scope:
+    """Return the scope that a request names, or the node's default."""
+    return node.state.default_scope if given is DEFAULT_SCOPE else given
+
+
 async def read(call: Call[StateQuery, Nothing]) -> StateEntry:
-    query = call.query
-    return await call.node.state.get(key_of(call.path), scope=query.scope, consistency=query.consistency)
+    scope = scope_of(call.node, call.query.scope)
+    return await call.node.state.get(key_of(call.path), scope=scope, consistency=call.query.consistency)
 
 
 async def write(call: Call[StateQuery, PutBody]) -> StateEntry:
@@ -64,7 +72,7 @@ async def write(call: Call[StateQuery, PutBody]) -> StateEntry:
     return await call.node.state.put(
         key_of(call.path),
         body.value,
-        scope=query.scope,
+        scope=scope_of(call.node, query.scope),
         policy=body.policy,
         if_version=body.if_version,
         if_absent=body.if_absent,
@@ -76,10 +84,11 @@ async def write(call: Call[StateQuery, PutBody]) -> StateEntry:
 
 async def delete(call: Call[DeleteQuery, Nothing]) -> DeletedAnswer:
     query, key = call.query, key_of(call.path)
+    scope = scope_of(call.node, query.scope)
     revision = await call.node.state.delete(
-        key, scope=query.scope, if_version=query.if_version, consistency=query.consistency
+        key, scope=scope, if_version=query.if_version, consistency=query.consistency
     )
-    return DeletedAnswer(key, True, revision, query.scope, call.node.state.pool(query.scope))
+    return DeletedAnswer(key, True, revision, scope, call.node.state.pool(scope))
 
 
 async def entries(call: Call[StateListQuery, Nothing]) -> EntriesAnswer:
@@ -107,13 +116,14 @@ async def watch(call: Call[WatchQuery, Nothing]) -> EventStream:
     key, query, state, ring = key_of(call.path), call.query, call.node.state, call.node.recent
     resumed = _revision(call.last_event_id)
     since = query.since if resumed is None else resumed
-    pool = state.pool(query.scope)
+    scope = scope_of(call.node, query.scope)
+    pool = state.pool(scope)
 
     def gone(key: str, revision: int) -> DeletedAnswer:
-        return DeletedAnswer(key, True, revision, query.scope, pool)
+        return DeletedAnswer(key, True, revision, scope, pool)
 
     def changes(after: int) -> tuple[Sequence[StateChange], int]:
-        found, revision = state.changes(after, key, scope=query.scope, most=CHANGES_AT_ONCE)
+        found, revision = state.changes(after, key, scope=scope, most=CHANGES_AT_ONCE)
         return [change for change in found if query.prefix or change.key == key], revision
 
     if since is not None and resumed is None:
@@ -121,7 +131,7 @@ async def watch(call: Call[WatchQuery, Nothing]) -> EventStream:
 
     async def show_all(sink: Sink) -> int:
         """What is there now; gives the revision. What changes meanwhile is left out: it comes later, as a change."""
-        found, revision = state.iterate(key, scope=query.scope)
+        found, revision = state.iterate(key, scope=scope)
         if not query.prefix:
             first = next(takewhile(lambda entry: entry.key == key, found), None)
             await sink.write(_frame(first, gone(key, revision)))
@@ -137,7 +147,7 @@ async def watch(call: Call[WatchQuery, Nothing]) -> EventStream:
         """The stream stays open meanwhile: a browser does not come back after an answer 503."""
         while True:
             try:
-                return await state.catch_up(revision, key, scope=query.scope, is_prefix=query.prefix)
+                return await state.catch_up(revision, key, scope=scope, is_prefix=query.prefix)
             except UnavailableError:
                 await anyio.sleep(CATCH_UP_RETRY_S)
 

@@ -18,6 +18,12 @@ InstanceStatus = Literal["healthy", "degraded", "unhealthy", "unknown"]
 YesNo = Literal["yes", "no"]
 
 
+def _if_given(ctx: typer.Context, scope: Scope) -> Scope | None:
+    """Return None if the user named no scope: the node then applies its default."""
+    source = ctx.get_parameter_source("scope")
+    return None if source is None or source.name == "DEFAULT" else scope
+
+
 ApiOption = Annotated[str, typer.Option("--api", metavar="URL", envvar="MPREG_API", help="The node's HTTP API.")]
 TokenOption = Annotated[
     str,
@@ -25,7 +31,12 @@ TokenOption = Annotated[
         "--token", metavar="TOKEN", envvar="MPREG_TOKEN", show_default=False, help="The token that says who you are."
     ),
 ]
-ScopeOption = Annotated[Scope, typer.Option("--scope", help="Which nodes hold the key.")]
+ScopeOption = Annotated[
+    Scope | None,
+    typer.Option(
+        "--scope", callback=_if_given, help="Which nodes hold the key. federation.default_scope changes the default."
+    ),
+]
 ConsistencyOption = Annotated[
     Consistency, typer.Option("--consistency", help="eventual: ask only this node. linearizable: ask a quorum.")
 ]

@@ -36,7 +36,7 @@ def command(
 
     Example: mpreg propose max_load 0.8 --scope region
     """
-    body = {"key": key, "value": json_or_text(value), "scope": scope, "timeout": timeout}
+    body = {"key": key, "value": json_or_text(value), "timeout": timeout} | ({"scope": scope} if scope else {})
     longest_s = ANSWER_S + (timeout or TIMEOUT_S_MAX if wait else 0)
     answer = show(
         lambda node: node.call("POST", "/api/consensus/proposals", body=body, wait=wait, timeout_s=longest_s),

@@ -12,7 +12,7 @@ from mpreg_core.config.resolve import HANDED_ON
 
 READ_BY = {
     "assembly:settings_of": """
-        node.id node.region node.hub_tier node.stands_by_for federation.name""",
+        node.id node.region node.hub_tier node.stands_by_for federation.name federation.default_scope""",
     "assembly:changeable_settings": """
         node.coordinates node.parent_hub node.goes_home node.tags hubs.max_regional_hubs hubs.max_child_hubs
         hubs.max_clusters hubs.check_commands memory.cleanup_interval federation.bootstrap_expect""",

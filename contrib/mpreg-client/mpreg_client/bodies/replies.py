@@ -100,6 +100,11 @@ class ReplyBody:
         self._changed = anyio.Event()
         self._error: MpregError | None = None
 
+    @property
+    def ended(self) -> bool:
+        """True if no more parts will come."""
+        return self._fetch is None
+
     def __aiter__(self) -> AsyncIterator[bytes]:
         return self
 

@@ -8,6 +8,7 @@ from typing import Annotated, TypeAlias
 
 from msgspec import Meta, Struct
 
+from mpreg_client.keys import Scope
 from mpreg_client.limits import ERROR_CHARACTERS_MAX, PATH_NODES_MAX, UNCLAIMED_S_MAX
 from mpreg_client.names import Name
 
@@ -87,11 +88,12 @@ class Ping(Struct, frozen=True, array_like=True, tag=7):
 
 
 class ClientWelcome(Struct, frozen=True, array_like=True, tag=8):
-    """The node takes the client; with a `code` it does not, and says why."""
+    """The node takes the client; with a `code` it does not, and says why. `default_scope` is the node's."""
 
     node: Name
     code: Name = ""
     message: ErrorText = ""
+    default_scope: Scope = "federation"
 
 
 class Answer(Struct, frozen=True, array_like=True, tag=9, gc=False):

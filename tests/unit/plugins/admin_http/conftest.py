@@ -158,6 +158,10 @@ class FakeState:
     async def catch_up(self, revision: int, key: str, *, scope: str = "federation", is_prefix: bool = False) -> None:
         self._node.fail_if_told()
 
+    @property
+    def default_scope(self) -> str:
+        return "federation"
+
     def pool(self, scope: str = "federation") -> str:
         return {"federation": "global", "region": "regional:eu"}.get(scope, POOL)
 
