@@ -66,7 +66,7 @@ def replays(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
         return
     worlds = record_all(monkeypatch)
     yield
-    lives = [life for lives in worlds for life in lives if life.pieces]
+    lives = [life for lives in worlds for life in lives if life.segments]
     differing = {life.id: found for life in lives if any(found := life.differs())}
     print(f"{len(lives)} lives of nodes replay, but {len(differing)}")
     assert differing == {}, "a replay took other decisions"

@@ -7,22 +7,22 @@ import pytest
 from recorded import record
 
 from mpreg_core import Address, InvalidInputError, Member, MemberChanged, Occurrence, PluginError, ns, seconds
-from mpreg_recorder.comparing import as_json, compare, detector_of, lines_of, options_of
-from mpreg_recorder.contacts import Contacts
-from mpreg_recorder.explaining import Witness
-from mpreg_recorder.freezing import installed
+from mpreg_recorder.comparison import as_json, compare, detector_of, lines_of, options_of
+from mpreg_recorder.event_search import EventSearch
+from mpreg_recorder.reachability import Reachability
 from mpreg_recorder.replay import Replay, Step
+from mpreg_recorder.serialization import installed
 from mpreg_swap.record import Pick
 
 
 def judged(life, name):
     """Its lowest pool, by member."""
-    life.tape.flush()
+    life.log.flush()
     replay = Replay(life.snapshots[0][1])
-    contacts = Contacts(replay.core)
-    replay.run(life.pieces, contacts.look)
-    contacts.end()
-    comparison = next(iter(compare(replay.core, contacts, name)))
+    reachability = Reachability(replay.core)
+    replay.run(life.segments, reachability.observe)
+    reachability.end()
+    comparison = next(iter(compare(replay.core, reachability, name)))
     return comparison, {each.member: each for each in comparison.members}
 
 
@@ -105,9 +105,9 @@ def test_each_detector_is_named_that_ran_in_the_recording(fleet):
     assert seconds(swapped_ns - at_ns) == pytest.approx(0, abs=1)
 
     replay = Replay(hub.snapshots[0][1])
-    witness = Witness("runs phi", core=replay.core)
-    replay.run(hub.pieces, witness.look)
-    assert witness.told[-1] == (at_ns, "local:l-us-1 runs phi as its failure_detector from now on")
+    search = EventSearch("runs phi", core=replay.core)
+    replay.run(hub.segments, search.observe)
+    assert search.lines[-1] == (at_ns, "local:l-us-1 runs phi as its failure_detector from now on")
 
 
 @pytest.mark.parametrize(("previous", "silent_s"), [(None, [(1, 5)]), ("left", [])])
@@ -117,7 +117,7 @@ def test_a_member_is_silent_also_while_the_node_changes_its_pool(previous, silen
     )
     stack = SimpleNamespace(pool="local:a", table=[], detector=SimpleNamespace(part=None))
     state = SimpleNamespace(lowest_first=lambda: [stack], members_at=lambda endpoint: [(stack, member)], wall_ms=0)
-    contacts = Contacts(SimpleNamespace(state=state, next_deadline=lambda: 10**12))
+    reachability = Reachability(SimpleNamespace(state=state, next_deadline=lambda: 10**12))
     probe = SimpleNamespace(plane="membership", to=["c:1"])
     joined = Occurrence(0, "a", "local:a", MemberChanged("joined", member, previous, "welcome"))
     frame = msgspec.msgpack.encode((1, 1, "c", None))
@@ -127,8 +127,8 @@ def test_a_member_is_silent_also_while_the_node_changes_its_pool(previous, silen
         (4, "on_deadline", (), [joined]),
         (5, "on_frames", ("membership", ("c", 1), [frame]), []),
     ):
-        contacts.look(Step(ns(at_s), name, arguments, actions))
-    assert [(seconds(each.begun_ns), seconds(each.ended_ns)) for each in contacts.silences["c"]] == silent_s
+        reachability.observe(Step(ns(at_s), name, arguments, actions))
+    assert [(seconds(each.begun_ns), seconds(each.ended_ns)) for each in reachability.silences["c"]] == silent_s
 
 
 def test_a_silence_begins_when_the_member_could_not_be_reached():
@@ -138,13 +138,13 @@ def test_a_silence_begins_when_the_member_could_not_be_reached():
     )
     stack = SimpleNamespace(pool="local:a", table=[], detector=SimpleNamespace(part=None))
     state = SimpleNamespace(lowest_first=lambda: [stack], members_at=lambda endpoint: [(stack, member)], wall_ms=0)
-    contacts = Contacts(SimpleNamespace(state=state, next_deadline=lambda: 10**12))
+    reachability = Reachability(SimpleNamespace(state=state, next_deadline=lambda: 10**12))
     probe = SimpleNamespace(plane="membership", to=["c:1"])
-    contacts.look(Step(ns(1), "on_evidence", (("c:1", "refused"),), []))
+    reachability.observe(Step(ns(1), "on_evidence", (("c:1", "refused"),), []))
     for at_s in (2, 3, 4):
-        contacts.look(Step(ns(at_s), "on_deadline", (), [probe]))
-    contacts.end()
-    assert [seconds(each.begun_ns) for each in contacts.silences["c"]] == [1]
+        reachability.observe(Step(ns(at_s), "on_deadline", (), [probe]))
+    reachability.end()
+    assert [seconds(each.begun_ns) for each in reachability.silences["c"]] == [1]
 
 
 def test_options_that_both_detectors_have_are_those_of_the_recorded_one():

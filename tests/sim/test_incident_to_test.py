@@ -6,7 +6,7 @@ import pytest
 from recorded import record
 
 from mpreg_core import ns
-from mpreg_recorder.explaining import Witness
+from mpreg_recorder.event_search import EventSearch
 from mpreg_recorder.incident import content_of, seek, write_test
 from mpreg_recorder.recording import Recording, head_of
 from mpreg_recorder.replay import Replay
@@ -29,15 +29,15 @@ def test_a_planted_bug_becomes_a_test_that_passes_once_it_is_mended(fleet, hasty
     fed.world.resume("c-us-1-1")
     fed.world.run(5)
     hub = [life for life in lives if life.id == "l-us-1"][-1]
-    hub.tape.flush()
+    hub.log.flush()
     frozen = hub.snapshots[0][1]
     recording, path = tmp_path / "incident.rec", tmp_path / "test_incident.py"
-    recording.write_text("".join(f"{line}\n" for line in Recording(head_of(hub.id), frozen, hub.pieces).lines()))
+    recording.write_text("".join(f"{line}\n" for line in Recording(head_of(hub.id), frozen, hub.segments).lines()))
 
-    witness = Witness("c-us-1-1 failed")
-    seek(Replay(frozen), hub.pieces, witness, lambda step: None)
-    assert witness.is_there
-    write_test(path, "c-us-1-1 failed", content_of(str(recording), hub.id, "c-us-1-1 failed", witness, str))
+    search = EventSearch("c-us-1-1 failed")
+    seek(Replay(frozen), hub.segments, search, lambda step: None)
+    assert search.is_found
+    write_test(path, "c-us-1-1 failed", content_of(str(recording), hub.id, "c-us-1-1 failed", search, str))
     test = runpy.run_path(str(path))["test_c_us_1_1_is_not_declared_failed"]
     with pytest.raises(AssertionError):
         test()

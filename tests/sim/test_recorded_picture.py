@@ -5,8 +5,8 @@ from browser import browser, is_installed
 from recorded import record
 
 from mpreg_cli.program.dashboard import in_one_file
-from mpreg_recorder.contacts import Contacts
-from mpreg_recorder.picture import View
+from mpreg_recorder.picture import ReportView
+from mpreg_recorder.reachability import Reachability
 from mpreg_recorder.replay import Replay
 
 
@@ -22,12 +22,12 @@ def shown(fleet):
     fed.world.start("c-us-1-1")
     fed.world.run(10)
     hub = [life for life in lives if life.id == "l-us-1"][-1]
-    hub.tape.flush()
+    hub.log.flush()
     replay = Replay(hub.snapshots[0][1])
-    contacts, picture = Contacts(replay.core), View(replay.core)
-    replay.run(hub.pieces, lambda step: (contacts.look(step), picture.look(step)))
-    contacts.end()
-    return picture.as_json(contacts)
+    reachability, picture = Reachability(replay.core), ReportView(replay.core)
+    replay.run(hub.segments, lambda step: (reachability.observe(step), picture.observe(step)))
+    reachability.end()
+    return picture.as_json(reachability)
 
 
 def test_a_picture_has_each_change_and_who_was_silent(shown):

@@ -5,10 +5,10 @@ import pytest
 from recorded import record
 
 from mpreg_core.inside import Reads
-from mpreg_recorder.explaining import Witness
+from mpreg_recorder.event_search import EventSearch
 from mpreg_recorder.incident import seek
 from mpreg_recorder.recording import Recording, head_of
-from mpreg_recorder.redacting import redact
+from mpreg_recorder.redaction import redact
 from mpreg_recorder.replay import Replay
 
 
@@ -30,21 +30,21 @@ def recording(fleet, combination):
     fed.request("c-us-1-2", "mpreg.echo", node="l-us-1")
     fed.world.crash("c-us-1-1")
     fed.world.run(30)
-    hub.tape.flush()
+    hub.log.flush()
     heard, frozen = hub.snapshots[-1]
-    return Recording(head_of(hub.id), frozen, hub.pieces[heard:])
+    return Recording(head_of(hub.id), frozen, hub.segments[heard:])
 
 
 def explained(recording):
     """Why the member failed, and which way a request then took to the others."""
     replay = Replay(recording.frozen)
-    witness = Witness("c-us-1-1 failed")
-    rest = seek(replay, recording.pieces, witness, lambda step: None)
+    search = EventSearch("c-us-1-1 failed")
+    rest = seek(replay, recording.segments, search, lambda step: None)
     ways = [msgspec.to_builtins(Reads(replay.core, "").route(name)) for name in ("c-us-1-2", "g", "mpreg.echo")]
     for _ in rest:
         continue
-    assert (witness.is_there, replay.differs_ns) == (True, None)
-    return witness.why(), ways
+    assert (search.is_found, replay.differs_ns) == (True, None)
+    return search.why(), ways
 
 
 @pytest.mark.parametrize("combination", ["default", "mixed tiers"])

@@ -5,54 +5,54 @@ import os
 import subprocess
 import sys
 
-from mpreg_recorder.freezing import freeze
+from mpreg_recorder.input_log import HANDLES, InputLog
+from mpreg_recorder.proxy import NodeProxy
 from mpreg_recorder.replay import Replay
-from mpreg_recorder.tape import ERRANDS, Tape
-from mpreg_recorder.watched import WatchedNode
+from mpreg_recorder.serialization import freeze
 from mpreg_testkit import World
 
 RECORDS_ALL = bool(os.environ.get("MPREG_DEEP"))
 """If True, all that the tests of simulated federations and of processes play is recorded, and must replay exactly."""
 
 SNAP_AT = 12
-"""After so many pieces, a node that is always recorded has a second snapshot: one in the middle of its work."""
+"""After so many segments, a node that is always recorded has a second snapshot: one in the middle of its work."""
 
 
 class Recorded:
-    """One life of a node: how it was before it started, and all that it heard."""
+    """One process run of a node: its state before the start, and all its inputs."""
 
     def __init__(self, core, snap_at=None):
         self.core, self.id = core, core.state.id
-        self.pieces = []
-        self.tape = Tape(self.keep, self.on_error)
-        self.snapshots = []  # after how many pieces, and the node as it was then
+        self.segments = []
+        self.log = InputLog(self.keep, self.on_error)
+        self.snapshots = []  # after how many segments, and the node as it was then
         self._snap_at = snap_at
         self.snap()
 
     def on_error(self, error):
         raise error
 
-    def keep(self, piece):
-        self.pieces.append(piece)
-        if len(self.pieces) == self._snap_at:
+    def keep(self, segment):
+        self.segments.append(segment)
+        if len(self.segments) == self._snap_at:
             self._freeze()
 
     def snap(self):
-        self.tape.flush()
+        self.log.flush()
         self._freeze()
 
     def _freeze(self):
-        vars(self.core)[ERRANDS] = dict(self.tape.errands)
-        self.snapshots.append((len(self.pieces), freeze(self.core)))
-        del vars(self.core)[ERRANDS]
+        vars(self.core)[HANDLES] = dict(self.log.handles)
+        self.snapshots.append((len(self.segments), freeze(self.core)))
+        del vars(self.core)[HANDLES]
 
     def differs(self):
         """When a replay from each snapshot began to decide otherwise."""
-        self.tape.flush()
+        self.log.flush()
         found = []
         for heard, frozen in self.snapshots:
             replay = Replay(frozen)
-            replay.run(self.pieces[heard:])
+            replay.run(self.segments[heard:])
             found.append(replay.differs_ns)
         return found
 
@@ -63,7 +63,7 @@ def record(world, snap_at=None):
 
     def recorded(settings, parts_of):
         lives.append(Recorded(make_core(settings, parts_of), snap_at))
-        return WatchedNode(lives[-1].tape, lives[-1].core)
+        return NodeProxy(lives[-1].log, lives[-1].core)
 
     world._make_core = recorded
     return lives

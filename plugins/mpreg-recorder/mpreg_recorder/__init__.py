@@ -1,3 +1,3 @@
-"""Keeps the latest minutes of a node, and runs them again."""
+"""Flight recorder: keeps a node's latest minutes, and replays them deterministically."""
 
 __version__ = "0.1.0"

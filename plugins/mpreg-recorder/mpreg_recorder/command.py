@@ -18,25 +18,25 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
     from pathlib import Path
 
-    from mpreg_recorder.contacts import Contacts
-    from mpreg_recorder.explaining import Line, Witness
-    from mpreg_recorder.picture import View
+    from mpreg_recorder.event_search import EventSearch, Line
+    from mpreg_recorder.picture import ReportView
+    from mpreg_recorder.reachability import Reachability
     from mpreg_recorder.recording import Recording
     from mpreg_recorder.replay import Replay, Step
 
 
 class Run(NamedTuple):
-    """A replay up to a moment, and who saw it. `rest` are the steps after that."""
+    """A replay that has stopped at an event or at the end, and its observers. `rest` are the remaining steps."""
 
     replay: "Replay"
-    witness: "Witness"
-    contacts: "Contacts"
-    picture: "View"
+    search: "EventSearch"
+    reachability: "Reachability"
+    picture: "ReportView"
     rest: "Iterator[Step]"
 
 
-class Wishes(NamedTuple):
-    """What to find out. `until`, `route` and `detector` are empty if they are not wanted."""
+class Requested(NamedTuple):
+    """The results that the user asked for. `until`, `route` and `detector` are empty if they are not wanted."""
 
     until: str
     route: str
@@ -85,68 +85,68 @@ def command(
 
     Example: mpreg replay incident.rec --until "us-east-2 failed"
     """
-    from mpreg_recorder.allowed import trusted
-    from mpreg_recorder.guard import apart
+    from mpreg_recorder.allowlist import trusted
+    from mpreg_recorder.sandbox import run_sandboxed
 
     trusted.clear()
     trusted.update(trust or ())
     detector, test = _wanted(plugins, to_test, until)
     if len(files) > 1 and (route or detector or test or report):
         fail("several files go only with --until: name one file", USAGE)
-    wishes = Wishes(until, route, detector, bool(redact), bool(report), test is not None)
-    seen = apart(partial(_see, files, wishes))
-    for file, copy in seen["copies"]:
+    requested = Requested(until, route, detector, bool(redact), bool(report), test is not None)
+    results = run_sandboxed(partial(_analyze, files, requested))
+    for file, copy in results["copies"]:
         _write_copy(copy, file, redact)
-    found = seen["found"]
-    moments = [found[number] for number in seen["moments"]]
+    found = results["found"]
+    moments = [found[number] for number in results["moments"]]
     if any(each["same"] is not None for each in found):
         if until and not moments:
             fail(f"{', '.join(files)}: no event with the words {until!r}")
         if report:
-            _write_report(seen["picture"], report)
+            _write_report(results["picture"], report)
         if test is not None:
-            _write_test(seen["test"], until, test)
+            _write_test(results["test"], until, test)
     _write(found, moments, as_json=wants_json(output))
     if not all(each["same"] for each in found):
         raise SystemExit(NO)
 
 
-def _see(files: list[str], wishes: Wishes) -> dict[str, Any]:
-    """All that the command shows or writes, as plain data. The recordings may be hostile, so this runs apart."""
-    seen: dict[str, Any] = {"found": [], "moments": [], "copies": []}
+def _analyze(files: list[str], requested: Requested) -> dict[str, Any]:
+    """Return all that the command shows or writes, as plain data. Runs in the sandbox: a recording may be hostile."""
+    results: dict[str, Any] = {"found": [], "moments": [], "copies": []}
     secret = token_bytes()  # equal values are equal in all of the copies
     for file in files:
         recording = _read(file)
         if not recording.head.is_replayable:
-            seen["found"].append(_not_replayed(recording, file, wishes))
+            results["found"].append(_not_replayed(recording, file, requested))
             continue
         differs = _warn_of_other_code(recording)
         try:
-            if wishes.copy:
-                seen["copies"].append((file, _redact(recording, secret, file)))
-            _replay_into(seen, recording, file, wishes, is_only_file=len(files) == 1)
+            if requested.copy:
+                results["copies"].append((file, _redact(recording, secret, file)))
+            _replay_into(results, recording, file, requested, is_only_file=len(files) == 1)
         except Exception as error:
             if not differs:
                 raise
             fail(f"{file}: the code of this machine cannot run it ({error!r}): {recording.head.install_hint}")
-    return seen
+    return results
 
 
 def _replay_into(
-    seen: dict[str, Any], recording: "Recording", file: str, wishes: Wishes, *, is_only_file: bool
+    results: dict[str, Any], recording: "Recording", file: str, requested: Requested, *, is_only_file: bool
 ) -> None:
-    """Replay one recording, and add the results to those of `_see`."""
-    run = _run(recording, wishes.until, looks=bool(wishes.detector or wishes.report))
-    if run.witness.is_there:
-        seen["moments"].append(len(seen["found"]))
-    found = _found(recording, run, wishes.route, wishes.detector)
-    seen["found"].append(found)
-    if wishes.report:
-        seen["picture"] = run.picture.as_json(run.contacts), found["begun"]
-    if wishes.test and run.witness.is_there:
-        seen["test"] = _test_content(recording, file, wishes.until, run.witness)
+    """Replay one recording, and add the results to those of `_analyze`."""
+    run = _run(recording, requested.until, collects=bool(requested.detector or requested.report))
+    if run.search.is_found:
+        results["moments"].append(len(results["found"]))
+    found = _found(recording, run, requested.route, requested.detector)
+    results["found"].append(found)
+    if requested.report:
+        results["picture"] = run.picture.as_json(run.reachability), found["begun"]
+    if requested.test and run.search.is_found:
+        results["test"] = _test_content(recording, file, requested.until, run.search)
     if is_only_file:  # only now, because the replay goes on
-        found["later"] = _lines(recording, run.witness.later(run.rest))
+        found["later"] = _lines(recording, run.search.later(run.rest))
 
 
 def _without_replay(recording: "Recording") -> dict[str, Any]:
@@ -157,7 +157,7 @@ def _without_replay(recording: "Recording") -> dict[str, Any]:
         "release": head.release,
         "build": head.build,
         "replay_with": head.exact_release,
-        "begun": _time(recording, recording.pieces[0].begun_ns if recording.pieces else 0),
+        "begun": _time(recording, recording.segments[0].begun_ns if recording.segments else 0),
         "taken": _time(recording, head.taken_ms * 1_000_000 - head.wall_offset_ns),
         "same": None,
         "differs": None,
@@ -169,14 +169,14 @@ def _without_replay(recording: "Recording") -> dict[str, Any]:
     }
 
 
-def _not_replayed(recording: "Recording", file: str, wishes: Wishes) -> dict[str, Any]:
+def _not_replayed(recording: "Recording", file: str, requested: Requested) -> dict[str, Any]:
     """Return the contents of a recording that this release cannot replay, and name the release that can."""
     from mpreg_recorder.contents import contents_of
     from mpreg_recorder.recording import BadRecordingError
 
     say(f"mpreg: {file}: this release shows what it holds, but cannot run it: {recording.head.install_hint}")
     flags = ("--until", "--route", "--plugins", "--redact", "--report", "--to-test")
-    if ignored := [flag for flag, is_given in zip(flags, wishes, strict=True) if is_given]:
+    if ignored := [flag for flag, is_given in zip(flags, requested, strict=True) if is_given]:
         say(f"mpreg: {file}: without a replay, nothing is done for {', '.join(ignored)}")
     try:
         return _without_replay(recording) | {"contents": contents_of(recording, partial(_time, recording))}
@@ -186,12 +186,12 @@ def _not_replayed(recording: "Recording", file: str, wishes: Wishes) -> dict[str
 
 def _found(recording: "Recording", run: Run, route: str, detector: str) -> dict[str, Any]:
     """Return the result of the replay of one file."""
-    replay, witness = run.replay, run.witness
+    replay, search = run.replay, run.search
     return _without_replay(recording) | {
         "same": replay.differs_ns is None,
         "differs": None if replay.differs_ns is None else _time(recording, replay.differs_ns),
-        "events": _lines(recording, witness.told),
-        "why": _lines(recording, witness.why()) if witness.is_there else [],
+        "events": _lines(recording, search.lines),
+        "why": _lines(recording, search.why()) if search.is_found else [],
         "route": _route(replay, route) if route else None,
         "compared": _compared(recording, run, detector) if detector else [],
     }
@@ -221,9 +221,9 @@ def _warn_of_other_code(recording: "Recording") -> bool:
 
 
 def _wanted(plugins: str, to_test: str, until: str) -> "tuple[str, Path | None]":
-    """The other detector, and where to write a test."""
+    """Check the options. Return the name of the other detector, and the path of the test."""
     from mpreg_core import MpregError
-    from mpreg_recorder.comparing import detector_of
+    from mpreg_recorder.comparison import detector_of
     from mpreg_recorder.incident import check_path
 
     try:
@@ -232,10 +232,10 @@ def _wanted(plugins: str, to_test: str, until: str) -> "tuple[str, Path | None]"
         fail(str(error), USAGE)
 
 
-def _test_content(recording: "Recording", file: str, until: str, witness: "Witness") -> dict[str, Any]:
+def _test_content(recording: "Recording", file: str, until: str, search: "EventSearch") -> dict[str, Any]:
     from mpreg_recorder.incident import content_of
 
-    return content_of(file, recording.head.node, until, witness, partial(_time, recording))
+    return content_of(file, recording.head.node, until, search, partial(_time, recording))
 
 
 def _write_test(made: dict[str, Any], until: str, path: "Path") -> None:
@@ -249,7 +249,7 @@ def _write_test(made: dict[str, Any], until: str, path: "Path") -> None:
 
 
 def _redact(recording: "Recording", secret: bytes, file: str) -> dict[str, Any]:
-    from mpreg_recorder.redacting import redact
+    from mpreg_recorder.redaction import redact
 
     try:
         copy, steps, others = redact(recording, secret)
@@ -291,36 +291,40 @@ def _write_report(picture: tuple[dict[str, Any], str], folder: str) -> None:
 
 
 def _compared(recording: "Recording", run: "Run", name: str) -> list[dict[str, Any]]:
-    from mpreg_recorder.comparing import as_json, compare
+    from mpreg_recorder.comparison import as_json, compare
 
-    return [as_json(each, partial(_time, recording)) for each in compare(run.replay.core, run.contacts, name)]
+    return [as_json(each, partial(_time, recording)) for each in compare(run.replay.core, run.reachability, name)]
 
 
-def _run(recording: "Recording", until: str, *, looks: bool) -> "Run":
-    """Replay to the moment. `looks`: another detector or a report needs what is seen on the way."""
-    from mpreg_recorder.allowed import NotOfNodeError
-    from mpreg_recorder.contacts import Contacts
-    from mpreg_recorder.incident import seek, witness_of
-    from mpreg_recorder.picture import View
+def _run(recording: "Recording", until: str, *, collects: bool) -> "Run":
+    """Replay up to the event. `collects`: also gather what a comparison or a report needs."""
+    from mpreg_recorder.allowlist import NotAllowedError
+    from mpreg_recorder.incident import search_for, seek
+    from mpreg_recorder.picture import ReportView
+    from mpreg_recorder.reachability import Reachability
     from mpreg_recorder.replay import Replay
 
     try:
         replay = Replay(recording.frozen)
     except Exception as error:
         fail(f"the node in the recording cannot be made with the code of this machine: {error}")
-    witness, contacts, picture = witness_of(recording, until, replay), Contacts(replay.core), View(replay.core)
+    search, reachability, picture = (
+        search_for(recording, until, replay),
+        Reachability(replay.core),
+        ReportView(replay.core),
+    )
 
-    def look(step: "Step") -> None:
-        if looks:
-            contacts.look(step)
-            picture.look(step)
+    def observe(step: "Step") -> None:
+        if collects:
+            reachability.observe(step)
+            picture.observe(step)
 
     try:
-        rest = seek(replay, recording.pieces, witness, look)
-    except NotOfNodeError as error:
+        rest = seek(replay, recording.segments, search, observe)
+    except NotAllowedError as error:
         fail(error.message)
-    contacts.end()
-    return Run(replay, witness, contacts, picture, rest)
+    reachability.end()
+    return Run(replay, search, reachability, picture, rest)
 
 
 def _route(replay: "Replay", target: str) -> dict[str, Any]:
@@ -364,7 +368,7 @@ def _write(found: list[dict[str, Any]], moments: list[dict[str, Any]], *, as_jso
 
 
 def _print(text: str) -> None:
-    """On a terminal, a long line goes on below what it says, not below its time."""
+    """Print a line. On a terminal, it wraps with a hanging indent, clear of its timestamp."""
     text = clean(text)
     if sys.stdout.isatty():
         text = "\n".join(wrap(text, get_terminal_size().columns, subsequent_indent=" " * 16, break_on_hyphens=False))
@@ -372,7 +376,7 @@ def _print(text: str) -> None:
 
 
 def _lines_of(found: dict[str, Any], *, is_moment: bool) -> "Iterator[str]":
-    from mpreg_recorder.comparing import lines_of
+    from mpreg_recorder.comparison import lines_of
 
     titles = {"events": "events", "why": "why", "later": "later events with the same words: add the time to --until"}
     if is_moment or found["compared"]:
@@ -388,13 +392,13 @@ def _lines_of(found: dict[str, Any], *, is_moment: bool) -> "Iterator[str]":
     for compared in found["compared"]:
         yield from lines_of(compared)
     if found["route"]:
-        yield from _way(found["node"], found["route"])
+        yield from _route_lines(found["node"], found["route"])
 
 
-def _way(node: str, route: dict[str, Any]) -> list[str]:
-    """As `mpreg routes` has it."""
+def _route_lines(node: str, route: dict[str, Any]) -> list[str]:
+    """Format a route as `mpreg routes` does."""
     hop, cost_ms = route.get("next_hop"), route.get("cost_ms")
-    way = {
+    fields = {
         "to": route["to"],
         "path": f"{node} -> {hop}" if hop else node if "pool" in route else None,
         "pool": route.get("pool"),
@@ -402,4 +406,4 @@ def _way(node: str, route: dict[str, Any]) -> list[str]:
         "alternatives": route.get("alternatives"),
         "why": route["reason"],
     }
-    return facts(way).splitlines()
+    return facts(fields).splitlines()

@@ -9,8 +9,8 @@ from typing import Any
 
 import msgspec
 
+from mpreg_recorder.input_log import STEP
 from mpreg_recorder.recording import BadRecordingError, Recording
-from mpreg_recorder.tape import STEP
 
 _envelopes = msgspec.msgpack.Decoder(tuple[int, int, str, msgspec.Raw])
 
@@ -24,8 +24,8 @@ def contents_of(recording: Recording, time: Callable[[int], str]) -> dict[str, A
     first_ns: dict[str, int] = {}
     last_ns: dict[str, int] = {}
     try:
-        for piece in recording.pieces:
-            for name, now_ns, *arguments in msgspec.msgpack.decode(piece.entries):
+        for segment in recording.segments:
+            for name, now_ns, *arguments in msgspec.msgpack.decode(segment.entries):
                 inputs[str(name)] += 1
                 if name == STEP:
                     calls.update(str(call[0]) for call in arguments[0])

@@ -1,4 +1,4 @@
-"""The inner part: it leads to the recorder of its node, and hears when something goes wrong."""
+"""The feature `recorder`: owns the input log and the ring of a node, and triggers an automatic save on trouble."""
 
 import logging
 import time
@@ -8,11 +8,11 @@ from typing import Any
 
 from mpreg_core import MemberChanged, NodeConfig, StrategyFailed, ns
 from mpreg_core.inside import Feature, FeatureContext
+from mpreg_recorder.autosave import Saver
+from mpreg_recorder.input_log import HANDLES, InputLog, Segment, record_results
+from mpreg_recorder.proxy import NodeProxy
 from mpreg_recorder.ring import Ring
-from mpreg_recorder.saving import Saver
 from mpreg_recorder.snapshots import Snapshot
-from mpreg_recorder.tape import ERRANDS, Piece, Tape, asked
-from mpreg_recorder.watched import WatchedNode
 
 logger = logging.getLogger("mpreg.node")
 
@@ -20,76 +20,79 @@ NAME = "recorder"
 S_PER_MINUTE = 60
 
 
-YOUNG_S = 10.0
+UPTIME_S_MIN = 10.0
 """A node that ends sooner saves nothing: it could not start, and may try that again and again."""
 
 
 class Recorder(Feature):
-    """`tape` and `ring` are there if the node records, `saver` if it has a folder. A snapshot has none of them."""
+    """The recorder of one node. `log` and `ring` exist while it records, `saver` if it has a folder.
 
-    tape: Tape | None = None
+    None of them is part of a snapshot.
+    """
+
+    log: InputLog | None = None
     ring: Ring | None = None
     saver: Saver | None = None
 
     def __init__(self, context: FeatureContext) -> None:
-        """It needs nothing of the node."""
+        """Subscribe to the events that trigger a save."""
         self.events = {MemberChanged: self.on_member, StrategyFailed: self.on_strategy}
         self._why = ("", "")  # the reason to save the ring after this step, in one word and for people
 
     def __getstate__(self) -> None:
         return None
 
-    def watch(self, core: Any, tape: Tape, minutes: float, bytes_max: int) -> WatchedNode:
-        """Record the node from now on. Gives what the driver calls instead of it."""
-        self.tape = tape
-        core.state.settings = asked(tape, core.state.settings)
+    def watch(self, core: Any, log: InputLog, minutes: float, bytes_max: int) -> NodeProxy:
+        """Start recording. Return the proxy that the driver calls instead of the node."""
+        self.log = log
+        core.state.settings = record_results(log, core.state.settings)
         first = Snapshot(core)
         self._begun_ns, kept_ns = time.monotonic_ns(), ns(minutes * S_PER_MINUTE)
         self.ring = Ring(first, lambda: self._snapshot(core), self._begun_ns, kept_ns, bytes_max)
-        return WatchedNode(tape, core, self.on_end)
+        return NodeProxy(log, core, self.on_end)
 
     def stop(self, core: Any, error: Exception) -> None:
-        """The recorder raised: the node goes on without it."""
+        """Stop recording after an error of the recorder. The node keeps running."""
         text = "the recorder raised, and this node runs without it"
         logger.error(text, exc_info=error, extra={"event": "RecorderFailed"})
         core.state.count("mpreg_core_errors_total")
-        self.tape = self.ring = None
+        self.log = self.ring = None
 
     def _snapshot(self, core: Any) -> Snapshot:
-        assert self.tape is not None
-        return Snapshot(core, {ERRANDS: dict(self.tape.errands)})
+        assert self.log is not None
+        return Snapshot(core, {HANDLES: dict(self.log.handles)})
 
     def on_member(self, stack: object, event: MemberChanged) -> None:
-        """A member of a pool changed: it may be a hub that is lost."""
+        """Save the ring if a hub has failed."""
         if event.change == "failed" and event.member.tier != "cluster":
             self._save_soon("hub-lost", f"the hub {event.member.id} failed")
 
     def on_strategy(self, stack: object, event: StrategyFailed) -> None:
-        """A strategy raised."""
+        """Save the ring if a strategy was stopped."""
         if event.stopped:
             self._save_soon(f"{event.family}-stopped", f"the {event.family} {event.strategy} stopped")
 
     def on_end(self) -> None:
-        """The node has ended, and did not leave before."""
-        if time.monotonic_ns() - self._begun_ns >= ns(YOUNG_S):
+        """Save the ring, because the node has ended without leaving."""
+        if time.monotonic_ns() - self._begun_ns >= ns(UPTIME_S_MIN):
             self._save_soon("ended", "this node ended without leaving")
-            if self.tape is not None:
-                self.tape.flush()
+            if self.log is not None:
+                self.log.flush()
 
     def _save_soon(self, reason: str, what: str) -> None:
-        """The node is in the middle of a step: save the ring when the tape has that, too."""
-        if self.tape is not None and self.saver is not None and self.saver.is_due(reason):
+        """Save the ring after the current step, when the log has that step, too."""
+        if self.log is not None and self.saver is not None and self.saver.is_due(reason):
             self._why = reason, what
-            self.tape.entries_max = 1
+            self.log.entries_max = 1
 
-    def keep(self, piece: Piece) -> None:
-        """From the tape, between two steps."""
+    def keep(self, segment: Segment) -> None:
+        """Add a segment to the ring. The log calls this between two steps."""
         assert self.ring is not None
-        self.ring.keep(piece)
+        self.ring.keep(segment)
         reason, what = self._why
         if reason and self.saver is not None:
             self._why = "", ""
-            self.saver.save(reason, what, self.ring.snapshot(), self.ring.pieces())
+            self.saver.save(reason, what, self.ring.snapshot(), self.ring.segments())
 
 
 def watch(core: Any, config: NodeConfig) -> Any:
@@ -97,11 +100,11 @@ def watch(core: Any, config: NodeConfig) -> Any:
     recorder, section = core.brought.get(NAME), config.recorder
     if recorder is None or not section.minutes:
         return core
-    tape = Tape(recorder.keep, partial(recorder.stop, core))
+    log = InputLog(recorder.keep, partial(recorder.stop, core))
     try:
         if config.node.data_dir is not None:
             recorder.saver = Saver(config.node.id, Path(config.node.data_dir) / "recordings" / config.node.id)
-        return recorder.watch(core, tape, section.minutes, section.bytes_max)
+        return recorder.watch(core, log, section.minutes, section.bytes_max)
     except Exception as error:
-        tape.end(error)
+        log.end(error)
         return core

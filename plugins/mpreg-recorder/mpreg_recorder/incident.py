@@ -1,4 +1,4 @@
-"""From a recording to a test that fails until the bug is fixed."""
+"""Turns a recording into a regression test that fails until the bug is fixed."""
 
 import json
 import os
@@ -9,14 +9,14 @@ from pathlib import Path
 from typing import Any
 
 from mpreg_core import InvalidInputError, MemberChanged
-from mpreg_recorder.explaining import Witness
-from mpreg_recorder.guard import apart
+from mpreg_recorder.event_search import EventSearch
+from mpreg_recorder.input_log import Segment
 from mpreg_recorder.recording import BadRecordingError, Recording, read
 from mpreg_recorder.replay import Replay, Step
-from mpreg_recorder.tape import Piece
+from mpreg_recorder.sandbox import run_sandboxed
 
 AFTER_NS = 10_000_000_000
-"""So much of the recording after the moment is kept: a bug is not fixed if the same happens a little later."""
+"""Recorded time that is kept after the event: a bug is not fixed if the same happens a little later."""
 
 CLOCK = re.compile(r"(?:[-\d]+T)?(\d\d:\d\d:\d\d(?:\.\d+)?)(?:\+00:00)?")
 """A time as a replay prints it."""
@@ -24,7 +24,7 @@ CLOCK = re.compile(r"(?:[-\d]+T)?(\d\d:\d\d:\d\d(?:\.\d+)?)(?:\+00:00)?")
 SECOND_NS = 1_000_000_000
 DAY_NS = 24 * 60 * 60 * SECOND_NS
 ROUNDED_NS = 1_000
-"""A printed time may be so much too late."""
+"""Rounding error of a printed time."""
 
 OWN = 0o600
 
@@ -47,47 +47,49 @@ def test_{name}():
 '''
 
 
-def witness_of(recording: Recording, text: str, replay: Replay) -> Witness:
-    """It waits for an event with these words. If one of them is a time of the day, the event is not before that."""
+def search_for(recording: Recording, text: str, replay: Replay) -> EventSearch:
+    """Return a search for an event with these words. A time of day among them is the earliest time of the event."""
     words = text.split()
     clocks = [clock for word in words if (clock := CLOCK.fullmatch(word))]
     since_ns = max((_since(recording, clock[1]) for clock in clocks), default=0)
-    return Witness(" ".join(word for word in words if not CLOCK.fullmatch(word)), since_ns, replay.core)
+    return EventSearch(" ".join(word for word in words if not CLOCK.fullmatch(word)), since_ns, replay.core)
 
 
 def _since(recording: Recording, clock: str) -> int:
-    """When the recording came to this time of the day."""
+    """Convert a time of day to the clock of the input log."""
     hours, minutes, seconds = clock.split(":")
     clock_ns = (int(hours) * 60 + int(minutes)) * 60 * SECOND_NS + round(float(seconds) * SECOND_NS)
     offset_ns = recording.head.wall_offset_ns
-    begun_ns = ((recording.pieces[0].begun_ns if recording.pieces else 0) + offset_ns) // SECOND_NS * SECOND_NS
+    begun_ns = ((recording.segments[0].begun_ns if recording.segments else 0) + offset_ns) // SECOND_NS * SECOND_NS
     return begun_ns + (clock_ns - begun_ns) % DAY_NS - offset_ns - ROUNDED_NS
 
 
-def seek(replay: Replay, pieces: Iterable[Piece], witness: Witness, look: Callable[[Step], object]) -> Iterator[Step]:
-    """Replay to the event that the witness waits for, or to the end. Gives the steps after it."""
-    steps = replay.steps(pieces)
+def seek(
+    replay: Replay, segments: Iterable[Segment], search: EventSearch, observe: Callable[[Step], object]
+) -> Iterator[Step]:
+    """Replay up to the event that the search waits for, or to the end. Return the remaining steps."""
+    steps = replay.steps(segments)
     for step in steps:
-        witness.look(step)
-        look(step)
-        if witness.is_there:
+        search.observe(step)
+        observe(step)
+        if search.is_found:
             break
     return steps
 
 
 def first_event(file: Path, text: str) -> str:
-    """Replay a recording with the code of now: the first event with these words, or "" if there is none.
+    """Replay a recording with the current code. Return the first event with these words, or "" if there is none.
 
-    Raises `BadRecordingError` if this code is too different.
+    Raises `BadRecordingError` if this code cannot replay it.
     """
-    says, problem = apart(partial(_first_event, file, text))
+    says, problem = run_sandboxed(partial(_first_event, file, text))
     if problem:
         raise BadRecordingError(problem)
     return f"{says}"
 
 
 def _first_event(file: Path, text: str) -> tuple[str, str]:
-    """The event, or what is wrong with the recording."""
+    """Return the event, and what is wrong with the recording. At least one of them is empty."""
     try:
         with file.open(encoding="utf-8") as lines:
             recording = read(lines)
@@ -99,13 +101,13 @@ def _first_event(file: Path, text: str) -> tuple[str, str]:
         replay = Replay(recording.frozen)
     except Exception as error:
         return "", f"the node in {file} cannot be made with this code: {error!r}; {recording.head.install_hint}"
-    witness = witness_of(recording, text, replay)
-    seek(replay, recording.pieces, witness, lambda step: None)
-    return witness.told[-1].says if witness.is_there else "", ""
+    search = search_for(recording, text, replay)
+    seek(replay, recording.segments, search, lambda step: None)
+    return search.lines[-1].says if search.is_found else "", ""
 
 
 def check_path(test: str, text: str) -> Path:
-    """Where the test will be. Raises `InvalidInputError` if there can be no test."""
+    """Return the path of the test. Raises `InvalidInputError` if no test can be written there."""
     path = Path(test)
     if not text:
         raise InvalidInputError("expected --until, too: the words of the event that was wrong", where="--to-test")
@@ -117,18 +119,18 @@ def check_path(test: str, text: str) -> Path:
     return path
 
 
-def content_of(file: str, node: str, text: str, witness: Witness, time: Callable[[int], str]) -> dict[str, Any]:
-    """What a test about the last event has, and the recording to a moment after the event."""
-    event = witness.told[-1]
+def content_of(file: str, node: str, text: str, search: EventSearch, time: Callable[[int], str]) -> dict[str, Any]:
+    """Return the texts of a test about the last event, and the recording up to `AFTER_NS` after it."""
+    event = search.lines[-1]
     with open(file, encoding="utf-8") as lines:
         recording = [*_cut(lines, event.at_ns + AFTER_NS)]
     return {
         "recording": recording,
         "begun": time(event.at_ns),
         "says": event.says,
-        "why": "\n".join(f"- {time(line.at_ns)[11:23] if line.at_ns else ''} {line.says}" for line in witness.why()),
+        "why": "\n".join(f"- {time(line.at_ns)[11:23] if line.at_ns else ''} {line.says}" for line in search.why()),
         "node": node,
-        "name": _name(witness, text),
+        "name": _name(search, text),
     }
 
 
@@ -145,12 +147,12 @@ def write_test(path: Path, text: str, made: Mapping[str, Any]) -> None:
 
 
 def _plain(text: str) -> str:
-    """Fit for a docstring, whatever other nodes have said."""
+    """Make untrusted text safe for a docstring."""
     return "".join(each if each == "\n" or (each.isprintable() and each not in '"\\') else "'" for each in text)
 
 
 def _cut(lines: Iterable[str], until_ns: int) -> Iterator[str]:
-    """The lines of a recording that ends then."""
+    """Yield the lines of a recording without the segments after `until_ns`."""
     count = 0
     for line in lines:
         found = json.loads(line)
@@ -161,8 +163,8 @@ def _cut(lines: Iterable[str], until_ns: int) -> Iterator[str]:
         yield line if "pieces" not in found else json.dumps({"pieces": count}) + "\n"
 
 
-def _name(witness: Witness, text: str) -> str:
-    event = witness.last.event if witness.last is not None else None
+def _name(search: EventSearch, text: str) -> str:
+    event = search.last.event if search.last is not None else None
     if isinstance(event, MemberChanged) and event.change == "failed":
         text = f"{event.member.id} is not declared failed"
     elif isinstance(event, MemberChanged) and event.change == "suspect":

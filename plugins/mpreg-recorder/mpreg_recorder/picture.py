@@ -1,18 +1,18 @@
-"""What the dashboard shows of a recording: its node's view at each moment.
+"""Data for the dashboard's report of a recording: the node's view of its pools over time.
 
-The bars on the time line are the times in which a member did not answer.
+The bars on the time line are the times in which a member did not respond.
 """
 
 from typing import Any
 
 from mpreg_cli.program.picture import LOOK_S, Picture
 from mpreg_core import Member, NodeId, Occurrence, seconds
-from mpreg_recorder.contacts import Contacts, Silence
+from mpreg_recorder.reachability import Reachability, Silence
 from mpreg_recorder.replay import Step
 
 
-class View:
-    """Sees each step of a replay of `core`."""
+class ReportView:
+    """Observer of a replay of `core` that samples its view."""
 
     def __init__(self, core: Any) -> None:
         self._core = core
@@ -23,8 +23,8 @@ class View:
     def _since(self, at_ns: int) -> float:
         return round(max(0.0, seconds(at_ns - self._begun_ns)), 3)
 
-    def look(self, step: Step) -> None:
-        """The node has taken a step."""
+    def observe(self, step: Step) -> None:
+        """Take note of one step."""
         if self._begun_ns < 0:
             self._begun_ns = step.now_ns
         for action in step.actions:
@@ -41,13 +41,13 @@ class View:
         states = [(member.id, (member.status, member.parent, pool)) for member, pool in seen]
         self._picture.note(now_s, states, self._core, state.wall_ms / 1000 - now_s)
 
-    def as_json(self, contacts: Contacts) -> dict[str, Any]:
-        """All of it. `contacts` has seen the same steps."""
-        end_s, node = self._since(contacts.now_ns), self._core.state.id
+    def as_json(self, reachability: Reachability) -> dict[str, Any]:
+        """Return the report's data. `reachability` must have observed the same steps."""
+        end_s, node = self._since(reachability.now_ns), self._core.state.id
         self._note(end_s)
-        silences = [(member, silence) for member, all_ in contacts.silences.items() for silence in all_]
+        silences = [(member, silence) for member, all_ in reachability.silences.items() for silence in all_]
         bars = [self._bar(f"{member} did not answer", silence, end_s) for member, silence in silences]
-        bars += [self._bar(f"{node} stood still", silence, end_s) for silence in contacts.stood_still]
+        bars += [self._bar(f"{node} stood still", silence, end_s) for silence in reachability.pauses]
         shown = self._picture.as_json(end_s, self._members, sorted(bars, key=lambda bar: bar["at"]))
         return {"name": f"{node}, as recorded", "node": node, **shown}
 

@@ -1,4 +1,4 @@
-"""What this distribution registers: the feature `recorder`, and the command `mpreg replay`.
+"""Entry point of the distribution: registers the feature `recorder`, and the command `mpreg replay`.
 
 `mpreg --help` imports this module, so it imports the feature only for a node.
 """

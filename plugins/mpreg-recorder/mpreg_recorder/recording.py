@@ -1,7 +1,7 @@
-"""The file of a recording: lines of JSON. A head, the snapshot in parts, the pieces of the tape, and the end.
+"""The file format of a recording: JSON lines with a head, the snapshot in parts, the log's segments, and their count.
 
-Whoever has the file has the node's keys and values, so a recording is a secret. `allowed.py` says what a recording may
-name.
+A recording holds the node's keys and values, so it is a secret. `allowlist.py` says what it may name. In the file, a
+segment is called a piece.
 """
 
 import base64
@@ -18,8 +18,8 @@ import msgspec
 from msgspec import Struct
 
 from mpreg_core import MpregError, __version__
+from mpreg_recorder.input_log import Segment
 from mpreg_recorder.release import build_digest, installed_commit
-from mpreg_recorder.tape import Piece
 
 FORMAT = 1
 """The version of the format. A reader refuses a higher one."""
@@ -28,12 +28,12 @@ FIRST_COMMIT = "2c48a603"
 """The only release that wrote recordings without `Head.build`. It calls itself 0.1.0."""
 
 PART_BYTES = 512 * 1024
-QUICKLY = 1
-"""The level of the compression."""
+COMPRESSION_LEVEL = 1
+"""zlib's fastest level."""
 
 
 class Head(Struct, frozen=True, kw_only=True):
-    """What is recorded. `wall_offset_ns` added to a time of the tape gives the wall clock.
+    """First line of a recording. `wall_offset_ns` added to a time of the input log gives the wall clock.
 
     `code` has a checksum of each module of mpreg that the node had loaded. `build` tells two builds of one `release`
     apart (`release.build_digest`). `commit` is known if mpreg was installed from a git URL.
@@ -64,7 +64,7 @@ class Head(Struct, frozen=True, kw_only=True):
 
     @property
     def install_hint(self) -> str:
-        """What to do if the code of this machine cannot replay the recording."""
+        """The advice for a machine whose code cannot replay the recording."""
         return f"replay it with mpreg {self.exact_release} on Python {self.python}"
 
 
@@ -73,7 +73,7 @@ class BadRecordingError(MpregError):
 
 
 def head_of(node: str) -> Head:
-    """The head for a recording of this process."""
+    """Return the head for a recording of this process."""
     wall_ns = time.time_ns()
     modules = (name for name in sorted(sys.modules) if name.startswith("mpreg_"))
     return Head(
@@ -87,7 +87,7 @@ def head_of(node: str) -> Head:
 
 
 def code_of(module: str) -> int:
-    """The checksum of a module's file. 0: it has none."""
+    """Return the checksum of a module's file, or 0 if it has none."""
     try:
         spec = find_spec(module)
         return 0 if spec is None or spec.origin is None else zlib.crc32(Path(spec.origin).read_bytes())
@@ -95,40 +95,40 @@ def code_of(module: str) -> int:
         return 0
 
 
-def lines_of(head: Head, snapshot: Callable[[int, int], bytes], pieces: Iterable[Piece]) -> Iterator[str]:
-    """The whole file. `snapshot` gives so many bytes of the frozen node, from a place on."""
+def lines_of(head: Head, snapshot: Callable[[int, int], bytes], segments: Iterable[Segment]) -> Iterator[str]:
+    """Yield the lines of a file. `snapshot(offset, count)` reads bytes of the frozen node."""
     yield msgspec.json.encode(head).decode()
     begin = 0
     while part := snapshot(begin, PART_BYTES):
         begin += len(part)
         yield json.dumps({"snapshot": _packed(part)})
     count = 0
-    for piece in pieces:
+    for segment in segments:
         count += 1
-        yield json.dumps({"piece": [piece.begun_ns, piece.checksum, _packed(piece.entries)]})
+        yield json.dumps({"piece": [segment.begun_ns, segment.checksum, _packed(segment.entries)]})
     yield json.dumps({"pieces": count})
 
 
 class Recording(Struct, frozen=True):
-    """A file that was read."""
+    """A parsed recording. `frozen` is the snapshot, still pickled."""
 
     head: Head
     frozen: bytes
-    pieces: Sequence[Piece]
+    segments: Sequence[Segment]
 
     def differing(self) -> Sequence[str]:
-        """The modules whose code is another one here."""
+        """Return the modules whose code on this machine differs from the node's."""
         ours = [(name, checksum) for name, checksum in self.head.code.items() if name.startswith("mpreg_")]
         return [name for name, checksum in ours if code_of(name) != checksum]
 
     def lines(self) -> Iterator[str]:
-        """The whole file again."""
-        return lines_of(self.head, lambda begin, count: self.frozen[begin : begin + count], self.pieces)
+        """Yield the lines of the file again."""
+        return lines_of(self.head, lambda begin, count: self.frozen[begin : begin + count], self.segments)
 
 
 def read(lines: Iterable[str]) -> Recording:
-    """Raises `BadRecordingError`."""
-    frozen, pieces, head, end = bytearray(), [], None, None
+    """Parse the lines of a file, without unpickling. Raises `BadRecordingError`."""
+    frozen, segments, head, end = bytearray(), [], None, None
     try:
         for line in lines:
             found: dict[str, Any] = json.loads(line)
@@ -138,16 +138,16 @@ def read(lines: Iterable[str]) -> Recording:
                 frozen += _unpacked(found["snapshot"])
             elif "piece" in found:
                 begun_ns, checksum, entries = found["piece"]
-                pieces.append(Piece(begun_ns, _unpacked(entries), checksum))
+                segments.append(Segment(begun_ns, _unpacked(entries), checksum))
             else:
                 end = found["pieces"]
     except (ValueError, KeyError, TypeError, AttributeError, zlib.error, msgspec.ValidationError):
         end = None
     if head is None:
         raise BadRecordingError("expected a recording that `mpreg record` made, got another file")
-    if end != len(pieces):
+    if end != len(segments):
         raise BadRecordingError("the recording is not whole: save it again")
-    return Recording(head, bytes(frozen), pieces)
+    return Recording(head, bytes(frozen), segments)
 
 
 def _head(found: dict[str, Any]) -> Head:
@@ -159,7 +159,7 @@ def _head(found: dict[str, Any]) -> Head:
 
 
 def _packed(data: bytes) -> str:
-    return base64.b64encode(zlib.compress(data, QUICKLY)).decode()
+    return base64.b64encode(zlib.compress(data, COMPRESSION_LEVEL)).decode()
 
 
 def _unpacked(text: str) -> bytes:

@@ -1,4 +1,4 @@
-"""Runs a node again from its frozen state and a tape. It must take the same decisions."""
+"""Deterministic replay of a node from its snapshot and its input log."""
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import reduce
@@ -7,19 +7,19 @@ from typing import Any, NamedTuple
 from msgspec import convert, msgpack
 
 from mpreg_core import Endpoint, Identity
-from mpreg_recorder.allowed import NotOfNodeError
-from mpreg_recorder.freezing import Stranger, thaw
-from mpreg_recorder.tape import ERRANDS, FROZEN, SET, STEP, STRANGER, TOLD, Piece, checksum
-from mpreg_recorder.watched import INPUTS, is_part
+from mpreg_recorder.allowlist import NotAllowedError
+from mpreg_recorder.input_log import EXTERNAL, FROZEN, HANDLES, RESULT, SET, STEP, Segment, checksum
+from mpreg_recorder.proxy import INPUTS, is_part
+from mpreg_recorder.serialization import ExternalStub, thaw
 
 METHODS = frozenset((*INPUTS, "on_deadline"))
-"""The steps that a recording may name, but for those that `Replay` itself knows."""
+"""The methods of a node that a log entry may name, beside those that `Replay` handles itself."""
 
-Looks = Callable[["Step"], object]
+Observer = Callable[["Step"], object]
 
 
 class Step(NamedTuple):
-    """One entry of a tape, and what the node wants done then."""
+    """One entry of the input log, and the actions that the node returned for it."""
 
     now_ns: int
     name: str
@@ -28,32 +28,32 @@ class Step(NamedTuple):
 
 
 class Replay:
-    """A node that hears again what it heard. `core` is the node; `differs_ns` is when it began to decide otherwise."""
+    """A thawed node, `core`. `differs_ns` is the start of the first segment whose checksum differed, or None."""
 
     def __init__(self, frozen: bytes) -> None:
-        self._strangers: dict[int, Stranger] = {}
-        self.core = thaw(frozen, self._strangers)
-        self._errands: dict[int, Any] = vars(self.core).pop(ERRANDS, {})
+        self._stubs: dict[int, ExternalStub] = {}
+        self.core = thaw(frozen, self._stubs)
+        self._handles: dict[int, Any] = vars(self.core).pop(HANDLES, {})
         self.differs_ns: int | None = None
         self._decoder = msgpack.Decoder(ext_hook=self._extension)
 
-    def run(self, pieces: Iterable[Piece], looks: Looks = lambda step: None) -> None:
-        """Hear all of this. `looks` sees each step, after it was taken."""
-        for step in self.steps(pieces):
-            looks(step)
+    def run(self, segments: Iterable[Segment], observer: Observer = lambda step: None) -> None:
+        """Apply all segments. `observer` is called after each step."""
+        for step in self.steps(segments):
+            observer(step)
 
-    def steps(self, pieces: Iterable[Piece]) -> Iterator[Step]:
-        """Hear one entry after the other. Each step was taken when it is given."""
-        for piece in pieces:
+    def steps(self, segments: Iterable[Segment]) -> Iterator[Step]:
+        """Apply one entry after the other, and yield each step after it was taken."""
+        for segment in segments:
             actions = []
-            for name, now_ns, *arguments in self._decoder.decode(piece.entries):
-                wanted = self._take(name, now_ns, arguments)
+            for name, now_ns, *arguments in self._decoder.decode(segment.entries):
+                wanted = self._apply(name, now_ns, arguments)
                 actions.append(wanted)
                 yield Step(now_ns, name, arguments, wanted)
-            if self.differs_ns is None and checksum(actions) != piece.checksum:
-                self.differs_ns = piece.begun_ns
+            if self.differs_ns is None and checksum(actions) != segment.checksum:
+                self.differs_ns = segment.begun_ns
 
-    def _take(self, name: str, now_ns: int, arguments: Sequence[Any]) -> Sequence[Any]:
+    def _apply(self, name: str, now_ns: int, arguments: Sequence[Any]) -> Sequence[Any]:
         core = self.core
         if name == "on_frames":
             plane, source, frames, lane, identity = arguments
@@ -61,9 +61,9 @@ class Replay:
             actions: Sequence[Any] = core.on_frames(now_ns, plane, Endpoint(*source), frames, lane, known)
         elif name == "on_handled":
             actions = core.on_handled(now_ns, *arguments[:-1], delivered=arguments[-1])
-        elif name == TOLD:
+        elif name == RESULT:
             number, outcome, is_error = arguments
-            self._strangers.setdefault(number, Stranger(number)).outcomes.append((outcome, is_error))
+            self._stubs.setdefault(number, ExternalStub(number)).outcomes.append((outcome, is_error))
             return ()
         elif name == SET:
             self._set(*arguments)
@@ -74,7 +74,7 @@ class Replay:
                 self._call(*call)
             actions = core.finish()
         elif name not in METHODS:
-            raise NotOfNodeError(f"the recording has a step {name!r:.100}, which no node has")
+            raise NotAllowedError(f"the recording has a step {name!r:.100}, which no node has")
         else:
             given, named = arguments
             actions = getattr(core, name)(now_ns, *given, **named)
@@ -86,32 +86,32 @@ class Replay:
         function = self.function(path)
         try:
             result = function(*given, **named)
-        except Exception:  # it did so before, and the program heard of it
+        except Exception:  # the recorded call raised, too
             return
         if number:
-            self._errands[number] = result
+            self._handles[number] = result
 
     def _set(self, path: str, value: Any) -> None:
-        *way, name = path.split("/")
-        setattr(_part(self._find(way), path), _public(name), value)
+        *steps, name = path.split("/")
+        setattr(_part(self._find(steps), path), _public(name), value)
 
     def function(self, path: str) -> Callable[..., Any]:
-        """What the node has at the path of a call."""
-        *way, name = path.split("/")
-        found: Callable[..., Any] = getattr(_part(self._find(way), path), _public(name))
+        """Return the method of the node at the path of a call."""
+        *steps, name = path.split("/")
+        found: Callable[..., Any] = getattr(_part(self._find(steps), path), _public(name))
         return found
 
-    def _find(self, way: Sequence[str]) -> Any:
-        if way[0] == ERRANDS:
-            return reduce(_inside, way[2:], self._errands[int(way[1])])
-        return reduce(_inside, way, self.core)
+    def _find(self, steps: Sequence[str]) -> Any:
+        if steps[0] == HANDLES:
+            return reduce(_inside, steps[2:], self._handles[int(steps[1])])
+        return reduce(_inside, steps, self.core)
 
     def _extension(self, code: int, data: memoryview) -> Any:
         if code == FROZEN:
-            return thaw(data, self._strangers)
-        assert code == STRANGER
+            return thaw(data, self._stubs)
+        assert code == EXTERNAL
         number = int(bytes(data))
-        return self._strangers.setdefault(number, Stranger(number)) if number else Stranger(0)
+        return self._stubs.setdefault(number, ExternalStub(number)) if number else ExternalStub(0)
 
 
 def _inside(part: Any, name: str) -> Any:
@@ -121,11 +121,11 @@ def _inside(part: Any, name: str) -> Any:
 def _part(found: Any, path: str) -> Any:
     kind: Any = type(found)
     if not is_part(kind):
-        raise NotOfNodeError(f"the recording calls {path!r:.100}, which is no part of a node")
+        raise NotAllowedError(f"the recording calls {path!r:.100}, which is no part of a node")
     return found
 
 
 def _public(name: str) -> str:
     if name.startswith("_"):
-        raise NotOfNodeError(f"the recording names {name!r:.100}, which no program does")
+        raise NotAllowedError(f"the recording names {name!r:.100}, which no program does")
     return name

@@ -1,4 +1,4 @@
-"""What a node keeps of its latest minutes: snapshots, and all that went in since the first of them."""
+"""Ring buffer of a node's latest minutes: snapshots, and all inputs since the oldest one."""
 
 import zlib
 from collections import deque
@@ -6,94 +6,100 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 
 from mpreg_core import NS_PER_S
+from mpreg_recorder.input_log import Segment
 from mpreg_recorder.snapshots import Snapshot
-from mpreg_recorder.tape import Piece
 
 REST_S = 2.0
 SHARE = 32
-"""The next snapshot comes after `REST_S` at the earliest, and after so many times the processor time of this one. So
-snapshots take at most 3 % of a processor."""
+"""The next snapshot waits at least `REST_S`, and this many times the CPU time of the last one.
+
+So snapshots take at most 3 % of a core.
+"""
 
 LITTLE = 8
-"""After less than this part of the room, a snapshot would cost more than all that the tape has since the last one. So a
-node at rest goes on with the old one."""
+"""No new snapshot is taken before the log has 1/`LITTLE` of the size limit: it would cost more than it frees.
 
-PIECE_BYTES = 250
-"""What a piece takes besides its entries: it is some objects in a list."""
+So an idle node keeps its old snapshot.
+"""
 
-QUICKLY = 1
-"""The level of the compression."""
+SEGMENT_BYTES = 250
+"""Memory overhead of a segment, beside its entries."""
+
+COMPRESSION_LEVEL = 1
+"""zlib's fastest level."""
 
 SAMPLE = 4_096
 COMPRESSED = zlib.compress(b"")[0]
-"""The first byte of what `zlib` writes. The entries of a piece never begin with it."""
+"""The first byte of what `zlib` writes. The entries of a segment never begin with it."""
 
 
 @dataclass
-class Stretch:
-    """The time from one snapshot to the next. `bytes` is the memory that its pieces need."""
+class Interval:
+    """A snapshot, and the segments until the next one. `bytes` is the memory of these segments."""
 
     begun_ns: int
     snapshot: Snapshot
-    pieces: list[Piece] = field(default_factory=list)
+    segments: list[Segment] = field(default_factory=list)
     bytes: int = 0
 
 
 class Ring:
-    """The latest stretches: at least `kept_ns`, or what there is room for. If there is no room, the oldest one goes.
+    """The latest intervals: at least `kept_ns`, or as much as fits in `bytes_max`. The oldest one is evicted first.
 
-    A stretch ends after `kept_ns` if much has happened, or when it has half of the room. So the ring always has the
-    latest time. Only if a node hears more than the whole room before the next snapshot may come, the time until then is
-    missing.
+    An interval ends after `kept_ns` if much has happened, or when it has half of `bytes_max`. So the ring always has
+    the latest time. Only if a node receives more than `bytes_max` before the next snapshot is allowed, the time until
+    then is missing.
     """
 
-    def __init__(self, first: Snapshot, take: Callable[[], Snapshot], now_ns: int, kept_ns: int, room: int) -> None:
+    def __init__(
+        self, first: Snapshot, take: Callable[[], Snapshot], now_ns: int, kept_ns: int, bytes_max: int
+    ) -> None:
         self._take = take
         self._kept_ns = kept_ns
-        self._room = room
-        self._stretches = deque([Stretch(now_ns, first)])
+        self._bytes_max = bytes_max
+        self._intervals = deque([Interval(now_ns, first)])
 
-    def keep(self, piece: Piece) -> None:
-        """The node has heard this. It is between two steps. Raises `OSError` if there can be no snapshot."""
-        latest, now_ns = self._stretches[-1], piece.begun_ns
-        if piece.repeats:
-            piece = _compressed(piece)
-        latest.bytes += len(piece.entries) + PIECE_BYTES
-        if latest.bytes <= self._room:
-            latest.pieces.append(piece)
+    def keep(self, segment: Segment) -> None:
+        """Append a segment, between two steps of the node. Raises `OSError` if a snapshot fails."""
+        latest, now_ns = self._intervals[-1], segment.begun_ns
+        if segment.repeats:
+            segment = _compressed(segment)
+        latest.bytes += len(segment.entries) + SEGMENT_BYTES
+        if latest.bytes <= self._bytes_max:
+            latest.segments.append(segment)
         if self._is_over(latest, now_ns):
-            self._stretches.append(Stretch(now_ns, self._take()))
-        while len(self._stretches) > 1 and self._is_too_much(now_ns):
-            self._stretches.popleft()
+            self._intervals.append(Interval(now_ns, self._take()))
+        while len(self._intervals) > 1 and self._is_too_much(now_ns):
+            self._intervals.popleft()
 
-    def _is_over(self, latest: Stretch, now_ns: int) -> bool:
+    def _is_over(self, latest: Interval, now_ns: int) -> bool:
         age_ns = now_ns - latest.begun_ns
-        is_due = latest.bytes >= self._room // (LITTLE if age_ns >= self._kept_ns else 2)
-        return latest.snapshot.look() and is_due and age_ns >= max(REST_S, SHARE * latest.snapshot.took_s) * NS_PER_S
+        is_due = latest.bytes >= self._bytes_max // (LITTLE if age_ns >= self._kept_ns else 2)
+        return latest.snapshot.poll() and is_due and age_ns >= max(REST_S, SHARE * latest.snapshot.took_s) * NS_PER_S
 
     def _is_too_much(self, now_ns: int) -> bool:
-        """True if the ring can do without its oldest stretch, or has to."""
-        is_old = now_ns - self._stretches[1].begun_ns >= self._kept_ns
-        return is_old or sum(stretch.bytes for stretch in self._stretches) > self._room
+        """True if the oldest interval is no longer needed, or does not fit."""
+        is_old = now_ns - self._intervals[1].begun_ns >= self._kept_ns
+        return is_old or sum(interval.bytes for interval in self._intervals) > self._bytes_max
 
     def snapshot(self) -> Snapshot:
-        """From here a replay starts."""
-        return self._stretches[0].snapshot
+        """Return the oldest snapshot, from which a replay starts."""
+        return self._intervals[0].snapshot
 
-    def pieces(self) -> Iterable[Piece]:
-        """All since then. The ring may go on meanwhile."""
-        return map(_whole, [piece for stretch in self._stretches for piece in stretch.pieces])
-
-
-def _compressed(piece: Piece) -> Piece:
-    """The same piece, with less memory if its end can be made small: there is the large frame."""
-    last = piece.entries[-SAMPLE:]
-    if len(zlib.compress(last, QUICKLY)) > len(last) // 2:
-        return piece
-    return piece._replace(entries=zlib.compress(piece.entries, QUICKLY))
+    def segments(self) -> Iterable[Segment]:
+        """Return all segments since that snapshot. Later changes of the ring do not affect the result."""
+        return map(_decompressed, [segment for interval in self._intervals for segment in interval.segments])
 
 
-def _whole(piece: Piece) -> Piece:
-    if not piece.repeats or piece.entries[0] != COMPRESSED:
-        return piece
-    return piece._replace(entries=zlib.decompress(piece.entries))
+def _compressed(segment: Segment) -> Segment:
+    """Compress a segment if a sample of its end, where the large frame is, compresses well."""
+    last = segment.entries[-SAMPLE:]
+    if len(zlib.compress(last, COMPRESSION_LEVEL)) > len(last) // 2:
+        return segment
+    return segment._replace(entries=zlib.compress(segment.entries, COMPRESSION_LEVEL))
+
+
+def _decompressed(segment: Segment) -> Segment:
+    if not segment.repeats or segment.entries[0] != COMPRESSED:
+        return segment
+    return segment._replace(entries=zlib.decompress(segment.entries))

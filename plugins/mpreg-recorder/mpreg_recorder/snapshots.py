@@ -1,4 +1,4 @@
-"""Copies of a node from which a replay can start. A child process writes them, while the node goes on.
+"""Snapshots of a node, from which a replay can start. A forked child writes them, while the node keeps running.
 
 A forked process has the memory as it was at that moment, and no other thread. So the node stops only for the fork. The
 child first closes all files that it has inherited: otherwise it would hold the connections of the node open.
@@ -19,7 +19,7 @@ from threading import Lock
 from types import MappingProxyType
 from typing import Any
 
-from mpreg_recorder.freezing import Freezer
+from mpreg_recorder.serialization import Freezer
 
 CHILD_S = 120
 """A child that takes longer is killed."""
@@ -28,14 +28,14 @@ DEPTH_MAX = 50_000
 """How deeply the objects of a node may be nested."""
 
 FIRST_FILE = 3
-"""Those before are standard input, output and error."""
+"""The first file descriptor after standard input, output and error."""
 
 
 class Snapshot:
-    """A file without a name, which goes with the process. `took_s` is the processor time of the child.
+    """A snapshot in an unlinked temporary file. `took_s` is the CPU time of the child.
 
-    `more` has attributes that only the copy of the node gets.
-    `_child` is None once the child has ended. If it failed, `_failure` says why.
+    `more` has attributes that only the copy of the node gets. `_child` is None once the child has ended. If it failed,
+    `_failure` says why.
     """
 
     _file = -1
@@ -54,8 +54,8 @@ class Snapshot:
             _write(node, more, self._file)
         self._child = child
 
-    def look(self) -> bool:
-        """True once the file is whole. Raises `OSError` if the child has failed."""
+    def poll(self) -> bool:
+        """True once the file is complete. Raises `OSError` if the child has failed."""
         with self._looking:
             if self._child is not None:
                 child, status, used = os.wait4(self._child, os.WNOHANG)
@@ -67,13 +67,13 @@ class Snapshot:
             return self._child is None
 
     def _why(self, code: int) -> str:
-        """What went wrong in a child that ended with this code, or nothing."""
+        """Return the error of a child that ended with this code, or an empty string."""
         if code < 0:
             return f"the signal {-code} ended the child process"
         return self.read(0, 500).decode() if code else ""
 
     def read(self, begin: int, count: int) -> bytes:
-        """A part of the file."""
+        """Read `count` bytes of the file from offset `begin`."""
         return os.pread(self._file, count, begin)
 
     def __del__(self) -> None:

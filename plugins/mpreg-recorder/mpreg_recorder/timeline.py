@@ -9,7 +9,7 @@ OF_ONE_REPLAY = ("events", "why", "later", "route", "compared")
 
 
 def together(found: Sequence[dict[str, Any]], moments: Sequence[dict[str, Any]]) -> dict[str, Any]:
-    """What several replays found. `moments` are those with the event that was asked for: the earliest counts."""
+    """Merge the results of several replays. `moments` are those that found the wanted event; the earliest counts."""
     first = min(moments, key=lambda each: each["events"][-1]["at"], default=None)
     events = sorted(
         ({"at": line["at"], "node": each["node"], "says": line["says"]} for each in found for line in each["events"]),
@@ -28,7 +28,7 @@ def together(found: Sequence[dict[str, Any]], moments: Sequence[dict[str, Any]])
 
 
 def lines_of(together: dict[str, Any]) -> Iterator[str]:
-    """The events and their reasons as text."""
+    """Format the merged events and their causes as text."""
     width = max((len(line["node"]) for line in together["events"]), default=0)
     if together["events"]:
         yield "events:"

@@ -202,7 +202,7 @@ def test_a_copy_without_payloads_replays_exactly(ask, recording, tmp_path):
     copy = copies / recording.name
     assert (ended.returncode, f"{copy} is the copy" in ended.stderr) == (0, True)
     found = [read(file.read_text().splitlines()) for file in (recording, copy)]
-    assert [b"PLANTED" in b"".join(piece.entries for piece in each.pieces) for each in found] == [True, False]
+    assert [b"PLANTED" in b"".join(segment.entries for segment in each.segments) for each in found] == [True, False]
     again = json.loads(replay(copy).stdout)
     assert (again["same"], again["events"]) == (True, json.loads(ended.stdout)["events"])
     ended = replay(recording, "--redact", copies)

@@ -12,10 +12,10 @@ from msgspec import structs
 from real_nodes import until
 
 from mpreg_core import ForbiddenError, InvalidInputError, NoRouteError, NotFoundError, StateEntry
-from mpreg_recorder import ring, snapshots, tape
+from mpreg_recorder import input_log, ring, snapshots
+from mpreg_recorder.proxy import unwrap
 from mpreg_recorder.recording import BadRecordingError, read
 from mpreg_recorder.replay import Replay
-from mpreg_recorder.watched import real
 
 pytestmark = pytest.mark.anyio
 
@@ -44,8 +44,8 @@ async def test_a_recording_of_a_running_node_replays_exactly(node):
         for each in (g, r):
             recording = read(await recorded(each))
             replay = Replay(recording.frozen)
-            replay.run(recording.pieces)
-            assert (replay.differs_ns, len(recording.pieces) > 1) == (None, True)
+            replay.run(recording.segments)
+            assert (replay.differs_ns, len(recording.segments) > 1) == (None, True)
             entry: StateEntry = replay.core.replication.get("k", "federation")
             assert (entry.value, replay.core.state.id) == (1, each.status().node.id)
 
@@ -59,7 +59,7 @@ async def test_what_the_driver_says_after_a_crowd_of_datagrams_is_recorded(node,
         g._driver.core.state.lag_ns = 123
         recording = read(await recorded(g))
     replay = Replay(recording.frozen)
-    replay.run(recording.pieces)
+    replay.run(recording.segments)
     assert (replay.core.state.lag_ns, replay.differs_ns) == (123, None)
 
 
@@ -83,7 +83,7 @@ async def test_a_worker_that_gave_up_and_other_options_are_in_a_recording(node):
             break
         recording = read(await recorded(g))
         replay = Replay(recording.frozen)
-        replay.run(recording.pieces)
+        replay.run(recording.segments)
         (stack,) = replay.core.state.lowest_first()
         assert (replay.differs_ns, stack.gossip.machine._options.fanout) == (None, 7)
 
@@ -101,7 +101,7 @@ async def test_what_a_restore_does_to_the_queues_of_a_pool_is_in_a_recording(nod
         await queues.put_back("global", memory, msgspec.to_builtins(copied))
         recording = read(await recorded(g))
     replay = Replay(recording.frozen)
-    replay.run(recording.pieces)
+    replay.run(recording.segments)
     assert (len(copied), replay.differs_ns) == (1, None)
 
 
@@ -109,7 +109,7 @@ async def test_a_node_gives_its_recording_only_to_a_node_that_wants_it(node):
     async with (top := node("g", "global", "world")) as g, node("r", "regional", "us", above=top) as r:
         await until(r.ready)
         recording = read([line async for line in g.feature("recorder").recording_of("r")])
-        assert (recording.head.node, len(recording.pieces) > 0) == ("r", True)
+        assert (recording.head.node, len(recording.segments) > 0) == ("r", True)
         for service, asked in (("begin", "a guess"), ("read", ["a guess", 0])):
             with pytest.raises(ForbiddenError):
                 await g.request(f"mpreg.recorder.{service}", asked, target="r")
@@ -150,7 +150,7 @@ async def test_collected_recordings_do_not_push_out_what_the_nodes_heard(node):
         for each in nodes:
             recording = read(await recorded(each))
             replay = Replay(recording.frozen)
-            replay.run(recording.pieces)
+            replay.run(recording.segments)
             assert replay.differs_ns is None
 
 
@@ -161,8 +161,8 @@ def is_known(asking, node):
 
 
 def kept_bytes(node):
-    """What the pieces take that the ring of a node has."""
-    return sum(stretch.bytes for stretch in real(node.feature("recorder")._recorder).ring._stretches)
+    """Return the memory of the segments in the ring of a node."""
+    return sum(interval.bytes for interval in unwrap(node.feature("recorder")._recorder).ring._intervals)
 
 
 async def test_a_file_that_is_not_whole_is_refused(node):
@@ -183,7 +183,7 @@ async def test_a_replay_starts_from_a_snapshot_of_the_running_node(node, monkeyp
     async with top as g, node("r", "regional", "us", above=top) as r:
         await until(r.ready)
         await r.serve("echo", echo)
-        kept = real(g.feature("recorder")._recorder).ring
+        kept = unwrap(g.feature("recorder")._recorder).ring
         first = kept.snapshot()
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(anext, g.queue("jobs").work())
@@ -194,7 +194,7 @@ async def test_a_replay_starts_from_a_snapshot_of_the_running_node(node, monkeyp
         await g.queue("jobs").put("nobody waits for it any more")
         recording = read(await recorded(g))
         replay = Replay(recording.frozen)
-        replay.run(recording.pieces)
+        replay.run(recording.segments)
         assert (replay.differs_ns, replay.core.state.life) == (None, "ready")
 
 
@@ -209,11 +209,11 @@ async def test_no_value_of_a_program_ends_the_recording(node):
                 await g.state.put("k", deep, **how)
         recording = read(await recorded(g))
     replay = Replay(recording.frozen)
-    replay.run(recording.pieces)
+    replay.run(recording.segments)
     assert (replay.differs_ns, replay.core.replication.get("k", "federation").value) == (None, 1 << 70)
 
 
-@pytest.mark.parametrize("place", [(os, "fork"), (os, "wait4"), (snapshots, "mkstemp"), (tape, "freeze")])
+@pytest.mark.parametrize("place", [(os, "fork"), (os, "wait4"), (snapshots, "mkstemp"), (input_log, "freeze")])
 async def test_a_node_goes_on_without_its_recorder_if_that_raises(node, monkeypatch, caplog, place):
     monkeypatch.setattr(ring, "REST_S", 0.0)
     monkeypatch.setattr(ring, "SHARE", 0)

@@ -43,23 +43,23 @@ def test_a_copy_that_cannot_begin_ends_no_process(place, other_child, monkeypatc
     assert killed == []
 
 
-def look_at_last(snapshot):
-    while not snapshot.look():
+def wait_for(snapshot):
+    while not snapshot.poll():
         pass
 
 
 def test_a_copy_that_failed_says_why(monkeypatch):
     with pytest.raises(OSError, match="could not be copied: TypeError"):
-        look_at_last(Snapshot(Lock()))
+        wait_for(Snapshot(Lock()))
     monkeypatch.setattr(snapshots, "Freezer", lambda _: signal.raise_signal(signal.SIGKILL))
     with pytest.raises(OSError, match="the signal 9 ended the child process"):
-        look_at_last(Snapshot("a node"))
+        wait_for(Snapshot("a node"))
     monkeypatch.setattr(snapshots, "Freezer", lambda _: signal.default_int_handler(signal.SIGTERM, None))
     with pytest.raises(OSError, match="could not be copied: KeyboardInterrupt"):
-        look_at_last(Snapshot("a node"))
+        wait_for(Snapshot("a node"))
 
 
-def test_a_program_that_ends_before_its_first_look_says_nothing():
+def test_a_program_that_ends_before_its_first_poll_says_nothing():
     program = "import time, mpreg_recorder.snapshots as s; kept = s.Snapshot('a node'); time.sleep(0.3)"
     ended = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True)
     assert (ended.stdout, ended.stderr) == ("", "")

@@ -1,8 +1,8 @@
-"""What a recording may name. It comes from other machines, and one of them may want to run its own code here.
+"""Allowlist of the classes and functions that a recording may name. A recording is untrusted input.
 
-A pickle can name each function of Python and call it. So a recording may only name classes and functions of modules
-that a node consists of. Such a module has nothing that reaches outside: no process, socket or file. A recording may
-call even fewer of them: those that make a value, and do nothing else (`may_make`).
+A pickle can name any function of Python and call it. So a recording may only name classes and functions of the modules
+that a node consists of. Such a module does no I/O: it has no process, socket or file. A recording may call even fewer
+of them: those that make a value, and do nothing else (`may_make`).
 """
 
 import array
@@ -26,7 +26,7 @@ import msgspec
 
 from mpreg_core import MpregError
 
-OUTSIDE = frozenset(
+IO_MODULES = frozenset(
     (
         "_io", "_posixsubprocess", "_socket", "_thread", "anyio", "asyncio", "code", "concurrent", "ctypes",
         "gc", "http", "importlib", "inspect", "io", "marshal", "mmap", "multiprocessing", "os", "pathlib", "pickle",
@@ -34,49 +34,49 @@ OUTSIDE = frozenset(
         "trio", "typer", "urllib", "uvloop", "webbrowser",
     )
 )  # fmt: skip
-"""If a module has one of these, or something from it, the module is no part of a node."""
+"""A module that imports one of these, or a name from it, is no part of a node."""
 
-ALONE = {
+PURE_CODE = {
     ("mpreg_core.assembly", "part_of.<locals>.create"),
     ("mpreg_core.assembly", "part_of.<locals>.bound.<locals>.<lambda>"),
 }
-"""Code that each node has, from modules that can reach outside. This code does not."""
+"""Code that every node holds, and that does no I/O although its module can."""
 
 TOOLS = ("mpreg_cli", "mpreg_recorder", "mpreg_testkit")
-"""They handle nodes, and no node consists of them."""
+"""Packages that handle nodes, and are no part of one."""
 
 trusted: set[str] = set()
-"""Modules that the caller of `mpreg replay` allows, by `--trust`. They may do what they want."""
+"""Modules that the caller of `mpreg replay` allows by `--trust`. Nothing in them is restricted."""
 
 
-class NotOfNodeError(MpregError):
-    """A recording names something that no node consists of."""
+class NotAllowedError(MpregError):
+    """A recording names or calls something that is no part of a node."""
 
 
 def method(part: Any, name: str) -> Any:
-    """A method of an object. `pickle` names it so."""
+    """Restricted `getattr`, by which `pickle` names a method."""
     found = None if name.startswith("__") and name not in OF_VALUES else getattr(part, name)
     if not isinstance(found, METHODS):
-        raise NotOfNodeError(f"the recording asks for {name!r} of {type(part).__name__}, which is no method")
+        raise NotAllowedError(f"the recording asks for {name!r} of {type(part).__name__}, which is no method")
     return found
 
 
 def attributes(*names: str) -> Any:
-    """A function that reads these attributes."""
+    """Restricted `operator.attrgetter`."""
     if any(each.startswith("__") for name in names for each in name.split(".")):
-        raise NotOfNodeError(f"the recording reads the attributes {names!r:.100}")
+        raise NotAllowedError(f"the recording reads the attributes {names!r:.100}")
     return operator.attrgetter(*names)
 
 
 def union(_: object, kinds: Sequence[Any]) -> Any:
-    """A type such as `int | None`."""
+    """Restricted `functools.reduce`: builds a type such as `int | None`."""
     return reduce(operator.or_, kinds)
 
 
 def struct(kind: type[msgspec.Struct], fields: dict[str, Any]) -> Any:
-    """One whose fields have names."""
+    """Build a msgspec struct from its named fields."""
     if not (isinstance(kind, type) and issubclass(kind, msgspec.Struct)):
-        raise NotOfNodeError(f"the recording has {kind!r} in the place of a struct")
+        raise NotAllowedError(f"the recording has {kind!r} in the place of a struct")
     return kind(**fields)
 
 
@@ -85,7 +85,7 @@ OF_VALUES = ("__contains__", "__getitem__", "__len__")
 METHODS = (types.MethodType, types.BuiltinMethodType, types.MethodDescriptorType, types.FunctionType)
 
 FOREIGN = {("rustworkx", "PyDiGraph")}
-"""Classes of other libraries that a strategy of ours has."""
+"""Classes of other libraries that our strategies hold."""
 
 PLAIN = (
     bool, bytearray, bytes, complex, dict, enumerate, filter, float, frozenset, int, list, map, object, range,
@@ -120,7 +120,7 @@ STANDARD: dict[tuple[str, str], Any] = {
     ("types", "SimpleNamespace"): types.SimpleNamespace,
     ("typing", "Union"): typing.Union,
 }
-"""What a node has of Python's own library and of msgspec."""
+"""Allowed names of the standard library and of msgspec, each with what it resolves to."""
 
 STANDARD |= {
     ("builtins", kind.__name__): kind
@@ -129,11 +129,11 @@ STANDARD |= {
 }
 
 MAKERS: dict[int, Any] = {id(each): each for each in (*STANDARD.values(), dict.keys, dict.values)}
-"""What a recording may call, by `id`: not all of it has a hash."""
+"""Callables that a recording may call, by `id`, because some are not hashable."""
 
 
 def maker(function: Callable[..., Any]) -> Callable[..., Any]:
-    """A recording may call this function of the recorder."""
+    """Decorator: allow a recording to call this function of the recorder."""
     MAKERS[id(function)] = function
     STANDARD[function.__module__, function.__name__] = function
     return function
@@ -147,7 +147,7 @@ def may_make(called: Any) -> bool:
 
 
 def find(module: str, name: str) -> Any:
-    """What a recording means by a name. Raises `NotOfNodeError`."""
+    """Resolve a name in a recording. Raises `NotAllowedError`."""
     found: Any
     if (module, name) in STANDARD:
         return STANDARD[module, name]
@@ -160,41 +160,41 @@ def find(module: str, name: str) -> Any:
         found = vars(found).get(each) if isinstance(found, type | types.ModuleType) else None
     found = getattr(found, "__func__", found)
     if getattr(found, "__module__", "") != module or getattr(found, "__qualname__", "") != name:
-        raise NotOfNodeError(f"the recording names {module}.{name}, which is no class or function of that module")
+        raise NotAllowedError(f"the recording names {module}.{name}, which is no class or function of that module")
     return found
 
 
 def is_trusted(module: str) -> bool:
-    """True if the caller allows it."""
+    """True if `--trust` names this module or a package above it."""
     return any(f"{module}.".startswith(f"{each}.") for each in trusted)
 
 
 def part_module(name: str, code: str = "") -> types.ModuleType:
-    """A module of which a node consists, or at least this code in it. Raises `NotOfNodeError`."""
+    """Import a module if it, or at least the named code in it, is part of a node. Raises `NotAllowedError`."""
     top = name.partition(".")[0]
     if is_trusted(name):
         return import_module(name)
     if top in TOOLS or name.endswith("__main__") or not (top.startswith("mpreg_") or top in _of_plugins()):
         raise _refused(name, code, "belongs to no installed plugin")
-    if (name, code) not in ALONE and (by := way_out(name)):
+    if (name, code) not in PURE_CODE and (by := io_import(name)):
         raise _refused(name, code, f"can reach outside by {by}")
     return import_module(name)
 
 
 @cache
-def way_out(module: str) -> str:
-    """By what the code of a module can reach outside, or nothing."""
+def io_import(module: str) -> str:
+    """Return the first import by which a module can do I/O, or an empty string."""
     for name, value in vars(import_module(module)).items():
         where = value.__name__ if isinstance(value, types.ModuleType) else getattr(value, "__module__", None)
         is_harmless = name.startswith("__") or value is sys.intern
-        if not is_harmless and type(where) is str and where.partition(".")[0] in OUTSIDE:
+        if not is_harmless and type(where) is str and where.partition(".")[0] in IO_MODULES:
             return f"{where}: {name}"
     return ""
 
 
-def _refused(module: str, name: str, why: str) -> NotOfNodeError:
+def _refused(module: str, name: str, why: str) -> NotAllowedError:
     what = f"the recording names {name} of the module {module}"
-    return NotOfNodeError(f"{what}, which {why}; if you trust the module, add --trust {module}")
+    return NotAllowedError(f"{what}, which {why}; if you trust the module, add --trust {module}")
 
 
 @cache

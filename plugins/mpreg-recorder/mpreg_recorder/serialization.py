@@ -1,9 +1,9 @@
-"""A node in bytes: its whole state, also the functions in its tables.
+"""Pickles the whole state of a node (`freeze`), with the closures in its tables, and restores it (`thaw`).
 
-`pickle` names a function by its module and name. The tables of a node are full of functions without such a name:
-lambdas, and functions that were made in others. Each is a piece of code of a module, together with the values around
-it. So a frozen node names the code by where it is written, such as `Raft.__init__.<locals>.<lambda>`, and has the
-values. The same release can thaw it, and often one in which a bug was mended.
+`pickle` names a function by its module and name. A node holds many functions without such a name: lambdas and nested
+functions. Each is a code object of a module, together with its closure. So a frozen node names the code by its
+qualified name, such as `Raft.__init__.<locals>.<lambda>`, and stores the closure. The same release can thaw it, and
+often one in which a bug was fixed.
 """
 
 import gc
@@ -24,7 +24,7 @@ from typing import Any, ClassVar
 import msgspec
 
 from mpreg_core.inside import Feature, Plugins, Sealer, load_plugins
-from mpreg_recorder.allowed import NotOfNodeError, find, maker, may_make, part_module
+from mpreg_recorder.allowlist import NotAllowedError, find, maker, may_make, part_module
 
 DEPTH = 100_000
 """How deep the objects of a node may be nested: lists of waiting work are long chains."""
@@ -32,45 +32,45 @@ DEPTH = 100_000
 DRIVER = "mpreg_core.runtime.driver"
 
 NEVER = (pickle.INST, pickle.OBJ, pickle.EXT1, pickle.EXT2, pickle.EXT4, pickle.PERSID, pickle.BINPERSID)
-"""`freeze` writes none of these. They make objects in other ways."""
+"""Opcodes that `freeze` never writes. They would make objects without the checks of `Thawer`."""
 
 Unpickler: Any = pickle._Unpickler
-"""The one that is written in Python."""
+"""The pure-Python unpickler, whose opcodes can be overridden."""
 
 SHARED = (type, FunctionType, ModuleType, logging.Logger)
 
-RECORDERS = (("mpreg_recorder.feature", "Recorder"), (__name__, "Idle"))
+RECORDERS = (("mpreg_recorder.feature", "Recorder"), (__name__, "NullRecorder"))
 
 
 def freeze(node: Any) -> bytes:
-    """All that an object is made of."""
+    """Pickle an object and all that it refers to."""
     buffer = io.BytesIO()
     Freezer(buffer).dump(node)
     return buffer.getvalue()
 
 
-def thaw(frozen: bytes | memoryview, known: "dict[int, Stranger] | None" = None) -> Any:
-    """The object again. It shares nothing with the frozen one. Raises `NotOfNodeError` if the bytes have other code."""
+def thaw(frozen: bytes | memoryview, known: "dict[int, ExternalStub] | None" = None) -> Any:
+    """Unpickle the result of `freeze`. Raises `NotAllowedError` if it names code that is no part of a node."""
     return Thawer(io.BytesIO(frozen), {} if known is None else known).load()
 
 
 class Freezer(pickle.Pickler):
-    """Also writes functions that have no name, and the few other things that `pickle` refuses."""
+    """Pickler that also writes closures, and the few other things that `pickle` refuses."""
 
     def __init__(self, file: Any) -> None:
         super().__init__(file, protocol=5)
 
     def reducer_override(self, value: Any) -> Any:
-        """How to make the value again, or `NotImplemented` if `pickle` knows it."""
+        """Return how to rebuild the value, or `NotImplemented` if `pickle` can do that itself."""
         kind = type(value)
-        if "tape_number" in getattr(value, "__dict__", ()):
-            return Stranger, (value.tape_number,)
+        if "external_id" in getattr(value, "__dict__", ()):
+            return ExternalStub, (value.external_id,)
         if kind is partial and is_of_driver(value.func):
-            return Stranger, (0,)
+            return ExternalStub, (0,)
         if kind is FunctionType:
             return NotImplemented if _is_named(value) else _function(value)
-        if kind is _Remembering:
-            return NotImplemented if _is_named(value) else _remembering(value)
+        if kind is _Cached:
+            return NotImplemented if _is_named(value) else _cached(value)
         if kind is CellType:
             return _cell(value)
         if isinstance(value, Enum):  # early releases of Python 3.11 write a member as a call of `getattr`
@@ -80,18 +80,18 @@ class Freezer(pickle.Pickler):
         return NotImplemented
 
 
-class Stranger:
-    """A function or an object of the world outside, which a node calls. A replay knows what it told: `outcomes`.
+class ExternalStub:
+    """Stands in a replay for a function or object outside the node. It returns the recorded `outcomes`, in order.
 
-    Nobody waits for what the node tells it.
+    Its arguments are ignored.
     """
 
     def __init__(self, number: int) -> None:
-        self.tape_number = number
+        self.external_id = number
         self.outcomes: deque[tuple[Any, bool]] = deque()  # and whether it is an error
 
     def __call__(self, *given: Any, **named: Any) -> Any:
-        """What it told then."""
+        """Return or raise the next recorded outcome."""
         outcome, is_error = self.outcomes.popleft() if self.outcomes else (None, False)
         if isinstance(outcome, Exception) and is_error:
             raise outcome
@@ -103,54 +103,54 @@ class Stranger:
         return self
 
 
-class Idle(Feature):
-    """What a thawed node has in the place of its recorder."""
+class NullRecorder(Feature):
+    """Stands in a thawed node for its recorder."""
 
     def on_member(self, stack: object, event: object) -> None:
-        """Nothing."""
+        """Ignore the event."""
 
     on_strategy = on_member
 
 
 class Thawer(Unpickler):  # type: ignore[misc]
-    """Gives the strangers that `known` has, by number.
+    """Restricted unpickler. It takes the stubs from `known`, by id.
 
-    The bytes may be hostile, so it looks at each call before it makes the call. The quicker unpickler cannot do that.
+    The bytes may be hostile, so it checks each call before it makes it. The C unpickler cannot do that.
     """
 
     dispatch: ClassVar = {code: load for code, load in Unpickler.dispatch.items() if bytes((code,)) not in NEVER}
 
-    def __init__(self, file: Any, known: dict[int, Stranger]) -> None:
+    def __init__(self, file: Any, known: dict[int, ExternalStub]) -> None:
         super().__init__(file)
         self._known = known
 
     def find_class(self, module: str, name: str) -> Any:
-        """What a name in the bytes stands for."""
-        if (module, name) == (__name__, Stranger.__name__):
-            return self.stranger
-        return Idle if (module, name) in RECORDERS else find(module, name)
+        """Resolve a name by the allowlist."""
+        if (module, name) == (__name__, ExternalStub.__name__):
+            return self.stub
+        return NullRecorder if (module, name) in RECORDERS else find(module, name)
 
     def load_reduce(self) -> None:
-        """The bytes want to call something."""
+        """Opcode REDUCE: call only what `may_make` allows."""
         called = self.stack[-2]
-        if called != self.stranger and not may_make(called):
-            raise NotOfNodeError(f"the recording calls {called!r:.200}, which makes no part of a node")
+        if called != self.stub and not may_make(called):
+            raise NotAllowedError(f"the recording calls {called!r:.200}, which makes no part of a node")
         super().load_reduce()
 
     def load_newobj(self) -> None:
-        """The bytes want an object of a class."""
+        """Opcode NEWOBJ: require a class."""
         _require_class(self.stack[-2])
         super().load_newobj()
 
     def load_newobj_ex(self) -> None:
-        """The same, with names for the arguments."""
+        """Opcode NEWOBJ_EX: require a class."""
         _require_class(self.stack[-3])
         super().load_newobj_ex()
 
     def load_build(self) -> None:
-        """The bytes give an object its attributes. What this process shares with the node stays as it is."""
+        """Opcode BUILD: refuse to change the classes, functions, modules and loggers of this process."""
         if isinstance(self.stack[-2], SHARED):
-            raise NotOfNodeError(f"the recording changes {self.stack[-2]!r:.200}")
+            raise NotAllowedError(f"the recording changes {self.stack[-2]!r:.200}")
         super().load_build()
 
     dispatch |= {
@@ -160,23 +160,23 @@ class Thawer(Unpickler):  # type: ignore[misc]
         pickle.BUILD[0]: load_build,
     }
 
-    def stranger(self, number: int) -> Stranger:
-        """The one with this number. Those with the number 0 have nothing in common."""
-        return self._known.setdefault(number, Stranger(number)) if number else Stranger(0)
+    def stub(self, number: int) -> ExternalStub:
+        """Return the stub with this id. Id 0 gives a new one each time."""
+        return self._known.setdefault(number, ExternalStub(number)) if number else ExternalStub(0)
 
 
 def _require_class(found: Any) -> None:
     if not isinstance(found, type):
-        raise NotOfNodeError(f"the recording has {found!r:.200} in the place of a class")
+        raise NotAllowedError(f"the recording has {found!r:.200} in the place of a class")
 
 
 @lru_cache(100)
 def is_of_driver(function: Any) -> bool:
-    """True for a function that belongs to no node, but to the driver: it tells a program the outcome of a command."""
+    """True for a callback of the driver, which reports the outcome of a command to a program."""
     return getattr(function, "__module__", None) == DRIVER
 
 
-_Remembering = type(cache(len))
+_Cached = type(cache(len))
 
 
 def _is_named(function: Any) -> bool:
@@ -194,28 +194,28 @@ def _function(function: FunctionType) -> Any:
 
 @maker
 def make_function(module: str, name: tuple[str, int], closure: tuple[CellType, ...] | None) -> FunctionType:
-    """The function that is the code with this name in a module."""
+    """Rebuild a function from the named code of a module, and its closure."""
     names = vars(part_module(module, name[0]))  # it refuses modules that are not of a node
     return FunctionType(codes(module)[name], names, None, None, closure)
 
 
 @maker
 def fill(function: FunctionType, parts: tuple[Any, Any, Any, str]) -> None:
-    """Give a function its defaults, which may lead back to it."""
+    """Set the defaults and attributes of a function. This is a second step, because they may refer to it."""
     if _is_named(function):
-        raise NotOfNodeError(f"the recording changes {function!r}")
+        raise NotAllowedError(f"the recording changes {function!r}")
     function.__defaults__, function.__kwdefaults__, attributes, function.__qualname__ = parts
     function.__dict__.update(attributes or {})
 
 
-def _remembering(function: Any) -> Any:
-    """What it remembers is left out: it finds that again."""
-    return make_remembering, (function.__wrapped__, function.cache_parameters()["maxsize"])
+def _cached(function: Any) -> Any:
+    """Reduce an `lru_cache` function. Its cached results are left out."""
+    return make_cached, (function.__wrapped__, function.cache_parameters()["maxsize"])
 
 
 @maker
-def make_remembering(function: Callable[..., Any], most: int | None) -> Any:
-    """A function that remembers its latest results."""
+def make_cached(function: Callable[..., Any], most: int | None) -> Any:
+    """Rebuild an `lru_cache` function."""
     return lru_cache(most)(function)
 
 
@@ -228,25 +228,25 @@ def _cell(cell: CellType) -> Any:
 
 @maker
 def make_cell() -> CellType:
-    """A cell that is still empty."""
+    """Return an empty closure cell."""
     return CellType()
 
 
 @maker
 def make_proxy(values: dict[Any, Any]) -> MappingProxyType[Any, Any]:
-    """A mapping that cannot be changed."""
+    """Rebuild a read-only mapping."""
     return MappingProxyType(values)
 
 
 @maker
 def fill_cell(cell: CellType, content: tuple[Any]) -> None:
-    """Give a cell its value, which may lead back to it."""
+    """Set the value of a cell. This is a second step, because the value may refer to the cell."""
     cell.cell_contents = content[0]
 
 
 @cache
 def codes(module: str) -> dict[tuple[str, int], CodeType]:
-    """All pieces of code in a module, by name. A number tells those with the same name apart."""
+    """Return all code objects of a module, by qualified name and a number that tells equal names apart."""
     loader: Any = importlib.import_module(module).__loader__
     found, known = {}, Counter[str]()
     for code in _inside(loader.get_code(module)):
@@ -281,13 +281,13 @@ def _inside(code: CodeType) -> Iterator[CodeType]:
 @maker
 @cache
 def installed() -> Plugins:
-    """The plugins of the machine where the replay runs."""
+    """Return the plugins of the machine where the replay runs."""
     return load_plugins()
 
 
 @maker
 def make_sealer(channel: bytes, source: bytes, keys: Sequence[bytes]) -> Sealer:
-    """Its hashes are made from the keys again."""
+    """Rebuild a sealer from its keys, because hash objects cannot be pickled."""
     sealer = Sealer.__new__(Sealer)
     sealer._channel, sealer._source = channel, source
     sealer.use(keys)

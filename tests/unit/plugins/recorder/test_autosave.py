@@ -5,21 +5,21 @@ import os
 import pytest
 from real_nodes import until
 
-from mpreg_recorder import feature, saving
-from mpreg_recorder.explaining import Witness
+from mpreg_recorder import autosave, feature
+from mpreg_recorder.autosave import Saver
+from mpreg_recorder.event_search import EventSearch
 from mpreg_recorder.recording import read
 from mpreg_recorder.replay import Replay
-from mpreg_recorder.saving import Saver
 from mpreg_recorder.snapshots import Snapshot
 
 
 def replayed(file):
     """What the node in a recording logged, if it decides as it did."""
     recording = read(file.read_text().splitlines())
-    replay, witness = Replay(recording.frozen), Witness()
-    replay.run(recording.pieces, witness.look)
+    replay, search = Replay(recording.frozen), EventSearch()
+    replay.run(recording.segments, search.observe)
     assert replay.differs_ns is None
-    return [line.says for line in witness.told]
+    return [line.says for line in search.lines]
 
 
 async def fail_once_it_is_seen(node, other):
@@ -30,7 +30,7 @@ async def fail_once_it_is_seen(node, other):
 
 @pytest.mark.anyio
 async def test_recordings_are_there_after_an_exception_ends_a_hub(node, tmp_path, monkeypatch, caplog):
-    monkeypatch.setattr(feature, "YOUNG_S", 0.0)
+    monkeypatch.setattr(feature, "UPTIME_S_MIN", 0.0)
     folder = tmp_path / "data" / "recordings"
     top = node("g", "global", "world", durable=True)
     async with top as g:
@@ -43,7 +43,7 @@ async def test_recordings_are_there_after_an_exception_ends_a_hub(node, tmp_path
     assert "attached to the hub g" in replayed(of_hub)
     assert replayed(of_other)[-1].startswith("r in global: failed")
     assert f"the hub r failed: `mpreg replay {of_other}`" in caplog.text
-    assert of_hub.stat().st_mode & 0o777 == saving.ONLY_OWNER
+    assert of_hub.stat().st_mode & 0o777 == autosave.ONLY_OWNER
 
 
 @pytest.fixture
@@ -62,8 +62,8 @@ def save(tmp_path):
 
 def test_the_oldest_recordings_go(save, tmp_path, monkeypatch):
     files = [save(f"reason-{hours}", hours) for hours in range(9, 0, -1)]
-    assert sorted(tmp_path.iterdir()) == files[-saving.FILES_MAX :]
-    monkeypatch.setattr(saving, "BYTES_MAX", 2.5 * files[-1].stat().st_size)
+    assert sorted(tmp_path.iterdir()) == files[-autosave.FILES_MAX :]
+    monkeypatch.setattr(autosave, "BYTES_MAX", 2.5 * files[-1].stat().st_size)
     latest = save("again", 0)
     assert sorted(tmp_path.iterdir()) == [files[-1], latest]
 

@@ -1,8 +1,8 @@
-"""What goes into a node, in order, and a checksum of what comes out.
+"""The input log: all inputs of a node in order, and a checksum of its actions.
 
-While the node takes a step, the tape only holds what it heard. The entries are packed together, many at a time: then
-all that the packing needs is in the caches of the processor, which takes a fraction of the time. A packed piece has the
-checksum of all that the node wanted done meanwhile. So a replay knows, piece by piece, that it decides the same.
+During a step, the log only holds references to the inputs. They are encoded in batches, which keeps the encoder in the
+CPU's caches and takes a fraction of the time. An encoded batch is a segment, and has the checksum of the node's actions
+meanwhile. So a replay can check, segment by segment, that it decides the same.
 """
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -17,48 +17,50 @@ from zlib import crc32
 
 from msgspec import Struct, msgpack
 
-from mpreg_recorder.freezing import freeze, is_of_driver
-from mpreg_recorder.parts import hollow
+from mpreg_recorder.chunks import zero_chunks
+from mpreg_recorder.serialization import freeze, is_of_driver
 
 ENTRIES = 64
-"""So many are packed together at most. Held objects cost time, too: the garbage collector looks at them."""
+"""The most entries of a segment. Held objects cost time, too: the garbage collector visits them."""
 
 LARGE = 4_096
-"""An entry that may have more bytes than this is packed at once: otherwise a few of them could take much memory."""
+"""An entry that may have more bytes is encoded at once, because a few of them could hold much memory."""
 
 MANY = 64
-"""If a piece has more actions, the checksum has how many each step wanted, and only the first and the last of them. A
-node that decides otherwise in the middle nearly always still does so at the end: its numbers and tables differ by then.
+"""If a segment has more actions, the checksum covers their number in each step, and only the first and last ones.
+
+A node that diverges in the middle nearly always still does so at the end: its counters and tables differ by then.
 """
 
 LONG = 32_768
-"""If these actions have more bytes, the checksum has only their number, the first and the last of them. The rest is
-nearly always the load of a large message, which the node only hands on.
+"""If the encoded actions have more bytes, the checksum covers only their length, and the first and last bytes.
+
+The rest is nearly always the payload of a large message, which the node only forwards.
 """
 
-STEP, SET, TOLD = "step", "set", "told"
-"""An entry that is no method of a node: calls of programs within one step, a value that somebody outside has set, or
-what a function of the world outside told the node, which had called it.
+STEP, SET, RESULT = "step", "set", "told"
+"""Entries that are no method of a node: the calls of programs within one step, an attribute that was set from outside,
+and the result of an external function that the node called.
 """
 
-ERRANDS = "errands"
-"""The path of what calls gave that may be cancelled later, by number. A node in a snapshot has them as an attribute."""
+HANDLES = "errands"
+"""Path of the cancellable results of calls, by number. A node in a snapshot has them as this attribute."""
 
-STRANGER, FROZEN = 1, 2
-"""What an extension of MessagePack stands for: a function of the world outside, or a value in the bytes of `freeze`."""
+EXTERNAL, FROZEN = 1, 2
+"""MessagePack extension codes: an external function, and a value that `freeze` has pickled."""
 
 PLAIN = frozenset((str, bytes, int, float, bool, type(None)))
 SIMPLE = PLAIN | {partial, FunctionType, MethodType}
-"""Arguments of these types need no look: nobody changes them, and the encoder takes them as they are."""
+"""Arguments of these types need no copy: nobody changes them, and the encoder takes them as they are."""
 
 numbers = count(1)
 
 
-class Piece(NamedTuple):
-    """Entries that were packed together. `begun_ns` is when the first one came, `checksum` that of all actions.
+class Segment(NamedTuple):
+    """Entries that were encoded together. `begun_ns` is the time of the first, `checksum` that of all their actions.
 
-    `repeats`: it ends with a large frame that is worth compressing. This is gossip, of which strangers can send much,
-    or a part of a recording, which has only zeros here.
+    `repeats`: it ends with a large frame that is worth compressing. That is gossip, of which unauthenticated peers can
+    send much, or a zeroed chunk of a recording.
     """
 
     begun_ns: int
@@ -67,16 +69,17 @@ class Piece(NamedTuple):
     repeats: bool = False
 
 
-class Tape:
-    """Gives pieces to `keep`, between two steps of the node. It notes a mapping of the driver whenever it has changed.
+class InputLog:
+    """Collects entries, and passes segments to `keep` between two steps of the node.
 
-    If this or `keep` raises, `on_error` hears of it once, and the tape keeps nothing from then on: it would have a gap.
-    The node goes on.
+    It also logs each change of a mapping that the driver shares with the node. If the log or `keep` raises, `on_error`
+    is called once, and nothing more is kept: the log would have a gap. The node keeps running.
 
-    `calls` are those of the step that is open, None outside a step. `entries` wait to be packed, each with `actions`.
+    `calls` are those of the open step, None outside a step. `entries` wait to be encoded; `actions` has one item for
+    each.
     """
 
-    def __init__(self, keep: Callable[[Piece], None], on_error: Callable[[Exception], None]) -> None:
+    def __init__(self, keep: Callable[[Segment], None], on_error: Callable[[Exception], None]) -> None:
         self._keep = keep
         self._on_error = on_error
         self._has_ended = False
@@ -87,35 +90,35 @@ class Tape:
         self._shared: dict[str, dict[Any, Any]] = {}  # by path, what the driver changes by itself
         self._shared_before: dict[str, dict[Any, Any]] = {}
         self.calls: list[tuple[Any, ...]] | None = None
-        self.errands: WeakValueDictionary[int, Any] = WeakValueDictionary()
+        self.handles: WeakValueDictionary[int, Any] = WeakValueDictionary()
 
     def add(self, entry: tuple[Any, ...], actions: Sequence[Any]) -> None:
-        """Between two steps: the name of an input, the time, and the rest. Frequent inputs do this by themselves."""
+        """Append an entry between two steps: the input's name, the time, and its arguments. Hot paths inline this."""
         self.entries.append(entry)
         self.actions.append(actions)
         if len(self.entries) >= self.entries_max:
             self.flush()
 
     def insert(self, entry: tuple[Any, ...]) -> None:
-        """As `add`, in the middle of a step."""
+        """Append an entry without actions. It never flushes, so it may be called during a step."""
         self.entries.append(entry)
         self.actions.append(())
 
     def flush(self, *, repeats: bool = False) -> None:
-        """Pack what there is."""
+        """Encode the waiting entries as a segment."""
         entries, actions = self.entries, self.actions
         if entries and not self._has_ended:
             try:
-                piece = Piece(entries[0][1], _packed(entries), checksum(actions), repeats)
+                segment = Segment(entries[0][1], _packed(entries), checksum(actions), repeats)
                 self.entries_max = ENTRIES
-                self._keep(piece)
+                self._keep(segment)
             except Exception as error:
                 self.end(error)
         entries.clear()
         actions.clear()
 
     def end(self, error: Exception) -> None:
-        """Keep nothing more."""
+        """Stop logging, and report the error once."""
         if not self._has_ended:
             self._has_ended = True
             self._on_error(error)
@@ -123,16 +126,16 @@ class Tape:
     def report(
         self, name: str, now_ns: int, given: Sequence[Any], named: Mapping[str, Any], actions: Sequence[Any]
     ) -> None:
-        """As `close`, for arguments of any kind."""
+        """Append a whole step as `close` does, with arguments of any type."""
         try:
-            entry = name, now_ns, *self._held(given, named)
+            entry = name, now_ns, *self._retainable(given, named)
         except Exception as error:
             self.end(error)
         else:
             self.close(entry, actions)
 
     def _note_shared(self, now_ns: int) -> None:
-        """Note what the driver has changed in a mapping that the node reads."""
+        """Log the driver's changes to the mappings that it shares with the node."""
         try:
             for path, values in self._shared.items():
                 if self._shared_before.get(path) != values:
@@ -142,16 +145,16 @@ class Tape:
             self.end(error)
 
     def call(self, path: str, given: Sequence[Any], named: Mapping[str, Any]) -> None:
-        """A call in the open step. The arguments are noted as they are now."""
+        """Log a call in the open step, with the arguments as they are now."""
         assert self.calls is not None
         try:
-            self.calls.append((path, *self._held(given, named)))
+            self.calls.append((path, *self._retainable(given, named)))
         except Exception as error:
             self.calls.append(())
             self.end(error)
 
-    def _held(self, given: Sequence[Any], named: Mapping[str, Any]) -> tuple[Sequence[Any], Mapping[str, Any]]:
-        """Arguments as the tape may hold them. If they are large, they are packed at the end of this step."""
+    def _retainable(self, given: Sequence[Any], named: Mapping[str, Any]) -> tuple[Sequence[Any], Mapping[str, Any]]:
+        """Return arguments that cannot change any more. If they are large, flush at the end of this step."""
         if are_simple(given, named):
             return given, named
         given = [each if type(each) in SIMPLE else noted(each) for each in given]
@@ -160,16 +163,16 @@ class Tape:
             self.entries_max = 1
         return given, named
 
-    def errand(self, place: int, result: Any) -> int:
-        """The call at this place gave something that may be cancelled later, by this number."""
+    def add_handle(self, place: int, result: Any) -> int:
+        """Register the cancellable result of the call at index `place`, and return its number."""
         assert self.calls is not None
         number = next(numbers)
-        self.errands[number] = result
+        self.handles[number] = result
         self.calls[place] += (number,)
         return number
 
     def close(self, entry: tuple[Any, ...], actions: Sequence[Any]) -> None:
-        """As `add`, for a step that may read what the driver shares."""
+        """Append an entry as `add` does, for a step that may read the driver's shared mappings."""
         if self._shared != self._shared_before:
             self._note_shared(entry[1])
         self.entries.append(entry)
@@ -177,15 +180,15 @@ class Tape:
         if len(self.entries) >= self.entries_max:
             self.flush()
 
-    def told(self, number: int, outcome: Any, *, is_error: bool) -> None:
-        """A function of the world outside has ended. The node is in the middle of a step."""
+    def add_result(self, number: int, outcome: Any, *, is_error: bool) -> None:
+        """Log the result of an external function, during a step."""
         try:
-            self.insert((TOLD, self.now_ns, number, noted(outcome), is_error))
+            self.insert((RESULT, self.now_ns, number, noted(outcome), is_error))
         except Exception as error:
             self.end(error)
 
     def set(self, path: str, value: Any) -> None:
-        """Somebody outside gives an attribute of the node a value."""
+        """Log that an attribute of the node was set from outside."""
         try:
             if type(value) is dict:
                 self._shared[path] = value
@@ -197,40 +200,40 @@ class Tape:
             self.end(error)
 
 
-class Asked:
-    """A function or an object of the world outside that the node asks. What it tells is an input, too."""
+class RecordedExternal:
+    """Wraps a function or object outside the node, and logs its results: they are inputs, too."""
 
-    def __init__(self, tape: Tape, target: Any) -> None:
-        self._tape, self._target = tape, target
-        self.tape_number = next(numbers)
+    def __init__(self, log: InputLog, target: Any) -> None:
+        self._log, self._target = log, target
+        self.external_id = next(numbers)
 
     def __call__(self, *given: Any) -> Any:
-        """Ask, and note the outcome."""
-        return self._ask(self._target, *given)
+        """Call the target, and log the outcome."""
+        return self._call(self._target, *given)
 
     def __getattr__(self, name: str) -> Any:
-        return partial(self._ask, getattr(self._target, name))
+        return partial(self._call, getattr(self._target, name))
 
-    def _ask(self, function: Callable[..., Any], *given: Any) -> Any:
+    def _call(self, function: Callable[..., Any], *given: Any) -> Any:
         try:
             outcome = function(*given)
         except Exception as error:
-            self._tape.told(self.tape_number, error, is_error=True)
+            self._log.add_result(self.external_id, error, is_error=True)
             raise
-        self._tape.told(self.tape_number, outcome, is_error=False)
+        self._log.add_result(self.external_id, outcome, is_error=False)
         return outcome
 
 
-def asked(tape: Tape, value: Any) -> Any:
-    """A value that somebody outside gives to a node: if the node can ask it for something, the answers are noted."""
+def record_results(log: InputLog, value: Any) -> Any:
+    """Wrap a function, or the authenticator of a value, so that its results are logged. Other values pass."""
     if isinstance(value, FunctionType):
-        return Asked(tape, value)
+        return RecordedExternal(log, value)
     authenticator = getattr(value, "authenticator", None)
-    return value if authenticator is None else replace(value, authenticator=Asked(tape, authenticator))
+    return value if authenticator is None else replace(value, authenticator=RecordedExternal(log, authenticator))
 
 
 def checksum(actions: Sequence[Sequence[Any]]) -> int:
-    """That of the actions of many steps."""
+    """Return the checksum of the actions of a segment's steps."""
     counts, wanted = [*map(len, actions)], [*chain.from_iterable(actions)]
     if len(wanted) > MANY:
         del wanted[MANY // 2 : -MANY // 2]
@@ -238,29 +241,29 @@ def checksum(actions: Sequence[Sequence[Any]]) -> int:
         packed = _pack_actions((counts, wanted))
     except OverflowError:  # MessagePack has no numbers of more than 64 bits, and JSON has
         packed = repr((counts, wanted)).encode()
-    packed = hollow(packed)
+    packed = zero_chunks(packed)
     if len(packed) > LONG:
         packed = b"%d %b %b" % (len(packed), packed[: LONG // 2], packed[-LONG // 2 :])
     return crc32(packed)
 
 
 def noted(value: Any) -> Any:
-    """An argument as the tape has it: plain, or an extension.
+    """Return an argument in its logged form: plain, or a MessagePack extension.
 
     If a value is nested too deeply, the node has refused it. So the replay may get anything else in its place.
     """
     if type(value) in PLAIN:
         return _plain(value)
     if callable(value) and not isinstance(value, type | Struct):
-        return _stranger(value)
+        return _external(value)
     try:
         return _plain(value)
     except RecursionError:
-        return msgpack.Ext(STRANGER, b"0")
+        return msgpack.Ext(EXTERNAL, b"0")
 
 
 def are_simple(given: Sequence[Any], named: Mapping[str, Any]) -> bool:
-    """True if the tape may hold these arguments as they are: they cannot change, and take little memory."""
+    """True if the log may hold these arguments as they are: they cannot change, and take little memory."""
     return (
         SIMPLE.issuperset(map(type, given))
         and SIMPLE.issuperset(map(type, named.values()))
@@ -288,7 +291,7 @@ def _is_long(value: Any) -> bool:
 
 
 def _packed(entries: list[tuple[Any, ...]]) -> bytes:
-    """A copy of what the encoder gives, because that has up to half as much again of unused room at its end."""
+    """Encode entries. The result is copied, because the encoder's buffer has up to 50 % of unused space."""
     try:
         packed = _pack(entries)
     except OverflowError:
@@ -297,27 +300,27 @@ def _packed(entries: list[tuple[Any, ...]]) -> bytes:
 
 
 def _without_long(name: str, now_ns: int, calls: Iterable[tuple[Any, ...]]) -> tuple[Any, ...]:
-    """A step of programs whose calls may have numbers that MessagePack does not have."""
+    """Return a step of calls in which integers too long for MessagePack are pickled."""
     kept = [each if each[2] is None else (each[0], *_frozen(*each[1:3]), *each[3:]) for each in calls]
     return name, now_ns, kept
 
 
-def _stranger(function: Any) -> msgpack.Ext:
+def _external(function: Any) -> msgpack.Ext:
     if type(function) is partial and is_of_driver(function.func):
         return ANSWER
-    return msgpack.Ext(STRANGER, b"%d" % _number(function))
+    return msgpack.Ext(EXTERNAL, b"%d" % _number(function))
 
 
 def _number(function: Any) -> int:
-    """By this number a replay knows a function again, if it is given twice. 0: there is none."""
-    if not isinstance(function, partial | FunctionType | Asked):
+    """Return the id by which a replay recognizes a function that is passed twice, or 0 if it can have none."""
+    if not isinstance(function, partial | FunctionType | RecordedExternal):
         return 0
-    known: int | None = function.__dict__.get("tape_number")
+    known: int | None = function.__dict__.get("external_id")
     if known is None:
-        known = function.__dict__["tape_number"] = next(numbers)
+        known = function.__dict__["external_id"] = next(numbers)
     return known
 
 
-_pack = msgpack.Encoder(enc_hook=_stranger).encode
+_pack = msgpack.Encoder(enc_hook=_external).encode
 _pack_actions = msgpack.Encoder(enc_hook=repr).encode
-ANSWER = msgpack.Ext(STRANGER, b"0")  # for whom a program waits: the node gets this function only once
+ANSWER = msgpack.Ext(EXTERNAL, b"0")  # a program's reply callback: the node gets it only once, so it needs no id

@@ -1,8 +1,8 @@
-"""A replay runs in a process of its own, which can only compute, read files and give its answer.
+"""Sandbox of a replay: a child process that can only compute, read files and return its result.
 
-`allowed.py` keeps out what reaches outside. But the recording of an attacker may combine the parts of a node so that it
-runs any code of its own. So the kernel of Linux refuses all other system calls of that process (seccomp). Elsewhere,
-Python refuses them (PEP 578), and a clever attacker gets around that. Only plain data comes back from the process.
+`allowlist.py` keeps out code that does I/O. But a hostile recording may combine the parts of a node so that it runs
+arbitrary code. So on Linux, seccomp refuses all other system calls of that process. Elsewhere only an audit hook
+refuses them (PEP 578), which a skilled attacker can bypass. Only plain data comes back from the process.
 """
 
 import io
@@ -17,10 +17,10 @@ from typing import Any, NoReturn
 
 from msgspec import msgpack
 
-from mpreg_recorder.kernel_wall import WRITES, refuse_all_but_reading
+from mpreg_recorder.seccomp import WRITES, refuse_all_but_reading
 
 READS = frozenset(("os.listdir", "os.scandir", "os.walk", "os.fwalk", "os.getxattr", "os.listxattr"))
-"""Events of `os` that change nothing."""
+"""Audit events of `os` that change nothing."""
 
 REFUSED = frozenset(
     (
@@ -28,25 +28,25 @@ REFUSED = frozenset(
         "signal", "smtplib", "socket", "sqlite3", "subprocess", "syslog", "telnetlib", "urllib", "webbrowser", "winreg",
     )
 )  # fmt: skip
-"""All events whose names begin so."""
+"""Audit events with these prefixes are refused."""
 
 FRAMES = frozenset(("gi_frame", "cr_frame", "ag_frame"))
-"""From these, code finds everything that Python has."""
+"""Attributes that expose a frame, and with it every object of the interpreter."""
 
 WEAK = "mpreg: this system cannot confine the replay: replay only recordings of people whom you trust\n"
 
 
-def apart(work: Callable[[], Any]) -> Any:
-    """What `work` gives, as plain data. It runs in a process of its own, which changes nothing outside.
+def run_sandboxed(work: Callable[[], Any]) -> Any:
+    """Run `work` in the sandbox, and return its result as plain data.
 
-    What it says on standard error is said here. If it ends the program, this program ends in the same way.
+    Its standard error is printed here. If it raises `SystemExit`, so does this function.
     """
     receiving, sending = os.pipe()
     with warnings.catch_warnings():
         warnings.simplefilter("ignore", DeprecationWarning)  # the child needs no lock of another thread
         child = os.fork()
     if not child:
-        _answer(work, sending)
+        _run_child(work, sending)
     os.close(sending)
     try:
         with os.fdopen(receiving, "rb") as pipe:
@@ -58,15 +58,15 @@ def apart(work: Callable[[], Any]) -> Any:
         _, status = os.waitpid(child, 0)
     if not answer:
         raise RuntimeError(f"the process of the replay ended with {os.waitstatus_to_exitcode(status)}")
-    result, said, code = msgpack.decode(answer)
-    sys.stderr.write("".join(each if each == "\n" or each.isprintable() else "?" for each in said))
+    result, errors, code = msgpack.decode(answer)
+    sys.stderr.write("".join(each if each == "\n" or each.isprintable() else "?" for each in errors))
     if code is not None:
         raise SystemExit(code)
     return result
 
 
-def _answer(work: Callable[[], Any], sending: int) -> NoReturn:
-    """In the child: do the work, and send what came of it."""
+def _run_child(work: Callable[[], Any], sending: int) -> NoReturn:
+    """In the child: do the work, send the outcome, and exit."""
     result, code, sys.stderr = None, None, io.StringIO()
     try:
         _confine(sending)
@@ -84,7 +84,7 @@ def _answer(work: Callable[[], Any], sending: int) -> NoReturn:
 
 
 def _confine(sending: int) -> None:
-    """From now on, this process can write to nothing but the pipe. There is no way back."""
+    """Confine this process for good: it can write to nothing but the pipe."""
     sys.dont_write_bytecode = True
     nothing = os.open(os.devnull, os.O_RDWR)
     for standard in range(3):

@@ -1,7 +1,7 @@
-"""A copy of a recording without its secrets, which can still be run again.
+"""Redaction: a copy of a recording without its secrets, which can still be replayed.
 
-The real node and one that hears the invented values run side by side. So the copy has the checksums of what the second
-one does, and it is known where the two decide otherwise.
+The real node and one that receives the pseudonyms run side by side. So the copy has the checksums of the second node's
+actions, and the steps in which the two differ are known.
 """
 
 from collections.abc import Sequence
@@ -14,17 +14,17 @@ from msgspec import msgpack, structs
 
 from mpreg_core import Occurrence
 from mpreg_core.inside import Sealer
-from mpreg_recorder.freezing import thaw
+from mpreg_recorder.input_log import FROZEN, PLAIN, RESULT, SET, STEP, Segment, checksum, noted
+from mpreg_recorder.pseudonymizer import MARK, Pseudonymizer
 from mpreg_recorder.recording import Recording
 from mpreg_recorder.replay import Replay
-from mpreg_recorder.tape import FROZEN, PLAIN, SET, STEP, TOLD, Piece, checksum, noted
-from mpreg_recorder.veil import MARK, Veil
+from mpreg_recorder.serialization import thaw
 
 WORDS = {(2, 1): 3, (2, 4): 4, (1, 2): 6}
-"""Channel and tag of a message -> where it has the token of a client, or the text of a program's error."""
+"""Channel and tag of a message -> position of a client's token, or of the text of a program's error."""
 
 OF_NODES = "mpreg."
-"""The services that every node has begin so."""
+"""Prefix of the built-in services of every node."""
 
 MARKED = bytes((MARK,))
 
@@ -32,7 +32,7 @@ _encoder = msgpack.Encoder(enc_hook=repr)
 
 
 class Redacted(NamedTuple):
-    """`others` of the `steps` differ from those of the real node."""
+    """A redacted recording. In `others` of its `steps`, the node acts otherwise than the real one."""
 
     recording: Recording
     steps: int
@@ -40,65 +40,67 @@ class Redacted(NamedTuple):
 
 
 def redact(recording: Recording, secret: bytes) -> Redacted:
-    """A copy without keys, tokens and payloads. The invented values follow from the `secret`: forget it afterwards."""
-    real, veil = Replay(recording.frozen), Veil(secret)
-    _learn(veil, real.core)
-    frozen = veil.frozen(recording.frozen)
-    run = _Run(veil, real, Replay(frozen))
-    pieces = [run.hide(piece) for piece in recording.pieces]
-    return Redacted(structs.replace(recording, frozen=frozen, pieces=pieces), run.steps, run.others)
+    """Return a copy without keys, tokens and payloads. The pseudonyms derive from `secret`: discard it afterwards."""
+    real, pseudonymizer = Replay(recording.frozen), Pseudonymizer(secret)
+    _learn(pseudonymizer, real.core)
+    frozen = pseudonymizer.frozen(recording.frozen)
+    run = _Run(pseudonymizer, real, Replay(frozen))
+    segments = [run.redact_segment(segment) for segment in recording.segments]
+    return Redacted(structs.replace(recording, frozen=frozen, segments=segments), run.steps, run.others)
 
 
-def _learn(veil: Veil, core: Any) -> None:
-    """The keys of the pools, and the hashes over all items that they hold."""
+def _learn(pseudonymizer: Pseudonymizer, core: Any) -> None:
+    """Collect the keys of the pools, and the hashes over all items that they hold."""
     for stack in core.state.lowest_first():
-        veil.secrets.update(stack.keys)
+        pseudonymizer.secrets.update(stack.keys)
         for hosted in stack.hosted:
-            veil.kept.add(hosted.sealer._channel)
+            pseudonymizer.kept.add(hosted.sealer._channel)
         items = type(stack.items)(lambda item: True)
         for item in stack.items._items.values():
-            items.put(type(item)(*veil.item(structs.astuple(item))))
+            items.put(type(item)(*pseudonymizer.item(structs.astuple(item))))
         for stamp in stack.items._seen | stack.items._seen_before:
-            veil.hash(stamp)  # of messages that are gone
-        _pair(veil, stack.items, items)
-        veil.numbers.update((leaf, items._leaves[place]) for place, leaf in stack.items._leaves.items())
+            pseudonymizer.hash(stamp)  # of messages that are gone
+        _pair(pseudonymizer, stack.items, items)
+        pseudonymizer.numbers.update((leaf, items._leaves[place]) for place, leaf in stack.items._leaves.items())
 
 
-def _pair(veil: Veil, real: Any, other: Any) -> None:
-    veil.numbers.update(zip((real.root(), *real.branches()), (other.root(), *other.branches()), strict=True))
-    veil.numbers.pop(0, None)
+def _pair(pseudonymizer: Pseudonymizer, real: Any, other: Any) -> None:
+    pseudonymizer.numbers.update(zip((real.root(), *real.branches()), (other.root(), *other.branches()), strict=True))
+    pseudonymizer.numbers.pop(0, None)
 
 
 class _Run:
-    """Two nodes side by side."""
+    """The real and the redacted node, replayed in lockstep."""
 
-    def __init__(self, veil: Veil, real: Replay, other: Replay) -> None:
-        self._veil = veil
+    def __init__(self, pseudonymizer: Pseudonymizer, real: Replay, other: Replay) -> None:
+        self._pseudonymizer = pseudonymizer
         self._real, self._other = real, other
         self._roots: dict[str, int] = {}
         self._own: set[str] = set()  # the requests of this node to services that every node has
         self._parameters = cache(lambda path: [*signature(real.function(path)).parameters])
         self.steps = self.others = 0
 
-    def hide(self, piece: Piece) -> Piece:
-        """The same piece with invented values."""
+    def redact_segment(self, segment: Segment) -> Segment:
+        """Return the same segment with pseudonyms."""
         entries, actions = [], []
-        for entry, step in zip(msgpack.decode(piece.entries), self._real.steps([piece]), strict=True):
-            self._veil.secrets.update(key for stack in self._real.core.state.lowest_first() for key in stack.keys)
+        for entry, step in zip(msgpack.decode(segment.entries), self._real.steps([segment]), strict=True):
+            self._pseudonymizer.secrets.update(
+                key for stack in self._real.core.state.lowest_first() for key in stack.keys
+            )
             entries.append(self._entry(*entry))
             packed = _encoder.encode(entries[-1:])
-            (other,) = self._other.steps([Piece(step.now_ns, packed, 0)])
+            (other,) = self._other.steps([Segment(step.now_ns, packed, 0)])
             actions.append(other.actions)
             self.steps += 1
             self.others += _outline(step.actions) != _outline(other.actions)
             self._compare(step.actions, other.actions)
-        return Piece(piece.begun_ns, _encoder.encode(entries), checksum(actions))
+        return Segment(segment.begun_ns, _encoder.encode(entries), checksum(actions))
 
     def _compare(self, done: Sequence[Any], other_done: Sequence[Any]) -> None:
-        """Find out which hashes the two nodes have for the same: in what they say, and over all items of a pool."""
+        """Pair the hashes of the two nodes: those in their messages, and those over all items of a pool."""
         for one, two in zip(done, other_done, strict=False):
             if getattr(one, "plane", "") == getattr(two, "plane", "") == "gossip":
-                self._veil.pair(msgpack.decode(one.frame)[3], msgpack.decode(two.frame)[3])
+                self._pseudonymizer.pair(msgpack.decode(one.frame)[3], msgpack.decode(two.frame)[3])
             elif getattr(one, "plane", "") == "routing":
                 _, channel, _, body = msgpack.decode(one.frame)
                 if self._is_of_nodes(channel, body):
@@ -107,46 +109,46 @@ class _Run:
             other, root = self._other.core.state.stacks.get(stack.pool), stack.items.root()
             if other is not None and self._roots.get(stack.pool) != root:
                 self._roots[stack.pool] = root
-                _pair(self._veil, stack.items, other.items)
+                _pair(self._pseudonymizer, stack.items, other.items)
 
     def _entry(self, name: str, now_ns: int, *given: Any) -> list[Any]:
-        veil = self._veil
+        pseudonymizer = self._pseudonymizer
         if name == "on_frames":
             plane, source, frames, *rest = given
-            hidden: list[Any] = [plane, source, [self._frame(plane, frame) for frame in frames], *rest]
+            redacted: list[Any] = [plane, source, [self._frame(plane, frame) for frame in frames], *rest]
         elif name == "on_handled":
             call, code, payload, message, delivered = given
-            hidden = [call, code, veil.content(payload), veil.word(message), delivered]
+            redacted = [call, code, pseudonymizer.content(payload), pseudonymizer.word(message), delivered]
         elif name == STEP:
-            hidden = [[self._call(*call) for call in given[0]]]
-        elif name == TOLD:
-            hidden = [given[0], self._argument(given[1], is_value=True), given[2]]
+            redacted = [[self._call(*call) for call in given[0]]]
+        elif name == RESULT:
+            redacted = [given[0], self._argument(given[1], is_value=True), given[2]]
         elif name == SET:
-            hidden = [given[0], self._argument(given[1])]
+            redacted = [given[0], self._argument(given[1])]
         else:
-            hidden = [
+            redacted = [
                 [*map(self._argument, given[0])],
                 {each: self._argument(found) for each, found in given[1].items()},
             ]
-        return [name, now_ns, *hidden]
+        return [name, now_ns, *redacted]
 
     def _frame(self, plane: str, frame: bytes) -> bytes:
-        veil = self._veil
+        pseudonymizer = self._pseudonymizer
         try:
             version, channel, source, body = msgpack.decode(frame)
         except (msgspec.MsgspecError, ValueError, TypeError):
-            return veil.noise(frame)
+            return pseudonymizer.noise(frame)
         place = WORDS.get((channel, body[0])) if isinstance(body, list) and body else None
         if place is not None and place < len(body):
-            body[place] = veil.word(body[place])
-        said, body = body, veil.message(body)
-        if self._is_of_nodes(channel, said):  # the bytes are no program's: nodes must be able to read them
+            body[place] = pseudonymizer.word(body[place])
+        original, body = body, pseudonymizer.message(body)
+        if self._is_of_nodes(channel, original):  # the bytes are no program's: nodes must be able to read them
             body = [
-                MARKED + veil.content(each[1:]) if type(each) is bytes and each[:1] == MARKED else other
-                for each, other in zip(said, body, strict=True)
+                MARKED + pseudonymizer.content(each[1:]) if type(each) is bytes and each[:1] == MARKED else other
+                for each, other in zip(original, body, strict=True)
             ]
         if plane == "gossip":
-            body = veil.hashes(body)
+            body = pseudonymizer.hashes(body)
         sealer = self._sealer(plane, frame, source)
         return (
             msgpack.encode([version, channel, source, body]) if sealer is None else sealer.frame(msgpack.encode(body))
@@ -161,7 +163,7 @@ class _Run:
         return False
 
     def _sealer(self, plane: str, frame: bytes, source: str) -> Sealer | None:
-        """What seals a datagram for the second node, if the real one knew its seal."""
+        """Return a sealer for the redacted node, if the real one accepted the seal of this datagram."""
         for stack in self._real.core.state.lowest_first():
             for place, hosted in enumerate(stack.by_plane[plane]):
                 if hosted.sealer.knows(frame):
@@ -181,19 +183,19 @@ class _Run:
         ]
 
     def _argument(self, found: Any, *, is_value: bool = False) -> Any:
-        """`is_value`: a program has it as a JSON value."""
+        """Redact one argument. `is_value`: it is a program's JSON value."""
         if type(found) is bytes:
-            return self._veil.content(found)
+            return self._pseudonymizer.content(found)
         if isinstance(found, msgpack.Ext) and found.code == FROZEN:
             value = thaw(bytes(found.data)) if is_value else None
             if type(value) not in (dict, list, int):
-                return msgpack.Ext(FROZEN, self._veil.frozen(bytes(found.data)))
-            return noted(self._veil.value(value))
-        return self._veil.value(found) if is_value and type(found) in PLAIN else found
+                return msgpack.Ext(FROZEN, self._pseudonymizer.frozen(bytes(found.data)))
+            return noted(self._pseudonymizer.value(value))
+        return self._pseudonymizer.value(found) if is_value and type(found) in PLAIN else found
 
 
 def _outline(actions: Sequence[Any]) -> list[Any]:
-    """What a node does, without what it says."""
+    """Return the kinds and destinations of actions, without their contents."""
     return [
         (type(each), type(each.event) if isinstance(each, Occurrence) else getattr(each, "to", None))
         for each in actions

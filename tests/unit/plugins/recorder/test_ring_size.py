@@ -5,8 +5,8 @@ import os
 import pytest
 
 from mpreg_core import NS_PER_S
+from mpreg_recorder.input_log import Segment
 from mpreg_recorder.ring import Ring
-from mpreg_recorder.tape import Piece
 
 PER_S = 10
 KEPT_S = 30
@@ -19,21 +19,21 @@ class Copy:
     def __init__(self, clock, took_s):
         self._clock, self.begun_ns, self.took_s = clock, clock[0], took_s
 
-    def look(self):
+    def poll(self):
         return self._clock[0] - self.begun_ns >= self.took_s * NS_PER_S
 
 
-def hear(kb_per_s, took_s):
-    """A node hears so much for two minutes. Gives the age of the first and of the last that the ring has, each time."""
+def receive(kb_per_s, took_s):
+    """A node receives so much for two minutes. Yields the age of the first and last input in the ring, each time."""
     clock = [0]
     ring = Ring(Copy(clock, 0), lambda: Copy(clock, took_s), 0, KEPT_S * NS_PER_S, ROOM)
     heard, load = [], b"x" * (kb_per_s * 1_000 // PER_S)
     for number in range(1, 120 * PER_S):
         clock[0] = number * NS_PER_S // PER_S
-        heard.append(Piece(clock[0], load, 0))
+        heard.append(Segment(clock[0], load, 0))
         ring.keep(heard[-1])
-        kept = list(ring.pieces())
-        assert sum(len(piece.entries) for piece in kept) <= ROOM
+        kept = list(ring.segments())
+        assert sum(len(segment.entries) for segment in kept) <= ROOM
         if kept:  # all from the snapshot on, and nothing is missing
             first = kept[0].begun_ns * PER_S // NS_PER_S - 1
             assert kept == heard[first : first + len(kept)]
@@ -54,7 +54,7 @@ def hear(kb_per_s, took_s):
     ],
 )
 def test_the_latest_time_is_always_there(kb_per_s, took_s, least_s, missing_s):
-    ages = list(hear(kb_per_s, took_s))[KEPT_S * PER_S :]
+    ages = list(receive(kb_per_s, took_s))[KEPT_S * PER_S :]
     assert min(begun for begun, _ in ages) >= least_s
     assert max(end for _, end in ages) <= missing_s
 
@@ -62,15 +62,15 @@ def test_the_latest_time_is_always_there(kb_per_s, took_s, least_s, missing_s):
 @pytest.mark.parametrize(("load", "is_small"), [(b"a member " * 10_000, True), (os.urandom(90_000), False)])
 def test_gossip_takes_little_room_if_it_repeats_itself(load, is_small):
     ring = Ring(Copy([0], 0), pytest.fail, 0, KEPT_S * NS_PER_S, 1_000_000)
-    heard = [Piece(number, load, 0, repeats=True) for number in range(50)]
-    for piece in heard:
-        ring.keep(piece)
-    assert all(piece.entries == load for piece in ring.pieces())
-    assert len(list(ring.pieces())) == (50 if is_small else 11)
+    heard = [Segment(number, load, 0, repeats=True) for number in range(50)]
+    for segment in heard:
+        ring.keep(segment)
+    assert all(segment.entries == load for segment in ring.segments())
+    assert len(list(ring.segments())) == (50 if is_small else 11)
 
 
 def test_a_node_at_rest_goes_on_with_its_old_snapshot():
     ring = Ring(Copy([0], 0), pytest.fail, 0, KEPT_S * NS_PER_S, ROOM)
     for second in range(1_000):
-        ring.keep(Piece(second * NS_PER_S, b"hardly anything", 0))
-    assert len(list(ring.pieces())) == 1_000
+        ring.keep(Segment(second * NS_PER_S, b"hardly anything", 0))
+    assert len(list(ring.segments())) == 1_000

@@ -1,10 +1,10 @@
-"""How a node gets the recording of another one, for an admin.
+"""Fetches the recording of another node, for an admin.
 
-Every client may ask a node for a service, but a recording has secrets. So the asked node first asks the caller's node,
-whether an admin wants the recording there: only that node knows the ticket. Then the file comes in parts.
+Any client may send a request to a node's service, but a recording has secrets. So the recorded node first calls back
+the requesting node with its ticket, to check that an admin wants the recording there. Then the file is read in chunks.
 
-The asked node believes only hubs of its own tier or above. Otherwise whoever takes over a node could read what the hubs
-have heard.
+The recorded node trusts only hubs of its own tier or above. Otherwise a compromised node could read what the hubs have
+received.
 """
 
 from collections.abc import AsyncIterator, Callable
@@ -17,24 +17,24 @@ import anyio
 
 from mpreg_core import TIERS, ForbiddenError, HandlerError, Json, NodeId, NoRouteError, NotFoundError, Request, Tier
 from mpreg_core.inside import FeatureAccess
-from mpreg_recorder.parts import HEAD_BYTES, marked
+from mpreg_recorder.chunks import HEAD_BYTES, frame_chunk
 
 IS_WANTED, BEGIN, READ = "mpreg.recorder.is-wanted", "mpreg.recorder.begin", "mpreg.recorder.read"
 
 BEGIN_S = 60.0
-"""So long may a node take to write the file: it may just be making a snapshot."""
+"""Time limit for a node to write the file. It may have to finish a snapshot first."""
 
 PART_BYTES = 256 * 1024
 
 LINE_BYTES_MAX = 32 * 1024 * 1024
 RECORDING_BYTES_MAX = 2 * 1024 * 1024 * 1024
-"""Of another node. If it was taken over, it could send without an end, and fill this node's memory."""
+"""Limit on another node's recording. A compromised node could otherwise fill this node's memory."""
 
 Recording = Callable[[], AsyncIterator[str]]
 
 
-class Collecting:
-    """At each node: asks others, and answers them. It has one file at a time for others."""
+class Collector:
+    """Client and server of the transfer, at each node. It serves one file at a time."""
 
     def __init__(self, access: FeatureAccess, recording: Recording) -> None:
         self._node = access.node
@@ -48,7 +48,7 @@ class Collecting:
         access.serve(READ, self._read)
 
     async def lines_of(self, node: NodeId) -> AsyncIterator[str]:
-        """The recording of another node. Raises `NotFoundError`, or what the request to that node raises."""
+        """Yield the recording of another node. Raises `NotFoundError`, or the error of a request to that node."""
         ticket, begin, rest = token_hex(), 0, b""
         self._wanted.add(ticket)
         try:
@@ -73,7 +73,7 @@ class Collecting:
         return request.payload in self._wanted
 
     async def _begin(self, request: Request) -> Json:
-        """Write the file."""
+        """Check the caller, and write the recording to a temporary file."""
         if not self._trusts(request.caller):
             message = "a node gives its recording only to hubs of its own tier or above: run `mpreg record save` there"
             raise ForbiddenError(message)
@@ -90,7 +90,7 @@ class Collecting:
         return None
 
     def _tiers(self) -> dict[NodeId, Tier]:
-        """Of the hubs and members that this node knows."""
+        """Return the tier of each hub and member that this node knows."""
         hubs = {hub.id: hub.tier for hub in self._node.hubs()}
         return hubs | {each.member.id: each.member.tier for each in self._node.members()}
 
@@ -99,7 +99,7 @@ class Collecting:
         return tier != "cluster" and TIERS.index(tier) <= TIERS.index(self._node.status().node.hub_tier)
 
     async def _read(self, request: Request) -> bytes:
-        """A part of the file. It is empty at the end, and then the file is gone."""
+        """Return a chunk of the file. At its end, return no bytes and delete the file."""
         ticket, begin = request.payload
         if self._file is None or ticket != self._ticket:
             raise ForbiddenError("this node has no recording for that ticket: collect it again")
@@ -108,7 +108,7 @@ class Collecting:
         if not content:
             self._close()
             return b""
-        return marked(content)
+        return frame_chunk(content)
 
     def _close(self) -> None:
         if self._file is not None:

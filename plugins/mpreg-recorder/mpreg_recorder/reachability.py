@@ -1,4 +1,4 @@
-"""What a recording knows of each member, whatever a failure detector said: when it answered, and when it did not."""
+"""Reachability of each member in a recording, whatever the failure detector said: when it responded, and when not."""
 
 from collections import defaultdict
 from typing import Any, NamedTuple
@@ -10,18 +10,18 @@ from mpreg_core import Member, MemberChanged, NodeId, Occurrence, PoolId
 from mpreg_recorder.replay import Step
 
 PATIENCE_NS = 500_000_000
-"""If a member answers two frames no sooner than this, it was silent."""
+"""A member is silent if it has not responded this long after a second frame."""
 
 LATE_NS = 200_000_000
-"""If the node does its work so much too late, its process stood still."""
+"""If the node handles a deadline this much too late, its process was paused."""
 
 _envelopes = msgspec.msgpack.Decoder(tuple[int, int, str, msgspec.Raw])
 
 
 class Silence(Struct):
-    """A member did not answer from `begun_ns` on. `ended_ns` is None if it was not heard again.
+    """A member did not respond from `begun_ns` on. `ended_ns` is None if it never did again.
 
-    `troubles` has what the network said of it, and when.
+    `troubles` are the errors that the transport reported for it, with their times.
     """
 
     begun_ns: int
@@ -42,12 +42,12 @@ class Accusation(NamedTuple):
     status: str
 
 
-class Contacts:
-    """Sees each step of a replay of `core`. Times are those of the tape.
+class Reachability:
+    """Observer of a replay of `core`. Times are those of the input log.
 
-    `silences` and `accusations` are what was found. `stood_still` has the times in which the node itself did nothing.
-    `moves` has who was in a pool at first, and who came or left later. `stacks` has the pools in which the node was,
-    and `detectors` which strategies led there, and since when.
+    `silences` and `accusations` are its findings, and `pauses` are those of the node's own process. `moves` has the
+    first members of each pool, and later joins and leaves. `stacks` has the node's pools, and `detectors` which
+    strategies were active there, and since when.
     """
 
     def __init__(self, core: Any) -> None:
@@ -56,16 +56,16 @@ class Contacts:
         self._troubles: defaultdict[NodeId, list[tuple[int, str]]] = defaultdict(list)
         self._due_ns: int = core.next_deadline()
         self.begun_ns = self.now_ns = 0
-        self.stood_still: list[Silence] = []
+        self.pauses: list[Silence] = []
         self.silences: defaultdict[NodeId, list[Silence]] = defaultdict(list)
         self.accusations: defaultdict[PoolId, list[Accusation]] = defaultdict(list)
         self.moves: dict[PoolId, list[tuple[int, Member]]] = {}
         self.stacks: dict[PoolId, Any] = {}
         self.detectors: defaultdict[PoolId, list[tuple[int, Any]]] = defaultdict(list)
 
-    def look(self, step: Step) -> None:
-        """The node has taken a step."""
-        self._look_at_the_clock(step.now_ns)
+    def observe(self, step: Step) -> None:
+        """Take note of one step."""
+        self._detect_pause(step.now_ns)
         for stack in self._core.state.lowest_first():
             if stack.pool not in self.moves:
                 self.moves[stack.pool] = [(self.now_ns, entry.member) for entry in stack.table]
@@ -73,7 +73,7 @@ class Contacts:
             led, part = self.detectors[stack.pool], stack.detector.part
             if not led or led[-1][1] is not part:
                 led.append((self.now_ns, part))
-        heard = {self._hear(frame) for frame in step.arguments[2]} if step.name == "on_frames" else set()
+        senders = {self._note_frame(frame) for frame in step.arguments[2]} if step.name == "on_frames" else set()
         if step.name == "on_evidence":
             endpoint, trouble = step.arguments[0]
             for member in self._listening_at(endpoint):
@@ -83,24 +83,24 @@ class Contacts:
                 if isinstance(action.event, MemberChanged):
                     self._note(action.pool, action.event)
             elif getattr(action, "plane", "") == "membership":
-                asked = {member for endpoint in action.to for member in self._listening_at(endpoint)}
-                for member in asked - heard:  # an answer needs no answer
+                probed = {member for endpoint in action.to for member in self._listening_at(endpoint)}
+                for member in probed - senders:  # a response expects no response
                     self._unanswered.setdefault(member, []).append(step.now_ns)
 
     def _listening_at(self, endpoint: Any) -> set[NodeId]:
         return {member.id for _, member in self._core.state.members_at(endpoint)}
 
-    def _look_at_the_clock(self, now_ns: int) -> None:
+    def _detect_pause(self, now_ns: int) -> None:
         due_ns = max(self._due_ns, self.now_ns)
         if self.begun_ns and now_ns > due_ns + LATE_NS:
-            self.stood_still.append(Silence(due_ns, now_ns))
-            # The answers may wait in the sockets.
+            self.pauses.append(Silence(due_ns, now_ns))
+            # The responses may wait in the sockets.
             self._unanswered = {member: sent for member, sent in self._unanswered.items() if self._silence(member)}
         self.begun_ns = self.begun_ns or now_ns
         self.now_ns, self._due_ns = max(now_ns, self.now_ns), self._core.next_deadline()
 
-    def _hear(self, frame: bytes) -> NodeId:
-        """Gives who sent it."""
+    def _note_frame(self, frame: bytes) -> NodeId:
+        """End the silence of a frame's sender, and return its id."""
         try:
             source = _envelopes.decode(frame)[2]
         except msgspec.MsgspecError:
@@ -116,7 +116,7 @@ class Contacts:
         self._troubles.pop(member, None)
 
     def _silence(self, member: NodeId) -> Silence | None:
-        """If the member does not answer now."""
+        """Return the member's current silence, or None if it responds."""
         sent = self._unanswered.get(member, ())
         if len(sent) < 2 or self.now_ns - sent[1] < PATIENCE_NS:
             return None
@@ -133,7 +133,7 @@ class Contacts:
                 self._forget(member.id)
 
     def end(self) -> None:
-        """The replay is over: note who is silent now, and who started again in a silence."""
+        """Finish after the last step: add open silences, and mark those in which a member restarted."""
         for member in sorted(self._unanswered):
             if silence := self._silence(member):
                 self.silences[member].append(silence)

@@ -1,4 +1,4 @@
-"""Would another failure detector have decided better? The recorded decisions beside those of a model (`trial.py`)."""
+"""Compares the recorded failure detector's verdicts with those of another detector in a model (`pool_model.py`)."""
 
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence
@@ -9,20 +9,20 @@ from msgspec import Struct, to_builtins
 
 from mpreg_core import InvalidInputError, Member, NodeId, PoolId
 from mpreg_core.inside import Chosen, part_of
-from mpreg_recorder.contacts import Accusation, Contacts, Silence
-from mpreg_recorder.freezing import installed
-from mpreg_recorder.trial import Trial
+from mpreg_recorder.pool_model import PoolModel
+from mpreg_recorder.reachability import Accusation, Reachability, Silence
+from mpreg_recorder.serialization import installed
 
 MEMBERS_MAX = 100
-"""So many members a model has. In a larger pool, it has all that were silent or accused, and some of the others."""
+"""Size limit of a model. Of a larger pool, it has the silent and accused members first, then some others."""
 
 MOMENT_NS = 1_000_000_000
-"""If a node comes to a pool, it runs its own strategy until it knows that of the pool. This takes less time."""
+"""A joining node runs its own strategy until it learns that of the pool. That takes less time than this."""
 
 CLOCK = slice(11, 23)
-"""The part of a time that says the hour, the minute and so on."""
+"""The time of day in an ISO timestamp."""
 
-WORDS = ("membership", "failure_detector")
+FAMILY_NAMES = ("membership", "failure_detector")
 
 REFUSED = {
     "gossip": "what another gossip strategy would have sent is not in a recording",
@@ -30,10 +30,10 @@ REFUSED = {
     "routing": "what another router would have heard from the others is not in a recording",
     "transport": "a recording begins behind the transport",
 }
-"""Why a family cannot be judged."""
+"""Family -> why its strategies cannot be compared."""
 
 
-class Judged(Struct, frozen=True):
+class MemberOutcome(Struct, frozen=True):
     """One member: when it was silent, and when it was accused by the recorded detector and by the other one."""
 
     member: NodeId
@@ -43,10 +43,10 @@ class Judged(Struct, frozen=True):
 
 
 class Comparison(Struct, frozen=True):
-    """One pool. `was` and `name` are the two strategies. `members` has those that were silent or accused.
+    """The result for one pool. `was` and `name` are the two strategies. `members` has the silent or accused ones.
 
     If the pool changed its strategy, `was` names all of them, and `swaps` has when each later one began. `pauses` are
-    when the node itself stood still.
+    those of the recorded node's own process.
     """
 
     pool: PoolId
@@ -54,46 +54,46 @@ class Comparison(Struct, frozen=True):
     swaps: Sequence[tuple[int, str]]
     name: str
     options: Any
-    members: Sequence[Judged]
+    members: Sequence[MemberOutcome]
     pauses: Sequence[Silence]
 
 
 def detector_of(spec: str) -> str:
-    """The name in `membership=NAME`. Raises `InvalidInputError` if this is another family, or no strategy."""
+    """Return the name in `membership=NAME`. Raises `InvalidInputError` for another family, or no strategy."""
     family, _, name = spec.partition("=")
     if family in REFUSED:
         raise InvalidInputError(f"{REFUSED[family]}; try it with `mpreg strategy swap --shadow`", where="--plugins")
-    if family not in WORDS or not name:
+    if family not in FAMILY_NAMES or not name:
         raise InvalidInputError(f"expected membership=NAME, got {spec!r}", where="--plugins")
     installed().find("failure_detector", name)
     return name
 
 
-def compare(core: Any, contacts: Contacts, name: str) -> Iterator[Comparison]:
-    """Each pool of the node after its replay. Raises `PluginError` if there is no such strategy."""
+def compare(core: Any, reachability: Reachability, name: str) -> Iterator[Comparison]:
+    """Yield a comparison for each pool of a replayed node. Raises `PluginError` if there is no such strategy."""
     found = installed().find("failure_detector", name)
-    me, silences = core.state.id, contacts.silences
-    known = {**silences, me: contacts.stood_still}
-    for stack in contacts.stacks.values():
-        led = _led(contacts.detectors[stack.pool], contacts.now_ns)
-        options = options_of(found.spec, led[-1][1].options)
-        trial = Trial(part_of(Chosen(found.spec, options, str(found.found))), stack, known)
-        recorded = contacts.accusations[stack.pool]
-        moves = contacts.moves[stack.pool]
-        trial.run(_some(moves, {me, *silences, *(each.member for each in recorded)}), contacts.now_ns)
-        of_old, of_new = _by_member(recorded), _by_member(trial.accusations)
+    me, silences = core.state.id, reachability.silences
+    known = {**silences, me: reachability.pauses}
+    for stack in reachability.stacks.values():
+        active = _active(reachability.detectors[stack.pool], reachability.now_ns)
+        options = options_of(found.spec, active[-1][1].options)
+        model = PoolModel(part_of(Chosen(found.spec, options, str(found.found))), stack, known)
+        recorded = reachability.accusations[stack.pool]
+        moves = reachability.moves[stack.pool]
+        model.run(_sample(moves, {me, *silences, *(each.member for each in recorded)}), reachability.now_ns)
+        of_old, of_new = _by_member(recorded), _by_member(model.accusations)
         members = [
-            Judged(node, known.get(node, ()), of_old.get(node, ()), of_new.get(node, ()))
+            MemberOutcome(node, known.get(node, ()), of_old.get(node, ()), of_new.get(node, ()))
             for node in sorted({member.id for _, member in moves if member.status != "left"})
             if node in of_old or node in of_new or silences.get(node)
         ]
-        names = [(at_ns, part.strategy) for at_ns, part in led]
+        names = [(at_ns, part.strategy) for at_ns, part in active]
         was = " and ".join(dict.fromkeys(strategy for _, strategy in names))
-        yield Comparison(stack.pool, was, names[1:], name, options, members, contacts.stood_still)
+        yield Comparison(stack.pool, was, names[1:], name, options, members, reachability.pauses)
 
 
-def _led(detectors: Sequence[tuple[int, Any]], until_ns: int) -> Sequence[tuple[int, Any]]:
-    """The strategies that led for more than a moment."""
+def _active(detectors: Sequence[tuple[int, Any]], until_ns: int) -> Sequence[tuple[int, Any]]:
+    """Return the strategies that were active for at least `MOMENT_NS`."""
     found: list[tuple[int, Any]] = []
     for (at_ns, part), (end_ns, _) in pairwise([*detectors, (until_ns, None)]):
         if end_ns - at_ns >= MOMENT_NS and (not found or found[-1][1].strategy != part.strategy):
@@ -102,12 +102,12 @@ def _led(detectors: Sequence[tuple[int, Any]], until_ns: int) -> Sequence[tuple[
 
 
 def options_of(spec: Any, given: Struct | None) -> Any:
-    """The options of a strategy. Those that the recorded one has, too, have its values."""
+    """Return the options of a strategy, with the recorded detector's values for those that both have."""
     ours = spec.options.__struct_fields__
     return spec.options(**{key: getattr(given, key) for key in given.__struct_fields__ if key in ours} if given else {})
 
 
-def _some(moves: Sequence[tuple[int, Member]], wanted: set[NodeId]) -> Sequence[tuple[int, Member]]:
+def _sample(moves: Sequence[tuple[int, Member]], wanted: set[NodeId]) -> Sequence[tuple[int, Member]]:
     ids = sorted({member.id for _, member in moves}, key=lambda node: (node not in wanted, node))[:MEMBERS_MAX]
     return [move for move in moves if move[1].id in {*ids}]
 
@@ -120,7 +120,7 @@ def _by_member(accusations: Sequence[Accusation]) -> dict[NodeId, list[Accusatio
 
 
 def as_json(comparison: Comparison, time: Callable[[int], str]) -> dict[str, Any]:
-    """`time` makes a text of a time of the tape."""
+    """Convert a comparison to plain data. `time` formats a time of the input log."""
 
     def silent(silences: Sequence[Silence]) -> list[dict[str, Any]]:
         return [
@@ -132,7 +132,7 @@ def as_json(comparison: Comparison, time: Callable[[int], str]) -> dict[str, Any
             for silence in silences
         ]
 
-    def told(accusations: Sequence[Accusation]) -> list[dict[str, str]]:
+    def formatted(accusations: Sequence[Accusation]) -> list[dict[str, str]]:
         return [{"at": time(each.at_ns), "status": each.status} for each in accusations]
 
     return {
@@ -146,8 +146,8 @@ def as_json(comparison: Comparison, time: Callable[[int], str]) -> dict[str, Any
             {
                 "member": each.member,
                 "silences": silent(each.silences),
-                "recorded": told(each.recorded),
-                "tried": told(each.tried),
+                "recorded": formatted(each.recorded),
+                "tried": formatted(each.tried),
             }
             for each in comparison.members
         ],
@@ -155,7 +155,7 @@ def as_json(comparison: Comparison, time: Callable[[int], str]) -> dict[str, Any
 
 
 def lines_of(found: dict[str, Any]) -> Iterator[str]:
-    """What `as_json` gives, for people. Of each time, they see the time of the day."""
+    """Format the result of `as_json` as text, with times of day."""
     yield f"{found['pool']}: {found['was']} as recorded, and {found['name']} in a model"
     for swap in found["swaps"]:
         yield f"  {swap['strategy']} led from {swap['at'][CLOCK]} on"
@@ -167,8 +167,8 @@ def lines_of(found: dict[str, Any]) -> Iterator[str]:
             yield f"    did not answer from {silence['begun'][CLOCK]} {_end_of(silence)}"
         if not each["silences"]:
             yield "    answered all the time"
-        for name, told in ((found["was"], each["recorded"]), (found["name"], each["tried"])):
-            words = ", ".join(f"{accusation['status']} at {accusation['at'][CLOCK]}" for accusation in told)
+        for name, formatted in ((found["was"], each["recorded"]), (found["name"], each["tried"])):
+            words = ", ".join(f"{accusation['status']} at {accusation['at'][CLOCK]}" for accusation in formatted)
             yield f"    {name}: {words or 'nothing'}"
     if not found["members"]:
         yield "  all members answered all the time, and neither detector accused one"

@@ -1,10 +1,10 @@
-"""A frozen node can be thawed after a bug was mended."""
+"""A frozen node can be thawed after a bug was fixed."""
 
 import importlib
 import sys
 from random import Random
 
-from mpreg_recorder import allowed, freezing
+from mpreg_recorder import allowlist, serialization
 from mpreg_testkit import Fleet, installed_parts
 
 BEFORE = """
@@ -22,16 +22,16 @@ def greeter(name):
 
 def test_a_frozen_function_is_found_again_in_changed_code(tmp_path, monkeypatch):
     monkeypatch.syspath_prepend(tmp_path)
-    monkeypatch.setattr(allowed, "trusted", {"mended"})
-    module = tmp_path / "mended.py"
+    monkeypatch.setattr(allowlist, "trusted", {"fixed"})
+    module = tmp_path / "fixed.py"
     module.write_text(BEFORE)
-    frozen = freezing.freeze(importlib.import_module("mended").greeter("you"))
-    assert freezing.thaw(frozen)() == "hello you"
+    frozen = serialization.freeze(importlib.import_module("fixed").greeter("you"))
+    assert serialization.thaw(frozen)() == "hello you"
     module.write_text(AFTER)
-    monkeypatch.delitem(sys.modules, "mended")
-    freezing.codes.cache_clear()
+    monkeypatch.delitem(sys.modules, "fixed")
+    serialization.codes.cache_clear()
     importlib.invalidate_caches()
-    assert freezing.thaw(frozen)() == "good day you"
+    assert serialization.thaw(frozen)() == "good day you"
 
 
 def test_a_node_can_be_frozen_while_it_gives_a_newcomer_all_its_values():
@@ -47,5 +47,5 @@ def test_a_node_can_be_frozen_while_it_gives_a_newcomer_all_its_values():
 
     fleet.world.run_until(rests, 20)
     assert rests()
-    thawed = freezing.thaw(freezing.freeze(core)).state.stacks["global"].gossip.machine._giver._rests
+    thawed = serialization.thaw(serialization.freeze(core)).state.stacks["global"].gossip.machine._giver._rests
     assert [*thawed["new"].items] == [*rests()["new"].items] != []

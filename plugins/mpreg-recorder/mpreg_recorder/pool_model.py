@@ -1,8 +1,8 @@
-"""A model of a pool, to try another failure detector on the silences of a recording.
+"""Discrete-event model of a pool, to try another failure detector on the silences of a recording.
 
 A frame of one detector means nothing to another one. So all members of the model run the new detector, and talk to each
-other. If the recording says that a member was silent, its machine in the model gets no call, and nobody gets its
-messages. All else goes well: no other message is lost, and all members hear of a verdict at the same time.
+other. While the recording says that a member was silent, its machine gets no call, and nobody gets its messages.
+Nothing else fails: no other message is lost, and all members learn of a verdict at the same time.
 """
 
 from collections import defaultdict
@@ -16,19 +16,19 @@ from msgspec import structs
 
 from mpreg_core import Emit, Member, NodeId, Send, StrategyContext, Verdict
 from mpreg_core.inside import NEVER_NS, Part
-from mpreg_recorder.contacts import Accusation, Silence
+from mpreg_recorder.reachability import Accusation, Silence
 
-WAY_NS = 1_000_000
-"""How long a message takes."""
+LATENCY_NS = 1_000_000
+"""One-way latency of a message."""
 
 HEARD_NS = 1_000_000_000
-"""How often a detector hears at most that a frame came from a member."""
+"""The shortest time between two reports to a detector that a frame came from the same member."""
 
-GRAVER = ("alive", "suspect", "failed")
+SEVERITY = ("alive", "suspect", "failed")
 
 
-class Trial:
-    """One pool. `accusations` has whom it suspected or declared failed."""
+class PoolModel:
+    """The model of one pool. `accusations` has whom it suspected or declared failed."""
 
     def __init__(self, part: Part, stack: Any, silences: Mapping[NodeId, Sequence[Silence]]) -> None:
         self._part = part
@@ -44,20 +44,20 @@ class Trial:
         self.accusations: list[Accusation] = []
 
     def run(self, moves: Sequence[tuple[int, Member]], until_ns: int) -> None:
-        """Let the members come and leave as they did."""
+        """Run the model, with the recorded joins and leaves."""
         for at_ns, member in moves:
-            self._plan(at_ns, self._leave if member.status == "left" else self._join, member)
+            self._schedule(at_ns, self._leave if member.status == "left" else self._join, member)
         for node in sorted({member.id for _, member in moves}):
             for silence in self._silences.get(node, ()):
                 if silence.ended_ns is not None:
-                    self._plan(silence.ended_ns, self._wake, node)
-                for told_ns, trouble in silence.troubles:
-                    self._plan(told_ns, self._call, self._stack.state.id, "on_evidence", node, trouble)
+                    self._schedule(silence.ended_ns, self._wake, node)
+                for reported_ns, trouble in silence.troubles:
+                    self._schedule(reported_ns, self._call, self._stack.state.id, "on_evidence", node, trouble)
         while self._queue and self._queue[0][0] <= until_ns:
             self._now_ns, _, do, given = heappop(self._queue)
             do(*given)
 
-    def _plan(self, at_ns: int, do: Callable[..., None], *given: Any) -> None:
+    def _schedule(self, at_ns: int, do: Callable[..., None], *given: Any) -> None:
         heappush(self._queue, (at_ns, next(self._numbers), do, given))
 
     def _join(self, member: Member) -> None:
@@ -73,18 +73,18 @@ class Trial:
         self._due_ns[member.id] = NEVER_NS
         self._members[member.id] = new
         self._call(member.id, "on_members", tuple(self._members.values()))
-        self._tell(new)
+        self._broadcast(new)
 
     def _leave(self, member: Member) -> None:
         if self._machines.pop(member.id, None) is not None:
-            self._tell(member)
+            self._broadcast(member)
             del self._members[member.id]
 
     def _silence(self, node: NodeId) -> Silence | None:
         return next((each for each in self._silences.get(node, ()) if each.has(self._now_ns)), None)
 
     def _wake(self, node: NodeId) -> None:
-        """A member answers again. It hears what it has missed, and that others accuse it."""
+        """End a member's silence: it learns what it has missed, and refutes any suspicion."""
         if node not in self._machines:
             return
         self._call(node, "on_members", tuple(self._members.values()))
@@ -100,14 +100,14 @@ class Trial:
         effects = getattr(machine, name)(self._now_ns, *given)
         due_ns = machine.next_deadline()
         if due_ns is not None and due_ns != self._due_ns[node]:
-            self._plan(due_ns, self._on_deadline, node, due_ns)
+            self._schedule(due_ns, self._on_deadline, node, due_ns)
         self._due_ns[node] = NEVER_NS if due_ns is None else due_ns
         for effect in effects:
             if isinstance(effect, Send):
                 for to in effect.to:
-                    self._plan(self._now_ns + WAY_NS, self._arrive, node, to, effect)
+                    self._schedule(self._now_ns + LATENCY_NS, self._arrive, node, to, effect)
             elif isinstance(effect, Emit) and isinstance(effect.event, Verdict):
-                self._plan(self._now_ns, self._conclude, node, effect.event)
+                self._schedule(self._now_ns, self._apply_verdict, node, effect.event)
 
     def _on_deadline(self, node: NodeId, due_ns: int) -> None:
         if self._due_ns[node] == due_ns:
@@ -121,32 +121,32 @@ class Trial:
                 self._heard_ns[to, sender] = self._now_ns
                 self._call(to, "on_evidence", sender, "heard")
             return
-        troubles = [trouble for told_ns, trouble in silence.troubles if told_ns <= self._now_ns]
+        troubles = [trouble for reported_ns, trouble in silence.troubles if reported_ns <= self._now_ns]
         if troubles:
             self._call(sender, "on_evidence", to, troubles[-1])
         elif sent.lane == "stream" and silence.ended_ns is not None:
-            self._plan(silence.ended_ns, self._arrive, sender, to, sent)  # the connection has kept it
+            self._schedule(silence.ended_ns, self._arrive, sender, to, sent)  # the connection has kept it
 
     # the table of the pool
 
-    def _conclude(self, by: NodeId, verdict: Verdict) -> None:
+    def _apply_verdict(self, by: NodeId, verdict: Verdict) -> None:
         held = self._members.get(verdict.peer)
         if held is None or verdict.incarnation < held.incarnation:
             return
         if verdict.status == "alive" or by == verdict.peer:
             self._refute(verdict.peer)
-        elif GRAVER.index(verdict.status) > GRAVER.index(held.status):
+        elif SEVERITY.index(verdict.status) > SEVERITY.index(held.status):
             self.accusations.append(Accusation(self._now_ns, verdict.peer, verdict.status))
-            self._tell(structs.replace(held, status=verdict.status))
-            self._plan(self._now_ns + WAY_NS, self._refute, verdict.peer)
+            self._broadcast(structs.replace(held, status=verdict.status))
+            self._schedule(self._now_ns + LATENCY_NS, self._refute, verdict.peer)
 
     def _refute(self, node: NodeId) -> None:
-        """A member hears that others accuse it, and says that it lives."""
+        """Have a member refute a suspicion with a higher incarnation, unless it is silent."""
         held = self._members.get(node)
         if held is not None and held.status != "alive" and not self._silence(node):
-            self._tell(structs.replace(held, status="alive", incarnation=held.incarnation + 1))
+            self._broadcast(structs.replace(held, status="alive", incarnation=held.incarnation + 1))
 
-    def _tell(self, member: Member) -> None:
+    def _broadcast(self, member: Member) -> None:
         self._members[member.id] = member
         for node in self._machines:
             self._call(node, "on_members", (member,))

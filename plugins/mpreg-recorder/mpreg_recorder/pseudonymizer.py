@@ -1,8 +1,8 @@
-"""Puts invented values in the place of real ones. They have the same size, and equal values stay equal.
+"""Replaces real values by pseudonyms of the same size. Equal values get equal pseudonyms.
 
-What nodes say is MessagePack, often with more MessagePack inside. What programs say lies in there as bytes: JSON text,
-or a mark and bytes as they are. So a veil needs no list of messages. It leaves names, times and numbers of messages as
-they are, and all that a node says to others about itself and its pools.
+Messages of nodes are MessagePack, often with more MessagePack inside. Payloads of programs lie in there as bytes: JSON
+text, or a marker and raw bytes. So no list of message types is needed. Names, times and message numbers stay as they
+are, and so does all that a node publishes about itself and its pools.
 """
 
 import io
@@ -18,7 +18,7 @@ import msgspec
 from msgspec import Struct, json, msgpack, structs
 
 from mpreg_core.inside import make_item, redact, secrets_in
-from mpreg_recorder.freezing import Freezer, thaw
+from mpreg_recorder.serialization import Freezer, thaw
 
 OWN = re.compile(r"(s/\w/)?[^/]*/mpreg\.")
 """The path of a key that the nodes themselves write, and also the item that has the key. They read its value."""
@@ -46,14 +46,14 @@ VALUES = ("value", "conflicts", "version")
 HEADS = {
     "SHORT_BINBYTES": 2, "BINBYTES": 5, "BINBYTES8": 9, "SHORT_BINUNICODE": 2, "BINUNICODE": 5, "BINUNICODE8": 9,
 }  # fmt: skip
-"""How many bytes are before the content of pickled bytes and texts."""
+"""Pickle opcode -> length of the header before its bytes or text."""
 
 ERROR = "message"
 """The field of a reply that has the text of an error. It may be a program's own."""
 
 
-class Veil:
-    """`numbers` has the hashes over real values, and those over the invented ones.
+class Pseudonymizer:
+    """Keyed pseudonyms. `numbers` maps hashes over real values to those over their pseudonyms.
 
     `secrets` are texts and keys that may be anywhere. `kept` are bytes that look like a value, and are none.
     """
@@ -65,16 +65,16 @@ class Veil:
         self.kept: set[bytes] = set()
 
     def noise(self, data: bytes, size: int | None = None) -> bytes:
-        """Bytes that only this veil makes of the data."""
+        """Return a keyed hash of the data, by default of the same length."""
         return shake_128(self._secret + data).digest(len(data) if size is None else size)
 
     def word(self, text: str, size: int | None = None) -> str:
-        """A text of letters, as long as this one in bytes."""
+        """Return a pseudonym of letters, by default as long as the text in bytes."""
         data = text.encode(errors="surrogatepass")
         return self.noise(data, size).translate(LETTERS).decode()
 
     def value(self, value: Any) -> Any:
-        """For a JSON value. True, false and null stay, and so do numbers that JSON lacks."""
+        """Pseudonymize a JSON value. True, false and null stay, and so do numbers that JSON lacks."""
         if type(value) is str:
             return self.word(value, len(json.encode(value)) - 2)
         if isinstance(value, list | tuple):
@@ -97,7 +97,7 @@ class Veil:
         return type(value)(0)
 
     def text(self, data: bytes) -> bytes:
-        """For JSON text."""
+        """Pseudonymize JSON text."""
         try:
             found = json.encode(self.value(json.decode(data)), order="deterministic")
         except (msgspec.MsgspecError, UnicodeError):
@@ -109,7 +109,7 @@ class Veil:
         return b'"%b"' % self.noise(data, len(data) - 2).translate(LETTERS) if len(data) > 1 else b"0"
 
     def content(self, data: bytes, *, own: bool = False) -> bytes:
-        """For bytes of any kind. `own`: they are the value of a key that nodes write."""
+        """Pseudonymize bytes of any kind. `own`: they are the value of a key that nodes write."""
         if not data or data in self.kept:
             return data
         if data in self.secrets:
@@ -128,7 +128,7 @@ class Veil:
             return data
 
     def message(self, value: Any, *, own: bool = False) -> Any:
-        """For what MessagePack holds."""
+        """Pseudonymize a decoded MessagePack value."""
         if type(value) is bytes:
             return self.content(value, own=own)
         if isinstance(value, list | tuple):
@@ -148,7 +148,7 @@ class Veil:
         return self.text(name.encode()).decode() if is_set and name else name
 
     def item(self, item: Sequence[Any]) -> list[Any]:
-        """For an item of a pool's gossip. Its stamp is a hash over the payload."""
+        """Pseudonymize a gossip item, and recompute its stamp, which is a hash over the payload."""
         key, stamp, payload, *rest = item
         if key.partition("/")[0] in OF_NODES:
             self.numbers[stamp] = stamp
@@ -158,7 +158,7 @@ class Veil:
         return [key, self.numbers[stamp], payload, *rest]
 
     def hashes(self, value: Any) -> Any:
-        """For a message of gossip, once `message` has seen it: the hashes beside the items."""
+        """Replace the hashes beside the items of a gossip message, after `message` has processed it."""
         if isinstance(value, list | tuple):
             return value if is_item(value) else type(value)(self.hashes(each) for each in value)
         if type(value) is dict:
@@ -166,11 +166,11 @@ class Veil:
         return self.hash(value) if type(value) is int and value >= HASH else value
 
     def hash(self, value: int) -> int:
-        """For a hash, also if nobody knows what it was made of."""
+        """Return the replacement of a hash: the known one, else a keyed hash of it."""
         return self.numbers.setdefault(value, int.from_bytes(self.noise(b"%d" % value, 8)) >> 1)
 
     def pair(self, real: Any, other: Any) -> None:
-        """Two nodes have said this, one with the invented values: the hashes in the same place are over the same."""
+        """Learn the hashes that correspond in two messages: one of the real node, one of the redacted node."""
         if isinstance(real, list | tuple) and len(real) == len(other):
             for one, two in zip(real, other, strict=True):
                 self.pair(one, two)
@@ -178,22 +178,22 @@ class Veil:
             self.numbers[real] = other
 
     def frozen(self, data: bytes) -> bytes:
-        """For what `freeze` made."""
+        """Pseudonymize the result of `freeze`."""
         buffer = io.BytesIO()
         _Freezer(buffer, self).dump(thaw(data))
         return self._pickled(buffer.getvalue())
 
     def _pickled(self, data: bytes) -> bytes:
-        """The bytes and the texts of errors in it."""
+        """Pseudonymize the bytes and error texts in a pickle."""
         parts: list[bytes] = []
         copied = 0
-        for at, end, found in self._hidden(data):
+        for at, end, found in self._replacements(data):
             parts += data[copied:at], found
             copied = end
         return b"".join((*parts, data[copied:]))
 
-    def _hidden(self, data: bytes) -> Iterator[tuple[int, int, bytes]]:
-        """What to put in which place. Texts are written once, and then named by their number."""
+    def _replacements(self, data: bytes) -> Iterator[tuple[int, int, bytes]]:
+        """Yield start, end and replacement for parts of a pickle. A repeated text is a reference into its memo."""
         known: list[Any] = []
         latest: Any = None
         names = deque(("", ""), maxlen=4)  # the latest texts, but for those that name a class
@@ -224,24 +224,26 @@ class Veil:
 
 
 class _Freezer(Freezer):
-    """Some objects of a node have the values of programs as they are."""
+    """Pickler that pseudonymizes objects which hold decoded values of programs."""
 
-    def __init__(self, file: Any, veil: Veil) -> None:
+    def __init__(self, file: Any, pseudonymizer: Pseudonymizer) -> None:
         super().__init__(file)
-        self._veil = veil
+        self._pseudonymizer = pseudonymizer
 
     def reducer_override(self, value: Any) -> Any:
-        """With invented values in these fields."""
+        """Reduce an object with pseudonyms in its `VALUES` fields, and without the secrets in its options."""
         kind = type(value)
         if isinstance(options := getattr(value, "options", None), Struct):
-            self._veil.secrets.update(secrets_in(options))
+            self._pseudonymizer.secrets.update(secrets_in(options))
         names: Sequence[str] = ()
         if isinstance(value, Struct):
             names = value.__struct_fields__
         elif isinstance(value, tuple):
             names = getattr(kind, "_fields", ())
         changed = {
-            name: self._veil.value(getattr(value, name)) for name in VALUES if name in names and "value" in names
+            name: self._pseudonymizer.value(getattr(value, name))
+            for name in VALUES
+            if name in names and "value" in names
         }
         if "options" in names and type(value.options) is dict:
             changed["options"] = redact(value.options)

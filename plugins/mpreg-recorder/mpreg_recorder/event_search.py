@@ -1,4 +1,4 @@
-"""Why a node declared a member failed: what it had heard from the member, and what it had sent there."""
+"""Finds an event in a replay. For a suspected or failed member, it also lists the last frames from and to it."""
 
 from collections import defaultdict, deque
 from collections.abc import Iterable, Iterator, Sequence
@@ -12,23 +12,23 @@ from mpreg_core.inside import Narrator
 from mpreg_recorder.replay import Step
 
 SENT_MAX = 1_000
-"""So many frames are remembered for each endpoint."""
+"""Send times that are kept for each endpoint."""
 
 _envelopes = msgspec.msgpack.Decoder(tuple[int, int, str, msgspec.Raw])
 
 
 class Line(NamedTuple):
-    """Something that happened, and when, by the clock of the tape."""
+    """A line of output, with its time by the clock of the input log."""
 
     at_ns: int
     says: str
 
 
-class Witness:
-    """Sees each step of a replay. `told` is what the node would have logged, up to the first event with these words.
+class EventSearch:
+    """Observer of a replay. `lines` are what the node would have logged, up to the first event with these words.
 
-    If there is a `since_ns`, the event is not before that. `is_there`: there was such an event. If the witness has the
-    node, it also tells when a pool changes a strategy.
+    The event must not be before `since_ns`. `is_found` is true once there was one. With `core`, the lines also say when
+    a pool changes a strategy.
     """
 
     def __init__(self, text: str = "", since_ns: int = 0, core: Any = None) -> None:
@@ -36,30 +36,30 @@ class Witness:
         self._since_ns = since_ns
         self._core = core
         self._narrator = Narrator()
-        self._hosted: dict[Any, Sequence[Any]] = {}  # pool -> its machines: the first four lead
-        self.is_there = False
-        self.told: list[Line] = []
+        self._hosted: dict[Any, Sequence[Any]] = {}  # pool -> its machines: the first four are the active ones
+        self.is_found = False
+        self.lines: list[Line] = []
         self.last: Occurrence | None = None
-        self._teller: NodeId = ""
-        self._heard: dict[NodeId, Line] = {}
-        self._troubles: dict[Endpoint, Line] = {}
+        self._sender: NodeId = ""
+        self._last_received: dict[NodeId, Line] = {}
+        self._errors: dict[Endpoint, Line] = {}
         self._sent: defaultdict[Endpoint, deque[int]] = defaultdict(lambda: deque(maxlen=SENT_MAX))
 
-    def look(self, step: Step) -> None:
-        """The node has taken a step."""
-        teller = self._hear(step) if step.name == "on_frames" else ""
+    def observe(self, step: Step) -> None:
+        """Take note of one step."""
+        sender = self._note_frames(step) if step.name == "on_frames" else ""
         if step.name == "on_evidence":
             endpoint, evidence = step.arguments[0]
-            self._troubles[endpoint] = Line(step.now_ns, f"{endpoint} could not be reached: {evidence}")
+            self._errors[endpoint] = Line(step.now_ns, f"{endpoint} could not be reached: {evidence}")
         for line, occurrence in self._lines(step):
-            self._note(line, occurrence, teller)
+            self._note(line, occurrence, sender)
         for action in step.actions:
             if hasattr(action, "frame"):
                 for endpoint in action.to:
                     self._sent[endpoint].append(step.now_ns)
 
-    def _hear(self, step: Step) -> NodeId:
-        """Gives who sent the last frame."""
+    def _note_frames(self, step: Step) -> NodeId:
+        """Note who sent the frames of a step, and return the last sender."""
         source = ""
         plane, (host, port), frames = step.arguments[:3]
         for frame in frames:
@@ -67,7 +67,9 @@ class Witness:
                 source = _envelopes.decode(frame)[2]
             except msgspec.MsgspecError:
                 continue
-            self._heard[source] = Line(step.now_ns, f"{source} was last heard, from {host}:{port} on the {plane} port")
+            self._last_received[source] = Line(
+                step.now_ns, f"{source} was last heard, from {host}:{port} on the {plane} port"
+            )
         return source
 
     def _lines(self, step: Step) -> Iterator[tuple[Line, Occurrence | None]]:
@@ -83,44 +85,46 @@ class Witness:
                         says = f"{stack.pool} runs {new.part.strategy} as its {new.part.family} from now on"
                         yield Line(step.now_ns, says), None
 
-    def _note(self, line: Line, occurrence: Occurrence | None, teller: NodeId) -> None:
-        if not self.is_there:
-            self.told.append(line)
+    def _note(self, line: Line, occurrence: Occurrence | None, sender: NodeId) -> None:
+        if not self.is_found:
+            self.lines.append(line)
             self.last = occurrence
-            self._teller = teller
-            self.is_there = bool(self._words or self._since_ns) and self._is_wanted(line)
+            self._sender = sender
+            self.is_found = bool(self._words or self._since_ns) and self._is_wanted(line)
 
     def _is_wanted(self, line: Line) -> bool:
         return line.at_ns >= self._since_ns and all(word in line.says for word in self._words)
 
     def later(self, steps: Iterable[Step]) -> list[Line]:
-        """The events with the same words in these steps."""
+        """Return the events with the same words in these steps."""
         if not self._words:
             return []
         return [line for step in steps for line, _ in self._lines(step) if self._is_wanted(line)]
 
     def why(self) -> list[Line]:
-        """What led to the last event, in order. Empty if it is not about a member that failed."""
+        """Return the causes of the last event, in order. Empty unless it is about a suspected or failed member."""
         event: Any = self.last.event if self.last is not None else None
         if not isinstance(event, MemberChanged) or event.change not in ("failed", "suspect"):
             return []
-        return sorted({*self._about(event.member), *self._told_by(event)})
+        return sorted({*self._about(event.member), *self._reported_by(event)})
 
     def _about(self, member: Member) -> Iterator[Line]:
-        heard = self._heard.get(member.id, Line(0, f"nothing was ever heard from {member.id} in this recording"))
-        yield heard
+        received = self._last_received.get(
+            member.id, Line(0, f"nothing was ever heard from {member.id} in this recording")
+        )
+        yield received
         address = member.address
         for port in {address.gossip, address.membership, address.consensus, address.routing}:
             endpoint = Endpoint(address.host, port)
-            unanswered = [at_ns for at_ns in self._sent.get(endpoint, ()) if at_ns > heard.at_ns]
+            unanswered = [at_ns for at_ns in self._sent.get(endpoint, ()) if at_ns > received.at_ns]
             if unanswered:
                 yield Line(unanswered[0], f"the first of {len(unanswered)} frames to {endpoint} without an answer")
-            trouble = self._troubles.get(endpoint)
-            if trouble is not None and trouble.at_ns >= heard.at_ns:
-                yield trouble
+            error = self._errors.get(endpoint)
+            if error is not None and error.at_ns >= received.at_ns:
+                yield error
 
-    def _told_by(self, event: MemberChanged) -> Iterator[Line]:
-        if event.by in self._heard:
-            yield self._heard[event.by]
-        elif self._teller and event.cause == "gossip":
-            yield Line(self.told[-1].at_ns, f"{self._teller} told this node by gossip")
+    def _reported_by(self, event: MemberChanged) -> Iterator[Line]:
+        if event.by in self._last_received:
+            yield self._last_received[event.by]
+        elif self._sender and event.cause == "gossip":
+            yield Line(self.lines[-1].at_ns, f"{self._sender} told this node by gossip")

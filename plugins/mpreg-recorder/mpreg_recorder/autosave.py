@@ -1,6 +1,6 @@
-"""A node saves its latest minutes by itself if something goes wrong. A thread writes the file, while the node goes on.
+"""Saves a recording automatically if something goes wrong. A thread writes the file, while the node keeps running.
 
-The program waits for that thread at its end, so a node that an exception ends leaves a recording, too.
+The program joins that thread at exit, so a node that ends with an exception leaves a recording, too.
 """
 
 import logging
@@ -12,25 +12,25 @@ from pathlib import Path
 from threading import Lock, Thread
 
 from mpreg_core import NodeId
+from mpreg_recorder.input_log import Segment
 from mpreg_recorder.recording import head_of, lines_of
 from mpreg_recorder.snapshots import Snapshot
-from mpreg_recorder.tape import Piece
 
 logger = logging.getLogger("mpreg.node")
 
 AGAIN_S = 300.0
-"""After a recording, the next one for the same reason comes so much later at the earliest."""
+"""The shortest time between two recordings for the same reason."""
 
 FILES_MAX = 5
 BYTES_MAX = 500_000_000
-"""What the recordings of a node may take of the disk. Without so much free room, none is written."""
+"""Disk space for the recordings of a node. With less free space than this, none is written."""
 
-LOOK_S = 0.02
+POLL_S = 0.02
 ONLY_OWNER = 0o600
 
 
 class Saver:
-    """Writes recordings of one node into a folder. If there is no room for all, the oldest go."""
+    """Writes the recordings of one node into a folder, and deletes the oldest ones beyond the limits."""
 
     def __init__(self, node: NodeId, folder: Path) -> None:
         self._node, self._folder = node, folder
@@ -38,18 +38,18 @@ class Saver:
         self._saved_s = {_reason(path): path.stat().st_mtime for path in self._files()}
 
     def is_due(self, reason: str) -> bool:
-        """True if there is no new recording for this reason. `reason` is a short word for the name of the file."""
+        """True if there is no recent recording for this reason. `reason` is a short word for the name of the file."""
         return time.time() - self._saved_s.get(reason, 0.0) >= AGAIN_S
 
-    def save(self, reason: str, what: str, snapshot: Snapshot, pieces: Iterable[Piece]) -> None:
-        """Begin to write. `what` says for people what happened."""
+    def save(self, reason: str, what: str, snapshot: Snapshot, segments: Iterable[Segment]) -> None:
+        """Start writing in a thread. `what` describes the incident for the log."""
         self._saved_s[reason] = time.time()
-        Thread(target=self._save, args=(reason, what, snapshot, pieces), name="mpreg-recorder").start()
+        Thread(target=self._save, args=(reason, what, snapshot, segments), name="mpreg-recorder").start()
 
-    def _save(self, reason: str, what: str, snapshot: Snapshot, pieces: Iterable[Piece]) -> None:
+    def _save(self, reason: str, what: str, snapshot: Snapshot, segments: Iterable[Segment]) -> None:
         with self._turn:
             try:
-                path = self._write(f"{datetime.now(UTC):%Y-%m-%dT%H-%M-%S}_{reason}", snapshot, pieces)
+                path = self._write(f"{datetime.now(UTC):%Y-%m-%dT%H-%M-%S}_{reason}", snapshot, segments)
                 self._make_room()
             except OSError as error:
                 text = "%s, and the recording of this node cannot be written: %s"
@@ -58,20 +58,20 @@ class Saver:
                 text = "%s: `mpreg replay %s` runs the latest minutes of this node again"
                 logger.warning(text, what, path, extra={"event": "RecordingSaved"})
 
-    def _write(self, name: str, snapshot: Snapshot, pieces: Iterable[Piece]) -> Path:
+    def _write(self, name: str, snapshot: Snapshot, segments: Iterable[Segment]) -> Path:
         self._folder.mkdir(parents=True, exist_ok=True)
         if shutil.disk_usage(self._folder).free < BYTES_MAX:
             raise OSError("the disk is nearly full")
-        while not snapshot.look():
-            time.sleep(LOOK_S)
+        while not snapshot.poll():
+            time.sleep(POLL_S)
         beside, path = self._folder / f"{name}.part", self._folder / f"{name}.rec"
         beside.touch(ONLY_OWNER)
         with beside.open("w", encoding="utf-8") as out:
-            out.writelines(f"{line}\n" for line in lines_of(head_of(self._node), snapshot.read, pieces))
+            out.writelines(f"{line}\n" for line in lines_of(head_of(self._node), snapshot.read, segments))
         return beside.replace(path)
 
     def _make_room(self) -> None:
-        """Keep the latest. There is always one."""
+        """Delete the oldest files beyond the limits. The latest one always stays."""
         taken = 0
         for number, path in enumerate(reversed(self._files())):
             taken += path.stat().st_size
@@ -79,7 +79,7 @@ class Saver:
                 path.unlink()
 
     def _files(self) -> Sequence[Path]:
-        """The oldest first. Some may be rests of a process that was killed."""
+        """Return the files, oldest first. Some may be partial files of a process that was killed."""
         return sorted(self._folder.glob("*_*"))
 
 

@@ -1,6 +1,6 @@
-"""Has the kernel of Linux refuse all system calls of this process, but those with which it computes and reads files.
+"""A seccomp-BPF filter that allows only the system calls needed to compute and to read files.
 
-The kernel runs a small program before each call (seccomp, `man 2 seccomp`). It can never be taken away again.
+The kernel runs the filter before each call (`man 2 seccomp`). It cannot be removed.
 """
 
 import ctypes
@@ -21,7 +21,7 @@ X86_64 = {
     "exit_group": 231, "newfstatat": 262, "readlinkat": 267, "faccessat": 269, "getrandom": 318, "statx": 332,
     "faccessat2": 439,
 }  # fmt: skip
-"""The numbers of the calls that a process may make, but for `openat`."""
+"""Numbers of the allowed system calls, except `openat`."""
 
 AARCH64 = {
     "getcwd": 17, "faccessat": 48, "close": 57, "getdents64": 61, "lseek": 62, "read": 63, "write": 64, "readv": 65,
@@ -37,18 +37,18 @@ MACHINES: Mapping[str, tuple[int, int, Mapping[str, int]]] = {
     "x86_64": (0xC000003E, 257, X86_64),
     "aarch64": (0xC00000B7, 56, AARCH64),
 }
-"""By machine: what the kernel calls it (`linux/audit.h`), the number of `openat`, and those of the other calls."""
+"""Machine -> its audit architecture (`linux/audit.h`), the number of `openat`, and those of the other calls."""
 
 LOAD, EQUAL, ANY_BIT, RETURN = 0x20, 0x15, 0x45, 0x06
-"""The four instructions of the small program that we need (`linux/bpf_common.h`)."""
+"""The BPF instructions that the filter uses (`linux/bpf_common.h`)."""
 
 ALLOW, REFUSE = 0x7FFF0000, 0x00050001  # the second one: the call fails with EPERM
-NUMBER, MACHINE, THIRD_ARGUMENT = 0, 4, 32  # where they lie in what the program sees
+NUMBER, MACHINE, THIRD_ARGUMENT = 0, 4, 32  # offsets in `struct seccomp_data`
 PR_SET_NO_NEW_PRIVS, PR_SET_SECCOMP, SECCOMP_MODE_FILTER = 38, 22, 2
 
 
 class Instruction(ctypes.Structure):
-    """`struct sock_filter`. After a comparison, so many instructions are skipped if it is true, or if it is not."""
+    """`struct sock_filter`. `true` and `false` are the jump offsets after a comparison."""
 
     _fields_ = (("code", ctypes.c_uint16), ("true", ctypes.c_uint8), ("false", ctypes.c_uint8), ("k", ctypes.c_uint32))
 
@@ -60,7 +60,7 @@ class Program(ctypes.Structure):
 
 
 def refuse_all_but_reading() -> bool:
-    """False if this system cannot do it."""
+    """Install the filter. Return False if this system cannot."""
     machine = MACHINES.get(platform.machine())
     if sys.platform != "linux" or machine is None or sys.maxsize < 1 << 32:
         return False

@@ -14,11 +14,11 @@ from msgspec import msgpack
 
 from mpreg_core.node.items import make_item
 from mpreg_core.node.kernel import Kernel
-from mpreg_recorder import freezing, guard
-from mpreg_recorder.allowed import NotOfNodeError
+from mpreg_recorder import sandbox, serialization
+from mpreg_recorder.allowlist import NotAllowedError
 from mpreg_recorder.incident import write_test
+from mpreg_recorder.input_log import STEP, Segment
 from mpreg_recorder.replay import Replay
-from mpreg_recorder.tape import STEP, Piece
 from mpreg_testkit import Fleet, installed_parts
 
 
@@ -50,21 +50,21 @@ HOSTILE = {
     "the same by a function that reads attributes": pickle.dumps(operator.attrgetter("x.__globals__")),
     "a function of a node": pickle.dumps(Calls(make_item, "a/b", b"", "", 0, 0)),
     "a change of a class": name("mpreg_core.node.state", "NodeState")[:-1] + b"}b.",
-    "a change of a function": pickle.dumps(Calls(freezing.fill, make_item, ((), None, None, "x"))),
+    "a change of a function": pickle.dumps(Calls(serialization.fill, make_item, ((), None, None, "x"))),
 }
 
 
 @pytest.mark.parametrize("frozen", HOSTILE.values(), ids=HOSTILE)
 def test_a_recording_that_names_or_calls_anything_else_is_refused(frozen):
-    with pytest.raises(NotOfNodeError):
-        freezing.thaw(frozen)
+    with pytest.raises(NotAllowedError):
+        serialization.thaw(frozen)
 
 
 @pytest.fixture(scope="module")
 def frozen():
     fleet = Fleet.of_shape(installed_parts(), 1, 0, 0)
     fleet.world.run(1)
-    return freezing.freeze(fleet.world.nodes["global-1"].core)
+    return serialization.freeze(fleet.world.nodes["global-1"].core)
 
 
 @pytest.mark.parametrize(
@@ -79,8 +79,8 @@ def frozen():
     ],
 )
 def test_a_step_calls_only_what_programs_can_call(frozen, entry):
-    with pytest.raises(NotOfNodeError):
-        Replay(frozen).run([Piece(0, msgpack.encode([entry]), 0)])
+    with pytest.raises(NotAllowedError):
+        Replay(frozen).run([Segment(0, msgpack.encode([entry]), 0)])
 
 
 @pytest.mark.parametrize("strategies", [(), ("raft", "phi", "plumtree", "graph"), ("etcd",)])
@@ -89,7 +89,7 @@ def test_all_that_a_node_consists_of_may_be_in_a_recording(strategies):
     fleet = Fleet.of_shape(installed_parts(*strategies), 1, 1, 1, 1)
     fleet.world.run(5)
     for node in fleet.world.nodes.values():
-        assert isinstance(freezing.thaw(freezing.freeze(node.core)), Kernel)
+        assert isinstance(serialization.thaw(serialization.freeze(node.core)), Kernel)
 
 
 def tried(kept):
@@ -116,12 +116,12 @@ def tried(kept):
 def test_a_confined_process_reads_and_computes_but_changes_nothing_outside(tmp_path, monkeypatch, wall):
     """Code can get around the wall of Python, so the kernel has one of its own."""
     if wall == "the kernel alone":
-        monkeypatch.setattr(guard, "_hook", lambda event, given: None)
+        monkeypatch.setattr(sandbox, "_hook", lambda event, given: None)
     if wall == "Python alone":
-        monkeypatch.setattr(guard, "refuse_all_but_reading", lambda: False)
+        monkeypatch.setattr(sandbox, "refuse_all_but_reading", lambda: False)
     kept = tmp_path / "kept"
     kept.write_text("x")
-    assert guard.apart(partial(tried, kept)) == []
+    assert sandbox.run_sandboxed(partial(tried, kept)) == []
     kept.write_text("z")
 
 
@@ -131,7 +131,7 @@ def test_what_ends_the_process_of_a_replay_ends_the_program(capsys):
         raise SystemExit(3)
 
     with pytest.raises(SystemExit) as ended:
-        guard.apart(end)
+        sandbox.run_sandboxed(end)
     assert (ended.value.code, capsys.readouterr().err) == (3, "mpreg: it is no recording?[2J\n")
 
 

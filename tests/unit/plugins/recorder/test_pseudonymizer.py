@@ -9,13 +9,13 @@ from msgspec import json, msgpack
 
 from mpreg_client.keys import StateEntry
 from mpreg_core.inside import encode_value, full_key
-from mpreg_recorder.freezing import freeze, thaw
-from mpreg_recorder.veil import Veil
+from mpreg_recorder.pseudonymizer import Pseudonymizer
+from mpreg_recorder.serialization import freeze, thaw
 from mpreg_swap.record import Pick
 from mpreg_transport_nats.options import NatsOptions
 from mpreg_values.store import StateStore
 
-VEIL = Veil(b"a secret")
+PSEUDONYMIZER = Pseudonymizer(b"a secret")
 
 SCALARS = st.none() | st.booleans() | st.integers(-(2**53), 2**53) | st.floats(allow_nan=False, allow_infinity=False)
 VALUES = st.recursive(
@@ -28,21 +28,21 @@ VALUES = st.recursive(
 @example(-0.00012345678901234567)
 def test_a_value_keeps_its_size_and_is_the_same_in_text_and_in_a_call(value):
     text = encode_value(value)
-    hidden = VEIL.content(text)
+    hidden = PSEUDONYMIZER.content(text)
     assert len(hidden) == len(text)
     if b"e" not in text:  # a number with an exponent becomes another number
-        assert encode_value(VEIL.value(value)) == hidden
+        assert encode_value(PSEUDONYMIZER.value(value)) == hidden
 
 
 @pytest.mark.parametrize("value", ["nan", "inf", "-inf"])
 def test_a_number_that_json_lacks_stays_because_the_node_has_refused_it(value):
-    assert repr(VEIL.value([float(value)])) == f"[{value}]"
+    assert repr(PSEUDONYMIZER.value([float(value)])) == f"[{value}]"
 
 
 def test_equal_values_stay_equal_and_others_differ():
-    one, same, other = (VEIL.content(json.encode({"a": value})) for value in ("Anna", "Anna", "Otto"))
+    one, same, other = (PSEUDONYMIZER.content(json.encode({"a": value})) for value in ("Anna", "Anna", "Otto"))
     assert (one == same, one == other, b"Anna" in one) == (True, False, False)
-    assert Veil(b"another secret").content(b'"Anna"') != VEIL.content(b'"Anna"')
+    assert Pseudonymizer(b"another secret").content(b'"Anna"') != PSEUDONYMIZER.content(b'"Anna"')
 
 
 @pytest.mark.parametrize(("policy", "value"), [("set", {"add": [4711, "PLANTED"]}), ("map", {"PLANTED": {"b": 4711}})])
@@ -50,7 +50,7 @@ def test_what_is_in_a_set_or_a_map_is_hidden(policy, value):
     store = StateStore("1", 1, {})
     store.put(full_key("pool", "local:a", "k"), value, policy, wall_ms=1)
     (version,) = (slot.payload for slot in store._slots.values())
-    hidden = VEIL.content(version)
+    hidden = PSEUDONYMIZER.content(version)
     assert (b"4711" in version, b"PLANTED" in version, len(hidden)) == (True, True, len(version))
     assert (b"4711" in hidden, b"PLANTED" in hidden) == (False, False)
     assert StateStore("2", 1, {}).merge(full_key("pool", "local:a", "k"), hidden, wall_ms=1) is not None
@@ -67,48 +67,48 @@ def test_what_is_in_a_set_or_a_map_is_hidden(policy, value):
 )
 def test_nodes_can_still_read_what_nodes_wrote(key, stays):
     said = ("id", key, msgpack.encode(("pool", b'{"hub":"us-1"}')))
-    assert (VEIL.message(said) == said, thaw(VEIL.frozen(freeze(said))) == said) == (stays, stays)
+    assert (PSEUDONYMIZER.message(said) == said, thaw(PSEUDONYMIZER.frozen(freeze(said))) == said) == (stays, stays)
 
 
 def test_the_password_in_an_option_is_hidden_also_if_nodes_wrote_it():
     value = b'{"gossip":{"name":"nats","options":{"token":"PLANTED","servers":["nats://me:PLANTED@a"]}}}'
-    hidden = VEIL.message(("local:a/mpreg.strategies", value))[1]
+    hidden = PSEUDONYMIZER.message(("local:a/mpreg.strategies", value))[1]
     assert (b"PLANTED" in hidden, json.decode(hidden)["gossip"]["name"]) == (False, "nats")
 
 
 def test_the_text_of_an_error_and_a_known_secret_are_hidden_in_a_frozen_node():
-    veil = Veil(b"a secret")
-    veil.secrets.add("PLANTED-password")
+    pseudonymizer = Pseudonymizer(b"a secret")
+    pseudonymizer.secrets.add("PLANTED-password")
     node = {"message": "no customer PLANTED", "name": "us-1", "options": ["PLANTED-password", "us-1"]}
-    hidden = thaw(veil.frozen(freeze(node)))
+    hidden = thaw(pseudonymizer.frozen(freeze(node)))
     assert (hidden["name"], hidden["options"][1], "PLANTED" in str(hidden)) == ("us-1", "us-1", False)
 
 
 def test_the_answer_to_a_question_of_a_node_still_has_its_number():
-    veil, number, unknown = Veil(b"a secret"), 1 << 60, 1 << 61
-    veil.pair([1, number, "gossip"], [1, number, "gossip"])
-    assert veil.hashes([2, number, 1_700_000_000_000]) == [2, number, 1_700_000_000_000]
-    assert veil.hashes([[unknown]]) == veil.hashes([[unknown]]) != [[unknown]]
+    pseudonymizer, number, unknown = Pseudonymizer(b"a secret"), 1 << 60, 1 << 61
+    pseudonymizer.pair([1, number, "gossip"], [1, number, "gossip"])
+    assert pseudonymizer.hashes([2, number, 1_700_000_000_000]) == [2, number, 1_700_000_000_000]
+    assert pseudonymizer.hashes([[unknown]]) == pseudonymizer.hashes([[unknown]]) != [[unknown]]
 
 
 def test_a_secret_in_the_options_of_a_strategy_is_hidden_also_in_a_list_of_urls():
     options = NatsOptions(servers=("nats://me:PLANTED@a", "nats://b"), token="PLANTED-token")
-    hidden = thaw(Veil(b"a secret").frozen(freeze(SimpleNamespace(options=options)))).options
+    hidden = thaw(Pseudonymizer(b"a secret").frozen(freeze(SimpleNamespace(options=options)))).options
     assert ("PLANTED" in str(hidden), hidden.servers[1]) == (False, "nats://b")
 
 
 def test_the_options_of_a_strategy_that_a_pool_has_decided_have_no_secret():
-    hidden = thaw(Veil(b"a secret").frozen(freeze(Pick("nats", {"token": "PLANTED", "prefix": "mpreg"}))))
+    hidden = thaw(Pseudonymizer(b"a secret").frozen(freeze(Pick("nats", {"token": "PLANTED", "prefix": "mpreg"}))))
     assert ("PLANTED" in str(hidden.options), hidden.use, hidden.options["prefix"]) == (False, "nats", "mpreg")
 
 
 def test_the_entry_of_a_key_has_neither_its_value_nor_the_values_that_conflict_with_it():
     entry = StateEntry("k", "PLANTED", "PLANTED-hash", 7, "vector_clock", "pool", conflicts=["PLANTED-too"])
-    hidden = thaw(Veil(b"a secret").frozen(freeze(entry)))
+    hidden = thaw(Pseudonymizer(b"a secret").frozen(freeze(entry)))
     assert ("PLANTED" in str(hidden), hidden.key, len(hidden.conflicts)) == (False, "k", 1)
 
 
 @pytest.mark.parametrize("text", [b'{"n":1%b}' % (b"0" * 400), b"[" * 9999 + b'"PLANTED"' + b"]" * 9999])
 def test_a_huge_number_and_a_very_deep_value_are_hidden(text):
-    hidden = VEIL.content(text)
+    hidden = PSEUDONYMIZER.content(text)
     assert (len(hidden), hidden == text, b"PLANTED" in hidden) == (len(text), False, False)

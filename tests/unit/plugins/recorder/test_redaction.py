@@ -9,7 +9,7 @@ from real_nodes import until
 from mpreg_client import Client
 from mpreg_recorder import ring
 from mpreg_recorder.recording import read
-from mpreg_recorder.redacting import redact
+from mpreg_recorder.redaction import redact
 from mpreg_recorder.replay import Replay
 
 PLANTED = "PLANTED"
@@ -89,13 +89,13 @@ async def recordings(request, node, monkeypatch):
 
 
 def everything(recording):
-    return recording.frozen + b"".join(piece.entries for piece in recording.pieces)
+    return recording.frozen + b"".join(segment.entries for segment in recording.segments)
 
 
 def secrets_of(recording):
     """The keys with which the node's pools seal datagrams."""
     replay = Replay(recording.frozen)
-    replay.run(recording.pieces)
+    replay.run(recording.segments)
     return {key for stack in replay.core.state.lowest_first() for key in stack.keys}
 
 
@@ -109,6 +109,6 @@ async def test_a_copy_has_no_secret_and_no_payload_and_replays(recordings):
         assert [found[at - 60 : at + 30] for at in [found.find(b"PLANTED")] if at >= 0] == []
         assert [key for key in keys if key in found] == []
         replay = Replay(copy.frozen)
-        replay.run(copy.pieces)
+        replay.run(copy.segments)
         print(steps, others)
         assert (replay.differs_ns, others < steps / 20) == (None, True)
