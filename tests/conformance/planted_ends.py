@@ -4,9 +4,9 @@ from dataclasses import replace
 
 from mpreg_consensus_etcd.machine import Etcd
 from mpreg_consensus_etcd.plugin import SPEC as ETCD
-from mpreg_consensus_raft.applied import Applied
 from mpreg_consensus_raft.machine import Raft
 from mpreg_consensus_raft.plugin import SPEC as RAFT
+from mpreg_consensus_raft.state_machine import StateMachine
 from mpreg_core import Closed, Emit
 
 
@@ -17,7 +17,7 @@ class ClosesTooEarly(Raft):
         return [Emit(Closed(1 << 41, self.voters()))]
 
 
-class Endless(Applied):
+class Endless(StateMachine):
     is_closed = False
 
 
@@ -26,7 +26,7 @@ class DecidesAfterTheEnd(Raft):
 
     def __init__(self, context, options):
         super().__init__(context, options)
-        self._desk.applied.__class__ = Endless
+        self._state.applied.__class__ = Endless
 
 
 class BeginsAlone(Raft):

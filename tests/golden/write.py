@@ -19,6 +19,8 @@ from mpreg_core.plugin.discovery import load_plugins
 from mpreg_operations import afar, checkups, spread
 
 FILE = Path(__file__).parent / "wire.json"
+RENAMED: dict[str, str] = json.loads((Path(__file__).parent / "renamed.json").read_text())
+"""Present name of a strategy's message -> the name under which a release wrote its golden bytes."""
 
 
 def messages() -> Iterator[tuple[str, type[Struct]]]:
@@ -36,7 +38,8 @@ def messages() -> Iterator[tuple[str, type[Struct]]]:
             yield f"service/{name}", kind
     for (family, strategy), found in sorted(load_plugins().strategies.items()):
         for kind in getattr(found.spec, "messages", ()):
-            yield f"{family}/{found.spec.protocol or strategy}/{kind.__name__}", kind
+            name = f"{family}/{found.spec.protocol or strategy}/{kind.__name__}"
+            yield RENAMED.get(name, name), kind
 
 
 def typical(kind: inspect.Type) -> Any:

@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from mpreg_consensus_raft.voting import Voting
+from mpreg_consensus_raft.election import Election
 from mpreg_core.embed.reads import Reads
 from mpreg_core.embed.vitals import health
 from mpreg_core.node.kernel_events import Examined
@@ -49,8 +49,8 @@ def test_a_pool_whose_voters_elect_no_leader_is_a_critical_finding_at_each(
 ) -> None:
     assert found(fleet, HUBS) == set()
     leader = fleet.world.nodes["us-east"].core.state.stacks["global"].consensus.machine.snapshot().leader
-    monkeypatch.setattr(Voting, "_try", lambda *_: None)
-    monkeypatch.setattr(Voting, "stand", lambda *_, **__: None)
+    monkeypatch.setattr(Election, "_pre_campaign", lambda *_: None)
+    monkeypatch.setattr(Election, "campaign", lambda *_, **__: None)
     fleet.world.crash(leader)
     fleet.world.run(5)
     fleet.world.start(leader)

@@ -56,7 +56,7 @@ def test_a_leader_that_still_leads_gives_its_log_to_two_voters_that_lost_their_d
     world.crash(LEADER)
     world.run(10)
     for hub in lost:
-        assert world.nodes[hub].core.state.stacks["global"].consensus.machine._desk.cluster.founder == LEADER
+        assert world.nodes[hub].core.state.stacks["global"].consensus.machine._state.cluster.founder == LEADER
         assert decide(fleet, hub, "new", hub)
     assert set(fleet.values("old").values()) == {"before"}
 

@@ -1,62 +1,62 @@
-"""Compaction of tombstones: the leader appends the next horizon, and each member applies it at the same place."""
+"""Tombstone compaction: the leader appends the next horizon, and all members apply it at the same log index."""
 
 from collections.abc import Sequence
 
-from mpreg_consensus_raft.desk import Desk
-from mpreg_consensus_raft.leading import Leading
+from mpreg_consensus_raft.leader import Leader
 from mpreg_consensus_raft.messages import WIRE
+from mpreg_consensus_raft.state import RaftState
 from mpreg_core import Compacted, Horizon, Member, NodeId, Proposal
 from mpreg_toolbox import COMPACTION_KEY, begun_at, encode_horizon, is_compaction_due, next_horizon
 
 
 class Compaction:
-    """Proposes the next horizon when it is due, and tells the node when the horizon has moved."""
+    """Proposes the next horizon when it is due, and emits `Compacted` when the horizon moves."""
 
-    def __init__(self, desk: Desk, leading: Leading) -> None:
-        self._desk = desk
-        self._leading = leading
-        self._older: set[NodeId] = set()
+    def __init__(self, state: RaftState, leader: Leader) -> None:
+        self._state = state
+        self._leader = leader
+        self._outdated: set[NodeId] = set()
         self._proposed = ""
-        self._told = self._recovered_ms = 0
+        self._reported_floor = self._recovered_ms = 0
 
     @property
     def horizon(self) -> Horizon:
-        """That of the applied log. Before the first compaction, the log's memory begins when it was founded."""
-        horizon, cluster = self._desk.applied.horizon, self._desk.cluster
+        """The applied horizon. Before the first compaction, the log's history begins at its bootstrap."""
+        horizon, cluster = self._state.applied.horizon, self._state.cluster
         return horizon if horizon.floor or cluster is None else begun_at(horizon, cluster.founded_ms)
 
     def on_members(self, members: Sequence[Member]) -> None:
-        """Nothing is compacted while a member has a version that cannot do it."""
+        """Track members whose wire version cannot compact. Any such member blocks compaction."""
         for member in members:
             is_older = any(
                 (each.family, each.strategy) == ("consensus", "raft") and each.wire_max < WIRE for each in member.speaks
             )
-            (self._older.add if is_older and member.status != "left" else self._older.discard)(member.id)
+            (self._outdated.add if is_older and member.status != "left" else self._outdated.discard)(member.id)
 
     def on_gone(self, node: NodeId) -> None:
-        """A member that failed is not to vote: its version holds nothing up any more."""
-        self._older.discard(node)
+        """Stop a failed member that is no longer a desired voter from blocking compaction."""
+        self._outdated.discard(node)
 
     def on_recovered(self, wall_ms: int) -> None:
-        """The log may lack keys that the lost voters decided, and that other nodes hold. So its memory begins now."""
+        """Restart the log's history now: it may lack keys that lost voters decided and other nodes hold."""
         self._recovered_ms = wall_ms
 
     def on_applied(self, now_ns: int) -> None:
-        """More of the log is applied, or a snapshot."""
-        desk, applied = self._desk, self._desk.applied
-        if applied.horizon.floor != self._told:
-            self._told = applied.horizon.floor
-            desk.emit(Compacted(self._told))
+        """Report a moved horizon. On the leader, propose the next one if it is due."""
+        state, applied = self._state, self._state.applied
+        if applied.horizon.floor != self._reported_floor:
+            self._reported_floor = applied.horizon.floor
+            state.emit(Compacted(self._reported_floor))
         is_recovered = applied.horizon.oldest < self._recovered_ms
         is_due = is_recovered or is_compaction_due(len(applied.tombstones), len(applied.keys))
-        if desk.role != "leader" or self._older or not is_due:
+        if state.role != "leader" or self._outdated or not is_due:
             return
-        last = applied.place(COMPACTION_KEY)
-        name = f"compaction-{desk.term}-{last}"
-        if name != self._proposed and self._leading.has_room:
+        last = applied.last_index_of(COMPACTION_KEY)
+        name = f"compaction-{state.term}-{last}"
+        if name != self._proposed and self._leader.has_room:
             self._proposed = name
             if is_recovered:
                 value = encode_horizon(begun_at(applied.horizon, self._recovered_ms))
             else:
                 value = encode_horizon(next_horizon(self.horizon, applied.tombstones.values()))
-            self._leading.propose(now_ns, Proposal(name, COMPACTION_KEY, value, desk.me, 0, 1, after=last))
+            self._leader.propose(now_ns, Proposal(name, COMPACTION_KEY, value, state.me, 0, 1, after=last))

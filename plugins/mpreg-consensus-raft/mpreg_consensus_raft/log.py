@@ -1,15 +1,15 @@
-"""The log in memory: entries after a base that a snapshot stands for, and the configurations among them."""
+"""The in-memory Raft log: the entries after the last snapshot, and the configurations among them."""
 
 from collections.abc import Sequence
 
 from mpreg_consensus_raft.messages import Config, Entry
 
 ENTRY_BYTES = 96
-"""What an entry weighs beside its key and value."""
+"""Estimated size of an entry without its key and value."""
 
 
 class Log:
-    """Indices count from 1; `base` is the last one that the snapshot covers, with its term and configuration."""
+    """Log entries, indexed from 1. `base` is the last compacted index; its term and configuration are kept."""
 
     def __init__(self) -> None:
         self.base = 0
@@ -17,40 +17,40 @@ class Log:
         self.base_config: Config | None = None
         self.size = 0
         self._entries: list[Entry] = []
-        self._weights: list[int] = []  # of the entries
+        self._weights: list[int] = []  # estimated bytes of each entry; `size` is their sum
         self._configs: list[tuple[int, Config]] = []
 
     @property
     def last_index(self) -> int:
-        """The last entry's."""
+        """Index of the last entry; `base` if there is none."""
         return self.base + len(self._entries)
 
     @property
     def last_term(self) -> int:
-        """The last entry's."""
+        """Term at `last_index`."""
         return self._entries[-1].term if self._entries else self.base_term
 
     @property
     def config(self) -> Config | None:
-        """The one in force: the last in the log, committed or not (section 6)."""
+        """The configuration in force: the last in the log, committed or not (section 6)."""
         return self._configs[-1][1] if self._configs else self.base_config
 
     @property
     def config_index(self) -> int:
-        """Where it stands."""
+        """Index of the entry that holds `config`; `base` if it was compacted."""
         return self._configs[-1][0] if self._configs else self.base
 
     def config_at(self, index: int) -> Config | None:
-        """The one that was in force there."""
+        """Return the configuration in force at an index."""
         held = [config for at, config in self._configs if at <= index]
         return held[-1] if held else self.base_config
 
     def term_at(self, index: int) -> int | None:
-        """An entry's term; None where there is none, or no longer."""
+        """Return the term at an index; None if it is before `base` or past the end."""
         if index == self.base:
             return self.base_term
-        place = index - self.base - 1
-        return self._entries[place].term if 0 <= place < len(self._entries) else None
+        offset = index - self.base - 1
+        return self._entries[offset].term if 0 <= offset < len(self._entries) else None
 
     def entry(self, index: int) -> Entry:
         """The entry of an index above the base."""
@@ -68,11 +68,11 @@ class Log:
                 self._configs.append((self.last_index, entry.config))
 
     def truncate(self, first: int) -> None:
-        """Drop all from an index on."""
-        place = first - self.base - 1
-        assert place >= 0
-        self.size -= sum(self._weights[place:])
-        del self._entries[place:], self._weights[place:]
+        """Delete the entries from `first` on."""
+        offset = first - self.base - 1
+        assert offset >= 0
+        self.size -= sum(self._weights[offset:])
+        del self._entries[offset:], self._weights[offset:]
         while self._configs and self._configs[-1][0] >= first:
             self._configs.pop()
 
@@ -81,19 +81,19 @@ class Log:
         return tuple(self._entries[first - self.base - 1 :])
 
     def between(self, first: int, count: int, size: int) -> tuple[Entry, ...]:
-        """At most so many entries and bytes from an index on, but at least one if there is one."""
-        place = first - self.base - 1
-        assert place >= 0
-        weights = self._weights[place : place + count]
+        """Return up to `count` entries and `size` bytes from `first` on. The first entry may exceed `size`."""
+        offset = first - self.base - 1
+        assert offset >= 0
+        weights = self._weights[offset : offset + count]
         if sum(weights) > size:
             for number, weight in enumerate(weights):
                 size -= weight
                 if size < 0 and number:
-                    return tuple(self._entries[place : place + number])
-        return tuple(self._entries[place : place + count])
+                    return tuple(self._entries[offset : offset + number])
+        return tuple(self._entries[offset : offset + count])
 
     def compact(self, index: int) -> None:
-        """A snapshot stands for all up to an index."""
+        """Discard the entries up to and including `index`, which a snapshot covers."""
         term = self.term_at(index)
         assert term is not None
         self.base_config = self.config_at(index)
@@ -104,7 +104,7 @@ class Log:
         self.base, self.base_term = index, term
 
     def reset(self, index: int, term: int, config: Config | None) -> None:
-        """Forget all; a snapshot of another member stands for what was."""
+        """Discard all entries and continue after a snapshot."""
         self._entries.clear()
         self._weights.clear()
         self._configs.clear()

@@ -1,11 +1,19 @@
-"""The engine `raft`: proposals become entries of one replicated log, which every member applies in the same order.
+"""The `raft` engine: proposals become entries of one replicated log, which all members apply in the same order.
 
-Ongaro and Ousterhout, "In Search of an Understandable Consensus Algorithm" (2014); Ongaro's thesis (2014). The roles
-sit at one `desk`: `voting` elects, `following` and `leading` replicate, `asking` has this node's proposals and reads
-answered, `founding` begins a log. `log` and `applied` are the memory, `desk` writes what of it is durable.
+Ongaro and Ousterhout, "In Search of an Understandable Consensus Algorithm" (2014); Ongaro's thesis (2014).
 
-A key may be decided again and again: `Decided.index` grows with its decisions. Voters are trusted to follow the
-protocol; all else, and what comes from strangers, is dropped and counted.
+    follower -> pre-candidate      the election timeout passes
+    pre-candidate -> candidate     a quorum grants the pre-vote
+    follower -> candidate          the leader sends TimeoutNow
+    candidate -> leader            a quorum grants the vote
+    any -> follower                a higher term or a leader is seen, or check quorum fails
+
+This module dispatches inputs and applies committed entries. The roles share one `RaftState`. `election` has pre-vote
+and RequestVote, `leader` and `follower` replicate, `requests` tracks local proposals and reads, and `bootstrap` creates
+the log.
+
+A key may be decided many times: `Decided.index` grows with each decision. Voters are trusted to follow the protocol.
+Invalid messages and those of non-members are dropped and counted.
 """
 
 from collections import deque
@@ -14,33 +22,33 @@ from typing import Any
 
 from msgspec import Struct
 
-from mpreg_consensus_raft.applied import Kept, State
-from mpreg_consensus_raft.asking import Asking
-from mpreg_consensus_raft.closing import Closing
+from mpreg_consensus_raft.bootstrap import Bootstrap
+from mpreg_consensus_raft.closure import LogClosure
 from mpreg_consensus_raft.compaction import Compaction
-from mpreg_consensus_raft.desk import NEVER_NS, Desk
-from mpreg_consensus_raft.following import Following
-from mpreg_consensus_raft.founding import Founding
-from mpreg_consensus_raft.leading import Leading
+from mpreg_consensus_raft.election import Election
+from mpreg_consensus_raft.follower import Follower
+from mpreg_consensus_raft.leader import Leader
 from mpreg_consensus_raft.majority import members
 from mpreg_consensus_raft.messages import (
-    Answer,
-    Append,
-    Appended,
-    Ask,
-    Chunk,
-    Chunked,
-    Cluster,
-    Forward,
-    Here,
-    Lead,
+    AppendEntries,
+    AppendEntriesResponse,
+    ClusterId,
+    ClusterQuery,
+    ClusterQueryResponse,
+    ForwardProposal,
+    InstallSnapshot,
+    InstallSnapshotResponse,
     RaftMessage,
-    ReadAsk,
-    ReadAt,
-    WhoIsThere,
+    ReadIndex,
+    ReadIndexResponse,
+    RequestVote,
+    RequestVoteResponse,
+    TimeoutNow,
 )
 from mpreg_consensus_raft.options import RaftOptions
-from mpreg_consensus_raft.voting import Voting
+from mpreg_consensus_raft.requests import LocalRequests
+from mpreg_consensus_raft.state import LONG_AGO_NS, RaftState
+from mpreg_consensus_raft.state_machine import KeyDecision, SnapshotData
 from mpreg_core import (
     MEMBERS_PER_POOL_MAX,
     NOTHING,
@@ -56,11 +64,11 @@ from mpreg_core import (
 )
 
 REPLAY_MAX = 1_000
-"""Decisions told again in one step after a restart."""
+"""Decisions from the journal that one step reports after a restart."""
 
 
 class RaftSnapshot(Struct, frozen=True):
-    """The engine's picture. `drops` by reason; `log_entries` are those that no snapshot stands for yet."""
+    """Status for operators. `drops` counts by reason; `log_entries` counts entries not yet compacted."""
 
     role: str
     leader: str
@@ -82,337 +90,343 @@ class Raft:
     """One pool's engine on one node. See `mpreg_core.ConsensusEngine` for the calls."""
 
     def __init__(self, context: ConsensusContext, options: RaftOptions) -> None:
-        """Rebuild what the journal's records say. Raises `StorageError` for a record that is not the engine's."""
+        """Restore the state from the journal. Raises `StorageError` for a record of another engine."""
         self._me = context.me.id
-        desk = self._desk = Desk(self._me, context.tier, context.me.started_ms, context.rng, options, context.now_ns)
-        self._voting = Voting(desk, lambda now_ns: self._leading.begin(now_ns))
-        self._leading = Leading(desk, self._advance, lambda now_ns: self._voting.step_down(now_ns, desk.term))
-        self._following = Following(desk, self._heard, self._advance, self._install)
-        self._asking = Asking(desk, self._leading, context.me.started_ms)
-        self._founding = Founding(desk, context.now_ns, is_first=context.follows is None)
-        self._replay: deque[Kept] = deque()
-        self._closing = Closing(desk, self._asking, self._replay, context)
-        self._compaction = Compaction(desk, self._leading)
+        state = self._state = RaftState(
+            self._me, context.tier, context.me.started_ms, context.rng, options, context.now_ns
+        )
+        self._election = Election(state, lambda now_ns: self._leader.become_leader(now_ns))
+        self._leader = Leader(state, self._commit_to, lambda now_ns: self._election.become_follower(now_ns, state.term))
+        self._follower = Follower(state, self._on_leader_contact, self._commit_to, self._install)
+        self._requests = LocalRequests(state, self._leader, context.me.started_ms)
+        self._bootstrap = Bootstrap(state, context.now_ns, is_first=context.follows is None)
+        self._replay: deque[KeyDecision] = deque()
+        self._closure = LogClosure(state, self._requests, self._replay, context)
+        self._compaction = Compaction(state, self._leader)
         self._leader_seen: NodeId = ""
-        desk.rebuild(context.records)
-        self._replay.extend(desk.applied.keys.values())
-        if options.lease_reads:  # an earlier life may have promised a leader not to vote for another yet
-            desk.leader_heard_ns = context.now_ns
-        if context.follows is not None and context.decided is not None and desk.cluster is None:
-            self._founding.follow(context.follows, context.decided)
+        state.rebuild(context.records)
+        self._replay.extend(state.applied.keys.values())
+        if options.lease_reads:  # a leader's lease may rely on a response of the previous run
+            state.leader_contact_ns = context.now_ns
+        if context.follows is not None and context.decided is not None and state.cluster is None:
+            self._bootstrap.take_over(context.follows, context.decided)
         self._handlers: dict[type[Struct], Callable[[int, NodeId, Any], None]] = {
-            Append: self._following.on_append,
-            Appended: self._on_appended,
-            Ask: self._voting.on_ask,
-            Answer: self._voting.on_answer,
-            Chunk: self._following.on_chunk,
-            Chunked: self._on_chunked,
-            Forward: lambda now_ns, sender, message: self._asking.on_forward(now_ns, message),
-            ReadAsk: self._asking.on_read_ask,
-            ReadAt: lambda now_ns, sender, message: self._asking.on_read_at(now_ns, message),
-            Lead: self._on_lead,
-            WhoIsThere: self._on_question,
-            Here: self._on_here,
+            AppendEntries: self._follower.on_append_entries,
+            AppendEntriesResponse: self._on_append_entries_response,
+            RequestVote: self._election.on_request_vote,
+            RequestVoteResponse: self._election.on_request_vote_response,
+            InstallSnapshot: self._follower.on_install_snapshot,
+            InstallSnapshotResponse: self._on_install_snapshot_response,
+            ForwardProposal: lambda now_ns, sender, message: self._requests.on_forward(now_ns, message),
+            ReadIndex: self._requests.on_read_index,
+            ReadIndexResponse: lambda now_ns, sender, message: self._requests.on_read_index_response(now_ns, message),
+            TimeoutNow: self._on_timeout_now,
+            ClusterQuery: self._on_cluster_query,
+            ClusterQueryResponse: self._on_cluster_query_response,
         }
-        self._act: dict[str, Callable[[int], object]] = {
-            "election": self._voting.on_election,
-            "heartbeat": self._leading.on_heartbeat,
-            "turn": self._leading.on_turn,
-            "retry": self._asking.on_retry,
-            "found": self._on_found,
-            "replay": self._tell_again,
-            "close": self._closing.go_on,
+        self._timer_handlers: dict[str, Callable[[int], object]] = {
+            "election": self._election.on_election_timeout,
+            "heartbeat": self._leader.on_heartbeat,
+            "batch": self._leader.flush_batch,
+            "retry": self._requests.on_retry,
+            "bootstrap": self._on_bootstrap_timer,
+            "replay": self._replay_decisions,
+            "close": self._closure.advance,
         }
 
-    # what the node tells
+    # inputs
 
     def on_members(self, now_ns: int, members: Sequence[Member]) -> Effects:
-        """Whom to listen to. A leader that is known to be gone is replaced at once."""
-        desk = self._desk
+        """Update the membership. If the leader failed or left, start an election early, unless leases are on."""
+        state = self._state
         for member in members:
             if member.status in ("failed", "left"):
-                desk.gone.setdefault(member.id, now_ns)
-                if member.id == desk.leader and member.id != self._me and not desk.options.lease_reads:
-                    self._voting.hurry(now_ns)
+                state.gone.setdefault(member.id, now_ns)
+                if member.id == state.leader and member.id != self._me and not state.options.lease_reads:
+                    self._election.on_leader_failed(now_ns)
             else:
-                desk.gone.pop(member.id, None)
-            desk.note_draining(member)
+                state.gone.pop(member.id, None)
+            state.note_draining(member)
             if member.status == "left":
-                desk.members.discard(member.id)
-            elif len(desk.members) < MEMBERS_PER_POOL_MAX:
-                desk.members.add(member.id)
-        self._closing.on_members(members)
+                state.members.discard(member.id)
+            elif len(state.members) < MEMBERS_PER_POOL_MAX:
+                state.members.add(member.id)
+        self._closure.on_members(members)
         self._compaction.on_members(members)
-        self._leading.retire_if_draining(now_ns)
+        self._leader.transfer_if_draining(now_ns)
         return self._finish(now_ns)
 
     def on_voters(self, now_ns: int, voters: Voters) -> Effects:
-        """Who is to vote. Who does is what the log says: its leader takes the log there."""
-        desk = self._desk
-        is_first = not desk.desired
-        desk.desired = tuple(sorted(voters.ids))
-        for node in desk.gone.keys() - set(desk.desired):
-            del desk.gone[node]
+        """Set the desired voters. The leader moves the log's configuration towards them."""
+        state = self._state
+        is_first = not state.desired
+        state.desired = tuple(sorted(voters.ids))
+        for node in state.gone.keys() - set(state.desired):
+            del state.gone[node]
             self._compaction.on_gone(node)
-        desk.since = {node: desk.since.get(node, now_ns) for node in desk.desired}
+        state.desired_since = {node: state.desired_since.get(node, now_ns) for node in state.desired}
         if is_first:
-            desk.restart_election(now_ns)
-            self._tell_again(now_ns)
-        self._founding.on_voters(now_ns)
-        if desk.role == "leader":
-            self._leading.on_heartbeat(now_ns)
+            state.reset_election_timer(now_ns)
+            self._replay_decisions(now_ns)
+        self._bootstrap.on_voters(now_ns)
+        if state.role == "leader":
+            self._leader.on_heartbeat(now_ns)
         return self._finish(now_ns)
 
     def on_proposal(self, now_ns: int, proposal: Proposal) -> Effects:
         """Propose for this node."""
-        self._asking.propose(now_ns, proposal)
+        self._requests.propose(now_ns, proposal)
         return self._finish(now_ns)
 
     def on_vote(self, now_ns: int, proposal: str, yes: bool) -> Effects:
-        """In Raft nobody votes on proposals: what a leader takes in is decided when most have it."""
-        self._desk.drop("no_votes_on_proposals")
+        """Drop a manual vote: Raft commits every entry that a quorum has stored."""
+        self._state.drop("no_votes_on_proposals")
         return NOTHING
 
     def on_read(self, now_ns: int, read: str, timeout_ns: int) -> Effects:
-        """Answer with `ReadDone` when all that was committed before is applied here, or after `timeout_ns`."""
-        self._asking.read(now_ns, read, timeout_ns)
+        """Start a linearizable read: emit `ReadDone` when all earlier commits are applied here, or on timeout."""
+        self._requests.read(now_ns, read, timeout_ns)
         return self._finish(now_ns)
 
     def on_persisted(self, now_ns: int, token: int) -> Effects:
-        """A record is durable: answers behind it leave, votes and entries of this node itself count."""
-        desk = self._desk
-        desk.durable(token)
-        self._voting.on_durable(now_ns)
-        if desk.role == "leader":
-            self._leading.count(now_ns)
+        """Handle a durable record: release held messages, and count this node's own vote and entries."""
+        state = self._state
+        state.on_durable(token)
+        self._election.on_durable(now_ns)
+        if state.role == "leader":
+            self._leader.maybe_commit(now_ns)
         return self._finish(now_ns)
 
     def on_message(self, now_ns: int, sender: NodeId, message: RaftMessage) -> Effects:
-        """A message of another member."""
-        desk = self._desk
-        if not (sender in desk.members or sender in desk.desired or sender in self.voters()):
-            desk.drop("stranger")
+        """Validate and dispatch a message of another member."""
+        state = self._state
+        if not (sender in state.members or sender in state.desired or sender in self.voters()):
+            state.drop("stranger")
         elif sender == self._me:
-            desk.drop("own_name")
-        elif desk.is_stalled:
-            desk.drop("disk_stalled")
-        elif desk.is_too_high(now_ns, message):
-            desk.drop("malformed")
-        elif self._is_of_our_log(now_ns, sender, message):
+            state.drop("own_name")
+        elif state.is_stalled:
+            state.drop("disk_stalled")
+        elif state.is_too_high(now_ns, message):
+            state.drop("malformed")
+        elif self._check_cluster(now_ns, sender, message):
             self._handlers[type(message)](now_ns, sender, message)
         return self._finish(now_ns)
 
     def on_deadline(self, now_ns: int) -> Effects:
-        """Whatever is due."""
-        timers = self._desk.timers
+        """Fire the timers that are due."""
+        timers = self._state.timers
         for timer in [each for each, at_ns in timers.items() if at_ns <= now_ns]:
             if timers.get(timer, now_ns + 1) <= now_ns:
                 del timers[timer]
-                self._act[timer](now_ns)
+                self._timer_handlers[timer](now_ns)
         return self._finish(now_ns)
 
     def next_deadline(self) -> int | None:
         """The earliest timer."""
-        return min(self._desk.timers.values()) if self._desk.timers else None
+        return min(self._state.timers.values()) if self._state.timers else None
 
     def on_leave(self, now_ns: int) -> Effects:
-        """A leader hands over before it goes."""
-        if self._desk.role == "leader":
-            self._leading.hand_over(now_ns)
+        """Transfer leadership before this node leaves."""
+        if self._state.role == "leader":
+            self._leader.transfer_leadership(now_ns)
         return self._finish(now_ns)
 
     def voters(self) -> Sequence[NodeId]:
-        """Those of the log's last configuration."""
-        config = self._desk.config
+        """Return the voters of the log's last configuration."""
+        config = self._state.config
         return members(config) if config is not None else ()
 
     def forgetful(self) -> Sequence[NodeId]:
-        """Those that said so when somebody asked for votes."""
-        return self._voting.forgetful()
+        """Return the voters known to have lost their state."""
+        return self._election.forgetful()
 
     def may_leave(self) -> bool:
-        """False while this member votes and others are to go on without it. It may keep its seat, as a hub does."""
-        return self._me in self._desk.desired or self._me not in self.voters() or not self._desk.desired
+        """False while this member is a voter whose removal is pending. A desired voter, such as a hub, may leave."""
+        return self._me in self._state.desired or self._me not in self.voters() or not self._state.desired
 
     def on_recover(self, now_ns: int) -> Effects:
-        """Lead alone, with all that is in the log, committed or not: the lost voters may have had it, too.
+        """Recover from the loss of a quorum: lead alone, and keep uncommitted entries, which may have been committed.
 
-        The log is older than itself from now on. So all other members give way to it, also if they come back later.
+        The new cluster id outranks the old one, so all other members adopt this log, even if they return later.
         """
-        self._voting.step_down(now_ns, self._desk.term)
-        if self._founding.found_again():
-            self._compaction.on_recovered(self._founding.wall_ms(now_ns))
-            self._voting.stand(now_ns)
+        self._election.become_follower(now_ns, self._state.term)
+        if self._bootstrap.force_new_cluster():
+            self._compaction.on_recovered(self._bootstrap.wall_ms(now_ns))
+            self._election.campaign(now_ns)
         return self._finish(now_ns)
 
     def on_close(self, now_ns: int) -> Effects:
-        """The pool changes to another engine."""
-        self._closing.begin(now_ns)
+        """Close the log, because the pool changes to another engine."""
+        self._closure.begin(now_ns)
         return self._finish(now_ns)
 
-    # what the node reads
+    # queries
 
     def decided(self) -> Sequence[Decided]:
         """The last decision of each key, for the engine that follows."""
-        return self._desk.applied.decided()
+        return self._state.applied.decided()
 
     def horizon(self) -> Horizon:
-        """In which range of indexes tombstones are forgotten."""
+        """Return the range of indexes whose tombstones were compacted."""
         return self._compaction.horizon
 
     def holds(self, key: str) -> bool:
         """True if the applied log has a decision of the key."""
-        return key in self._desk.applied.keys
+        return key in self._state.applied.keys
 
     def proposals(self) -> Sequence[ProposalView]:
         """Proposals of this node and decisions it has seen, ended ones first."""
-        return self._asking.views()
+        return self._requests.views()
 
     def snapshot(self) -> RaftSnapshot:
         """Counters and sizes."""
-        desk = self._desk
+        state = self._state
         return RaftSnapshot(
-            role=desk.role,
-            leader=desk.leader,
-            term=desk.term,
-            commit=desk.commit,
-            last_index=desk.log.last_index,
-            log_entries=desk.log.last_index - desk.log.base,
-            log_bytes=desk.log.size,
+            role=state.role,
+            leader=state.leader,
+            term=state.term,
+            commit=state.commit,
+            last_index=state.log.last_index,
+            log_entries=state.log.last_index - state.log.base,
+            log_bytes=state.log.size,
             voters=len(self.voters()),
-            keys=len(desk.applied.keys),
-            held_bytes=desk.applied.held_bytes,
-            journal_bytes=desk.journal_bytes,
-            proposals_open=self._asking.open_count,
-            reads=self._asking.reads_count,
-            drops=dict(sorted(desk.drops.items())),
+            keys=len(state.applied.keys),
+            held_bytes=state.applied.held_bytes,
+            journal_bytes=state.journal_bytes,
+            proposals_open=self._requests.open_count,
+            reads=self._requests.reads_count,
+            drops=dict(sorted(state.drops.items())),
         )
 
-    # whose log
+    # cluster identity
 
-    def _is_of_our_log(self, now_ns: int, sender: NodeId, message: Any) -> bool:
-        """Messages of another log change nothing, but for which of the two logs lives on."""
-        desk = self._desk
-        theirs: Cluster | None = getattr(message, "cluster", None)
-        if isinstance(message, Here) or theirs is None or theirs == desk.cluster:
+    def _check_cluster(self, now_ns: int, sender: NodeId, message: Any) -> bool:
+        """True if the message is to be handled. If it is from another cluster, the older cluster wins."""
+        state = self._state
+        theirs: ClusterId | None = getattr(message, "cluster", None)
+        if isinstance(message, ClusterQueryResponse) or theirs is None or theirs == state.cluster:
             return True
-        if desk.cluster is None or theirs < desk.cluster:
-            if not isinstance(message, Append | Chunk | Ask):
+        if state.cluster is None or theirs < state.cluster:
+            if not isinstance(message, AppendEntries | InstallSnapshot | RequestVote):
                 return False
-            self._give_way(now_ns, theirs)
+            self._adopt_cluster(now_ns, theirs)
             return True
-        desk.drop("other_log")
-        desk.behind(sender, Here(desk.cluster))
+        state.drop("other_log")
+        state.send_after_persist(sender, ClusterQueryResponse(state.cluster))
         return False
 
-    def _on_question(self, now_ns: int, sender: NodeId, question: WhoIsThere) -> None:
-        self._desk.question = Cluster(question.wall_ms, sender)
-        self._desk.behind(sender, Here(self._desk.cluster))
+    def _on_cluster_query(self, now_ns: int, sender: NodeId, request: ClusterQuery) -> None:
+        self._state.last_cluster_query = ClusterId(request.wall_ms, sender)
+        self._state.send_after_persist(sender, ClusterQueryResponse(self._state.cluster))
 
-    def _on_here(self, now_ns: int, sender: NodeId, here: Here) -> None:
-        desk = self._desk
-        if desk.cluster is None:
-            self._founding.on_here(sender, here)
-        elif here.cluster is not None and here.cluster < desk.cluster:
-            self._give_way(now_ns, here.cluster)
+    def _on_cluster_query_response(self, now_ns: int, sender: NodeId, response: ClusterQueryResponse) -> None:
+        state = self._state
+        if state.cluster is None:
+            self._bootstrap.on_cluster_query_response(sender, response)
+        elif response.cluster is not None and response.cluster < state.cluster:
+            self._adopt_cluster(now_ns, response.cluster)
 
-    def _give_way(self, now_ns: int, theirs: Cluster) -> None:
-        """Take part in another log from now on; nothing of the own one counts there."""
-        desk = self._desk
-        if desk.cluster is not None:
-            desk.drop("log_given_up")
-        self._voting.step_down(now_ns, desk.term)
-        desk.timers.pop("found", None)
-        desk.log.reset(0, 0, None)
-        desk.applied = type(desk.applied)()
-        desk.commit = desk.durable_index = desk.term = 0
-        desk.vote = ""
-        desk.cluster = theirs
-        desk.leader_heard_ns = NEVER_NS
-        lived = desk.question is not None and desk.question.founder == theirs.founder and desk.question <= theirs
-        desk.is_new = desk.boot > theirs.founded_ms and not lived
-        desk.checkpoint()
+    def _adopt_cluster(self, now_ns: int, theirs: ClusterId) -> None:
+        """Discard the local log and state, and join another cluster."""
+        state = self._state
+        if state.cluster is not None:
+            state.drop("log_given_up")
+        self._election.become_follower(now_ns, state.term)
+        state.timers.pop("bootstrap", None)
+        state.log.reset(0, 0, None)
+        state.applied = type(state.applied)()
+        state.commit = state.durable_index = state.term = 0
+        state.vote = ""
+        state.cluster = theirs
+        state.leader_contact_ns = LONG_AGO_NS
+        is_from_this_run = (
+            state.last_cluster_query is not None
+            and state.last_cluster_query.founder == theirs.founder
+            and state.last_cluster_query <= theirs
+        )
+        state.is_amnesiac = state.boot > theirs.founded_ms and not is_from_this_run
+        state.checkpoint()
 
-    # what happens
+    # handlers
 
-    def _heard(self, now_ns: int, term: int, leader: NodeId) -> None:
-        desk = self._desk
-        if term > desk.term or desk.role != "follower":
-            self._voting.step_down(now_ns, term, leader)
-        desk.follow(leader)
-        desk.leader_heard_ns = now_ns
-        desk.restart_election(now_ns)
+    def _on_leader_contact(self, now_ns: int, term: int, leader: NodeId) -> None:
+        state = self._state
+        if term > state.term or state.role != "follower":
+            self._election.become_follower(now_ns, term, leader)
+        state.set_leader(leader)
+        state.leader_contact_ns = now_ns
+        state.reset_election_timer(now_ns)
 
-    def _on_appended(self, now_ns: int, sender: NodeId, appended: Appended) -> None:
-        if appended.term > self._desk.term:
-            self._voting.step_down(now_ns, appended.term)
-        elif self._desk.role == "leader":
-            self._leading.on_appended(now_ns, sender, appended)
+    def _on_append_entries_response(self, now_ns: int, sender: NodeId, response: AppendEntriesResponse) -> None:
+        if response.term > self._state.term:
+            self._election.become_follower(now_ns, response.term)
+        elif self._state.role == "leader":
+            self._leader.on_append_entries_response(now_ns, sender, response)
 
-    def _on_chunked(self, now_ns: int, sender: NodeId, chunked: Chunked) -> None:
-        if self._desk.role == "leader":
-            self._leading.on_chunked(now_ns, sender, chunked)
+    def _on_install_snapshot_response(self, now_ns: int, sender: NodeId, response: InstallSnapshotResponse) -> None:
+        if self._state.role == "leader":
+            self._leader.on_install_snapshot_response(now_ns, sender, response)
 
-    def _on_lead(self, now_ns: int, sender: NodeId, lead: Lead) -> None:
-        desk = self._desk
-        if lead.term == desk.term and sender == desk.leader and desk.is_voter:
-            self._voting.stand(now_ns, forced=True)
+    def _on_timeout_now(self, now_ns: int, sender: NodeId, request: TimeoutNow) -> None:
+        state = self._state
+        if request.term == state.term and sender == state.leader and state.is_voter:
+            self._election.campaign(now_ns, is_transfer=True)
 
-    def _on_found(self, now_ns: int) -> None:
-        if self._founding.on_timer(now_ns):
-            self._voting.stand(now_ns)
+    def _on_bootstrap_timer(self, now_ns: int) -> None:
+        if self._bootstrap.on_timer(now_ns):
+            self._election.campaign(now_ns)
 
-    def _advance(self, now_ns: int, commit: int) -> None:
-        """More is committed: apply it in order."""
-        desk = self._desk
-        desk.commit = max(desk.commit, commit)
-        applied = desk.applied
-        while applied.index < desk.commit:
+    def _commit_to(self, now_ns: int, commit: int) -> None:
+        """Advance the commit index and apply the newly committed entries in order."""
+        state = self._state
+        state.commit = max(state.commit, commit)
+        applied = state.applied
+        while applied.index < state.commit:
             applied.index += 1
-            proposal = desk.log.entry(applied.index).proposal
+            proposal = state.log.entry(applied.index).proposal
             if proposal is None:
                 continue
-            self._leading.on_applied(proposal.id)
+            self._leader.on_applied(proposal.id)
             instance = applied.apply(proposal)
             if instance:
-                self._asking.on_decided(now_ns, proposal, instance)
+                self._requests.on_decided(now_ns, proposal, instance)
             elif instance is None:
-                self._asking.on_late(now_ns, proposal)
+                self._requests.on_condition_failed(now_ns, proposal)
         self._on_applied(now_ns)
-        if applied.index - desk.log.base > desk.options.snapshot_after + desk.tail:
-            desk.checkpoint()
+        if applied.index - state.log.base > state.options.snapshot_after + state.tail:
+            state.checkpoint()
 
-    def _install(self, now_ns: int, state: State) -> None:
-        """Another member's state replaces what is here. Entries that follow it stay: they may be acknowledged (7)."""
-        desk = self._desk
-        if desk.log.term_at(state.index) != state.term:
-            desk.log.reset(state.index, state.term, state.config)
-            desk.durable_index = state.index
-        newer = desk.applied.restore(state)
-        desk.commit = state.index
-        desk.checkpoint()
+    def _install(self, now_ns: int, snapshot: SnapshotData) -> None:
+        """Install a snapshot. Matching entries after it stay, because they may be acknowledged (section 7)."""
+        state = self._state
+        if state.log.term_at(snapshot.index) != snapshot.term:
+            state.log.reset(snapshot.index, snapshot.term, snapshot.config)
+            state.durable_index = snapshot.index
+        newer = state.applied.restore(snapshot)
+        state.commit = snapshot.index
+        state.checkpoint()
         for kept in newer:
-            self._asking.on_decided(now_ns, kept.proposal, kept.instance)
+            self._requests.on_decided(now_ns, kept.proposal, kept.instance)
         self._on_applied(now_ns)
 
-    def _tell_again(self, now_ns: int) -> None:
-        """After a restart the node has lost what was applied: tell it all that the journal's state holds."""
+    def _replay_decisions(self, now_ns: int) -> None:
+        """Report the journal's decisions to the node after a restart, `REPLAY_MAX` a step."""
         for _ in range(min(REPLAY_MAX, len(self._replay))):
             kept = self._replay.popleft()
-            self._asking.on_decided(now_ns, kept.proposal, kept.instance)
+            self._requests.on_decided(now_ns, kept.proposal, kept.instance)
         if self._replay:
-            self._desk.wait("replay", now_ns + 1)
+            self._state.set_timer("replay", now_ns + 1)
         else:
             self._on_applied(now_ns)
 
     def _on_applied(self, now_ns: int) -> None:
         self._compaction.on_applied(now_ns)  # before reads are answered: the node drops what was removed meanwhile
-        self._closing.on_applied(now_ns)
+        self._closure.on_applied(now_ns)
 
     def _finish(self, now_ns: int) -> Effects:
-        desk = self._desk
-        if desk.leader != self._leader_seen:
-            self._leader_seen = desk.leader
-            if desk.leader:
-                self._asking.on_leader(now_ns)
-        return desk.take()
+        state = self._state
+        if state.leader != self._leader_seen:
+            self._leader_seen = state.leader
+            if state.leader:
+                self._requests.on_leader(now_ns)
+        return state.take_effects()

@@ -1,4 +1,4 @@
-"""What the nodes say to each other, always by stream. Fields are only ever appended, with defaults."""
+"""Raft's wire messages, all sent by stream. They are positional; fields may only be appended, with defaults."""
 
 from typing import Annotated, TypeAlias
 
@@ -11,13 +11,13 @@ WIRE = 2
 
 NUMBER_MAX = 1 << 53
 AHEAD_MS_MAX = 100 * 365 * 24 * 3600 * 1000
-"""A term or index that another member names is at most so far ahead of the clock: a higher one is never far away."""
+"""How far a received term or index may exceed the wall clock in ms. So a higher valid number always exists."""
 
 ENTRIES_MAX = 1_024
-"""Entries of one `Append`."""
+"""Entries of one `AppendEntries`."""
 
 CHUNK_BYTES = 256 * 1024
-"""Of a snapshot, in one `Chunk`."""
+"""Snapshot bytes in one `InstallSnapshot`."""
 
 IDS_MAX = 1_024
 
@@ -25,10 +25,10 @@ Number = Annotated[int, Meta(ge=0, le=NUMBER_MAX)]
 Ids = Annotated[tuple[NodeId, ...], Meta(max_length=IDS_MAX)]
 
 
-class Cluster(Struct, frozen=True, array_like=True, order=True):
-    """Which log this is: two that were founded apart never mix. The one founded first wins when they meet.
+class ClusterId(Struct, frozen=True, array_like=True, order=True):
+    """Identity of a log. Logs that were bootstrapped separately never merge: the lower id wins when they meet.
 
-    `founded_ms` is the founder's wall clock, or somewhat less.
+    `founded_ms` is the founder's wall clock at bootstrap. Each forced recovery lowers it by one.
     """
 
     founded_ms: Number
@@ -36,24 +36,24 @@ class Cluster(Struct, frozen=True, array_like=True, order=True):
 
 
 class Config(Struct, frozen=True, array_like=True, tag=1):
-    """Who votes. With `old`, a joint configuration: a majority of each is needed (section 6)."""
+    """The voters. If `old` is not empty, this is a joint configuration: a quorum needs both majorities (section 6)."""
 
     ids: Ids
     old: Ids = ()
 
 
 class Entry(Struct, frozen=True, array_like=True):
-    """One place of the log: a proposal, a configuration, or nothing (the first entry of a leader's term)."""
+    """A log entry: a proposal, a configuration, or the no-op that starts a leader's term."""
 
     term: Number
     proposal: Proposal | None = None
     config: Config | None = None
 
 
-class Append(Struct, frozen=True, array_like=True, tag=1):
-    """AppendEntries (figure 2). `round` comes back in the answer: it dates the leader's authority for reads."""
+class AppendEntries(Struct, frozen=True, array_like=True, tag=1):
+    """Replicates entries, or is a heartbeat (figure 2). The response echoes `round`, for ReadIndex and leases."""
 
-    cluster: Cluster
+    cluster: ClusterId
     term: Number
     prev_index: Number
     prev_term: Number
@@ -62,14 +62,15 @@ class Append(Struct, frozen=True, array_like=True, tag=1):
     entries: Annotated[tuple[Entry, ...], Meta(max_length=ENTRIES_MAX)] = ()
 
 
-class Appended(Struct, frozen=True, array_like=True, tag=2):
-    """The answer to `Append` or a whole snapshot.
+class AppendEntriesResponse(Struct, frozen=True, array_like=True, tag=2):
+    """Response to `AppendEntries`, or to the last chunk of a snapshot.
 
-    `ok`: the log is the leader's up to `index`, durably. Else the logs differ at `prev_index`: try at `index`. `boot`
-    another one in each life of the sender, which may have forgotten.
+    If `ok`, the sender's log durably matches the leader's up to `index`. Otherwise the logs differ at `prev_index`, and
+    `index` is the hint for the next `prev_index`. `boot` identifies the sender's process run: a restarted follower may
+    have lost its log.
     """
 
-    cluster: Cluster
+    cluster: ClusterId
     term: Number
     ok: bool
     index: Number
@@ -77,38 +78,39 @@ class Appended(Struct, frozen=True, array_like=True, tag=2):
     boot: Number
 
 
-class Ask(Struct, frozen=True, array_like=True, tag=3):
-    """RequestVote (figure 2). `trial`: would you vote for me in this term (thesis, 9.6)? `forced`: by the leader.
+class RequestVote(Struct, frozen=True, array_like=True, tag=3):
+    """Requests a vote (figure 2), or a pre-vote for the sender's next term (thesis, 9.6).
 
-    `forgetful` are voters that answered with `forgot`.
+    `is_transfer` marks a campaign that TimeoutNow started: voters handle it even though they have a leader. `forgetful`
+    lists the voters that responded with `forgot`.
     """
 
-    cluster: Cluster
+    cluster: ClusterId
     term: Number
     last_index: Number
     last_term: Number
-    trial: bool = False
-    forced: bool = False
+    pre_vote: bool = False
+    is_transfer: bool = False
     forgetful: Ids = ()
 
 
-class Answer(Struct, frozen=True, array_like=True, tag=4):
-    """The answer to `Ask`. `term` is that of the question when it was granted, else the voter's own.
+class RequestVoteResponse(Struct, frozen=True, array_like=True, tag=4):
+    """Response to `RequestVote`. `term` is the request's if the vote is granted, else the voter's own.
 
-    `forgot`: the voter has lost its memory, so it may not vote.
+    `forgot` means that the voter has lost its state and may not vote; `term` is then 0.
     """
 
-    cluster: Cluster
+    cluster: ClusterId
     term: Number
     granted: bool
-    trial: bool
+    pre_vote: bool
     forgot: bool = False
 
 
-class Chunk(Struct, frozen=True, array_like=True, tag=5):
-    """InstallSnapshot (figure 13): a part of the state that the log up to `index` led to."""
+class InstallSnapshot(Struct, frozen=True, array_like=True, tag=5):
+    """One chunk of the snapshot that ends at `index` and `index_term` (figure 13). `total` is its size in bytes."""
 
-    cluster: Cluster
+    cluster: ClusterId
     term: Number
     index: Number
     index_term: Number
@@ -118,64 +120,88 @@ class Chunk(Struct, frozen=True, array_like=True, tag=5):
     round: Number = 0
 
 
-class Chunked(Struct, frozen=True, array_like=True, tag=6):
-    """So many bytes of the snapshot at `index` are here."""
+class InstallSnapshotResponse(Struct, frozen=True, array_like=True, tag=6):
+    """Acknowledges the first `offset` bytes of the snapshot at `index`."""
 
-    cluster: Cluster
+    cluster: ClusterId
     term: Number
     index: Number
     offset: Number
     round: Number = 0
 
 
-class Forward(Struct, frozen=True, array_like=True, tag=7):
-    """A proposal for the leader, by a member that is not it. Sent again until it is decided."""
+class ForwardProposal(Struct, frozen=True, array_like=True, tag=7):
+    """A proposal that a follower forwards to the leader. It is resent until it is decided or times out."""
 
     proposal: Proposal
 
 
-class ReadAsk(Struct, frozen=True, array_like=True, tag=8):
-    """What index must be applied for a read that begins now?"""
+class ReadIndex(Struct, frozen=True, array_like=True, tag=8):
+    """Requests the index that must be applied before a linearizable read is served (thesis, 6.4)."""
 
     nonce: Number
 
 
-class ReadAt(Struct, frozen=True, array_like=True, tag=9):
-    """This one."""
+class ReadIndexResponse(Struct, frozen=True, array_like=True, tag=9):
+    """The read index for the request with this `nonce`."""
 
     nonce: Number
     index: Number
 
 
-class Lead(Struct, frozen=True, array_like=True, tag=10):
-    """TimeoutNow (thesis, 3.10): the leader retires and wants you to be it."""
+class TimeoutNow(Struct, frozen=True, array_like=True, tag=10):
+    """Leadership transfer: the receiver campaigns at once, without a pre-vote (thesis, 3.10)."""
 
-    cluster: Cluster
+    cluster: ClusterId
     term: Number
 
 
-class WhoIsThere(Struct, frozen=True, array_like=True, tag=11):
-    """A node without a log looks for one before it founds one. `wall_ms` is its wall clock, as in `Cluster`."""
+class ClusterQuery(Struct, frozen=True, array_like=True, tag=11):
+    """Asks for an existing log before bootstrap. `wall_ms` is the sender's wall clock, as in `ClusterId`."""
 
     wall_ms: Number = NUMBER_MAX
 
 
-class Here(Struct, frozen=True, array_like=True, tag=12):
-    """The log that the sender has; None if it has none either."""
+class ClusterQueryResponse(Struct, frozen=True, array_like=True, tag=12):
+    """The id of the sender's log; None if it has none. Also sent to a member of a younger cluster."""
 
-    cluster: Cluster | None
+    cluster: ClusterId | None
 
 
 RaftMessage: TypeAlias = (
-    Append | Appended | Ask | Answer | Chunk | Chunked | Forward | ReadAsk | ReadAt | Lead | WhoIsThere | Here
+    AppendEntries
+    | AppendEntriesResponse
+    | RequestVote
+    | RequestVoteResponse
+    | InstallSnapshot
+    | InstallSnapshotResponse
+    | ForwardProposal
+    | ReadIndex
+    | ReadIndexResponse
+    | TimeoutNow
+    | ClusterQuery
+    | ClusterQueryResponse
 )
-MESSAGES = (Append, Appended, Ask, Answer, Chunk, Chunked, Forward, ReadAsk, ReadAt, Lead, WhoIsThere, Here)
+MESSAGES = (
+    AppendEntries,
+    AppendEntriesResponse,
+    RequestVote,
+    RequestVoteResponse,
+    InstallSnapshot,
+    InstallSnapshotResponse,
+    ForwardProposal,
+    ReadIndex,
+    ReadIndexResponse,
+    TimeoutNow,
+    ClusterQuery,
+    ClusterQueryResponse,
+)
 
 
 def highest(message: RaftMessage) -> int:
     """The highest term or index that a message brings into the log."""
-    if type(message) is Forward:
+    if type(message) is ForwardProposal:
         return message.proposal.above
-    if type(message) is Append:
+    if type(message) is AppendEntries:
         return max([each.proposal.above for each in message.entries if each.proposal is not None] + [message.term])
     return getattr(message, "term", 0)

@@ -7,7 +7,7 @@ from msgspec import Meta, Struct
 from mpreg_core import PROPOSALS_MAX, PoolTier
 
 ELECTION_S: dict[PoolTier, float] = {"local": 0.5, "regional": 1.0, "global": 2.0}
-"""How long a silent leader is waited for, where the options do not say."""
+"""Default election timeout of each tier."""
 
 
 class RaftOptions(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):

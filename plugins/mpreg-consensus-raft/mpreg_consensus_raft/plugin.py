@@ -1,4 +1,4 @@
-"""What the entry point names: the spec of `raft`."""
+"""Entry point: the spec of `raft`."""
 
 from collections.abc import Sequence
 

@@ -5,11 +5,11 @@ from pathlib import Path
 
 import pytest
 
-from mpreg_consensus_raft import leading
+from mpreg_consensus_raft import leader
 
 sys.path.insert(0, str(Path(__file__).parent))
 
 
 @pytest.fixture(autouse=True)
 def newcomers_vote_soon(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(leading, "STABLE_NS", 1_000_000_000)
+    monkeypatch.setattr(leader, "PROMOTION_DELAY_NS", 1_000_000_000)

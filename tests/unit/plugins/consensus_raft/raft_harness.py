@@ -114,12 +114,12 @@ class Pool:
 
     def without_memory(self) -> set[str]:
         """The members that are down, or do not have what was decided."""
-        desks = {name: process.machine and process.machine._desk for name, process in self.processes.items()}
-        return {name for name, desk in desks.items() if not desk or desk.config is None or desk.is_new}
+        states = {name: process.machine and process.machine._state for name, process in self.processes.items()}
+        return {name for name, state in states.items() if not state or state.config is None or state.is_amnesiac}
 
     def halves(self) -> set[tuple[str, ...]]:
         """All lists of voters that a running member counts."""
-        configs = [each.machine._desk.config for each in self.processes.values() if each.machine is not None]
+        configs = [each.machine._state.config for each in self.processes.values() if each.machine is not None]
         return {half for config in configs if config is not None for half in (config.ids, config.old) if half}
 
     def is_lost(self) -> bool:
@@ -226,7 +226,7 @@ class Pool:
     def emit(self, process: Process, event: Any) -> None:
         if isinstance(event, ReadDone):
             self.reads[event.read] = event
-            if event.ok and process.machine._desk.applied.index < self.asked[event.read]:
+            if event.ok and process.machine._state.applied.index < self.asked[event.read]:
                 raise BrokenPromiseError(f"stale read {event.read}")
         if isinstance(event, Decided):
             if event.status == "committed":
@@ -244,23 +244,23 @@ class Pool:
 
     def check(self, process: Process) -> None:
         """Figure 3, after every step."""
-        desk = process.machine._desk
-        if desk.role == "leader":
-            leader = self.leaders.setdefault((desk.cluster, desk.term), process.name)
+        state = process.machine._state
+        if state.role == "leader":
+            leader = self.leaders.setdefault((state.cluster, state.term), process.name)
             if leader != process.name:
-                raise BrokenPromiseError(f"two leaders of term {desk.term}: {leader} and {process.name}")
+                raise BrokenPromiseError(f"two leaders of term {state.term}: {leader} and {process.name}")
             if not process.seen_leader:
-                index = min(len(self.committed) - 1, desk.log.last_index)
-                if len(self.committed) - 1 > desk.log.last_index:
+                index = min(len(self.committed) - 1, state.log.last_index)
+                if len(self.committed) - 1 > state.log.last_index:
                     raise BrokenPromiseError("a leader lacks what is committed")
                 known = self.committed[index]
-                if known is not None and index > desk.log.base and desk.log.term_at(index) != known[0]:
+                if known is not None and index > state.log.base and state.log.term_at(index) != known[0]:
                     raise BrokenPromiseError("a leader has another entry for what is committed")
-        process.seen_leader = desk.role == "leader"
-        for index in range(process.seen_commit + 1, desk.commit + 1):
+        process.seen_leader = state.role == "leader"
+        for index in range(process.seen_commit + 1, state.commit + 1):
             found = None
-            if index > desk.log.base:  # else compacted in the very step
-                entry = desk.log.entry(index)
+            if index > state.log.base:  # else compacted in the very step
+                entry = state.log.entry(index)
                 found = (entry.term, entry.proposal.id if entry.proposal else entry.config)
             if index == len(self.committed):
                 self.committed.append(found)
@@ -269,16 +269,16 @@ class Pool:
                 self.committed[index] = known or found
                 if known not in (None, found):
                     raise BrokenPromiseError(f"entry {index} is {known} and {found}")
-        process.seen_commit = max(process.seen_commit, desk.commit)
+        process.seen_commit = max(process.seen_commit, state.commit)
 
     # looking
 
     def leader(self) -> str:
         """The one with the highest term, or none."""
         found = [
-            (process.machine._desk.term, name)
+            (process.machine._state.term, name)
             for name, process in self.processes.items()
-            if process.machine is not None and process.machine._desk.role == "leader"
+            if process.machine is not None and process.machine._state.role == "leader"
         ]
         return max(found)[1] if found else ""
 
@@ -303,8 +303,8 @@ def flicker(pool: Pool, rng: Random) -> None:
             pool.start(name)
         for process in pool.processes.values():
             if process.machine is not None and rng.random() < 0.5:
-                process.machine._desk.leader_heard_ns = -1 << 62  # as if the silence had lasted
-                process.machine._desk.timers["election"] = pool.now_ns + rng.randrange(1, 4_000_000)
+                process.machine._state.leader_contact_ns = -1 << 62  # as if the silence had lasted
+                process.machine._state.timers["election"] = pool.now_ns + rng.randrange(1, 4_000_000)
                 pool.step(process, lambda machine: ())
         pool.run(rng.uniform(0.001, 0.03))
 
@@ -344,7 +344,7 @@ def chaos(seed: int, *, nodes: int = 3, seconds: int = 6, forgets: bool = False,
             case _:
                 for name in rng.sample(up, min(2, len(up))):
                     key = rng.choice("abc")
-                    place = pool.processes[name].machine._desk.applied.place(key)
+                    place = pool.processes[name].machine._state.applied.last_index_of(key)
                     names.append(pool.propose(name, key, after=claims.choice((None, place))))
                 if up:
                     pool.read(rng.choice(up))

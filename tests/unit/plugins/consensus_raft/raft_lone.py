@@ -6,11 +6,11 @@ from typing import Any
 from raft_harness import member
 
 from mpreg_consensus_raft.machine import Raft
-from mpreg_consensus_raft.messages import Answer, Append, Cluster, Config, Entry
+from mpreg_consensus_raft.messages import AppendEntries, ClusterId, Config, Entry, RequestVoteResponse
 from mpreg_consensus_raft.options import RaftOptions
 from mpreg_core import NS_PER_S, ConsensusContext, Effect, Emit, Event, Persist, Proposal, Send, Voters
 
-LOG = Cluster(5, "n0")
+LOG = ClusterId(5, "n0")
 VOTERS = ("n0", "n1", "n2")
 
 
@@ -71,10 +71,10 @@ class Lone:
     def follow(self, *terms: int, commit: int = 0, leader: str = "n1") -> list[Any]:
         """A log with entries of these terms, the first one the configuration."""
         entries = [Entry(term, config=Config(VOTERS)) if not at else entry(term, at) for at, term in enumerate(terms)]
-        return self.hear(leader, Append(LOG, terms[-1], 0, 0, commit, 0, tuple(entries)))
+        return self.hear(leader, AppendEntries(LOG, terms[-1], 0, 0, commit, 0, tuple(entries)))
 
     def terms(self) -> list[int]:
-        log = self.machine._desk.log
+        log = self.machine._state.log
         return [log.entry(index).term for index in range(log.base + 1, log.last_index + 1)]
 
 
@@ -95,8 +95,8 @@ def lead(lone: Lone, term: int, *voters: str, is_slow: bool = False) -> None:
     lone.now_ns += 10**12
     lone.do(lone.machine.on_deadline(lone.now_ns))
     for voter in voters or ("n2",):
-        lone.hear(voter, Answer(LOG, term, True, True))
+        lone.hear(voter, RequestVoteResponse(LOG, term, True, True))
     lone.is_slow = is_slow
     for voter in voters or ("n2",):
-        lone.hear(voter, Answer(LOG, term, True, False))
+        lone.hear(voter, RequestVoteResponse(LOG, term, True, False))
     assert lone.machine.snapshot().role == "leader"

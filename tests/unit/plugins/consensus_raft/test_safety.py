@@ -10,7 +10,7 @@ from raft_harness import BrokenPromiseError, Pool, chaos, member
 from raft_mutants import MUTANTS
 from seeds import seeds
 
-from mpreg_consensus_raft import desk
+from mpreg_consensus_raft import state as raft_state
 
 KINDS: dict[str, tuple[int, dict[str, Any]]] = {
     "three voters": (3, {}),
@@ -165,8 +165,8 @@ def test_a_follower_far_behind_gets_a_snapshot() -> None:
         pool.run(0.01)
     pool.run(2)
     pool.start(late)
-    assert pool.run(5, until=lambda: pool.processes[late].machine._desk.commit >= 200)
-    states = [process.machine._desk.applied.keys for process in pool.processes.values()]
+    assert pool.run(5, until=lambda: pool.processes[late].machine._state.commit >= 200)
+    states = [process.machine._state.applied.keys for process in pool.processes.values()]
     assert states == [states[0]] * 3
     assert len(pool.processes[late].records) < 50
 
@@ -202,18 +202,20 @@ def test_two_logs_that_were_founded_apart_become_the_older_one(monkeypatch: pyte
         pool.voters = (name,)
         pool.start(name)
         pool.run(1)
-    desks = [process.machine._desk for process in pool.processes.values()]
-    assert len({desk.cluster for desk in desks}) == 2
-    older = min(desk.cluster for desk in desks)
+    raft_states = [process.machine._state for process in pool.processes.values()]
+    assert len({raft_state.cluster for raft_state in raft_states}) == 2
+    older = min(raft_state.cluster for raft_state in raft_states)
     pool.groups = {}
     pool.change(("n0", "n1"))
-    assert pool.run(20, until=lambda: all(desk.config and len(desk.config.ids) == 2 for desk in desks))
-    assert {desk.cluster for desk in desks} == {older}
+    assert pool.run(
+        20, until=lambda: all(raft_state.config and len(raft_state.config.ids) == 2 for raft_state in raft_states)
+    )
+    assert {raft_state.cluster for raft_state in raft_states} == {older}
 
 
 def test_large_values_neither_fill_the_log_nor_stop_it(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(desk, "TAIL_BYTES_MAX", 200_000)
-    monkeypatch.setattr(desk, "CHECKPOINT_BYTES_MIN", 100_000)
+    monkeypatch.setattr(raft_state, "TAIL_BYTES_MAX", 200_000)
+    monkeypatch.setattr(raft_state, "CHECKPOINT_BYTES_MIN", 100_000)
     pool = Pool(3, seed=9)
     assert pool.run(5, until=lambda: bool(pool.leader()))
     for number in range(300):

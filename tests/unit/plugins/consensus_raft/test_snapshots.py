@@ -6,20 +6,29 @@ from unittest.mock import patch
 import msgspec
 from raft_lone import LOG, VOTERS, Lone, entry, leader_of
 
-from mpreg_consensus_raft import desk, following, leading
+from mpreg_consensus_raft import follower, leader
 from mpreg_consensus_raft import machine as module
-from mpreg_consensus_raft.applied import Checkpoint, Kept, State, encode, records, states
-from mpreg_consensus_raft.messages import Append, Appended, Ask, Chunk, Chunked, Cluster, Config
+from mpreg_consensus_raft import state as raft_state
+from mpreg_consensus_raft.messages import (
+    AppendEntries,
+    AppendEntriesResponse,
+    ClusterId,
+    Config,
+    InstallSnapshot,
+    InstallSnapshotResponse,
+    RequestVote,
+)
+from mpreg_consensus_raft.state_machine import Checkpoint, KeyDecision, SnapshotData, encode, records, states
 from mpreg_core import Decided, Proposal
 
 
 def snapshot_of(index: int, term: int, *keys: str) -> bytes:
-    kept = tuple(Kept(1, Proposal(f"of {key}", key, b"v", "n1", 0, 1)) for key in keys)
-    return encode(State(index, term, Config(VOTERS), kept, tuple(each.proposal.id for each in kept)))
+    kept = tuple(KeyDecision(1, Proposal(f"of {key}", key, b"v", "n1", 0, 1)) for key in keys)
+    return encode(SnapshotData(index, term, Config(VOTERS), kept, tuple(each.proposal.id for each in kept)))
 
 
-def whole(data: bytes, index: int, index_term: int, term: int = 1) -> Chunk:
-    return Chunk(LOG, term, index, index_term, 0, len(data), data)
+def whole(data: bytes, index: int, index_term: int, term: int = 1) -> InstallSnapshot:
+    return InstallSnapshot(LOG, term, index, index_term, 0, len(data), data)
 
 
 def decided(lone: Lone) -> list[str]:
@@ -31,24 +40,24 @@ def test_a_leader_sends_the_part_that_the_follower_wants_next() -> None:
     for number in range(50):
         lone.do(lone.machine.on_proposal(lone.now_ns, Proposal(f"p{number}", f"k{number}", bytes(9), "n0", 0, 10**9)))
         lone.wait(1)
-        lone.hear("n2", Appended(LOG, 2, True, lone.machine.snapshot().last_index, 0, 1))
+        lone.hear("n2", AppendEntriesResponse(LOG, 2, True, lone.machine.snapshot().last_index, 0, 1))
 
-    def parts(message: Any) -> list[Chunk]:
-        return [each for each in lone.hear("n1", message) if isinstance(each, Chunk)]
+    def parts(message: Any) -> list[InstallSnapshot]:
+        return [each for each in lone.hear("n1", message) if isinstance(each, InstallSnapshot)]
 
-    with patch.object(leading, "CHUNK_BYTES", 100):
-        (part,) = parts(Appended(LOG, 2, False, 0, 0, 1))
+    with patch.object(leader, "CHUNK_BYTES", 100):
+        (part,) = parts(AppendEntriesResponse(LOG, 2, False, 0, 0, 1))
         data, asked = b"", 0
         while part.offset + len(part.data) < part.total:
             data += part.data
             asked += 1
             assert (len(part.data), part.offset) == (100, 100 * asked - 100)
-            assert parts(Chunked(LOG, 1, part.index, 0)) == [], "of another term"
-            assert parts(Chunked(LOG, 2, part.index - 1, 0)) == [], "of another snapshot"
-            (part,) = parts(Chunked(LOG, 2, part.index, len(data)))
+            assert parts(InstallSnapshotResponse(LOG, 1, part.index, 0)) == [], "of another term"
+            assert parts(InstallSnapshotResponse(LOG, 2, part.index - 1, 0)) == [], "of another snapshot"
+            (part,) = parts(InstallSnapshotResponse(LOG, 2, part.index, len(data)))
         assert asked > 5
         assert states.decode(data + part.data).index == part.index
-        (part,) = parts(Chunked(LOG, 2, part.index, 1 << 50))
+        (part,) = parts(InstallSnapshotResponse(LOG, 2, part.index, 1 << 50))
         assert (part.offset, part.data) == (part.total, b"")
 
 
@@ -67,25 +76,29 @@ def test_a_snapshot_of_an_old_term_or_of_an_absurd_size_is_not_taken() -> None:
     lone = Lone()
     lone.follow(3)
     data = snapshot_of(5, 1)
-    assert lone.hear("n2", whole(data, 5, 1, term=2)) == [Appended(LOG, 3, False, 0, 0, 1)]
-    with patch.object(following, "SNAPSHOT_BYTES_MAX", len(data) - 1):
-        assert lone.hear("n1", whole(data, 5, 1, term=3)) == [Chunked(LOG, 3, 5, 0)]
+    assert lone.hear("n2", whole(data, 5, 1, term=2)) == [AppendEntriesResponse(LOG, 3, False, 0, 0, 1)]
+    with patch.object(follower, "SNAPSHOT_BYTES_MAX", len(data) - 1):
+        assert lone.hear("n1", whole(data, 5, 1, term=3)) == [InstallSnapshotResponse(LOG, 3, 5, 0)]
     assert lone.machine.snapshot().commit == 0
 
 
 def test_a_member_without_memory_votes_when_it_has_all_that_its_leader_has_decided() -> None:
-    lone, old = Lone(), Cluster(0, "n9")  # a log that is older than this life
-    question = Ask(old, 3, 9, 9, trial=True)
+    lone, old = Lone(), ClusterId(0, "n9")  # a log that is older than this run
+    question = RequestVote(old, 3, 9, 9, pre_vote=True)
     snapshot = msgspec.structs.replace(whole(snapshot_of(5, 1), 5, 1, 2), cluster=old)
     heard = (
-        ("a leader that has not committed anything", Append(old, 2, 0, 0, 0, 0), False),
+        ("a leader that has not committed anything", AppendEntries(old, 2, 0, 0, 0, 0), False),
         (
             "a snapshot: more may be committed",
             snapshot,
             False,
         ),
-        ("only a decision of an older leader: this one may not know the last", Append(old, 2, 5, 1, 5, 0), False),
-        ("a decision of the leader", Append(old, 2, 5, 1, 6, 0, (entry(2, 6),)), True),
+        (
+            "only a decision of an older leader: this one may not know the last",
+            AppendEntries(old, 2, 5, 1, 5, 0),
+            False,
+        ),
+        ("a decision of the leader", AppendEntries(old, 2, 5, 1, 6, 0, (entry(2, 6),)), True),
     )
     for why, message, votes in heard:
         lone.hear("n1", message)
@@ -97,23 +110,23 @@ def test_a_restart_brings_back_what_was_there() -> None:
     lone = Lone(snapshot_after=16)
     lone.follow(1)
     for at in range(1, 60):
-        lone.hear("n1", Append(LOG, 1, at, 1, at, 0, (entry(1, at),)))
+        lone.hear("n1", AppendEntries(LOG, 1, at, 1, at, 0, (entry(1, at),)))
     again = Lone(tuple(lone.records), snapshot_after=16)
     before, after = lone.machine.snapshot(), again.machine.snapshot()
     for field in ("term", "last_index", "log_entries", "log_bytes", "voters", "keys", "held_bytes"):
         assert getattr(after, field) == getattr(before, field), field
     assert 0 < after.commit <= before.commit
     assert after.journal_bytes >= sum(map(len, lone.records))
-    again.hear("n1", Append(LOG, 1, 60, 1, 60, 0))
+    again.hear("n1", AppendEntries(LOG, 1, 60, 1, 60, 0))
     assert again.machine.snapshot().commit == 60
 
 
 def test_a_long_journal_is_written_anew_now_and_then_and_not_with_each_record() -> None:
     lone = Lone()
     lone.follow(1)
-    with patch.object(desk, "CHECKPOINT_BYTES_MIN", 1_000):
+    with patch.object(raft_state, "CHECKPOINT_BYTES_MIN", 1_000):
         for at in range(1, 200):
-            lone.hear("n1", Append(LOG, 1, at, 1, at, 0, (entry(1, at),)))
+            lone.hear("n1", AppendEntries(LOG, 1, at, 1, at, 0, (entry(1, at),)))
     assert 1 < sum(isinstance(records.decode(each), Checkpoint) for each in lone.records) < 20
 
 

@@ -10,9 +10,16 @@ from proposals_at_the_bounds import PROPOSALS_AT_THE_BOUNDS
 from raft_harness import member
 from raft_lone import LOG, Lone, leader_of
 
-from mpreg_consensus_raft import asking as module
-from mpreg_consensus_raft.asking import is_well_formed
-from mpreg_consensus_raft.messages import Append, Appended, Entry, Forward, ReadAsk, ReadAt
+from mpreg_consensus_raft import requests as module
+from mpreg_consensus_raft.messages import (
+    AppendEntries,
+    AppendEntriesResponse,
+    Entry,
+    ForwardProposal,
+    ReadIndex,
+    ReadIndexResponse,
+)
+from mpreg_consensus_raft.requests import is_well_formed
 from mpreg_core import Decided, Proposal, ReadDone
 
 MS = 1_000_000
@@ -38,23 +45,23 @@ def read_done(lone: Lone) -> list[ReadDone]:
     return [each for each in lone.events if isinstance(each, ReadDone)]
 
 
-def heartbeat(term: int, commit: int = 0, at: int = 1) -> Append:
-    return Append(LOG, term, at, 1, commit, 0)
+def heartbeat(term: int, commit: int = 0, at: int = 1) -> AppendEntries:
+    return AppendEntries(LOG, term, at, 1, commit, 0)
 
 
 def test_a_proposal_goes_to_the_leader_again_and_again_until_its_time_is_up() -> None:
     lone = Lone(election_timeout=60)
     lone.follow(1)
     one = proposal("one")
-    assert propose(lone, one, one) == [Forward(one)]
+    assert propose(lone, one, one) == [ForwardProposal(one)]
     assert lone.sent == []
     assert lone.wait(299) == []
-    assert lone.wait(2) == [Forward(one)]
+    assert lone.wait(2) == [ForwardProposal(one)]
     lone.hear("n2", heartbeat(2))
-    assert lone.wait(1) == [Forward(one)], "at once to a new leader"
-    assert lone.sent == [("n2", Forward(one))]
+    assert lone.wait(1) == [ForwardProposal(one)], "at once to a new leader"
+    assert lone.sent == [("n2", ForwardProposal(one))]
     assert (lone.machine.snapshot().proposals_open, lone.machine.proposals()[0].status) == (1, "pending")
-    assert lone.wait(690) == [Forward(one)] * 2
+    assert lone.wait(690) == [ForwardProposal(one)] * 2
     assert ended(lone) == []
     assert lone.wait(10) == []
     assert ended(lone) == [("one", "timeout", 0)]
@@ -73,7 +80,7 @@ def test_a_proposal_ends_when_it_is_applied() -> None:
     lone.follow(1)
     late, won = proposal("late", after=0), proposal("won")
     propose(lone, late, won)
-    lone.hear("n1", Append(LOG, 1, 1, 1, 3, 0, (Entry(1, won), Entry(1, late))))
+    lone.hear("n1", AppendEntries(LOG, 1, 1, 1, 3, 0, (Entry(1, won), Entry(1, late))))
     assert ended(lone) == [("won", "committed", 1), ("late", "rejected", 1)]
     views = [(each.proposal.id, each.status, each.needed, each.voters) for each in lone.machine.proposals()]
     assert views == [("won", "committed", 2, 3), ("late", "rejected", 2, 3)]
@@ -89,7 +96,7 @@ def test_open_proposals_are_bounded_and_an_ended_one_makes_room() -> None:
     propose(lone, proposal("a"), proposal("b", ms=10), proposal("c"))
     assert ended(lone) == [("c", "rejected", 0)]
     lone.wait(10)
-    assert propose(lone, proposal("d")) == [Forward(proposal("d"))]
+    assert propose(lone, proposal("d")) == [ForwardProposal(proposal("d"))]
     lone.wait(2_000)
     assert [each.proposal.id for each in lone.machine.proposals()] == ["a", "d"], "the last two that ended"
 
@@ -98,17 +105,17 @@ def test_all_reads_that_wait_are_one_question_and_done_when_enough_is_applied() 
     lone = Lone()
     lone.follow(1, 1, commit=1)
     (first,) = read(lone, "r1")
-    assert isinstance(first, ReadAsk)
+    assert isinstance(first, ReadIndex)
     assert read(lone, "r2") == read(lone, "r3") == []
-    lone.hear("n1", ReadAt(first.nonce - 1, 1))
+    lone.hear("n1", ReadIndexResponse(first.nonce - 1, 1))
     assert read_done(lone) == [], "the answer to another question"
-    lone.hear("n1", ReadAt(first.nonce, 2))
+    lone.hear("n1", ReadIndexResponse(first.nonce, 2))
     assert read_done(lone) == [], "entry 2 is not applied"
     (_, second) = lone.hear("n1", heartbeat(1, 2, 2))[::-1]
     assert read_done(lone) == [ReadDone("r1", True)]
     lone.hear("n1", heartbeat(1, 2, 2))
     assert read_done(lone) == [], "the second question is not answered"
-    lone.hear("n1", ReadAt(second.nonce, 2))
+    lone.hear("n1", ReadIndexResponse(second.nonce, 2))
     assert read_done(lone) == [ReadDone("r2", True), ReadDone("r3", True)]
     assert lone.machine.snapshot().reads == 0
 
@@ -121,7 +128,7 @@ def test_a_read_is_asked_again_under_another_number_and_ends_in_time() -> None:
     assert second.nonce > first.nonce
     lone.wait(1)
     assert read_done(lone) == [ReadDone("r1", False, "no quorum")]
-    lone.hear("n1", ReadAt(second.nonce, 0))
+    lone.hear("n1", ReadIndexResponse(second.nonce, 0))
     assert read_done(lone) == []
 
 
@@ -135,7 +142,7 @@ def test_an_answer_to_a_question_of_an_earlier_life_counts_for_no_read() -> None
         if late is not None:
             lone.hear("n1", late)
             assert read_done(lone) == []
-        late = ReadAt(question.nonce, 1)
+        late = ReadIndexResponse(question.nonce, 1)
     lone.hear("n1", late)
     assert read_done(lone) == [ReadDone("r", True)]
 
@@ -146,7 +153,7 @@ def test_a_new_leader_is_asked_at_once() -> None:
     read(lone, "r1")
     lone.hear("n2", heartbeat(2))
     lone.wait(1)
-    assert [(to, type(message)) for to, message in lone.sent] == [("n2", ReadAsk)]
+    assert [(to, type(message)) for to, message in lone.sent] == [("n2", ReadIndex)]
 
 
 def test_reads_are_bounded() -> None:
@@ -163,27 +170,31 @@ def test_reads_are_bounded() -> None:
 
 def test_a_leader_answers_reads_when_a_majority_has_confirmed_that_it_leads() -> None:
     lone = leader_of(1)
-    assert lone.hear("n2", ReadAsk(5)) == [], "nothing of its own term is committed"
-    rounds = [each.round for each in lone.hear("n1", Appended(LOG, 2, True, 2, 0, 1)) if isinstance(each, Append)]
-    lone.hear("n1", Appended(LOG, 2, True, 2, max(rounds) - 1, 1))
+    assert lone.hear("n2", ReadIndex(5)) == [], "nothing of its own term is committed"
+    rounds = [
+        each.round
+        for each in lone.hear("n1", AppendEntriesResponse(LOG, 2, True, 2, 0, 1))
+        if isinstance(each, AppendEntries)
+    ]
+    lone.hear("n1", AppendEntriesResponse(LOG, 2, True, 2, max(rounds) - 1, 1))
     assert lone.sent == []
-    lone.hear("n1", Appended(LOG, 2, True, 2, max(rounds), 1))
-    assert lone.sent == [("n2", ReadAt(5, 2))]
+    lone.hear("n1", AppendEntriesResponse(LOG, 2, True, 2, max(rounds), 1))
+    assert lone.sent == [("n2", ReadIndexResponse(5, 2))]
     read(lone, "own")
     assert read_done(lone) == []
-    lone.hear("n1", Appended(LOG, 2, True, 2, max(rounds) + 1, 1))
+    lone.hear("n1", AppendEntriesResponse(LOG, 2, True, 2, max(rounds) + 1, 1))
     assert read_done(lone) == [ReadDone("own", True)]
 
 
 def test_a_read_that_comes_while_others_are_confirmed_waits_for_the_next_round() -> None:
     lone = leader_of(1)
-    lone.hear("n1", Appended(LOG, 2, True, 2, 0, 1))
-    (first, _) = lone.hear("n2", ReadAsk(5))
-    assert lone.hear("n1", ReadAsk(6)) == []
-    lone.hear("n1", Appended(LOG, 2, True, 2, first.round, 1))
-    assert [sent for sent in lone.sent if isinstance(sent[1], ReadAt)] == [("n2", ReadAt(5, 2))]
-    lone.hear("n1", Appended(LOG, 2, True, 2, first.round + 1, 1))
-    assert lone.sent == [("n1", ReadAt(6, 2))]
+    lone.hear("n1", AppendEntriesResponse(LOG, 2, True, 2, 0, 1))
+    (first, _) = lone.hear("n2", ReadIndex(5))
+    assert lone.hear("n1", ReadIndex(6)) == []
+    lone.hear("n1", AppendEntriesResponse(LOG, 2, True, 2, first.round, 1))
+    assert [sent for sent in lone.sent if isinstance(sent[1], ReadIndexResponse)] == [("n2", ReadIndexResponse(5, 2))]
+    lone.hear("n1", AppendEntriesResponse(LOG, 2, True, 2, first.round + 1, 1))
+    assert lone.sent == [("n1", ReadIndexResponse(6, 2))]
 
 
 @pytest.mark.parametrize(("found", "fits"), PROPOSALS_AT_THE_BOUNDS)

@@ -8,25 +8,25 @@ from msgspec import structs
 from raft_harness import member
 from raft_lone import LOG, VOTERS, Lone, entry, lead, leader_of
 
-from mpreg_consensus_raft import leading as module
-from mpreg_consensus_raft.applied import State, encode
+from mpreg_consensus_raft import leader as module
 from mpreg_consensus_raft.messages import (
-    Answer,
-    Append,
-    Appended,
-    Ask,
-    Chunk,
-    Chunked,
-    Cluster,
+    AppendEntries,
+    AppendEntriesResponse,
+    ClusterId,
+    ClusterQuery,
+    ClusterQueryResponse,
     Config,
     Entry,
-    Forward,
-    Here,
-    Lead,
-    ReadAsk,
-    ReadAt,
-    WhoIsThere,
+    ForwardProposal,
+    InstallSnapshot,
+    InstallSnapshotResponse,
+    ReadIndex,
+    ReadIndexResponse,
+    RequestVote,
+    RequestVoteResponse,
+    TimeoutNow,
 )
+from mpreg_consensus_raft.state_machine import SnapshotData, encode
 from mpreg_core import NS_PER_S, Decided, Proposal, ReadDone, Voters
 
 
@@ -37,10 +37,10 @@ def proposal(number: int, size: int = 1) -> Proposal:
 def agree(lone: Lone, *nodes: str, index: int = 0, boot: int = 1) -> list[Any]:
     """Followers say that they have the leader's log, up to an index or whole."""
     picture = lone.machine.snapshot()
-    rounds = lone.machine._leading._round
+    rounds = lone.machine._leader._round
     sent = []
     for node in nodes:
-        lone.hear(node, Appended(LOG, picture.term, True, index or picture.last_index, rounds, boot))
+        lone.hear(node, AppendEntriesResponse(LOG, picture.term, True, index or picture.last_index, rounds, boot))
         sent += lone.sent
     return sent
 
@@ -61,7 +61,7 @@ def settled(**options: Any) -> Lone:
 def propose(lone: Lone, *numbers: int, size: int = 1) -> list[tuple[str, int]]:
     """What is sent in the turn after: to whom, and how many entries."""
     for number in numbers:
-        lone.hear("n1", Forward(proposal(number, size)))
+        lone.hear("n1", ForwardProposal(proposal(number, size)))
     lone.wait(1)
     return [(to, len(message.entries)) for to, message in lone.sent]
 
@@ -109,7 +109,7 @@ def test_a_follower_that_reads_hears_at_once_what_the_leader_wrote() -> None:
     write_own(lone, 1)
     write_own(lone, 2)
     agree(lone, "n1", index=3)
-    assert [type(message) for message in lone.hear("n1", ReadAsk(7))] == [ReadAt]
+    assert [type(message) for message in lone.hear("n1", ReadIndex(7))] == [ReadIndexResponse]
     assert turn(lone) == [(0, 3)] * 2
 
 
@@ -117,7 +117,7 @@ def test_a_leader_counts_its_own_log_as_far_as_it_is_durable_also_if_it_was_long
     lone = Lone()
     lone.is_slow = True
     lone.follow(1, 1, 1, 1, 1)
-    lone.hear("n2", Append(LOG, 2, 1, 1, 0, 0, (entry(2, 2),)))
+    lone.hear("n2", AppendEntries(LOG, 2, 1, 1, 0, 0, (entry(2, 2),)))
     lone.sync()
     assert lone.terms() == [1, 2]
     lead(lone, 3, is_slow=True)
@@ -136,7 +136,7 @@ def test_a_leader_counts_its_own_log_as_far_as_it_is_durable_also_if_it_was_long
 
 def test_a_new_leader_knows_what_is_in_its_log_already() -> None:
     lone = leader_of(1, 1, 1)
-    lone.hear("n1", Forward(entry(1, 1).proposal))
+    lone.hear("n1", ForwardProposal(entry(1, 1).proposal))
     lone.wait(1)
     assert lone.terms() == [1, 1, 1, 2]
     with patch.object(module, "UNCOMMITTED_BYTES_MAX", 1):
@@ -158,9 +158,9 @@ def test_what_is_on_its_way_to_a_leaders_disk_does_not_count_though_what_came_be
 
 
 def test_a_leader_does_not_count_what_its_log_had_before_a_snapshot_replaced_it() -> None:
-    lone, data = Lone(), encode(State(3, 2, Config(VOTERS), (), ()))
+    lone, data = Lone(), encode(SnapshotData(3, 2, Config(VOTERS), (), ()))
     lone.follow(1, 1, 1, 1, 1)
-    lone.hear("n2", Chunk(LOG, 2, 3, 2, 0, len(data), data))
+    lone.hear("n2", InstallSnapshot(LOG, 2, 3, 2, 0, len(data), data))
     lead(lone, 3, is_slow=True)
     agree(lone, "n1")
     assert lone.machine.snapshot().commit == 3
@@ -173,18 +173,18 @@ def test_members_that_came_and_went_leave_nothing_behind() -> None:
     for number in range(20):
         tell(lone, *VOTERS, f"x{number}", failed=(f"x{number}",))
         tell(lone, *VOTERS)
-    desk = lone.machine._desk
-    assert {*desk.gone, *desk.since} == set(VOTERS)
+    state = lone.machine._state
+    assert {*state.gone, *state.desired_since} == set(VOTERS)
 
 
 def test_who_leads_again_does_not_count_what_followers_had_before() -> None:
     lone, five = Lone(), (*VOTERS, "n3", "n4")
     tell(lone, *five)
-    lone.hear("n4", Append(LOG, 1, 0, 0, 0, 0, (Entry(1, config=Config(five)),)))
+    lone.hear("n4", AppendEntries(LOG, 1, 0, 0, 0, 0, (Entry(1, config=Config(five)),)))
     lead(lone, 2, "n1", "n2")
     propose(lone, 1, 2, 3)
     agree(lone, "n1")
-    lone.hear("n4", Append(LOG, 3, 1, 1, 0, 0, (entry(3, 2),)))  # all that was not committed is gone
+    lone.hear("n4", AppendEntries(LOG, 3, 1, 1, 0, 0, (entry(3, 2),)))  # all that was not committed is gone
     lead(lone, 4, "n1", "n2")
     propose(lone, 4, 5)
     agree(lone, "n2")
@@ -202,7 +202,7 @@ def test_what_is_not_committed_is_bounded_and_a_decision_makes_room() -> None:
         lone.wait(1)
         assert propose(lone, 3, size=6)[0] == ("n1", 1)
         agree(lone, "n1")
-        lone.hear("n1", Appended(LOG, 3, False, 0, 0, 1))  # another one was elected meanwhile
+        lone.hear("n1", AppendEntriesResponse(LOG, 3, False, 0, 0, 1))  # another one was elected meanwhile
         lead(lone, 4)
         assert propose(lone, 4, size=6), "what was applied does not count for the next rule either"
 
@@ -235,12 +235,12 @@ def test_a_follower_that_lags_behind_the_log_gets_a_snapshot_and_then_what_follo
         agree(lone, "n2")
         sizes.append(lone.machine.snapshot().log_entries)
     assert 32 <= max(sizes) <= 34, "a snapshot after 16 more than those that stay"
-    (chunk,) = [message for message in lone.wait(200) if isinstance(message, Chunk)][:1]
+    (chunk,) = [message for message in lone.wait(200) if isinstance(message, InstallSnapshot)][:1]
     assert (chunk.offset, chunk.total) == (0, len(chunk.data))
     last = lone.machine.snapshot().last_index
     assert 16 <= lone.machine.snapshot().log_entries < 40, "some stay for followers that are not far behind"
     propose(lone, 60, 61)
-    sent = [each for _, each in agree(lone, "n1", index=chunk.index) if isinstance(each, Append)]
+    sent = [each for _, each in agree(lone, "n1", index=chunk.index) if isinstance(each, AppendEntries)]
     assert [(each.prev_index, len(each.entries)) for each in sent] == [(chunk.index, last + 2 - chunk.index)]
 
 
@@ -248,12 +248,12 @@ def test_a_follower_with_another_log_is_asked_further_back_until_it_matches() ->
     lone = leader_of(1, 1, 1, 1)
     places = []
     for index in (3, 2, 1):
-        (append,) = lone.hear("n1", Appended(LOG, 2, False, index, 0, 1))
+        (append,) = lone.hear("n1", AppendEntriesResponse(LOG, 2, False, index, 0, 1))
         places.append((append.prev_index, len(append.entries)))
     assert places == [(3, 2), (2, 3), (1, 4)]
     agree(lone, "n1", index=4)
-    assert lone.hear("n1", Appended(LOG, 2, False, 3, 0, 1)) == [], "that was before they matched"
-    assert lone.hear("n1", Appended(LOG, 2, False, 99, 0, 1)) == []
+    assert lone.hear("n1", AppendEntriesResponse(LOG, 2, False, 3, 0, 1)) == [], "that was before they matched"
+    assert lone.hear("n1", AppendEntriesResponse(LOG, 2, False, 99, 0, 1)) == []
     assert lone.machine.snapshot().drops["stale"] == 1
 
 
@@ -273,7 +273,7 @@ def test_a_leader_that_leaves_has_the_follower_that_is_furthest_take_over() -> N
     propose(lone, 1)
     agree(lone, "n2")
     lone.do(lone.machine.on_leave(lone.now_ns))
-    assert lone.sent == [("n2", Lead(LOG, 2))]
+    assert lone.sent == [("n2", TimeoutNow(LOG, 2))]
     assert lone.machine.may_leave()
 
 
@@ -284,31 +284,31 @@ def test_a_leader_that_drains_hands_over_to_a_voter_that_does_not_until_it_is_re
     lone.sent.clear()
     draining = [structs.replace(member(name), draining=True) for name in (lone.machine._me, "n2")]
     lone.do(lone.machine.on_members(lone.now_ns, draining))
-    assert lone.sent == [("n1", Lead(LOG, 2))]
+    assert lone.sent == [("n1", TimeoutNow(LOG, 2))]
     lone.wait(100)
-    assert ("n1", Lead(LOG, 2)) in lone.sent
+    assert ("n1", TimeoutNow(LOG, 2)) in lone.sent
 
     lone.do(lone.machine.on_members(lone.now_ns, [structs.replace(member("n1"), draining=True)]))
     lone.sent.clear()
     lone.wait(100)
-    assert [message for _, message in lone.sent if isinstance(message, Lead)] == [], "nobody else could lead"
+    assert [message for _, message in lone.sent if isinstance(message, TimeoutNow)] == [], "nobody else could lead"
 
 
 def test_a_follower_stands_at_once_if_its_leader_wants_it_to_and_for_nobody_else() -> None:
     lone = Lone()
     lone.follow(1)
-    for sender, order in (("n2", Lead(LOG, 1)), ("n1", Lead(LOG, 0))):
+    for sender, order in (("n2", TimeoutNow(LOG, 1)), ("n1", TimeoutNow(LOG, 0))):
         assert lone.hear(sender, order) == []
-    assert lone.hear("n1", Lead(LOG, 1)) == [Ask(LOG, 2, 1, 1, forced=True)] * 2
-    assert lone.hear("n1", Lead(LOG, 1)) == []
+    assert lone.hear("n1", TimeoutNow(LOG, 1)) == [RequestVote(LOG, 2, 1, 1, is_transfer=True)] * 2
+    assert lone.hear("n1", TimeoutNow(LOG, 1)) == []
     lone = settled()
-    assert lone.hear("n1", Lead(LOG, 2)) == []
+    assert lone.hear("n1", TimeoutNow(LOG, 2)) == []
 
 
 def test_a_leader_does_not_make_way_for_a_member_that_was_cut_off() -> None:
     lone = settled()
     lone.now_ns += 10**12
-    assert lone.hear("n1", Ask(LOG, 9, 9, 9)) == []
+    assert lone.hear("n1", RequestVote(LOG, 9, 9, 9)) == []
     assert (lone.machine.snapshot().role, lone.machine.snapshot().term) == ("leader", 2)
 
 
@@ -323,7 +323,7 @@ def test_a_leader_that_votes_alone_does_not_pile_up_what_its_lease_hangs_on() ->
     tell(lone, "n0")
     lone.wait(60_000)
     assert lone.machine.snapshot().role == "leader"
-    assert len(lone.machine._leading._asked_ns) <= 1
+    assert len(lone.machine._leader._lease_round_started_ns) <= 1
 
 
 def test_a_leader_with_a_lease_answers_reads_alone_until_it_ends() -> None:
@@ -350,10 +350,10 @@ def test_a_lease_ends_with_the_rule_that_it_was_for() -> None:
     lone = settled(lease_reads=True)
     lone.wait(100)
     agree(lone, "n1")
-    lone.hear("n1", Append(LOG, 3, 2, 2, 2, 0))
-    lone.hear("n1", Lead(LOG, 3))
-    lone.hear("n2", Answer(LOG, 4, True, False))
-    lone.hear("n2", Appended(LOG, 4, True, 3, 0, 1))
+    lone.hear("n1", AppendEntries(LOG, 3, 2, 2, 2, 0))
+    lone.hear("n1", TimeoutNow(LOG, 3))
+    lone.hear("n2", RequestVoteResponse(LOG, 4, True, False))
+    lone.hear("n2", AppendEntriesResponse(LOG, 4, True, 3, 0, 1))
     assert (lone.machine.snapshot().role, lone.machine.snapshot().commit) == ("leader", 3)
     lone.do(lone.machine.on_read(lone.now_ns, "r", NS_PER_S))
     assert lone.events == [], "nobody has confirmed that it leads again"
@@ -378,7 +378,7 @@ def tell(lone: Lone, *desired: str, failed: tuple[str, ...] = ()) -> None:
 
 @pytest.fixture
 def minute(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(module, "STABLE_NS", 60 * NS_PER_S)
+    monkeypatch.setattr(module, "PROMOTION_DELAY_NS", 60 * NS_PER_S)
 
 
 def test_a_leader_that_is_not_to_vote_any_more_hands_over() -> None:
@@ -387,9 +387,9 @@ def test_a_leader_that_is_not_to_vote_any_more_hands_over() -> None:
     orders = []
     for _ in range(5):
         lone.wait(100)
-        orders += [message for _, message in [*agree(lone, "n1", "n2"), *lone.sent] if isinstance(message, Lead)]
+        orders += [message for _, message in [*agree(lone, "n1", "n2"), *lone.sent] if isinstance(message, TimeoutNow)]
     assert lone.machine.voters() == ("n1", "n2")
-    assert Lead(LOG, 2) in orders
+    assert TimeoutNow(LOG, 2) in orders
 
 
 def test_voters_change_in_two_steps_that_follow_each_other_at_once() -> None:
@@ -398,7 +398,7 @@ def test_voters_change_in_two_steps_that_follow_each_other_at_once() -> None:
     tell(lone, "n0", "n1")
     lone.wait(400)
     assert lone.machine.snapshot().last_index == last + 1, "one change at a time"
-    (found,) = [message for _, message in agree(lone, "n1") if isinstance(message, Append) and message.entries]
+    (found,) = [message for _, message in agree(lone, "n1") if isinstance(message, AppendEntries) and message.entries]
     assert [each.config for each in found.entries] == [Config(("n0", "n1"))]
 
 
@@ -414,7 +414,7 @@ def test_a_newcomer_votes_after_a_minute_if_it_has_the_log() -> None:
 
 
 def test_a_newcomer_that_lacks_much_of_the_log_does_not_vote_yet(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(module, "READY_WITHIN", 1)
+    monkeypatch.setattr(module, "PROMOTION_LAG_MAX", 1)
     lone = settled()
     propose(lone, 1, 2, 3)
     tell(lone, *VOTERS, "n3")
@@ -465,13 +465,15 @@ def test_a_dead_voter_keeps_its_vote_if_nobody_can_take_it() -> None:
 def test_the_first_of_a_pool_founds_a_log_when_nobody_has_one_and_stands_at_once() -> None:
     lone = Lone()
     assert lone.wait(499) == []
-    assert lone.wait(1) == [WhoIsThere(501)] * 2
-    assert lone.hear("n1", WhoIsThere()) == [Here(None)]
-    lone.hear("n1", Here(None))
-    lone.hear("n2", Here(None))
+    assert lone.wait(1) == [ClusterQuery(501)] * 2
+    assert lone.hear("n1", ClusterQuery()) == [ClusterQueryResponse(None)]
+    lone.hear("n1", ClusterQueryResponse(None))
+    lone.hear("n2", ClusterQueryResponse(None))
     asked = lone.wait(500)
     founded_ms = 1 + 1_000  # this life began at 1
-    assert [(type(each), each.term, each.cluster) for each in asked] == [(Ask, 2, Cluster(founded_ms, "n0"))] * 2
+    assert [(type(each), each.term, each.cluster) for each in asked] == [
+        (RequestVote, 2, ClusterId(founded_ms, "n0"))
+    ] * 2
     assert lone.machine.voters() == VOTERS
 
 
@@ -479,7 +481,7 @@ def test_of_a_large_pool_as_many_found_the_log_as_may_vote_and_those_first_that_
     lone = Lone(voters_max=3)
     tell(lone, *VOTERS, "n3", failed=("n1",))
     for node in ("n2", "n3"):
-        lone.hear(node, Here(None))
+        lone.hear(node, ClusterQueryResponse(None))
     lone.wait(500)
     assert lone.machine.voters() == ("n0", "n2", "n3")
 
@@ -497,27 +499,27 @@ def test_a_pool_of_one_decides_and_reads_alone() -> None:
 
 def test_a_member_that_does_not_answer_is_waited_for_and_then_most_are_enough() -> None:
     lone = Lone()
-    lone.hear("n1", Here(None))
-    assert set(map(type, lone.wait(2_000))) == {WhoIsThere}
+    lone.hear("n1", ClusterQueryResponse(None))
+    assert set(map(type, lone.wait(2_000))) == {ClusterQuery}
     tell(lone, *VOTERS)  # this does not begin the wait anew
-    assert set(map(type, lone.wait(1_900))) == {WhoIsThere}
-    assert Ask in map(type, lone.wait(200))
+    assert set(map(type, lone.wait(1_900))) == {ClusterQuery}
+    assert RequestVote in map(type, lone.wait(200))
     lone = Lone()
     tell(lone, *VOTERS, "n3", "n4")
-    lone.hear("n1", Here(None))
-    assert set(map(type, lone.wait(60_000))) == {WhoIsThere}, "two of five are not most"
+    lone.hear("n1", ClusterQueryResponse(None))
+    assert set(map(type, lone.wait(60_000))) == {ClusterQuery}, "two of five are not most"
 
 
 def test_nobody_founds_a_log_beside_one_that_exists_or_before_the_first_of_the_pool() -> None:
     lone = Lone()
     for node in ("n1", "n2"):
-        lone.hear(node, Here(None))
-    lone.hear("n2", Here(LOG))
-    assert set(map(type, lone.wait(3_000))) == {WhoIsThere}
+        lone.hear(node, ClusterQueryResponse(None))
+    lone.hear("n2", ClusterQueryResponse(LOG))
+    assert set(map(type, lone.wait(3_000))) == {ClusterQuery}
     lone = Lone()
     tell(lone, "a", *VOTERS)
     for node in ("a", "n1", "n2"):
-        lone.hear(node, Here(None))
+        lone.hear(node, ClusterQueryResponse(None))
     assert lone.wait(60_000) == []
 
 
@@ -527,14 +529,14 @@ def test_nobody_founds_a_log_beside_one_that_exists_or_before_the_first_of_the_p
 def test_a_snapshot_comes_in_parts_and_begins_again_with_another_leader() -> None:
     lone = Lone()
     lone.follow(1)
-    data = encode(State(5, 1, Config(VOTERS), (), ()))
+    data = encode(SnapshotData(5, 1, Config(VOTERS), (), ()))
 
     def part(offset: int, end: int, term: int = 1) -> Any:
-        (answer,) = lone.hear("n1", Chunk(LOG, term, 5, 1, offset, len(data), data[offset:end], 7))
+        (answer,) = lone.hear("n1", InstallSnapshot(LOG, term, 5, 1, offset, len(data), data[offset:end], 7))
         return answer
 
-    def wants(offset: int, term: int = 1) -> Chunked:
-        return Chunked(LOG, term, 5, offset, 7)
+    def wants(offset: int, term: int = 1) -> InstallSnapshotResponse:
+        return InstallSnapshotResponse(LOG, term, 5, offset, 7)
 
     assert part(0, 4) == wants(4)
     assert part(6, 9) == wants(4), "a part in between was lost"
@@ -543,15 +545,15 @@ def test_a_snapshot_comes_in_parts_and_begins_again_with_another_leader() -> Non
     assert part(0, 3) == wants(3)
     assert part(3, 5, term=2) == wants(0, 2)
     assert part(0, 5, term=2) == wants(5, 2)
-    assert part(5, len(data), term=2) == Appended(LOG, 2, True, 5, 7, 1)
+    assert part(5, len(data), term=2) == AppendEntriesResponse(LOG, 2, True, 5, 7, 1)
     assert (lone.machine.snapshot().commit, lone.machine.snapshot().last_index) == (5, 5)
-    assert part(0, 4, term=2) == Appended(LOG, 2, True, 5, 7, 1), "it has that already"
+    assert part(0, 4, term=2) == AppendEntriesResponse(LOG, 2, True, 5, 7, 1), "it has that already"
 
 
 def test_what_was_proposed_in_a_leaders_last_moment_is_left_to_the_next_one() -> None:
     lone = settled()
-    lone.hear("n1", Forward(proposal(1)))
-    lone.hear("n2", Appended(LOG, 9, False, 0, 0, 1))
+    lone.hear("n1", ForwardProposal(proposal(1)))
+    lone.hear("n2", AppendEntriesResponse(LOG, 9, False, 0, 0, 1))
     assert lone.wait(10) == []
     assert lone.terms() == [1, 2]
 
@@ -559,7 +561,7 @@ def test_what_was_proposed_in_a_leaders_last_moment_is_left_to_the_next_one() ->
 def test_a_member_that_is_no_follower_has_nothing_to_acknowledge() -> None:
     lone = settled()
     lone.do(lone.machine.on_members(lone.now_ns, [member("n9")]))
-    for answer in (Appended(LOG, 2, True, 2, 0, 1), Chunked(LOG, 2, 2, 0)):
+    for answer in (AppendEntriesResponse(LOG, 2, True, 2, 0, 1), InstallSnapshotResponse(LOG, 2, 2, 0)):
         assert lone.hear("n9", answer) == []
     assert lone.machine.snapshot().drops == {"stale": 1}
 
@@ -567,32 +569,32 @@ def test_a_member_that_is_no_follower_has_nothing_to_acknowledge() -> None:
 def test_what_followers_say_of_another_log_does_not_count() -> None:
     lone = settled()
     propose(lone, 1)
-    lone.hear("n1", Appended(Cluster(4, "n9"), 2, True, 3, 0, 1))
+    lone.hear("n1", AppendEntriesResponse(ClusterId(4, "n9"), 2, True, 3, 0, 1))
     assert lone.machine.snapshot().commit == 2
 
 
 def test_a_log_that_was_founded_earlier_wins() -> None:
     lone = Lone()
     lone.follow(1, 1)
-    older, younger = Cluster(4, "n9"), Cluster(6, "n1")
-    assert lone.hear("n1", Append(younger, 9, 0, 0, 0, 0)) == [Here(LOG)]
+    older, younger = ClusterId(4, "n9"), ClusterId(6, "n1")
+    assert lone.hear("n1", AppendEntries(younger, 9, 0, 0, 0, 0)) == [ClusterQueryResponse(LOG)]
     assert lone.machine.snapshot().drops["other_log"] == 1
-    lone.hear("n1", Here(younger))
+    lone.hear("n1", ClusterQueryResponse(younger))
     assert lone.terms() == [1, 1]
-    lone.hear("n1", Here(older))
+    lone.hear("n1", ClusterQueryResponse(older))
     assert (lone.terms(), lone.machine.snapshot().drops["log_given_up"]) == ([], 1)
 
 
 def test_a_member_of_a_younger_log_votes_at_once_in_the_older_one_if_it_cannot_have_voted_there_before() -> None:
     lone = Lone()
     lone.follow(1, 1)
-    older = Cluster(4, "n9")
-    (answer,) = lone.hear("n2", Ask(older, 3, 9, 3))
+    older = ClusterId(4, "n9")
+    (answer,) = lone.hear("n2", RequestVote(older, 3, 9, 3))
     assert (answer.cluster, answer.granted) == (older, True)
     lone = Lone()
     lone.follow(1, 1)
-    oldest = Cluster(0, "n9")
-    (answer,) = lone.hear("n2", Ask(oldest, 3, 9, 3, forgetful=("n1",)))
-    assert answer == Answer(oldest, 0, False, False, forgot=True), "that log is older than this life"
+    oldest = ClusterId(0, "n9")
+    (answer,) = lone.hear("n2", RequestVote(oldest, 3, 9, 3, forgetful=("n1",)))
+    assert answer == RequestVoteResponse(oldest, 0, False, False, forgot=True), "that log is older than this run"
     assert lone.machine.forgetful() == ["n0", "n1"], "the asker knows of others"
     assert lone.machine.snapshot().drops["without_memory"] == 1

@@ -4,8 +4,8 @@ from typing import Any
 
 from raft_lone import LOG, Lone
 
-from mpreg_consensus_raft.applied import CLOSED_KEY
-from mpreg_consensus_raft.messages import Append, Entry, Forward
+from mpreg_consensus_raft.messages import AppendEntries, Entry, ForwardProposal
+from mpreg_consensus_raft.state_machine import CLOSED_KEY
 from mpreg_core import Closed, Decided, Event, Proposal
 from mpreg_toolbox import ending
 
@@ -29,13 +29,13 @@ def closing(*entries: Entry) -> Lone:
     lone.do(lone.machine.on_proposal(lone.now_ns, proposal("open")))
     lone.do(lone.machine.on_read(lone.now_ns, "read", 1_000 * MS))
     lone.do(lone.machine.on_close(lone.now_ns))
-    lone.hear("n1", Append(LOG, 1, 1, 1, 1 + len(entries), 0, entries))
+    lone.hear("n1", AppendEntries(LOG, 1, 1, 1, 1 + len(entries), 0, entries))
     return lone
 
 
 def test_a_member_that_closes_asks_the_leader_for_the_end_and_for_nothing_else() -> None:
     lone = closing()
-    (asked,) = [message.proposal.key for message in lone.wait(310) if isinstance(message, Forward)]
+    (asked,) = [message.proposal.key for message in lone.wait(310) if isinstance(message, ForwardProposal)]
     assert asked == CLOSED_KEY
     assert told(lone) == []
 

@@ -1,19 +1,20 @@
-"""What the committed log led to: the last decision of each key, and the proposals that were decided lately.
+"""The replicated state machine, and the formats of snapshots and journal records.
 
-A proposal's id is its session (section 8): the same id committed twice is applied once. The ids that are remembered
-are a part of the state, so that all members forget the same ones.
+The state is the last decision of each key and the ids of recent proposals. An id serves as the client session of
+section 8: an id that is committed twice is applied once. The ids are replicated state, so all members evict the same
+ones.
 """
 
 from collections import OrderedDict
 
 from msgspec import Struct, msgpack
 
-from mpreg_consensus_raft.messages import Cluster, Config, Entry
+from mpreg_consensus_raft.messages import ClusterId, Config, Entry
 from mpreg_core import Decided, Horizon, NodeId, Proposal
 from mpreg_toolbox import COMPACTION_KEY, ENGINE_BYTES_MAX, ENGINE_KEYS_MAX, committed, overtaken_at, read_horizon
 
 CLOSED_KEY = "\0closed"
-"""The engine's own key: after its decision, nothing in the log counts."""
+"""Reserved key that closes the log: entries after its decision are not applied."""
 
 OWN_KEYS = (CLOSED_KEY, COMPACTION_KEY)
 
@@ -22,66 +23,70 @@ KEYS_MAX = ENGINE_KEYS_MAX
 HELD_BYTES_MAX = ENGINE_BYTES_MAX
 
 
-class Kept(Struct, frozen=True, array_like=True):
+class KeyDecision(Struct, frozen=True, array_like=True):
     """A key's last decision, and its index."""
 
     instance: int
     proposal: Proposal
 
 
-class State(Struct, frozen=True, array_like=True):
-    """A snapshot: all that the log up to `index` led to."""
+class SnapshotData(Struct, frozen=True, array_like=True):
+    """A snapshot of the state machine after applying the log up to `index`, whose entry has `term`."""
 
     index: int
     term: int
     config: Config | None
-    kept: tuple[Kept, ...]
+    kept: tuple[KeyDecision, ...]
     recent: tuple[str, ...]
 
 
 class Batch(Struct, frozen=True, array_like=True, tag=1):
-    """A journal record: the persistent state of figure 2. With entries, they replace the log from `first` on.
+    """Journal record with the persistent state of figure 2.
 
-    `is_new` is that of the desk.
+    If `first` is not 0, `entries` replace the log from that index on. See `RaftState.is_amnesiac` for the last field.
     """
 
-    cluster: Cluster
+    cluster: ClusterId
     term: int
     vote: NodeId
     first: int
     entries: tuple[Entry, ...]
-    is_new: bool = False
+    is_amnesiac: bool = False
 
 
 class Checkpoint(Struct, frozen=True, array_like=True, tag=2):
-    """A journal record that stands for all before it: the state, and the log from `base` on."""
+    """Journal record that replaces all earlier ones: a snapshot, and the log after `base`."""
 
-    cluster: Cluster | None
+    cluster: ClusterId | None
     term: int
     vote: NodeId
     base: int
     base_term: int
     base_config: Config | None
-    state: State
+    state: SnapshotData
     entries: tuple[Entry, ...]
-    is_new: bool = False
+    is_amnesiac: bool = False
 
 
 Record = Batch | Checkpoint
 encode = msgpack.Encoder().encode
 records = msgpack.Decoder(Record)
-states = msgpack.Decoder(State)
+states = msgpack.Decoder(SnapshotData)
 
 
-class Applied:
-    """The state machine. `tombstones` has the index of each key whose last decision removed it."""
+class StateMachine:
+    """The result of applying the committed log in order."""
 
     def __init__(self) -> None:
         self.index = 0
+        """lastApplied: the log index applied last."""
         self.held_bytes = 0
-        self.keys: dict[str, Kept] = {}
+        """Total size of the values in `keys`."""
+        self.keys: dict[str, KeyDecision] = {}
         self.recent: OrderedDict[str, None] = OrderedDict()
+        """Ids of the last `RECENT_MAX` applied proposals, oldest first, for deduplication."""
         self.tombstones: dict[str, int] = {}
+        """Deleted key -> decision index of its deletion. Each is also in `keys`."""
         self.horizon = Horizon()
 
     def has_room(self, proposal: Proposal) -> bool:
@@ -95,10 +100,10 @@ class Applied:
         return more <= 0 or self.held_bytes + more <= HELD_BYTES_MAX
 
     def apply(self, proposal: Proposal) -> int | None:
-        """The proposal is in the log for good: its index among the decisions of its key.
+        """Apply a committed proposal and return its index among the decisions of its key.
 
-        0 if it was applied before, or comes after the end. None if it had to follow a certain decision directly, and
-        another one did. Both change nothing.
+        Returns 0 for a duplicate or if the log is closed, and None if its compare-and-swap condition failed. No key
+        changes in these cases.
         """
         if proposal.id in self.recent or CLOSED_KEY in self.keys:
             return 0
@@ -110,7 +115,7 @@ class Applied:
         if overtaken_at(proposal, newest, self.horizon):
             return None
         self.held_bytes += len(proposal.value) - (len(before.proposal.value) if before else 0)
-        kept = Kept(max(newest or self.horizon.floor, proposal.above) + 1, proposal)
+        kept = KeyDecision(max(newest or self.horizon.floor, proposal.above) + 1, proposal)
         self.keys[proposal.key] = kept
         if proposal.gone:
             self.tombstones[proposal.key] = kept.instance
@@ -121,7 +126,7 @@ class Applied:
         return kept.instance
 
     def _compact(self) -> None:
-        """Forget the tombstones below the floor that the log has decided."""
+        """Drop the tombstones below the committed compaction floor."""
         kept = self.keys.get(COMPACTION_KEY)
         self.horizon = (kept and read_horizon(kept.proposal.value)) or Horizon()
         for key in [key for key, index in self.tombstones.items() if index < self.horizon.floor]:
@@ -129,15 +134,15 @@ class Applied:
             self.held_bytes -= len(self.keys.pop(key).proposal.value)
 
     def overtaken_at(self, proposal: Proposal) -> int:
-        """The index with which a proposal is rejected now; 0 if its condition holds."""
-        return overtaken_at(proposal, self.place(proposal.key), self.horizon)
+        """Return the index of the decision that makes a proposal's condition fail; 0 if it holds."""
+        return overtaken_at(proposal, self.last_index_of(proposal.key), self.horizon)
 
     @property
     def is_closed(self) -> bool:
-        """True if nothing more counts."""
+        """True if the closing entry has been applied."""
         return CLOSED_KEY in self.keys
 
-    def place(self, key: str) -> int:
+    def last_index_of(self, key: str) -> int:
         """The index of the key's last decision, 0 for none."""
         kept = self.keys.get(key)
         return kept.instance if kept is not None else 0
@@ -146,17 +151,17 @@ class Applied:
         """The last decision of each key."""
         return [committed(kept.proposal, kept.instance) for key, kept in sorted(self.keys.items()) if key != CLOSED_KEY]
 
-    def capture(self, term: int, config: Config | None) -> State:
-        """The state now."""
-        return State(self.index, term, config, tuple(self.keys.values()), tuple(self.recent))
+    def capture(self, term: int, config: Config | None) -> SnapshotData:
+        """Return a snapshot."""
+        return SnapshotData(self.index, term, config, tuple(self.keys.values()), tuple(self.recent))
 
-    def restore(self, state: State) -> list[Kept]:
-        """Take over a state; gives what is newer than what was here."""
+    def restore(self, snapshot: SnapshotData) -> list[KeyDecision]:
+        """Replace the state with a snapshot, and return the decisions that are new to this node."""
         before = self.keys
-        self.keys = {kept.proposal.key: kept for kept in state.kept}
-        self.recent = OrderedDict.fromkeys(state.recent)
-        self.held_bytes = sum(len(kept.proposal.value) for kept in state.kept)
-        self.index = state.index
+        self.keys = {kept.proposal.key: kept for kept in snapshot.kept}
+        self.recent = OrderedDict.fromkeys(snapshot.recent)
+        self.held_bytes = sum(len(kept.proposal.value) for kept in snapshot.kept)
+        self.index = snapshot.index
         self.tombstones = {key: kept.instance for key, kept in self.keys.items() if kept.proposal.gone}
         self._compact()
         return [kept for key, kept in self.keys.items() if key not in before or before[key].instance < kept.instance]

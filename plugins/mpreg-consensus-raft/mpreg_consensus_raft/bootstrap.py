@@ -1,0 +1,99 @@
+"""Cluster bootstrap: the voter with the lowest id creates the log after asking whether another member has one.
+
+All other members adopt the log that they are sent. Members that cannot reach each other may bootstrap two logs. These
+never merge: the younger is discarded with all its decisions (docs/explanation/raft.md).
+"""
+
+from collections.abc import Sequence
+
+from mpreg_consensus_raft.messages import ClusterId, ClusterQuery, ClusterQueryResponse, Config, Entry
+from mpreg_consensus_raft.state import LONG_AGO_NS, RaftState
+from mpreg_consensus_raft.state_machine import KeyDecision, SnapshotData
+from mpreg_core import NS_PER_MS, NS_PER_S, Closed, Decided, NodeId
+from mpreg_toolbox import proposal_of
+
+QUERY_INTERVAL_NS = 500 * NS_PER_MS
+"""Time between two `ClusterQuery` rounds, and before the first, so that the pool has time to form."""
+
+QUERY_ALL_NS = 4 * NS_PER_S
+"""How long to wait for responses from all voters. After that a majority is enough."""
+
+
+class Bootstrap:
+    """Creates the log. Only a pool's first engine (`is_first`) bootstraps; a later one takes over the decisions."""
+
+    def __init__(self, state: RaftState, created_ns: int, *, is_first: bool) -> None:
+        self._state = state
+        self._is_first = is_first
+        self._created_ns = created_ns
+        self._begun_ns: int | None = None
+        self._without_log: set[NodeId] = set()
+
+    def on_voters(self, now_ns: int) -> None:
+        """Arm the bootstrap timer if this node has no log."""
+        if self._state.cluster is None and self._is_first:
+            self._begun_ns = now_ns if self._begun_ns is None else self._begun_ns
+            self._state.timers.setdefault("bootstrap", now_ns + QUERY_INTERVAL_NS)
+
+    def on_cluster_query_response(self, sender: NodeId, response: ClusterQueryResponse) -> None:
+        """Record whether another member has a log."""
+        if response.cluster is None:
+            self._without_log.add(sender)
+        else:
+            self._without_log.discard(sender)
+
+    def on_timer(self, now_ns: int) -> bool:
+        """Query the other voters, or bootstrap. Return True if this node bootstrapped."""
+        state = self._state
+        assert state.cluster is None
+        assert self._begun_ns is not None
+        state.set_timer("bootstrap", now_ns + QUERY_INTERVAL_NS)
+        wall_ms = self.wall_ms(now_ns)
+        voters = [node for node in state.desired if node not in state.gone]
+        if not voters or min(voters) != state.me:
+            return False
+        others = [node for node in voters if node != state.me]
+        missing = [node for node in others if node not in self._without_log]
+        is_late = now_ns - self._begun_ns >= QUERY_ALL_NS
+        if missing and not (is_late and 2 * (len(others) - len(missing) + 1) > len(state.desired)):
+            for node in others:
+                state.send(node, ClusterQuery(wall_ms))
+            return False
+        state.timers.pop("bootstrap", None)
+        state.set_cluster(ClusterId(wall_ms, state.me))
+        state.set_term(1)
+        state.append((Entry(1, config=Config(self._first_voters())),))
+        return True
+
+    def take_over(self, closed: Closed, decided: Sequence[Decided]) -> None:
+        """Start from the previous engine's decisions as a snapshot, as all members do. There is no leader yet."""
+        state, config = self._state, Config(closed.voters)
+        state.set_cluster(ClusterId(closed.number, closed.voters[0]))
+        kept = tuple(KeyDecision(each.index, proposal_of(each)) for each in decided)
+        state.log.reset(1, 0, config)
+        state.applied.restore(SnapshotData(1, 0, config, kept, tuple(each.proposal for each in decided)))
+        state.commit = 1
+        state.is_amnesiac = closed.forgot
+        state.checkpoint()
+        if not closed.forgot:
+            state.leader_contact_ns = LONG_AGO_NS
+
+    def wall_ms(self, now_ns: int) -> int:
+        """Return the wall clock, as used in `ClusterId`."""
+        return self._state.boot + (now_ns - self._created_ns) // NS_PER_MS
+
+    def force_new_cluster(self) -> bool:
+        """Make this node the only voter, under an id that outranks the old one. False if there is no log."""
+        state = self._state
+        if state.cluster is None or state.config is None:
+            return False
+        state.set_cluster(ClusterId(max(0, state.cluster.founded_ms - 1), state.me))
+        state.mark_caught_up()
+        state.append((Entry(state.term + 1, config=Config((state.me,))),))
+        return True
+
+    def _first_voters(self) -> tuple[NodeId, ...]:
+        state = self._state
+        others = sorted(node for node in state.desired if node != state.me)
+        others.sort(key=lambda node: node in state.gone)
+        return tuple(sorted([state.me, *others[: state.options.voters_max - 1]]))

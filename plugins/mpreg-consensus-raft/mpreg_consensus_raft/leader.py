@@ -1,0 +1,449 @@
+"""Raft leader: replication, commit, check quorum, ReadIndex and lease reads, membership, leadership transfer."""
+
+from collections.abc import Callable
+
+from mpreg_consensus_raft.majority import is_quorum_active, members, quorum_index
+from mpreg_consensus_raft.messages import (
+    CHUNK_BYTES,
+    ENTRIES_MAX,
+    AppendEntries,
+    AppendEntriesResponse,
+    Config,
+    Entry,
+    InstallSnapshot,
+    InstallSnapshotResponse,
+    TimeoutNow,
+)
+from mpreg_consensus_raft.state import RaftState
+from mpreg_consensus_raft.state_machine import encode
+from mpreg_core import NS_PER_MS, NS_PER_S, NodeId, Proposal
+
+INFLIGHT_MAX = 8
+"""Limit on unacknowledged `AppendEntries` with entries per follower. Later entries wait and go as one batch."""
+
+APPEND_BYTES = 512 * 1024
+UNCOMMITTED_BYTES_MAX = 64 * 1024 * 1024
+PROMOTION_LAG_MAX = 64
+"""A learner may become a voter when its log lags by at most this many entries (thesis, 4.2.1)."""
+
+COMMIT_NOTICE_DELAY_NS = NS_PER_MS
+"""How long a new commit index may wait to be piggybacked on the next `AppendEntries`.
+
+It applies only to the leader's own proposals while more entries are in flight, and halves the number of messages.
+"""
+
+PROMOTION_DELAY_NS = 60 * NS_PER_S
+"""How long a member is a learner first, so that many short-lived members cannot take the quorum with them."""
+
+SMALL_CONFIG = 3
+SMALL_CONFIG_DELAY_NS = 2 * NS_PER_S
+"""The shorter delay until there are `SMALL_CONFIG` voters: fewer do not survive the loss of the leader."""
+
+REPLACE_NS = 60 * NS_PER_S
+"""A voter that has been dead for this long is replaced by a learner."""
+
+
+LEASE_SHARE = 0.8
+"""Length of the leader's lease as a share of the election timeout, from the start of a round (thesis, 6.4.1)."""
+
+
+class Progress:
+    """The leader's view of one follower or learner. It is in one of three states:
+
+    - probe (`is_probing`): the point where the logs agree is unknown, so one `AppendEntries` is in flight at a time;
+    - replicate: up to `INFLIGHT_MAX` are pipelined;
+    - snapshot (`snapshot` is set): the entries it needs are compacted, so it gets one chunk at a time.
+    """
+
+    __slots__ = (
+        "boot",
+        "inflight",
+        "is_probing",
+        "is_recently_active",
+        "last_contact_ns",
+        "match",
+        "next",
+        "offset",
+        "round",
+        "snapshot",
+    )
+
+    def __init__(self, now_ns: int, next_index: int) -> None:
+        self.match = 0
+        """Match index: the follower's log equals the leader's up to here, durably. Reset to 0 when `boot` changes."""
+        self.next = next_index
+        """Next index: the first entry to send. It advances on sending, and goes back on rejection or loss."""
+        self.is_probing = True
+        self.inflight = 0
+        """Number of unacknowledged `AppendEntries` that carry entries; 1 while a snapshot chunk is in flight."""
+        self.is_recently_active = True
+        """True if it responded since the last heartbeat. If not, messages in flight count as lost."""
+        self.last_contact_ns = now_ns
+        """Time of its last response, for check quorum."""
+        self.round = 0
+        """The highest round that it acknowledged. It never decreases."""
+        self.boot = 0
+        """The process run that sent its last `AppendEntriesResponse`; 0 before the first."""
+        self.snapshot: tuple[int, int, bytes] | None = None
+        """Last index, last term and bytes of the snapshot being sent."""
+        self.offset = 0
+        """Bytes of that snapshot that it has received."""
+
+
+class Leader:
+    """The leader role (section 5.3 onwards). `become_leader` resets it for each term."""
+
+    def __init__(
+        self, state: RaftState, commit_to: Callable[[int, int], None], step_down: Callable[[int], None]
+    ) -> None:
+        self._state = state
+        self._commit_to = commit_to
+        self._step_down = step_down
+        self._progress: dict[NodeId, Progress] = {}
+        """Progress of every other voter and every learner."""
+        self._round = 0
+        """Sequence number that followers echo. A quorum for round n proves leadership at the start of round n."""
+        self._is_read_round_open = False
+        self._queued_reads: list[tuple[NodeId, int]] = []
+        """(reader, nonce) of ReadIndex requests that wait for the next round."""
+        self._reads_in_round: list[tuple[NodeId, int]] = []
+        self._read_index = 0
+        """The commit index at the start of `_read_round`, which `_reads_in_round` get as their read index."""
+        self._read_round = 0
+        self._lease_round_started_ns: dict[int, int] = {}
+        """Unconfirmed heartbeat round -> its start, ns. Empty without `lease_reads`."""
+        self._lease_until_ns = -1
+        """Before this time, a lease read needs no round."""
+        self._no_lease_until_ns = self._transfer_until_ns = -1
+        self._unapplied: dict[str, int] = {}
+        """Id of a proposal that is batched or in the log, but not applied -> size of its value."""
+        self._batch: list[Proposal] = []
+        """Proposals that the next `flush_batch` appends."""
+        self._is_commit_sent = True
+        self._uncommitted_bytes = 0
+        self.respond_to_read: Callable[[int, NodeId, int, int], None] = lambda now_ns, to, nonce, index: None
+
+    def become_leader(self, now_ns: int) -> None:
+        """Take office and append a no-op: earlier entries commit only with one of this term (5.4.2, figure 8)."""
+        state = self._state
+        state.role = "leader"
+        state.timers.pop("election", None)
+        state.set_leader(state.me)
+        self._progress = {}
+        self._queued_reads, self._reads_in_round, self._is_read_round_open = [], [], False
+        self._lease_round_started_ns, self._lease_until_ns = {}, -1
+        self._batch, self._is_commit_sent = [], True
+        log = state.log
+        unapplied = log.since(state.applied.index + 1)
+        self._unapplied = {
+            each.proposal.id: len(each.proposal.value) for each in unapplied if each.proposal is not None
+        }
+        self._uncommitted_bytes = sum(self._unapplied.values())
+        state.append((Entry(state.term),))
+        self._sync_progress(now_ns)
+        self.on_heartbeat(now_ns)
+
+    # proposals
+
+    @property
+    def has_room(self) -> bool:
+        """False while too much of the log waits for its commit."""
+        return self._uncommitted_bytes <= UNCOMMITTED_BYTES_MAX
+
+    def propose(self, now_ns: int, proposal: Proposal) -> None:
+        """Add a new proposal to the batch, which becomes one journal record and one message per follower."""
+        state = self._state
+        if proposal.id in state.applied.recent or proposal.id in self._unapplied or state.applied.is_closed:
+            return
+        if not self.has_room or not state.applied.has_room(proposal):
+            state.drop("full")
+            return
+        self._unapplied[proposal.id] = len(proposal.value)
+        self._uncommitted_bytes += len(proposal.value)
+        self._batch.append(proposal)
+        state.set_timer("batch", now_ns + 1)
+
+    def flush_batch(self, now_ns: int) -> None:
+        """Append and replicate the batch, and send the commit index if it has advanced."""
+        state = self._state
+        batch, self._batch = self._batch, []
+        if state.role != "leader":
+            return  # the proposers resend them to the new leader
+        if batch:
+            state.append([Entry(state.term, proposal) for proposal in batch])
+        is_commit_sent, self._is_commit_sent = self._is_commit_sent, True
+        self._replicate(empty=not is_commit_sent)
+
+    def on_applied(self, proposal: str) -> None:
+        """Stop counting an applied proposal as uncommitted."""
+        self._uncommitted_bytes -= self._unapplied.pop(proposal, 0)
+
+    # replication
+
+    def _sync_progress(self, now_ns: int) -> None:
+        """Keep a `Progress` for exactly the other voters and the learners."""
+        state = self._state
+        config = state.config
+        assert config is not None
+        wanted = {*members(config), *state.desired} - {state.me}
+        for node in sorted(wanted - self._progress.keys()):
+            self._progress[node] = Progress(now_ns, state.log.last_index + 1)
+        for node in sorted(self._progress.keys() - wanted):
+            del self._progress[node]
+
+    def on_heartbeat(self, now_ns: int) -> None:
+        """Send heartbeats, resend lost entries, and step down if no quorum is active."""
+        state = self._state
+        config = state.config
+        assert config is not None
+        state.set_timer("heartbeat", now_ns + state.heartbeat_ns)
+        for progress in self._progress.values():
+            if not progress.is_recently_active and progress.inflight:
+                progress.inflight, progress.is_probing, progress.next = 0, True, progress.match + 1
+            progress.is_recently_active = False
+        if not is_quorum_active(config, lambda node: node == state.me or self._is_active(now_ns, node)):
+            self._step_down(now_ns)  # check quorum (thesis, 6.2): there may be a new leader
+            return
+        self.maybe_change_config(now_ns)
+        self.transfer_if_draining(now_ns)
+        if state.options.lease_reads:
+            self._round += 1
+            self._lease_round_started_ns[self._round] = now_ns
+        for node, progress in self._progress.items():
+            self._send(node, progress, empty=True)
+        self._check_round_acks(now_ns)  # a single voter gets no responses
+
+    def _is_active(self, now_ns: int, node: NodeId) -> bool:
+        progress = self._progress.get(node)
+        return progress is not None and now_ns - progress.last_contact_ns <= self._state.election_ns
+
+    def _replicate(self, *, empty: bool = False) -> None:
+        for node, progress in self._progress.items():
+            if progress.inflight < (1 if progress.is_probing else INFLIGHT_MAX):
+                self._send(node, progress, empty=empty)
+
+    def _send(self, node: NodeId, progress: Progress, *, empty: bool) -> None:
+        state, log = self._state, self._state.log
+        assert state.cluster is not None
+        if progress.snapshot is not None or progress.next <= log.base:
+            self._send_chunk(node, progress)
+            return
+        can_send = progress.inflight < (1 if progress.is_probing else INFLIGHT_MAX)
+        entries = log.between(progress.next, ENTRIES_MAX, APPEND_BYTES) if can_send else ()
+        if not entries and not empty:
+            return
+        term = log.term_at(progress.next - 1)
+        assert term is not None
+        state.send(
+            node, AppendEntries(state.cluster, state.term, progress.next - 1, term, state.commit, self._round, entries)
+        )
+        if entries:
+            progress.inflight += 1
+            progress.next += len(entries)
+
+    def _send_chunk(self, node: NodeId, progress: Progress) -> None:
+        state = self._state
+        assert state.cluster is not None
+        if progress.snapshot is None:
+            snapshot = state.capture()
+            progress.snapshot = (snapshot.index, snapshot.term, encode(snapshot))
+            progress.offset = 0
+        index, term, data = progress.snapshot
+        part = data[progress.offset : progress.offset + CHUNK_BYTES]
+        state.send(
+            node, InstallSnapshot(state.cluster, state.term, index, term, progress.offset, len(data), part, self._round)
+        )
+        progress.inflight = 1
+
+    def on_install_snapshot_response(self, now_ns: int, sender: NodeId, response: InstallSnapshotResponse) -> None:
+        """Send the snapshot chunk that the follower expects next."""
+        progress = self._progress.get(sender)
+        if progress is None or response.term != self._state.term:
+            return
+        self._on_response(now_ns, progress, response.round)
+        if progress.snapshot is not None and progress.snapshot[0] == response.index:
+            progress.offset = min(response.offset, len(progress.snapshot[2]))
+            self._send_chunk(sender, progress)
+
+    def on_append_entries_response(self, now_ns: int, sender: NodeId, response: AppendEntriesResponse) -> None:
+        """Update the follower's next and match index (figure 2, leaders, rule 3)."""
+        state = self._state
+        progress = self._progress.get(sender)
+        if progress is None or response.term != state.term or response.index > state.log.last_index:
+            state.drop("stale")
+            return
+        self._on_response(now_ns, progress, response.round)
+        if response.boot != progress.boot:  # it restarted, and may have lost what it acknowledged
+            progress.boot, progress.match, progress.snapshot = response.boot, 0, None
+        progress.inflight = max(0, progress.inflight - 1)
+        if not response.ok:
+            if response.index >= progress.match:
+                progress.next = response.index + 1
+                progress.is_probing, progress.inflight = True, 0
+                self._send(sender, progress, empty=True)
+            return
+        if response.index > progress.match:
+            progress.match = response.index
+        if progress.snapshot is not None and response.index >= progress.snapshot[0]:
+            progress.snapshot = None
+            progress.next = response.index + 1
+        progress.is_probing = False
+        progress.next = max(progress.next, progress.match + 1)
+        if progress.match > state.commit:  # otherwise this match cannot advance the commit index
+            self.maybe_commit(now_ns)
+        if state.role == "leader" and progress.next <= state.log.last_index:
+            self._send(sender, progress, empty=False)
+
+    def _on_response(self, now_ns: int, progress: Progress, round_: int) -> None:
+        progress.last_contact_ns = now_ns
+        progress.is_recently_active = True
+        if round_ > progress.round:
+            progress.round = round_
+            self._check_round_acks(now_ns)
+
+    def maybe_commit(self, now_ns: int) -> None:
+        """Commit the highest index that a quorum has, if its entry is of this term (5.4.2)."""
+        state = self._state
+        config = state.config
+        assert config is not None
+        match = {node: progress.match for node, progress in self._progress.items()}
+        match[state.me] = state.durable_index
+        index, before = quorum_index(config, match), state.commit
+        if index > state.commit and state.log.term_at(index) == state.term:
+            if index == state.log.last_index or self._is_awaited_by_others(before + 1, index):
+                state.set_timer("batch", now_ns + 1)
+            else:
+                state.timers.setdefault("batch", now_ns + COMMIT_NOTICE_DELAY_NS)
+            self._commit_to(now_ns, index)
+            self._is_commit_sent = False
+            self._start_read_round(now_ns)
+            if before < state.log.config_index and self.maybe_change_config(now_ns):
+                self._replicate()
+
+    def _is_awaited_by_others(self, first: int, last: int) -> bool:
+        """True if one of these entries is another member's proposal, a no-op or a configuration."""
+        proposals = (self._state.log.entry(index).proposal for index in range(first, last + 1))
+        return any(proposal is None or proposal.proposer != self._state.me for proposal in proposals)
+
+    # ReadIndex and lease reads (thesis, 6.4)
+
+    def read(self, now_ns: int, reader: NodeId, nonce: int) -> None:
+        """Serve a ReadIndex request: at once under a lease, else after a quorum confirms this leader."""
+        state = self._state
+        if now_ns < self._lease_until_ns and state.log.term_at(state.commit) == state.term:
+            self.respond_to_read(now_ns, reader, nonce, state.commit)
+            if not self._is_commit_sent:
+                state.set_timer("batch", now_ns + 1)
+            return
+        self._queued_reads.append((reader, nonce))
+        self._start_read_round(now_ns)
+
+    def _start_read_round(self, now_ns: int) -> None:
+        state = self._state
+        if self._is_read_round_open or not self._queued_reads or state.log.term_at(state.commit) != state.term:
+            return  # a new leader knows what is committed only when an entry of its own term is
+        self._is_read_round_open = True
+        self._round += 1
+        self._read_round = self._round
+        self._read_index = state.commit
+        self._reads_in_round, self._queued_reads = self._queued_reads, []
+        for node, progress in self._progress.items():
+            self._send(node, progress, empty=True)
+        self._check_round_acks(now_ns)
+
+    def _check_round_acks(self, now_ns: int) -> None:
+        state = self._state
+        config = state.config
+        assert config is not None
+        rounds = {node: progress.round for node, progress in self._progress.items()}
+        rounds[state.me] = self._round
+        acked_round = quorum_index(config, rounds)
+        self._extend_lease(acked_round)
+        if self._is_read_round_open and acked_round >= self._read_round:
+            self._is_read_round_open = False
+            done, self._reads_in_round = self._reads_in_round, []
+            for reader, nonce in done:
+                self.respond_to_read(now_ns, reader, nonce, self._read_index)
+            self._start_read_round(now_ns)
+
+    def _extend_lease(self, acked_round: int) -> None:
+        """Extend the lease after a quorum has acknowledged all rounds up to `acked_round`."""
+        state = self._state
+        for round_ in [each for each in self._lease_round_started_ns if each <= acked_round]:
+            until_ns = self._lease_round_started_ns.pop(round_) + round(state.election_ns * LEASE_SHARE)
+            if until_ns > self._no_lease_until_ns:
+                self._lease_until_ns = max(self._lease_until_ns, until_ns)
+
+    # membership changes by joint consensus (section 6)
+
+    def maybe_change_config(self, now_ns: int) -> bool:
+        """Append the next configuration towards the desired voters, one at a time. True if the log grew."""
+        state, log = self._state, self._state.log
+        config = state.config
+        assert config is not None
+        if now_ns < self._transfer_until_ns:  # the log must not grow past the transferee's
+            return False
+        if state.role != "leader" or log.config_index > state.commit or log.term_at(state.commit) != state.term:
+            return False
+        if config.old:
+            state.append((Entry(state.term, config=Config(config.ids)),))
+            return True
+        self._sync_progress(now_ns)
+        if state.me not in config.ids:
+            self.transfer_leadership(now_ns)
+            return False
+        wanted = self._next_voters(now_ns, config)
+        if not wanted or wanted == tuple(sorted(config.ids)):
+            return False
+        state.append((Entry(state.term, config=Config(wanted, config.ids)),))
+        return True
+
+    def _next_voters(self, now_ns: int, config: Config) -> tuple[NodeId, ...]:
+        """Return the voters that stay, plus the oldest caught-up learners for which there is room."""
+        state = self._state
+        stay = [node for node in config.ids if node in state.desired]
+        ready = sorted(
+            (state.desired_since.get(node, now_ns), node)
+            for node, progress in self._progress.items()
+            if node not in config.ids
+            and node not in state.gone
+            and progress.match
+            and progress.match + PROMOTION_LAG_MAX >= state.log.last_index
+            and now_ns - state.desired_since.get(node, now_ns) >= min(SMALL_CONFIG_DELAY_NS, PROMOTION_DELAY_NS)
+        )
+        stable = [each for each in ready if now_ns - each[0] >= PROMOTION_DELAY_NS]
+        ready = stable if len(stay) >= SMALL_CONFIG else [*stable, *(each for each in ready if each not in stable)]
+        ready = ready[: max(len(stable), SMALL_CONFIG - len(stay))]
+        dead = [node for node in stay if now_ns - state.gone.get(node, now_ns) >= REPLACE_NS]
+        vacancies = state.options.voters_max - len(stay)
+        if dead and len(ready) > vacancies >= 0:
+            stay.remove(dead[0])
+            vacancies += 1
+        return tuple(sorted([*stay, *(node for _, node in ready[: max(0, vacancies)])]))
+
+    def transfer_if_draining(self, now_ns: int) -> None:
+        """Transfer leadership if this leader is draining and a voter stays. Each heartbeat retries."""
+        state = self._state
+        config = state.config
+        if state.role == "leader" and state.me in state.draining and config is not None:
+            staying = set(config.ids) - state.draining - state.gone.keys()
+            if staying:
+                self.transfer_leadership(now_ns)
+
+    def transfer_leadership(self, now_ns: int) -> None:
+        """Send TimeoutNow to the most up-to-date voter (thesis, 3.10).
+
+        The transferee may be elected before the lease ends, so the lease is given up.
+        """
+        state = self._state
+        self._lease_until_ns, self._no_lease_until_ns = -1, now_ns + 3 * state.election_ns
+        # after a failed transfer, configuration changes get a turn
+        if now_ns >= self._transfer_until_ns + state.election_ns:
+            self._transfer_until_ns = now_ns + state.election_ns
+        config = state.config
+        if config is None or state.cluster is None:
+            return
+        going = state.draining | state.gone.keys()
+        best = [(node in going, -self._progress[node].match, node) for node in config.ids if node in self._progress]
+        if best:
+            state.send_after_persist(min(best)[2], TimeoutNow(state.cluster, state.term))
