@@ -25,7 +25,7 @@ PINS = ROOT / "contrib/constraints.txt"
 UV = [sys.executable, "-m", "uv", "--quiet"]
 
 NEED_MORE = (
-    "mpreg_admin_http.on_trio",
+    "mpreg_admin_http.trio_server",
     "mpreg_core.observe.traces",
     "mpreg_recorder.command",
     "mpreg_recorder.picture",

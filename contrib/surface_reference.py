@@ -166,8 +166,8 @@ def _endpoint(route: AnyRoute) -> str:
     for heading, struct in (("In the URL", route.query), ("In the body", route.body)):
         fields = [f"- `{field.encode_name}`: {_type(struct, field)}\n" for field in structs.fields(struct)]
         text += f"{heading}:\n\n{''.join(fields)}\n" if fields else ""
-    if isinstance(route.answer, type) and issubclass(route.answer, Struct):
-        names = ", ".join(f"`{field.encode_name}`" for field in structs.fields(route.answer))
+    if isinstance(route.response, type) and issubclass(route.response, Struct):
+        names = ", ".join(f"`{field.encode_name}`" for field in structs.fields(route.response))
         text += f"The answer has {names}.\n\n"
     elif route.stream:
         text += "The answer is a stream of server-sent events.\n\n"

@@ -18,7 +18,7 @@ _log = logging.getLogger(__name__)
 READS = ("GET", "HEAD", "OPTIONS")
 REFUSED = (401, 403, 421)
 TEXT_BYTES_MAX = 512
-"""Of each text in a line, as it is written: one character may take 12 bytes."""
+"""Limit of each text in a line, after JSON escaping: one character may take 12 bytes."""
 
 LINES_MAX = 10_000
 """Lines that wait for the disk. Further ones are lost, and the node's log says so."""
@@ -27,10 +27,10 @@ NOBODY = Identity("", "viewer")
 
 
 class Audit:
-    """Writes to a file, which may be moved away at any time, as it is opened anew. Raises `ConfigError` at first.
+    """Appends to a file that it opens for each write, so the file can be rotated at any time.
 
-    A line has no bodies, queries or headers, because secrets could be in them. `run` writes in a thread, because a disk
-    may be slow, and a node must not wait for it.
+    The constructor raises `ConfigError` if it cannot write. A line has no bodies, queries or headers, because secrets
+    could be in them. `run` writes in a thread, because a node must not wait for a slow disk.
     """
 
     def __init__(self, file: str, node: str) -> None:
@@ -46,45 +46,45 @@ class Audit:
             raise ConfigError(why, where="plugins.options.admin-http.audit_file") from None
 
     def note(self, scope: Scope, status: int) -> None:
-        """A call of the API was answered. `scope` has the caller as `user`, if that is known."""
+        """Queue a line for a write or a refused call. `scope` has the caller as `user`, if that is known."""
         if scope["method"] in READS and status not in REFUSED:
             return
         user: Identity = scope.get("user", NOBODY)
         line = {
             "time": datetime.now(UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z"),
             "node": self._node,
-            "who": _cut(user.subject),
+            "who": _truncate(user.subject),
             "role": user.role if user is not NOBODY else "",
-            "token": _cut(user.token_id),
+            "token": _truncate(user.token_id),
             "from": str(endpoint_of(scope["client"])) if scope["client"] else "",
-            "method": _cut(scope["method"]),
-            "path": _cut(scope["path"]),
+            "method": _truncate(scope["method"]),
+            "path": _truncate(scope["path"]),
             "status": status,
         }
         if len(self._lines) < LINES_MAX:
             self._lines.append(json.dumps(line).encode() + b"\n")
         else:
-            self._complain("the disk is too slow")
+            self._report_loss("the disk is too slow")
         self._more.set()
 
     async def run(self) -> None:
-        """Write what is noted, until cancelled."""
+        """Write the queued lines, until cancelled."""
         while True:
             await self._more.wait()
             self._more = anyio.Event()
             await anyio.to_thread.run_sync(self.flush)
 
     def flush(self) -> None:
-        """Write all that waits."""
+        """Write all queued lines."""
         lines = [self._lines.popleft() for _ in range(len(self._lines))]
         try:
             self._write(b"".join(lines))
         except OSError as error:
-            self._complain(str(error))
+            self._report_loss(str(error))
         else:
             self._works = True
 
-    def _complain(self, why: str) -> None:
+    def _report_loss(self, why: str) -> None:
         if self._works:
             text = "the audit log cannot be written, and calls are missing in it: %s"
             _log.error(text, why, extra={"event": "AuditFailed"})
@@ -98,7 +98,7 @@ class Audit:
             os.close(descriptor)
 
 
-def _cut(text: str) -> str:
+def _truncate(text: str) -> str:
     text = text[:TEXT_BYTES_MAX]
     while len(json.dumps(text)) > TEXT_BYTES_MAX + 2:  # and its quotes
         text = text[: len(text) * 3 // 4]

@@ -1,4 +1,4 @@
-"""What every handler works with: the node and what the service keeps beside it."""
+"""The context that all handlers share: the node, and the state of the service."""
 
 import logging
 import time
@@ -9,7 +9,7 @@ import anyio
 from anyio.abc import TaskGroup
 
 from mpreg_admin_http.bounds import requests_max
-from mpreg_admin_http.places import Places
+from mpreg_admin_http.concurrency import ConcurrencyLimiter
 from mpreg_admin_http.sse import Streams
 from mpreg_admin_http.traffic import Traffic
 from mpreg_core import ANYBODY, ForbiddenError, Identity, MpregError, NodeApi, ServiceContext
@@ -21,14 +21,14 @@ SETTLE_S = 1.0
 
 @dataclass(slots=True)
 class Backend:
-    """One service's parts. `stopping` is set when it must end; `tasks` live as long as it does."""
+    """The state of one running service. `stopping` is set when it must end; `tasks` live as long as it does."""
 
     context: ServiceContext
     tasks: TaskGroup
     stopping: anyio.Event = field(default_factory=anyio.Event)
     streams: Streams = field(default_factory=Streams)
     traffic: Traffic = field(default_factory=Traffic)
-    places: Places = field(default_factory=lambda: Places(requests_max()))
+    limiter: ConcurrencyLimiter = field(default_factory=lambda: ConcurrencyLimiter(requests_max()))
     turns: anyio.Lock = field(default_factory=anyio.Lock)
 
     @property
@@ -37,12 +37,14 @@ class Backend:
         return self.context.node
 
     async def turn(self) -> None:
-        """Wait for a turn. Long answers are made in small parts, one at a time, and the node works between two."""
+        """Yield to other tasks. Long responses are built in small parts, one at a time, so that the node runs in
+        between.
+        """
         async with self.turns:
             await anyio.lowlevel.checkpoint()
 
     def identify(self, headers: Mapping[str, str], certificate: Mapping[str, object] | None = None) -> Identity:
-        """Who asks, by the bearer token (RFC 6750, 2.1), or by the certificate if there is no token.
+        """Authenticate the caller by its bearer token (RFC 6750, 2.1), or by its certificate if there is no token.
 
         Raises `UnauthenticatedError`, `ForbiddenError`.
         """
@@ -51,13 +53,13 @@ class Backend:
             return ANYBODY
         if certificate and "authorization" not in headers and self.context.tls is not None:
             shown = self.context.tls.identify(certificate)
-            if shown is not None and not shown.is_node and not self.is_revoked(shown):  # nodes have no business here
+            if shown is not None and not shown.is_node and not self.is_revoked(shown):  # a node is never a client
                 return shown
         scheme, _, token = headers.get("authorization", "").partition(" ")
         return authenticator.identify(token.strip() if scheme.lower() == "bearer" else "", _wall_ms())
 
     def is_revoked(self, identity: Identity, certificate: Mapping[str, object] | None = None) -> bool:
-        """True if the operator has ended the token or the certificate of a caller that was known before."""
+        """True if the token or the certificate of an authenticated caller has been revoked since."""
         if certificate and self.context.tls is not None:
             try:
                 self.context.tls.identify(certificate)

@@ -1,19 +1,21 @@
-"""The bounds that both HTTP servers keep."""
+"""Limits and timeouts of the HTTP servers."""
 
 import socket
 
 from mpreg_core.sockets import connections_max
 
 HEADER_BYTES_MAX = 16 * 1024
+"""Size of a request line with its headers."""
 KEEP_ALIVE_S = 30
+"""An idle connection is closed this long after its last response."""
 HEAD_S = 10
-"""A connection on which a request has begun, and whose head has not come by then, is closed. So is a silent new one."""
+"""Time limit for the head of a request, from its first byte or from the start of the connection (Slowloris)."""
 
 UNREAD_S = 30
-"""If a client takes in nothing for so long, its connection ends (RFC 5482)."""
+"""A connection is closed if its client reads nothing for this long (TCP user timeout, RFC 5482)."""
 
 STOP_S = 0.8
-"""When a server that stops cuts off whoever still hangs."""
+"""Time after which a stopping server aborts the remaining connections."""
 
 CONNECTIONS_MAX = 4096
 """Connections of a port. Fewer if the process may open few files."""
@@ -23,7 +25,7 @@ HEALTH_PATHS = frozenset(("/health", "/livez", "/readyz"))
 
 
 def requests_max() -> int:
-    """How many requests may run at once, event streams among them. The other connections are for health checks."""
+    """Return the limit of concurrent requests, event streams included. The other connections are for health checks."""
     return connections_max(CONNECTIONS_MAX) // 2
 
 

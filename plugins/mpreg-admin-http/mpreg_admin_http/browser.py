@@ -1,8 +1,8 @@
-"""What a browser may do here: only pages of this node may call it, and its pages run nothing that others wrote.
+"""Browser security: refuses cross-site requests (CSRF), and sets the content security policy of the dashboard.
 
-A page calls the API with a token in a header, and never by a cookie. But a browser may also have the certificate of a
-client, and on its own machine a node may ask for no token. Both work without the page knowing a secret. So the browser
-has to say where a call comes from (Fetch Metadata, https://www.w3.org/TR/fetch-metadata/).
+A page calls the API with a token in a header, and never by a cookie. But a browser may also have a client certificate,
+and on loopback a node may require no token. Both work without the page knowing a secret. So the browser has to say
+where a call comes from (Fetch Metadata, https://www.w3.org/TR/fetch-metadata/).
 """
 
 from collections.abc import Mapping
@@ -22,7 +22,7 @@ POLICY = {
 
 
 def is_foreign(method: str, headers: Mapping[str, str]) -> bool:
-    """True if the page of another site makes the call. Programs, and people who follow a link, are welcome."""
+    """True for a request by a page of another site. Programs, and people who follow a link, are allowed."""
     site = headers.get("sec-fetch-site")
     if site is not None:
         is_visit = headers.get("sec-fetch-mode") == "navigate" and method in _SAFE

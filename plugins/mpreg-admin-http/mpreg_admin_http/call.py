@@ -26,10 +26,10 @@ T = TypeVar("T", bound=Struct)
 HTTP_BODY_BYTES_MAX = 1024 * 1024
 BODY_S_MAX = 30.0
 DISCARD_BYTES_MAX = 8 * HTTP_BODY_BYTES_MAX
-"""So much of a body that is too large is read on, for a client that hears nothing before it has sent all."""
+"""This much of an oversized body is read and discarded, for clients that read the response only after sending."""
 
 REMEMBERED_BYTES_MAX = 128
-"""The same short queries come again and again, and are decoded once."""
+"""Queries up to this length are decoded once and cached."""
 
 HEADERS_BY_NAME = "mpreg.headers"
 """Key in the ASGI scope: the result of `headers_of`."""
@@ -44,7 +44,7 @@ _NO_CHOICE = re.compile(r"Invalid enum value (.*)")
 
 @dataclass(slots=True)
 class Call(Generic[QueryT, BodyT]):
-    """One request. `identity` is who asks, `path` are the route's parameters, `headers` go by lower-case names."""
+    """One request. `identity` is the caller, `path` has the route's parameters, `headers` have lower-case names."""
 
     backend: Backend
     identity: Identity
@@ -60,12 +60,14 @@ class Call(Generic[QueryT, BodyT]):
         return self.backend.node
 
     def begin_work(self) -> None:
-        """Raise `UnavailableError` if the node drains: for what it would have to finish or to keep."""
+        """Raise `UnavailableError` if the node drains. Handlers call this before work that the node must finish or
+        keep.
+        """
         if not self.node.ready() and (node := self.node.status().node).state in ("draining", "stopped"):
             raise UnavailableError(f"{node.id} is draining: it takes nothing new; ask another node", where=node.id)
 
     def stream(self, source: Source) -> EventStream:
-        """An answer that goes on while whoever asked may read it."""
+        """Return an event stream that lasts while the caller's credentials are valid."""
         certificate = self.certificate if "authorization" not in self.headers else None
         is_revoked = partial(self.backend.is_revoked, self.identity, certificate)
         backend = self.backend
@@ -73,12 +75,12 @@ class Call(Generic[QueryT, BodyT]):
 
     @property
     def last_event_id(self) -> str:
-        """Where an event stream shall resume; empty when it begins."""
+        """The id after which an event stream resumes; empty for a new stream."""
         return self.headers.get("last-event-id", "")
 
 
 def headers_of(scope: Scope) -> Mapping[str, str]:
-    """The headers by lower-case names. The first one of a name counts."""
+    """Return the headers by lower-case name. The first one of a name counts."""
     found: Mapping[str, str] | None = scope.get(HEADERS_BY_NAME)
     if found is None:
         found = scope[HEADERS_BY_NAME] = {
@@ -88,13 +90,13 @@ def headers_of(scope: Scope) -> Mapping[str, str]:
 
 
 def certificate_of(scope: Scope) -> Mapping[str, object] | None:
-    """The certificate that the client showed."""
+    """Return the client's TLS certificate, if it presented one."""
     certificate: Mapping[str, object] | None = scope.get("state", {}).get("certificate")
     return certificate
 
 
 def decode_query(raw: bytes, type: type[QueryT]) -> QueryT:
-    """The query's parameters. One whose type is a tuple may be repeated. Raises `InvalidInputError`."""
+    """Decode a query string. A parameter whose type is a tuple may be repeated. Raises `InvalidInputError`."""
     decode = _decode_query if len(raw) <= REMEMBERED_BYTES_MAX else _decode_query.__wrapped__
     query: QueryT = decode(raw, type)
     return query
@@ -124,7 +126,7 @@ def _repeatable(type: type[Any]) -> frozenset[str]:
 
 
 def decode_body(raw: bytes, type: type[BodyT]) -> BodyT:
-    """A JSON body; an empty one is `{}`. Raises `InvalidInputError`."""
+    """Decode a JSON body; an empty one counts as `{}`. Raises `InvalidInputError`."""
     try:
         return msgspec.json.decode(raw or b"{}", type=type)
     except msgspec.ValidationError as error:
@@ -136,7 +138,7 @@ def decode_body(raw: bytes, type: type[BodyT]) -> BodyT:
 
 
 async def read_body(scope: Scope, receive: Receive) -> bytes:
-    """The whole body, at most `HTTP_BODY_BYTES_MAX`. Raises `HttpError` when it is larger or does not come."""
+    """Read the whole body. Raises `HttpError` if it exceeds `HTTP_BODY_BYTES_MAX` or `BODY_S_MAX`."""
     headers = headers_of(scope)
     if "content-length" not in headers and "transfer-encoding" not in headers:
         return b""  # RFC 9112, section 6.3
@@ -163,7 +165,7 @@ async def read_body(scope: Scope, receive: Receive) -> bytes:
 
 
 def _invalid(place: str, message: str, type: type[T]) -> InvalidInputError:
-    """msgspec's complaint, with the path of the field as `where` and the nearest name for a wrong one."""
+    """Convert an error of msgspec, with the field's path as `where` and a suggestion for a misspelled name."""
     at = _AT.search(message)
     where = place + (at[1] if at else "")
     message = _AT.sub("", message)
@@ -178,7 +180,7 @@ def _invalid(place: str, message: str, type: type[T]) -> InvalidInputError:
 
 
 def _choices(type: type[Any], field: str) -> list[str]:
-    """The words that a field may have, if it is one of several words."""
+    """Return the allowed values of a field whose type is a `Literal`."""
     info: Any = type_info(type)
     kinds = [each.type for each in info.fields if each.encode_name == field]
     kinds = [part for kind in kinds for part in getattr(kind, "types", (kind,))]

@@ -1,7 +1,7 @@
-"""The open connections of one port. If there are too many, a quiet one makes room for the new one.
+"""Connection limit of one port. At the limit, a new connection evicts an idle one.
 
-If none is quiet, one whose client does not read its answer makes room. So a caller that opens many connections, and
-says nothing or reads nothing, keeps nobody out, and health checks are always answered.
+If none is idle, it evicts a stalled one, whose client does not read its response. So a client that opens many
+connections, and sends or reads nothing, keeps nobody out, and health checks always get a response.
 """
 
 from collections import Counter
@@ -16,53 +16,53 @@ Address = tuple[str, int]
 
 
 class Connections:
-    """At most `most` connections, each with the function that ends it."""
+    """At most `limit` connections, each with the function that ends it."""
 
-    def __init__(self, most: int, counted: Counter[CounterKey] | None = None) -> None:
-        self._most = most
+    def __init__(self, limit: int, counted: Counter[CounterKey] | None = None) -> None:
+        self._limit = limit
         self._counted = Counter() if counted is None else counted
         self._open: dict[Address, Callable[[], object]] = {}
-        self._quiet: dict[Address, None] = {}  # those without a request, the longest quiet one first
-        self._unread: dict[Address, None] = {}  # those that wait for their client to read, the longest waiting first
+        self._idle: dict[Address, None] = {}  # those without a request, the longest idle one first
+        self._stalled: dict[Address, None] = {}  # those that wait for their client to read, the longest waiting first
 
     def __len__(self) -> int:
         return len(self._open)
 
     @contextmanager
     def hold(self, address: Address, end: Callable[[], object]) -> Iterator[None]:
-        """Keep a place for a new connection, as long as it is open. If nothing can make room, it ends itself."""
-        if len(self._open) >= self._most and not self.make_room():
+        """Count a new connection while it is open. If none can be evicted for it, it is ended itself."""
+        if len(self._open) >= self._limit and not self.evict():
             end()
         self._open[address] = end
-        self._quiet[address] = None
+        self._idle[address] = None
         try:
             yield
         finally:
             if self._open.get(address) is end:  # else a new connection has the same address already
                 del self._open[address]
-                self._quiet.pop(address, None)
+                self._idle.pop(address, None)
 
     def on_request(self, address: Address) -> None:
-        """While a request runs, its connection is not quiet."""
-        self._quiet.pop(address, None)
+        """Mark a connection as busy with a request."""
+        self._idle.pop(address, None)
 
-    def on_answered(self, address: Address) -> None:
-        """The request has ended."""
+    def on_response_complete(self, address: Address) -> None:
+        """Mark a connection as idle."""
         if address in self._open:
-            self._quiet[address] = None
+            self._idle[address] = None
 
     def on_sending(self, address: Address) -> None:
-        """A part of an answer is sent. This takes long only if the client does not read."""
+        """Mark a connection as stalled while a send runs. That takes long only if the client does not read."""
         if address in self._open:
-            self._unread[address] = None
+            self._stalled[address] = None
 
     def on_sent(self, address: Address) -> None:
-        """The part has left."""
-        self._unread.pop(address, None)
+        """Mark the end of a send."""
+        self._stalled.pop(address, None)
 
-    def make_room(self) -> bool:
-        """End the longest quiet connection of the host that has the most of them, else an unread one. False: none."""
-        waiting = self._quiet or self._unread
+    def evict(self) -> bool:
+        """End the longest idle connection of the network with the most, else a stalled one. False if none is."""
+        waiting = self._idle or self._stalled
         if not waiting:
             return False
         (largest, _), *_ = Counter(network_of(host) for host, _ in waiting).most_common(1)

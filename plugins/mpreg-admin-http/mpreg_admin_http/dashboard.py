@@ -1,4 +1,4 @@
-"""The dashboard at `/`: a page and its files, from the folder `ui`. They hold no data: the page asks the API for it."""
+"""The dashboard at `/`: a page and its files, from the folder `ui`. The page gets its data from the API."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -23,12 +23,12 @@ MEDIA_TYPES = {
     "json": "application/json",
     "svg": "image/svg+xml",
 }
-"""By the ending of a file's name. A file with another ending is plain text: the licences."""
+"""By file extension. Any other file is plain text: the licences."""
 
 
 @dataclass(frozen=True, slots=True)
 class Asset:
-    """A file of the page. `tag` changes with its content."""
+    """A file of the page. `tag` is its ETag."""
 
     content: bytes
     media_type: str
@@ -54,15 +54,15 @@ def _walk(folder: Traversable, path: str) -> list[tuple[str, Asset]]:
 
 
 async def page(call: Call[Nothing, Nothing]) -> Response:
-    return _answer(call, "index.html")
+    return _file_response(call, "index.html")
 
 
 async def asset(call: Call[Nothing, Nothing]) -> Response:
-    return _answer(call, call.path["file"])
+    return _file_response(call, call.path["file"])
 
 
-def _answer(call: Call[Nothing, Nothing], path: str) -> Response:
-    """A file. A browser may keep it, but has to ask whether it is still the same."""
+def _file_response(call: Call[Nothing, Nothing], path: str) -> Response:
+    """Return a file. A browser may cache it, but must revalidate it."""
     found = assets().get(path)
     if found is None:
         raise NotFoundError("the dashboard has no such file", where=path[:200])
@@ -74,11 +74,11 @@ def _answer(call: Call[Nothing, Nothing], path: str) -> Response:
 
 ROUTES: tuple[AnyRoute, ...] = (
     Route(
-        method="GET", path="/", role="none", handler=page, query=Nothing, body=Nothing, answer=str,
+        method="GET", path="/", role="none", handler=page, query=Nothing, body=Nothing, response=str,
         summary="The dashboard, for a browser.",
     ),
     Route(
-        method="GET", path="/ui/{file:path}", role="none", handler=asset, query=Nothing, body=Nothing, answer=str,
+        method="GET", path="/ui/{file:path}", role="none", handler=asset, query=Nothing, body=Nothing, response=str,
         summary="The files of the dashboard.",
     ),
 )  # fmt: skip

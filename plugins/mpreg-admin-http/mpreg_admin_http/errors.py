@@ -1,4 +1,4 @@
-"""Errors as HTTP answers: one table from an error's code to its status, one shape for all."""
+"""Error responses: one table from an error's code to its HTTP status, and one JSON shape for all."""
 
 import math
 from collections.abc import Mapping
@@ -46,11 +46,11 @@ HEADERS = {
     "x-content-type-options": "nosniff",
     "cross-origin-resource-policy": "same-origin",
 }
-"""On every answer: what a node knows is stale in a second, and a browser gives none of it to pages of others."""
+"""Headers of every response: no caching, because a node's state is soon stale, and no use by other sites' pages."""
 
 
 class HttpError(MpregError):
-    """What only HTTP can get wrong. Nothing was done, unless `definite` is turned off."""
+    """An error of the HTTP layer. The request had no effect, unless `definite` is set to false."""
 
     def __init__(self, code: str, message: str, *, where: str = "", headers: Mapping[str, str] | None = None) -> None:
         super().__init__(message, where=where)
@@ -59,7 +59,7 @@ class HttpError(MpregError):
 
 
 def error_body(error: MpregError) -> bytes:
-    """The JSON that tells of an error."""
+    """Return the JSON body for an error."""
     return msgspec.json.encode(
         {
             "error": {
@@ -74,7 +74,7 @@ def error_body(error: MpregError) -> bytes:
 
 
 def error_response(error: MpregError) -> Response:
-    """The answer that tells of an error."""
+    """Return the response for an error."""
     status = STATUS_OF.get(error.code, 500)
     headers = HEADERS | dict(error.headers if isinstance(error, HttpError) else {})
     if status == 401:

@@ -1,4 +1,4 @@
-"""Who can reach the API while nobody is authenticated: this machine alone, unless the operator said otherwise."""
+"""Keeps an API without authentication on loopback, unless the operator allows more."""
 
 from collections.abc import Mapping
 
@@ -7,20 +7,20 @@ from mpreg_admin_http.server import is_address, is_loopback
 from mpreg_core import ConfigError, Endpoint, Json, ServicePlan
 
 SETTINGS = {"http": "network.listen_port", "metrics": "monitoring.metrics_port"}
-"""What is served -> the key that moves it."""
+"""Port name -> the configuration key that sets it."""
 
 LOCAL_NAMES = frozenset({"localhost", "127.0.0.1", "[::1]"})
 
 
 def serves_anybody(config: Mapping[str, Json], options: AdminHttpOptions) -> bool:
-    """Whether the operator said so: by the option `insecure`, or by `security.authentication.method: none`."""
+    """True if the operator has set the option `insecure`, or `security.authentication.method: none`."""
     return options.insecure or _method(config) == "none"
 
 
 def refuse_plan(plan: ServicePlan, options: AdminHttpOptions) -> None:
     """Raise `ConfigError` if others could reach it, or if there is no certificate for the option `tls`.
 
-    Of a host's name, only its address tells, once that is bound.
+    A host name is checked later, by the address that is bound.
     """
     if options.tls and not plan.config["security"]["tls_enabled"]:
         why = "expected security.tls_enabled to be true: the API has the same certificate as the node"
@@ -49,7 +49,7 @@ def _method(config: Mapping[str, Json]) -> Json:
 
 
 def allowed_hosts(bound: Endpoint, *names: str) -> frozenset[str] | None:
-    """The names that a request to a loopback address may use, `names` among them; None (any) elsewhere."""
+    """Return the host names allowed for a loopback address, `names` among them. For other addresses None: any."""
     if not is_loopback(bound):
         return None
     address = f"[{bound.host}]" if ":" in bound.host else bound.host

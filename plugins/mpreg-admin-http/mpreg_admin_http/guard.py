@@ -1,4 +1,4 @@
-"""What stands before every route: whom a request is addressed to, and where it came from."""
+"""ASGI middleware before every route: checks host and origin, counts and audits responses, cancels at shutdown."""
 
 from collections import Counter
 from collections.abc import Callable, Mapping
@@ -20,29 +20,28 @@ from mpreg_core import MpregError, UnavailableError
 from mpreg_core.sockets import connections_max
 
 
-class Running(Protocol):
-    """What an `anyio.CancelScope` does for a request."""
+class RequestScope(Protocol):
+    """The part of `anyio.CancelScope` that a request runs in."""
 
     def __enter__(self) -> Self:
-        """The request begins."""
+        """Begin the request."""
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> bool | None:
-        """It has ended. True: by `cancel`."""
+        """End the request. Return True if `cancel` ended it."""
 
     def cancel(self) -> None:
-        """End it."""
+        """Cancel the request."""
 
 
 class Guard:
-    """Refuses what no handler should see, and ends what still runs when the service must stop.
+    """Refuses requests that no handler should see, and cancels those that still run when the service stops.
 
-    `hosts` are the names a request may be addressed to, or None for any. On loopback only local names are: else a page
-    from anywhere could point its own name at 127.0.0.1 and have a browser read this node (DNS rebinding).
+    `hosts` are the allowed names in the `Host` header, or None for any. On loopback only local names are allowed: else
+    a page from anywhere could point its own name at 127.0.0.1 and have a browser read this node (DNS rebinding).
 
-    `counted` has the answers by status, and the connections that had to make room. `running` makes what a request runs
-    in, so that it can be ended.
+    `counted` gets the responses by status, and the evicted connections. `running` makes the cancel scope of a request.
     """
 
     def __init__(
@@ -56,9 +55,9 @@ class Guard:
         self._counted = Counter() if counted is None else counted
         self._audit = audit
         self._hosts = hosts
-        self._usual_host: str | None = None  # the latest one that was right
-        self._open: set[Running] = set()
-        self.running: Callable[[], Running] = anyio.CancelScope
+        self._last_valid_host: str | None = None
+        self._open: set[RequestScope] = set()
+        self.running: Callable[[], RequestScope] = anyio.CancelScope
         self.connections = Connections(connections_max(CONNECTIONS_MAX), self._counted)
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
@@ -96,7 +95,7 @@ class Guard:
                 await self._app(scope, receive, note_start)
             finally:
                 self._open.discard(running)
-                self.connections.on_answered(client)
+                self.connections.on_response_complete(client)
         if not started:
             message = "the node stopped before the request ended; it may have taken effect"
             stopping = UnavailableError(message, definite=False)
@@ -112,10 +111,10 @@ class Guard:
             message = "expected Content-Length or Transfer-Encoding, got both"
             return HttpError("invalid", message, where="headers", headers={"connection": "close"})
         host = headers.get("host", "")
-        if self._hosts is not None and host != self._usual_host and host_name(host) not in self._hosts:
+        if self._hosts is not None and host != self._last_valid_host and host_name(host) not in self._hosts:
             message = f"expected a request to one of {', '.join(sorted(self._hosts))}, got host {host[:100]!r}"
             return HttpError("wrong_host", message)
-        self._usual_host = host
+        self._last_valid_host = host
         if is_foreign(method, headers):
             where = headers.get("origin", "another site")
             return HttpError("forbidden_origin", f"a page of {where[:100]!r} may not call this node")

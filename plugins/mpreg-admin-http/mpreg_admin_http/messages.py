@@ -1,4 +1,7 @@
-"""Queries, bodies and answers, beside the core's own records. Names and shapes are the contract with clients."""
+"""Queries, bodies and responses, beside the core's own records.
+
+Names and shapes are the contract with clients. Class names and docstrings appear in the OpenAPI document.
+"""
 
 from typing import Annotated, Literal
 

@@ -28,7 +28,7 @@ from mpreg_core import (
 )
 
 MEASURED = (RequestDone, RoundTrip, Delivered, PoolJoined, Decided)
-"""Events that tell what a histogram counts, or from when on it counts."""
+"""The events that feed a histogram, or that set from when on it counts."""
 
 # The guide prints this name for a gauge; every other `_total` is a counter.
 _GAUGES_CALLED_TOTAL = frozenset({"federation_nodes_total"})
@@ -103,7 +103,7 @@ Numbers = Mapping[CounterKey, float]
 """(name, labels) -> value, as `NodeApi.counters` gives them."""
 
 PROPOSAL_S_MAX = 300.0
-"""No proposal waits longer. What is older was decided long ago, and this node only now hears of it."""
+"""No proposal takes longer. An older one was decided long ago, and this node is only catching up."""
 
 SERIES_MAX = 64
 """Label values that one histogram keeps apart; all further ones are counted together as `other`."""
@@ -124,7 +124,7 @@ class NodeMetrics(Collector):
         self._node = node
         self._plugins = plugins if isinstance(plugins, list) else []
         self._wall = wall
-        self._came_s = wall() - node.status().node.uptime_seconds  # what is older is no news
+        self._joined_s = wall() - node.status().node.uptime_seconds  # older gossip is catch-up, not latency
         self.counted: Counter[CounterKey] = Counter(OF_HTTP)
         self._gossip = Histogram("gossip_message_latency", "Seconds until news arrived here.", SECONDS)
         self._proposals = Histogram("consensus_proposal_time", "Seconds from a proposal to its end.", SECONDS)
@@ -139,7 +139,7 @@ class NodeMetrics(Collector):
         self._registry.register(self)
 
     def on_event(self, occurrence: Occurrence) -> None:
-        """Take an event, which is one of `MEASURED`."""
+        """Observe one of the `MEASURED` events."""
         event, pool = occurrence.event, occurrence.pool
         if type(event) is RequestDone:
             self._requests.observe(event.duration_ns / NS_PER_S, event.outcome)
@@ -149,28 +149,28 @@ class NodeMetrics(Collector):
             self._rtt.observe(event.rtt_ns / NS_PER_S, pool)
         elif type(event) is Delivered:
             born_s = event.born_ms * NS_PER_MS / NS_PER_S
-            if born_s >= self._came_s:
+            if born_s >= self._joined_s:
                 self._gossip.observe(max(self._wall() - born_s, 0.0))
             self._hops.observe(event.hops, pool)
         elif type(event) is PoolJoined:
-            self._came_s = self._wall()
+            self._joined_s = self._wall()
         elif type(event) is Decided:
             took_s = max(self._wall() - event.created_ms * NS_PER_MS / NS_PER_S, 0.0)
             if took_s <= PROPOSAL_S_MAX:
                 self._proposals.observe(took_s)
 
     def exposition(self, accept: str) -> tuple[bytes, str]:
-        """The page and its content type: OpenMetrics if the `Accept` header asks for it, else Prometheus text."""
+        """Return the page and its content type: OpenMetrics if the `Accept` header has it, else Prometheus text."""
         encoder, content_type = choose_encoder(accept)
         return encoder(self._registry), content_type
 
     def describe(self) -> list[Metric]:
-        """Nothing: registering must not ask the node for anything yet."""
+        """Return no metrics, so that registering the collector does not call the node."""
         return []
 
     def collect(self) -> Iterator[Metric]:
-        """All families, at a scrape."""
-        yield from _families({**self._seen(), **self._node.counters(), **self.counted})
+        """Yield all metric families, at a scrape."""
+        yield from _families({**self._gauges(), **self._node.counters(), **self.counted})
         for histogram in (
             self._gossip, self._proposals, self._hops, self._rtt, self._requests, self._request_hops
         ):  # fmt: skip
@@ -178,17 +178,17 @@ class NodeMetrics(Collector):
         yield from self._services.families(self._wall())
         yield from REGISTRY.collect()
 
-    def _begun(self, pools: Sequence[PoolStatus]) -> Numbers:
-        """The counters that may not have counted yet."""
+    def _zeros(self, pools: Sequence[PoolStatus]) -> Numbers:
+        """Return the counters that may not have counted yet."""
         policies = (str(policy) for plugin in self._plugins for policy in plugin.get("policies", ()))
         return zeros(pools, policies)
 
-    def _seen(self) -> Numbers:
-        """What the node says of itself now, and the counters that may not have counted yet."""
+    def _gauges(self) -> Numbers:
+        """Return the gauges from the node's status, and the counters that may not have counted yet."""
         status = self._node.status()
         node = status.node
-        seen = {
-            **self._begun(status.pools),
+        gauges = {
+            **self._zeros(status.pools),
             ("mpreg_build_info", (("version", node.version),)): 1.0,
             ("mpreg_ready", ()): self._node.ready(),
             ("mpreg_draining", ()): node.state in ("draining", "stopped"),
@@ -199,19 +199,19 @@ class NodeMetrics(Collector):
         }
         for plugin in self._plugins:
             about = tuple((key, str(plugin.get(key) or "")) for key in ("distribution", "name", "version"))
-            seen["mpreg_plugin_info", about] = 1.0
+            gauges["mpreg_plugin_info", about] = 1.0
         for name, check in self._node.health().checks.items():
-            seen["mpreg_check_healthy", (("check", name),)] = check.status == "healthy"
+            gauges["mpreg_check_healthy", (("check", name),)] = check.status == "healthy"
         for pool in status.pools:
             for family, strategy in pool.strategies.items():
-                seen["mpreg_strategy_info", (("family", family), ("pool", pool.id), ("strategy", strategy))] = 1.0
+                gauges["mpreg_strategy_info", (("family", family), ("pool", pool.id), ("strategy", strategy))] = 1.0
             for word in ("alive", "suspect", "failed", "left"):
-                seen["mpreg_pool_members", (("pool", pool.id), ("status", word))] = getattr(pool, word)
-        return seen
+                gauges["mpreg_pool_members", (("pool", pool.id), ("status", word))] = getattr(pool, word)
+        return gauges
 
 
 def _families(numbers: Numbers) -> Iterator[Metric]:
-    """The numbers by name. Series of one name share its labels; a missing one is empty."""
+    """Group samples into families by name. Series of one name share its labels; a missing one is empty."""
     by_name: dict[str, list[tuple[dict[str, str], float]]] = defaultdict(list)
     for (name, pairs), value in numbers.items():
         by_name[name].append((dict(pairs), value))
@@ -251,7 +251,7 @@ class Histogram:
         self._sums[label] += value
 
     def family(self) -> HistogramMetricFamily:
-        """What the exposition prints: cumulative buckets and the sum of each series."""
+        """Return the cumulative buckets and the sum of each series."""
         edges = [*(repr(bound) for bound in self._bounds), "+Inf"]
         family = HistogramMetricFamily(self._name, self._help, labels=[self._label] if self._label else [])
         for label, counts in sorted(self._counts.items()):

@@ -1,4 +1,4 @@
-"""`GET /metrics`, on its own port: Prometheus text, or OpenMetrics for a scraper that asks for it."""
+"""`GET /metrics`, on its own port: Prometheus text, or OpenMetrics for a scraper that accepts it."""
 
 from collections.abc import Sequence
 
@@ -19,7 +19,7 @@ def metrics_routes(metrics: NodeMetrics) -> Sequence[AnyRoute]:
         return Response(content, 200, {**HEADERS, "content-type": content_type})
 
     route: AnyRoute = Route(
-        method="GET", path="/metrics", role="viewer", handler=page, query=Nothing, body=Nothing, answer=str,
+        method="GET", path="/metrics", role="viewer", handler=page, query=Nothing, body=Nothing, response=str,
         summary="The node's metrics.",
     )  # fmt: skip
     return (route,)

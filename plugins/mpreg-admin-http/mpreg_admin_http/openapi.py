@@ -55,7 +55,7 @@ def document(routes: Sequence[AnyRoute]) -> Schema:
 
 
 class _Types:
-    """Hands out a schema for each type at once and fills all of them in together, for they share components."""
+    """Collects types, and fills in all their schemas together, because they share components."""
 
     def __init__(self) -> None:
         self._wanted: list[tuple[object, Schema]] = []
@@ -80,7 +80,7 @@ def _template(route: AnyRoute) -> str:
 
 def _operation(route: AnyRoute, types: _Types, error: Schema) -> Schema:
     words = [word.strip("{}") for word in _template(route).replace("-", "/").split("/") if word]
-    media, schema = ("text/event-stream", EVENT) if route.stream else ("application/json", types.use(route.answer))
+    media, schema = ("text/event-stream", EVENT) if route.stream else ("application/json", types.use(route.response))
     answer: Schema = {"description": route.summary, "content": {media: {"schema": schema}}}
     operation: Schema = {
         "operationId": "_".join([route.method.lower(), *words]),

@@ -88,7 +88,7 @@ class MessageAnswer(Struct, frozen=True, kw_only=True):
 
 
 def payload_in(body: RequestBody | PublishBody) -> Body:
-    """What a body carries. Raises `InvalidInputError` if it has both fields."""
+    """Return the payload of a body. Raises `InvalidInputError` if it has both fields."""
     if body.payload_base64 is None:
         return body.payload
     if body.payload is not None:
@@ -97,18 +97,18 @@ def payload_in(body: RequestBody | PublishBody) -> Body:
 
 
 def traceparent(headers: Mapping[str, str]) -> str:
-    """The trace that a caller continues. One that is malformed is ignored (W3C Trace Context, 4.3)."""
+    """Return the caller's trace context. A malformed one is ignored (W3C Trace Context, 4.3)."""
     told = headers.get("traceparent", "")
     return told if _TRACEPARENT.fullmatch(told) else ""
 
 
-def reply_answer(reply: Reply) -> ReplyAnswer:
-    """A reply as JSON can carry it."""
+def reply_response(reply: Reply) -> ReplyAnswer:
+    """Convert a reply to its JSON form."""
     return ReplyAnswer(**_fields(reply))
 
 
-def message_answer(message: Message) -> MessageAnswer:
-    """A message as JSON can carry it."""
+def message_response(message: Message) -> MessageAnswer:
+    """Convert a message to its JSON form."""
     return MessageAnswer(**_fields(message))
 
 

@@ -1,4 +1,4 @@
-"""One line of the table of routes. Who may call it, what goes in and what comes out are told nowhere else."""
+"""The definition of a route: the only place that has its role, and the types of its query, body and response."""
 
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
@@ -7,17 +7,17 @@ from typing import Any, Generic, Literal, get_args
 from mpreg_admin_http.call import BodyT, Call, QueryT
 
 Role = Literal["none", "viewer", "operator", "admin"]
-"""Who may call a route, each including the one before. `none`: anybody, authenticated or not."""
+"""The least role that may call a route. Each includes the one before. `none`: anybody, authenticated or not."""
 
 Method = Literal["GET", "PUT", "POST", "DELETE"]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Route(Generic[QueryT, BodyT]):
-    """A route. `role` has no default, so that none can be forgotten; `answer` is the type of a good answer.
+    """A route. `role` has no default, so that it cannot be forgotten. `response` is the type of a successful response.
 
-    A handler returns a record, an `Answer` for another status than `status` (one of `others`), an `EventStream` where
-    `stream` is set, or a ready response. A stream that `resumes` goes on after the `Last-Event-ID` of a caller.
+    A handler returns a record, a `StatusOverride` for another status than `status` (one of `others`), an `EventStream`
+    where `stream` is set, or a ready response. A stream that `resumes` continues after the caller's `Last-Event-ID`.
     """
 
     method: Method
@@ -26,7 +26,7 @@ class Route(Generic[QueryT, BodyT]):
     handler: Callable[[Call[QueryT, BodyT]], Awaitable[object]]
     query: type[QueryT]
     body: type[BodyT]
-    answer: object
+    response: object
     summary: str
     status: int = 200
     others: tuple[int, ...] = ()
@@ -42,8 +42,8 @@ AnyRoute = Route[Any, Any]
 
 
 @dataclass(frozen=True, slots=True)
-class Answer:
-    """A record to answer with another status than the route's own."""
+class StatusOverride:
+    """A handler's result with another status than the route's own."""
 
     status: int
     content: object

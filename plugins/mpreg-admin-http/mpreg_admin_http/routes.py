@@ -46,6 +46,6 @@ async def openapi(call: Call[Nothing, Nothing]) -> Schema:
 
 _OPENAPI: AnyRoute = Route(
     method="GET", path="/openapi.json", role="viewer", handler=openapi, query=Nothing, body=Nothing,
-    answer=dict[str, Json], summary="This API.",
+    response=dict[str, Json], summary="This API.",
 )  # fmt: skip
 ROUTES: tuple[AnyRoute, ...] = (*_API, _OPENAPI, *dashboard.ROUTES)

@@ -1,4 +1,4 @@
-"""Copies of a pool's state, the way back to one, and a pool that lost its quorum. The plugin `mpreg-backup` does it."""
+"""Routes for the backup and restore of a pool, and for recovery from a lost quorum."""
 
 from typing import Annotated, Any, Literal
 
@@ -66,7 +66,7 @@ class QuorumAnswer(Struct, frozen=True):
 
 
 def _backup(call: Call[Any, Any]) -> Any:
-    """The feature. Raises `NotFoundError` with what to install."""
+    """Return the feature `backup`. Raises `NotFoundError` if the node lacks it."""
     return call.node.feature("backup")
 
 
@@ -109,22 +109,22 @@ async def recover(call: Call[PoolQuery, Nothing]) -> QuorumAnswer:
 ROUTES: tuple[AnyRoute, ...] = (
     Route(
         method="GET", path="/api/backup", role="operator", handler=copy, query=PoolQuery, body=Nothing,
-        answer=str, stream=True, resumes=False, summary="A copy of a pool's state. Each event is a line of the file.",
+        response=str, stream=True, resumes=False, summary="A copy of a pool's state. Each event is a line of the file.",
     ),
     Route(
         method="POST", path="/admin/restore", role="admin", handler=restore, query=Nothing, body=RestoreBody,
-        answer=RestoreAnswer, summary="A step of a restore. `mpreg restore` does all of them.",
+        response=RestoreAnswer, summary="A step of a restore. `mpreg restore` does all of them.",
     ),
     Route(
         method="GET", path="/api/backup/differences", role="viewer", handler=different, query=PoolQuery, body=Nothing,
-        answer=DifferentAnswer, summary="The members of a pool that do not hold the same state as this node.",
+        response=DifferentAnswer, summary="The members of a pool that do not hold the same state as this node.",
     ),
     Route(
         method="GET", path="/api/quorum", role="viewer", handler=quorum, query=PoolQuery, body=Nothing,
-        answer=QuorumAnswer, summary="Whether a pool decides, and what is known of its voters.",
+        response=QuorumAnswer, summary="Whether a pool decides, and what is known of its voters.",
     ),
     Route(
         method="POST", path="/admin/recover", role="admin", handler=recover, query=PoolQuery, body=Nothing,
-        answer=QuorumAnswer, summary="Has a pool decide again that lost its quorum for good. 409: it decides.",
+        response=QuorumAnswer, summary="Has a pool decide again that lost its quorum for good. 409: it decides.",
     ),
 )  # fmt: skip

@@ -1,4 +1,4 @@
-"""Consensus: how the engines stand, proposals and votes."""
+"""Routes for consensus: the status of the engines, proposals and votes."""
 
 from collections import Counter
 
@@ -13,13 +13,13 @@ from mpreg_admin_http.messages import (
     VoteBody,
     VotesAnswer,
 )
-from mpreg_admin_http.route import Answer, AnyRoute, Route
+from mpreg_admin_http.route import AnyRoute, Route, StatusOverride
 from mpreg_admin_http.routes_state import scope_of
 from mpreg_core import Decision, Json, NoQuorumError, NotFoundError
 
 
-def proposal_answer(decision: Decision) -> ProposalAnswer:
-    """A proposal with the share of voters it needs."""
+def proposal_response(decision: Decision) -> ProposalAnswer:
+    """Convert a proposal to its JSON form, with the share of voters that it needs."""
     return ProposalAnswer(
         id=decision.id,
         key=decision.key,
@@ -41,19 +41,19 @@ async def consensus_status(call: Call[Nothing, Nothing]) -> Json:
 
 
 async def proposals(call: Call[Nothing, Nothing]) -> ProposalsAnswer:
-    return ProposalsAnswer([proposal_answer(decision) for decision in call.node.proposals()])
+    return ProposalsAnswer([proposal_response(decision) for decision in call.node.proposals()])
 
 
 async def proposal(call: Call[Nothing, Nothing]) -> ProposalAnswer:
     wanted = call.path["id"]
     for decision in call.node.proposals():
         if decision.id == wanted:
-            return proposal_answer(decision)
+            return proposal_response(decision)
     pools = ", ".join(pool.id for pool in call.node.status().pools)
     raise NotFoundError(f"no open or recent proposal of this node's pools has this id: {pools}", where=wanted)
 
 
-async def propose(call: Call[ProposeQuery, ProposeBody]) -> Answer:
+async def propose(call: Call[ProposeQuery, ProposeBody]) -> StatusOverride:
     body, wait, scope = call.body, call.query.wait, scope_of(call.node, call.body.scope)
     try:
         decision = await call.node.propose(body.key, body.value, scope=scope, timeout=body.timeout, wait=wait)
@@ -61,11 +61,11 @@ async def propose(call: Call[ProposeQuery, ProposeBody]) -> Answer:
         if error.decision is None:
             raise
         decision = error.decision
-    return Answer(200 if wait else 202, proposal_answer(decision))
+    return StatusOverride(200 if wait else 202, proposal_response(decision))
 
 
 async def vote(call: Call[Nothing, VoteBody]) -> ProposalAnswer:
-    return proposal_answer(await call.node.vote(call.path["id"], call.body.vote in (True, "yes")))
+    return proposal_response(await call.node.vote(call.path["id"], call.body.vote in (True, "yes")))
 
 
 async def votes(call: Call[Nothing, Nothing]) -> VotesAnswer:
@@ -82,26 +82,26 @@ async def votes(call: Call[Nothing, Nothing]) -> VotesAnswer:
 ROUTES: tuple[AnyRoute, ...] = (
     Route(
         method="GET", path="/api/consensus/status", role="viewer", handler=consensus_status, query=Nothing,
-        body=Nothing, answer=dict[str, Json], summary="The engine of each pool: strategy, voters, leader.",
+        body=Nothing, response=dict[str, Json], summary="The engine of each pool: strategy, voters, leader.",
     ),
     Route(
         method="GET", path="/api/consensus/proposals", role="viewer", handler=proposals, query=Nothing, body=Nothing,
-        answer=ProposalsAnswer, summary="The open proposals, and those that ended lately.",
+        response=ProposalsAnswer, summary="The open proposals, and those that ended lately.",
     ),
     Route(
         method="POST", path="/api/consensus/proposals", role="operator", handler=propose, query=ProposeQuery,
-        body=ProposeBody, answer=ProposalAnswer, others=(202,), summary="Proposes a value. 202: with `wait=false`.",
+        body=ProposeBody, response=ProposalAnswer, others=(202,), summary="Proposes a value. 202: with `wait=false`.",
     ),
     Route(
         method="GET", path="/api/consensus/proposals/{id}", role="viewer", handler=proposal, query=Nothing,
-        body=Nothing, answer=ProposalAnswer, summary="One proposal.",
+        body=Nothing, response=ProposalAnswer, summary="One proposal.",
     ),
     Route(
         method="POST", path="/api/consensus/proposals/{id}/votes", role="operator", handler=vote, query=Nothing,
-        body=VoteBody, answer=ProposalAnswer, summary="Votes for this node.",
+        body=VoteBody, response=ProposalAnswer, summary="Votes for this node.",
     ),
     Route(
         method="GET", path="/api/consensus/votes", role="viewer", handler=votes, query=Nothing, body=Nothing,
-        answer=VotesAnswer, summary="How many proposals and votes this node knows.",
+        response=VotesAnswer, summary="How many proposals and votes this node knows.",
     ),
 )  # fmt: skip

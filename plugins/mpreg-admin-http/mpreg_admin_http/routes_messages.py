@@ -14,9 +14,9 @@ from mpreg_admin_http.payloads import (
     SubscribeQuery,
     TracesAnswer,
     TracesQuery,
-    message_answer,
+    message_response,
     payload_in,
-    reply_answer,
+    reply_response,
     traceparent,
 )
 from mpreg_admin_http.route import AnyRoute, Route
@@ -37,7 +37,7 @@ async def request(call: Call[Nothing, RequestBody]) -> ReplyAnswer:
         hedge=body.hedge,
         trace=traceparent(call.headers),
     )
-    return reply_answer(reply)
+    return reply_response(reply)
 
 
 async def trace(call: Call[Nothing, RequestBody]) -> TraceView:
@@ -66,7 +66,7 @@ async def publish(call: Call[Nothing, PublishBody]) -> MessageAnswer:
         at_least_once=body.at_least_once,
         allow_no_receivers=body.allow_no_receivers,
     )
-    return message_answer(message)
+    return message_response(message)
 
 
 async def subscribe(call: Call[SubscribeQuery, Nothing]) -> EventStream:
@@ -77,7 +77,7 @@ async def subscribe(call: Call[SubscribeQuery, Nothing]) -> EventStream:
         async with call.node.subscribe(call.query.pattern, queue=call.query.queue) as messages:
             await sink.open()
             async for message in messages:
-                await sink.write(frame(json.encode(message_answer(message))))
+                await sink.write(frame(json.encode(message_response(message))))
 
     return call.stream(source)
 
@@ -91,40 +91,40 @@ async def locks(call: Call[Nothing, Nothing]) -> dict[str, Json]:
 
 
 async def traffic(call: Call[Nothing, Nothing]) -> TrafficAnswer:
-    return call.backend.traffic.answer(time.time())
+    return call.backend.traffic.report(time.time())
 
 
 ROUTES: tuple[AnyRoute, ...] = (
     Route(
         method="GET", path="/api/traffic", role="viewer", handler=traffic, query=Nothing, body=Nothing,
-        answer=TrafficAnswer, summary="Requests of the last hour that began at this node: how many, and how fast.",
+        response=TrafficAnswer, summary="Requests of the last hour that began at this node: how many, and how fast.",
     ),
     Route(
         method="POST", path="/api/requests", role="operator", handler=request, query=Nothing, body=RequestBody,
-        answer=ReplyAnswer, summary="Asks a service at its best place.",
+        response=ReplyAnswer, summary="Asks a service at its best place.",
     ),
     Route(
         method="POST", path="/api/traces", role="operator", handler=trace, query=Nothing, body=RequestBody,
-        answer=TraceView, summary="Asks a service, and tells how long the request was at each hop.",
+        response=TraceView, summary="Asks a service, and tells how long the request was at each hop.",
     ),
     Route(
         method="GET", path="/api/traces", role="operator", handler=traces, query=TracesQuery, body=Nothing,
-        answer=TracesAnswer, summary="The latest slow and failed requests that began at this node, the newest first.",
+        response=TracesAnswer, summary="The latest slow and failed requests that began at this node, the newest first.",
     ),
     Route(
         method="POST", path="/api/messages", role="operator", handler=publish, query=Nothing, body=PublishBody,
-        answer=MessageAnswer, summary="Publishes a message.",
+        response=MessageAnswer, summary="Publishes a message.",
     ),
     Route(
         method="GET", path="/api/messages/stream", role="viewer", handler=subscribe, query=SubscribeQuery,
-        body=Nothing, answer=str, stream=True, summary="The messages whose topic matches `pattern`, from now on.",
+        body=Nothing, response=str, stream=True, summary="The messages whose topic matches `pattern`, from now on.",
     ),
     Route(
         method="GET", path="/api/queues", role="viewer", handler=queues, query=Nothing, body=Nothing,
-        answer=dict[str, Json], summary="The queues with jobs or waiting workers. The nodes need `mpreg-queues`.",
+        response=dict[str, Json], summary="The queues with jobs or waiting workers. The nodes need `mpreg-queues`.",
     ),
     Route(
         method="GET", path="/api/locks", role="viewer", handler=locks, query=Nothing, body=Nothing,
-        answer=dict[str, Json], summary="Who has the locks, and who waits for them. The nodes need `mpreg-locks`.",
+        response=dict[str, Json], summary="Who has the locks, and who waits for them. The nodes need `mpreg-locks`.",
     ),
 )  # fmt: skip

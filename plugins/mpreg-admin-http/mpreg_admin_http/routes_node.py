@@ -1,4 +1,4 @@
-"""Health, and what the node knows of itself, its pools and its gossip."""
+"""Routes for health, and for the node's view of itself, its pools and its gossip."""
 
 from msgspec import UNSET
 
@@ -21,7 +21,7 @@ from mpreg_admin_http.messages import (
     SpreadAnswer,
     StatusAnswer,
 )
-from mpreg_admin_http.route import Answer, AnyRoute, Route
+from mpreg_admin_http.route import AnyRoute, Route, StatusOverride
 from mpreg_admin_http.sse import EventStream, Sink, frame
 from mpreg_core import (
     NS_PER_MS,
@@ -38,9 +38,9 @@ from mpreg_core import (
 ECHO_TIMEOUT_S = 3.0
 
 
-async def health(call: Call[Nothing, Nothing]) -> Answer:
+async def health(call: Call[Nothing, Nothing]) -> StatusOverride:
     report = call.node.health()
-    return Answer(503 if report.status in ("unhealthy", "draining") else 200, report)
+    return StatusOverride(503 if report.status in ("unhealthy", "draining") else 200, report)
 
 
 async def doctor(call: Call[Nothing, Nothing]) -> DoctorAnswer:
@@ -55,10 +55,10 @@ async def livez(call: Call[Nothing, Nothing]) -> Alive:
     return Alive("ok")
 
 
-async def readyz(call: Call[Nothing, Nothing]) -> Answer:
+async def readyz(call: Call[Nothing, Nothing]) -> StatusOverride:
     ready, now = call.node.ready(), call.node.status()
     state = "no_hub" if now.node.state == "ready" and not ready else now.node.state
-    return Answer(200 if ready else 503, Ready(ready, state, now.hub_trouble or UNSET))
+    return StatusOverride(200 if ready else 503, Ready(ready, state, now.hub_trouble or UNSET))
 
 
 async def status(call: Call[Nothing, Nothing]) -> StatusAnswer:
@@ -73,15 +73,15 @@ async def members(call: Call[MembersQuery, Nothing]) -> MembersAnswer:
         raise NotFoundError(f"this node is not in pool {wanted.pool:.80}, but in {pools}; ask a member of it")
     return MembersAnswer(
         [
-            member_answer(view)
+            member_response(view)
             for view in call.node.members()
             if wanted.pool in (None, view.pool) and wanted.status in (None, view.member.status)
         ]
     )
 
 
-def member_answer(view: MemberView) -> MemberAnswer:
-    """A member as people read it."""
+def member_response(view: MemberView) -> MemberAnswer:
+    """Convert a member to its JSON form."""
     member, address = view.member, view.member.address
     return MemberAnswer(
         id=member.id,
@@ -135,15 +135,25 @@ async def gossip_test(call: Call[Nothing, Nothing]) -> Json:
 
 
 async def route(call: Call[RoutesQuery, Nothing]) -> RouteAnswer:
-    way = call.node.route(call.query.to, call.query.policy)
+    found_route = call.node.route(call.query.to, call.query.policy)
     me = call.node.status().node.id
-    path = [me] if way.next_hop in (None, me) else [me, way.next_hop]
-    if not way.is_known:  # ask there: a NoRouteError says that nobody knows it
-        found = [each for each in await call.node.discover(way.to, limit=1) if each.status != "unknown"]
-        target = found[0].node or found[0].hub if found else way.to  # it may be a service that only the hub knows
+    path = [me] if found_route.next_hop in (None, me) else [me, found_route.next_hop]
+    if not found_route.is_known:  # send an echo: a NoRouteError says that no node knows it
+        found = [each for each in await call.node.discover(found_route.to, limit=1) if each.status != "unknown"]
+        target = (
+            found[0].node or found[0].hub if found else found_route.to
+        )  # it may be a service that only the hub knows
         echo = await call.node.request("mpreg.echo", None, target=target, timeout=ECHO_TIMEOUT_S, idempotent=True)
         path = list(echo.path)
-    return RouteAnswer(way.to, path, way.next_hop, way.pool, way.cost_ms, way.alternatives, way.reason)
+    return RouteAnswer(
+        found_route.to,
+        path,
+        found_route.next_hop,
+        found_route.pool,
+        found_route.cost_ms,
+        found_route.alternatives,
+        found_route.reason,
+    )
 
 
 async def events(call: Call[Nothing, Nothing]) -> EventStream:
@@ -169,64 +179,64 @@ Anything = dict[str, Json]
 
 ROUTES: tuple[AnyRoute, ...] = (
     Route(
-        method="GET", path="/health", role="none", handler=health, query=Nothing, body=Nothing, answer=HealthReport,
+        method="GET", path="/health", role="none", handler=health, query=Nothing, body=Nothing, response=HealthReport,
         others=(503,), summary="All health checks, and the worst status. 503: the node is unhealthy, or it drains.",
     ),
     Route(
-        method="GET", path="/livez", role="none", handler=livez, query=Nothing, body=Nothing, answer=Alive,
+        method="GET", path="/livez", role="none", handler=livez, query=Nothing, body=Nothing, response=Alive,
         summary="Whether the process answers.",
     ),
     Route(
-        method="GET", path="/readyz", role="none", handler=readyz, query=Nothing, body=Nothing, answer=Ready,
+        method="GET", path="/readyz", role="none", handler=readyz, query=Nothing, body=Nothing, response=Ready,
         others=(503,), summary="Whether the node takes requests (503: it does not), and why it has no hub.",
     ),
     Route(
         method="GET", path="/api/status", role="viewer", handler=status, query=Nothing, body=Nothing,
-        answer=StatusAnswer, summary="The node, its pools, and the hubs above and below it.",
+        response=StatusAnswer, summary="The node, its pools, and the hubs above and below it.",
     ),
     Route(
         method="GET", path="/api/members", role="viewer", handler=members, query=MembersQuery, body=Nothing,
-        answer=MembersAnswer,
+        response=MembersAnswer,
         summary="The members of the node's pools. 404: the node is not in this pool.",
     ),
     Route(
         method="GET", path="/api/topology", role="viewer", handler=topology, query=Nothing, body=Nothing,
-        answer=Anything, summary="The nodes, edges, pools and clusters that this node knows.",
+        response=Anything, summary="The nodes, edges, pools and clusters that this node knows.",
     ),
     Route(
         method="GET", path="/api/doctor", role="viewer", handler=doctor, query=Nothing, body=Nothing,
-        answer=DoctorAnswer, summary="What is wrong anywhere in the federation, the worst first, and what to do.",
+        response=DoctorAnswer, summary="What is wrong anywhere in the federation, the worst first, and what to do.",
     ),
     Route(
         method="GET", path="/api/federation", role="viewer", handler=federation, query=Nothing, body=Nothing,
-        answer=FederationAnswer, summary="All pools of the federation with their members, and when each was seen.",
+        response=FederationAnswer, summary="All pools of the federation with their members, and when each was seen.",
     ),
     Route(
         method="GET", path="/api/plugins", role="viewer", handler=plugins, query=Nothing, body=Nothing,
-        answer=Json, summary="The plugins installed, as `mpreg plugins list --output json` prints them.",
+        response=Json, summary="The plugins installed, as `mpreg plugins list --output json` prints them.",
     ),
     Route(
         method="GET", path="/api/config", role="viewer", handler=config, query=Nothing, body=Nothing,
-        answer=Anything, summary="The configuration in force, without secrets.",
+        response=Anything, summary="The configuration in force, without secrets.",
     ),
     Route(
         method="GET", path="/api/config/settings", role="viewer", handler=settings, query=Nothing, body=Nothing,
-        answer=SettingsAnswer, summary="The configuration in force by key, and where each value comes from.",
+        response=SettingsAnswer, summary="The configuration in force by key, and where each value comes from.",
     ),
     Route(
         method="GET", path="/api/events", role="viewer", handler=events, query=Nothing, body=Nothing,
-        answer=str, stream=True, summary="What happens at this node, from now on or from `Last-Event-ID`.",
+        response=str, stream=True, summary="What happens at this node, from now on or from `Last-Event-ID`.",
     ),
     Route(
         method="GET", path="/api/gossip/stats", role="viewer", handler=gossip_stats, query=Nothing, body=Nothing,
-        answer=Anything, summary="What each pool's gossip has sent and received, and what waits.",
+        response=Anything, summary="What each pool's gossip has sent and received, and what waits.",
     ),
     Route(
         method="POST", path="/api/gossip/test-message", role="operator", handler=gossip_test, query=Nothing,
-        body=Nothing, answer=SpreadAnswer, summary="Spreads a test message in the pools and measures it.",
+        body=Nothing, response=SpreadAnswer, summary="Spreads a test message in the pools and measures it.",
     ),
     Route(
         method="GET", path="/api/routes", role="viewer", handler=route, query=RoutesQuery, body=Nothing,
-        answer=RouteAnswer, summary="The way of a request from this node, and why.",
+        response=RouteAnswer, summary="The way of a request from this node, and why.",
     ),
 )  # fmt: skip

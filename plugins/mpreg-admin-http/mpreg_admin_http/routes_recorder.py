@@ -1,4 +1,4 @@
-"""What the node has heard in its latest minutes. The plugin `mpreg-recorder` keeps it."""
+"""The route that streams a recording of a node's latest minutes, from the plugin `mpreg-recorder`."""
 
 from typing import Any
 
@@ -29,7 +29,7 @@ async def recording(call: Call[RecordingQuery, Nothing]) -> EventStream:
 ROUTES: tuple[AnyRoute, ...] = (
     Route(
         method="GET", path="/admin/recording", role="admin", handler=recording, query=RecordingQuery, body=Nothing,
-        answer=str, stream=True, resumes=False,
+        response=str, stream=True, resumes=False,
         summary="All that a node heard in its latest minutes. Each event is a line of the file.",
     ),
 )  # fmt: skip

@@ -35,7 +35,7 @@ async def cluster(call: Call[Nothing, Nothing]) -> Cluster:
 
 
 async def _elsewhere(node: NodeApi, name: str) -> Cluster:
-    """A cluster of another hub. If that hub does not give its registration, this is what the catalog knows of it."""
+    """Return a cluster of another hub. If that hub does not return its registration, use the catalog's entry."""
     try:
         found = [it for service in (await node.catalog(name)).services for it in service.instances if it.id == name]
     except (NotFoundError, InvalidInputError):
@@ -81,12 +81,12 @@ async def heartbeat(call: Call[Nothing, HeartbeatBody]) -> Cluster:
 
 async def discover(call: Call[DiscoverQuery, Nothing]) -> DiscoverAnswer:
     query = call.query
-    near = None if query.near is None else place_of(query.near)
+    near = None if query.near is None else coordinates_of(query.near)
     return DiscoverAnswer(query.service, list(await call.node.discover(query.service, near=near, limit=query.limit)))
 
 
-def place_of(text: str) -> Coordinates:
-    """`LATITUDE,LONGITUDE` in degrees. Raises `InvalidInputError`."""
+def coordinates_of(text: str) -> Coordinates:
+    """Parse `LATITUDE,LONGITUDE` in degrees. Raises `InvalidInputError`."""
     latitude, _, longitude = text.partition(",")
     try:
         fields = {"latitude": float(latitude), "longitude": float(longitude)}
@@ -99,30 +99,30 @@ def place_of(text: str) -> Coordinates:
 ROUTES: tuple[AnyRoute, ...] = (
     Route(
         method="GET", path="/api/registry/status", role="viewer", handler=registry_status, query=Nothing,
-        body=Nothing, answer=dict[str, Json], summary="Counts of clusters, services and hubs by region.",
+        body=Nothing, response=dict[str, Json], summary="Counts of clusters, services and hubs by region.",
     ),
     Route(
         method="GET", path="/api/registry/clusters", role="viewer", handler=clusters, query=Nothing, body=Nothing,
-        answer=ClustersAnswer, summary="The clusters known here in full.",
+        response=ClustersAnswer, summary="The clusters known here in full.",
     ),
     Route(
         method="POST", path="/api/registry/clusters", role="operator", handler=register, query=Nothing,
-        body=ClusterBody, answer=Cluster, status=201, summary="Registers a cluster, or changes it.",
+        body=ClusterBody, response=Cluster, status=201, summary="Registers a cluster, or changes it.",
     ),
     Route(
         method="GET", path="/api/registry/clusters/{id}", role="viewer", handler=cluster, query=Nothing, body=Nothing,
-        answer=Cluster, summary="One cluster, of any hub.",
+        response=Cluster, summary="One cluster, of any hub.",
     ),
     Route(
         method="DELETE", path="/api/registry/clusters/{id}", role="operator", handler=deregister, query=Nothing,
-        body=Nothing, answer=DeregisteredAnswer, summary="Removes a cluster.",
+        body=Nothing, response=DeregisteredAnswer, summary="Removes a cluster.",
     ),
     Route(
         method="PUT", path="/api/registry/clusters/{id}/heartbeat", role="operator", handler=heartbeat, query=Nothing,
-        body=HeartbeatBody, answer=Cluster, summary="Says that a cluster is alive, and how it is.",
+        body=HeartbeatBody, response=Cluster, summary="Says that a cluster is alive, and how it is.",
     ),
     Route(
         method="GET", path="/api/registry/discover", role="viewer", handler=discover, query=DiscoverQuery,
-        body=Nothing, answer=DiscoverAnswer, summary="Who serves a service, best first, and why.",
+        body=Nothing, response=DiscoverAnswer, summary="Who serves a service, best first, and why.",
     ),
 )  # fmt: skip

@@ -22,7 +22,7 @@ from mpreg_core import (
 )
 
 PAGE = 500
-"""Services that the node is asked for at once."""
+"""Services that are read from the node at once."""
 
 LIMIT_MAX = 10_000
 
@@ -72,7 +72,7 @@ class ServiceAnswer(Struct, frozen=True):
 
 
 async def services(call: Call[ServicesQuery, Nothing]) -> ServicesAnswer:
-    """Filters may empty a page of the node. So this reads on until `limit` services have passed, or none is left."""
+    """List services. Filters may empty a page of the node, so read on until `limit` have passed, or none is left."""
     query, after = call.query, call.query.after
     found: list[Service] = []
     unreachable: set[str] = set()
@@ -96,7 +96,7 @@ async def _page(node: NodeApi, name: str, query: InstancesQuery, after: str = ""
 
 
 async def _check_tags(node: NodeApi, tags: Sequence[str]) -> None:
-    """The node can tell that a tag is unknown only if all services fit into one page. Raises `NotFoundError`."""
+    """Raise `NotFoundError` for an unknown tag. That can be known only if all services fit into one page."""
     for name in dict.fromkeys(tag.partition("=")[0] for tag in tags):
         page = await node.catalog(tags=(name,), limit=PAGE)
         while page.next and not page.services:
@@ -135,7 +135,7 @@ async def watch_all(call: Call[NamedQuery, Nothing]) -> EventStream:
 
 
 async def _watch(call: Call[InstancesQuery, Nothing] | Call[NamedQuery, Nothing], name: str) -> EventStream:
-    """Each event is one service. A name and a tag may come later, but an unknown region is taken for a mistake."""
+    """Stream one event for each changed service. A name or tag may appear later, but an unknown region is an error."""
     query = call.query
     if query.region:
         await call.node.catalog(region=query.region, limit=1)
@@ -156,7 +156,7 @@ async def _watch(call: Call[InstancesQuery, Nothing] | Call[NamedQuery, Nothing]
 
 
 def _steady(service: Service) -> object:
-    """A service without what changes all the time: traffic, load, round trips, and the order that follows from them."""
+    """Return a service without its volatile parts: traffic, load, round trips, and the order that follows from them."""
     instances = (structs.replace(it, traffic=NO_TRAFFIC, load=0.0, rtt_ms=None) for it in service.instances)
     return service.status, service.total, sorted(instances, key=lambda it: (it.id, it.node, it.breaker))
 
@@ -164,19 +164,19 @@ def _steady(service: Service) -> object:
 ROUTES: tuple[AnyRoute, ...] = (
     Route(
         method="GET", path="/api/services", role="viewer", handler=services, query=ServicesQuery, body=Nothing,
-        answer=ServicesAnswer, summary="All services with their instances. 404: no such tag or region.",
+        response=ServicesAnswer, summary="All services with their instances. 404: no such tag or region.",
     ),
     Route(
         method="GET", path="/api/services/watch", role="viewer", handler=watch_all, query=NamedQuery, body=Nothing,
-        answer=str, stream=True, resumes=False, summary="Each service now, and then each one that changes.",
+        response=str, stream=True, resumes=False, summary="Each service now, and then each one that changes.",
     ),
     Route(
         method="GET", path="/api/services/{name:path}/watch", role="viewer", handler=watch_one, query=InstancesQuery,
-        body=Nothing, answer=str, stream=True, resumes=False, summary="One service now, and then after each change.",
+        body=Nothing, response=str, stream=True, resumes=False, summary="One service now, and then after each change.",
     ),
     Route(
         method="GET", path="/api/services/{name:path}", role="viewer", handler=service, query=InstancesQuery,
-        body=Nothing, answer=ServiceAnswer,
+        body=Nothing, response=ServiceAnswer,
         summary="The instances of a service, nearest first, or the instance with this id. 404: there is none.",
     ),
 )  # fmt: skip

@@ -39,12 +39,12 @@ PAGE_BYTES_MAX = 4 * 1024 * 1024
 """A list ends with the entry that reaches this size. The next page has the others."""
 
 CHANGES_AT_ONCE = ENTRIES_AT_ONCE = 100
-"""Then others have their turn."""
+"""Batch sizes, after which a handler yields to other tasks."""
 
 CATCH_UP_RETRY_S = 0.5
 
 LAST = "\U0010ffff"
-"""It comes after each scope."""
+"""Sorts after every scope."""
 
 
 def key_of(path: Mapping[str, str]) -> str:
@@ -92,7 +92,7 @@ async def delete(call: Call[DeleteQuery, Nothing]) -> DeletedAnswer:
 
 
 async def entries(call: Call[StateListQuery, Nothing]) -> EntriesAnswer:
-    """A page ends after `limit` entries, or when it is full. Copies of a key in several scopes share a page."""
+    """List at most `limit` entries and about `PAGE_BYTES_MAX`. Copies of a key in several scopes share a page."""
     query = call.query
     found, revision = call.node.state.iterate(query.prefix, scope=query.scope, after=(query.after, LAST))
     page: list[StateEntry] = []
@@ -127,7 +127,7 @@ async def watch(call: Call[WatchQuery, Nothing]) -> EventStream:
         return [change for change in found if query.prefix or change.key == key], revision
 
     if since is not None and resumed is None:
-        changes(since)  # an answer with its status, while there is none yet
+        changes(since)  # raises now, while the response can still have an error status
 
     async def show_all(sink: Sink) -> int:
         """What is there now; gives the revision. What changes meanwhile is left out: it comes later, as a change."""
@@ -177,7 +177,7 @@ async def watch(call: Call[WatchQuery, Nothing]) -> EventStream:
 
 
 def _revision(last_event_id: str) -> int | None:
-    """The revision in a `Last-Event-ID`; what is none counts as one that is no longer known."""
+    """Parse the revision in a `Last-Event-ID`. An invalid one counts as compacted."""
     if not last_event_id:
         return None
     is_number = last_event_id.isascii() and last_event_id.isdigit() and len(last_event_id) < 19
@@ -185,7 +185,7 @@ def _revision(last_event_id: str) -> int | None:
 
 
 def _compacted_revision(state: StateApi) -> int:
-    """A revision of this node from which no watch can go on."""
+    """Return a revision of this node from which no watch can resume."""
     try:
         state.changes(-1, most=0)
     except CompactedError as error:
@@ -200,22 +200,23 @@ def _frame(entry: StateEntry | None, gone: DeletedAnswer) -> bytes:
 ROUTES: tuple[AnyRoute, ...] = (
     Route(
         method="GET", path="/api/state", role="viewer", handler=entries, query=StateListQuery, body=Nothing,
-        answer=EntriesAnswer, summary="The entries whose key begins with `prefix`.",
+        response=EntriesAnswer, summary="The entries whose key begins with `prefix`.",
     ),
     Route(
         method="GET", path="/api/state/{key:path}/watch", role="viewer", handler=watch, query=WatchQuery,
-        body=Nothing, answer=str, stream=True, summary="The entry now, and then each change. 410: `since` is too old.",
+        body=Nothing, response=str, stream=True,
+        summary="The entry now, and then each change. 410: `since` is too old.",
     ),
     Route(
         method="GET", path="/api/state/{key:path}", role="viewer", handler=read, query=StateQuery, body=Nothing,
-        answer=StateEntry, summary="One entry.",
+        response=StateEntry, summary="One entry.",
     ),
     Route(
         method="PUT", path="/api/state/{key:path}", role="operator", handler=write, query=StateQuery, body=PutBody,
-        answer=StateEntry, summary="Writes an entry. 409: it has another version, or exists already.",
+        response=StateEntry, summary="Writes an entry. 409: it has another version, or exists already.",
     ),
     Route(
         method="DELETE", path="/api/state/{key:path}", role="operator", handler=delete, query=DeleteQuery,
-        body=Nothing, answer=DeletedAnswer, summary="Removes an entry.",
+        body=Nothing, response=DeletedAnswer, summary="Removes an entry.",
     ),
 )  # fmt: skip

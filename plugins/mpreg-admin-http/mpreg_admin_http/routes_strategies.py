@@ -1,4 +1,4 @@
-"""The strategies of this node's pools, and another one for a pool that serves. The plugin `mpreg-swap` does it."""
+"""Routes that list the strategies of this node's pools, and swap one in a running pool."""
 
 from typing import Annotated, Literal
 
@@ -91,19 +91,20 @@ async def end_shadow(call: Call[EndQuery, Nothing]) -> EndAnswer:
 ROUTES: tuple[AnyRoute, ...] = (
     Route(
         method="GET", path="/api/strategies", role="viewer", handler=strategies, query=Nothing, body=Nothing,
-        answer=dict[str, Json], summary="The strategies that this node's pools run, and what the node has configured.",
+        response=dict[str, Json],
+        summary="The strategies that this node's pools run, and what the node has configured.",
     ),
     Route(
         method="GET", path="/api/strategies/shadow", role="viewer", handler=shadow, query=ShadowQuery, body=Nothing,
-        answer=dict[str, Json], summary="What a strategy in the shadow of another one would do, at each member.",
+        response=dict[str, Json], summary="What a strategy in the shadow of another one would do, at each member.",
     ),
     Route(
         method="PUT", path="/admin/strategies", role="admin", handler=swap, query=Nothing, body=SwapBody,
-        answer=SwapAnswer,
+        response=SwapAnswer,
         summary="Changes a strategy of a pool while it serves. 409: a member cannot run it. 503: try again later.",
     ),
     Route(
         method="DELETE", path="/admin/strategies/shadow", role="admin", handler=end_shadow, query=EndQuery,
-        body=Nothing, answer=EndAnswer, summary="Ends a shadow before its time.",
+        body=Nothing, response=EndAnswer, summary="Ends a shadow before its time.",
     ),
 )  # fmt: skip

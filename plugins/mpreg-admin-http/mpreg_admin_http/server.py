@@ -1,7 +1,7 @@
-"""The HTTP server: uvicorn on asyncio, hypercorn on trio, both held so that they start and stop with their task.
+"""Binds and runs the HTTP server: uvicorn on asyncio, hypercorn on trio. It starts and stops with its task.
 
-Neither was made to live inside a program. So the socket is bound here, before anything is said to have started; the
-server runs shielded; and what cancels the task only asks the server to end, in bounded time.
+Neither was made to be embedded in a program. So the socket is bound here, before the service reports that it has
+started. The server runs shielded, and cancelling its task only starts a shutdown of bounded time.
 """
 
 import asyncio
@@ -53,7 +53,7 @@ async def bind(endpoint: Endpoint, setting: str, *, dual_stack: bool = False) ->
 
 
 def endpoint_of(sock: socket.socket) -> Endpoint:
-    """Where a socket listens."""
+    """Return the endpoint on which a socket listens."""
     host, port = sock.getsockname()[:2]
     return Endpoint(host, port)
 
@@ -120,13 +120,13 @@ def _backend() -> str:
 
 
 def server_for(backend: str) -> Callable[[Guard, socket.socket, Tls | None, anyio.Event, anyio.Event], Awaitable[None]]:
-    """The server for an event loop. Raises `ConfigError` if it is not installed."""
+    """Return the server for an event loop. Raises `ConfigError` if it is not installed."""
     if backend == "asyncio":
-        from mpreg_admin_http.on_asyncio import serve_asyncio
+        from mpreg_admin_http.asyncio_server import serve_asyncio
 
         return serve_asyncio
     try:
-        from mpreg_admin_http.on_trio import serve_trio
+        from mpreg_admin_http.trio_server import serve_trio
     except ImportError:
         message = "the trio backend needs hypercorn: install mpreg-admin-http[trio], or run with --backend asyncio"
         raise ConfigError(message) from None

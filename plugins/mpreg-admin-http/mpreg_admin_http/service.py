@@ -1,4 +1,4 @@
-"""The service `admin-http` while it runs."""
+"""The service `admin-http`: binds its ports, and runs their servers, the audit log and the metrics."""
 
 import socket
 import time
@@ -26,7 +26,8 @@ async def run(
 ) -> None:
     """Serve `http` and `metrics`, whichever the configuration wants, until cancelled.
 
-    Raises before it has started: `ConfigError` when strangers could reach it, `TransportError` when a port is taken.
+    Raises before it has started: `ConfigError` if unauthenticated clients of other machines could reach it, and
+    `TransportError` if a port is taken.
     """
     reachable = context.authenticator is not None or serves_anybody(context.config, options)
     wanted = {"http": context.http, "metrics": context.metrics}
@@ -46,7 +47,7 @@ async def run(
         tls = context.tls if options.tls else None
         audit = Audit(options.audit_file, me) if options.audit_file else None
         if audit is not None:
-            sockets.callback(audit.flush)  # the last answers come while the servers stop
+            sockets.callback(audit.flush)  # the last responses come while the servers stop
         metrics = NodeMetrics(context.node, context.plugins)
         tables = {"http": ROUTES, "metrics": metrics_routes(metrics)}
         async with anyio.create_task_group() as group:
@@ -66,7 +67,7 @@ async def run(
 
 
 async def _follow(node: NodeApi, backend: Backend, metrics: NodeMetrics) -> None:
-    """Count what the node measures."""
+    """Feed the node's events to the metrics and the traffic history."""
     async with node.events(*MEASURED) as events:
         async for occurrence in events:
             metrics.on_event(occurrence)

@@ -30,7 +30,7 @@ HELP = {
 
 
 class Series:
-    """What was counted under one label. It only grows, as Prometheus expects."""
+    """The counters of one service label. They only grow, as Prometheus expects."""
 
     def __init__(self) -> None:
         self.buckets = [0] * (len(SECONDS) + 1)
@@ -40,7 +40,7 @@ class Series:
 
 
 class ServiceMetrics:
-    """A service gets series if there is room. If it fails, it takes those of a service that does not."""
+    """Series for up to `SERVICES_MAX` services. A failing service evicts the least recently used one without errors."""
 
     def __init__(self) -> None:
         self._series: dict[str, Series] = {}
@@ -69,7 +69,7 @@ class ServiceMetrics:
         return self._series.setdefault(done.service, Series())
 
     def families(self, now_s: float) -> Iterator[Metric]:
-        """At a scrape. Idle services give their series back."""
+        """Yield the metric families at a scrape, and drop the series of idle services."""
         self._series = {name: series for name, series in self._series.items() if now_s - series.used_s <= IDLE_S}
         requests = CounterMetricFamily(REQUESTS, HELP[REQUESTS], labels=["service"])
         errors = CounterMetricFamily(ERRORS, HELP[ERRORS], labels=["service"])

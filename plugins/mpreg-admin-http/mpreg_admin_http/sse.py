@@ -1,4 +1,4 @@
-"""Server-sent events (WHATWG HTML, 9.2): an answer that goes on until the client, its source or the node ends."""
+"""Server-sent events (WHATWG HTML, 9.2): a response that lasts until the client, its source or the node ends."""
 
 import time
 from collections.abc import Awaitable, Callable, Iterable, Iterator
@@ -14,8 +14,8 @@ from mpreg_core import MpregError, UnauthenticatedError
 HEARTBEAT_S = 15.0
 """A comment this often keeps proxies from closing a quiet stream, and finds clients that are gone."""
 
-LOOK_S = 5.0
-"""How often to look whether a token has expired or was revoked. The wall clock may be set, too."""
+TOKEN_CHECK_S = 5.0
+"""Interval of the check whether a token has expired or was revoked. The wall clock may jump, too."""
 
 DRAIN_S = 0.2
 """How long a client that does not read may hold up the end of its stream."""
@@ -24,17 +24,17 @@ BATCH_BYTES = 16 * 1024
 
 
 def frame(data: bytes, *, id: str = "", event: str = "") -> bytes:
-    """One event. `data` is JSON, which has no raw line ends; `id` and `event` are ours."""
+    """Encode one event. `data` is JSON, which has no raw line ends; `id` and `event` are trusted."""
     head = (f"id: {id}\n" if id else "") + (f"event: {event}\n" if event else "")
     return head.encode() + b"data: " + data + b"\n\n"
 
 
 Turn = Callable[[], Awaitable[None]]
-"""Returns if this stream may do the next part of its work."""
+"""Waits until this stream may do the next part of its work."""
 
 
 class Sink:
-    """Where a stream's source writes. It waits while the client is slow, so a source holds no queue."""
+    """The writing end of a stream. It blocks while the client is slow (backpressure), so a source needs no queue."""
 
     def __init__(self, send: Send, turn: Turn = anyio.lowlevel.checkpoint) -> None:
         self._send = send
@@ -43,7 +43,7 @@ class Sink:
         self.opened = False
 
     async def open(self) -> None:
-        """Send the headers. Until then an error of the source still is a proper answer."""
+        """Send the headers. Until then, an error of the source can still become an error response."""
         if not self.opened:
             self.opened = True
             headers = {**HEADERS, "content-type": "text/event-stream", "x-accel-buffering": "no"}
@@ -77,21 +77,21 @@ Source = Callable[[Sink], Awaitable[None]]
 
 
 class Streams:
-    """The open event streams of a service. In each, a task that waits for the service to end would take 5 kB."""
+    """The open event streams of a service, to end them together. A waiting task in each would take 5 kB."""
 
     def __init__(self) -> None:
         self._scopes: set[anyio.CancelScope] = set()
         self.ended = False
 
     def end(self) -> None:
-        """End all, and further ones at once."""
+        """Cancel all streams, and any later one at once."""
         self.ended = True
         for scope in tuple(self._scopes):
             scope.cancel()
 
     @contextmanager
     def hold(self, scope: anyio.CancelScope) -> Iterator[None]:
-        """Have a stream end with the service, too."""
+        """Register the cancel scope of a stream while it is open."""
         self._scopes.add(scope)
         if self.ended:
             scope.cancel()
@@ -124,11 +124,11 @@ class EventStream(Response):
         self._failure: MpregError | None = None
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """The ASGI application of this one answer."""
+        """Send the stream, as an ASGI application."""
         sink = Sink(send, self._turn)
         async with anyio.create_task_group() as group:
             with self._streams.hold(group.cancel_scope):
-                group.start_soon(_accompany, receive, sink, group.cancel_scope)
+                group.start_soon(_heartbeat, receive, sink, group.cancel_scope)
                 if self._expires_ms:
                     group.start_soon(self._end_with_token, group.cancel_scope)
                 if scope["method"] != "HEAD":
@@ -147,7 +147,7 @@ class EventStream(Response):
 
     async def _end_with_token(self, scope: anyio.CancelScope) -> None:
         while (left_s := self._expires_ms / 1000 - time.time()) > 0 and not self._is_revoked():
-            await anyio.sleep(min(left_s, LOOK_S))
+            await anyio.sleep(min(left_s, TOKEN_CHECK_S))
         self._failure = UnauthenticatedError(f"the token {'was revoked' if left_s > 0 else 'has expired'}; get another")
         scope.cancel()
 
@@ -158,8 +158,8 @@ class EventStream(Response):
             self._failure = error
 
 
-async def _accompany(receive: Receive, sink: Sink, scope: anyio.CancelScope) -> None:
-    """Show now and then that the stream is alive, until the client goes."""
+async def _heartbeat(receive: Receive, sink: Sink, scope: anyio.CancelScope) -> None:
+    """Send heartbeats, and cancel the stream when the client disconnects."""
     while True:
         with anyio.move_on_after(HEARTBEAT_S) as rest:
             while (await receive())["type"] != "http.disconnect":

@@ -16,7 +16,7 @@ KEPT_MAX = 360
 """Steps: an hour."""
 
 _PER_OCTAVE = 4
-"""Durations are counted in classes, each a quarter of an octave wide. So a percentile is at most a fifth too high."""
+"""Histogram buckets for each doubling of a duration. So a percentile is at most a fifth too high."""
 
 
 class TrafficAnswer(Struct, frozen=True):
@@ -34,7 +34,7 @@ class TrafficAnswer(Struct, frozen=True):
 
 
 class _Step:
-    """What ended within one step. `durations`: class -> how many."""
+    """The requests that ended within one step. `durations`: bucket -> count."""
 
     def __init__(self, number: int) -> None:
         self.number = number
@@ -50,7 +50,7 @@ class Traffic:
         self._ends = 0.0  # when the last step does
 
     def add(self, occurrence: Occurrence, at: float) -> None:
-        """Take an event at a wall-clock time, in seconds. Others than `RequestDone` are ignored."""
+        """Count a `RequestDone` at a wall-clock time, in seconds. Other events are ignored."""
         event = occurrence.event
         if type(event) is not RequestDone:
             return
@@ -62,8 +62,8 @@ class Traffic:
         step.durations[int(log2(max(event.duration_ns, 1)) * _PER_OCTAVE)] += 1
         step.failed += event.outcome != "ok"
 
-    def answer(self, at: float) -> TrafficAnswer:
-        """The whole steps before now. The current one would look like a drop."""
+    def report(self, at: float) -> TrafficAnswer:
+        """Return the complete steps before now. The current one would look like a drop."""
         end = int(at // STEP_S)
         kept = {step.number: step for step in self._steps}
         steps = [kept.get(number) or _Step(number) for number in range(end - KEPT_MAX + 1, end)]
@@ -78,7 +78,7 @@ class Traffic:
 
 
 def percentile(durations: Counter[int], share: float) -> float | None:
-    """The upper end of the class in which this share of all is reached, in ms."""
+    """Return the upper bound of the bucket that has this quantile, in ms."""
     classes = sorted(durations)
     reached = zip(classes, accumulate(durations[each] for each in classes), strict=True)
     wanted = share * durations.total()

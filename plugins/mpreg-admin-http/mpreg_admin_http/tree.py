@@ -1,4 +1,4 @@
-"""The tree as a node knows it: its own pools in full, and what hubs sum up of the nodes below them."""
+"""The topology as a node knows it: its own pools in full, and the hubs' summaries of the nodes below them."""
 
 from collections import Counter
 from collections.abc import Sequence
@@ -27,11 +27,11 @@ def topology(node: NodeApi, hubs: Sequence[HubView] | None = None) -> dict[str, 
     hubs = node.hubs() if hubs is None else hubs
     status, views = node.status(), node.members()
     members = _best(views)
-    # What was below a lost hub is elsewhere. Of some hubs, only the place is known.
+    # What was below a lost hub is elsewhere. Of some hubs, only the position in the tree is known.
     summaries = {hub.id: hub for hub in hubs if hub.status in _PRESENT and hub.clusters is not None}
-    places: dict[str, Member | HubView] = {hub.id: hub for hub in hubs if hub.status != "left"}
-    places.update((name, member) for name, member in members.items() if member.status != "left")
-    nodes = {name: _place(place, summaries.get(name)) for name, place in places.items()}
+    known: dict[str, Member | HubView] = {hub.id: hub for hub in hubs if hub.status != "left"}
+    known.update((name, member) for name, member in members.items() if member.status != "left")
+    nodes = {name: _node_json(place, summaries.get(name)) for name, place in known.items()}
     if status.node.id in nodes:
         nodes[status.node.id]["children"] = len(status.children)
     edges: list[Json] = [
@@ -48,7 +48,7 @@ def topology(node: NodeApi, hubs: Sequence[HubView] | None = None) -> dict[str, 
 
 
 def _best(views: Sequence[MemberView]) -> dict[str, Member]:
-    """The record of each member. If several pools have one, the best status wins, because nodes move."""
+    """Return one record for each member. If several pools have one, the best status wins, because nodes move."""
     found: dict[str, Member] = {}
     for member in (view.member for view in views):
         held = found.get(member.id)
@@ -57,8 +57,8 @@ def _best(views: Sequence[MemberView]) -> dict[str, Member]:
     return found
 
 
-def _place(node: Member | HubView, summary: HubView | None) -> dict[str, Json]:
-    """A node as the topology shows it."""
+def _node_json(node: Member | HubView, summary: HubView | None) -> dict[str, Json]:
+    """Return a node's entry in the topology."""
     return {
         "id": node.id,
         "tier": node.tier,

@@ -52,7 +52,7 @@ OF_HTTP: dict[CounterKey, int] = {
     ("mpreg_http_connections_dropped_total", ()): 0,
     **{("mpreg_http_answers_total", (("status", each),)): 0 for each in ("200", "401", "403", "421", "500", "503")},
 }
-"""What the HTTP servers count, and not the node."""
+"""Counters of the HTTP servers, which the node does not have."""
 
 OF_POOLS = (
     "mpreg_items_rejected_total",
@@ -66,7 +66,7 @@ ENDS = ("committed", "rejected", "timeout")
 
 
 def zeros(pools: Iterable[PoolStatus], policies: Iterable[str]) -> dict[CounterKey, float]:
-    """All counters whose labels are known now. `policies` are those that plugins bring, such as `custom:highest`."""
+    """Return 0 for each counter with known labels. `policies` are those of plugins, such as `custom:highest`."""
     return dict.fromkeys(_keys(pools, policies), 0.0)
 
 

@@ -1,3 +1,3 @@
-"""Speaks to applications that registered with a hub: posts requests to them over HTTP, and checks them."""
+"""Calls the applications that registered with a hub: posts requests to them over HTTP, and runs their health checks."""
 
 __version__ = "0.1.0"

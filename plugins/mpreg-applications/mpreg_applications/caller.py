@@ -1,4 +1,4 @@
-"""Speaks to applications: requests go over HTTP, and checks over HTTP, TCP, gRPC, or with a command of this machine."""
+"""The client for applications: requests over HTTP, and health checks over HTTP, TCP, gRPC or by a local command."""
 
 import shlex
 from collections.abc import Awaitable, Callable, Sequence
@@ -20,10 +20,10 @@ CONNECTIONS_MAX = 1024
 """Requests in flight to one endpoint, if the process may open enough files. More are refused."""
 
 IDLE_MAX, IDLE_S = 100, 1.5
-"""Idle connections to one endpoint, and how long they are used again. Common servers close theirs after 2 to 5 s."""
+"""Idle connections to one endpoint, and their keep-alive time. Common servers close theirs after 2 to 5 s."""
 
 OUTPUT_BYTES_MAX = 4096
-GRPC_ANSWER_BYTES_MAX = 64
+GRPC_RESPONSE_BYTES_MAX = 64
 _PLAIN = punctuation.replace("%", "")
 
 
@@ -39,7 +39,7 @@ class ApplicationCaller:
     """Implements `Caller`. Redirects are not followed, and the shell's proxies are not used.
 
     `networks` are those in which applications may be; see `Network`. Each endpoint has a pool of its own, so a slow
-    application keeps neither another one waiting, nor a check.
+    application blocks neither another one, nor a health check.
     """
 
     def __init__(self, networks: Sequence[str]) -> None:
@@ -49,9 +49,9 @@ class ApplicationCaller:
         self._active_max = connections_max(CONNECTIONS_MAX)
         self._pools: dict[str, Pool] = {}
         self._unused: dict[str, float] = {}  # since when a pool has had no request, the oldest first
-        self._again = self._client(idle=0)
+        self._retry_client = self._client(idle=0)
         self._http_checks = self._client()
-        # Each check connects anew, as a server that takes no connection more does not serve.
+        # Each check connects anew, because a server that accepts no connections is unhealthy.
         self._grpc_checks = self._client(idle=0, http2=True)
         self._checks: dict[str, Callable[[str], Awaitable[str]]] = {
             "http": self._http,
@@ -63,9 +63,9 @@ class ApplicationCaller:
         }
 
     def _client(self, *, idle: int | None = None, http2: bool = False) -> httpx2.AsyncClient:
-        """A client that keeps so many `idle` connections, and makes no request wait for one.
+        """Return a client that keeps up to `idle` connections alive, and makes no request wait for one.
 
-        It has no time-out, as the core ends what takes too long.
+        It has no timeout, because the node cancels what takes too long.
         """
         transport = httpx2.AsyncHTTPTransport(verify=self._tls[http2], trust_env=False)
         transport._pool = httpcore2.AsyncConnectionPool(  # httpx2 has no other way to say who connects
@@ -104,7 +104,7 @@ class ApplicationCaller:
         return response.headers.get("content-type", ""), body
 
     async def _send(self, client: httpx2.AsyncClient, call: Call) -> httpx2.Response:
-        """The head of the answer. If a kept connection breaks before it, an idempotent request gets a new one."""
+        """Return the head of the response. If a reused connection breaks, retry an idempotent request once."""
         has_connected = False
 
         async def trace(event: str, _: object) -> None:
@@ -122,10 +122,10 @@ class ApplicationCaller:
         except (httpx2.ReadError, httpx2.WriteError, httpx2.RemoteProtocolError):
             if has_connected or not call.idempotent:
                 raise
-        return await self._again.send(request, stream=True)
+        return await self._retry_client.send(request, stream=True)
 
     async def _close_unused(self) -> None:
-        """A pool closes its expired connections only when it is used, and its application may be gone."""
+        """Close idle pools. A pool expires its connections only when it is used, and its application may be gone."""
         while self._unused:
             address, since = next(iter(self._unused.items()))
             if anyio.current_time() - since < IDLE_S:
@@ -145,16 +145,16 @@ class ApplicationCaller:
             return "" if response.is_success else f"expected a status of 2xx, got {response.status_code}"
 
     async def _grpc(self, address: str) -> str:
-        """One call of grpc.health.v1.Health/Check. No service asks for the whole server."""
+        """Call grpc.health.v1.Health/Check. An empty service name checks the whole server."""
         parts = urlsplit(address)
         url = f"http{'s' if parts.scheme == 'grpcs' else ''}://{parts.netloc}/grpc.health.v1.Health/Check"
         headers = {"content-type": "application/grpc", "te": "trailers"}
-        question = health_request(parts.path.strip("/"))
-        answer = b""
-        async with self._grpc_checks.stream("POST", url, content=question, headers=headers) as response:
+        request = health_request(parts.path.strip("/"))
+        response_body = b""
+        async with self._grpc_checks.stream("POST", url, content=request, headers=headers) as response:
             async for part in response.aiter_raw():  # to its end: trio complains of a generator that is left before
-                answer = (answer + part)[:GRPC_ANSWER_BYTES_MAX]
-        status = health_status(answer, response.headers)
+                response_body = (response_body + part)[:GRPC_RESPONSE_BYTES_MAX]
+        status = health_status(response_body, response.headers)
         return "" if status == "SERVING" else f"expected SERVING, got {status}"
 
     async def _tcp(self, address: str) -> str:
@@ -165,7 +165,12 @@ class ApplicationCaller:
 
     async def close(self) -> None:
         """Close the connections."""
-        for client in (self._again, self._http_checks, self._grpc_checks, *(it.client for it in self._pools.values())):
+        for client in (
+            self._retry_client,
+            self._http_checks,
+            self._grpc_checks,
+            *(it.client for it in self._pools.values()),
+        ):
             await client.aclose()
 
 
@@ -181,7 +186,7 @@ def _headers(call: Call) -> dict[str, str]:
 
 
 async def _bounded(response: httpx2.Response) -> bytes | None:
-    """The body, or None when it is over the limit."""
+    """Read the body. Return None if it is over the limit."""
     if int(response.headers.get("content-length", 0)) > REQUEST_BYTES_MAX:
         return None
     body = bytearray()
@@ -194,7 +199,7 @@ async def _bounded(response: httpx2.Response) -> bytes | None:
 
 
 def _reason(error: BaseException) -> str:
-    """An error of httpx2 in words. If it has none of its own, then those of its cause."""
+    """Describe an error of httpx2, by the text of its cause if it has none of its own."""
     cause = error
     while not str(cause) and (next_one := cause.__cause__ or cause.__context__):
         cause = next_one
@@ -203,10 +208,10 @@ def _reason(error: BaseException) -> str:
 
 async def _command(address: str) -> str:
     words = shlex.split(address.partition(":")[2])
-    said = b""
+    output = b""
     async with await anyio.open_process(words, stdin=DEVNULL, stderr=STDOUT) as process:
         assert process.stdout is not None
         async for part in process.stdout:  # to its end, else the command would wait for a reader
-            said += part[: OUTPUT_BYTES_MAX - len(said)]
+            output += part[: OUTPUT_BYTES_MAX - len(output)]
         code = await process.wait()
-    return f"exit code {code}: {said.decode(errors='replace').strip()}".rstrip(": ") if code else ""
+    return f"exit code {code}: {output.decode(errors='replace').strip()}".rstrip(": ") if code else ""

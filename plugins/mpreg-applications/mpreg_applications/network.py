@@ -1,8 +1,8 @@
-"""Connects to applications, and only where they may be.
+"""Egress filter for connections to applications, against server-side request forgery (SSRF).
 
-Whoever may register an application names the URL that a hub then calls. So nobody must make a hub speak to link-local
-addresses, where clouds give machines their secrets, or to anything that the hub's operator did not allow. The address
-counts to which the connection goes, and not the name: a name may get another address at any time.
+Whoever may register an application names the URL that a hub then calls. So a hub must not connect to link-local
+addresses, where clouds serve the secrets of a machine, or to anything that its operator did not allow. The resolved
+address is checked, not the name, because a name may get another address at any time (DNS rebinding).
 """
 
 from collections.abc import Iterable, Sequence
@@ -27,7 +27,7 @@ class Network(httpcore2.AnyIOBackend):
         local_address: str | None = None,
         socket_options: Iterable[httpcore2.SOCKET_OPTION] | None = None,
     ) -> httpcore2.AsyncNetworkStream:
-        """Connect to the first address of the host that answers. Raises `httpcore2.ConnectError`."""
+        """Connect to the first address of the host that accepts. Raises `httpcore2.ConnectError`."""
         try:
             found = await anyio.getaddrinfo(host, port, type=SOCK_STREAM)
         except OSError as error:

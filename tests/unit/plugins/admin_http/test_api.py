@@ -158,7 +158,7 @@ async def test_an_endpoint_answers(filled, client, method, path, body, status, p
 async def test_an_answer_has_the_shape_that_the_document_promises(filled, client, method, path, body, status, part):
     route = next(route for route in ROUTES if route.method == method and matches(route.path, path.partition("?")[0]))
     raw = client.request(method, path, json=body).content
-    answer = msgspec.json.decode(raw, type=route.answer)
+    answer = msgspec.json.decode(raw, type=route.response)
     if isinstance(answer, msgspec.Struct):
         there = {name for name in answer.__struct_fields__ if getattr(answer, name) is not msgspec.UNSET}
         assert set(msgspec.json.decode(raw)) == there

@@ -249,6 +249,6 @@ def test_a_route_without_a_role_cannot_be_made():
     from mpreg_admin_http.route import Route
 
     with pytest.raises(TypeError, match="role"):
-        Route(method="GET", path="/x", handler=None, query=None, body=None, answer=None, summary="")
+        Route(method="GET", path="/x", handler=None, query=None, body=None, response=None, summary="")
     with pytest.raises(ValueError, match="expected a role"):
-        Route(method="GET", path="/x", role="root", handler=None, query=None, body=None, answer=None, summary="")
+        Route(method="GET", path="/x", role="root", handler=None, query=None, body=None, response=None, summary="")

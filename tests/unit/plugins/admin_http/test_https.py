@@ -168,7 +168,7 @@ async def test_a_renewed_certificate_is_shown_without_a_restart(node, service, f
 async def test_an_authority_that_counts_no_more_opens_nothing_on_an_open_connection(
     node, service, files, others, config, tmp_path, monkeypatch
 ):
-    monkeypatch.setattr("mpreg_admin_http.sse.LOOK_S", 0.02)
+    monkeypatch.setattr("mpreg_admin_http.sse.TOKEN_CHECK_S", 0.02)
     both = tmp_path / "both.pem"
     both.write_text(Path(files.ca).read_text() + Path(others.ca).read_text())
     config = structs.replace(config, security=structs.replace(config.security, ca_file=str(both)))

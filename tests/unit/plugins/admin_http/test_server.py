@@ -241,7 +241,7 @@ def test_a_configuration_that_opens_the_node_to_strangers_is_refused_before_it_r
 
 
 def test_a_backend_whose_server_is_not_installed_is_refused_before_it_runs(monkeypatch):
-    monkeypatch.setitem(sys.modules, "mpreg_admin_http.on_trio", None)
+    monkeypatch.setitem(sys.modules, "mpreg_admin_http.trio_server", None)
     place = Endpoint("127.0.0.1", 8080)
     plans = [ServicePlan(http=place, metrics=place, backend=name, config={}, authenticated=False) for name in BACKENDS]
     SPEC.check(plans[0], AdminHttpOptions())

@@ -5,8 +5,8 @@ from dataclasses import replace
 import pytest
 
 from mpreg_admin_http.errors import HttpError
+from mpreg_admin_http.router import Router
 from mpreg_admin_http.routes import ROUTES
-from mpreg_admin_http.table import Table
 
 
 @pytest.mark.parametrize(
@@ -22,7 +22,7 @@ from mpreg_admin_http.table import Table
     ],
 )
 def test_the_route_of_a_request(method, path, found, parts):
-    route, told = Table(ROUTES).find(method, path)
+    route, told = Router(ROUTES).find(method, path)
     assert (route.path, told) == (found, parts)
 
 
@@ -37,10 +37,10 @@ def test_the_route_of_a_request(method, path, found, parts):
 )
 def test_a_request_without_a_route_is_told_why(method, path, code, allowed):
     with pytest.raises(HttpError) as caught:
-        Table(ROUTES).find(method, path)
+        Router(ROUTES).find(method, path)
     assert (caught.value.code, caught.value.headers.get("allow")) == (code, allowed)
 
 
 def test_a_route_that_is_there_twice_is_a_mistake():
     with pytest.raises(AssertionError, match="GET / is in the table twice"):
-        Table([replace(route, path="/") for route in ROUTES if route.method == "GET"][:2])
+        Router([replace(route, path="/") for route in ROUTES if route.method == "GET"][:2])

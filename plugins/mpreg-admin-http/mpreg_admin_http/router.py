@@ -1,4 +1,4 @@
-"""Which route a request is for: most are found by their whole path at once."""
+"""Finds the route of a request: static paths by one lookup, the others by regular expressions."""
 
 import re
 from collections import defaultdict
@@ -8,43 +8,43 @@ from mpreg_admin_http.errors import HttpError
 from mpreg_admin_http.route import AnyRoute
 from mpreg_core import did_you_mean
 
-_PART = re.compile(r"{(\w+)(:path)?}")
+_PARAMETER = re.compile(r"{(\w+)(:path)?}")
 
 
-class Table:
-    """The routes by method and path. A part `{name}` of a path stands for any text without a slash.
+class Router:
+    """The routes by method and path. A parameter `{name}` matches any text without a slash.
 
-    `{name:path}` stands for any text. If several routes match, the first one in the table is taken.
+    `{name:path}` matches any text. If several routes match, the first one is taken.
     """
 
     def __init__(self, routes: Sequence[AnyRoute]) -> None:
-        self._whole: dict[tuple[str, str], AnyRoute] = {}
-        self._with_parts: dict[str, list[tuple[re.Pattern[str], AnyRoute]]] = defaultdict(list)
+        self._static: dict[tuple[str, str], AnyRoute] = {}
+        self._templates: dict[str, list[tuple[re.Pattern[str], AnyRoute]]] = defaultdict(list)
         self._paths = sorted({route.path for route in routes})
         seen = set()
         for route in routes:
-            place = route.method, route.path
-            assert place not in seen, f"{route.method} {route.path} is in the table twice"
-            seen.add(place)
+            key = route.method, route.path
+            assert key not in seen, f"{route.method} {route.path} is in the table twice"
+            seen.add(key)
             for method in (route.method, "HEAD") if route.method == "GET" else (route.method,):
                 if "{" in route.path:
-                    self._with_parts[method].append((_pattern(route.path), route))
+                    self._templates[method].append((_pattern(route.path), route))
                 else:
-                    self._whole[method, route.path] = route
+                    self._static[method, route.path] = route
 
     def find(self, method: str, path: str) -> tuple[AnyRoute, Mapping[str, str]]:
-        """The route, and what the parts of its path stand for. Raises `HttpError`."""
-        whole = self._whole.get((method, path))
-        if whole is not None:
-            return whole, {}
-        for pattern, route in self._with_parts.get(method, ()):
+        """Return the route and the values of its path parameters. Raises `HttpError`."""
+        static = self._static.get((method, path))
+        if static is not None:
+            return static, {}
+        for pattern, route in self._templates.get(method, ()):
             if found := pattern.fullmatch(path):
                 return route, found.groupdict()
         raise self._missing(method, path)
 
     def _missing(self, method: str, path: str) -> HttpError:
-        methods = {each for each, whole in self._whole if whole == path}
-        for each, routes in self._with_parts.items():
+        methods = {each for each, static in self._static if static == path}
+        for each, routes in self._templates.items():
             if any(pattern.fullmatch(path) for pattern, _ in routes):
                 methods.add(each)
         if not methods:
@@ -57,7 +57,7 @@ class Table:
 def _pattern(path: str) -> re.Pattern[str]:
     """`/a/{b}` -> `/a/(?P<b>[^/]+)`."""
     text, end = "", 0
-    for part in _PART.finditer(path):
-        text += re.escape(path[end : part.start()]) + f"(?P<{part[1]}>{'.*' if part[2] else '[^/]+'})"
-        end = part.end()
+    for parameter in _PARAMETER.finditer(path):
+        text += re.escape(path[end : parameter.start()]) + f"(?P<{parameter[1]}>{'.*' if parameter[2] else '[^/]+'})"
+        end = parameter.end()
     return re.compile(text + re.escape(path[end:]), re.DOTALL)

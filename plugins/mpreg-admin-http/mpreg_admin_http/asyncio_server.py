@@ -22,12 +22,12 @@ from mpreg_core import Tls
 
 _log = logging.getLogger(__name__)
 
-ACCEPT_AGAIN_S = 0.05
+ACCEPT_RETRY_S = 0.05
 """How long to wait if the system has no file or memory left for a new connection."""
 
 
 class TaskScope:
-    """Ends a request that has a task of its own. An `anyio.CancelScope` takes a quarter of a short request's time."""
+    """Cancel scope of a request that has its own task. An `anyio.CancelScope` costs much of a short request's time."""
 
     __slots__ = ("_is_cancelled", "_task")
 
@@ -43,7 +43,7 @@ class TaskScope:
         return self._task.uncancel() == 0  # else the whole server ends
 
     def cancel(self) -> None:
-        """End it: whoever asked hears why."""
+        """Cancel the request. `Guard` then sends the client an error."""
         self._is_cancelled = True
         self._task.cancel()
 
@@ -75,20 +75,20 @@ class _Server:
         self._config.load()
 
     async def accept(self, connections: anyio.abc.TaskGroup) -> None:
-        """Take connections until cancelled. Each is a task of `connections`."""
+        """Accept connections until cancelled. Each is a task of `connections`."""
         while True:
             try:
                 accepted, address = await self._loop.sock_accept(self._sock)
             except OSError:  # it is gone already, or there are too many open files
-                self._app.connections.make_room()
-                await anyio.sleep(ACCEPT_AGAIN_S)
+                self._app.connections.evict()
+                await anyio.sleep(ACCEPT_RETRY_S)
             else:
                 connections.start_soon(self._serve, accepted, address[:2])
 
     async def _serve(self, accepted: socket.socket, address: tuple[str, int]) -> None:
         """Serve one connection to its end. Whatever goes wrong in it stays in it."""
         with anyio.CancelScope() as scope, self._app.connections.hold(address, scope.cancel):
-            if scope.cancel_called:  # there is no room
+            if scope.cancel_called:  # the connection limit is reached
                 accepted.close()
                 return
             connection = HttpConnection(self._config, self.state, self._dispatcher)

@@ -1,12 +1,12 @@
-"""Who makes room if there are too many connections, and how callers share the places for requests."""
+"""Eviction at the connection limit, and fair sharing of the permits for requests."""
 
 from collections import Counter
 from contextlib import ExitStack
 
 import pytest
 
+from mpreg_admin_http.concurrency import ConcurrencyLimiter
 from mpreg_admin_http.connections import Connections
-from mpreg_admin_http.places import Places
 from mpreg_core import OverloadedError
 
 
@@ -19,7 +19,7 @@ def test_the_longest_quiet_connection_of_the_largest_holder_makes_room():
         connections.on_request(("crowd", 1))
         held.enter_context(connections.hold(("friend", 2), lambda: None))
         assert ended == [("crowd", 2)]
-        connections.on_answered(("crowd", 1))
+        connections.on_response_complete(("crowd", 1))
         held.enter_context(connections.hold(("friend", 3), lambda: None))
         assert ended == [("crowd", 2), ("crowd", 3)]
         assert counted == {("mpreg_http_connections_dropped_total", ()): 2}
@@ -48,7 +48,7 @@ def test_if_none_is_quiet_the_longest_unread_connection_makes_room_and_else_the_
             held.enter_context(connections.hold(new, lambda new=new: ended.append(new)))
             connections.on_request(new)
         assert ended == [("a", 2), ("a", 1), ("b", 3)]
-    assert not connections._unread
+    assert not connections._stalled
 
 
 def test_an_address_may_come_again_before_its_last_connection_has_ended():
@@ -58,42 +58,42 @@ def test_an_address_may_come_again_before_its_last_connection_has_ended():
     with second:
         first.__exit__(None, None, None)
         assert len(connections) == 1
-        connections.make_room()
+        connections.evict()
         assert ended == ["second"]
     assert len(connections) == 0
 
 
 def test_each_caller_leaves_as_many_places_as_it_takes():
-    places = Places(12)
+    limiter = ConcurrencyLimiter(12)
     for _ in range(2):  # places that were given back can be taken again
         with ExitStack() as taken:
-            for caller, most in [("a", 6), ("b", 3), ("c", 2)]:
-                for _ in range(most):
-                    taken.enter_context(places.take(caller))
-                with pytest.raises(OverloadedError, match=f"{most} requests of '{caller}' are open"):
-                    taken.enter_context(places.take(caller))
-            taken.enter_context(places.take("d"))
+            for caller, limit in [("a", 6), ("b", 3), ("c", 2)]:
+                for _ in range(limit):
+                    taken.enter_context(limiter.acquire(caller))
+                with pytest.raises(OverloadedError, match=f"{limit} requests of '{caller}' are open"):
+                    taken.enter_context(limiter.acquire(caller))
+            taken.enter_context(limiter.acquire("d"))
             with pytest.raises(OverloadedError, match="12 requests are open at this node"):
-                taken.enter_context(places.take("e"))
+                taken.enter_context(limiter.acquire("e"))
 
 
 def test_who_gives_one_place_back_still_has_the_others():
-    places = Places(8)
+    limiter = ConcurrencyLimiter(8)
     with ExitStack() as taken:
         for _ in range(3):
-            taken.enter_context(places.take("a"))
-        with places.take("a"):
+            taken.enter_context(limiter.acquire("a"))
+        with limiter.acquire("a"):
             pass
-        taken.enter_context(places.take("a"))
+        taken.enter_context(limiter.acquire("a"))
         with pytest.raises(OverloadedError, match="4 requests of 'a' are open"):
-            taken.enter_context(places.take("a"))
-    assert not places._taken, "no caller is remembered"
+            taken.enter_context(limiter.acquire("a"))
+    assert not limiter._in_flight, "no caller is remembered"
 
 
 def test_a_place_is_free_again_after_an_error():
-    places = Places(2)
+    limiter = ConcurrencyLimiter(2)
     for _ in range(3):
-        with pytest.raises(RuntimeError), places.take("a"):
+        with pytest.raises(RuntimeError), limiter.acquire("a"):
             raise RuntimeError
-    with places.take("a"):
+    with limiter.acquire("a"):
         pass

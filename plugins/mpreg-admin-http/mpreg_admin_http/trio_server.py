@@ -1,7 +1,7 @@
-"""hypercorn's connections under a nursery of our own.
+"""The HTTP server on trio: hypercorn's connections under a nursery of our own.
 
-Its `serve` writes shielded, so that one client which does not read would keep it from ever ending. Here the streams are
-known, and closed in the end.
+hypercorn's `serve` writes in a shielded scope, so one client that does not read would keep it from ever ending. Here
+the streams are tracked, and closed in the end.
 """
 
 import logging
@@ -25,8 +25,8 @@ from mpreg_core.sockets import certificate_of
 _log = logging.getLogger(__name__)
 
 
-def _is_news(record: logging.LogRecord) -> bool:
-    """Give a line of hypercorn its event. False if any stranger can cause the line.
+def _keep_record(record: logging.LogRecord) -> bool:
+    """Give a log record of hypercorn its event name. Return False if any client can cause the record.
 
     If junk comes after a request, hypercorn closes the stream while it still writes to it.
     """
@@ -34,15 +34,15 @@ def _is_news(record: logging.LogRecord) -> bool:
     return not (record.exc_info and isinstance(record.exc_info[1], trio.BusyResourceError))
 
 
-_of_requests = logging.getLogger(f"{__name__}.requests")  # hypercorn's own one may be in use by the program
-_of_requests.addFilter(_is_news)
+_request_log = logging.getLogger(f"{__name__}.requests")  # hypercorn's own one may be in use by the program
+_request_log.addFilter(_keep_record)
 
 
 async def serve_trio(
     app: Guard, sock: socket.socket, tls: Tls | None, stopping: anyio.Event, ready: anyio.Event
 ) -> None:
     """Serve from a listening socket until `stopping` is set; sets `ready` once it does. Must not be cancelled."""
-    connections = _Connections(app, tls)
+    connections = _Server(app, tls)
     listener = trio.SocketListener(trio.socket.from_stdlib_socket(sock))
     async with trio.open_nursery() as open_ones:
         async with trio.open_nursery() as accepting:
@@ -56,12 +56,12 @@ async def serve_trio(
         open_ones.cancel_scope.cancel()
 
 
-class _Connections:
+class _Server:
     """The open connections of one listener."""
 
     def __init__(self, app: Guard, tls: Tls | None) -> None:
         self._tls = tls
-        self._places = app.connections
+        self._limiter = app.connections
         self._config = _config()
         # hypercorn's own types for ASGI are stricter than Starlette's
         self._app = wrap_app(cast("Any", app), self._config.wsgi_max_body_size, "asgi")
@@ -75,7 +75,7 @@ class _Connections:
         try:
             address = stream.socket.getpeername()[:2]
             bounds.end_if_unread(cast("socket.socket", stream.socket))
-            with self._places.hold(address, stream.socket.close):
+            with self._limiter.hold(address, stream.socket.close):
                 state = ConnectionState({"certificate": None})
                 secured: trio.SocketStream | trio.SSLStream[trio.SocketStream] = stream
                 if self._tls is not None:
@@ -85,7 +85,7 @@ class _Connections:
                     state["certificate"] = certificate_of(secured._ssl_object)
                 await TCPServer(self._app, self._config, self._context, cast("Any", state), cast("Any", secured))
         except (OSError, trio.BrokenResourceError, trio.ClosedResourceError, trio.TooSlowError):
-            # It is gone already, had to make room, or does not speak TLS.
+            # It is gone already, was evicted, or does not speak TLS.
             await trio.aclose_forcefully(stream)
         except Exception:
             _log.warning("a connection broke", exc_info=True, extra={"event": "HttpBroke"})
@@ -95,7 +95,7 @@ class _Connections:
                 self._idle.set()
 
     async def end(self) -> None:
-        """Have idle connections end now, busy ones soon, and the rest whether they want or not."""
+        """Close idle connections now, let busy ones finish for `STOP_S`, and then close the rest."""
         await self._context.terminated.set()
         with trio.move_on_after(bounds.STOP_S):
             while self._streams:
@@ -107,7 +107,7 @@ class _Connections:
 
 def _config() -> Config:
     config = Config()
-    config.errorlog = _of_requests
+    config.errorlog = _request_log
     config.loglevel = "WARNING"
     config.include_server_header = False
     config.keep_alive_timeout = bounds.KEEP_ALIVE_S

@@ -1,0 +1,48 @@
+"""Fair limit on concurrent requests. An event stream holds a permit as long as it is open.
+
+Each caller may hold only as many permits as it leaves free: one alone gets half of them, two get a third each. A hub's
+admission control shares its capacity for the requests of other nodes in the same way.
+"""
+
+from mpreg_core import OverloadedError
+
+
+class ConcurrencyLimiter:
+    """At most `limit` requests at once."""
+
+    def __init__(self, limit: int) -> None:
+        self._limit = limit
+        self._in_flight: dict[str, int] = {}
+
+    def acquire(self, caller: str) -> "Permit":
+        """Return a permit for one request, without waiting. Raises `OverloadedError`."""
+        own, free = self._in_flight.get(caller, 0), self._limit - sum(self._in_flight.values())
+        if free <= 0:
+            raise OverloadedError(f"{self._limit} requests are open at this node, and it takes no more; try again soon")
+        if own >= free:
+            why = f"{own} requests of {caller[:100]!r} are open at this node, and the other places are for others"
+            raise OverloadedError(why)
+        self._in_flight[caller] = own + 1
+        return Permit(self._in_flight, caller)
+
+
+class Permit:
+    """One permit of a caller. `in_flight` is the limiter's count for each caller."""
+
+    __slots__ = ("_caller", "_in_flight")
+
+    def __init__(self, in_flight: dict[str, int], caller: str) -> None:
+        self._in_flight = in_flight
+        self._caller = caller
+
+    def release(self) -> None:
+        """Return the permit to the limiter."""
+        self._in_flight[self._caller] -= 1
+        if not self._in_flight[self._caller]:
+            del self._in_flight[self._caller]
+
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, *error: object) -> None:
+        self.release()
