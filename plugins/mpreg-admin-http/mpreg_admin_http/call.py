@@ -11,7 +11,7 @@ from urllib.parse import parse_qsl
 import anyio
 import msgspec
 from msgspec import Struct
-from msgspec.inspect import LiteralType, VarTupleType, type_info
+from msgspec.inspect import LiteralType, Metadata, VarTupleType, type_info
 from starlette.types import Receive, Scope
 
 from mpreg_admin_http.backend import Backend
@@ -183,5 +183,6 @@ def _choices(type: type[Any], field: str) -> list[str]:
     """Return the allowed values of a field whose type is a `Literal`."""
     info: Any = type_info(type)
     kinds = [each.type for each in info.fields if each.encode_name == field]
+    kinds = [kind.type if isinstance(kind, Metadata) else kind for kind in kinds]
     kinds = [part for kind in kinds for part in getattr(kind, "types", (kind,))]
     return [str(word) for kind in kinds if isinstance(kind, LiteralType) for word in kind.values]
