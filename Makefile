@@ -6,7 +6,7 @@ PYTHON ?= $(shell for python in python3.14 python3.13 python3.12 python3.11 pyth
 
 TOX := .venv/bin/tox
 STAMP := .venv/installed.stamp
-PROJECTS := pyproject.toml $(wildcard plugins/*/pyproject.toml) $(wildcard contrib/mpreg*/pyproject.toml)
+PROJECTS := pyproject.toml mpreg_core/pyproject.toml $(wildcard plugins/*/pyproject.toml)
 
 .DEFAULT_GOAL := help
 .PHONY: help install demo test lint type docs bench build clean
@@ -16,9 +16,9 @@ help: ## Show this list
 
 install: $(STAMP) ## Create .venv with the core, every plugin and the tools
 
-$(STAMP): $(PROJECTS) contrib/constraints.txt contrib/bootstrap.py
+$(STAMP): $(PROJECTS) contrib/constraints.txt contrib/tools/bootstrap.py
 	@test -n "$(PYTHON)" || { echo "make: no Python 3.11 or newer found; name one with PYTHON=/path/to/python3" >&2; exit 1; }
-	$(PYTHON) contrib/bootstrap.py
+	$(PYTHON) contrib/tools/bootstrap.py
 	@touch $@
 
 demo: install ## Run a federation on loopback; ARGS go to `mpreg demo`

@@ -1,28 +1,253 @@
-"""The errors that only nodes, their plugins and their commands raise. `mpreg_client.errors` has all others."""
+"""The errors mpreg raises. Each class says who is at fault, whether anything took effect, and whether a retry helps.
+
+`code` is the stable word for programs (HTTP and CLI print it), `retryable` whether the same call may succeed later,
+`definite` whether the operation certainly took no effect.
+"""
 
 import sys
 from collections.abc import Sequence
+from typing import Any
 
-from mpreg_client.errors import MpregError, did_you_mean, first_of
-
-
-def place_of(error: BaseException) -> str:
-    """`mpreg_mine/machine.py:42`: where the error came from, as near as a plugin's or a program's own code goes."""
-    error = first_of(error)
-    if isinstance(error, SyntaxError) and error.filename:
-        return f"{_short(error.filename)}:{error.lineno}"
-    place, is_own, step = "no line known", False, error.__traceback__
-    while step is not None:
-        module = str(step.tb_frame.f_globals.get("__name__")).partition(".")[0]
-        own = module not in ("mpreg_core", "mpreg_client", "anyio", "trio") and module not in sys.stdlib_module_names
-        if own or not is_own:
-            place, is_own = f"{_short(step.tb_frame.f_code.co_filename)}:{step.tb_lineno}", own
-        step = step.tb_next
-    return place
+FRAMEWORK_PACKAGES = ("mpreg_core", "mpreg_client", "mpreg_node", "anyio", "trio")
+"""Packages whose frames `place_of` skips in a traceback."""
 
 
-def _short(path: str) -> str:
-    return "/".join(path.replace("\\", "/").split("/")[-2:])
+class MpregError(Exception):
+    """Base of all errors. `where` names the file and key, node, peer or pool.
+
+    `retryable`: the same call may succeed later, after `retry_after_s` if that is known. `definite`: it is certain that
+    the call changed nothing.
+    """
+
+    code = "internal"
+    retryable = False
+    definite = True
+    retry_after_s = 0.0
+
+    def __init__(self, message: str, *, where: str = "", definite: bool | None = None) -> None:
+        super().__init__(message)
+        self.message = message
+        self.where = where
+        if definite is not None:  # another than the class has
+            self.definite = definite
+
+    def __str__(self) -> str:
+        names_place = not self.where or self.message.startswith(f"{self.where} ")
+        return self.message if names_place else f"{self.where}: {self.message}"
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        """For `pickle`, as between the processes of a pool. Its default needs a constructor that takes the message."""
+        return _restored, (type(self), self.args), self.__dict__
+
+
+def _restored(kind: type[MpregError], args: tuple[object, ...]) -> MpregError:
+    return kind.__new__(kind, *args)
+
+
+def in_words(error: BaseException) -> str:
+    """`KeyError: 'x'`. A task group wraps the errors of its tasks: then those errors, and not the group."""
+    if isinstance(error, BaseExceptionGroup):
+        return "; ".join(dict.fromkeys(in_words(each) for each in error.exceptions))
+    return f"{type(error).__name__}: {error}".rstrip(": ")
+
+
+def first_of(error: BaseException) -> BaseException:
+    """The error itself. If task groups wrap several errors, the first one."""
+    while isinstance(error, BaseExceptionGroup):
+        error = error.exceptions[0]
+    return error
+
+
+def did_you_mean(name: str, known: Sequence[str]) -> str:
+    """`, did you mean 'x'?` with the most similar known name. Empty if none is similar."""
+    from difflib import get_close_matches  # few programs need it
+
+    close = get_close_matches(name, known, n=1)
+    return f", did you mean {close[0]!r}?" if close else ""
+
+
+class ConfigError(MpregError):
+    """The configuration of a node or a client is wrong. Nothing was started. Mend it; a retry alone does not help."""
+
+    code = "invalid_configuration"
+
+
+class ProtocolError(MpregError):
+    """Bytes from the network were not what the protocol allows. The frame was dropped; no state was touched."""
+
+    code = "protocol"
+
+
+class RequestError(MpregError):
+    """A request had no reply. `where` is the node that gave up."""
+
+    code = "request_failed"
+    retryable = True
+    definite = False
+
+
+class NoRouteError(RequestError):
+    """No way leads from `where` to the target. If it broke after the request was sent, the error is not definite."""
+
+    code = "no_route"
+    definite = True
+    retry_after_s = 0.0
+
+
+class BudgetSpentError(RequestError):
+    """The request took too many hops, because a router sent it the wrong way. It was not delivered."""
+
+    code = "budget_spent"
+    retryable = False
+    definite = True
+    retry_after_s = 0.0
+
+
+class RequestTimeoutError(RequestError):
+    """No reply came in time. The handler may have run."""
+
+    code = "timeout"
+
+
+class OverloadedError(RequestError):
+    """A queue at `where` is full. Wait `retry_after_s` before you try again. If `definite`, no handler ran."""
+
+    code = "overloaded"
+    definite = True
+
+
+class HandlerError(RequestError):
+    """The service's handler ran and raised an error. Only the service knows whether it changed anything."""
+
+    code = "handler_failed"
+    retryable = False
+
+
+class ReplyTypeError(RequestError):
+    """The service answered, but the reply is not of the type that the caller asked for. The handler has run."""
+
+    code = "reply_type"
+    retryable = False
+
+
+class NoReceiversError(MpregError):
+    """The node at `where` knows nobody who subscribed to the topic. The message was not published; try again later."""
+
+    code = "no_receivers"
+    retryable = True
+
+
+class PayloadTooLargeError(MpregError):
+    """The payload is over the limit named in the message. Nothing was sent."""
+
+    code = "payload_too_large"
+
+
+class ProposalError(MpregError):
+    """A proposal could not be decided."""
+
+    code = "proposal_failed"
+    retryable = True
+    definite = False
+
+
+class NoQuorumError(ProposalError):
+    """Too few voters answered in time. The outcome is open: the proposal may still be decided.
+
+    `decision` is the proposal as it is known, if `propose` raised this.
+    """
+
+    code = "no_quorum"
+    decision: Any = None
+
+
+class ConflictError(MpregError):
+    """The key has another version than `if_version`, or another policy. Nothing was written.
+
+    The same call fails again: read the key, then write over the version that it has, or by its policy.
+    """
+
+    code = "conflict"
+
+
+class ExistsError(ConflictError):
+    """The key exists already, so it was not created. Nothing was written. Once the key is gone, the call succeeds."""
+
+    code = "exists"
+    retryable = True
+
+
+class LeaseLostError(MpregError):
+    """The program lost its lock while it held it. What it did since may have met the next holder. Take it again."""
+
+    code = "lease_lost"
+    retryable = True
+    definite = False
+
+
+class NotFoundError(MpregError):
+    """The named thing is not known to this node."""
+
+    code = "not_found"
+
+
+class CompactedError(MpregError):
+    """This node does not know the changes since that revision. Read the keys, then watch from `revision`.
+
+    `oldest` is the lowest revision from which you can watch.
+    """
+
+    code = "compacted"
+
+    def __init__(self, since: int, oldest: int, revision: int, *, where: str = "") -> None:
+        super().__init__(
+            f"expected a revision of {oldest} to {revision} to watch from, got {since}: what changed then is not "
+            "known here; read the keys, then watch from the revision of that answer",
+            where=where,
+        )
+        self.oldest = oldest
+        self.revision = revision
+
+
+class UnauthenticatedError(MpregError):
+    """The token is missing, wrong or expired. Nothing was done. Use a valid token."""
+
+    code = "unauthenticated"
+
+
+class ForbiddenError(MpregError):
+    """The caller's role does not allow this. Nothing was done."""
+
+    code = "forbidden"
+
+
+class InvalidInputError(MpregError):
+    """The caller's argument is wrong. Nothing was done."""
+
+    code = "invalid"
+
+
+class UnavailableError(MpregError):
+    """The node cannot do this now: it drains, stops, has a full disk or is not in the pool. Try later or elsewhere."""
+
+    code = "unavailable"
+    retryable = True
+
+
+class WrongFederationError(RequestError):
+    """The hub belongs to another federation than the client. Nothing was asked. Correct the federation or the hubs."""
+
+    code = "federation"
+    retryable = False
+    definite = True
+
+
+class WrongVersionError(RequestError):
+    """The hub and the client use different versions of the protocol. Nothing was asked. Update the older one."""
+
+    code = "wire"
+    retryable = False
+    definite = True
 
 
 class PluginError(MpregError):
@@ -82,3 +307,22 @@ class TransportError(MpregError):
     code = "transport"
     retryable = True
     definite = False
+
+
+def place_of(error: BaseException) -> str:
+    """`mpreg_mine/machine.py:42`: where the error came from, as near as a plugin's or a program's own code goes."""
+    error = first_of(error)
+    if isinstance(error, SyntaxError) and error.filename:
+        return f"{_short(error.filename)}:{error.lineno}"
+    place, is_own, step = "no line known", False, error.__traceback__
+    while step is not None:
+        module = str(step.tb_frame.f_globals.get("__name__")).partition(".")[0]
+        own = module not in FRAMEWORK_PACKAGES and module not in sys.stdlib_module_names
+        if own or not is_own:
+            place, is_own = f"{_short(step.tb_frame.f_code.co_filename)}:{step.tb_lineno}", own
+        step = step.tb_next
+    return place
+
+
+def _short(path: str) -> str:
+    return "/".join(path.replace("\\", "/").split("/")[-2:])

@@ -2,11 +2,11 @@
 
 from typing import Literal, TypeAlias, get_args
 
-from mpreg_client.names import PLANES as PLANES
-from mpreg_client.names import TIERS as TIERS
-from mpreg_client.names import Plane as Plane
-from mpreg_client.names import Tier as Tier
-from mpreg_client.names import is_id, pool_id
+from mpreg_core.names import PLANES as PLANES
+from mpreg_core.names import TIERS as TIERS
+from mpreg_core.names import Plane as Plane
+from mpreg_core.names import Tier as Tier
+from mpreg_core.names import is_id, pool_id
 
 NodeId: TypeAlias = str
 PoolId: TypeAlias = str

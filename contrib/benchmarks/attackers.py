@@ -15,16 +15,16 @@ from pathlib import Path
 
 from msgspec import structs
 
-from mpreg_client.wire.codec import encode_body, encode_frame
-from mpreg_client.wire.framing import stream_batches
 from mpreg_core.contracts.members import Address, Member
-from mpreg_core.features.messages.records import INTEREST, InterestRecord
-from mpreg_core.features.notices import notice_item
-from mpreg_core.node.frames import Hello
-from mpreg_core.node.items import make_item
-from mpreg_core.node.pool_stack import member_item
-from mpreg_core.wire.channels import channel_id
+from mpreg_core.frames.codec import encode_body, encode_frame
+from mpreg_core.frames.framing import stream_batches
 from mpreg_gossip_epidemic.messages import Carried, News
+from mpreg_node.features.messages.records import INTEREST, InterestRecord
+from mpreg_node.features.notices import notice_item
+from mpreg_node.kernel.frames import Hello
+from mpreg_node.kernel.item_store import make_item
+from mpreg_node.kernel.pool_stack import member_item
+from mpreg_node.wire.channels import channel_id
 
 PLANES = ("listen", "gossip", "membership", "consensus", "routing")
 TICKS = os.sysconf("SC_CLK_TCK")

@@ -23,8 +23,9 @@ sys.path.insert(0, str(Path(__file__).parent))
 from many_keys import PLANES, resident_mb
 
 from mpreg_cli.program.main import GARBAGE_MIN
-from mpreg_core import Node, NodeApi, NodeConfig
-from mpreg_core.config.load import read_config
+from mpreg_core import NodeApi
+from mpreg_node import Node, NodeConfig
+from mpreg_node.config.load import read_config
 
 WORKERS = 64
 SAMPLE_EVERY = 200

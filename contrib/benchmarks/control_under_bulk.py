@@ -25,9 +25,10 @@ import uvloop
 from three_nodes.load import run
 from three_nodes.trio import free_ports
 
-from mpreg_client.errors import MpregError
-from mpreg_core import Node, Request, RoundTrip, load_config
-from mpreg_core.client import Client
+from mpreg_client import Client
+from mpreg_core import Request, RoundTrip
+from mpreg_core.errors import MpregError
+from mpreg_node import Node, load_config
 
 SECONDS = 15.0
 PING_S = 0.1

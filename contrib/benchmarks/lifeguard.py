@@ -12,10 +12,10 @@ from contextlib import ExitStack, contextmanager
 from unittest.mock import patch
 
 from mpreg_core.contracts.events import MemberChanged
+from mpreg_core.toolbox import PauseGuard
 from mpreg_detector_swim import awareness, machine, opinions, prober, suspicion, witness
 from mpreg_testkit import Fleet, installed_parts
 from mpreg_testkit.sim.network import Link
-from mpreg_toolbox import PauseGuard
 
 MEMBERS, SECONDS, SEEDS = 60, 100.0, 1
 SLOW = (6, 20)

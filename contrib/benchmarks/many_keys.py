@@ -13,8 +13,9 @@ from pathlib import Path
 
 import anyio
 
-from mpreg_core import Node, NodeApi, NodeConfig
-from mpreg_core.config.load import read_config
+from mpreg_core import NodeApi
+from mpreg_node import Node, NodeConfig
+from mpreg_node.config.load import read_config
 
 KEYS, WRITERS = 100_000, 200
 DATA_BYTES = KEYS * (18 + 130)

@@ -31,7 +31,8 @@ from typing import Any
 import anyio
 
 from mpreg_client import Client
-from mpreg_core import Node, Request, load_config
+from mpreg_core import Request
+from mpreg_node import Node, load_config
 
 STARTS = 4
 PAIRS = 40

@@ -26,8 +26,8 @@ import uvloop
 from three_nodes.load import run
 from three_nodes.trio import Unavailable, free_ports, program
 
-from mpreg_client.errors import MpregError
-from mpreg_core.client import Client
+from mpreg_client import Client
+from mpreg_core.errors import MpregError
 
 SECONDS = 3.0
 IN_FLIGHT = (1, 64)

@@ -13,7 +13,7 @@ from random import Random
 from statistics import median
 
 from mpreg_core import NS_PER_MS
-from mpreg_core.node.parts import NodeSettings
+from mpreg_node.kernel.bindings import NodeSettings
 from mpreg_testkit import Fleet, installed_parts
 from mpreg_testkit.sim.fleet import place_of
 from mpreg_testkit.sim.world import address_of

@@ -26,10 +26,11 @@ import uvloop
 from attackers import ON_ONE_CONNECTION, PORTS, Process, flood, open_half, pour
 from three_nodes.load import run
 
+from mpreg_client import Client
 from mpreg_client.tls import tls_context
-from mpreg_client.wire.codec import encode_frame
-from mpreg_core import Node, Request, load_config
-from mpreg_core.client import Client
+from mpreg_core import Request
+from mpreg_core.frames.codec import encode_frame
+from mpreg_node import Node, load_config
 
 RATE, FLOOD_S, POUR_S, ASK_S = 10_000, 5.0, 10.0, 4.0
 KEY = base64.b64encode(bytes(32)).decode()

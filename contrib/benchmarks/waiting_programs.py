@@ -20,7 +20,7 @@ sys.path.insert(0, str(Path(__file__).parent))
 from three_nodes.trio import Trio, free_ports, program
 
 from mpreg_client import Client
-from mpreg_client.keys import Consistency
+from mpreg_core.api.state import Consistency
 
 PLANES = ("listen", "gossip", "membership", "consensus", "routing")
 HUBS = {"g": ("global", "us", ""), "us": ("regional", "us", "g"), "eu": ("regional", "eu", "g")}

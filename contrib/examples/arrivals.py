@@ -3,7 +3,7 @@
 from collections import deque
 
 from mpreg_core import MemberChanged, Request, hookimpl
-from mpreg_core.inside import Feature, FeatureAccess, FeatureContext, FeatureSpec
+from mpreg_node import Feature, FeatureAccess, FeatureContext, FeatureSpec
 
 KEPT_MAX = 10
 

@@ -1,5 +1,5 @@
 # copier copy --trust gh:OWNER/mpreg/contrib/plugin-template DIR, or the path of this folder.
-# Written by `python contrib/plugin_template.py`; do not edit.
+# Written by `python contrib/tools/plugin_template.py`; do not edit.
 _subdirectory: "{{ family }}"
 _templates_suffix: .jinja
 name:

@@ -2,7 +2,7 @@
 
 from typing import Protocol
 
-from mpreg_client.identity import Identity
+from mpreg_core.api.identity import Identity
 
 ANYBODY = Identity("anybody", "admin")
 """Every caller, if the configuration asks for no token."""

@@ -8,8 +8,8 @@ from typing import Literal
 
 from msgspec import Struct
 
-from mpreg_client.catalog import BreakerState
-from mpreg_client.members import Status
+from mpreg_core.api.catalog import BreakerState
+from mpreg_core.api.members import Status
 from mpreg_core.contracts.members import Member
 from mpreg_core.ids import ClusterId, Family, NodeId, Plane, PoolId, Region
 

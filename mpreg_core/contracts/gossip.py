@@ -9,10 +9,10 @@ from typing import Protocol
 
 from msgspec import Struct
 
-from mpreg_client.wire.numbers import Natural
 from mpreg_core.contracts.effects import Effects
 from mpreg_core.contracts.machine import Machine, MessageT
 from mpreg_core.contracts.members import Member
+from mpreg_core.frames.numbers import Natural
 from mpreg_core.ids import NodeId
 
 URGENT = 0  # the priority of items about members: they go first

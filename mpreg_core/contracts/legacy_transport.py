@@ -9,10 +9,10 @@ import inspect
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
-from mpreg_client.identity import Identity
-from mpreg_client.names import Endpoint
+from mpreg_core.api.identity import Identity
 from mpreg_core.contracts.transport import FrameSink, Transport
 from mpreg_core.ids import Lane, Plane
+from mpreg_core.names import Endpoint
 
 if TYPE_CHECKING:
     from anyio.abc import TaskStatus

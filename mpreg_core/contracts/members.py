@@ -5,9 +5,9 @@ from typing import Annotated
 
 from msgspec import Meta, Struct
 
-from mpreg_client.clusters import Coordinates
-from mpreg_client.members import Status
-from mpreg_client.wire.numbers import Load, Natural
+from mpreg_core.api.clusters import Coordinates
+from mpreg_core.api.members import Status
+from mpreg_core.frames.numbers import Load, Natural
 from mpreg_core.ids import Family, NodeId, Plane, PoolTier, Region, Tier
 from mpreg_core.limits import INCARNATION_STEP_MAX
 

@@ -4,7 +4,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
 
-from mpreg_client.api import Json
+from mpreg_core.api.messages import Json
 
 MergeFunction = Callable[[Any, Any], Json]
 """(one value, another value) -> the merged value. See `MergePolicySpec`."""

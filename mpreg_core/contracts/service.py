@@ -6,11 +6,11 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from msgspec import Struct
 
-from mpreg_client.api import Json
-from mpreg_client.names import Endpoint
+from mpreg_core.api.messages import Json
+from mpreg_core.api.node import NodeApi
 from mpreg_core.contracts.access import Authenticator
-from mpreg_core.contracts.api import NodeApi
 from mpreg_core.contracts.transport import Tls
+from mpreg_core.names import Endpoint
 
 if TYPE_CHECKING:
     from anyio.abc import TaskStatus

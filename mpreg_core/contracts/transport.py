@@ -8,10 +8,10 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Protocol, TypeAlias
 
-from mpreg_client.identity import Identity
-from mpreg_client.names import Endpoint
+from mpreg_core.api.identity import Identity
 from mpreg_core.contracts.failure_detector import Trouble
 from mpreg_core.ids import Lane, Plane
+from mpreg_core.names import Endpoint
 
 if TYPE_CHECKING:
     from ssl import SSLContext

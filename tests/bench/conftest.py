@@ -8,11 +8,11 @@ from pathlib import Path
 
 import pytest
 
-from mpreg_core.assembly import parts_of
-from mpreg_core.config.load import read_config
-from mpreg_core.config.resolve import resolve
-from mpreg_core.node.parts import PartsOf
-from mpreg_core.plugin.discovery import load_plugins
+from mpreg_node.assembly import parts_of
+from mpreg_node.config.load import read_config
+from mpreg_node.config.resolve import resolve
+from mpreg_node.kernel.bindings import PartsOf
+from mpreg_node.plugins.discovery import load_plugins
 
 GROSS = 5.0
 """A median this many times over its goal fails."""

@@ -14,10 +14,10 @@ from typing import Any
 
 import anyio
 
-from mpreg_core.config.load import read_config
-from mpreg_core.config.model import NodeConfig
-from mpreg_core.embed.node import Node
-from mpreg_core.plugin.discovery import load_plugins
+from mpreg_node.api.node import Node
+from mpreg_node.config.load import read_config
+from mpreg_node.config.model import NodeConfig
+from mpreg_node.plugins.discovery import load_plugins
 
 HUB = "hub"
 DEADLINE_S = 120

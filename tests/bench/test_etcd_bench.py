@@ -10,8 +10,8 @@ import httpx2
 import pytest
 from etcd_servers import Etcd, needs_etcd
 
-from mpreg_core.config.load import read_config
-from mpreg_core.embed.node import Node
+from mpreg_node.api.node import Node
+from mpreg_node.config.load import read_config
 
 pytestmark = [pytest.mark.bench, pytest.mark.timeout(300), needs_etcd]
 

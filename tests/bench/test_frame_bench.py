@@ -4,13 +4,13 @@ import time
 
 import pytest
 
-from mpreg_client.clusters import Coordinates
-from mpreg_client.names import Endpoint
-from mpreg_client.wire.codec import CLIENT_CHANNEL, FrameEncoder, MessageDecoder, decode_frame
 from mpreg_client.wire.frames import TO_CLIENT, Ask, ClientHello, Handled, Offer
-from mpreg_core.node.actions import Transmit
-from mpreg_core.node.parts import NodeSettings
+from mpreg_core.api.clusters import Coordinates
+from mpreg_core.frames.codec import CLIENT_CHANNEL, FrameEncoder, MessageDecoder, decode_frame
+from mpreg_core.names import Endpoint
 from mpreg_core.units import NS_PER_S
+from mpreg_node.kernel.actions import Transmit
+from mpreg_node.kernel.bindings import NodeSettings
 from mpreg_testkit import World
 from mpreg_testkit.sim.world import PORTS, address_of
 

@@ -13,8 +13,8 @@ from typing import Any
 import anyio
 import pytest
 
-from mpreg_client.wire.framing import Framer, stream_batches
 from mpreg_core import Endpoint, Evidence, Identity, Lane, Plane
+from mpreg_core.frames.framing import Framer, stream_batches
 from mpreg_transport_tcp.options import TcpOptions
 from mpreg_transport_tcp.transport import TcpTransport
 

@@ -11,11 +11,11 @@ from typing import Any
 import anyio
 import pytest
 
-from mpreg_core import NodeConfig
-from mpreg_core.config.load import read_config
-from mpreg_core.embed.node import Node
-from mpreg_core.embed.running import RunningNode
-from mpreg_core.plugin.discovery import load_plugins
+from mpreg_node import NodeConfig
+from mpreg_node.api.node import Node
+from mpreg_node.api.running_node import RunningNode
+from mpreg_node.config.load import read_config
+from mpreg_node.plugins.discovery import load_plugins
 
 HERE = os.environ.get("MPREG_COMBINATION", "")
 """The combination that is installed alone; empty where everything is."""

@@ -23,19 +23,21 @@ def bare(mpreg):
     return partial(mpreg, MPREG_PLUGINS="none")
 
 
-def test_every_module_of_core_imports_without_a_plugin():
-    program = """
-import pkgutil, sys, mpreg_core
-for module in pkgutil.walk_packages(mpreg_core.__path__, "mpreg_core."):
-    if not module.name.endswith("__main__"):
-        __import__(module.name)
-for name in dir(mpreg_core):
-    getattr(mpreg_core, name)
-own = {"mpreg_core", "mpreg_client", "mpreg_config", "mpreg_keys", "mpreg_values"}
-print({name.partition(".")[0] for name in sys.modules if name.startswith("mpreg_")} - own)
+@pytest.mark.parametrize(
+    ("package", "below"),
+    [("mpreg_core", []), ("mpreg_client", ["mpreg_core"]), ("mpreg_node", ["mpreg_client", "mpreg_core"])],
+)
+def test_every_module_imports_without_a_plugin(package, below):
+    program = f"""
+import pkgutil, sys, {package} as package
+for module in pkgutil.walk_packages(package.__path__, "{package}."):
+    __import__(module.name)
+for name in dir(package):
+    getattr(package, name)
+print(sorted({{name.partition(".")[0] for name in sys.modules if name.startswith("mpreg_")}} - {{"{package}"}}))
 """
     done = subprocess.run((sys.executable, "-c", program), capture_output=True, text=True, check=False)
-    assert (done.returncode, done.stdout.strip()) == (0, "set()"), done.stderr
+    assert (done.returncode, done.stdout.strip()) == (0, str(below)), done.stderr
 
 
 def test_help_is_there(bare):

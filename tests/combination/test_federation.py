@@ -4,8 +4,8 @@ import anyio
 import pytest
 
 from mpreg_core import NoRouteError
-from mpreg_core.embed.departing import leave
-from mpreg_core.plugin.discovery import load_plugins
+from mpreg_node.api.shutdown import leave
+from mpreg_node.plugins.discovery import load_plugins
 
 pytestmark = [pytest.mark.anyio, pytest.mark.with_plugins]
 

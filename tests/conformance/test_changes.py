@@ -5,7 +5,7 @@ from itertools import permutations
 import pytest
 from seeds import seeds
 
-from mpreg_core.plugin.discovery import load_plugins
+from mpreg_node.plugins.discovery import load_plugins
 from mpreg_testkit import Subject
 from mpreg_testkit.conformance.handover_checks import change
 

@@ -5,7 +5,7 @@ import os
 import pytest
 from nats_servers import NatsServer
 
-from mpreg_core.plugin.discovery import load_plugins
+from mpreg_node.plugins.discovery import load_plugins
 
 ALIKE = () if os.environ.get("MPREG_DEEP") else ("proximity", "random", "topology_aware")
 """They differ from hybrid in whom they choose, and in nothing else: once in a while is enough."""

@@ -10,13 +10,14 @@ from msgspec import Struct, inspect
 
 from mpreg_client.wire import frames as client
 from mpreg_client.wire import services
-from mpreg_client.wire.codec import Envelope
-from mpreg_core.features.messages import records
-from mpreg_core.features.probes import messages as probes
-from mpreg_core.features.requests import frames as request
-from mpreg_core.node import frames as control
-from mpreg_core.plugin.discovery import load_plugins
-from mpreg_operations import afar, checkups, spread
+from mpreg_core.frames.codec import Envelope
+from mpreg_node.features.messages import records
+from mpreg_node.features.operations import checkups, spread
+from mpreg_node.features.operations import remote_diagnosis as afar
+from mpreg_node.features.probes import messages as probes
+from mpreg_node.features.requests import frames as request
+from mpreg_node.kernel import frames as control
+from mpreg_node.plugins.discovery import load_plugins
 
 FILE = Path(__file__).parent / "wire.json"
 RENAMED: dict[str, str] = json.loads((Path(__file__).parent / "renamed.json").read_text())

@@ -16,7 +16,7 @@ from certificates import files
 from stage import GLOBAL, LOCAL, REGIONAL, Stage, answers_in, blocks_of, program
 
 from mpreg.production import ProductionConfig, ProductionNode
-from mpreg_core import tokens_of
+from mpreg_node import tokens_of
 
 __all__ = ["files"]
 

@@ -17,8 +17,9 @@ import pytest
 from command_line import cli, own_environment
 from stage import GLOBAL, LOCAL, Stage, answers_in, blocks_of, fits, program
 
-from mpreg_core import MpregError, load_config, tokens_of
-from mpreg_core.client import Client
+from mpreg_client import Client
+from mpreg_core import MpregError
+from mpreg_node import load_config, tokens_of
 
 __all__ = ["cli", "own_environment"]
 

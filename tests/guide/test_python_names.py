@@ -20,15 +20,14 @@ from mpreg.optimization import MemoryOptimizer
 from mpreg.production import ProductionConfig, ProductionNode
 from mpreg.security import JWTAuth, RBACAuth, SecurityManager
 from mpreg_core import (
-    ConfigProblems,
     InvalidInputError,
     NotFoundError,
     OverloadedError,
     TransportError,
     UnauthenticatedError,
     UnavailableError,
-    tokens_of,
 )
+from mpreg_node import ConfigProblems, tokens_of
 
 pytestmark = pytest.mark.anyio
 

@@ -6,7 +6,8 @@ from collections import Counter
 
 import anyio
 
-from mpreg_core import Node, Request, load_config
+from mpreg_core import Request
+from mpreg_node import Node, load_config
 
 
 async def greet(request: Request) -> dict[str, str]:

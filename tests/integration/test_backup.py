@@ -14,8 +14,8 @@ import pytest
 from anyio import to_thread
 
 from mpreg_client import Client
-from mpreg_values.registers import Last, Register
-from mpreg_values.version import Version, encode
+from mpreg_node.crdt.registers import Last, Register
+from mpreg_node.crdt.version import Version, encode
 
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(300)]
 

@@ -10,9 +10,9 @@ import msgspec
 import pytest
 
 from mpreg_admin_http.call import HTTP_BODY_BYTES_MAX
-from mpreg_client.limits import FRAME_BYTES_MAX
-from mpreg_client.wire.codec import encode_frame
-from mpreg_core.wire.channels import CONTROL_CHANNEL, channel_id
+from mpreg_core.frames.codec import encode_frame
+from mpreg_core.limits import FRAME_BYTES_MAX
+from mpreg_node.wire.channels import CONTROL_CHANNEL, channel_id
 
 pytestmark = pytest.mark.integration
 

@@ -17,8 +17,8 @@ from anyio.from_thread import start_blocking_portal
 
 from mpreg_client import NotFoundError
 from mpreg_client.sync import Client
-from mpreg_core import Node
-from mpreg_core.config.load import read_config
+from mpreg_node import Node
+from mpreg_node.config.load import read_config
 
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(120)]
 
@@ -240,7 +240,7 @@ def test_under_gevent_a_client_serves_gives_up_at_a_timeout_and_ends(hub, tmp_pa
 FIRST_HUB = """
 from gevent import monkey; monkey.patch_all()
 import gevent.hub
-from mpreg_client.running.green import start_thread, unpatched
+from mpreg_client.runtime.green import start_thread, unpatched
 thread_id, makers, init = unpatched("_thread", "get_ident"), [], gevent.hub.Hub.__init__
 gevent.hub.Hub.__init__ = lambda *args, **how: (makers.append(thread_id()), init(*args, **how))[1]
 is_done = unpatched("_thread", "allocate_lock")()
@@ -315,8 +315,8 @@ def test_the_connection_of_a_parent_works_after_a_fork_and_ends_with_the_parent(
 
 FORKED_NODE = """
 import asyncio, os, sys, time
-from mpreg_core import Node
-from mpreg_core.config.load import read_config
+from mpreg_node import Node
+from mpreg_node.config.load import read_config
 
 async def main():
     ports = {f"{plane}_port": 0 for plane in ("listen", "gossip", "membership", "consensus", "routing")}

@@ -16,7 +16,7 @@ from pathlib import Path
 import pytest
 import yaml
 
-from mpreg_core import load_config
+from mpreg_node import load_config
 
 pytestmark = pytest.mark.integration
 

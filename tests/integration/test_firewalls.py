@@ -13,7 +13,7 @@ import yaml
 from namespaces import inside
 from network_hosts import network_of
 
-from mpreg_core.config.model import NodeConfig
+from mpreg_node.config.model import NodeConfig
 
 DEPLOY = Path(__file__).resolve().parents[2] / "contrib" / "deploy"
 NETWORK, MONITORING = NodeConfig().network, NodeConfig().monitoring

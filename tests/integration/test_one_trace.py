@@ -5,7 +5,7 @@ import signal
 import httpx2
 import pytest
 
-pytest.importorskip("opentelemetry.exporter.otlp.proto.http", reason="needs mpreg-core[otel]")
+pytest.importorskip("opentelemetry.exporter.otlp.proto.http", reason="needs mpreg-node[otel]")
 from span_collector import attribute, collecting
 
 pytestmark = pytest.mark.integration

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from mpreg_core.plugin.discovery import load_plugins
+from mpreg_node.plugins.discovery import load_plugins
 from mpreg_testkit import Fleet, Plan, Run, check_strategy, installed_parts, parse_faults
 
 PAGE = (Path(__file__).resolve().parents[2] / "docs" / "tutorial" / "detector.md").read_text()

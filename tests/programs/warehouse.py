@@ -1,7 +1,8 @@
 # warehouse.py
 import anyio
 
-from mpreg_core import Node, Request, load_config
+from mpreg_core import Request
+from mpreg_node import Node, load_config
 
 
 async def stock(request: Request) -> dict[str, int]:

@@ -8,13 +8,13 @@ from fleets import Fleet
 from recorded import RECORDS_ALL, record_all
 from seeds import IS_DEEP
 
-from mpreg_core.assembly import parts_of
-from mpreg_core.config.load import read_config
-from mpreg_core.config.resolve import resolve
-from mpreg_core.features.brought import FeatureSpec
-from mpreg_core.features.core import NodeCore
-from mpreg_core.node.parts import PartsOf
-from mpreg_core.plugin.discovery import load_plugins
+from mpreg_node.assembly import parts_of
+from mpreg_node.config.load import read_config
+from mpreg_node.config.resolve import resolve
+from mpreg_node.features.node_core import NodeCore
+from mpreg_node.features.spec import FeatureSpec
+from mpreg_node.kernel.bindings import PartsOf
+from mpreg_node.plugins.discovery import load_plugins
 from mpreg_testkit import Faults, World, core_with
 
 COMBINATIONS = {

@@ -7,12 +7,12 @@ import pytest
 from recorded import record
 
 from mpreg_core import Address, InvalidInputError, Member, MemberChanged, Occurrence, PluginError, ns, seconds
+from mpreg_node.features.swap.record import Pick
 from mpreg_recorder.comparison import as_json, compare, detector_of, lines_of, options_of
 from mpreg_recorder.event_search import EventSearch
 from mpreg_recorder.reachability import Reachability
 from mpreg_recorder.replay import Replay, Step
 from mpreg_recorder.serialization import installed
-from mpreg_swap.record import Pick
 
 
 def judged(life, name):

@@ -5,7 +5,7 @@ from random import Random
 import pytest
 
 from mpreg_core.contracts.events import Published
-from mpreg_core.features.messages.unclaimed import Taken
+from mpreg_node.features.messages.unclaimed import Taken
 from mpreg_testkit import Fleet, installed_parts
 
 pytestmark = pytest.mark.usefixtures("replays")

@@ -16,11 +16,11 @@ from bad_days import HUBS, Connection, Day
 from seeds import seeds
 
 from mpreg_client import leases
-from mpreg_client.errors import MpregError
 from mpreg_client.recipes import Federation
 from mpreg_client.wire.jobs import End, Given, Kept, NewJob, Put, Settle, Take
-from mpreg_core.embed.catching_up import CatchUp
-from mpreg_values.keys import full_key
+from mpreg_core.errors import MpregError
+from mpreg_node.api.watch_catchup import CatchUp
+from mpreg_node.crdt.keys import full_key
 
 SCOPE = "region"
 CALM_S = 40

@@ -7,8 +7,8 @@ import pytest
 from programs_in_time import Loop, SimKeys
 from seeds import seeds
 
-from mpreg_client.errors import ConflictError, MpregError, NotFoundError
-from mpreg_core.embed import deciding
+from mpreg_core.errors import ConflictError, MpregError, NotFoundError
+from mpreg_node.api import linearizable as deciding
 
 HUBS = ["r-us", *(f"l-us-{number}" for number in range(1, 5))]
 POOL, PROGRAMS, TICK_S = "regional:us", 6, 0.02

@@ -4,7 +4,7 @@ import pytest
 from diagnosis import CAUSES, Trial
 from seeds import seeds
 
-from mpreg_operations.findings import Findings
+from mpreg_node.features.operations.findings import Findings
 from mpreg_testkit import KINDS, installed_parts
 
 ENGINES = ("quorum", "raft")

@@ -4,7 +4,7 @@ from random import Random
 
 import pytest
 
-from mpreg_core.embed import vitals
+from mpreg_node.api import vitals
 from mpreg_testkit import Fleet, installed_parts
 
 pytestmark = pytest.mark.usefixtures("replays")

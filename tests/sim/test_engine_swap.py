@@ -2,9 +2,9 @@
 
 import pytest
 
-from mpreg_client.errors import MpregError
 from mpreg_core.contracts.events import CoreFailed, StrategyFailed
-from mpreg_swap.record import Pick
+from mpreg_core.errors import MpregError
+from mpreg_node.features.swap.record import Pick
 
 pytestmark = pytest.mark.usefixtures("replays")
 

@@ -5,10 +5,10 @@ from collections import Counter
 import pytest
 
 from mpreg_core import HealthReport
-from mpreg_core.node.admission import children
-from mpreg_core.node.joining import Joining
-from mpreg_core.node.kernel_events import Examined
-from mpreg_core.node.overcommit import ChildLimit
+from mpreg_node.kernel.admission import children
+from mpreg_node.kernel.events import Examined
+from mpreg_node.kernel.join import Joining
+from mpreg_node.kernel.overcommit import ChildLimit
 
 TIERS = {"regional": "local", "local": "cluster"}
 

@@ -2,12 +2,12 @@
 
 import pytest
 
-from mpreg_client.errors import MpregError
 from mpreg_core.contracts.events import CoreFailed, StrategyFailed
-from mpreg_core.features.state.origins import horizon_of, marked
-from mpreg_swap.record import KEY, Change, Engine, Pick, Strategies, write
-from mpreg_values.registers import Decision
-from mpreg_values.value import encode_value
+from mpreg_core.errors import MpregError
+from mpreg_node.crdt.registers import Decision
+from mpreg_node.crdt.value import encode_value
+from mpreg_node.features.state.origins import horizon_of, marked
+from mpreg_node.features.swap.record import KEY, Change, Engine, Pick, Strategies, write
 
 pytestmark = pytest.mark.usefixtures("replays")
 

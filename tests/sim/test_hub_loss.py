@@ -5,10 +5,10 @@ from dataclasses import replace
 import pytest
 
 from mpreg_core.contracts.events import MemberChanged, ParentChanged
-from mpreg_core.embed.reads import Reads
-from mpreg_core.features import homing
-from mpreg_core.observe.health import Observed, assess
 from mpreg_core.units import NS_PER_S
+from mpreg_node.api.reads import Reads
+from mpreg_node.features import failback as homing
+from mpreg_node.observe.health import Observed, assess
 from mpreg_testkit import Fleet, installed_parts
 from mpreg_testkit.sim.world import address_of
 

@@ -6,10 +6,10 @@ from typing import Any
 import pytest
 
 from mpreg_consensus_raft.election import Election
-from mpreg_core.embed.reads import Reads
-from mpreg_core.embed.vitals import health
-from mpreg_core.node.kernel_events import Examined
-from mpreg_core.runtime import clock
+from mpreg_node.api.reads import Reads
+from mpreg_node.api.vitals import health
+from mpreg_node.kernel.events import Examined
+from mpreg_node.runtime import clock
 from mpreg_testkit import Fleet, installed_parts
 
 HUBS = ["global-1", "us-east", "eu-west"]

@@ -6,17 +6,19 @@ from dataclasses import replace
 import pytest
 from msgspec import structs
 
-from mpreg_client.errors import NoReceiversError, OverloadedError
-from mpreg_core.contracts.api import HealthReport
+from mpreg_core.api.node import HealthReport
 from mpreg_core.contracts.events import Published
-from mpreg_core.features import tables
-from mpreg_core.features.core import NodeCore
-from mpreg_core.features.messages import custody, kept, propagation, queries, subscribers, unclaimed
-from mpreg_core.features.messages.unclaimed import Taken
+from mpreg_core.errors import NoReceiversError, OverloadedError
 from mpreg_core.limits import INTEREST_GROUPS_MAX, INTEREST_PATTERNS_MAX
-from mpreg_core.node.kernel_events import Examined
-from mpreg_core.node.without_pools import CORE_PROTOCOL
-from mpreg_core.wire.channels import CONTROL_CHANNEL, TABLE_CHANNEL
+from mpreg_node.features import tables
+from mpreg_node.features.messages import propagation, queries, subscribers, unclaimed
+from mpreg_node.features.messages import spool as kept
+from mpreg_node.features.messages import store_and_forward as custody
+from mpreg_node.features.messages.unclaimed import Taken
+from mpreg_node.features.node_core import NodeCore
+from mpreg_node.kernel.context import CORE_PROTOCOL
+from mpreg_node.kernel.events import Examined
+from mpreg_node.wire.channels import CONTROL_CHANNEL, TABLE_CHANNEL
 from mpreg_testkit.sim.world import address_of
 
 MANY = INTEREST_GROUPS_MAX + 44

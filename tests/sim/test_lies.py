@@ -5,16 +5,16 @@ The same rule brings back a node whose clock went back, or that forgot its earli
 
 import pytest
 
-from mpreg_client.clusters import Cluster
+from mpreg_core.api.clusters import Cluster
 from mpreg_core.contracts.events import Published
-from mpreg_core.features.hierarchy import hub_item
-from mpreg_core.features.messages.records import INTEREST, InterestRecord
-from mpreg_core.features.notices import notice_item
-from mpreg_core.features.registry.registry import ClusterRecord, cluster_item
 from mpreg_core.limits import CLOCK_AHEAD_MS_MAX
-from mpreg_core.wire.hub_summary import HubSummary
+from mpreg_node.crdt.registers import Decision
+from mpreg_node.features.hierarchy import hub_item
+from mpreg_node.features.messages.records import INTEREST, InterestRecord
+from mpreg_node.features.notices import notice_item
+from mpreg_node.features.registry.registry import ClusterRecord, cluster_item
+from mpreg_node.wire.hub_summary import HubSummary
 from mpreg_testkit.sim.world import address_of
-from mpreg_values.registers import Decision
 
 HIGHEST = 2**63 - 1
 

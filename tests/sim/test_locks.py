@@ -8,10 +8,10 @@ from typing import Any
 import pytest
 from seeds import seeds
 
-from mpreg_core.features.state.decisions import DecisionMade, ReadReady
 from mpreg_core.units import NS_PER_S
-from mpreg_values.keys import full_key
-from mpreg_values.registers import Lease
+from mpreg_node.crdt.keys import full_key
+from mpreg_node.crdt.registers import Lease
+from mpreg_node.features.state.decisions import DecisionMade, ReadReady
 
 pytestmark = pytest.mark.usefixtures("replays")
 

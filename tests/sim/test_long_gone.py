@@ -3,8 +3,10 @@
 import pytest
 from msgspec.structs import replace
 
-from mpreg_core.node import hosted, pool_stack, pools, table
 from mpreg_core.units import NS_PER_S
+from mpreg_node.kernel import member_table as table
+from mpreg_node.kernel import pool_stack, pools
+from mpreg_node.kernel import strategy_runner as hosted
 from mpreg_testkit import Fleet, installed_parts
 
 DAY_S, CLEANUP_S = 400, 300

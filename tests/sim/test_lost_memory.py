@@ -7,10 +7,10 @@ from typing import Any
 import pytest
 
 from mpreg_core import Scope
-from mpreg_core.embed.vitals import _quorum
-from mpreg_core.features.state.decisions import DecisionMade, ReadReady
-from mpreg_core.observe.health import Quorum
 from mpreg_core.units import NS_PER_S
+from mpreg_node.api.vitals import _quorum
+from mpreg_node.features.state.decisions import DecisionMade, ReadReady
+from mpreg_node.observe.health import Quorum
 from mpreg_testkit import Fleet, installed_parts
 from mpreg_testkit.sim.fleet import region_name
 from mpreg_testkit.sim.world import address_of

@@ -13,10 +13,10 @@ from msgspec.structs import replace
 
 from mpreg_core.contracts.events import MemberChanged, NodeStateChanged, ParentChanged
 from mpreg_core.contracts.members import Speaks
-from mpreg_core.node.frames import Goodbye, PoolKeys, Welcome
-from mpreg_core.node.pool_stack import member_item
-from mpreg_core.wire.seal import KEY_BYTES
 from mpreg_detector_swim.messages import FAILED, SUSPECT, News, Ping, Update
+from mpreg_node.kernel.frames import Goodbye, PoolKeys, Welcome
+from mpreg_node.kernel.pool_stack import member_item
+from mpreg_node.wire.seal import KEY_BYTES
 from mpreg_testkit.sim.world import address_of
 
 

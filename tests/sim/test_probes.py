@@ -4,11 +4,11 @@ import pytest
 from diagnosis import doctor, health_of
 from msgspec import structs
 
-from mpreg_client.wire.codec import decode_frame
 from mpreg_core.contracts.effects import NOTHING
-from mpreg_core.features.core import NodeCore
-from mpreg_core.node.without_pools import CORE_PROTOCOL
-from mpreg_core.wire.channels import PROBE_CHANNEL
+from mpreg_core.frames.codec import decode_frame
+from mpreg_node.features.node_core import NodeCore
+from mpreg_node.kernel.context import CORE_PROTOCOL
+from mpreg_node.wire.channels import PROBE_CHANNEL
 from mpreg_testkit.sim.network import Closed
 
 HUB, ONE, TWO = "l-us-1", "c-us-1-1", "c-us-1-2"
@@ -121,7 +121,7 @@ def test_an_engine_that_reads_and_does_not_commit_is_found(fleet, monkeypatch):
             send(hosted, effect)
 
     monkeypatch.setattr(
-        "mpreg_core.node.hosted.Hosted._send",
+        "mpreg_node.kernel.strategy_runner.Hosted._send",
         lambda hosted, effect: (only_reads if hosted.plane == "consensus" else send)(hosted, effect),
     )
     for _ in range(9):

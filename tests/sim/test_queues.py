@@ -9,8 +9,8 @@ import pytest
 from mpreg_client.wire.jobs import End, Given, Kept, Look, NewJob, Put, Settle, Take
 from mpreg_consensus_quorum.messages import Commit
 from mpreg_core import Decided
-from mpreg_core.node.hosted import Hosted
 from mpreg_core.units import NS_PER_S
+from mpreg_node.kernel.strategy_runner import Hosted
 from mpreg_queues import feature
 from mpreg_queues.consensus import ConsensusClient
 from mpreg_queues.options import QueueOptions

@@ -9,19 +9,18 @@ import pytest
 from msgspec import msgpack
 from seeds import seeds
 
-from mpreg_client import limits
 from mpreg_consensus_etcd import beginning
-from mpreg_core import NS_PER_S, Proposal, UnavailableError, Voters
-from mpreg_core.features.state.decisions import DecisionMade, Decree, ReadReady
-from mpreg_core.features.state.origins import marked
-from mpreg_core.features.state.replication import item_key
-from mpreg_swap.record import Pick
+from mpreg_core import NS_PER_S, Proposal, UnavailableError, Voters, limits
+from mpreg_core.toolbox import compaction
+from mpreg_node.crdt import tombstones
+from mpreg_node.crdt.clock import COUNTER_BITS
+from mpreg_node.crdt.keys import full_key
+from mpreg_node.crdt.registers import Decision
+from mpreg_node.features.state.decisions import DecisionMade, Decree, ReadReady
+from mpreg_node.features.state.origins import marked
+from mpreg_node.features.state.replication import item_key
+from mpreg_node.features.swap.record import Pick
 from mpreg_testkit import Fleet, installed_parts
-from mpreg_toolbox import compaction
-from mpreg_values import tombstones
-from mpreg_values.clock import COUNTER_BITS
-from mpreg_values.keys import full_key
-from mpreg_values.registers import Decision
 
 ENGINES = ("quorum", "raft", "etcd")
 KEYS_MAX = 600

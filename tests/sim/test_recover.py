@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 
 from mpreg_core import ConflictError
-from mpreg_core.features.state.decisions import DecisionMade
+from mpreg_node.features.state.decisions import DecisionMade
 from mpreg_testkit import Fleet, installed_parts
 
 pytestmark = pytest.mark.usefixtures("replays")

@@ -4,7 +4,7 @@ import msgspec
 import pytest
 from recorded import record
 
-from mpreg_core.inside import Reads
+from mpreg_node.api.reads import Reads
 from mpreg_recorder.event_search import EventSearch
 from mpreg_recorder.incident import seek
 from mpreg_recorder.recording import Recording, head_of

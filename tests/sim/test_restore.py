@@ -6,10 +6,11 @@ from typing import Any
 import pytest
 from seeds import seeds
 
-from mpreg_backup.feature import PutBack
-from mpreg_core.features.state.decisions import DecisionMade
-from mpreg_core.inside import CONTROL, CopyEntry
-from mpreg_swap.record import Pick
+from mpreg_node.crdt.copies import CopyEntry
+from mpreg_node.features.backup.feature import PutBack
+from mpreg_node.features.state.decisions import DecisionMade
+from mpreg_node.features.swap.record import Pick
+from mpreg_node.kernel.feature import CONTROL
 from mpreg_testkit import Fleet, installed_parts
 
 HUBS = ["global-1", "us-east", "eu-west", "ap-south"]

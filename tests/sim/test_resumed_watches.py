@@ -5,9 +5,10 @@ from itertools import pairwise
 import pytest
 from bad_days import HUBS, LEAF, Connection, Day
 
-from mpreg_client.errors import InvalidInputError, UnavailableError
-from mpreg_core.embed import catching_up, watching
-from mpreg_values import tombstones
+from mpreg_core.errors import InvalidInputError, UnavailableError
+from mpreg_node.api import watch_catchup as catching_up
+from mpreg_node.api import watches as watching
+from mpreg_node.crdt import tombstones
 
 FIRST, SECOND, THIRD = HUBS
 SCOPE = "region"
@@ -108,7 +109,7 @@ def test_a_node_whose_store_refuses_what_it_reads_has_not_caught_up(day, monkeyp
     day.world.crash(SECOND)
     done(day, at(day, FIRST).put("k/1", 1, scope=SCOPE))
     day.run(1)
-    monkeypatch.setattr("mpreg_client.limits.STATE_BYTES_MAX", 1)
+    monkeypatch.setattr("mpreg_core.limits.STATE_BYTES_MAX", 1)
     day.world.start(SECOND)
     day.run(5)
     with pytest.raises(UnavailableError, match="may be behind"):

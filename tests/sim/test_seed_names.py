@@ -4,7 +4,7 @@ import pytest
 from diagnosis import health_of
 
 from mpreg_core.contracts.members import Address
-from mpreg_operations.advice import advise, findings_of
+from mpreg_node.features.operations.advice import advise, findings_of
 from mpreg_testkit.sim.world import PORTS
 
 HUBS = ("g1", "g2", "g3")

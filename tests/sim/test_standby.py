@@ -3,12 +3,12 @@
 import pytest
 
 from mpreg_core.contracts.events import SuccessionChanged
-from mpreg_core.features.standby.succession import LEAD_KEY
-from mpreg_core.features.state.replication import state_item
+from mpreg_node.crdt.keys import full_key
+from mpreg_node.crdt.registers import Decision
+from mpreg_node.crdt.version import DECIDED_AHEAD_MS_MAX, Version, encode
+from mpreg_node.features.standby.succession import LEAD_KEY
+from mpreg_node.features.state.replication import state_item
 from mpreg_testkit import Fleet, installed_parts
-from mpreg_values.keys import full_key
-from mpreg_values.registers import Decision
-from mpreg_values.version import DECIDED_AHEAD_MS_MAX, Version, encode
 
 SOON_S = 3.0
 TIERS = [("g1", "g2", "global"), ("us-east", "us-east-b", "regional:us-east")]

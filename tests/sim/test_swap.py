@@ -5,10 +5,16 @@ from collections import Counter
 import pytest
 from seeds import seeds
 
-from mpreg_client.errors import ConflictError, InvalidInputError, MpregError, NoQuorumError, UnavailableError
 from mpreg_core.contracts.events import CoreFailed, MemberChanged
-from mpreg_core.errors import UnknownStrategyError
-from mpreg_swap.record import KEY, Pick
+from mpreg_core.errors import (
+    ConflictError,
+    InvalidInputError,
+    MpregError,
+    NoQuorumError,
+    UnavailableError,
+    UnknownStrategyError,
+)
+from mpreg_node.features.swap.record import KEY, Pick
 
 pytestmark = pytest.mark.usefixtures("replays")
 
@@ -405,7 +411,7 @@ def test_a_strategy_in_the_shadow_says_what_it_would_do_and_ends(fleet):
 )
 def test_a_shadow_blocks_no_swap(fleet, monkeypatch, family, use):
     """The one who asked for it may be gone."""
-    monkeypatch.setattr("mpreg_swap.transports.OwnTransports.follow", lambda *_: None)
+    monkeypatch.setattr("mpreg_node.features.swap.transports.OwnTransports.follow", lambda *_: None)
     pool = Pool(fleet)
     assert pool.outcome(pool.swap("gossip", "plumtree", within_s=600, shadow=True)).shadow
     pool.world.run(5)
@@ -494,7 +500,7 @@ def test_a_member_that_was_away_for_a_moment_is_heard_again(fleet, seed):
 
 def test_all_members_come_to_want_the_transport_that_the_pool_has_decided(fleet, monkeypatch):
     """One is cut off meanwhile, and one starts again. The simulator has no transports, so nothing runs there."""
-    monkeypatch.setattr("mpreg_swap.following.Following.does_run", lambda *_: False)
+    monkeypatch.setattr("mpreg_node.features.swap.reconciler.Following.does_run", lambda *_: False)
     pool = Pool(fleet)
 
     def wanted():

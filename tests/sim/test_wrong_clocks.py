@@ -3,13 +3,13 @@
 import pytest
 from msgspec import msgpack
 
-from mpreg_core.contracts.api import HealthReport
-from mpreg_core.features.keeping import STATE_JOURNAL
-from mpreg_core.features.state import clock
-from mpreg_core.features.state.leases import GRACE_MS
-from mpreg_core.inside import Examined
-from mpreg_values.keys import full_key
-from mpreg_values.store import StateStore
+from mpreg_core.api.node import HealthReport
+from mpreg_node.crdt.keys import full_key
+from mpreg_node.crdt.store import StateStore
+from mpreg_node.features.journaled_store import STATE_JOURNAL
+from mpreg_node.features.state import clock
+from mpreg_node.features.state.leases import GRACE_MS
+from mpreg_node.kernel.events import Examined
 
 pytestmark = pytest.mark.usefixtures("replays")
 

@@ -14,15 +14,15 @@ import anyio
 import msgspec
 from programs_in_time import Loop, SimDriver, parts_of
 
-from mpreg_client.errors import MpregError, RequestTimeoutError, UnavailableError
-from mpreg_client.keys import KeysApi
+from mpreg_client.state import KeyValueBase
 from mpreg_client.wire.payload import decode_payload, encode_payload
 from mpreg_client.wire.services import WatchAnswer, WatchCall, to_json
 from mpreg_core.contracts.events import StateChanged
-from mpreg_core.embed.catching_up import VERSIONS_SERVICE, VersionsCall
-from mpreg_core.embed.deciding import STATE_SERVICE, StateCall
-from mpreg_core.embed.keys import Keys
-from mpreg_core.node.actions import Abandon
+from mpreg_core.errors import MpregError, RequestTimeoutError, UnavailableError
+from mpreg_node.api.linearizable import STATE_SERVICE, StateCall
+from mpreg_node.api.state import Keys
+from mpreg_node.api.watch_catchup import VERSIONS_SERVICE, VersionsCall
+from mpreg_node.kernel.actions import Abandon
 
 HUBS = ("r-us", "l-us-1", "l-us-2")
 LEAF = "c-us-1-1"
@@ -221,7 +221,7 @@ class Day:
             loop.close()
 
 
-class Connection(KeysApi):
+class Connection(KeyValueBase):
     """The keys as a client sees them. It goes to any other node if its node dies or freezes, and at times by chance."""
 
     def __init__(self, day: Day, name: str, nodes: tuple[str, ...] = HUBS) -> None:

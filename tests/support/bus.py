@@ -9,8 +9,8 @@ import pytest
 from msgspec import Meta, Struct
 
 from mpreg_core import Endpoint, TransportError, TransportSpec, hookimpl
-from mpreg_core.plugin.discovery import load_plugins
-from mpreg_core.plugin.registry import Plugins
+from mpreg_node.plugins.discovery import load_plugins
+from mpreg_node.plugins.registry import Plugins
 
 KEYS = {"gossip_keys": [base64.b64encode(bytes(32)).decode()]}
 OVER_BUS = {"global": {"transport": {"strategy": "bus"}}}

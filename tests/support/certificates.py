@@ -7,8 +7,8 @@ from cryptography import x509
 
 from mpreg_cli.authority import write
 from mpreg_cli.revocation import note, revoke, write_revoked
-from mpreg_client.identity import client_uri, node_uri
-from mpreg_keys.authority import create_authority, issue
+from mpreg_core.api.identity import client_uri, node_uri
+from mpreg_node.security.authority import create_authority, issue
 
 
 class Files:

@@ -2,8 +2,8 @@
 
 from typing import ClassVar
 
-from mpreg_client.identity import Identity
-from mpreg_core.features.core import NodeCore
+from mpreg_core.api.identity import Identity
+from mpreg_node.features.node_core import NodeCore
 
 
 class Certified(NodeCore):

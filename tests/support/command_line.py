@@ -11,7 +11,7 @@ from typer.testing import CliRunner
 from mpreg_cli.program import brought
 from mpreg_cli.program.main import app
 
-_spec = spec_from_file_location("cli_reference", Path(__file__).parents[2] / "contrib" / "cli_reference.py")
+_spec = spec_from_file_location("cli_reference", Path(__file__).parents[2] / "contrib" / "tools" / "cli_reference.py")
 reference = module_from_spec(_spec)
 """The script that writes the reference page. It also finds each command as the command line does."""
 _spec.loader.exec_module(reference)

@@ -7,12 +7,12 @@ from dataclasses import dataclass, replace
 from functools import partial
 from random import Random
 
-from mpreg_core.driving import ReadReady
-from mpreg_core.embed.reads import Reads
-from mpreg_core.embed.vitals import observed_in
-from mpreg_core.node.kernel_events import Examined
-from mpreg_core.observe.health import assess
 from mpreg_core.units import ns, seconds
+from mpreg_node.api.reads import Reads
+from mpreg_node.api.vitals import observed_in
+from mpreg_node.features.state.decisions import ReadReady
+from mpreg_node.kernel.events import Examined
+from mpreg_node.observe.health import assess
 from mpreg_testkit import KINDS, Fleet, parse_faults
 from mpreg_testkit.sim.faults import targets_of
 

@@ -4,11 +4,11 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
-from mpreg_client.clusters import Coordinates
-from mpreg_client.names import Endpoint
+from mpreg_core.api.clusters import Coordinates
 from mpreg_core.ids import NodeId, Tier
-from mpreg_core.node.actions import Transmit
-from mpreg_core.node.parts import NodeSettings, PartsOf
+from mpreg_core.names import Endpoint
+from mpreg_node.kernel.actions import Transmit
+from mpreg_node.kernel.bindings import NodeSettings, PartsOf
 from mpreg_testkit import SimNode, World
 from mpreg_testkit.sim.fleet import is_whole
 from mpreg_testkit.sim.world import PORTS, address_of

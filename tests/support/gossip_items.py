@@ -8,8 +8,8 @@ from typing import Any
 
 from msgspec import structs
 
-from mpreg_client.limits import ITEM_BYTES_MAX, KEY_BYTES_MAX
 from mpreg_core import BULK, DIGEST_FANOUT, NORMAL, NS_PER_MS, URGENT, Address, Coordinates, Effect, Item, Member, ns
+from mpreg_core.limits import ITEM_BYTES_MAX, KEY_BYTES_MAX
 
 BORN_MS = 1_700_000_000_000
 

@@ -1,11 +1,11 @@
 """A member of a simulated pool that lies: it has valid keys and a valid certificate."""
 
-from mpreg_client.names import Endpoint
-from mpreg_client.wire.codec import encode_body, encode_frame
-from mpreg_core.node.actions import Transmit
-from mpreg_core.wire.channels import CONTROL_CHANNEL
-from mpreg_core.wire.seal import Sealer
+from mpreg_core.frames.codec import encode_body, encode_frame
+from mpreg_core.names import Endpoint
 from mpreg_gossip_epidemic import messages as epidemic
+from mpreg_node.kernel.actions import Transmit
+from mpreg_node.wire.channels import CONTROL_CHANNEL
+from mpreg_node.wire.seal import Sealer
 from mpreg_testkit.sim.world import PORTS, address_of
 
 POOL, LIAR, VICTIMS = "local:l-us-1", "c-us-1-1", ("c-us-1-2", "l-us-1")

@@ -1,12 +1,12 @@
 """A real hub in a simulated federation whose neighbours or clients are played by the test."""
 
-from mpreg_client.names import Endpoint
-from mpreg_client.wire.codec import CLIENT_CHANNEL, FrameEncoder, MessageDecoder, decode_frame
 from mpreg_client.wire.frames import TO_CLIENT, Ask, ClientHello, Done, Offer
-from mpreg_core.features.requests.frames import CancelFrame, ReplyFrame, RequestFrame
-from mpreg_core.node.actions import Abandon, Invoke, Transmit
+from mpreg_core.frames.codec import CLIENT_CHANNEL, FrameEncoder, MessageDecoder, decode_frame
+from mpreg_core.names import Endpoint
 from mpreg_core.units import NS_PER_MS, NS_PER_S
-from mpreg_core.wire.channels import REQUEST_CHANNEL
+from mpreg_node.features.requests.frames import CancelFrame, ReplyFrame, RequestFrame
+from mpreg_node.kernel.actions import Abandon, Invoke, Transmit
+from mpreg_node.wire.channels import REQUEST_CHANNEL
 
 FRAMES = MessageDecoder((RequestFrame, ReplyFrame, CancelFrame))
 

@@ -9,17 +9,18 @@ from typing import Any
 import anyio
 import msgspec
 
-from mpreg_client.errors import MpregError, RequestTimeoutError, UnavailableError
-from mpreg_client.keys import KeysApi, StateChange
+from mpreg_client.state import KeyValueBase
 from mpreg_client.wire.payload import decode_payload, encode_payload
 from mpreg_client.wire.services import WatchAnswer, to_json
-from mpreg_core.embed.commands import Commands
-from mpreg_core.embed.deciding import STATE_SERVICE, Decided, StateCall
-from mpreg_core.embed.keys import Keys
-from mpreg_core.node.actions import Abandon
+from mpreg_core.api.state import StateChange
+from mpreg_core.errors import MpregError, RequestTimeoutError, UnavailableError
 from mpreg_core.units import NS_PER_S
-from mpreg_locks.api import LocksApi
-from mpreg_values.keys import full_key
+from mpreg_node.api.commands import Commands
+from mpreg_node.api.linearizable import STATE_SERVICE, Decided, StateCall
+from mpreg_node.api.state import Keys
+from mpreg_node.crdt.keys import full_key
+from mpreg_node.features.locks.api import LocksApi
+from mpreg_node.kernel.actions import Abandon
 
 ANSWER_S = 2.5
 """A client goes to another hub if one says nothing for so long."""
@@ -122,7 +123,7 @@ class Keepers:
         self._loop.close()
 
 
-class SimKeys(KeysApi):
+class SimKeys(KeyValueBase):
     """The keys as one program sees them, by way of one hub after the other. Answers may be lost with the connection."""
 
     def __init__(self, world: Any, hubs: list[str], pool: str, rng: Random) -> None:

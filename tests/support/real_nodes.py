@@ -43,7 +43,7 @@ def pytest_generate_tests(metafunc):
 
 @pytest.fixture(scope="session")
 def plugins():
-    from mpreg_core.plugin.discovery import load_plugins
+    from mpreg_node.plugins.discovery import load_plugins
 
     return load_plugins()
 
@@ -55,8 +55,8 @@ def node(plugins, tmp_path, monkeypatch):
     Its pools have their voters at once. Usually a new pool waits for a second, because others may be about to come.
     """
     from mpreg_cli.program.run import write_log
-    from mpreg_core.config.load import read_config
-    from mpreg_core.embed.node import Node
+    from mpreg_node.api.node import Node
+    from mpreg_node.config.load import read_config
 
     for pace in ("founding.ASK_NS", "seating.CHANGE_NS"):
         monkeypatch.setattr(f"mpreg_consensus_quorum.{pace}", 25 * NS_PER_MS)

@@ -1,9 +1,9 @@
 """The clusters that registered with a hub, at times that a test says. The hub is in no federation."""
 
 from mpreg_core.contracts.events import ClusterChanged
-from mpreg_core.features.registry.clusters import Clusters
-from mpreg_core.node.parts import NodeSettings
-from mpreg_core.node.state import NodeState
+from mpreg_node.features.registry.clusters import Clusters
+from mpreg_node.kernel.bindings import NodeSettings
+from mpreg_node.kernel.state import NodeState
 from mpreg_testkit.sim.world import address_of
 
 

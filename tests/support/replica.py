@@ -3,14 +3,14 @@
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
-from mpreg_client.api import Json
-from mpreg_client.keys import Scope, StateEntry
+from mpreg_core.api.messages import Json
+from mpreg_core.api.state import Scope, StateEntry
 from mpreg_core.contracts.merge import MergeFunction
-from mpreg_values.history import Change
-from mpreg_values.keys import SCOPES, FullKey, full_key
-from mpreg_values.registers import Decision
-from mpreg_values.store import StateStore
-from mpreg_values.value import GONE, encode_value
+from mpreg_node.crdt.history import Change
+from mpreg_node.crdt.keys import SCOPES, FullKey, full_key
+from mpreg_node.crdt.registers import Decision
+from mpreg_node.crdt.store import StateStore
+from mpreg_node.crdt.value import GONE, encode_value
 
 DOMAINS: dict[Scope, str] = {"pool": "local:hub", "region": "eu", "federation": ""}
 

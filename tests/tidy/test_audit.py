@@ -9,7 +9,7 @@ import pytest
 
 @pytest.fixture
 def audit(monkeypatch):
-    monkeypatch.syspath_prepend(Path(__file__).resolve().parents[2] / "contrib")
+    monkeypatch.syspath_prepend(Path(__file__).resolve().parents[2] / "contrib/tools")
     return import_module("audit")
 
 

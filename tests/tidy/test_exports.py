@@ -11,9 +11,9 @@ import pytest
 
 import mpreg_client
 import mpreg_core
-import mpreg_core.inside
+import mpreg_node
 
-PACKAGES = (mpreg_client, mpreg_core, mpreg_core.inside)
+PACKAGES = (mpreg_client, mpreg_core, mpreg_node)
 
 
 @pytest.mark.parametrize("package", PACKAGES)

@@ -7,7 +7,7 @@ from random import Random
 import msgspec
 import pytest
 
-FOLDER = Path(__file__).resolve().parents[2] / "contrib/fuzz"
+FOLDER = Path(__file__).resolve().parents[2] / "contrib/tools/fuzz"
 NAMES = sorted(path.stem for path in (FOLDER / "corpus").glob("*.txt"))
 
 

@@ -1,4 +1,6 @@
-"""Imports run one way: the layers of the core, what pure code may not touch, and what a plugin may see.
+"""Imports run one way: core < client < node < optional parts < `mpreg`.
+
+Inside the node: kernel < features < runtime < api.
 
 The rules are tables, the checkers are functions from source text to complaints. So each rule is shown to bite on a
 planted violation before it is asked about the tree.
@@ -14,72 +16,60 @@ import pytest
 import mpreg_cli
 import mpreg_core
 import mpreg_testkit
-import mpreg_toolbox
-from mpreg_core import driving
+from mpreg_core import toolbox
 from mpreg_testkit.commands.new import TEMPLATES, project
 
 ROOT = Path(__file__).resolve().parents[2]
 
-# Lowest first, above the client library. A module may import its own layer and the ones below. "" is
-# mpreg_core/__init__.py: it and the other modules that users import see everything but the command line. Its
-# `__version__` is a constant for everyone.
-LAYERS = (
-    ("errors", "ids", "units", "limits", "__version__"),
-    ("contracts",),
-    ("wire",),
-    ("node",),
-    # what several features need
-    (
-        "features/agenda",
-        "features/hierarchy",
-        "features/keeping",
-        "features/memory",
-        "features/notices",
-        "features/tables",
-    ),
-    ("features/registry", "features/messages"),
-    ("features/requests",),
-    ("features/state", "features/clients"),
-    ("features/standby",),
-    ("features",),  # the node with all of them
-    ("plugin", "config"),
-    ("runtime", "security", "observe", "sockets"),
-    ("planning", "assembly", "driving", "inside", "client", "embed", ""),
-)
-LEVEL = {name: level for level, names in enumerate(LAYERS) for name in names}
-FACADE = ("client", "embed")  # may be several files each: client.py, client_frames.py
 
-PURE = {"contracts", "wire", "node", "features"}
-# What pure code may use of the client library.
-PURE_CLIENT = {
-    "api",
-    "arguments",
-    "catalog",
-    "clusters",
-    "errors",
-    "hops",
-    "identity",
-    "keys",
-    "limits",
-    "members",
-    "names",
-    "trie",
-    "registering",
-    "wire",
-}
+def below(package: str, names: str) -> tuple[str, ...]:
+    return tuple(f"{package}.{name}" for name in names.split())
+
+
+def node(names: str) -> tuple[str, ...]:
+    return below("mpreg_node", names)
+
+
+def features(names: str) -> tuple[str, ...]:
+    return below("mpreg_node.features", names)
+
+
+# Lowest first. A module belongs to the longest name that it begins with. It may import its own layer and those below.
+PURE_LAYERS = (
+    below("mpreg_core", "errors ids names units limits __version__"),
+    below("mpreg_core", "api contracts frames hookspecs"),
+    ("mpreg_core", "mpreg_core.toolbox"),
+    below("mpreg_client", "arguments cluster_checks trie wire"),
+    node("wire __version__"),
+    node("kernel"),
+    features("agenda bounded_cache hierarchy journaled_store notices tables"),  # several features need these
+    features("registry messages"),
+    features("requests"),
+    node("crdt"),
+    features("state clients"),
+    features("standby"),
+    node("features"),  # the node with all of them
+)
+IMPURE_LAYERS = (
+    below("mpreg_core", "sockets"),
+    ("mpreg_client",),
+    node("config plugins aliases"),
+    node("runtime storage security observe"),
+    ("mpreg_node", *node("api assembly plan")),
+    features("backup locks operations swap"),  # plugins of the node
+)
+LEVEL = {name: level for level, names in enumerate((*PURE_LAYERS, *IMPURE_LAYERS)) for name in names}
+PACKAGES = ("mpreg_core", "mpreg_client", "mpreg_node")
+"""Lowest first."""
+
 IMPURE = {"anyio", "asyncio", "logging", "os", "random", "secrets", "socket", "threading", "time", "uuid"}
-# Machines are handed their generator of chance; only the modules that hand it on may name its type.
-PURE_EXCEPT = {"random.Random": {"contracts", "node"}}
+# Machines are handed their random generator; only the modules that hand it on may name its type.
+PURE_EXCEPT = {"random.Random": {"mpreg_core.contracts", "mpreg_node.kernel"}}
 
 # The list of what is public is mpreg_core/__init__.pyi; this file has none of its own.
 PUBLIC_NAMES = {"__version__", *mpreg_core._HOME}
-PUBLIC_MODULES = mpreg_core.PUBLIC_MODULES
-DRIVING = {"mpreg_core.driving"}
-INTERNAL_MODULES = {"mpreg_testkit": DRIVING, "mpreg_cli": DRIVING}  # which says why
-SHARED_MODULES = {
-    "mpreg_queues": "mpreg_client.wire.jobs",  # what the plugin and the client library say to each other
-    "mpreg_cli": "mpreg_keys.authority",  # makes certificates
-}
+ON_THE_NODE = ("mpreg_admin_http", "mpreg_cli", "mpreg_queues", "mpreg_recorder", "mpreg_testkit")
+"""These require the node of their own version, and may import any module of it. Other plugins see the public core."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -122,85 +112,55 @@ def absolute(node: ast.ImportFrom, package: str) -> str:
     return f"{base}.{node.module}" if node.module else base
 
 
-def part_of(module: str) -> str:
-    """The part of the core that a module lies in: the first folder or file under it, "" for mpreg_core itself.
-
-    Each feature is a part of its own.
-    """
-    first, *below = module.split(".")[1:] or [""]
-    if first == "features" and below and f"{first}/{below[0]}" in LEVEL:
-        return f"{first}/{below[0]}"
-    return next((name for name in FACADE if first.startswith(name)), first)
+def part_of(name: str) -> str:
+    """The entry of the layers that a module or a name belongs to."""
+    while name not in LEVEL:
+        name = name.rpartition(".")[0]
+    return name
 
 
-def part_imported(found: Import) -> str:
-    """The part that an import reaches; `from mpreg_core import x` reaches a folder `x`, or the facade's own name."""
-    part = part_of(found.target)
-    return "" if found.module == "mpreg_core" and part not in LEVEL else part
-
-
-def core_complaints(source: str, module: str, *, is_package: bool = False) -> list[str]:
-    """What a module of the core, named in full, imports against the rules."""
-    package = module if is_package else module.rpartition(".")[0]
+def layer_complaints(source: str, module: str, *, is_package: bool = False) -> list[str]:
+    """What a module of the core, the client or the node imports against the rules."""
     part = part_of(module)
-    if part not in LEVEL:
-        return [f"{module}: {part} has no layer; give it one in LAYERS"]
-    is_pure = part.partition("/")[0] in PURE
+    if part == "mpreg_node" != module:
+        return [f"{module} has no layer; give it one"]
+    is_pure = LEVEL[part] < len(PURE_LAYERS)
     complaints = []
-    for found in imports_of(source, package):
+    for found in imports_of(source, module if is_package else module.rpartition(".")[0]):
         where = f"{module}:{found.line}"
         root, name = found.target.split(".")[0], found.target
-        if root == "mpreg_core":
-            imported = part_imported(found)
-            if imported not in LEVEL:
-                complaints.append(f"{where}: {imported} has no layer; give it one in LAYERS")
-            elif LEVEL[imported] > LEVEL[part]:
-                complaints.append(f"{where}: {part or 'mpreg_core'} may not import {name}, which is a layer above it")
-        elif root == "mpreg_client":
-            if is_pure and part_of(found.target) not in PURE_CLIENT:
-                complaints.append(f"{where}: {part} is pure, it may not import {name}")
-        elif root == "mpreg_values":  # as pure as any part
-            if LEVEL[part] < LEVEL["features/state"]:
-                complaints.append(f"{where}: only replicated keys need {name}")
-        elif root == "mpreg_config":
-            if LEVEL[part] < LEVEL["config"]:
-                complaints.append(f"{where}: only what reads a configuration needs {name}")
-        elif root == "mpreg_keys":
-            if LEVEL[part] < LEVEL["runtime"]:
-                complaints.append(f"{where}: only what meets the network needs {name}")
-        elif root == "mpreg_tokens":
-            if part != "security":
-                complaints.append(f"{where}: only `tokens_of` needs {name}")
+        if root in PACKAGES:
+            if PACKAGES.index(root) > PACKAGES.index(part.split(".")[0]) or LEVEL[part_of(name)] > LEVEL[part]:
+                complaints.append(f"{where}: {part} may not import {name}, which is a layer above it")
         elif root == "mpreg" or root.startswith("mpreg_"):
-            complaints.append(f"{where}: the core never imports a plugin, got {name}")
+            complaints.append(f"{where}: {part} never imports a plugin, got {name}")
         elif is_pure and root in IMPURE and not found.for_types and part not in PURE_EXCEPT.get(name, ()):
             complaints.append(f"{where}: {part} is pure, it may not import {name}; effects go out, time comes in")
     return complaints
 
 
 def plugin_complaints(source: str, module: str, *, is_package: bool = False, is_test: bool = False) -> list[str]:
-    """What a plugin's module imports beyond itself, the public core, the toolbox and third parties."""
-    package = module if is_package else module.rpartition(".")[0]
-    modules = PUBLIC_MODULES.keys() | INTERNAL_MODULES.get(module.split(".")[0], set())
+    """What a plugin's module imports beyond itself, the public core and third parties."""
+    own = module.split(".")[0]
     complaints = []
-    for found in imports_of(source, package):
-        root = found.target.split(".")[0]
-        if root == "mpreg_core":
-            name = found.target.removeprefix("mpreg_core.")  # `from mpreg_core import node` reaches a folder
-            if not {found.module, found.target} & modules and name not in PUBLIC_NAMES:
-                complaints.append(f"{module}:{found.line}: {found.target} is not public; ask mpreg_core to export it")
-        elif root == "mpreg_toolbox" != module.split(".")[0]:
-            if found.module != root or found.target.removeprefix("mpreg_toolbox.") not in mpreg_toolbox.__all__:
-                complaints.append(f"{module}:{found.line}: {found.target} is not public; see mpreg_toolbox/__init__.py")
+    for found in imports_of(source, module if is_package else module.rpartition(".")[0]):
+        root, where = found.target.split(".")[0], f"{module}:{found.line}"
+        if root in PACKAGES and own in ON_THE_NODE:
+            continue
+        if found.module == toolbox.__name__:
+            if found.target.rpartition(".")[2] not in toolbox.__all__:
+                complaints.append(f"{where}: {found.target} is not public; see mpreg_core/toolbox/__init__.py")
+        elif root == "mpreg_core":
+            name = found.target.removeprefix("mpreg_core.")  # `from mpreg_core import contracts` reaches a folder
+            if not {found.module, found.target} & mpreg_core.PUBLIC_MODULES.keys() and name not in PUBLIC_NAMES:
+                complaints.append(f"{where}: {found.target} is not public; ask mpreg_core to export it")
         elif root == "mpreg_testkit" and is_test:
             if found.module != root or found.target.removeprefix("mpreg_testkit.") not in mpreg_testkit._HOME:
-                complaints.append(f"{module}:{found.line}: {found.target} is not public; see mpreg_testkit/__init__.py")
-        elif found.module == SHARED_MODULES.get(module.split(".")[0]):
-            pass
+                complaints.append(f"{where}: {found.target} is not public; see mpreg_testkit/__init__.py")
         elif root == "mpreg_cli" and {found.module, found.target} & mpreg_cli.PUBLIC_MODULES.keys():
             pass  # what commands share
-        elif (root == "mpreg" or root.startswith("mpreg_")) and root != module.split(".")[0]:
-            complaints.append(f"{module}:{found.line}: a plugin never imports another, got {found.target}")
+        elif (root == "mpreg" or root.startswith("mpreg_")) and root != own:
+            complaints.append(f"{where}: a plugin never imports another, got {found.target}")
     return complaints
 
 
@@ -210,59 +170,51 @@ def plugin_complaints(source: str, module: str, *, is_package: bool = False, is_
 @pytest.mark.parametrize(
     ("module", "source", "complaint"),
     [
-        ("mpreg_core.wire.codec", "from mpreg_core.features.core import NodeCore", "a layer above"),
-        ("mpreg_core.wire.codec", "from mpreg_core import node", "a layer above"),
-        ("mpreg_core.wire.codec", "import mpreg_core.runtime.driver", "a layer above"),
-        ("mpreg_core.wire.codec", "from ..plugin import discovery", "a layer above"),
-        ("mpreg_core.wire.codec", "from mpreg_core import Member", "a layer above"),
-        ("mpreg_core.node.core", "def f():\n    from mpreg_core.config import load", "a layer above"),
-        ("mpreg_core.node.core", "from mpreg_core.plugin import registry", "a layer above"),
-        (
-            "mpreg_core.runtime.driver",
-            "from typing import TYPE_CHECKING\nif TYPE_CHECKING:\n    import mpreg_core.assembly",
-            "a layer above",
-        ),
-        ("mpreg_core.embed", "from mpreg_cli.program import main", "never imports a plugin"),
-        ("mpreg_core.node.core", "import time", "pure"),
-        ("mpreg_core.node.core", "import os.path", "pure"),
+        ("mpreg_core.frames.codec", "from mpreg_node.features.node_core import NodeCore", "a layer above"),
+        ("mpreg_core.frames.codec", "from mpreg_core import Member", "a layer above"),
+        ("mpreg_core.sockets.peers", "from mpreg_client.wire import frames", "a layer above"),
+        ("mpreg_client.client", "from mpreg_node.kernel import state", "a layer above"),
+        ("mpreg_node.wire.seal", "from mpreg_node import kernel", "a layer above"),
+        ("mpreg_node.wire.seal", "import mpreg_node.runtime.driver", "a layer above"),
+        ("mpreg_node.wire.seal", "from ..plugins import discovery", "a layer above"),
+        ("mpreg_node.kernel.join", "def f():\n    from mpreg_node.config import load", "a layer above"),
+        ("mpreg_node.kernel.join", "from mpreg_node.crdt.clock import HybridClock", "a layer above"),
+        ("mpreg_node.runtime.driver", "if TYPE_CHECKING:\n    import mpreg_node.assembly", "a layer above"),
+        ("mpreg_node.features.node_core", "from mpreg_core.sockets import dial", "a layer above"),
+        ("mpreg_node.features.node_core", "from mpreg_client.link import Link", "a layer above"),
+        ("mpreg_node.api", "from mpreg_cli.program import main", "never imports a plugin"),
+        ("mpreg_node.runtime.driver", "import mpreg_testkit", "never imports a plugin"),
+        ("mpreg_node.plan", "from mpreg.production import ProductionNode", "never imports a plugin"),
+        ("mpreg_node.kernel.join", "import time", "pure"),
+        ("mpreg_node.kernel.join", "import os.path", "pure"),
+        ("mpreg_node.crdt.store", "from random import Random", "pure"),
+        ("mpreg_node.features.state.clock", "if TYPE_CHECKING:\n    x = 1\nelse:\n    import uuid", "pure"),
         ("mpreg_core.contracts.transport", "from anyio.abc import TaskStatus", "pure"),
         ("mpreg_core.contracts.strategy", "import random", "pure"),
         ("mpreg_core.contracts.strategy", "from random import randint", "pure"),
-        ("mpreg_core.features.state.store", "from random import Random", "pure"),
-        ("mpreg_core.features.state.store", "if TYPE_CHECKING:\n    x = 1\nelse:\n    import uuid", "pure"),
-        ("mpreg_core.features.core", "from mpreg_client.sockets import dial", "pure"),
-        ("mpreg_core.runtime.driver", "import mpreg_testkit", "never imports a plugin"),
-        ("mpreg_core.planning", "from mpreg.production import ProductionNode", "never imports a plugin"),
-        ("mpreg_core.plugin.registry", "import mpreg_core.client_frames", "a layer above"),
-        ("mpreg_core.node.core", "from mpreg_values.clock import HybridClock", "only replicated keys"),
-        ("mpreg_core.planning", "from mpreg_tokens import Tokens", "only `tokens_of`"),
-        ("mpreg_core.features.core", "from mpreg_config.yaml import read_file", "only what reads a configuration"),
-        ("mpreg_core.helpers.text", "", "has no layer"),
-        ("mpreg_core.embed.node", "import mpreg_core.helpers.text", "has no layer"),
+        ("mpreg_core.toolbox.timers", "import time", "pure"),
+        ("mpreg_client.wire.frames", "import time", "pure"),
+        ("mpreg_node.helpers.text", "", "has no layer"),
     ],
 )
-def test_a_planted_import_in_the_core_is_found(module: str, source: str, complaint: str) -> None:
-    (found,) = core_complaints(source, module)
+def test_a_planted_import_is_found(module: str, source: str, complaint: str) -> None:
+    (found,) = layer_complaints(source, module)
     assert complaint in found
 
 
 @pytest.mark.parametrize(
     ("module", "source"),
     [
-        (
-            "mpreg_core.wire.codec",
-            "import msgspec\nfrom mpreg_core import ids, __version__\nimport mpreg_core.contracts.members",
-        ),
-        ("mpreg_core.wire.codec", "from . import envelope\nfrom .envelope import Envelope"),
-        ("mpreg_core.node.core", "from random import Random"),
-        ("mpreg_core.node.core", "from mpreg_client.wire.codec import Envelope"),
-        ("mpreg_core.contracts.transport", "from typing import TYPE_CHECKING\nif TYPE_CHECKING:\n    import anyio"),
-        ("mpreg_core.runtime.clock", "import time\nfrom mpreg_core.node import core"),
-        ("mpreg_core.embed.node", "from mpreg_core import Node\nfrom mpreg_core.assembly import build"),
+        ("mpreg_core.frames.codec", "import msgspec\nfrom mpreg_core import ids, __version__"),
+        ("mpreg_core.frames.codec", "from . import framing\nfrom .framing import Framer"),
+        ("mpreg_node.kernel.join", "from random import Random"),
+        ("mpreg_node.kernel.join", "from mpreg_client.wire.frames import Hello"),
+        ("mpreg_core.contracts.transport", "if TYPE_CHECKING:\n    import anyio"),
+        ("mpreg_node.runtime.clock", "import time\nfrom mpreg_node.kernel import kernel"),
     ],
 )
 def test_an_import_within_the_rules_is_left_alone(module: str, source: str) -> None:
-    assert core_complaints(source, module) == []
+    assert layer_complaints(source, module) == []
 
 
 @pytest.mark.parametrize(
@@ -270,16 +222,16 @@ def test_an_import_within_the_rules_is_left_alone(module: str, source: str) -> N
     [
         ("from mpreg_core.contracts.effects import Send", "not public"),
         ("from mpreg_core import contracts", "not public"),
-        ("import mpreg_core.node", "not public"),
         ("import mpreg_core", "not public"),
         ("from mpreg_core.limits import FRAME_BYTES_MAX", "not public"),
         ("from mpreg_core import limits", "not public"),
         ("from mpreg_core.errors import MpregError", "not public"),
+        ("from mpreg_core.toolbox.routing import distance_km", "not public"),
+        ("from mpreg_core.toolbox import timers", "not public"),
         ("from mpreg_testkit import check_strategy", "never imports another"),
-        ("from mpreg_core.driving import NodeCore", "not public"),
+        ("from mpreg_node import Node", "never imports another"),
+        ("from mpreg_client import Client", "never imports another"),
         ("import mpreg_detector_phi.machine", "never imports another"),
-        ("from mpreg_toolbox.routing import Ways", "not public"),
-        ("from mpreg_toolbox import timers", "not public"),
         ("from mpreg.health import HealthChecker", "never imports another"),
     ],
 )
@@ -289,8 +241,8 @@ def test_a_planted_import_in_a_plugin_is_found(source: str, complaint: str) -> N
 
 
 def test_a_plugin_may_import_itself_the_public_core_and_the_toolbox() -> None:
-    source = "from mpreg_core import Send, __version__, client\nfrom mpreg_core.sockets import dial\nfrom . import x"
-    source += "\nfrom mpreg_toolbox import Timers"
+    source = "from mpreg_core import Send, __version__\nfrom mpreg_core.sockets import dial\nfrom . import x"
+    source += "\nfrom mpreg_core.toolbox import Timers"
     assert plugin_complaints(source, "mpreg_detector_swim.machine") == []
 
 
@@ -311,51 +263,19 @@ def modules_under(folder: Path, base: Path) -> Iterator[tuple[str, str, bool]]:
         yield module.removesuffix(".__init__"), path.read_text(encoding="utf-8"), path.name == "__init__.py"
 
 
-def test_the_core_keeps_its_layers_and_its_purity() -> None:
+def modules_of(folder: Path) -> Iterator[tuple[str, str, bool]]:
+    return modules_under(folder, folder.parent)
+
+
+FOLDERS = [ROOT / "mpreg_core", *sorted(ROOT.glob("plugins/*/mpreg_*")), ROOT / "contrib/mpreg"]
+
+
+@pytest.mark.parametrize("folder", [each for each in FOLDERS if each.name in PACKAGES], ids=lambda each: each.name)
+def test_the_layers_and_their_purity_are_kept(folder: Path) -> None:
     complaints = []
-    for module, source, is_package in modules_under(ROOT / "mpreg_core", ROOT):
-        complaints += core_complaints(source, module, is_package=is_package)
+    for module, source, is_package in modules_of(folder):
+        complaints += layer_complaints(source, module, is_package=is_package)
     assert not complaints, "\n".join(complaints)
-
-
-def test_the_client_library_is_below_the_core_and_what_nodes_share_of_it_is_pure() -> None:
-    complaints = []
-    for module, source, is_package in modules_under(
-        ROOT / "contrib/mpreg-client/mpreg_client", ROOT / "contrib/mpreg-client"
-    ):
-        for found in imports_of(source, module if is_package else module.rpartition(".")[0]):
-            root = found.target.split(".")[0]
-            is_shared = part_of(module) in PURE_CLIENT
-            if (root.startswith("mpreg") and root != "mpreg_client") or (is_shared and root in IMPURE):
-                complaints.append(f"{module}:{found.line}: {found.target}")
-    assert not complaints, "\n".join(complaints)
-
-
-def test_the_values_know_nothing_but_what_is_pure_of_the_client_library() -> None:
-    folder = ROOT / "contrib/mpreg-values"
-    found = {
-        each.target for _, source, _ in modules_under(folder, folder) for each in imports_of(source, "mpreg_values")
-    }
-    others = {name for name in found if name.startswith("mpreg_") and not name.startswith("mpreg_values.")}
-    assert {name.split(".")[0] for name in others} == {"mpreg_client"}
-    assert {part_of(name) for name in others} <= PURE_CLIENT
-    assert {name for name in found if name.split(".")[0] in IMPURE} == set()
-
-
-def test_the_toolbox_is_pure() -> None:
-    folder = ROOT / "plugins" / "mpreg-toolbox"
-    found = {each for _, source, _ in modules_under(folder, folder) for each in imports_of(source, "mpreg_toolbox")}
-    assert len(found) > 10
-    assert {each.target for each in found if each.target.split(".")[0] in IMPURE} == set()
-
-
-def test_the_testkit_and_the_program_use_all_that_the_core_lists_for_them() -> None:
-    used = set()
-    for name in ("mpreg-testkit", "mpreg-cli"):
-        for module, source, is_package in modules_under(ROOT / "plugins" / name, ROOT / "plugins"):
-            package = module if is_package else module.rpartition(".")[0]
-            used |= {found.target for found in imports_of(source, package) if found.module == "mpreg_core.driving"}
-    assert used == {f"mpreg_core.driving.{name}" for name in driving._HOME}
 
 
 def circles(imports: dict[str, set[str]]) -> list[str]:
@@ -375,10 +295,11 @@ def test_a_planted_circle_is_found() -> None:
     assert circles({"a": {"b"}, "b": {"c"}, "c": {"b"}, "d": {"a"}}) == ["b", "c"]
 
 
-def test_no_module_of_the_core_needs_itself() -> None:
-    """What is imported for types counts as well: a reader has to follow it, too. `__version__` is a constant."""
-    modules = list(modules_under(ROOT / "mpreg_core", ROOT))
-    names = {name for name, _, _ in modules} - {"mpreg_core"}
+@pytest.mark.parametrize("folder", FOLDERS, ids=lambda folder: folder.name)
+def test_no_module_needs_itself(folder: Path) -> None:
+    """Imports for types and inside functions count as well: a reader has to follow them, too."""
+    modules = [each for each in modules_of(folder) if each[0] != folder.name]  # the package's names load lazily
+    names = {name for name, _, _ in modules}
     imports = {
         name: {
             found.target if found.target in names else found.module
@@ -386,12 +307,14 @@ def test_no_module_of_the_core_needs_itself() -> None:
         }
         & names
         for name, source, is_package in modules
-        if name != "mpreg_core"
     }
     assert circles(imports) == []
 
 
-PROJECTS = [*sorted((ROOT / "plugins").glob("mpreg-*")), ROOT / "contrib" / "mpreg-gossip-ring"]
+PROJECTS = [
+    *(each for each in sorted(ROOT.glob("plugins/mpreg-*")) if each.name not in ("mpreg-client", "mpreg-node")),
+    ROOT / "contrib" / "mpreg-gossip-ring",
+]
 
 
 @pytest.mark.parametrize("project", PROJECTS, ids=lambda project: project.name)

@@ -6,11 +6,11 @@ from itertools import pairwise
 from pathlib import Path
 
 from mpreg_admin_http.zeros import LABELLED
-from mpreg_operations.advice import ADVICE
-from mpreg_operations.overflows import COUNTER, LOST
+from mpreg_node.features.operations.advice import ADVICE
+from mpreg_node.features.operations.overflows import COUNTER, LOST
 
 ROOT = Path(__file__).parents[2]
-PACKAGES = ("mpreg_core", "plugins/*/mpreg_*", "contrib/*/mpreg*")
+PACKAGES = ("mpreg_core", "plugins/*/mpreg_*", "contrib/mpreg")
 CLASS = re.compile(r"Refused: \S|Harmless: \S|No bound\b.*: \S|Finding `(?P<kind>\w+)`")
 HOW = (
     "put a docstring under each, which begins with 'Refused: ', 'Finding `kind`', 'Harmless: ' or 'No bound: '; "
@@ -57,7 +57,7 @@ def test_each_finding_that_a_bound_names_exists():
 
 def test_each_bound_that_is_reported_as_exceeded_is_counted_and_explained():
     named = {name for name, kind in KINDS.items() if kind == "limit_exceeded"}
-    assert named == LOST.keys(), "say in mpreg_operations/overflows.py what is lost"
+    assert named == LOST.keys(), "say in mpreg_node/features/operations/overflows.py what is lost"
     reporting = [text for text in sources("*.py") if ".exceeded(" in text and "\nLOST = " not in text]
     counted = {name for text in reporting for name in re.findall(r'"([A-Z_]+)"', text)} & BOUNDS.keys()
     assert counted | {"MEMBERS_PER_POOL_MAX"} == named, "call `state.exceeded` where something is dropped"

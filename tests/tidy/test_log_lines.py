@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 ROOT = Path(__file__).parents[2]
-PACKAGES = ("mpreg_core", "plugins/*/mpreg_*", "contrib/mpreg-client/mpreg_client")
+PACKAGES = ("mpreg_core", "plugins/*/mpreg_*")
 WRITES = re.compile(r"(_?log(ger)?|logging\.getLogger\(.*\))\.(debug|info|warning|error|exception|critical|log)")
 
 

@@ -8,14 +8,14 @@ from types import coroutine
 import pytest
 
 from mpreg_core.ids import NodeId
-from mpreg_core.node.table import PoolTable
+from mpreg_node.kernel.member_table import PoolTable
 
 ROOT = Path(__file__).resolve().parents[2]
 
 
 @pytest.fixture(autouse=True)
 def scripts(monkeypatch):
-    monkeypatch.syspath_prepend(ROOT / "contrib")
+    monkeypatch.syspath_prepend(ROOT / "contrib/tools")
 
 
 def mistakes(line):
@@ -48,13 +48,13 @@ def test_a_line_has_these_mistakes(line, expected):
 
 
 def test_a_mistake_gets_into_the_function_in_memory_and_not_into_its_file(monkeypatch):
-    mutations, path = import_module("mutations"), ROOT / "mpreg_core/node/table.py"
+    mutations, path = import_module("mutations"), ROOT / "plugins/mpreg-node/mpreg_node/kernel/member_table.py"
     before = path.read_bytes()
     code = mutations.Code([path])
     for functions in code.functions.values():
         for function in functions:
             monkeypatch.setattr(function, "__code__", function.__code__)  # put back after the test
-    changes = mutations.Finder("mpreg_core/node/table.py", before).changes()
+    changes = mutations.Finder("plugins/mpreg-node/mpreg_node/kernel/member_table.py", before).changes()
     code.plant(next(change for change in changes if change.function[1] == "member"))
     with pytest.raises(AttributeError):
         PoolTable(NodeId("here")).member(NodeId("unknown"))

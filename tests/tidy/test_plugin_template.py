@@ -8,7 +8,7 @@ import pytest
 from mpreg_testkit.commands.new import TEMPLATES, project
 
 CONTRIB = Path(__file__).resolve().parents[2] / "contrib"
-spec = spec_from_file_location("plugin_template", CONTRIB / "plugin_template.py")
+spec = spec_from_file_location("plugin_template", CONTRIB / "tools/plugin_template.py")
 writer = module_from_spec(spec)
 spec.loader.exec_module(writer)
 
@@ -19,7 +19,7 @@ def there():
 
 
 def test_it_is_up_to_date():
-    assert there() == writer.template(), "run: python contrib/plugin_template.py"
+    assert there() == writer.template(), "run: python contrib/tools/plugin_template.py"
 
 
 @pytest.mark.parametrize("family", TEMPLATES)

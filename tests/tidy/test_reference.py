@@ -11,19 +11,19 @@ import pytest
 from mpreg_admin_http import metrics
 from mpreg_admin_http.zeros import LABELLED, zeros
 from mpreg_cli.program.option_docs import rows
-from mpreg_client.wire.endings import ERRORS
-from mpreg_core.config import model
-from mpreg_core.config.model import DEFAULT_STRATEGIES
+from mpreg_client.wire.outcomes import ERRORS
 from mpreg_core.contracts import events
-from mpreg_core.plugin.discovery import load_plugins
+from mpreg_node.config import model
+from mpreg_node.config.model import DEFAULT_STRATEGIES
+from mpreg_node.plugins.discovery import load_plugins
 
 ROOT = Path(__file__).resolve().parents[2]
 FOLDER = ROOT / "docs" / "reference"
-SHIPPED = ["mpreg", *sorted(path.parents[1].name for path in ROOT.glob("plugins/*/*/plugin.py"))]
+SHIPPED = ["mpreg", *sorted({path.relative_to(ROOT).parts[1] for path in ROOT.glob("plugins/**/plugin.py")})]
 
 
 def writer(name="reference"):
-    spec = spec_from_file_location(name, ROOT / "contrib" / f"{name}.py")
+    spec = spec_from_file_location(name, ROOT / "contrib/tools" / f"{name}.py")
     made = module_from_spec(spec)
     spec.loader.exec_module(made)
     return made
@@ -38,13 +38,13 @@ def pages():
     "name", ["configuration.md", "contracts.md", "hooks.md", "effects.md", "events.md", "python.md", "services.md"]
 )
 def test_a_page_of_the_core_is_up_to_date(pages, name):
-    assert (FOLDER / name).read_text() == pages[name], "run: python contrib/reference.py"
+    assert (FOLDER / name).read_text() == pages[name], "run: python contrib/tools/reference.py"
 
 
 def test_the_options_are_up_to_date(pages):
     if sorted({point.dist.name for point in entry_points(group="mpreg.v1")}) != SHIPPED:
         pytest.skip("needs all of mpreg's own plugins, and no others")
-    assert (FOLDER / "options.md").read_text() == pages["options.md"], "run: python contrib/reference.py"
+    assert (FOLDER / "options.md").read_text() == pages["options.md"], "run: python contrib/tools/reference.py"
 
 
 def test_every_event_is_on_the_page(pages):
@@ -54,7 +54,7 @@ def test_every_event_is_on_the_page(pages):
 
 def test_the_pages_of_what_a_node_shows_are_up_to_date():
     for name, page in writer("surface_reference").pages().items():
-        assert (FOLDER / name).read_text() == page, "run: python contrib/surface_reference.py"
+        assert (FOLDER / name).read_text() == page, "run: python contrib/tools/surface_reference.py"
 
 
 def test_every_metric_that_the_core_counts_is_explained():

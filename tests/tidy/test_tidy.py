@@ -50,8 +50,8 @@ def word_complaints(path: str, source: str) -> list[str]:
 
 
 def test_a_banned_call_is_found_where_it_is_banned() -> None:
-    assert word_complaints("mpreg_core/node/core.py", "x = 1\nprint(x)") == [
-        "mpreg_core/node/core.py:2: print(): emit an event or log; only commands print"
+    assert word_complaints("plugins/mpreg-node/mpreg_node/kernel/core.py", "x = 1\nprint(x)") == [
+        "plugins/mpreg-node/mpreg_node/kernel/core.py:2: print(): emit an event or log; only commands print"
     ]
     assert word_complaints("plugins/mpreg-cli/status.py", "print(1)\npprint(2)") == []
     assert word_complaints("plugins/mpreg-cli/status.py", "eval('1')") == [

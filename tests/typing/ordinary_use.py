@@ -5,8 +5,8 @@ from typing import assert_type
 
 from msgspec import Struct
 
-from mpreg_client import Client, Cluster, Job, Queue, Request, StateEntry, sync
-from mpreg_core import Federation, Node
+from mpreg_client import Client, Cluster, Federation, Job, Queue, Request, StateEntry, sync
+from mpreg_node import Node
 
 
 class Order(Struct):

@@ -7,10 +7,10 @@ import pytest
 from fleets import Fleet
 from played import Desk, Hub
 
-from mpreg_core.features.core import NodeCore
 from mpreg_core.ids import PoolTier
-from mpreg_core.node.parts import Part, PoolParts
 from mpreg_core.units import NS_PER_S
+from mpreg_node.features.node_core import NodeCore
+from mpreg_node.kernel.bindings import Part, PoolParts
 from mpreg_testkit import Faults, World, core_with
 from mpreg_testkit.conformance.stand_ins import DICTATOR, Beat, Heartbeats, NoOptions, Rumours, Straight, Told
 

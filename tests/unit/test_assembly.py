@@ -4,13 +4,13 @@ import base64
 
 import pytest
 
-from mpreg_client.names import Endpoint
-from mpreg_core.assembly import settings_of
-from mpreg_core.config.load import read_config
 from mpreg_core.contracts.members import Address
 from mpreg_core.ids import PLANES
-from mpreg_core.planning import NO_KEYS, plan_of
-from mpreg_core.plugin.discovery import load_plugins
+from mpreg_core.names import Endpoint
+from mpreg_node.assembly import settings_of
+from mpreg_node.config.load import read_config
+from mpreg_node.plan import NO_KEYS, plan_of
+from mpreg_node.plugins.discovery import load_plugins
 
 
 def test_a_seed_without_a_port_has_the_default_one():

@@ -8,8 +8,8 @@ import sys
 import anyio
 
 from mpreg_cli.program.main import GARBAGE_MIN
-from mpreg_core import load_config
-from mpreg_core.embed.node import Node
+from mpreg_node import load_config
+from mpreg_node.api.node import Node
 from three_nodes.load import run
 
 

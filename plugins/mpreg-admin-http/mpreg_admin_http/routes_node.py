@@ -23,17 +23,8 @@ from mpreg_admin_http.messages import (
 )
 from mpreg_admin_http.route import AnyRoute, Route, StatusOverride
 from mpreg_admin_http.sse import EventStream, Sink, frame
-from mpreg_core import (
-    NS_PER_MS,
-    Endpoint,
-    EventRing,
-    HealthReport,
-    Json,
-    MemberView,
-    NetworkCoordinates,
-    NotFoundError,
-    event_json,
-)
+from mpreg_core import NS_PER_MS, Endpoint, HealthReport, Json, MemberView, NetworkCoordinates, NotFoundError
+from mpreg_node import EventRing, event_json
 
 ECHO_TIMEOUT_S = 3.0
 

@@ -12,7 +12,7 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from mpreg_core import ConfigError
-from mpreg_keys.authority import Authority, key_pem, sign
+from mpreg_node.security.authority import Authority, key_pem, sign
 
 
 def renew(authority: Authority, cert_file: Path, now: datetime, days: int) -> x509.Certificate:

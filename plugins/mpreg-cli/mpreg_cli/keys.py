@@ -66,7 +66,8 @@ def _section(keys: Sequence[str]) -> str:
 
 
 def _keys_of(config: str | None) -> tuple[str, ...]:
-    from mpreg_core import ConfigError, load_config
+    from mpreg_core import ConfigError
+    from mpreg_node import load_config
 
     try:
         keys = load_config(config).security.gossip_keys

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from rich.console import RenderableType
 
     from mpreg_core import Family, Member, Plane
-    from mpreg_core.driving import Seals
+    from mpreg_node.security.datagram_cipher import Seals
 
 FAMILY_OF: "dict[Plane, Family]" = {
     "gossip": "gossip",
@@ -174,7 +174,8 @@ def ask_secured(
 
 def _own_context(files: Files) -> ssl.SSLContext | None:
     """As a node with this configuration connects to others. None without keys and certificate, or with `cert`."""
-    from mpreg_core import ConfigError, certificates_of, load_config
+    from mpreg_core import ConfigError
+    from mpreg_node import certificates_of, load_config
 
     if files.cert:
         return None
@@ -186,8 +187,9 @@ def _own_context(files: Files) -> ssl.SSLContext | None:
 
 
 def _own_seals(config: str | None) -> "Seals | None":
-    from mpreg_core import ConfigError, load_config
-    from mpreg_core.driving import seals_of
+    from mpreg_core import ConfigError
+    from mpreg_node import load_config
+    from mpreg_node.assembly import seals_of
 
     try:
         return seals_of(load_config(config))
@@ -207,8 +209,9 @@ def _context_of(files: Files) -> ssl.SSLContext:
 
 def ask(host: str, port: int, context: ssl.SSLContext | None, timeout_s: float, token: int) -> "Member":
     """Ask which node listens at a port. Raises `Ended` if the answer is none, or none comes."""
-    from mpreg_core import Framer, ProtocolError, member_in, one_batch, question_frame
+    from mpreg_core import Framer, ProtocolError, one_batch
     from mpreg_core.sockets import reason_of
+    from mpreg_node import member_in, question_frame
 
     framer, first = Framer(), b""
     try:
@@ -237,7 +240,8 @@ def ask(host: str, port: int, context: ssl.SSLContext | None, timeout_s: float, 
 
 def carries_large_packets(host: str, port: int, context: ssl.SSLContext | None, timeout_s: float, token: int) -> bool:
     """False if many questions at once, or their answers, get stuck, as they do on a line with a smaller MTU."""
-    from mpreg_core import Framer, one_batch, question_frame
+    from mpreg_core import Framer, one_batch
+    from mpreg_node import question_frame
 
     question, framer = question_frame(token), Framer()
     unanswered = LARGE_BYTES // len(question)

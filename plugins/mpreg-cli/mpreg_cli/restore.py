@@ -57,7 +57,7 @@ def _check_members(node: NodeHttp, pool: str) -> None:
     others = _others(node, pool)
     if unable := [name for name, why in others.items() if why == "unable"]:
         names = ", ".join(unable)
-        fail(f"{names} would keep what is newer: update mpreg there, or install mpreg-backup; nothing changed", NO)
+        fail(f"{names} would keep what is newer: update mpreg there, or unblock its plugin backup; nothing changed", NO)
     if not node.get("/api/quorum", pool=pool, also=(CONFLICT,)).get("decides"):
         say(f"mpreg: {pool} decides nothing now, because no majority answers")
     if away := [name for name, why in others.items() if why == "failed"]:

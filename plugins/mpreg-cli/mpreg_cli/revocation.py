@@ -7,7 +7,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 
 from mpreg_core import ConfigError
-from mpreg_keys.authority import Authority
+from mpreg_node.security.authority import Authority
 
 ISSUED, REVOKED = "issued.txt", "revoked.pem"
 

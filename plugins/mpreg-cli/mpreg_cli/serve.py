@@ -21,8 +21,8 @@ if TYPE_CHECKING:
 
     import anyio
 
+    from mpreg_client import Client
     from mpreg_core import Body, Json, MpregError, Request
-    from mpreg_core.client import Client
 
 RUNNING_MAX = 16
 """Commands that run at once; further calls wait for one of them."""
@@ -93,8 +93,8 @@ def _routing_of(api: str, token: str) -> str:
 
 
 def _tls(ca_file: str, cert_file: str, key_file: str) -> "SSLContext":
+    from mpreg_client import tls_context
     from mpreg_core import ConfigError
-    from mpreg_core.client import tls_context
 
     try:
         return tls_context(ca_file, cert_file, key_file)
@@ -112,8 +112,8 @@ async def _serve(
 ) -> None:
     import anyio
 
+    from mpreg_client import Client, until_stopped
     from mpreg_core import MpregError, UnavailableError
-    from mpreg_core.client import Client, until_stopped
 
     places = anyio.CapacityLimiter(RUNNING_MAX)
     try:

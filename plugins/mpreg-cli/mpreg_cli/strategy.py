@@ -108,7 +108,7 @@ def _seconds(text: str) -> float:
 
 def _read(file: Path) -> Answer:
     from mpreg_core import ConfigError
-    from mpreg_core.driving import read_file
+    from mpreg_node.config.yaml import read_file
 
     try:
         data, _ = read_file(file)

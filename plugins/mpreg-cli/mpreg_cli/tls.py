@@ -10,7 +10,7 @@ from mpreg_cli.program.groups import group
 from mpreg_cli.program.options import VerbCommand
 
 if TYPE_CHECKING:
-    from mpreg_keys.authority import Authority
+    from mpreg_node.security.authority import Authority
 
 app = group(
     "Make a federation's certificates: an authority, then one for each node and client. No node is asked.",
@@ -48,7 +48,7 @@ def create_ca(
 
     from mpreg_cli.authority import write
     from mpreg_cli.revocation import REVOKED, write_revoked
-    from mpreg_keys.authority import create_authority
+    from mpreg_node.security.authority import create_authority
 
     _check_name(federation, "--federation")
     now = datetime.now(UTC)
@@ -102,7 +102,7 @@ def create_cert(
     from mpreg_cli.authority import write
     from mpreg_cli.revocation import note
     from mpreg_core import ROLES, TIERS, client_uri, node_uri
-    from mpreg_keys.authority import issue
+    from mpreg_node.security.authority import issue
 
     name = node or client
     if name is None or (node and client):

@@ -51,7 +51,8 @@ def issue(
     """
     import time
 
-    from mpreg_core import ConfigError, load_config, tokens_of
+    from mpreg_core import ConfigError
+    from mpreg_node import load_config, tokens_of
 
     if not 0 < len(subject) <= SUBJECT_CHARS_MAX or not subject.isprintable():
         raise typer.BadParameter(f"expected 1 to {SUBJECT_CHARS_MAX} printable characters", param_hint="--subject")

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from mpreg_core import Member, Plane
-    from mpreg_core.driving import Seals
+    from mpreg_node.security.datagram_cipher import Seals
 
 TRIES = 5
 DATAGRAM_BYTES = 2048
@@ -17,7 +17,7 @@ def udp_answers(
     host: str, member: "Member", token: int, seals: "Seals | None", timeout_s: float
 ) -> "dict[Plane, bool]":
     """Whether each port answers. Empty for an older release. The node knows `token` from a question by TCP."""
-    from mpreg_core.driving import UDP_PLANES, answers_probes
+    from mpreg_node.features.probes.messages import UDP_PLANES, answers_probes
 
     if not answers_probes(member):
         return {}
@@ -26,7 +26,7 @@ def udp_answers(
 
 def _answers(host: str, port: int, plane: "Plane", token: int, seals: "Seals | None", timeout_s: float) -> bool:
     """Each address of a name is tried. The answer may come from another address of the node."""
-    from mpreg_core.driving import probe_frame
+    from mpreg_node.features.probes.messages import probe_frame
 
     frame, found = probe_frame(token, plane), socket.getaddrinfo(host, port, type=socket.SOCK_DGRAM)
     for family, kind, protocol, _, address in found:
@@ -41,7 +41,7 @@ def _answers(host: str, port: int, plane: "Plane", token: int, seals: "Seals | N
 def _is_acknowledged(own: socket.socket, plane: "Plane", token: int, seals: "Seals | None", end_s: float) -> bool:
     """With keys, the two first prove their sessions to each other."""
     from mpreg_core import ProtocolError
-    from mpreg_core.driving import is_probe_ack
+    from mpreg_node.features.probes.messages import is_probe_ack
 
     while (left_s := end_s - time.monotonic()) > 0:
         own.settimeout(left_s)

@@ -6,7 +6,7 @@ there. The key `BEGIN` comes last. Until it is there, nobody writes or reads any
 
 from mpreg_consensus_etcd.asks import BEGIN, Record, Write
 from mpreg_core import Ask, ConsensusContext, Effect, Proposal, ns
-from mpreg_toolbox import proposal_of
+from mpreg_core.toolbox import proposal_of
 
 BATCH = 1_000
 """So many keys are on their way at a time."""

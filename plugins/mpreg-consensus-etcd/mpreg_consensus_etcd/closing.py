@@ -4,7 +4,7 @@ from collections.abc import Iterable, Sequence
 
 from mpreg_consensus_etcd.asks import BEGIN, END, Entry, Record, Write
 from mpreg_core import Closed, ConsensusContext, Decided, Member, NodeId, Proposal, ns
-from mpreg_toolbox import begun_ms, committed, ending, next_number, read_ending
+from mpreg_core.toolbox import begun_ms, committed, ending, next_number, read_ending
 
 FOUNDERS = 7
 """In etcd nobody votes. So many members found an engine with votes: those that have been there for longest."""

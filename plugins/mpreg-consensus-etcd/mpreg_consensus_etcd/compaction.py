@@ -5,7 +5,7 @@ from itertools import islice
 
 from mpreg_consensus_etcd.asks import Delete, Entry, Record, Write
 from mpreg_core import Ask, Effect, Horizon, NodeId, Proposal, ns
-from mpreg_toolbox import COMPACTION_KEY, encode_horizon, is_compaction_due, next_horizon, read_horizon
+from mpreg_core.toolbox import COMPACTION_KEY, encode_horizon, is_compaction_due, next_horizon, read_horizon
 
 NO_HORIZON = Horizon(oldest=1 << 62)
 """That of an engine that knows no key yet: every index is from before its memory."""

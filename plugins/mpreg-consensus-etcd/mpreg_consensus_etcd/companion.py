@@ -33,7 +33,7 @@ from mpreg_consensus_etcd.asks import (
 from mpreg_consensus_etcd.gateway import Done, EtcdError, Event, Found, Gateway, Key
 from mpreg_consensus_etcd.options import EtcdOptions
 from mpreg_core import CompanionContext
-from mpreg_toolbox import COMPACTION_KEY
+from mpreg_core.toolbox import COMPACTION_KEY
 
 WRITERS = 2
 """So many transactions at once: while etcd's disk writes one, the next is on its way."""

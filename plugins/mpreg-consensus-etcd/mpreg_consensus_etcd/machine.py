@@ -61,7 +61,7 @@ from mpreg_core import (
     Voters,
     ns,
 )
-from mpreg_toolbox import COMPACTION_KEY, ENGINE_KEYS_MAX, overtaken_at
+from mpreg_core.toolbox import COMPACTION_KEY, ENGINE_KEYS_MAX, overtaken_at
 
 LATE_NS = ns(0.01)
 KEYS_MAX = ENGINE_KEYS_MAX

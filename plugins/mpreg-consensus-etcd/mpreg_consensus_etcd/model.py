@@ -24,7 +24,7 @@ from mpreg_consensus_etcd.asks import (
     Write,
 )
 from mpreg_core import NodeId
-from mpreg_toolbox import COMPACTION_KEY
+from mpreg_core.toolbox import COMPACTION_KEY
 
 PAGE_KEYS = 200
 HISTORY = 1_000

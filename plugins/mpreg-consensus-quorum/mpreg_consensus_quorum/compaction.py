@@ -36,7 +36,7 @@ from mpreg_consensus_quorum.proposer import Proposer
 from mpreg_consensus_quorum.reader import Reader
 from mpreg_consensus_quorum.records import Rebased
 from mpreg_core import ITEM_BYTES_MAX, Compacted, Horizon, NodeId, Proposal, ns
-from mpreg_toolbox import COMPACTION_KEY, begun_at, next_horizon
+from mpreg_core.toolbox import COMPACTION_KEY, begun_at, next_horizon
 
 TIMER = ("compaction", "")
 LOOK_NS = ns(0.02)

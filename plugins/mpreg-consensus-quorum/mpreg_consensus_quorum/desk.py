@@ -11,7 +11,7 @@ from mpreg_consensus_quorum.options import QuorumOptions
 from mpreg_consensus_quorum.out import Out
 from mpreg_consensus_quorum.tracker import Status, Tracker
 from mpreg_core import NS_PER_MS, Decided, NodeId, Proposal, ns
-from mpreg_toolbox import Timers, is_compaction_due
+from mpreg_core.toolbox import Timers, is_compaction_due
 
 AHEAD_MS_MAX = 100 * 365 * 24 * 3600 * 1000
 """A number that another member names is at most so far ahead of the clock.

@@ -6,7 +6,7 @@ from mpreg_consensus_quorum.compaction import imposed
 from mpreg_consensus_quorum.messages import NO_BALLOT, VOTERS_KEY, Cluster, Decision, Roll
 from mpreg_consensus_quorum.records import Checkpoint, Record, Seated, SlotRecord, decode_all
 from mpreg_core import ConsensusContext, Horizon, Proposal
-from mpreg_toolbox import COMPACTION_KEY, proposal_of, read_horizon
+from mpreg_core.toolbox import COMPACTION_KEY, proposal_of, read_horizon
 
 LIFE = 1
 """All founders are voters since this life. One that forgot what it did begins to remember in a later one."""

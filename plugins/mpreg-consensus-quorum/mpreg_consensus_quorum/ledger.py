@@ -41,7 +41,7 @@ from mpreg_consensus_quorum.records import (
     Voted,
 )
 from mpreg_core import Horizon, Proposal
-from mpreg_toolbox import COMPACTION_KEY, ENGINE_BYTES_MAX, ENGINE_KEYS_MAX
+from mpreg_core.toolbox import COMPACTION_KEY, ENGINE_BYTES_MAX, ENGINE_KEYS_MAX
 
 HELD_BYTES_MAX = ENGINE_BYTES_MAX
 """Keys and values held for all keys together; a voter that holds more votes for nothing that would add to it.

@@ -11,7 +11,7 @@ import msgspec
 from msgspec import Struct
 
 from mpreg_core import ITEM_BYTES_MAX, KEY_BYTES_MAX, Horizon, NodeId, Proposal
-from mpreg_toolbox import COMPACTION_KEY
+from mpreg_core.toolbox import COMPACTION_KEY
 
 WIRE = 4
 """Members with version 1 refuse ballots of round 0. Up to version 2, they take a no to a list of voters for final. Up

@@ -37,7 +37,7 @@ from mpreg_consensus_quorum.messages import (
 )
 from mpreg_consensus_quorum.voter import is_plausible_vote
 from mpreg_core import NodeId, Proposal
-from mpreg_toolbox import overtaken_at
+from mpreg_core.toolbox import overtaken_at
 
 MINE_MAX = 10_000
 """Keys of which a node remembers that the next decision may be quick."""

@@ -22,7 +22,7 @@ from mpreg_consensus_quorum.messages import (
 )
 from mpreg_consensus_quorum.proposer import Proposer
 from mpreg_core import NS_PER_S, Lane, NodeId, ReadDone
-from mpreg_toolbox import ENGINE_KEYS_MAX
+from mpreg_core.toolbox import ENGINE_KEYS_MAX
 
 SYNC_INTERVAL_NS = 5 * NS_PER_S
 """So long after a decision or a change of members, give or take a quarter, a member asks one voter what it missed.

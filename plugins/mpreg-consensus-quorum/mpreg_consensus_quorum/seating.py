@@ -44,7 +44,7 @@ from mpreg_consensus_quorum.voter import commits_after
 from mpreg_consensus_quorum.wishes import JOIN_NS, Wishes
 from mpreg_consensus_quorum.witnesses import Witnesses
 from mpreg_core import NS_PER_MS, NS_PER_S, ConsensusContext, Member, NodeId, Proposal
-from mpreg_toolbox import COMPACTION_KEY
+from mpreg_core.toolbox import COMPACTION_KEY
 
 CHANGE_NS = 500 * NS_PER_MS
 """The members are the same for about so long before they are made the voters."""

@@ -34,7 +34,7 @@ from mpreg_consensus_quorum.messages import (
 )
 from mpreg_consensus_quorum.records import Promised, Refused, Stance, Voted
 from mpreg_core import NodeId, Proposal
-from mpreg_toolbox import COMPACTION_KEY
+from mpreg_core.toolbox import COMPACTION_KEY
 
 Validator: TypeAlias = Callable[[Proposal], bool]
 """Whether this node votes yes on a proposal. Pure; an exception of it stops the engine."""

@@ -10,7 +10,7 @@ from mpreg_consensus_raft.messages import ClusterId, ClusterQuery, ClusterQueryR
 from mpreg_consensus_raft.state import LONG_AGO_NS, RaftState
 from mpreg_consensus_raft.state_machine import KeyDecision, SnapshotData
 from mpreg_core import NS_PER_MS, NS_PER_S, Closed, Decided, NodeId
-from mpreg_toolbox import proposal_of
+from mpreg_core.toolbox import proposal_of
 
 QUERY_INTERVAL_NS = 500 * NS_PER_MS
 """Time between two `ClusterQuery` rounds, and before the first, so that the pool has time to form."""

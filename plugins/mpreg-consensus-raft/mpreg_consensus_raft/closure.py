@@ -11,7 +11,7 @@ from mpreg_consensus_raft.requests import RETRY_NS, LocalRequests
 from mpreg_consensus_raft.state import RaftState
 from mpreg_consensus_raft.state_machine import CLOSED_KEY
 from mpreg_core import ConsensusContext, Member, NodeId, Proposal
-from mpreg_toolbox import begun_ms, ending, next_number, read_ending
+from mpreg_core.toolbox import begun_ms, ending, next_number, read_ending
 
 
 class LogClosure:

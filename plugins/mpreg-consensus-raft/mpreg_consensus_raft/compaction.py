@@ -6,7 +6,7 @@ from mpreg_consensus_raft.leader import Leader
 from mpreg_consensus_raft.messages import WIRE
 from mpreg_consensus_raft.state import RaftState
 from mpreg_core import Compacted, Horizon, Member, NodeId, Proposal
-from mpreg_toolbox import COMPACTION_KEY, begun_at, encode_horizon, is_compaction_due, next_horizon
+from mpreg_core.toolbox import COMPACTION_KEY, begun_at, encode_horizon, is_compaction_due, next_horizon
 
 
 class Compaction:

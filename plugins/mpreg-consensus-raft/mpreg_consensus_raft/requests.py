@@ -14,7 +14,7 @@ from mpreg_consensus_raft.messages import NUMBER_MAX, ForwardProposal, ReadIndex
 from mpreg_consensus_raft.state import RaftState
 from mpreg_consensus_raft.state_machine import OWN_KEYS
 from mpreg_core import ITEM_BYTES_MAX, KEY_BYTES_MAX, NS_PER_MS, Decided, NodeId, Proposal, ProposalView, ReadDone
-from mpreg_toolbox import COMPACTION_KEY
+from mpreg_core.toolbox import COMPACTION_KEY
 
 RETRY_NS = 300 * NS_PER_MS
 RETRIED_MAX = 256

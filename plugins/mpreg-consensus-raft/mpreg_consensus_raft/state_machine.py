@@ -11,7 +11,7 @@ from msgspec import Struct, msgpack
 
 from mpreg_consensus_raft.messages import ClusterId, Config, Entry
 from mpreg_core import Decided, Horizon, NodeId, Proposal
-from mpreg_toolbox import COMPACTION_KEY, ENGINE_BYTES_MAX, ENGINE_KEYS_MAX, committed, overtaken_at, read_horizon
+from mpreg_core.toolbox import COMPACTION_KEY, ENGINE_BYTES_MAX, ENGINE_KEYS_MAX, committed, overtaken_at, read_horizon
 
 CLOSED_KEY = "\0closed"
 """Reserved key that closes the log: entries after its decision are not applied."""

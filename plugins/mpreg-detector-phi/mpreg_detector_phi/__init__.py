@@ -1,3 +1,3 @@
 """Notices dead nodes. It learns how fast each node answers, and suspects a node if its silence is too unlikely."""
 
-__version__ = "0.1.0"
+__version__ = "0.2.0"

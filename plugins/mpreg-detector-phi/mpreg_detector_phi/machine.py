@@ -30,12 +30,12 @@ from mpreg_core import (
     Verdict,
     ns,
 )
+from mpreg_core.toolbox import PauseGuard, Timers
 from mpreg_detector_phi.arrivals import Arrivals, Model
 from mpreg_detector_phi.messages import NOT_ACCUSED, Answer, Doubt, Heartbeat, PhiMessage
 from mpreg_detector_phi.options import PhiOptions
 from mpreg_detector_phi.peers import Peer, Peers
 from mpreg_detector_phi.snapshot import Counts, PhiSnapshot
-from mpreg_toolbox import PauseGuard, Timers
 
 HEAL_INTERVALS = 5
 """A failed member is asked once in this many intervals, one after the other."""

@@ -1,3 +1,3 @@
 """Notices dead nodes. It probes them, also over other nodes, and lets a suspect defend itself."""
 
-__version__ = "0.1.0"
+__version__ = "0.2.0"

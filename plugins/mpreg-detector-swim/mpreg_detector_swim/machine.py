@@ -19,6 +19,7 @@ from collections.abc import Callable, Sequence
 from msgspec import Struct
 
 from mpreg_core import NOTHING, Effect, Effects, Evidence, Lane, Member, NodeId, Send, StrategyContext, ns
+from mpreg_core.toolbox import PauseGuard, Timers
 from mpreg_detector_swim.awareness import Awareness
 from mpreg_detector_swim.messages import (
     ALIVE,
@@ -38,7 +39,6 @@ from mpreg_detector_swim.options import SwimOptions
 from mpreg_detector_swim.prober import HEAL_INTERVALS, SWEEP_FROM, Prober
 from mpreg_detector_swim.probes import RELAYS_MAX, Counts, Relay
 from mpreg_detector_swim.witness import Witness
-from mpreg_toolbox import PauseGuard, Timers
 
 NACK_AT = 0.8
 """A helper sends its nack after this part of the time-out, so that it arrives before the asker gives up."""

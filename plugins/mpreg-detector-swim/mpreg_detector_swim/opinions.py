@@ -15,12 +15,12 @@ from typing import Literal
 from msgspec import Struct
 
 from mpreg_core import INCARNATION_STEP_MAX, MEMBERS_PER_POOL_MAX, Effect, Emit, Member, NodeId, Verdict
+from mpreg_core.toolbox import PauseGuard, Timers
 from mpreg_detector_swim.messages import ALIVE, FAILED, SUSPECT, Opinion, Update
 from mpreg_detector_swim.options import SwimOptions
 from mpreg_detector_swim.ring import Ring
 from mpreg_detector_swim.suspicion import Suspicion, SuspicionTime
 from mpreg_detector_swim.updates import UpdateQueue
-from mpreg_toolbox import PauseGuard, Timers
 
 _OPINION: dict[str, Opinion] = {"alive": ALIVE, "suspect": SUSPECT, "failed": FAILED}
 _STATUS: dict[Opinion, Literal["alive", "suspect", "failed"]] = {ALIVE: "alive", SUSPECT: "suspect", FAILED: "failed"}

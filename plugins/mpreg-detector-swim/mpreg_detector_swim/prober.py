@@ -7,12 +7,12 @@ interval may be shorter) the open probe pings again, which is one more chance fo
 from collections.abc import Callable
 
 from mpreg_core import NS_PER_S, Effect, Emit, Lane, NodeId, RoundTrip, Send, ns
+from mpreg_core.toolbox import PauseGuard, Timers
 from mpreg_detector_swim.awareness import Awareness
 from mpreg_detector_swim.messages import ALIVE, FAILED, SUSPECT, Ack, News, Ping, PingRequest, Update
 from mpreg_detector_swim.opinions import Opinions, Peer
 from mpreg_detector_swim.options import SwimOptions
 from mpreg_detector_swim.probes import PROBES_MAX, Counts, Probe
-from mpreg_toolbox import PauseGuard, Timers
 
 HEAL_INTERVALS = 5
 """A failed member is probed once in this many probe intervals, one after the other."""

@@ -8,8 +8,8 @@ from bisect import bisect
 from collections.abc import Iterable
 
 from mpreg_core import NS_PER_S, Effect, NodeId, Send
+from mpreg_core.toolbox import Timers
 from mpreg_detector_swim.messages import News
-from mpreg_toolbox import Timers
 
 WITNESSED = 2
 """Members that a node watches so; as many watch it."""

@@ -10,8 +10,8 @@ from typing import Literal
 from zlib import crc32
 
 from mpreg_core import MEMBERS_PER_POOL_MAX, NS_PER_MS, Member, NodeId, Region
+from mpreg_core.toolbox import RTT_NS_PER_KM, distance_km
 from mpreg_gossip_epidemic.ranks import Ranks
-from mpreg_toolbox import RTT_NS_PER_KM, distance_km
 
 SAME_REGION_NS = 5 * NS_PER_MS
 OTHER_REGION_NS = 100 * NS_PER_MS

@@ -11,7 +11,7 @@ from msgspec import MsgspecError
 
 from mpreg_client.wire.jobs import QUEUES, WORK, Answer, Call, CopiedJob, Look, QueueSeen, Seen, calls, encode
 from mpreg_core import InvalidInputError, MpregError, NotFoundError, Request, Scope
-from mpreg_core.inside import FeatureAccess
+from mpreg_node import FeatureAccess
 from mpreg_queues.backup import QueueBackup, parts
 from mpreg_queues.feature import PendingCall, Queues
 

@@ -4,7 +4,7 @@ from collections import deque
 
 from mpreg_client.wire.jobs import JOBS_MAX, PLACES_MAX, NewJob
 from mpreg_core import InvalidInputError, MpregError, NoQuorumError, OverloadedError
-from mpreg_core.inside import NodeState
+from mpreg_node.kernel.state import NodeState
 from mpreg_queues.consensus import ConsensusClient
 from mpreg_queues.job_index import JobIndex, QueueIndex
 from mpreg_queues.options import QueueOptions

@@ -19,7 +19,8 @@ from math import inf
 
 from mpreg_client.wire.jobs import FOREVER, JOBS_MAX, End, Given, GivenJob, JobId, Kept, Put, Settle, Take
 from mpreg_core import NS_PER_MS, ConflictError, Decided, NoQuorumError, OverloadedError, ns
-from mpreg_core.inside import NodeState, PoolStack
+from mpreg_node.kernel.pool_stack import PoolStack
+from mpreg_node.kernel.state import NodeState
 from mpreg_queues.batcher import EnqueueBatcher
 from mpreg_queues.compaction import PageCompactor
 from mpreg_queues.consensus import DECISION_TIMEOUT_NS, ConsensusClient

@@ -1,7 +1,7 @@
 """Compaction: a page whose jobs are all finished is replaced by one that has only their ids, to free memory."""
 
 from mpreg_core import NS_PER_S
-from mpreg_core.inside import NodeState
+from mpreg_node.kernel.state import NodeState
 from mpreg_queues.consensus import ConsensusClient
 from mpreg_queues.job_index import JobIndex
 from mpreg_queues.pending import OpenProposal, SlotChange

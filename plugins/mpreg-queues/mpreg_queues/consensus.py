@@ -3,7 +3,8 @@
 from collections.abc import Callable, Iterator
 
 from mpreg_core import NS_PER_S, Proposal, ReadDone
-from mpreg_core.inside import NodeState, PoolStack
+from mpreg_node.kernel.pool_stack import PoolStack
+from mpreg_node.kernel.state import NodeState
 from mpreg_queues.pending import OpenProposal
 from mpreg_queues.slot import PageSlot
 

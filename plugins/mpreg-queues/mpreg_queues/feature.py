@@ -25,8 +25,12 @@ from mpreg_client.wire.jobs import (
     is_idempotent,
     service_of,
 )
+from mpreg_client.wire.outcomes import error_of
 from mpreg_core import NS_PER_MS, NS_PER_S, Decided, NodeStateChanged, PoolLeft, ReadDone, UnavailableError
-from mpreg_core.inside import Feature, FeatureContext, Outcome, PoolStack, Usage, error_of
+from mpreg_node import Feature, FeatureContext
+from mpreg_node.features.requests.pending import Outcome
+from mpreg_node.kernel.feature import Usage
+from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_queues.backup import QueueBackup
 from mpreg_queues.broker import NEVER_NS, QueueBroker
 from mpreg_queues.options import QueueOptions

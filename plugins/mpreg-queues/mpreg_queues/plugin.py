@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 
 from mpreg_core import hookimpl
-from mpreg_core.inside import FeatureSpec
+from mpreg_node import FeatureSpec
 from mpreg_queues.api import QueuesApi
 from mpreg_queues.feature import Queues
 from mpreg_queues.options import QueueOptions

@@ -37,8 +37,8 @@ IO_MODULES = frozenset(
 """A module that imports one of these, or a name from it, is no part of a node."""
 
 PURE_CODE = {
-    ("mpreg_core.assembly", "part_of.<locals>.create"),
-    ("mpreg_core.assembly", "part_of.<locals>.bound.<locals>.<lambda>"),
+    ("mpreg_node.assembly", "part_of.<locals>.create"),
+    ("mpreg_node.assembly", "part_of.<locals>.bound.<locals>.<lambda>"),
 }
 """Code that every node holds, and that does no I/O although its module can."""
 

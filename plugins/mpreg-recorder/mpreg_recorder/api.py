@@ -5,7 +5,7 @@ from collections.abc import AsyncIterator
 import anyio
 
 from mpreg_core import NodeId, NotFoundError
-from mpreg_core.inside import FeatureAccess
+from mpreg_node import FeatureAccess
 from mpreg_recorder.collector import Collector
 from mpreg_recorder.feature import Recorder
 from mpreg_recorder.proxy import unwrap

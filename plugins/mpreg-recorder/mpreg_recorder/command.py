@@ -331,7 +331,7 @@ def _route(replay: "Replay", target: str) -> dict[str, Any]:
     from msgspec import to_builtins
 
     from mpreg_core import MpregError
-    from mpreg_core.inside import Reads
+    from mpreg_node.api.reads import Reads
 
     try:
         view: dict[str, Any] = to_builtins(Reads(replay.core, "").route(target))  # type: ignore[abstract]

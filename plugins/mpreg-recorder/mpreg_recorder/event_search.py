@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from mpreg_core import Endpoint, Member, MemberChanged, NodeId, Occurrence
-from mpreg_core.inside import Narrator
+from mpreg_node.api.event_log import Narrator
 from mpreg_recorder.replay import Step
 
 SENT_MAX = 1_000

@@ -6,8 +6,8 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from mpreg_core import MemberChanged, NodeConfig, StrategyFailed, ns
-from mpreg_core.inside import Feature, FeatureContext
+from mpreg_core import MemberChanged, StrategyFailed, ns
+from mpreg_node import Feature, FeatureContext, NodeConfig
 from mpreg_recorder.autosave import Saver
 from mpreg_recorder.input_log import HANDLES, InputLog, Segment, record_results
 from mpreg_recorder.proxy import NodeProxy

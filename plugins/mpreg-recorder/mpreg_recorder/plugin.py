@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 from mpreg_core import CommandSpec, hookimpl
 
 if TYPE_CHECKING:
-    from mpreg_core.inside import FeatureSpec
+    from mpreg_node import FeatureSpec
     from mpreg_recorder.feature import Recorder
 
 REPLAY = CommandSpec("replay", "Run the latest minutes of a node again.", "mpreg_recorder.command:command", "Operate")
@@ -18,7 +18,7 @@ REPLAY = CommandSpec("replay", "Run the latest minutes of a node again.", "mpreg
 @hookimpl
 def mpreg_features() -> "Sequence[FeatureSpec[Recorder]]":
     """The feature `recorder`."""
-    from mpreg_core.inside import FeatureSpec
+    from mpreg_node import FeatureSpec
     from mpreg_recorder.api import RecorderApi
     from mpreg_recorder.feature import NAME, Recorder, watch
 

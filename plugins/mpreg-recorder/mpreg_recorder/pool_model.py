@@ -15,7 +15,8 @@ from typing import Any
 from msgspec import structs
 
 from mpreg_core import Emit, Member, NodeId, Send, StrategyContext, Verdict
-from mpreg_core.inside import NEVER_NS, Part
+from mpreg_core.units import NEVER_NS
+from mpreg_node.kernel.bindings import Part
 from mpreg_recorder.reachability import Accusation, Silence
 
 LATENCY_NS = 1_000_000

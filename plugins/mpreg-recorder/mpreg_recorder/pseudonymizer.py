@@ -17,7 +17,8 @@ from typing import Any
 import msgspec
 from msgspec import Struct, json, msgpack, structs
 
-from mpreg_core.inside import make_item, redact, secrets_in
+from mpreg_node.config.redact import redact, secrets_in
+from mpreg_node.kernel.item_store import make_item
 from mpreg_recorder.serialization import Freezer, thaw
 
 OWN = re.compile(r"(s/\w/)?[^/]*/mpreg\.")

@@ -13,7 +13,7 @@ import msgspec
 from msgspec import msgpack, structs
 
 from mpreg_core import Occurrence
-from mpreg_core.inside import Sealer
+from mpreg_node.wire.seal import Sealer
 from mpreg_recorder.input_log import FROZEN, PLAIN, RESULT, SET, STEP, Segment, checksum, noted
 from mpreg_recorder.pseudonymizer import MARK, Pseudonymizer
 from mpreg_recorder.recording import Recording

@@ -23,13 +23,16 @@ from typing import Any, ClassVar
 
 import msgspec
 
-from mpreg_core.inside import Feature, Plugins, Sealer, load_plugins
+from mpreg_node import Feature
+from mpreg_node.plugins.discovery import load_plugins
+from mpreg_node.plugins.registry import Plugins
+from mpreg_node.wire.seal import Sealer
 from mpreg_recorder.allowlist import NotAllowedError, find, maker, may_make, part_module
 
 DEPTH = 100_000
 """How deep the objects of a node may be nested: lists of waiting work are long chains."""
 
-DRIVER = "mpreg_core.runtime.driver"
+DRIVER = "mpreg_node.runtime.driver"
 
 NEVER = (pickle.INST, pickle.OBJ, pickle.EXT1, pickle.EXT2, pickle.EXT4, pickle.PERSID, pickle.BINPERSID)
 """Opcodes that `freeze` never writes. They would make objects without the checks of `Thawer`."""

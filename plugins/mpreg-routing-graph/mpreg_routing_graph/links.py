@@ -12,8 +12,8 @@ from math import ceil
 from statistics import median_high
 
 from mpreg_core import DATAGRAM_BYTES_MAX, NS_PER_S, NodeId, View
+from mpreg_core.toolbox import round_trip_ns
 from mpreg_routing_graph.messages import COST_US_MAX
-from mpreg_toolbox import round_trip_ns
 
 HOP_COST_US = 500
 """The work of passing a request on, on top of the round trip. It also keeps short links from looking different."""

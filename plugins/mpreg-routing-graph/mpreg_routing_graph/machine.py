@@ -23,7 +23,6 @@ from mpreg_core import (
     Local,
     Member,
     NodeId,
-    Outliers,
     Policy,
     Refuse,
     Route,
@@ -33,12 +32,12 @@ from mpreg_core import (
     View,
     ns,
 )
+from mpreg_core.toolbox import Announcements, Destinations, Outliers, Ways, reason_of, standing
 from mpreg_routing_graph.links import SETTLED_SHARE, OwnLinks, cost_us
 from mpreg_routing_graph.messages import LinkState
 from mpreg_routing_graph.options import GraphOptions
 from mpreg_routing_graph.policies import weight
 from mpreg_routing_graph.topology import Topology
-from mpreg_toolbox import Announcements, Destinations, Ways, reason_of, standing
 
 POLICIES: tuple[Policy, ...] = ("optimal", "fastest", "balanced", "geographic")
 PATHS_MAX = 3  # over other members, to one exit

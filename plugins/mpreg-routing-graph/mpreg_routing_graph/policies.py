@@ -1,7 +1,7 @@
 """What a link weighs under each policy: whole numbers, at least 1, the same wherever the same records are known."""
 
 from mpreg_core import Member, Policy
-from mpreg_toolbox import RTT_NS_PER_KM, distance_km
+from mpreg_core.toolbox import RTT_NS_PER_KM, distance_km
 
 LOAD_STEPS = 8
 KM_PER_US = 1_000 / RTT_NS_PER_KM

@@ -18,7 +18,6 @@ from mpreg_core import (
     Forward,
     Local,
     NodeId,
-    Outliers,
     Policy,
     Refuse,
     Route,
@@ -27,8 +26,8 @@ from mpreg_core import (
     View,
     ns,
 )
+from mpreg_core.toolbox import Announcements, Destinations, Outliers, distance_km, reason_of, round_trip_ns, standing
 from mpreg_routing_hub.options import HubOptions
-from mpreg_toolbox import Announcements, Destinations, distance_km, reason_of, round_trip_ns, standing
 
 DECISIONS_MAX = 16_384  # kept for a policy
 CHOICES_MAX = 4_096  # remembered sets of members that lead to one target

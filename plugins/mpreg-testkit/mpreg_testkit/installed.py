@@ -3,9 +3,12 @@
 from collections.abc import Callable, Sequence
 from functools import cache
 
-from mpreg_core import NodeConfig, load_config
-from mpreg_core.driving import NodeCore, NodeSettings, PartsOf, load_plugins, parts_of, resolve
-from mpreg_core.inside import AnyFeatureSpec, FeatureSpec
+from mpreg_node import AnyFeatureSpec, FeatureSpec, NodeConfig, load_config
+from mpreg_node.assembly import parts_of
+from mpreg_node.config.resolve import resolve
+from mpreg_node.features.node_core import NodeCore
+from mpreg_node.kernel.bindings import NodeSettings, PartsOf
+from mpreg_node.plugins.discovery import load_plugins
 
 
 def installed_parts(*specs: str, config: str | None = None) -> PartsOf:

@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 if TYPE_CHECKING:
+    from mpreg_client.client import Client
     from mpreg_core import AnySpec
-    from mpreg_core.driving import Client
     from mpreg_testkit.conformance.report import Report
 
 
@@ -44,7 +44,7 @@ def mpreg_hub(anyio_backend_name: str) -> Iterator[str]:
 
 @asynccontextmanager
 async def _hub() -> AsyncIterator[str]:
-    from mpreg_core import Node, load_config
+    from mpreg_node import Node, load_config
 
     ports = [f"network.{plane}_port=0" for plane in ("listen", "gossip", "membership", "consensus", "routing")]
     alone = ["node.id=hub", "node.hub_tier=global", "network.listen_host=127.0.0.1", "consensus.starts_alone=true"]
@@ -56,7 +56,7 @@ async def _hub() -> AsyncIterator[str]:
 @pytest.fixture
 async def mpreg_client(mpreg_hub: str, request: pytest.FixtureRequest) -> "AsyncIterator[Client]":
     """A client of `mpreg_hub`, for `async` tests. Another test would pass without doing any of its calls."""
-    from mpreg_core.driving import Client
+    from mpreg_client.client import Client
 
     test = getattr(request.function, "hypothesis", None)
     if not iscoroutinefunction(test.inner_test if test is not None else request.function):

@@ -4,8 +4,8 @@ import anyio
 import pytest
 from real_nodes import until
 
-from mpreg_client.errors import UnavailableError
-from mpreg_client.running.alone import Later, start_alone
+from mpreg_client.runtime.background import Later, start_alone
+from mpreg_core.errors import UnavailableError
 
 pytestmark = pytest.mark.anyio
 

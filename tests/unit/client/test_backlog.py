@@ -8,7 +8,7 @@ from real_nodes import port_of, until
 
 from mpreg_client import Client
 from mpreg_client import link as link_module
-from mpreg_client.errors import HandlerError, UnavailableError
+from mpreg_core.errors import HandlerError, UnavailableError
 
 pytestmark = pytest.mark.anyio
 

@@ -10,12 +10,12 @@ import pytest
 
 from mpreg_admin_http.tree import registry_status, topology
 from mpreg_client import Client, link, reply_body, request_body, serving_body
-from mpreg_client.api import Reply
-from mpreg_client.bodies import asking
+from mpreg_client.bodies import caller as asking
 from mpreg_client.bodies import replies as reply_bodies
-from mpreg_client.bodies import serving as body_server
+from mpreg_client.bodies import server as body_server
 from mpreg_client.bodies.parts import AHEAD, PART_BYTES, Part, Stay
-from mpreg_client.errors import (
+from mpreg_core.api.messages import Reply
+from mpreg_core.errors import (
     HandlerError,
     InvalidInputError,
     NoRouteError,
@@ -23,8 +23,8 @@ from mpreg_client.errors import (
     PayloadTooLargeError,
     RequestTimeoutError,
 )
-from mpreg_core.features.requests import requests
-from mpreg_core.runtime import outbox
+from mpreg_node.features.requests import requests
+from mpreg_node.runtime import outbox
 
 pytestmark = pytest.mark.anyio
 

@@ -7,7 +7,7 @@ import pytest
 from real_nodes import port_of, until
 
 from mpreg_client import Client, reply_body, serving_body
-from mpreg_client.bodies.asking import Exchange
+from mpreg_client.bodies.caller import Exchange
 from mpreg_client.link import Link
 
 pytestmark = pytest.mark.anyio

@@ -10,10 +10,10 @@ from types import SimpleNamespace
 import anyio
 import pytest
 
-from mpreg_client.limits import REQUEST_BYTES_MAX
-from mpreg_client.running import timing
-from mpreg_client.running.calls import IDLE_MAX, Calls
-from mpreg_client.running.handling import Served, outcome_of, stops_task
+from mpreg_client.runtime import timers as timing
+from mpreg_client.runtime.calls import IDLE_MAX, Calls
+from mpreg_client.runtime.handler_call import Served, outcome_of, stops_task
+from mpreg_core.limits import REQUEST_BYTES_MAX
 
 pytestmark = pytest.mark.anyio
 

@@ -13,7 +13,9 @@ from msgspec import structs
 from real_nodes import port_of, until
 
 from mpreg_client import Client, until_stopped
-from mpreg_client.errors import (
+from mpreg_client.link import Link
+from mpreg_client.wire.frames import Publish
+from mpreg_core.errors import (
     ConfigError,
     ForbiddenError,
     HandlerError,
@@ -27,11 +29,10 @@ from mpreg_client.errors import (
     UnauthenticatedError,
     UnavailableError,
 )
-from mpreg_client.limits import REQUEST_BYTES_MAX
-from mpreg_client.link import Link
-from mpreg_client.wire.frames import Publish
-from mpreg_core.features.requests import requests, room
-from mpreg_tokens.tokens import LEEWAY_S, Tokens
+from mpreg_core.limits import REQUEST_BYTES_MAX
+from mpreg_node.features.requests import admission as room
+from mpreg_node.features.requests import requests
+from mpreg_node.security.jwt import LEEWAY_S, Tokens
 
 pytestmark = pytest.mark.anyio
 

@@ -6,8 +6,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 from msgspec import Struct
 
-from mpreg_client.limits import FRAME_BYTES_MAX
-from mpreg_client.wire.codec import FrameEncoder, FrameError, MessageDecoder, decode_frame, encode_body, encode_frame
+from mpreg_core.frames.codec import FrameEncoder, FrameError, MessageDecoder, decode_frame, encode_body, encode_frame
+from mpreg_core.limits import FRAME_BYTES_MAX
 
 
 class Ping(Struct, frozen=True, array_like=True, tag=1):

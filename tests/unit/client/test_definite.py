@@ -7,9 +7,9 @@ import pytest
 from real_nodes import port_of, until
 
 from mpreg_client import Client
-from mpreg_client.clusters import Cluster
-from mpreg_client.errors import MpregError
-from mpreg_client.wire.endings import HUB_LOST, NO_ANSWER, NOT_CONNECTED, NOT_SENT, PROGRAM_LOST
+from mpreg_client.wire.outcomes import HUB_LOST, NO_ANSWER, NOT_CONNECTED, NOT_SENT, PROGRAM_LOST
+from mpreg_core.api.clusters import Cluster
+from mpreg_core.errors import MpregError
 
 pytestmark = pytest.mark.anyio
 

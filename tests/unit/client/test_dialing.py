@@ -8,9 +8,9 @@ from contextlib import contextmanager
 import anyio
 import pytest
 
-from mpreg_client.names import Endpoint
-from mpreg_client.sockets.addresses import Address, digits, resolve
-from mpreg_client.sockets.dialing import alternate, connect, race
+from mpreg_core.names import Endpoint
+from mpreg_core.sockets.addresses import Address, digits, resolve
+from mpreg_core.sockets.dialer import alternate, connect, race
 
 V4, V6 = socket.AF_INET, socket.AF_INET6
 
@@ -80,14 +80,14 @@ async def test_while_an_address_may_answer_the_next_one_is_left_alone(monkeypatc
         await anyio.lowlevel.checkpoint()
         return await connect(address)
 
-    monkeypatch.setattr("mpreg_client.sockets.dialing.connect", answers_soon)
+    monkeypatch.setattr("mpreg_core.sockets.dialer.connect", answers_soon)
     with listening("127.0.0.1") as good, listening("127.0.0.2") as other, await race([good, other]):
         assert tried == [good]
 
 
 @pytest.mark.anyio
 async def test_an_address_that_refuses_costs_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("mpreg_client.sockets.dialing.HEAD_START_S", 60)
+    monkeypatch.setattr("mpreg_core.sockets.dialer.HEAD_START_S", 60)
     with listening("127.0.0.1") as good, anyio.fail_after(5), await race([nobody("127.0.0.2"), good]) as connected:
         assert connected.getpeername() == good.address
 
@@ -114,6 +114,6 @@ async def test_a_socket_joined_to_itself_counts_as_refused(monkeypatch: pytest.M
             made.bind(unlucky.address)
             return made
 
-    monkeypatch.setattr("mpreg_client.sockets.dialing.socket", Sockets())
+    monkeypatch.setattr("mpreg_core.sockets.dialer.socket", Sockets())
     with pytest.raises(ConnectionRefusedError):
         await connect(unlucky)

@@ -5,8 +5,7 @@ import pickle
 import anyio
 import pytest
 
-from mpreg_client.errors import CompactedError, UnavailableError, in_words
-from mpreg_core.errors import place_of
+from mpreg_core.errors import CompactedError, UnavailableError, in_words, place_of
 
 GROUP = ExceptionGroup("unhandled errors in a TaskGroup", [KeyError("x"), ExceptionGroup("inner", [OSError("gone")])])
 

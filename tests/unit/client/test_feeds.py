@@ -4,8 +4,8 @@ import anyio
 import pytest
 
 from mpreg_client.feeds import Feed
-from mpreg_client.limits import EVENT_QUEUE_MAX
-from mpreg_client.names import is_pattern, matches
+from mpreg_core.limits import EVENT_QUEUE_MAX
+from mpreg_core.names import is_pattern, matches
 
 
 @pytest.mark.anyio

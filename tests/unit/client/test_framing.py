@@ -4,8 +4,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from mpreg_client.limits import FRAME_BYTES_MAX
-from mpreg_client.wire.framing import BATCH_BYTES, HEADER, Framer, one_batch, stream_batches
+from mpreg_core.frames.framing import BATCH_BYTES, HEADER, Framer, one_batch, stream_batches
+from mpreg_core.limits import FRAME_BYTES_MAX
 
 
 def test_a_frame_is_its_length_in_four_big_endian_bytes_and_itself() -> None:

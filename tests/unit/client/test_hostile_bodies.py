@@ -9,11 +9,11 @@ import msgspec
 import pytest
 
 from mpreg_client import Client, reply_body, request_body, serving_body
-from mpreg_client.api import Request
-from mpreg_client.bodies import serving as body_server
+from mpreg_client.bodies import server as body_server
 from mpreg_client.bodies.parts import AHEAD, PART_BYTES, Ended, Fetch, Open, Opened, Part
-from mpreg_client.bodies.serving import BodyServer
-from mpreg_client.errors import HandlerError, InvalidInputError, NotFoundError
+from mpreg_client.bodies.server import BodyServer
+from mpreg_core.api.messages import Request
+from mpreg_core.errors import HandlerError, InvalidInputError, NotFoundError
 
 pytestmark = pytest.mark.anyio
 

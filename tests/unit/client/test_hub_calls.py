@@ -8,9 +8,11 @@ import anyio
 import pytest
 from real_nodes import port_of, until
 
-from mpreg_client import Client, registered
-from mpreg_client.clusters import Cluster
-from mpreg_client.errors import (
+from mpreg_client import Client
+from mpreg_client import registrations as registered
+from mpreg_client.wire import services
+from mpreg_core.api.clusters import Cluster
+from mpreg_core.errors import (
     ConflictError,
     ExistsError,
     ForbiddenError,
@@ -18,9 +20,8 @@ from mpreg_client.errors import (
     NotFoundError,
     UnavailableError,
 )
-from mpreg_client.wire import services
-from mpreg_core.embed import answering
-from mpreg_tokens.tokens import Tokens
+from mpreg_node.api import rpc as answering
+from mpreg_node.security.jwt import Tokens
 
 pytestmark = pytest.mark.anyio
 

@@ -2,8 +2,8 @@
 
 import pytest
 
-from mpreg_client.errors import ForbiddenError
-from mpreg_client.identity import Identity, identify
+from mpreg_core.api.identity import Identity, identify
+from mpreg_core.errors import ForbiddenError
 
 ENDS = "Nov 30 12:00:00 2036 GMT"
 ENDS_MS = 2_111_659_200_000

@@ -7,7 +7,7 @@ import pytest
 from real_nodes import port_of, until
 
 from mpreg_client import Client, leases
-from mpreg_client.errors import (
+from mpreg_core.errors import (
     ExistsError,
     InvalidInputError,
     LeaseLostError,

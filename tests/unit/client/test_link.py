@@ -9,10 +9,7 @@ import pytest
 
 from mpreg_client import Client, attachment
 from mpreg_client import link as link_module
-from mpreg_client.errors import ForbiddenError, UnavailableError
-from mpreg_client.limits import OUTBOX_BYTES_MAX
 from mpreg_client.link import BURST, BrokenLinkError, Link
-from mpreg_client.wire.codec import CLIENT_CHANNEL, FrameEncoder, MessageDecoder, decode_frame
 from mpreg_client.wire.frames import (
     FROM_CLIENT,
     Answer,
@@ -26,7 +23,10 @@ from mpreg_client.wire.frames import (
     Publish,
     Subscribe,
 )
-from mpreg_client.wire.framing import Framer, stream_batches
+from mpreg_core.errors import ForbiddenError, UnavailableError
+from mpreg_core.frames.codec import CLIENT_CHANNEL, FrameEncoder, MessageDecoder, decode_frame
+from mpreg_core.frames.framing import Framer, stream_batches
+from mpreg_core.limits import OUTBOX_BYTES_MAX
 
 pytestmark = pytest.mark.anyio
 

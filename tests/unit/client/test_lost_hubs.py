@@ -10,7 +10,7 @@ from cut_lines import line_to
 from real_nodes import until
 
 from mpreg_client import Client, Cluster
-from mpreg_client.errors import MpregError
+from mpreg_core.errors import MpregError
 
 pytestmark = pytest.mark.anyio
 

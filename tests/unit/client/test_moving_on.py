@@ -6,7 +6,6 @@ import anyio
 import pytest
 
 from mpreg_client import Client, RequestTimeoutError
-from mpreg_client.wire.codec import CLIENT_CHANNEL, FrameEncoder, MessageDecoder, decode_frame
 from mpreg_client.wire.frames import (
     FROM_CLIENT,
     Answer,
@@ -19,7 +18,8 @@ from mpreg_client.wire.frames import (
     Pong,
     Subscribe,
 )
-from mpreg_client.wire.framing import Framer, stream_batches
+from mpreg_core.frames.codec import CLIENT_CHANNEL, FrameEncoder, MessageDecoder, decode_frame
+from mpreg_core.frames.framing import Framer, stream_batches
 
 pytestmark = pytest.mark.anyio
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from mpreg_client.names import Endpoint, is_id, is_pattern, is_topic
+from mpreg_core.names import Endpoint, is_id, is_pattern, is_topic
 
 
 @pytest.mark.parametrize(

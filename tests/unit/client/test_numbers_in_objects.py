@@ -7,9 +7,9 @@ from math import inf, nan
 import msgspec
 import pytest
 
-from mpreg_client.errors import InvalidInputError
 from mpreg_client.wire.payload import encode_payload
 from mpreg_client.wire.services import to_json
+from mpreg_core.errors import InvalidInputError
 
 pydantic = pytest.importorskip("pydantic")
 

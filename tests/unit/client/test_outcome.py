@@ -2,11 +2,11 @@
 
 import pytest
 
-from mpreg_client.errors import NoRouteError, OverloadedError, RequestError
-from mpreg_client.wire.endings import ERRORS, FULL, HUB_LOST, NOT_SENT, error_at, error_in
 from mpreg_client.wire.frames import Answer, Done
-from mpreg_core.features.clients.clients import answer_of
-from mpreg_core.features.requests.frames import ReplyFrame
+from mpreg_client.wire.outcomes import ERRORS, FULL, HUB_LOST, NOT_SENT, error_at, error_in
+from mpreg_core.errors import NoRouteError, OverloadedError, RequestError
+from mpreg_node.features.clients.clients import answer_of
+from mpreg_node.features.requests.frames import ReplyFrame
 
 
 def reply(code, **fields):

@@ -4,10 +4,10 @@ from math import inf, nan
 
 import pytest
 
-from mpreg_client.errors import HandlerError, InvalidInputError
 from mpreg_client.wire.payload import carry, decode_payload, encode_payload, from_content, is_payload, to_content
 from mpreg_client.wire.services import to_json
-from mpreg_values.value import encode_value
+from mpreg_core.errors import HandlerError, InvalidInputError
+from mpreg_node.crdt.value import encode_value
 
 ON_THE_WIRE = [
     (b'{"a":1}', {"a": 1}),

@@ -8,9 +8,9 @@ import pytest
 
 from mpreg_client import attachment
 from mpreg_client.attachment import Attachment
-from mpreg_client.errors import ForbiddenError
-from mpreg_client.finder import Finder
+from mpreg_client.hub_selection import Finder
 from mpreg_client.link import MAYBE_TLS, BrokenLinkError, Link
+from mpreg_core.errors import ForbiddenError
 
 pytestmark = pytest.mark.anyio
 

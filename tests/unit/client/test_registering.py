@@ -6,9 +6,9 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from mpreg_client.clusters import Cluster, Coordinates
-from mpreg_client.errors import InvalidInputError
-from mpreg_client.registering import check_cluster
+from mpreg_client.cluster_checks import check_cluster
+from mpreg_core.api.clusters import Cluster, Coordinates
+from mpreg_core.errors import InvalidInputError
 
 GOOD = Cluster(id="c1", services=("web",), endpoints=("http://a:1",), coordinates=Coordinates(1, 2), tags={"a": "b"})
 

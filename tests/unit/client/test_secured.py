@@ -8,15 +8,15 @@ import pytest
 from real_nodes import port_of, until
 
 from mpreg_client import Client, tls_context
-from mpreg_client.errors import ConfigError, ForbiddenError, UnauthenticatedError, UnavailableError
-from mpreg_client.identity import client_uri
-from mpreg_client.names import Endpoint
-from mpreg_client.sockets import secure
-from mpreg_client.wire.codec import FrameEncoder
-from mpreg_client.wire.framing import stream_batches
-from mpreg_core.features.requests.frames import RequestFrame
-from mpreg_core.security import certificates
-from mpreg_core.wire.channels import CONTROL_CHANNEL, REQUEST_CHANNEL
+from mpreg_core.api.identity import client_uri
+from mpreg_core.errors import ConfigError, ForbiddenError, UnauthenticatedError, UnavailableError
+from mpreg_core.frames.codec import FrameEncoder
+from mpreg_core.frames.framing import stream_batches
+from mpreg_core.names import Endpoint
+from mpreg_core.sockets import secure
+from mpreg_node.features.requests.frames import RequestFrame
+from mpreg_node.security import certificates
+from mpreg_node.wire.channels import CONTROL_CHANNEL, REQUEST_CHANNEL
 
 pytestmark = pytest.mark.anyio
 

@@ -6,7 +6,7 @@ from real_nodes import port_of
 
 from mpreg_client import Client, semaphores
 from mpreg_client.barriers import BARRIERS, GATE
-from mpreg_client.errors import ExistsError, InvalidInputError, LeaseLostError, RequestTimeoutError
+from mpreg_core.errors import ExistsError, InvalidInputError, LeaseLostError, RequestTimeoutError
 
 pytestmark = pytest.mark.anyio
 on_one_backend = pytest.mark.parametrize("anyio_backend", ["asyncio"])

@@ -14,10 +14,10 @@ from real_nodes import port_of
 
 from mpreg.sync import Client
 from mpreg_client import Client as AsyncClient
-from mpreg_client.errors import ConfigError, InvalidInputError, LeaseLostError, NotFoundError, UnavailableError
 from mpreg_client.hub_calls import HubKeys
-from mpreg_client.running.portal import Task
+from mpreg_client.runtime.portal import Task
 from mpreg_client.sync import Keys
+from mpreg_core.errors import ConfigError, InvalidInputError, LeaseLostError, NotFoundError, UnavailableError
 
 pytestmark = pytest.mark.anyio
 

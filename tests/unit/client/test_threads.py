@@ -6,7 +6,7 @@ from errno import EAGAIN
 import anyio
 import pytest
 
-from mpreg_client.running.threads import Threads
+from mpreg_node.storage.threads import Threads
 
 pytestmark = pytest.mark.anyio
 

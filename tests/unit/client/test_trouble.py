@@ -6,8 +6,8 @@ import ssl
 
 import pytest
 
-from mpreg_client.errors import ForbiddenError
-from mpreg_client.sockets.trouble import certificate_trouble, evidence_of, reason_of
+from mpreg_core.errors import ForbiddenError
+from mpreg_core.sockets.errors import certificate_trouble, evidence_of, reason_of
 
 
 def tls(reason=None, verify_code=None):

@@ -11,7 +11,7 @@ from msgspec import Struct
 from real_nodes import port_of
 
 from mpreg_client import Client, ReplyTypeError, Request, sync
-from mpreg_client.errors import HandlerError, InvalidInputError
+from mpreg_core.errors import HandlerError, InvalidInputError
 
 pytestmark = pytest.mark.anyio
 

@@ -4,7 +4,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from mpreg_client import waiting
+from mpreg_client import pending_calls as waiting
 from mpreg_client.wire.frames import Ask, Done, Offer, Publish
 
 

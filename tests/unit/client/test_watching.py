@@ -7,11 +7,11 @@ import pytest
 from real_nodes import port_of, until
 
 from mpreg_client import Client
-from mpreg_client.errors import ConflictError, InvalidInputError, OverloadedError, UnavailableError
-from mpreg_client.keys import StateEntry
-from mpreg_client.watching import Watch
+from mpreg_client.watch import Watch
 from mpreg_client.wire.services import WatchAnswer, WatchCall
-from mpreg_core.embed import watching
+from mpreg_core.api.state import StateEntry
+from mpreg_core.errors import ConflictError, InvalidInputError, OverloadedError, UnavailableError
+from mpreg_node.api import watches as watching
 
 pytestmark = pytest.mark.anyio
 
@@ -96,7 +96,7 @@ async def test_a_watch_goes_on_at_another_hub_and_misses_no_last_value(node):
 
 
 async def test_a_slow_reader_misses_changes_and_is_told_so(node, monkeypatch):
-    monkeypatch.setattr("mpreg_client.limits.STATE_HISTORY_MAX", 2)
+    monkeypatch.setattr("mpreg_core.limits.STATE_HISTORY_MAX", 2)
     async with node("hub", "local", "us") as hub:
         await hub.state.put("k", 0, scope="pool")
         watch = hub.state.watch("k", int, scope="pool")
@@ -156,7 +156,7 @@ async def test_whoever_waits_for_news_holds_up_no_hub_and_counts_as_no_slow_requ
 
 
 async def test_watches_leave_room_for_other_requests(node, monkeypatch):
-    monkeypatch.setattr("mpreg_core.features.requests.room.WATCHES_WAITING_MAX", 1)
+    monkeypatch.setattr("mpreg_node.features.requests.admission.WATCHES_WAITING_MAX", 1)
     hub, call = node("hub", "local", "us"), {"key": "k", "scope": "pool"}
     async with hub as running, Client(port_of(hub)) as client, anyio.create_task_group() as tasks:
         now = (await client.request("mpreg.watch", call)).payload

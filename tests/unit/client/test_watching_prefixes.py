@@ -5,11 +5,11 @@ import pytest
 from real_nodes import port_of, until
 
 from mpreg_client import Client
-from mpreg_client.errors import InvalidInputError
-from mpreg_client.keys import StateChange, StateEntry
-from mpreg_client.prefixes import PrefixWatch
+from mpreg_client.prefix_watch import PrefixWatch
 from mpreg_client.wire.services import WatchAnswer
-from mpreg_core.embed import answering
+from mpreg_core.api.state import StateChange, StateEntry
+from mpreg_core.errors import InvalidInputError
+from mpreg_node.api import rpc as answering
 
 pytestmark = pytest.mark.anyio
 
@@ -78,7 +78,7 @@ async def test_a_watch_of_a_prefix_goes_on_at_another_hub_and_misses_no_removal(
 
 
 async def test_a_reader_that_is_too_slow_sees_how_the_keys_are_in_the_end(node, monkeypatch):
-    monkeypatch.setattr("mpreg_client.limits.STATE_HISTORY_MAX", 2)
+    monkeypatch.setattr("mpreg_core.limits.STATE_HISTORY_MAX", 2)
     async with node("hub", "local", "us") as hub:
         for key in ("a/1", "a/2", "a/3"):
             await hub.state.put(key, 1, scope="pool")

@@ -7,7 +7,6 @@ from typing import Annotated, Any
 import pytest
 from msgspec import Meta, Struct
 
-from mpreg_config.decode import SECRET
 from mpreg_core import (
     ConsensusSpec,
     FailureDetectorSpec,
@@ -16,8 +15,9 @@ from mpreg_core import (
     TransportSpec,
     hookimpl,
 )
-from mpreg_core.plugin.discovery import load_plugins
-from mpreg_core.plugin.registry import Plugins
+from mpreg_node.config.decode import SECRET
+from mpreg_node.plugins.discovery import load_plugins
+from mpreg_node.plugins.registry import Plugins
 
 Positive = Annotated[float, Meta(gt=0, le=3600)]
 

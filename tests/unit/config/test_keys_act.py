@@ -7,8 +7,8 @@ from importlib import import_module
 import pytest
 from msgspec.structs import fields
 
-from mpreg_core.config.model import NodeConfig, Section
-from mpreg_core.config.resolve import HANDED_ON
+from mpreg_node.config.model import NodeConfig, Section
+from mpreg_node.config.resolve import HANDED_ON
 
 READ_BY = {
     "assembly:settings_of": """
@@ -48,7 +48,7 @@ def keys(section, path=""):
     """Each key of the model that is no section itself."""
     for field in fields(section):
         kinds = re.findall(r"\w+Section", str(field.type))
-        inner = [getattr(import_module("mpreg_core.config.model"), kind) for kind in kinds]
+        inner = [getattr(import_module("mpreg_node.config.model"), kind) for kind in kinds]
         if inner:
             yield from keys(inner[0], f"{path}{field.name}.")
         elif issubclass(section, Section) and path:

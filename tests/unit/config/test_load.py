@@ -5,11 +5,11 @@ from pathlib import Path
 
 import pytest
 
-from mpreg_client.clusters import Coordinates
-from mpreg_client.names import Endpoint
-from mpreg_config.problems import ConfigProblems
-from mpreg_core.config.load import load_config, read_config
-from mpreg_core.config.model import Peer
+from mpreg_core.api.clusters import Coordinates
+from mpreg_core.names import Endpoint
+from mpreg_node.config.load import load_config, read_config
+from mpreg_node.config.model import Peer
+from mpreg_node.config.problems import ConfigProblems
 
 DATA = Path(__file__).parent / "data"
 KEY = base64.b64encode(bytes(32)).decode()

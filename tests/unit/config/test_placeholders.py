@@ -7,9 +7,9 @@ from random import Random
 import pytest
 from msgspec import Struct
 
-from mpreg_config.decode import Decoder
-from mpreg_config.placeholders import why_no_secret
-from mpreg_core.config.load import read_config
+from mpreg_node.config.decode import Decoder
+from mpreg_node.config.load import read_config
+from mpreg_node.config.placeholders import why_no_secret
 
 VARIABLES = [
     "$JWT_SECRET_KEY_OF_PRODUCTION",

@@ -8,8 +8,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 from msgspec import Struct
 
-from mpreg_config.redact import is_secret_key, redact, secrets_in
-from mpreg_core.config.load import read_config
+from mpreg_node.config.load import read_config
+from mpreg_node.config.redact import is_secret_key, redact, secrets_in
 
 SECRETS = st.text(alphabet="abcdefghijkmnopqrstuvwxyz0123456789", min_size=1, max_size=30).map(lambda text: f"zQ{text}")
 SECRET_KEYS = st.sampled_from(["password", "auth_token", "api_key", "tokens", "client_secret", "credentials", "SECRET"])

@@ -4,8 +4,8 @@ from pathlib import Path
 
 import pytest
 
-from mpreg_config.problems import ConfigProblems
-from mpreg_config.yaml import BYTES_MAX, DEPTH_MAX, NODES_MAX, read_file, read_text
+from mpreg_node.config.problems import ConfigProblems
+from mpreg_node.config.yaml import BYTES_MAX, DEPTH_MAX, NODES_MAX, read_file, read_text
 
 LAUGHS = "a: &a [x, x, x, x, x, x, x, x, x]\n" + "".join(
     f"{this}: &{this} [{', '.join([f'*{last}'] * 9)}]\n" for last, this in zip("abcdefgh", "bcdefghi", strict=True)

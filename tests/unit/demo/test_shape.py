@@ -3,7 +3,7 @@
 import pytest
 
 from mpreg.demo.shape import shape_of
-from mpreg_client.errors import InvalidInputError
+from mpreg_core.errors import InvalidInputError
 
 
 @pytest.mark.parametrize(

@@ -10,7 +10,7 @@ from mpreg.demo import tour
 from mpreg.demo.fleet import Fleet
 from mpreg.demo.shape import shape_of
 from mpreg.demo.show import Wanted, show
-from mpreg_core.plugin.discovery import load_plugins
+from mpreg_node.plugins.discovery import load_plugins
 
 
 @pytest.fixture(autouse=True)

@@ -3,8 +3,8 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from mpreg_core.features.agenda import QUEUE_SLACK, Agenda
 from mpreg_core.units import NEVER_NS
+from mpreg_node.features.agenda import QUEUE_SLACK, Agenda
 
 Steps = st.lists(st.tuples(st.sampled_from("abc"), st.sampled_from(["plan", "drop", "wait"]), st.integers(0, 9)))
 

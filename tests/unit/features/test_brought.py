@@ -5,8 +5,9 @@ from dataclasses import replace
 import pytest
 
 from mpreg_core.contracts.events import CoreFailed, MemberChanged
-from mpreg_core.inside import Feature, FeatureSpec, Round
 from mpreg_core.units import NS_PER_S
+from mpreg_node import Feature, FeatureSpec
+from mpreg_node.kernel.timers import Round
 
 
 class Counting(Feature):

@@ -3,13 +3,13 @@
 import pytest
 from msgspec.structs import replace
 
-from mpreg_client.clusters import Cluster
-from mpreg_core.features import hierarchy
-from mpreg_core.features.hierarchy import UNSEEN_NS, VIEW_NS, VIEW_REFRESH_NS, hub_item
+from mpreg_core.api.clusters import Cluster
 from mpreg_core.ids import TIERS
 from mpreg_core.limits import REAP_AFTER_NS
 from mpreg_core.units import NS_PER_MS, NS_PER_S
-from mpreg_core.wire.hub_summary import bare_member, decode_summary
+from mpreg_node.features import hierarchy
+from mpreg_node.features.hierarchy import UNSEEN_NS, VIEW_NS, VIEW_REFRESH_NS, hub_item
+from mpreg_node.wire.hub_summary import bare_member, decode_summary
 
 
 @pytest.fixture(scope="module")

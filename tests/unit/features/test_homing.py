@@ -4,10 +4,10 @@ import pytest
 from msgspec.structs import replace
 
 from mpreg_core.contracts.events import ParentChanged
-from mpreg_core.features import homing
-from mpreg_core.node.kernel_events import HomeLost, HubIsBack
 from mpreg_core.units import NEVER_NS, NS_PER_S
-from mpreg_core.wire.hub_summary import bare_member
+from mpreg_node.features import failback as homing
+from mpreg_node.kernel.events import HomeLost, HubIsBack
+from mpreg_node.wire.hub_summary import bare_member
 
 HOME, OTHER = "l-us-1", "l-us-2"
 

@@ -3,7 +3,7 @@
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from mpreg_core.features.memory import Memory
+from mpreg_node.features.bounded_cache import Memory
 
 COUNT, BYTES = 5, 40
 

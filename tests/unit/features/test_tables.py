@@ -2,13 +2,13 @@
 
 import pytest
 
-from mpreg_client.names import Endpoint
-from mpreg_client.wire.codec import FrameEncoder
-from mpreg_core.features import tables
-from mpreg_core.features.core import NodeCore
-from mpreg_core.features.tables import Page
+from mpreg_core.frames.codec import FrameEncoder
+from mpreg_core.names import Endpoint
 from mpreg_core.units import NS_PER_S
-from mpreg_core.wire.channels import TABLE_CHANNEL
+from mpreg_node.features import tables
+from mpreg_node.features.node_core import NodeCore
+from mpreg_node.features.tables import Page
+from mpreg_node.wire.channels import TABLE_CHANNEL
 
 
 class Core(NodeCore):

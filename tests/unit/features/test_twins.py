@@ -3,17 +3,17 @@
 import pytest
 from msgspec.structs import replace
 
-from mpreg_client.names import Endpoint
-from mpreg_client.wire.codec import MessageDecoder, decode_frame
 from mpreg_core.contracts.events import NameConflict, Occurrence
 from mpreg_core.contracts.members import Address
-from mpreg_core.features import twins as module
-from mpreg_core.features.twins import ANSWER_NS, NOBODY
-from mpreg_core.node.actions import Transmit
-from mpreg_core.node.frames import NodeHere, WhoIsThere
-from mpreg_core.node.kernel_events import MemberDoubted, MoveSeen, StrangerHeard, TwinSeen
+from mpreg_core.frames.codec import MessageDecoder, decode_frame
+from mpreg_core.names import Endpoint
 from mpreg_core.units import NEVER_NS
-from mpreg_core.wire.channels import CONTROL_CHANNEL
+from mpreg_node.features import id_conflicts as module
+from mpreg_node.features.id_conflicts import ANSWER_NS, NOBODY
+from mpreg_node.kernel.actions import Transmit
+from mpreg_node.kernel.events import MemberDoubted, MoveSeen, StrangerHeard, TwinSeen
+from mpreg_node.kernel.frames import NodeHere, WhoIsThere
+from mpreg_node.wire.channels import CONTROL_CHANNEL
 
 CONTROL = MessageDecoder((WhoIsThere, NodeHere))
 ELSEWHERE = Address("elsewhere", 1, 2, 3, 4)

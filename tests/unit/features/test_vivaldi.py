@@ -8,8 +8,8 @@ from msgspec import ValidationError, msgpack
 
 from mpreg_core import Coordinates, NetworkCoordinates
 from mpreg_core.contracts.events import RoundTrip
-from mpreg_core.features.vivaldi import PUBLISH_NS, Vivaldi
 from mpreg_core.units import NS_PER_MS, NS_PER_S
+from mpreg_node.features.vivaldi import PUBLISH_NS, Vivaldi
 
 CITIES = {"ashburn": (39.0, -77.5), "dublin": (53.3, -6.3), "tokyo": (35.7, 139.7), "sydney": (-33.9, 151.2)}
 LINKS_MS = {

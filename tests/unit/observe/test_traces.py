@@ -1,4 +1,4 @@
-"""Spans around requests, as an exporter gets them. `tests/unit/embed/test_traces.py` has them of whole nodes."""
+"""Spans around requests, as an exporter gets them. `tests/unit/api/test_traces.py` has them of whole nodes."""
 
 from threading import Event
 from time import monotonic
@@ -6,10 +6,10 @@ from types import SimpleNamespace
 
 import pytest
 
-from mpreg_client.api import Request
-from mpreg_client.errors import NotFoundError
+from mpreg_core.api.messages import Request
+from mpreg_core.errors import NotFoundError
 
-pytest.importorskip("opentelemetry.exporter.otlp.proto.http", reason="needs mpreg-core[otel]")
+pytest.importorskip("opentelemetry.exporter.otlp.proto.http", reason="needs mpreg-node[otel]")
 from opentelemetry.exporter.otlp.proto.http import trace_exporter
 from opentelemetry.sdk.trace import TracerProvider
 from opentelemetry.sdk.trace.export import SimpleSpanProcessor
@@ -17,8 +17,8 @@ from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanE
 from opentelemetry.trace import SpanKind, StatusCode
 
 from mpreg_core.contracts.events import RequestPassed
-from mpreg_core.observe import traces
-from mpreg_core.observe.traces import Traces
+from mpreg_node.observe import traces
+from mpreg_node.observe.traces import Traces
 
 pytestmark = pytest.mark.anyio
 

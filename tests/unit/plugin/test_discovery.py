@@ -27,9 +27,9 @@ from mpreg_core import (
     hookimpl,
 )
 from mpreg_core.errors import ApiMismatchError, ContractViolationError, DuplicateStrategyError, PluginLoadError
-from mpreg_core.inside import FeatureSpec
-from mpreg_core.plugin.discovery import find_plugins, load_plugins
-from mpreg_core.plugin.registry import Plugins
+from mpreg_node import FeatureSpec
+from mpreg_node.plugins.discovery import find_plugins, load_plugins
+from mpreg_node.plugins.registry import Plugins
 
 ROUTER = """
 from msgspec import Struct

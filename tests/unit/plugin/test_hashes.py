@@ -8,8 +8,8 @@ from importlib import metadata
 import pytest
 
 from mpreg_core.errors import PluginError
-from mpreg_core.plugin.discovery import load_plugins
-from mpreg_core.plugin.hashes import hash_of
+from mpreg_node.plugins.discovery import load_plugins
+from mpreg_node.plugins.hashes import hash_of
 
 SOURCE = "from mpreg_core import hookimpl\n@hookimpl\ndef mpreg_services():\n    return []\n"
 INFO = "dist_a-1.0.dist-info"

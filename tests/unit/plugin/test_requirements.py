@@ -2,8 +2,8 @@
 
 import pytest
 
-from mpreg_config.requirements import normalised, parse_requirement
 from mpreg_core import ConfigError
+from mpreg_node.config.requirements import normalised, parse_requirement
 
 
 @pytest.mark.parametrize(

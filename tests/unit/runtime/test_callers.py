@@ -2,10 +2,10 @@
 
 import pytest
 
-from mpreg_client.errors import HandlerError, InvalidInputError, UnavailableError
 from mpreg_core import CallerSpec
-from mpreg_core.node.actions import Invoke
-from mpreg_core.runtime.callers import Callers
+from mpreg_core.errors import HandlerError, InvalidInputError, UnavailableError
+from mpreg_node.kernel.actions import Invoke
+from mpreg_node.runtime.callers import Callers
 
 pytestmark = pytest.mark.anyio
 

@@ -5,10 +5,10 @@ from types import SimpleNamespace
 import anyio
 import pytest
 
-from mpreg_core.node.actions import AskOutside
-from mpreg_core.runtime import companions as module
-from mpreg_core.runtime import supervisor
-from mpreg_core.runtime.companions import Companions
+from mpreg_node.kernel.actions import AskOutside
+from mpreg_node.runtime import companions as module
+from mpreg_node.runtime import supervisor
+from mpreg_node.runtime.companions import Companions
 
 pytestmark = pytest.mark.anyio
 

@@ -8,18 +8,17 @@ import anyio
 import pytest
 
 from mpreg_applications.plugin import mpreg_callers
-from mpreg_client.errors import InvalidInputError, UnavailableError
-from mpreg_client.names import Endpoint
 from mpreg_core.contracts.events import Occurrence, StorageFailed
-from mpreg_core.errors import TransportError
-from mpreg_core.node.actions import Abandon, CheckHealth, Invoke, Transmit, WriteRecord
-from mpreg_core.node.without_pools import CoreErrors
-from mpreg_core.runtime import clock
-from mpreg_core.runtime import journal as module
-from mpreg_core.runtime.callers import Callers
-from mpreg_core.runtime.driver import Driver
-from mpreg_core.runtime.journal import Journal
+from mpreg_core.errors import InvalidInputError, TransportError, UnavailableError
+from mpreg_core.names import Endpoint
 from mpreg_core.units import NS_PER_S
+from mpreg_node.kernel.actions import Abandon, CheckHealth, Invoke, Transmit, WriteRecord
+from mpreg_node.kernel.context import CoreErrors
+from mpreg_node.runtime import clock
+from mpreg_node.runtime.callers import Callers
+from mpreg_node.runtime.driver import Driver
+from mpreg_node.storage import journal as module
+from mpreg_node.storage.journal import Journal
 
 pytestmark = pytest.mark.anyio
 PEER, OTHER = Endpoint("peer", 1), Endpoint("other", 1)
@@ -432,7 +431,7 @@ async def test_a_node_that_stops_lets_go_of_the_connections_to_clusters():
 
 
 async def test_the_node_hears_of_a_frame_that_found_no_room(monkeypatch):
-    monkeypatch.setattr("mpreg_core.runtime.outbox.OUTBOX_BYTES_MAX", 10)
+    monkeypatch.setattr("mpreg_node.runtime.outbox.OUTBOX_BYTES_MAX", 10)
     async with running([]) as driver:
         driver.carry_out([Transmit((OTHER,), "gossip", "stream", frame) for frame in (b"short", b"too long")])
         assert ("on_unsent", OTHER, b"too long", "") in driver.core.heard
@@ -448,7 +447,7 @@ async def test_a_node_that_is_cancelled_still_writes_what_waits_for_the_disk(tmp
 
 @pytest.mark.parametrize(("step_s", "lag_s"), [(5, 5 - 0.01), (0, 0)])
 async def test_the_event_loops_lag_and_the_wall_clock_are_looked_at_again_and_again(monkeypatch, caplog, step_s, lag_s):
-    monkeypatch.setattr("mpreg_core.runtime.driver.LAG_EVERY_S", 0.01)
+    monkeypatch.setattr("mpreg_node.runtime.driver.LAG_EVERY_S", 0.01)
     steps = count(0, step_s * NS_PER_S)
     monkeypatch.setattr(clock, "now_ns", lambda: next(steps))
     async with running([]) as driver:

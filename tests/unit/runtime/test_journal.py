@@ -12,11 +12,11 @@ import pytest
 from full_disks import disk_with
 
 from mpreg_core.errors import StorageError
-from mpreg_core.node.actions import WriteRecord
-from mpreg_core.runtime import journal as module
-from mpreg_core.runtime import segments
-from mpreg_core.runtime.journal import Journal
-from mpreg_core.runtime.segments import Segments
+from mpreg_node.kernel.actions import WriteRecord
+from mpreg_node.storage import journal as module
+from mpreg_node.storage import wal as segments
+from mpreg_node.storage.journal import Journal
+from mpreg_node.storage.wal import Segments
 
 pytestmark = pytest.mark.anyio
 

@@ -3,11 +3,10 @@
 import anyio
 import pytest
 
-from mpreg_client.errors import PayloadTooLargeError
-from mpreg_client.limits import OUTBOX_BYTES_MAX
-from mpreg_client.names import Endpoint
-from mpreg_core.errors import TransportError
-from mpreg_core.runtime.outbox import BATCH_BYTES_MAX, Outbox
+from mpreg_core.errors import PayloadTooLargeError, TransportError
+from mpreg_core.limits import OUTBOX_BYTES_MAX
+from mpreg_core.names import Endpoint
+from mpreg_node.runtime.outbox import BATCH_BYTES_MAX, Outbox
 
 pytestmark = pytest.mark.anyio
 PEER = Endpoint("peer", 1)
@@ -124,7 +123,7 @@ async def test_of_a_dead_peer_whoever_asked_hears_which_requests_never_left(plan
 
 
 async def test_frames_that_were_sent_or_lost_make_room_for_later_ones(monkeypatch):
-    monkeypatch.setattr("mpreg_core.runtime.outbox.OUTBOX_BYTES_MAX", 200)
+    monkeypatch.setattr("mpreg_node.runtime.outbox.OUTBOX_BYTES_MAX", 200)
     line, drops = Line(), Drops()
     with anyio.fail_after(10):
         async with anyio.create_task_group() as tasks:
@@ -151,7 +150,7 @@ async def test_frames_that_were_sent_or_lost_make_room_for_later_ones(monkeypatc
 
 
 async def test_a_peer_that_is_always_busy_makes_room_batch_by_batch(monkeypatch):
-    monkeypatch.setattr("mpreg_core.runtime.outbox.OUTBOX_BYTES_MAX", 200)
+    monkeypatch.setattr("mpreg_node.runtime.outbox.OUTBOX_BYTES_MAX", 200)
     line, drops = Line(), Drops()
     line.open = anyio.Event()
     async with anyio.create_task_group() as tasks:
@@ -200,7 +199,7 @@ async def test_a_node_that_stops_waits_until_its_last_frames_are_taken():
 
 
 async def test_frames_wait_for_so_many_peers_at_once_and_a_peer_that_has_all_makes_room(monkeypatch):
-    monkeypatch.setattr("mpreg_core.runtime.outbox.OUTBOX_PEERS_MAX", 2)
+    monkeypatch.setattr("mpreg_node.runtime.outbox.OUTBOX_PEERS_MAX", 2)
     line, drops = Line(), Drops()
     line.open = anyio.Event()
     async with anyio.create_task_group() as tasks:

@@ -2,9 +2,9 @@
 
 import pytest
 
-from mpreg_client.sockets import network_of
-from mpreg_core.runtime import addresses
-from mpreg_core.runtime.addresses import OUTSIDE, guess_address
+from mpreg_core.sockets import network_of
+from mpreg_node.runtime import addresses
+from mpreg_node.runtime.addresses import OUTSIDE, guess_address
 
 V4, V6 = OUTSIDE
 BOTH = (4, 6)

@@ -14,8 +14,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from mpreg_core.errors import StorageError
-from mpreg_core.runtime import segments as module
-from mpreg_core.runtime.segments import Segments
+from mpreg_node.storage import wal as module
+from mpreg_node.storage.wal import Segments
 
 
 def reopened(folder):

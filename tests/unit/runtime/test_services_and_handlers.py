@@ -8,14 +8,14 @@ import anyio
 import pytest
 
 from mpreg_applications.plugin import mpreg_callers
-from mpreg_client.errors import InvalidInputError, UnavailableError
-from mpreg_client.limits import REQUEST_BYTES_MAX
 from mpreg_core.contracts.events import Occurrence, PoolLeft, RoundTrip
-from mpreg_core.embed.streams import Broadcast
-from mpreg_core.node.actions import Invoke
-from mpreg_core.runtime import clock, supervisor
-from mpreg_core.runtime.callers import Callers
-from mpreg_core.runtime.handlers import Handlers
+from mpreg_core.errors import InvalidInputError, UnavailableError
+from mpreg_core.limits import REQUEST_BYTES_MAX
+from mpreg_node.api.event_streams import Broadcast
+from mpreg_node.kernel.actions import Invoke
+from mpreg_node.runtime import clock, supervisor
+from mpreg_node.runtime.callers import Callers
+from mpreg_node.runtime.handlers import Handlers
 
 pytestmark = pytest.mark.anyio
 

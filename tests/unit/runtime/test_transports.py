@@ -4,9 +4,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from mpreg_client.names import Endpoint
 from mpreg_core import TransportError
-from mpreg_core.runtime.transports import Relay, Transports
+from mpreg_core.names import Endpoint
+from mpreg_node.runtime.transports import Relay, Transports
 
 pytestmark = pytest.mark.anyio
 

@@ -5,11 +5,11 @@ from pathlib import Path
 
 import pytest
 
-from mpreg_client.errors import ConfigError
-from mpreg_client.identity import node_uri
 from mpreg_client.tls import tls_context
-from mpreg_core.config.load import read_config
-from mpreg_core.security.certificates import Certificates, certificates_of
+from mpreg_core.api.identity import node_uri
+from mpreg_core.errors import ConfigError
+from mpreg_node.config.load import read_config
+from mpreg_node.security.certificates import Certificates, certificates_of
 
 
 def configured(**security):

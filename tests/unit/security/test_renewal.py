@@ -5,10 +5,10 @@ import shutil
 import pytest
 from cryptography import x509
 
-from mpreg_client.errors import ForbiddenError
-from mpreg_client.identity import node_uri
-from mpreg_core.config.load import read_config
-from mpreg_core.security.certificates import certificates_of, renew
+from mpreg_core.api.identity import node_uri
+from mpreg_core.errors import ForbiddenError
+from mpreg_node.config.load import read_config
+from mpreg_node.security.certificates import certificates_of, renew
 
 DAY_MS = 86_400_000
 

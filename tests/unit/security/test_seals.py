@@ -5,10 +5,9 @@ from unittest.mock import patch
 
 import pytest
 
-from mpreg_client.limits import WIRE_VERSION
-from mpreg_core.limits import DATAGRAM_BYTES_MAX, SEAL_BYTES_MAX
-from mpreg_keys import seals
-from mpreg_keys.seals import FRAME, HEAD_BYTES, RECENT, RECENT_BYTES_MAX, WINDOW, Seals
+from mpreg_core.limits import DATAGRAM_BYTES_MAX, SEAL_BYTES_MAX, WIRE_VERSION
+from mpreg_node.security import datagram_cipher as seals
+from mpreg_node.security.datagram_cipher import FRAME, HEAD_BYTES, RECENT, RECENT_BYTES_MAX, WINDOW, Seals
 
 KEY, OLD, STRANGE = (bytes((number,)) * 32 for number in (1, 2, 3))
 PLAIN = b"\x95 a list in msgpack"

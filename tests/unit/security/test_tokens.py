@@ -5,10 +5,10 @@ import time
 
 import pytest
 
-from mpreg_client.errors import ConfigError, ForbiddenError
-from mpreg_core.config.load import read_config
-from mpreg_core.security.tokens import tokens_of
-from mpreg_tokens import Tokens
+from mpreg_core.errors import ConfigError, ForbiddenError
+from mpreg_node.config.load import read_config
+from mpreg_node.security.jwt import Tokens
+from mpreg_node.security.tokens import tokens_of
 
 SECRET = "0123456789abcdef0123456789abcdef"
 
@@ -35,7 +35,7 @@ def test_the_configuration_says_who_signs_and_what_roles_are_called():
 def test_a_node_without_the_extra_for_tokens_says_what_to_install(monkeypatch):
     data = {"security": {"authentication": {"method": "jwt", "secret_key": "s" * 32}}}
     config, _ = read_config(data=data, env={})
-    monkeypatch.setitem(sys.modules, "mpreg_tokens", None)
+    monkeypatch.setitem(sys.modules, "mpreg_node.security.jwt", None)
     with pytest.raises(ConfigError, match=r"security.authentication.method: .*pip install 'mpreg-core\[jwt\]'"):
         tokens_of(config)
 

@@ -8,8 +8,8 @@ import pytest
 from joserfc.jwk import ECKey, KeySet, OKPKey, RSAKey
 from joserfc.jws import JWSRegistry
 
-from mpreg_client.errors import ConfigError, UnauthenticatedError
-from mpreg_tokens.tokens import LEEWAY_S, Tokens
+from mpreg_core.errors import ConfigError, UnauthenticatedError
+from mpreg_node.security.jwt import LEEWAY_S, Tokens
 
 SECRET = "0123456789abcdef0123456789abcdef"
 NOW = 1_800_000_000

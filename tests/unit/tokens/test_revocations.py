@@ -2,9 +2,9 @@
 
 import pytest
 
-from mpreg_client.identity import Identity
-from mpreg_tokens import Tokens
-from mpreg_tokens.files import read_revocations
+from mpreg_core.api.identity import Identity
+from mpreg_node.security.jwt import Tokens
+from mpreg_node.security.token_files import read_revocations
 
 TEXT = "# lost laptops\r\nsub billing\r\njti 3f2a # stolen\r\n"
 

@@ -7,9 +7,9 @@ import pytest
 from joserfc import jwt
 from joserfc.jwk import OctKey
 
-from mpreg_client.errors import ForbiddenError, UnauthenticatedError
-from mpreg_client.identity import Identity
-from mpreg_tokens.tokens import LEEWAY_S, REMEMBERED_MAX, TOKEN_BYTES_MAX, Tokens
+from mpreg_core.api.identity import Identity
+from mpreg_core.errors import ForbiddenError, UnauthenticatedError
+from mpreg_node.security.jwt import LEEWAY_S, REMEMBERED_MAX, TOKEN_BYTES_MAX, Tokens
 
 SECRET = "0123456789abcdef0123456789abcdef"
 NOW = 1_800_000_000

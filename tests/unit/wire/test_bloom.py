@@ -3,7 +3,7 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from mpreg_core.wire.bloom import Bloom
+from mpreg_node.wire.bloom import Bloom
 
 
 @given(st.sets(st.text(max_size=9), max_size=20), st.sets(st.text(max_size=9), max_size=20))

@@ -1,7 +1,7 @@
 """The numbers of channels: every node computes the same ones."""
 
 from mpreg_core.ids import FAMILIES
-from mpreg_core.wire.channels import CONTROL_CHANNEL, REQUEST_CHANNEL, channel_id
+from mpreg_node.wire.channels import CONTROL_CHANNEL, REQUEST_CHANNEL, channel_id
 
 
 def test_channels_are_the_same_in_every_process_and_apart_from_each_other():

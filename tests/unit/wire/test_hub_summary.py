@@ -6,11 +6,10 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
-from mpreg_client.limits import TAG_BYTES_MAX
 from mpreg_core.contracts.members import Address, Member
-from mpreg_core.limits import INCARNATION_STEP_MAX
-from mpreg_core.wire.bloom import Bloom
-from mpreg_core.wire.hub_summary import (
+from mpreg_core.limits import INCARNATION_STEP_MAX, TAG_BYTES_MAX
+from mpreg_node.wire.bloom import Bloom
+from mpreg_node.wire.hub_summary import (
     NAMES_BYTES,
     HubSummary,
     ServiceLine,

@@ -2,9 +2,9 @@
 
 import pytest
 
-from mpreg_client.wire.codec import decode_frame, encode_body, encode_frame
-from mpreg_core.wire.seal import KEY_BYTES, Sealer
-from mpreg_operations.spread import Received
+from mpreg_core.frames.codec import decode_frame, encode_body, encode_frame
+from mpreg_node.features.operations.spread import Received
+from mpreg_node.wire.seal import KEY_BYTES, Sealer
 
 OLD, NEW, OTHER = (letter * KEY_BYTES for letter in (b"o", b"n", b"x"))
 BODY = encode_body(Received("probe", "a"))

@@ -20,12 +20,12 @@ from mpreg_cli.program.exits import USAGE, fail
 from mpreg_cli.program.known import BUILT_IN, ELSEWHERE, KNOWN
 from mpreg_cli.program.pending import Pending, load_command
 from mpreg_core import CommandSpec
-from mpreg_core.driving import in_words, place_of
+from mpreg_core.errors import in_words, place_of
 
 if TYPE_CHECKING:
     from typer._click import Command
 
-    from mpreg_core.driving import Loaded
+    from mpreg_node.plugins.registry import Loaded
 
 PLUGIN_GROUP = "mpreg.v1"
 HOOK = b"mpreg_commands"
@@ -88,7 +88,7 @@ def _commands_of(entry: EntryPoint, env: Mapping[str, str]) -> dict[str, Pending
 def _is_blocked(entry: EntryPoint, env: Mapping[str, str]) -> bool:
     if not env.get("MPREG_PLUGINS_BLOCK"):
         return False
-    from mpreg_core.driving import load_plugins
+    from mpreg_node.plugins.discovery import load_plugins
 
     return bool(load_plugins(entry_points=[entry], env=env).skipped)
 
@@ -114,7 +114,7 @@ def _load_app(entry: EntryPoint) -> "Command":
 
 def _hook_of(entry: EntryPoint) -> Callable[[], object]:
     """The plugin's hook, or end the program and say why the plugin is not loaded."""
-    from mpreg_core.driving import load_plugins
+    from mpreg_node.plugins.discovery import load_plugins
 
     plugins = load_plugins(entry_points=[entry])
     for failure in plugins.failures:

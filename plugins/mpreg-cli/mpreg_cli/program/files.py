@@ -13,8 +13,9 @@ RecordT = TypeVar("RecordT", bound="Struct")
 
 def read_record(file: str, kind: type[RecordT]) -> RecordT:
     """The record that a YAML file holds. If something in it is wrong, end the program and name all that is."""
-    from mpreg_core import ConfigProblems
-    from mpreg_core.driving import Decoder, read_file
+    from mpreg_node import ConfigProblems
+    from mpreg_node.config.decode import Decoder
+    from mpreg_node.config.yaml import read_file
 
     try:
         data, origins = read_file(Path(file))

@@ -16,7 +16,7 @@ from mpreg_cli.program.validate import SetsOption, SpecsOption
 if TYPE_CHECKING:
     from msgspec import Struct
 
-    from mpreg_core.driving import Found, Loaded, Plugins
+    from mpreg_node.plugins.registry import Found, Loaded, Plugins
 
 app = group("Show the installed plugins. Check and create your own ones. No node is needed.", "mpreg plugins show swim")
 
@@ -88,8 +88,10 @@ def show_plugin(
 
 def _list_unimported(file: str | None, sets: tuple[str, ...], output: Output | None) -> None:
     """Show which module of each plugin a node would import, and the hash that `plugins.require` may name."""
-    from mpreg_core import ConfigError, load_config
-    from mpreg_core.driving import find_plugins, hash_of, why_skipped
+    from mpreg_core import ConfigError
+    from mpreg_node import load_config
+    from mpreg_node.plugins.discovery import find_plugins, why_skipped
+    from mpreg_node.plugins.hashes import hash_of
 
     try:
         block = load_config(file, sets=sets).plugins.block if file or sets else ()
@@ -118,8 +120,12 @@ def _list_unimported(file: str | None, sets: tuple[str, ...], output: Output | N
 
 def look(file: str | None, specs: tuple[str, ...], sets: tuple[str, ...]) -> Installed:
     """Load the plugins, as a node with this configuration would. Ends the program where two provide the same."""
-    from mpreg_core import ConfigError, ConfigProblems, PluginError
-    from mpreg_core.driving import load_plugins, plugins_for, read_config, resolve, tiers_of
+    from mpreg_core import ConfigError, PluginError
+    from mpreg_node import ConfigProblems
+    from mpreg_node.config.load import read_config
+    from mpreg_node.config.resolve import resolve
+    from mpreg_node.plan import tiers_of
+    from mpreg_node.plugins.discovery import load_plugins, plugins_for
 
     plugins: Plugins | None = None
     places: dict[tuple[str, str], list[str]] = defaultdict(list)
@@ -143,7 +149,7 @@ def look(file: str | None, specs: tuple[str, ...], sets: tuple[str, ...]) -> Ins
 def _find(plugins: "Plugins", name: str) -> "list[tuple[Loaded, Any]]":
     """All that is called so. If there is nothing, all that a plugin or distribution of this name provides."""
     from mpreg_core import ServiceSpec, did_you_mean
-    from mpreg_core.inside import FeatureSpec
+    from mpreg_node import FeatureSpec
 
     provided: list[tuple[Loaded, Any]] = [
         (plugin, spec) for plugin in plugins.loaded for spec in (*plugin.strategies, *plugin.of(ServiceSpec))

@@ -21,8 +21,8 @@ from mpreg_cli.program.options import BackendOption, check_backend
 from mpreg_cli.program.systemd import live, notify, reloading
 
 if TYPE_CHECKING:
-    from mpreg_core import NodeConfig
-    from mpreg_core.driving import Plugins
+    from mpreg_node import NodeConfig
+    from mpreg_node.plugins.registry import Plugins
 
 LATE_S = 0.05
 """A signal that came just before an operator stopped the node is read within this time."""
@@ -75,8 +75,9 @@ def run(
     backend: str = "asyncio",
 ) -> int:
     """Run a node; gives the exit code. `overrides` are flags that stand for keys: None if not given."""
-    from mpreg_core import ConfigError, MpregError, PluginError, StorageError, load_config
-    from mpreg_core.driving import load_plugins
+    from mpreg_core import ConfigError, MpregError, PluginError, StorageError
+    from mpreg_node import load_config
+    from mpreg_node.plugins.discovery import load_plugins
 
     check_backend(backend)
     gc.disable()  # until the node is ready: modules that are imported are no garbage
@@ -134,7 +135,8 @@ async def _main(
 ) -> int:
     import anyio
 
-    from mpreg_core import MpregError, Node
+    from mpreg_core import MpregError
+    from mpreg_node import Node
 
     log = logging.getLogger("mpreg.run")
     runner = Node(config, plugins=plugins, specs=specs, services=True, read=read, write_log=write_log)

@@ -30,8 +30,11 @@ def command(
 
 def validate(file: str, specs: tuple[str, ...] = (), sets: tuple[str, ...] = (), backend: str = "asyncio") -> bool:
     """Check one file as `mpreg run` does before it binds a port, and say what is wrong; True if nothing is."""
-    from mpreg_core import ConfigProblems, MpregError
-    from mpreg_core.driving import plan_of, plugins_for, read_config
+    from mpreg_core import MpregError
+    from mpreg_node import ConfigProblems
+    from mpreg_node.config.load import read_config
+    from mpreg_node.plan import plan_of
+    from mpreg_node.plugins.discovery import plugins_for
 
     problems: list[object] = []
     warnings: tuple[object, ...] = ()

@@ -130,7 +130,7 @@ def command(
 
 def _unusable(name: str, family: str) -> str:
     """Why a strategy cannot have this name; empty if it can."""
-    from mpreg_core.driving import load_plugins
+    from mpreg_node.plugins.discovery import load_plugins
 
     if not NAME.fullmatch(name):
         return f"expected lower-case letters, digits and _, beginning with a letter, got {name!r}"

@@ -163,7 +163,7 @@ def plan(
 def _listed(faults: str) -> str:
     """The faults as they are, or those of a YAML file that lists them. Raises `InvalidInputError`, `ConfigError`."""
     from mpreg_core import InvalidInputError
-    from mpreg_core.driving import read_file
+    from mpreg_node.config.yaml import read_file
 
     if not faults.endswith((".yaml", ".yml")):
         return faults

@@ -9,8 +9,11 @@ from functools import partial
 from typing import Any
 
 from mpreg_core import Closed, Decided, Emit, NodeId
-from mpreg_core.driving import Beside, NodeCore, NodeSettings, Part, PartsOf
-from mpreg_core.inside import Feature, PoolStack
+from mpreg_node import Feature
+from mpreg_node.features.node_core import NodeCore
+from mpreg_node.kernel.bindings import NodeSettings, Part, PartsOf
+from mpreg_node.kernel.migration import Beside
+from mpreg_node.kernel.pool_stack import PoolStack
 
 CHANGE = "change"
 """The old engine has decided this key, or it is not the pool's engine: a member that lost its memory may have founded

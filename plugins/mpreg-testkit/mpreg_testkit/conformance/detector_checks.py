@@ -1,7 +1,7 @@
 """Failure detectors: who died is found, who lives is left alone (completeness and accuracy, Chandra and Toueg 1996)."""
 
 from mpreg_core import MemberChanged, NodeId, RoundTrip
-from mpreg_core.driving import NodeCore
+from mpreg_node.features.node_core import NodeCore
 from mpreg_testkit.conformance.report import NotConformingError
 from mpreg_testkit.conformance.subject import Pool, Subject, most_of
 from mpreg_testkit.conformance.watch import Watch

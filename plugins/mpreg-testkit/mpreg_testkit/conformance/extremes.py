@@ -12,7 +12,7 @@ import msgspec
 from msgspec import Struct, inspect
 
 from mpreg_core import Item, NodeId
-from mpreg_core.driving import make_stamp
+from mpreg_node.kernel.item_store import make_stamp
 
 PER_MESSAGE = 600
 DEPTH_MAX = 4

@@ -9,7 +9,9 @@ import msgspec
 from msgspec import Struct
 
 from mpreg_core import AnySpec, InvalidInputError, MergePolicySpec, StrategySpec, did_you_mean
-from mpreg_core.driving import Loaded, in_words, load_plugins, place_of
+from mpreg_core.errors import in_words, place_of
+from mpreg_node.plugins.discovery import load_plugins
+from mpreg_node.plugins.registry import Loaded
 
 GROUP = "mpreg.v1"
 

@@ -1,7 +1,7 @@
 """Gossip: every item reaches every member, once, at a bounded price."""
 
 from mpreg_core import Published
-from mpreg_core.driving import Transmit
+from mpreg_node.kernel.actions import Transmit
 from mpreg_testkit.conformance.report import NotConformingError
 from mpreg_testkit.conformance.subject import HUB, Subject, most_of
 from mpreg_testkit.sim.node import SimNode

@@ -5,7 +5,7 @@ from functools import partial
 from random import Random
 
 from mpreg_core import NodeId, ns
-from mpreg_core.driving import Part
+from mpreg_node.kernel.bindings import Part
 from mpreg_testkit.conformance.changing import CHANGE, Told, core_that_changes
 from mpreg_testkit.conformance.report import NotApplicableError, NotConformingError
 from mpreg_testkit.conformance.subject import POOL, Pool, Subject, pool_of

@@ -8,7 +8,7 @@ import msgspec
 from msgspec import Struct
 
 from mpreg_core import AnySpec, ConfigError, Family, MergePolicySpec
-from mpreg_core.driving import in_words, place_of
+from mpreg_core.errors import in_words, place_of
 from mpreg_testkit.conformance import consensus_checks as consensus
 from mpreg_testkit.conformance import detector_checks as detector
 from mpreg_testkit.conformance import gossip_checks as gossip

@@ -5,7 +5,8 @@ from itertools import product
 from typing import Any
 
 from mpreg_core import MergePolicySpec
-from mpreg_core.driving import decode_value, encode_value, in_words, place_of
+from mpreg_core.errors import in_words, place_of
+from mpreg_node.crdt.value import decode_value, encode_value
 from mpreg_testkit.conformance.finding import command_for, name_of
 from mpreg_testkit.conformance.report import Finding, NotConformingError, Report
 

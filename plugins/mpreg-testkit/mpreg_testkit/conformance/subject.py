@@ -20,7 +20,8 @@ from mpreg_core import (
     TransportSpec,
     ns,
 )
-from mpreg_core.driving import DecisionMade, NodeSettings, Part, PoolParts, ReadReady
+from mpreg_node.features.state.decisions import DecisionMade, ReadReady
+from mpreg_node.kernel.bindings import NodeSettings, Part, PoolParts
 from mpreg_testkit.conformance.report import NoPoolError, NotConformingError
 from mpreg_testkit.conformance.stand_ins import DICTATOR, HEARTBEATS, RUMOURS, STRAIGHT, NoOptions
 from mpreg_testkit.conformance.watch import Watch

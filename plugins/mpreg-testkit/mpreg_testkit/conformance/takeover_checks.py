@@ -3,7 +3,9 @@
 from functools import partial
 
 from mpreg_core import MemberChanged, Published
-from mpreg_core.driving import Beside, NodeCore, Part
+from mpreg_node.features.node_core import NodeCore
+from mpreg_node.kernel.bindings import Part
+from mpreg_node.kernel.migration import Beside
 from mpreg_testkit.conformance.report import NotConformingError
 from mpreg_testkit.conformance.router_checks import path_taken
 from mpreg_testkit.conformance.stand_ins import NoOptions

@@ -5,7 +5,8 @@ from random import Random
 from typing import Any
 
 from mpreg_core import Json, MpregError, NodeId, ns, seconds
-from mpreg_core.driving import DecisionMade, NodeCore, ReadReady
+from mpreg_node.features.node_core import NodeCore
+from mpreg_node.features.state.decisions import DecisionMade, ReadReady
 from mpreg_testkit.conformance.subject import POOL, Pool
 from mpreg_testkit.sim.linearizability import Operation, UndecidedError, not_linearizable, register
 

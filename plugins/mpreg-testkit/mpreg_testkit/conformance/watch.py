@@ -21,7 +21,8 @@ import msgspec
 from msgspec import Struct
 
 from mpreg_core import FRAME_BYTES_MAX, Ask, Emit, Event, Forward, Local, NodeId, Persist, ProtocolError, Refuse, Send
-from mpreg_core.driving import MessageDecoder, in_words, place_of
+from mpreg_core.errors import in_words, place_of
+from mpreg_core.frames.codec import MessageDecoder
 
 EFFECTS_MAX = 10_000
 SNAPSHOT_BYTES_MAX = 256 * 1024

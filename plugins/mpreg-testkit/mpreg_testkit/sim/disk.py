@@ -5,7 +5,7 @@ from dataclasses import dataclass, field
 from random import Random
 
 from mpreg_core import NS_PER_S
-from mpreg_core.driving import WriteRecord
+from mpreg_node.kernel.actions import WriteRecord
 
 SYNC_NS = 300_000
 """A record is durable after this, as on a usual SSD."""

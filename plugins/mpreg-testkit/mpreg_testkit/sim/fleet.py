@@ -4,7 +4,8 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 
 from mpreg_core import Coordinates, Json, NodeId, Scope, Tier, ns
-from mpreg_core.driving import Invoke, NodeSettings, PartsOf
+from mpreg_node.kernel.actions import Invoke
+from mpreg_node.kernel.bindings import NodeSettings, PartsOf
 from mpreg_testkit.installed import core_with, installed_features
 from mpreg_testkit.sim.latency import LatencyMatrix
 from mpreg_testkit.sim.network import Faults

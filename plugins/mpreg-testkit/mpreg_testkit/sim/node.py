@@ -8,7 +8,9 @@ from typing import Any
 from msgspec import Struct
 
 from mpreg_core import MpregError, NodeId, Occurrence
-from mpreg_core.driving import Invoke, NodeCore, NodeSettings, PartsOf, WriteRecord
+from mpreg_node.features.node_core import NodeCore
+from mpreg_node.kernel.actions import Invoke, WriteRecord
+from mpreg_node.kernel.bindings import NodeSettings, PartsOf
 from mpreg_testkit.sim.disk import Disk
 
 Handler = Callable[[Invoke], tuple[str, bytes]]

@@ -6,18 +6,29 @@ Questions and answers travel like datagrams, so they are lost, doubled and late 
 
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import Protocol
 
 from msgspec import Struct
 
 from mpreg_core import NodeId, Outside, PoolId, seconds
-from mpreg_core.driving import AskOutside, NodeCore
+from mpreg_node.features.node_core import NodeCore
+from mpreg_node.kernel.actions import AskOutside
+from mpreg_testkit.sim.network import Network
 from mpreg_testkit.sim.node import SimNode
 
-if TYPE_CHECKING:
-    from mpreg_testkit.sim.world import World
-
 OUTSIDE: NodeId = "outside"
+
+
+class Simulation(Protocol):
+    """The part of `World` that the models need."""
+
+    now_ns: int
+    network: Network
+    nodes: dict[NodeId, SimNode]
+
+    def later(self, delay_s: float, act: Callable[[], None]) -> None: ...
+
+    def command(self, node_id: NodeId, act: Callable[[NodeCore], object]) -> None: ...
 
 
 class Outsides:
@@ -28,7 +39,7 @@ class Outsides:
     `note` gets all questions, for the digest of the world.
     """
 
-    def __init__(self, world: "World", note: Callable[[bytes], None]) -> None:
+    def __init__(self, world: Simulation, note: Callable[[bytes], None]) -> None:
         self._world = world
         self._note = note
         self.by_pool: dict[PoolId, Outside] = {}

@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from random import Random
 
 from mpreg_core import Json, NodeId, seconds
-from mpreg_core.driving import PartsOf
+from mpreg_node.kernel.bindings import PartsOf
 from mpreg_testkit.sim.checkers import violations
 from mpreg_testkit.sim.faults import KINDS, Fault, Schedule, targets_of
 from mpreg_testkit.sim.fleet import Fleet

@@ -81,7 +81,9 @@ def _watch(
 def _culprit(trace: TracebackType | None) -> str:
     """The innermost line that is neither core's nor the standard library's, and how it got there."""
     frames = traceback.extract_tb(trace)
-    own = [frame for frame in frames if not {"mpreg_core", "mpreg_client"} & {*Path(frame.filename).parts}]
+    own = [
+        frame for frame in frames if not {"mpreg_core", "mpreg_client", "mpreg_node"} & {*Path(frame.filename).parts}
+    ]
     at = own[-1] if own else frames[-1]
     return f"{Path(at.filename).name}, line {at.lineno}, in {at.name}: {at.line or '?'}"
 

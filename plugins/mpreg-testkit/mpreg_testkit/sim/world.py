@@ -27,18 +27,9 @@ from mpreg_core import (
     ns,
     seconds,
 )
-from mpreg_core.driving import (
-    Action,
-    AskOutside,
-    CheckHealth,
-    Invoke,
-    NodeCore,
-    NodeSettings,
-    PartsOf,
-    Resolve,
-    Transmit,
-    WriteRecord,
-)
+from mpreg_node.features.node_core import NodeCore
+from mpreg_node.kernel.actions import Action, AskOutside, CheckHealth, Invoke, Resolve, Transmit, WriteRecord
+from mpreg_node.kernel.bindings import NodeSettings, PartsOf
 from mpreg_testkit.sim.errors import CoreBugError, RunawayError
 from mpreg_testkit.sim.network import Faults, Network
 from mpreg_testkit.sim.node import Answer, SimNode

@@ -5,18 +5,17 @@ from types import SimpleNamespace
 
 import pytest
 
-from mpreg_client.errors import ForbiddenError, MpregError, UnauthenticatedError
-from mpreg_client.identity import Identity
-from mpreg_client.limits import WIRE_VERSION
-from mpreg_client.names import Endpoint
-from mpreg_client.wire.codec import CLIENT_CHANNEL, FrameEncoder, FrameError
 from mpreg_client.wire.frames import Ask, ClientHello, Ping, Subscribe
+from mpreg_core.api.identity import Identity
 from mpreg_core.contracts.access import ANYBODY
-from mpreg_core.features.clients.access import admit, require
-from mpreg_core.features.clients.session import Session
-from mpreg_core.limits import CLIENTS_MAX
-from mpreg_core.node.intake import require_node
-from mpreg_core.wire.channels import CONTROL_CHANNEL, REQUEST_CHANNEL
+from mpreg_core.errors import ForbiddenError, MpregError, UnauthenticatedError
+from mpreg_core.frames.codec import CLIENT_CHANNEL, FrameEncoder, FrameError
+from mpreg_core.limits import CLIENTS_MAX, WIRE_VERSION
+from mpreg_core.names import Endpoint
+from mpreg_node.features.clients.access import admit, require
+from mpreg_node.features.clients.session import Session
+from mpreg_node.kernel.ingress import require_node
+from mpreg_node.wire.channels import CONTROL_CHANNEL, REQUEST_CHANNEL
 
 HERE, BILL, NODE = Endpoint("127.0.0.1", 1), Identity("bill", "operator"), Identity("n", "admin", is_node=True)
 

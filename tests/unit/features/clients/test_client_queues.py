@@ -3,7 +3,6 @@
 import pytest
 from played import HELLO, ME, OTHER
 
-from mpreg_client.identity import Identity
 from mpreg_client.wire.frames import (
     CallOff,
     Delivery,
@@ -16,10 +15,11 @@ from mpreg_client.wire.frames import (
     Subscribe,
     Took,
 )
-from mpreg_core.features.messages import kept
-from mpreg_core.features.messages.custody import CLIENT, CLIENT_NS
-from mpreg_core.features.messages.records import Deliver, MessageRecord, message_item
+from mpreg_core.api.identity import Identity
 from mpreg_core.units import NS_PER_S
+from mpreg_node.features.messages import spool as kept
+from mpreg_node.features.messages.records import Deliver, MessageRecord, message_item
+from mpreg_node.features.messages.store_and_forward import CLIENT, CLIENT_NS
 
 LONG_S = CLIENT_NS / NS_PER_S
 

@@ -5,11 +5,6 @@ from dataclasses import replace
 import pytest
 from played import FRAMES, HELLO, ME, OTHER, TO_NODE
 
-from mpreg_client.errors import InvalidInputError, UnauthenticatedError
-from mpreg_client.identity import Identity
-from mpreg_client.limits import FRAME_BYTES_MAX, REQUEST_BYTES_MAX, REQUEST_TIMEOUT_S_MAX
-from mpreg_client.names import PARTS, Endpoint
-from mpreg_client.wire.codec import decode_frame
 from mpreg_client.wire.frames import (
     Answer,
     Ask,
@@ -26,17 +21,21 @@ from mpreg_client.wire.frames import (
     Publish,
     Subscribe,
 )
-from mpreg_core.features.clients import services as client_services
-from mpreg_core.features.clients.clients import SILENT_NS
-from mpreg_core.features.keeping import CUSTODY_JOURNAL
-from mpreg_core.features.messages.custody import LINGER_NS
-from mpreg_core.features.messages.messages import WAIT_NS
-from mpreg_core.features.messages.records import TOPIC_CHARACTERS_MAX
-from mpreg_core.features.requests.frames import RequestFrame
-from mpreg_core.features.requests.requests import HOP_RESERVE_NS
-from mpreg_core.limits import CLIENT_SUBSCRIPTIONS_MAX
-from mpreg_core.node.actions import Invoke, Transmit, WriteRecord
+from mpreg_core.api.identity import Identity
+from mpreg_core.errors import InvalidInputError, UnauthenticatedError
+from mpreg_core.frames.codec import decode_frame
+from mpreg_core.limits import CLIENT_SUBSCRIPTIONS_MAX, FRAME_BYTES_MAX, REQUEST_BYTES_MAX, REQUEST_TIMEOUT_S_MAX
+from mpreg_core.names import PARTS, Endpoint
 from mpreg_core.units import MS_PER_S, NEVER_NS, NS_PER_MS, NS_PER_S
+from mpreg_node.features.clients import services as client_services
+from mpreg_node.features.clients.clients import SILENT_NS
+from mpreg_node.features.journaled_store import CUSTODY_JOURNAL
+from mpreg_node.features.messages.messages import WAIT_NS
+from mpreg_node.features.messages.records import TOPIC_CHARACTERS_MAX
+from mpreg_node.features.messages.store_and_forward import LINGER_NS
+from mpreg_node.features.requests.frames import RequestFrame
+from mpreg_node.features.requests.requests import HOP_RESERVE_NS
+from mpreg_node.kernel.actions import Invoke, Transmit, WriteRecord
 
 FAR = Endpoint("10.0.0.9", 50_001)
 

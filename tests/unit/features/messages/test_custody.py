@@ -4,15 +4,14 @@ from itertools import pairwise
 
 import pytest
 
-from mpreg_client.errors import OverloadedError
 from mpreg_core.contracts.events import Published
-from mpreg_core.errors import StorageError
-from mpreg_core.features.keeping import CUSTODY_JOURNAL
-from mpreg_core.features.messages import custody
-from mpreg_core.features.messages import kept as kept_messages
-from mpreg_core.features.messages.custody import YOUNG_NS
-from mpreg_core.features.messages.records import Deliver, MessageRecord, message_item
+from mpreg_core.errors import OverloadedError, StorageError
 from mpreg_core.units import NS_PER_S
+from mpreg_node.features.journaled_store import CUSTODY_JOURNAL
+from mpreg_node.features.messages import spool as kept_messages
+from mpreg_node.features.messages import store_and_forward as custody
+from mpreg_node.features.messages.records import Deliver, MessageRecord, message_item
+from mpreg_node.features.messages.store_and_forward import YOUNG_NS
 
 SETTLED_S = YOUNG_NS / NS_PER_S + 1
 LONG_S = 25

@@ -4,15 +4,15 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from mpreg_client.errors import InvalidInputError, OverloadedError
-from mpreg_client.names import matches
-from mpreg_core.features.messages import interests
-from mpreg_core.features.messages import subscribers as local_subscribers
-from mpreg_core.features.messages.interests import FILTER_BYTES, Wants, check_row, key_of, record_of
-from mpreg_core.features.messages.records import TOPIC_CHARACTERS_MAX, InterestRecord
-from mpreg_core.features.messages.routes import Routes
-from mpreg_core.features.messages.subscribers import Subscribers
+from mpreg_core.errors import InvalidInputError, OverloadedError
 from mpreg_core.limits import INTEREST_GROUPS_MAX
+from mpreg_core.names import matches
+from mpreg_node.features.messages import interests
+from mpreg_node.features.messages import subscribers as local_subscribers
+from mpreg_node.features.messages.interests import FILTER_BYTES, Wants, check_row, key_of, record_of
+from mpreg_node.features.messages.records import TOPIC_CHARACTERS_MAX, InterestRecord
+from mpreg_node.features.messages.routes import Routes
+from mpreg_node.features.messages.subscribers import Subscribers
 
 words = st.sampled_from(["a", "b", "*"])
 patterns = st.tuples(st.lists(words, min_size=1, max_size=3), st.sampled_from(["", ".#"])).map(

@@ -6,11 +6,11 @@ import pytest
 from hypothesis import Phase, given, settings
 from hypothesis import strategies as st
 
-from mpreg_core.features import keeping
-from mpreg_core.features.keeping import CUSTODY_JOURNAL, Keeping
-from mpreg_core.features.messages.kept import Entry, Kept, KeptMessages
-from mpreg_core.features.messages.records import MessageRecord
-from mpreg_core.node import journals as node_journals
+from mpreg_node.features import journaled_store as keeping
+from mpreg_node.features.journaled_store import CUSTODY_JOURNAL, Keeping
+from mpreg_node.features.messages.records import MessageRecord
+from mpreg_node.features.messages.spool import Entry, Kept, KeptMessages
+from mpreg_node.kernel import journals as node_journals
 
 
 class Journal:

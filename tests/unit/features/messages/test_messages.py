@@ -5,12 +5,12 @@ from random import Random
 
 import pytest
 
-from mpreg_client.names import matches
 from mpreg_core.contracts.events import Published
-from mpreg_core.features.messages.interests import Filter, record_of
-from mpreg_core.features.messages.messages import FRESH_NS, STRAIGHT_MAX
 from mpreg_core.limits import INTEREST_PATTERNS_MAX
+from mpreg_core.names import matches
 from mpreg_core.units import NS_PER_S
+from mpreg_node.features.messages.interests import Filter, record_of
+from mpreg_node.features.messages.messages import FRESH_NS, STRAIGHT_MAX
 
 SETTLED_S = FRESH_NS / NS_PER_S + 1
 

@@ -2,13 +2,13 @@
 
 import pytest
 
-from mpreg_client.errors import NoReceiversError
 from mpreg_core.contracts.events import Published
-from mpreg_core.features.messages import kept
-from mpreg_core.features.messages.messages import WAIT_NS
-from mpreg_core.features.messages.unclaimed import Taken
+from mpreg_core.errors import NoReceiversError
 from mpreg_core.limits import UNCLAIMED_MESSAGES_MAX
 from mpreg_core.units import NS_PER_S
+from mpreg_node.features.messages import spool as kept
+from mpreg_node.features.messages.messages import WAIT_NS
+from mpreg_node.features.messages.unclaimed import Taken
 
 WAIT_S = WAIT_NS / NS_PER_S
 

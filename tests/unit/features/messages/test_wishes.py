@@ -10,26 +10,25 @@ from msgspec import msgpack
 from msgspec.structs import replace
 from played import HELLO, ME
 
-from mpreg_client.limits import MESSAGE_BYTES_MAX
-from mpreg_client.wire.codec import MessageDecoder, decode_frame
 from mpreg_client.wire.frames import Delivery, Publish, Subscribe
 from mpreg_core.contracts.events import Occurrence, PoolLeft, Published
-from mpreg_core.features import tables
-from mpreg_core.features.messages import messages, propagation
-from mpreg_core.features.messages.audience import TOPICS_REMEMBERED_MAX
-from mpreg_core.features.messages.messages import FRESH_NS
-from mpreg_core.features.messages.propagation import TELL_NS
-from mpreg_core.features.messages.records import (
+from mpreg_core.frames.codec import MessageDecoder, decode_frame
+from mpreg_core.limits import MESSAGE_BYTES_MAX, REAP_AFTER_NS
+from mpreg_core.units import NEVER_NS, NS_PER_MS
+from mpreg_node.features import tables
+from mpreg_node.features.messages import messages, propagation
+from mpreg_node.features.messages.fanout import TOPICS_REMEMBERED_MAX
+from mpreg_node.features.messages.messages import FRESH_NS
+from mpreg_node.features.messages.propagation import TELL_NS
+from mpreg_node.features.messages.records import (
     INTEREST,
     Deliver,
     InterestRecord,
     MessageRecord,
     message_item,
 )
-from mpreg_core.features.notices import is_present, notice_item
-from mpreg_core.limits import REAP_AFTER_NS
-from mpreg_core.node.actions import Transmit
-from mpreg_core.units import NEVER_NS, NS_PER_MS
+from mpreg_node.features.notices import is_present, notice_item
+from mpreg_node.kernel.actions import Transmit
 
 decode_interests = msgpack.Decoder(InterestRecord).decode
 POOL = "local:l-us-1"

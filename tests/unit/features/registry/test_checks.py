@@ -5,10 +5,10 @@ from itertools import pairwise
 import pytest
 from msgspec.structs import replace
 
-from mpreg_client.clusters import Cluster
-from mpreg_client.errors import InvalidInputError
-from mpreg_core.node.actions import CheckHealth
+from mpreg_core.api.clusters import Cluster
+from mpreg_core.errors import InvalidInputError
 from mpreg_core.units import NEVER_NS
+from mpreg_node.kernel.actions import CheckHealth
 
 
 @pytest.fixture

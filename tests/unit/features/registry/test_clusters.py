@@ -8,9 +8,9 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 from registered import Registered
 
-from mpreg_client.clusters import Cluster, Coordinates
-from mpreg_client.errors import ConflictError, InvalidInputError, NotFoundError, UnavailableError
+from mpreg_core.api.clusters import Cluster, Coordinates
 from mpreg_core.contracts.events import ClusterChanged
+from mpreg_core.errors import ConflictError, InvalidInputError, NotFoundError, UnavailableError
 from mpreg_core.units import NEVER_NS, NS_PER_S
 
 TTL_NS = 1_000

@@ -3,10 +3,10 @@
 import pytest
 from services import Services
 
-from mpreg_client.clusters import Cluster
-from mpreg_core.features.registry import registry
-from mpreg_core.features.registry.instances import Local
+from mpreg_core.api.clusters import Cluster
 from mpreg_core.limits import REAP_AFTER_NS
+from mpreg_node.features.registry import registry
+from mpreg_node.features.registry.instances import Local
 
 
 @pytest.fixture

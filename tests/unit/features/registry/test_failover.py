@@ -4,8 +4,8 @@ from collections import Counter
 
 import pytest
 
-from mpreg_client.errors import InvalidInputError, NoRouteError
-from mpreg_core.embed.reads import Reads
+from mpreg_core.errors import InvalidInputError, NoRouteError
+from mpreg_node.api.reads import Reads
 
 KEY = "mpreg.failover/pay"
 

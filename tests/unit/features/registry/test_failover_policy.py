@@ -5,9 +5,9 @@ from random import Random
 
 import pytest
 
-from mpreg_client.api import Json
-from mpreg_client.errors import InvalidInputError
-from mpreg_core.features.registry.failover import check_failover, read_failover
+from mpreg_core.api.messages import Json
+from mpreg_core.errors import InvalidInputError
+from mpreg_node.features.registry.failover import check_failover, read_failover
 
 KEY = "mpreg.failover/pay"
 

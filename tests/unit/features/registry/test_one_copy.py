@@ -5,8 +5,8 @@ from msgspec import msgpack
 from registered import Registered
 from services import Services
 
-from mpreg_client.clusters import Cluster
-from mpreg_client.errors import ConflictError
+from mpreg_core.api.clusters import Cluster
+from mpreg_core.errors import ConflictError
 
 HOME = "l-us-1"
 APP = {"id": "app-0", "endpoints": ("http://app-0",)}

@@ -3,10 +3,10 @@
 import pytest
 from msgspec.structs import replace
 
-from mpreg_client.clusters import Cluster, Coordinates
-from mpreg_client.errors import UnavailableError
+from mpreg_core.api.clusters import Cluster, Coordinates
 from mpreg_core.contracts.events import ClusterMisplaced
-from mpreg_core.features.registry import clusters
+from mpreg_core.errors import UnavailableError
+from mpreg_node.features.registry import clusters
 
 NEW_YORK, FRANKFURT, BOSTON = Coordinates(40.7, -74.0), Coordinates(50.1, 8.7), Coordinates(42.4, -71.1)
 AT_SEA = Coordinates(50.0, -30.0)

@@ -4,11 +4,11 @@ from dataclasses import replace
 
 import pytest
 
-from mpreg_client.clusters import Cluster
+from mpreg_core.api.clusters import Cluster
 from mpreg_core.errors import StorageError
-from mpreg_core.features.keeping import CLUSTERS_JOURNAL
-from mpreg_core.features.registry.clusters import NO_COMMANDS
 from mpreg_core.units import NEVER_NS
+from mpreg_node.features.journaled_store import CLUSTERS_JOURNAL
+from mpreg_node.features.registry.clusters import NO_COMMANDS
 
 HUB = "l-us-1"
 

@@ -3,14 +3,14 @@
 import pytest
 from msgspec.structs import replace
 
-from mpreg_client.clusters import Cluster
-from mpreg_client.errors import ConflictError, InvalidInputError, NotFoundError
+from mpreg_core.api.clusters import Cluster
 from mpreg_core.contracts.events import ClusterChanged
-from mpreg_core.embed.reads import Reads
-from mpreg_core.features.registry import registry as registry_module
-from mpreg_core.features.registry.instances import Local
-from mpreg_core.features.registry.registry import ClusterRecord, cluster_item, read_cluster
+from mpreg_core.errors import ConflictError, InvalidInputError, NotFoundError
 from mpreg_core.units import NEVER_NS
+from mpreg_node.api.reads import Reads
+from mpreg_node.features.registry import registry as registry_module
+from mpreg_node.features.registry.instances import Local
+from mpreg_node.features.registry.registry import ClusterRecord, cluster_item, read_cluster
 from mpreg_testkit.sim.world import address_of
 
 NODE, HUB = "c-us-1-1", "l-us-1"

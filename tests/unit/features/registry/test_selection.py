@@ -7,10 +7,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
-from mpreg_client.catalog import Instance
-from mpreg_client.clusters import Coordinates
+from mpreg_core.api.catalog import Instance
+from mpreg_core.api.clusters import Coordinates
 from mpreg_core.contracts.members import EARTH_RADIUS_KM, great_circle_km
-from mpreg_core.features.registry.selection import Caller
+from mpreg_node.features.registry.selection import Caller
 
 FRANKFURT, PARIS, TOKYO = Coordinates(50.11, 8.68), Coordinates(48.86, 2.35), Coordinates(35.68, 139.69)
 Places = st.builds(Coordinates, st.floats(-90, 90), st.floats(-180, 180))

@@ -7,9 +7,9 @@ import pytest
 
 from mpreg_core import limits
 from mpreg_core.contracts.members import Address
-from mpreg_core.features.registry.rows import Group, Holder, decode_groups, down, encode
-from mpreg_core.features.registry.summary import SUMMARY_BYTES_MAX, rows_of, summary_of
-from mpreg_core.wire.hub_summary import HubSummary, ServiceLine, ServiceSummary
+from mpreg_node.features.registry.rows import Group, Holder, decode_groups, down, encode
+from mpreg_node.features.registry.summary import SUMMARY_BYTES_MAX, rows_of, summary_of
+from mpreg_node.wire.hub_summary import HubSummary, ServiceLine, ServiceSummary
 
 DECODER = msgspec.msgpack.Decoder(ServiceSummary)
 EU, US = Group("eu", 2, 6.0, 6.0, "eu-1", "h1"), Group("us", 1, 3.0, 3.0, "us-1", "h2")

@@ -7,8 +7,8 @@ import pytest
 from msgspec import msgpack
 from services import Services
 
-from mpreg_client.clusters import Cluster
-from mpreg_core.features import tables
+from mpreg_core.api.clusters import Cluster
+from mpreg_node.features import tables
 
 HOME = "l-us-1"
 SIBLINGS = ("l-us-2", "l-us-3")

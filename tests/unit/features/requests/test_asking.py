@@ -3,15 +3,15 @@
 import pytest
 from msgspec.structs import replace
 
-from mpreg_client.limits import HOPS_MAX
-from mpreg_client.names import Endpoint
 from mpreg_core.contracts.events import Occurrence, RequestDone
 from mpreg_core.contracts.router import Forward, Refuse
-from mpreg_core.features.requests import room
-from mpreg_core.features.requests.frames import CancelFrame, ReplyFrame, RequestFrame
-from mpreg_core.features.requests.requests import HOP_RESERVE_NS
-from mpreg_core.features.requests.sending import HEDGE_HUBS
+from mpreg_core.limits import HOPS_MAX
+from mpreg_core.names import Endpoint
 from mpreg_core.units import NEVER_NS, NS_PER_MS, NS_PER_S
+from mpreg_node.features.requests import admission as room
+from mpreg_node.features.requests.dispatcher import HEDGE_HUBS
+from mpreg_node.features.requests.frames import CancelFrame, ReplyFrame, RequestFrame
+from mpreg_node.features.requests.requests import HOP_RESERVE_NS
 
 HEDGE_MS = 50
 

@@ -2,8 +2,8 @@
 
 from services import Services
 
-from mpreg_core.features.requests.breakers import FORGET_NS, REFUSALS_TO_EJECT
 from mpreg_core.units import seconds
+from mpreg_node.features.requests.breakers import FORGET_NS, REFUSALS_TO_EJECT
 
 HUB = "l-us-1"
 

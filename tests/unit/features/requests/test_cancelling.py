@@ -2,8 +2,8 @@
 
 import pytest
 
-from mpreg_core.features.requests.frames import CancelFrame
-from mpreg_core.node.actions import Abandon
+from mpreg_node.features.requests.frames import CancelFrame
+from mpreg_node.kernel.actions import Abandon
 
 
 @pytest.fixture

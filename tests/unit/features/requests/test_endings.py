@@ -4,11 +4,11 @@ from pathlib import Path
 
 import pytest
 
-from mpreg_client.clusters import Cluster
-from mpreg_client.wire import endings
-from mpreg_client.wire.endings import error_in
-from mpreg_core.features.requests import requests as requests_module
-from mpreg_core.features.requests import room
+from mpreg_client.wire import outcomes as endings
+from mpreg_client.wire.outcomes import error_in
+from mpreg_core.api.clusters import Cluster
+from mpreg_node.features.requests import admission as room
+from mpreg_node.features.requests import requests as requests_module
 
 SERVER, CALLER = "c-us-2-1", "c-us-1-1"
 PAGE = Path(__file__).parents[4] / "docs/how-to/client.md"
@@ -113,7 +113,7 @@ PLAYS = {
     endings.HANDLER_FAILED: handler_failed,
 }
 ELSEWHERE = {endings.NOT_SENT, endings.HUB_LOST, endings.NODE_STOPPED}
-"""Real nodes play these, in `tests/unit/client/test_definite.py` and `tests/unit/embed/test_departure.py`."""
+"""Real nodes play these, in `tests/unit/client/test_definite.py` and `tests/unit/api/test_departure.py`."""
 
 
 def test_each_row_has_its_test():

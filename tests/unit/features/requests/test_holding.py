@@ -2,9 +2,9 @@
 
 import pytest
 
-from mpreg_core.node.frames import Hello
-from mpreg_core.node.uplink import MOVED_NS
 from mpreg_core.units import NS_PER_S
+from mpreg_node.kernel.frames import Hello
+from mpreg_node.kernel.uplink import MOVED_NS
 
 
 @pytest.fixture

@@ -1,6 +1,6 @@
 """Who fails several times in a row comes last for a time."""
 
-from mpreg_core import Outliers
+from mpreg_core.toolbox import Outliers
 
 
 def test_failures_in_a_row_eject_for_a_time_that_grows_up_to_its_bound() -> None:

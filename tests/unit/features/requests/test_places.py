@@ -3,10 +3,10 @@
 import pytest
 from msgspec.structs import replace
 
-from mpreg_client.clusters import Cluster
-from mpreg_core.features.registry.failover import read_failover
-from mpreg_core.features.requests.frames import RequestFrame
-from mpreg_core.features.requests.locating import POLICY_NS, Locating
+from mpreg_core.api.clusters import Cluster
+from mpreg_node.features.registry.failover import read_failover
+from mpreg_node.features.requests.frames import RequestFrame
+from mpreg_node.features.requests.locator import POLICY_NS, Locating
 
 
 @pytest.fixture(scope="module")

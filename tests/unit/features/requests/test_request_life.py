@@ -2,12 +2,11 @@
 
 import pytest
 
-from mpreg_client.limits import ERROR_CHARACTERS_MAX
-from mpreg_client.names import Endpoint
-from mpreg_core.features.requests.answering import OVERHEAD_BYTES, size_of
-from mpreg_core.features.requests.frames import CancelFrame, ReplyFrame, RequestFrame
-from mpreg_core.limits import DEDUPE_BYTES_MAX, DEDUPE_IDS_MAX
+from mpreg_core.limits import DEDUPE_BYTES_MAX, DEDUPE_IDS_MAX, ERROR_CHARACTERS_MAX
+from mpreg_core.names import Endpoint
 from mpreg_core.units import NS_PER_MS, NS_PER_S
+from mpreg_node.features.requests.frames import CancelFrame, ReplyFrame, RequestFrame
+from mpreg_node.features.requests.replies import OVERHEAD_BYTES, size_of
 
 
 @pytest.mark.parametrize("lost", [0, 1], ids=["the first", "the second"])

@@ -2,13 +2,13 @@
 
 import pytest
 
-from mpreg_client.clusters import Cluster
-from mpreg_client.limits import HOPS_MAX
-from mpreg_client.names import PARTS, Endpoint
+from mpreg_core.api.clusters import Cluster
 from mpreg_core.contracts.events import RequestDone
 from mpreg_core.contracts.router import Forward
-from mpreg_core.features.requests.frames import RequestFrame
+from mpreg_core.limits import HOPS_MAX
+from mpreg_core.names import PARTS, Endpoint
 from mpreg_core.units import NS_PER_S
+from mpreg_node.features.requests.frames import RequestFrame
 
 
 def serve(fed, node, service, answer=b'"done"', code=""):

@@ -2,14 +2,14 @@
 
 import pytest
 
-from mpreg_client.limits import HOPS_MAX, REQUEST_TIMEOUT_S_MAX
-from mpreg_core.features.agenda import QUEUE_SLACK
-from mpreg_core.features.requests import room
-from mpreg_core.features.requests.frames import CancelFrame, RequestFrame
-from mpreg_core.features.requests.pending import Pending
-from mpreg_core.features.requests.requests import HOP_RESERVE_NS
-from mpreg_core.features.requests.room import Room
+from mpreg_core.limits import HOPS_MAX, REQUEST_TIMEOUT_S_MAX
 from mpreg_core.units import MS_PER_S, NEVER_NS, NS_PER_MS
+from mpreg_node.features.agenda import QUEUE_SLACK
+from mpreg_node.features.requests import admission as room
+from mpreg_node.features.requests.admission import Room
+from mpreg_node.features.requests.frames import CancelFrame, RequestFrame
+from mpreg_node.features.requests.pending import Pending
+from mpreg_node.features.requests.requests import HOP_RESERVE_NS
 
 
 def arriving(id="x", **more):

@@ -3,11 +3,11 @@
 import pytest
 
 from mpreg_core.contracts.router import Refuse
-from mpreg_core.features.hierarchy import VIEW_NS
-from mpreg_core.features.requests.frames import RequestFrame
-from mpreg_core.features.requests.holding import GONE_NS, LOST_NS, REMEMBERED_MAX, WAITS_NS, Holding
-from mpreg_core.features.requests.pending import Pending
 from mpreg_core.units import NS_PER_MS, NS_PER_S
+from mpreg_node.features.hierarchy import VIEW_NS
+from mpreg_node.features.requests.frames import RequestFrame
+from mpreg_node.features.requests.hold_policy import GONE_NS, LOST_NS, REMEMBERED_MAX, WAITS_NS, Holding
+from mpreg_node.features.requests.pending import Pending
 
 
 @pytest.fixture(scope="module")

@@ -6,8 +6,8 @@ The first voter decides here. `tests/sim/test_standby.py` has the same with the 
 import pytest
 
 from mpreg_core.contracts.events import SuccessionChanged
-from mpreg_core.features.standby.succession import FORMING_NS, LEAD_KEY, PATIENCE_NS, RETURNED_NS
 from mpreg_core.units import NS_PER_S
+from mpreg_node.features.standby.succession import FORMING_NS, LEAD_KEY, PATIENCE_NS, RETURNED_NS
 from mpreg_testkit.sim.world import address_of
 
 POOL = "regional:us"

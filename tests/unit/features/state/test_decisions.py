@@ -6,8 +6,11 @@ from types import SimpleNamespace
 import msgspec
 import pytest
 
-from mpreg_client import limits
-from mpreg_client.errors import (
+from mpreg_core import limits
+from mpreg_core.contracts.consensus import ProposalView
+from mpreg_core.contracts.effects import Emit
+from mpreg_core.contracts.events import Decided, ReadDone, SnapshotInstalled, StateChanged
+from mpreg_core.errors import (
     InvalidInputError,
     NoQuorumError,
     NotFoundError,
@@ -15,15 +18,12 @@ from mpreg_client.errors import (
     PayloadTooLargeError,
     UnavailableError,
 )
-from mpreg_client.limits import ITEM_BYTES_MAX
-from mpreg_core.contracts.consensus import ProposalView
-from mpreg_core.contracts.effects import Emit
-from mpreg_core.contracts.events import Decided, ReadDone, SnapshotInstalled, StateChanged
-from mpreg_core.features.state import decisions as module
-from mpreg_core.features.state.decisions import GRACE_NS, Decree, ReadReady
+from mpreg_core.limits import ITEM_BYTES_MAX
 from mpreg_core.units import NEVER_NS, NS_PER_S
-from mpreg_values.keys import full_key
-from mpreg_values.snapshots import read_snapshot
+from mpreg_node.crdt.keys import full_key
+from mpreg_node.crdt.snapshots import read_snapshot
+from mpreg_node.features.state import decisions as module
+from mpreg_node.features.state.decisions import GRACE_NS, Decree, ReadReady
 
 
 class Engine:

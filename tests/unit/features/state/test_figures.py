@@ -8,7 +8,7 @@ import pytest
 from replica import Replica
 
 from mpreg_core.contracts.gossip import Item
-from mpreg_core.node.items import ItemStore, make_stamp
+from mpreg_node.kernel.item_store import ItemStore, make_stamp
 
 pytestmark = pytest.mark.bench
 

@@ -5,9 +5,9 @@ from dataclasses import replace
 import pytest
 
 from mpreg_core.errors import StorageError
-from mpreg_core.features import keeping
-from mpreg_core.features.keeping import CLUSTERS_JOURNAL, CUSTODY_JOURNAL, STATE_JOURNAL
-from mpreg_core.node.actions import WriteRecord
+from mpreg_node.features import journaled_store as keeping
+from mpreg_node.features.journaled_store import CLUSTERS_JOURNAL, CUSTODY_JOURNAL, STATE_JOURNAL
+from mpreg_node.kernel.actions import WriteRecord
 
 POOL_NODES = ("l-us-1", "c-us-1-1")
 

@@ -4,11 +4,11 @@ from itertools import pairwise
 
 import pytest
 
-from mpreg_client import limits
-from mpreg_client.errors import InvalidInputError, NotFoundError, UnavailableError
-from mpreg_core.features.state.leases import CHECK_NS, GRACE_MS
+from mpreg_core import limits
+from mpreg_core.errors import InvalidInputError, NotFoundError, UnavailableError
 from mpreg_core.units import MS_PER_S, NEVER_NS, NS_PER_S
-from mpreg_values.keys import full_key
+from mpreg_node.crdt.keys import full_key
+from mpreg_node.features.state.leases import CHECK_NS, GRACE_MS
 
 CHECK_S, GRACE_S = CHECK_NS / NS_PER_S, GRACE_MS / MS_PER_S
 NOTICED_S = 10

@@ -4,12 +4,12 @@ from collections import Counter
 
 import pytest
 
-from mpreg_client import limits
-from mpreg_client.errors import CompactedError, ConflictError, InvalidInputError, NotFoundError, UnavailableError
+from mpreg_core import limits
 from mpreg_core.contracts.events import StateChanged
-from mpreg_core.features.state.replication import item_key
-from mpreg_values.keys import full_key
-from mpreg_values.registers import Decision, Lease
+from mpreg_core.errors import CompactedError, ConflictError, InvalidInputError, NotFoundError, UnavailableError
+from mpreg_node.crdt.keys import full_key
+from mpreg_node.crdt.registers import Decision, Lease
+from mpreg_node.features.state.replication import item_key
 
 
 @pytest.fixture

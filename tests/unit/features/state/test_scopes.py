@@ -2,10 +2,10 @@
 
 import pytest
 
-from mpreg_client.errors import InvalidInputError, NotFoundError, UnavailableError
-from mpreg_client.limits import KEY_BYTES_MAX
+from mpreg_core.errors import InvalidInputError, NotFoundError, UnavailableError
+from mpreg_core.limits import KEY_BYTES_MAX
+from mpreg_node.crdt.keys import full_key, read_path
 from mpreg_testkit.sim.world import address_of
-from mpreg_values.keys import full_key, read_path
 
 
 @pytest.fixture

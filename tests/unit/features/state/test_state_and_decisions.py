@@ -3,12 +3,12 @@
 import pytest
 from msgspec import structs
 
-from mpreg_client.errors import ConflictError, NotFoundError, UnavailableError
 from mpreg_core.contracts.events import Published, StateChanged
-from mpreg_core.features.state.replication import item_key
+from mpreg_core.errors import ConflictError, NotFoundError, UnavailableError
 from mpreg_core.units import NS_PER_S
-from mpreg_values import store
-from mpreg_values.keys import full_key
+from mpreg_node.crdt import store
+from mpreg_node.crdt.keys import full_key
+from mpreg_node.features.state.replication import item_key
 
 
 @pytest.fixture

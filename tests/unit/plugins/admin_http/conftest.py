@@ -19,7 +19,7 @@ from mpreg_admin_http.guard import Guard
 from mpreg_admin_http.options import AdminHttpOptions
 from mpreg_admin_http.plugin import SPEC
 from mpreg_admin_http.routes import ROUTES
-from mpreg_client.browsing import Browsing
+from mpreg_client.catalog_reader import Browsing
 from mpreg_client.wire.catalog import CatalogCall
 from mpreg_client.wire.jobs import QueueSeen
 from mpreg_core import (
@@ -65,12 +65,12 @@ from mpreg_core import (
     Tls,
     TraceView,
 )
-from mpreg_core.contracts.api import Status
-from mpreg_core.embed.gathering import Gathered
-from mpreg_core.embed.listing import catalog_of, check_call
-from mpreg_core.embed.ring import EventRing
-from mpreg_core.features.registry.selection import Caller
-from mpreg_locks.seen import LockSeen, Waiting
+from mpreg_core.api.node import Status
+from mpreg_node.api.catalog import catalog_of, check_call
+from mpreg_node.api.event_ring import EventRing
+from mpreg_node.api.instance_fetch import Gathered
+from mpreg_node.features.locks.views import LockSeen, Waiting
+from mpreg_node.features.registry.selection import Caller
 
 __all__ = ["files", "others"]
 

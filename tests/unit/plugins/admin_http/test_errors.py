@@ -8,7 +8,6 @@ import pytest
 import mpreg_core.errors
 from mpreg_admin_http.call import HTTP_BODY_BYTES_MAX
 from mpreg_admin_http.errors import STATUS_OF, error_response
-from mpreg_client.limits import KEY_BYTES_MAX
 from mpreg_core import (
     BudgetSpentError,
     HandlerError,
@@ -24,6 +23,7 @@ from mpreg_core import (
     StorageError,
     UnavailableError,
 )
+from mpreg_core.limits import KEY_BYTES_MAX
 
 NORTH = b'{"id": "k", "services": [], "coordinates": {"latitude": 91, "longitude": 0}}'
 

@@ -17,10 +17,10 @@ from mpreg_admin_http import bounds
 from mpreg_admin_http.exposure import refuse_plan
 from mpreg_admin_http.options import AdminHttpOptions
 from mpreg_admin_http.protocol import HttpConnection
-from mpreg_client.errors import UnauthenticatedError
 from mpreg_core import ConfigError, Endpoint, ServicePlan
-from mpreg_core.config.load import read_config
-from mpreg_core.security.certificates import certificates_of, renew
+from mpreg_core.errors import UnauthenticatedError
+from mpreg_node.config.load import read_config
+from mpreg_node.security.certificates import certificates_of, renew
 
 pytestmark = pytest.mark.anyio
 

@@ -22,7 +22,7 @@ from mpreg_core import (
     RequestDone,
     RoundTrip,
 )
-from mpreg_core.contracts.api import Status
+from mpreg_core.api.node import Status
 
 GUIDE = {
     "federation_nodes_total": "gauge",

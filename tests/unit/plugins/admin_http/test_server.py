@@ -22,13 +22,13 @@ from mpreg_admin_http.server import bind
 from mpreg_core import (
     ConfigError,
     Endpoint,
-    EventRing,
     NodeStateChanged,
     OverloadedError,
     ServicePlan,
     StateChanged,
     TransportError,
 )
+from mpreg_node import EventRing
 
 pytestmark = pytest.mark.anyio
 
@@ -391,7 +391,7 @@ async def test_events_stream_as_they_happen_and_resume_after_the_last_id(node, s
 
 
 async def test_a_reader_that_fell_behind_is_told_how_much_it_lost(node, service, monkeypatch):
-    monkeypatch.setattr("mpreg_core.embed.ring.KEPT_MAX", 2)
+    monkeypatch.setattr("mpreg_node.api.event_ring.KEPT_MAX", 2)
     node.recent = EventRing("e")
     async with service(node) as running:
         async with streaming(running.http, "/api/events") as stream:

@@ -18,7 +18,7 @@ from h2.events import DataReceived, RequestReceived, StreamEnded
 
 from mpreg_applications.caller import OUTPUT_BYTES_MAX, _reason
 from mpreg_applications.plugin import mpreg_callers
-from mpreg_core.runtime.callers import Callers
+from mpreg_node.runtime.callers import Callers
 
 pytestmark = pytest.mark.anyio
 

@@ -9,8 +9,8 @@ import pytest
 
 from mpreg_applications import caller
 from mpreg_applications.plugin import mpreg_callers
-from mpreg_core.node.actions import Invoke
-from mpreg_core.runtime.callers import Callers
+from mpreg_node.kernel.actions import Invoke
+from mpreg_node.runtime.callers import Callers
 
 pytestmark = pytest.mark.anyio
 

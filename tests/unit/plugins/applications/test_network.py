@@ -7,9 +7,9 @@ import pytest
 
 from mpreg_applications.network import Network
 from mpreg_applications.plugin import mpreg_callers
-from mpreg_core.node.actions import Invoke
-from mpreg_core.runtime import clock
-from mpreg_core.runtime.callers import Callers
+from mpreg_node.kernel.actions import Invoke
+from mpreg_node.runtime import clock
+from mpreg_node.runtime.callers import Callers
 
 
 @pytest.mark.parametrize(

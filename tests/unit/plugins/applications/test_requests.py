@@ -7,12 +7,12 @@ import pytest
 
 from mpreg_applications.caller import ApplicationCaller
 from mpreg_applications.plugin import mpreg_callers
-from mpreg_client.limits import REQUEST_BYTES_MAX
 from mpreg_core import Call
-from mpreg_core.node.actions import Invoke
-from mpreg_core.runtime import clock
-from mpreg_core.runtime.callers import Callers
-from mpreg_core.runtime.handlers import Handlers
+from mpreg_core.limits import REQUEST_BYTES_MAX
+from mpreg_node.kernel.actions import Invoke
+from mpreg_node.runtime import clock
+from mpreg_node.runtime.callers import Callers
+from mpreg_node.runtime.handlers import Handlers
 
 pytestmark = pytest.mark.anyio
 

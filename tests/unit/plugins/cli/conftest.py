@@ -11,8 +11,8 @@ import anyio
 import pytest
 from command_line import cli, own_environment
 
-from mpreg_core.config.load import read_config
-from mpreg_core.embed.node import Node
+from mpreg_node.api.node import Node
+from mpreg_node.config.load import read_config
 
 __all__ = ["cli", "own_environment"]
 

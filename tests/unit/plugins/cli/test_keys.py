@@ -3,7 +3,7 @@
 import pytest
 import yaml
 
-from mpreg_core.config.load import read_config
+from mpreg_node.config.load import read_config
 
 
 def keys_in(text):

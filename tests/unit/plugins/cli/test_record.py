@@ -225,9 +225,9 @@ def test_a_test_that_cannot_be_written_is_refused_at_once(words, error):
 def test_a_recording_of_other_code_says_so(recording):
     head, rest = recording.read_text().split("\n", 1)
     changed = json.loads(head)
-    changed["code"]["mpreg_core.node.kernel"] += 1
+    changed["code"]["mpreg_node.kernel.kernel"] += 1
     recording.write_text(f"{json.dumps(changed)}\n{rest}")
-    assert "this machine has other code for mpreg_core.node.kernel\n" in replay(recording).stderr
+    assert "this machine has other code for mpreg_node.kernel.kernel\n" in replay(recording).stderr
 
 
 def test_another_file_is_no_recording(tmp_path):

@@ -5,8 +5,8 @@ import pytest
 
 from mpreg_cli import serve
 from mpreg_cli.serve import _refusal, _run
-from mpreg_client.api import Request
-from mpreg_client.errors import UnauthenticatedError, UnavailableError
+from mpreg_core.api.messages import Request
+from mpreg_core.errors import UnauthenticatedError, UnavailableError
 
 pytestmark = pytest.mark.anyio
 

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 from cryptography import x509
 
-from mpreg_core.security.certificates import Certificates
+from mpreg_node.security.certificates import Certificates
 
 
 @pytest.fixture

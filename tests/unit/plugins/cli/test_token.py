@@ -2,10 +2,10 @@
 
 import pytest
 
-from mpreg_core.config.load import load_config
-from mpreg_core.runtime.clock import wall_ms
-from mpreg_core.security.tokens import tokens_of
-from mpreg_tokens.tokens import LEEWAY_S
+from mpreg_node.config.load import load_config
+from mpreg_node.runtime.clock import wall_ms
+from mpreg_node.security.jwt import LEEWAY_S
+from mpreg_node.security.tokens import tokens_of
 
 SECRET = "0123456789abcdef0123456789abcdef"
 

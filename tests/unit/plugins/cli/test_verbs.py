@@ -11,7 +11,7 @@ from mpreg_cli.members import having
 from mpreg_client.barriers import BARRIERS
 from mpreg_client.recipes import LEADERS, LOCKS
 from mpreg_client.semaphores import SEMAPHORES
-from mpreg_locks.seen import KINDS
+from mpreg_node.features.locks.views import KINDS
 
 JSON = ("--output", "json")
 TABLE = ("--output", "table")

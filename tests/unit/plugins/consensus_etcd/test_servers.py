@@ -11,7 +11,7 @@ from etcd_servers import Etcd, needs_etcd
 
 from mpreg_consensus_etcd import companion
 from mpreg_consensus_etcd.asks import Delete, Follow, Load, News, Page, Reached, Touch, Trouble, Write
-from mpreg_toolbox import COMPACTION_KEY
+from mpreg_core.toolbox import COMPACTION_KEY
 
 pytestmark = [pytest.mark.anyio, needs_etcd]
 

@@ -9,7 +9,7 @@ from seeds import seeds
 
 from mpreg_consensus_quorum.options import QuorumOptions
 from mpreg_core import Compacted, Decided, Proposal, ReadDone, ns
-from mpreg_toolbox import compaction
+from mpreg_core.toolbox import compaction
 
 CHAOS_S = 14.0
 

@@ -7,7 +7,7 @@ from raft_lone import LOG, Lone
 from mpreg_consensus_raft.messages import AppendEntries, Entry, ForwardProposal
 from mpreg_consensus_raft.state_machine import CLOSED_KEY
 from mpreg_core import Closed, Decided, Event, Proposal
-from mpreg_toolbox import ending
+from mpreg_core.toolbox import ending
 
 MS = 1_000_000
 END = Entry(1, Proposal("end", CLOSED_KEY, ending(9, ("n0", "n1", "n2"), {"n0": 0, "n1": 0, "n2": 0}), "n1", 0, MS))

@@ -1,9 +1,9 @@
 """The streams that a `swim` pool keeps open: two to the next on the ring of names, opened once, refreshed seldom."""
 
 from mpreg_core import Effect, Send
+from mpreg_core.toolbox import Timers
 from mpreg_detector_swim.messages import News
 from mpreg_detector_swim.witness import REFRESH_NS, SETTLE_NS, WITNESSED, Witness
-from mpreg_toolbox import Timers
 
 
 class Watch:

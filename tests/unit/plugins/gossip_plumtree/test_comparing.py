@@ -8,8 +8,8 @@ from gossip_items import BORN_MS, MemoryReplica, make_item, make_member, version
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from mpreg_client.limits import FRAME_BYTES_MAX
 from mpreg_core import Emit, GossipContext, Item
+from mpreg_core.limits import FRAME_BYTES_MAX
 from mpreg_gossip_plumtree import comparing, recent
 from mpreg_gossip_plumtree.comparing import GIVE_BYTES_MAX, runs
 from mpreg_gossip_plumtree.machine import Plumtree

@@ -4,9 +4,9 @@ import pytest
 
 from mpreg_core import NotFoundError, UnavailableError
 from mpreg_core.contracts.events import Decided
-from mpreg_core.embed.deciding import StateCall
-from mpreg_core.features.state.decisions import DecisionMade
-from mpreg_core.plugin.discovery import load_plugins
+from mpreg_node.api.linearizable import StateCall
+from mpreg_node.features.state.decisions import DecisionMade
+from mpreg_node.plugins.discovery import load_plugins
 
 pytestmark = [pytest.mark.anyio, pytest.mark.parametrize("anyio_backend", ["asyncio"])]
 
@@ -21,13 +21,13 @@ async def test_a_renewal_that_was_not_decided_is_to_be_asked_for_again(node, mon
 
 
 async def test_a_node_without_the_feature_says_what_to_install(node):
-    async with node("g", "global", "us", plugins=load_plugins(block=["mpreg-locks"])) as g:
+    async with node("g", "global", "us", plugins=load_plugins(block=["locks"])) as g:
         for act in (
             lambda: g.state.put("k", 1, if_absent=True, ttl=5),
             lambda: g.state.take("k", 1, ttl=5, wait=1),
             lambda: g.lock("k").__aenter__(),
         ):
-            with pytest.raises(NotFoundError, match="install mpreg-locks there"):
+            with pytest.raises(NotFoundError, match="unblock the plugin locks there"):
                 await act()
         await g.state.put("k", 1, ttl=5)  # an eventual key ends all the same
         assert (await g.state.put("kept", 1, if_absent=True)).value == 1

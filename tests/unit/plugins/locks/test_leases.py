@@ -7,15 +7,15 @@ from itertools import pairwise
 import msgspec
 import pytest
 
-from mpreg_client.errors import ConflictError, NoQuorumError, UnavailableError
 from mpreg_core.contracts.events import Decided
-from mpreg_core.embed.deciding import StateCall
-from mpreg_core.features.state import decisions
-from mpreg_core.features.state.decisions import DecisionMade, ReadReady
+from mpreg_core.errors import ConflictError, NoQuorumError, UnavailableError
 from mpreg_core.units import NEVER_NS, NS_PER_S
-from mpreg_locks.leases import CHECK_NS, RENEW_NS, SESSION_NS, TRY_NS, TURN_NS, term_ns
-from mpreg_values.keys import full_key
-from mpreg_values.registers import Lease, holder_of
+from mpreg_node.api.linearizable import StateCall
+from mpreg_node.crdt.keys import full_key
+from mpreg_node.crdt.registers import Lease, holder_of
+from mpreg_node.features.locks.leases import CHECK_NS, RENEW_NS, SESSION_NS, TRY_NS, TURN_NS, term_ns
+from mpreg_node.features.state import decisions
+from mpreg_node.features.state.decisions import DecisionMade, ReadReady
 
 SLACK_S = 2 * CHECK_NS / NS_PER_S + 0.5
 LOCK = full_key("federation", "", "lock")

@@ -2,13 +2,13 @@
 
 import pytest
 
-from mpreg_client.errors import ExistsError, NoQuorumError, OverloadedError, UnavailableError
 from mpreg_core.contracts.events import Decided
-from mpreg_core.features.state.decisions import DecisionMade
+from mpreg_core.errors import ExistsError, NoQuorumError, OverloadedError, UnavailableError
 from mpreg_core.units import NS_PER_S
-from mpreg_locks import lines
-from mpreg_values.keys import full_key
-from mpreg_values.registers import Lease
+from mpreg_node.crdt.keys import full_key
+from mpreg_node.crdt.registers import Lease
+from mpreg_node.features.locks import wait_queues as lines
+from mpreg_node.features.state.decisions import DecisionMade
 
 LOCK = full_key("federation", "", "lock")
 

@@ -5,10 +5,10 @@ import pytest
 from real_nodes import port_of, until
 
 from mpreg_client import Client
-from mpreg_locks.seen import LockSeen, Waiting, seen, told
-from mpreg_values.keys import full_key
-from mpreg_values.registers import Decision, Lease
-from mpreg_values.value import encode_value
+from mpreg_node.crdt.keys import full_key
+from mpreg_node.crdt.registers import Decision, Lease
+from mpreg_node.crdt.value import encode_value
+from mpreg_node.features.locks.views import LockSeen, Waiting, seen, told
 
 
 def held(key, who, since=1.0, given_s=5.0, index=7):

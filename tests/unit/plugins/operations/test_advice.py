@@ -3,13 +3,13 @@
 import re
 from pathlib import Path
 
-import mpreg_operations
-from mpreg_core.contracts.api import Check, HealthReport, NodeStatus, Status
-from mpreg_core.observe.health import _CHECKS, Observed, assess
-from mpreg_operations.advice import ADVICE, advise, findings_of
-from mpreg_operations.findings import shortened
+import mpreg_node.features.operations
+from mpreg_core.api.node import Check, HealthReport, NodeStatus, Status
+from mpreg_node.features.operations.advice import ADVICE, advise, findings_of
+from mpreg_node.features.operations.findings import shortened
+from mpreg_node.observe.health import _CHECKS, Observed, assess
 
-FOLDER = Path(mpreg_operations.__file__).parent
+FOLDER = Path(mpreg_node.features.operations.__file__).parent
 
 
 def test_a_pool_with_too_few_voters_is_one_finding_whoever_tells_of_it():

@@ -4,12 +4,12 @@ from dataclasses import replace
 
 import pytest
 
-from mpreg_client.wire.codec import FrameError, MessageDecoder, decode_frame
 from mpreg_core import HealthReport
-from mpreg_core.inside import Examined
+from mpreg_core.frames.codec import FrameError, MessageDecoder, decode_frame
 from mpreg_core.units import MS_PER_S
-from mpreg_core.wire.channels import CHECKUP_CHANNEL
-from mpreg_operations.checkups import APART_MS, Well
+from mpreg_node.features.operations.checkups import APART_MS, Well
+from mpreg_node.kernel.events import Examined
+from mpreg_node.wire.channels import CHECKUP_CHANNEL
 from mpreg_testkit.sim.world import PORTS
 
 

@@ -5,8 +5,8 @@ from functools import partial
 
 import pytest
 
-from mpreg_operations.elsewhere import Seen
-from mpreg_operations.findings import FindingsNotice
+from mpreg_node.features.operations.findings import FindingsNotice
+from mpreg_node.features.operations.moved_nodes import Seen
 from mpreg_testkit.sim.world import address_of
 
 

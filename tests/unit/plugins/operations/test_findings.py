@@ -3,14 +3,14 @@
 import pytest
 from msgspec.structs import replace
 
-from mpreg_client.clusters import Cluster
-from mpreg_core.features.notices import notice_item
-from mpreg_core.features.registry.instances import Local
-from mpreg_core.node.pool_stack import member_item
+from mpreg_core.api.clusters import Cluster
 from mpreg_core.units import NS_PER_S
-from mpreg_operations.advice import advise
-from mpreg_operations.afar import Wrong
-from mpreg_operations.findings import FINDING, REWORD_NS, TOLD_MAX, Finding, FindingsNotice
+from mpreg_node.features.notices import notice_item
+from mpreg_node.features.operations.advice import advise
+from mpreg_node.features.operations.findings import FINDING, REWORD_NS, TOLD_MAX, Finding, FindingsNotice
+from mpreg_node.features.operations.remote_diagnosis import Wrong
+from mpreg_node.features.registry.instances import Local
+from mpreg_node.kernel.pool_stack import member_item
 
 
 def all_known(core):
@@ -244,7 +244,7 @@ def test_the_worst_is_told_if_there_is_too_much_to_tell(fed):
 
 def test_a_member_that_lies_neither_pushes_out_nor_plays_down_what_others_found(fed, monkeypatch):
     """It tells as much as it can, all critical and long ago, also in the names of nodes that do not exist."""
-    monkeypatch.setattr("mpreg_operations.findings.TOLD_MAX", 6)
+    monkeypatch.setattr("mpreg_node.features.operations.findings.TOLD_MAX", 6)
     world, far = fed.world, fed.world.nodes["c-eu-1-1"].core
     bad = Finding("storage", "c-us-1-1", "the disk is full", world.wall_ms, is_critical=True)
     lies = tuple(Finding(f"{number}", "x", "", 0, is_critical=True) for number in range(TOLD_MAX - 1))

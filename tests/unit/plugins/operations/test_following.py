@@ -4,7 +4,7 @@ import anyio
 import pytest
 from real_nodes import until
 
-from mpreg_client.errors import InvalidInputError
+from mpreg_core.errors import InvalidInputError
 
 pytestmark = pytest.mark.anyio
 

@@ -8,11 +8,11 @@ import pytest
 from certificates import files
 from real_nodes import until
 
-from mpreg_client.identity import node_uri
-from mpreg_core.embed import vitals
-from mpreg_core.inside import PoolStack
+from mpreg_core.api.identity import node_uri
 from mpreg_core.units import NS_PER_S
-from mpreg_operations.findings import Finding
+from mpreg_node.api import vitals
+from mpreg_node.features.operations.findings import Finding
+from mpreg_node.kernel.pool_stack import PoolStack
 
 __all__ = ["files"]
 
@@ -39,7 +39,7 @@ async def test_a_disk_that_is_nearly_full_a_closed_port_and_a_wrong_clock_are_kn
 
 async def test_if_two_nodes_have_different_keys_both_say_so_until_they_have_the_same(node, monkeypatch):
     one, other = ({"gossip_keys": [b64encode(bytes([each] * 32)).decode()]} for each in (1, 2))
-    monkeypatch.setattr("mpreg_operations.refusals.OVER_NS", NS_PER_S)
+    monkeypatch.setattr("mpreg_node.features.operations.refusals.OVER_NS", NS_PER_S)
     async with (top := node("g", "global", "world", security=one)) as g:
         async with node("r", "regional", "us", above=top, security=other) as r:
             await until(lambda: "different_keys" in kinds(g).keys() & kinds(r).keys())

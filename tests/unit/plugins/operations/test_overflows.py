@@ -6,14 +6,16 @@ import pytest
 from msgspec import Struct
 from real_nodes import port_of, until
 
-from mpreg_client import Client, limits
-from mpreg_core import Endpoint, HealthReport
+from mpreg_client import Client
+from mpreg_core import Endpoint, HealthReport, limits
 from mpreg_core.contracts.events import NodeStateChanged
 from mpreg_core.contracts.gossip import NORMAL
-from mpreg_core.inside import CONTROL_CHANNEL, Examined, make_item
-from mpreg_core.node.unheard import Unheard
 from mpreg_core.units import NS_PER_S
-from mpreg_operations import overflows
+from mpreg_node.features.operations import overflows
+from mpreg_node.kernel.events import Examined
+from mpreg_node.kernel.item_store import make_item
+from mpreg_node.kernel.unverified_quota import Unheard
+from mpreg_node.wire.channels import CONTROL_CHANNEL
 
 HUB, LEAF, SIBLING = "l-us-1", "c-us-1-1", "c-us-1-2"
 
@@ -65,13 +67,13 @@ def large_item(fed, monkeypatch):
 
 def many_events(fed, monkeypatch):
     with monkeypatch.context() as patch:
-        patch.setattr("mpreg_core.node.kernel.EVENTS_PER_STEP_MAX", 2)
+        patch.setattr("mpreg_node.kernel.kernel.EVENTS_PER_STEP_MAX", 2)
         fed.world.command(HUB, lambda core: [core.state.emit(None, NodeStateChanged("ready", "")) for _ in range(3)])
 
 
 def many_rounds(fed, monkeypatch):
     with monkeypatch.context() as patch:
-        patch.setattr("mpreg_core.node.kernel.WIRING_ROUNDS_MAX", 0)
+        patch.setattr("mpreg_node.kernel.kernel.WIRING_ROUNDS_MAX", 0)
         fed.world.command(HUB, lambda core: core.state.emit(None, NodeStateChanged("ready", "")))
 
 
@@ -162,7 +164,7 @@ def test_doctor_names_the_nodes_that_a_summary_leaves_out(federation, monkeypatc
 
 @pytest.fixture
 def quick(monkeypatch):
-    monkeypatch.setattr("mpreg_core.embed.node.EXAMINE_S", 0.02)
+    monkeypatch.setattr("mpreg_node.api.node.EXAMINE_S", 0.02)
 
 
 def says(hub):

@@ -4,9 +4,17 @@ import anyio
 import pytest
 from real_nodes import until
 
-from mpreg_client.members import MemberSeen, PoolSeen
-from mpreg_operations import overview
-from mpreg_operations.overview import MEMBERS_MAX, REMEMBERED_MAX, REMEMBERED_S, Overview, OverviewCall, bounded, newest
+from mpreg_core.api.members import MemberSeen, PoolSeen
+from mpreg_node.features.operations import overview
+from mpreg_node.features.operations.overview import (
+    MEMBERS_MAX,
+    REMEMBERED_MAX,
+    REMEMBERED_S,
+    Overview,
+    OverviewCall,
+    bounded,
+    newest,
+)
 
 pytestmark = pytest.mark.anyio
 

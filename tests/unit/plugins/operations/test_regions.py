@@ -5,10 +5,10 @@ import dataclasses
 import pytest
 from msgspec.structs import replace
 
-from mpreg_client.clusters import Coordinates
+from mpreg_core.api.clusters import Coordinates
 from mpreg_core.contracts.events import RegionContested, RegionDoubted
-from mpreg_core.node.table import Entry
-from mpreg_operations.regions import REGION_KM_MAX, Regions
+from mpreg_node.features.operations.regions import REGION_KM_MAX, Regions
+from mpreg_node.kernel.member_table import Entry
 
 
 def test_a_region_is_doubted_if_its_hub_is_in_another_part_of_the_world(federation):

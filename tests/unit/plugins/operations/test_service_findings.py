@@ -2,11 +2,11 @@
 
 import pytest
 
-from mpreg_client.clusters import Cluster
-from mpreg_core.features.registry.instances import Local
-from mpreg_core.features.tables import Table
-from mpreg_operations.findings import FINDING, OF_SERVICES, OTHER_SERVICES, TOLD_MAX
-from mpreg_operations.service_index import LABELLED_MAX, ServiceIndex
+from mpreg_core.api.clusters import Cluster
+from mpreg_node.features.operations.findings import FINDING, OF_SERVICES, OTHER_SERVICES, TOLD_MAX
+from mpreg_node.features.operations.service_index import LABELLED_MAX, ServiceIndex
+from mpreg_node.features.registry.instances import Local
+from mpreg_node.features.tables import Table
 
 
 @pytest.fixture

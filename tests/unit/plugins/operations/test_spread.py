@@ -2,8 +2,8 @@
 
 from mpreg_core.contracts.events import Occurrence, SpreadMeasured
 from mpreg_core.units import NS_PER_MS
-from mpreg_operations import spread
-from mpreg_operations.spread import Received
+from mpreg_node.features.operations import spread
+from mpreg_node.features.operations.spread import Received
 
 
 def test_the_answers_to_a_test_message_are_counted_and_timed(desk, monkeypatch):

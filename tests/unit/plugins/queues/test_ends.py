@@ -7,8 +7,8 @@ import pytest
 from real_nodes import port_of, until
 
 from mpreg_client import Client, sync
-from mpreg_client.errors import ConflictError, UnavailableError
 from mpreg_client.wire.jobs import Take
+from mpreg_core.errors import ConflictError, UnavailableError
 
 pytestmark = pytest.mark.anyio
 

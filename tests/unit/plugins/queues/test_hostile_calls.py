@@ -4,8 +4,8 @@ import pytest
 from real_nodes import port_of
 
 from mpreg_client import Client
-from mpreg_client.errors import InvalidInputError
 from mpreg_client.wire.jobs import DAY_MS, End, JobId, NewJob, Put, Settle, Take, encode, service_of
+from mpreg_core.errors import InvalidInputError
 
 pytestmark = pytest.mark.anyio
 

@@ -8,14 +8,14 @@ from msgspec import Struct
 from real_nodes import port_of, until
 
 from mpreg_client import Client
-from mpreg_client.errors import (
+from mpreg_client.wire.jobs import NewJob, Put, Take
+from mpreg_core.errors import (
     ConflictError,
     InvalidInputError,
     NoQuorumError,
     OverloadedError,
     PayloadTooLargeError,
 )
-from mpreg_client.wire.jobs import NewJob, Put, Take
 
 pytestmark = pytest.mark.anyio
 

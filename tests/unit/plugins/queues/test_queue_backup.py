@@ -5,7 +5,7 @@ from base64 import b64decode
 import msgspec
 import pytest
 
-from mpreg_client.errors import NotFoundError
+from mpreg_core.errors import NotFoundError
 from mpreg_queues import backup
 from mpreg_queues.deduplication import DeduplicationIndex
 

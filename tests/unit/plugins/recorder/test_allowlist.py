@@ -12,8 +12,8 @@ from functools import partial
 import pytest
 from msgspec import msgpack
 
-from mpreg_core.node.items import make_item
-from mpreg_core.node.kernel import Kernel
+from mpreg_node.kernel.item_store import make_item
+from mpreg_node.kernel.kernel import Kernel
 from mpreg_recorder import sandbox, serialization
 from mpreg_recorder.allowlist import NotAllowedError
 from mpreg_recorder.incident import write_test
@@ -42,14 +42,14 @@ HOSTILE = {
     "code": pickle.dumps(Calls(eval, "1")),
     "an import": pickle.dumps(Calls(__import__, "os")),
     "a module that starts processes": pickle.dumps(Calls(subprocess.run, "true")),
-    "a function by way of a module of mpreg": name("mpreg_core.assembly", "os.system"),
-    "a function that a module of a node has imported": name("mpreg_core.node.table", "intern"),
-    "a module of mpreg with files": name("mpreg_core.runtime.journal", "Journals"),
+    "a function by way of a module of mpreg": name("mpreg_node.assembly", "os.system"),
+    "a function that a module of a node has imported": name("mpreg_node.kernel.member_table", "intern"),
+    "a module of mpreg with files": name("mpreg_node.storage.journal", "Journals"),
     "a module of mpreg's tools": name("mpreg_recorder.snapshots", "Snapshot"),
     "all names that a function knows": pickle.dumps(Calls(getattr, make_item, "__globals__")),
     "the same by a function that reads attributes": pickle.dumps(operator.attrgetter("x.__globals__")),
     "a function of a node": pickle.dumps(Calls(make_item, "a/b", b"", "", 0, 0)),
-    "a change of a class": name("mpreg_core.node.state", "NodeState")[:-1] + b"}b.",
+    "a change of a class": name("mpreg_node.kernel.state", "NodeState")[:-1] + b"}b.",
     "a change of a function": pickle.dumps(Calls(serialization.fill, make_item, ((), None, None, "x"))),
 }
 

@@ -7,13 +7,14 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 from msgspec import json, msgpack
 
-from mpreg_client.keys import StateEntry
-from mpreg_core.inside import encode_value, full_key
+from mpreg_core.api.state import StateEntry
+from mpreg_node.crdt.keys import full_key
+from mpreg_node.crdt.store import StateStore
+from mpreg_node.crdt.value import encode_value
+from mpreg_node.features.swap.record import Pick
 from mpreg_recorder.pseudonymizer import Pseudonymizer
 from mpreg_recorder.serialization import freeze, thaw
-from mpreg_swap.record import Pick
 from mpreg_transport_nats.options import NatsOptions
-from mpreg_values.store import StateStore
 
 PSEUDONYMIZER = Pseudonymizer(b"a secret")
 

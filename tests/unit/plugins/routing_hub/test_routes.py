@@ -30,10 +30,10 @@ from mpreg_core import (
     View,
     ns,
 )
+from mpreg_core.toolbox import standing
 from mpreg_routing_hub.machine import POLICIES, HubRouter
 from mpreg_routing_hub.options import HubOptions
 from mpreg_routing_hub.plugin import SPEC, mpreg_routers
-from mpreg_toolbox import standing
 
 NOBODY: frozenset[NodeId] = frozenset()
 STATUSES: tuple[Status, ...] = ("alive", "suspect")

@@ -6,7 +6,7 @@ from threading import Thread
 
 import pytest
 
-from mpreg_swap import loading
+from mpreg_node.features.swap import preload as loading
 
 
 @pytest.fixture

@@ -1,6 +1,6 @@
 """What a pool has decided about its strategies, without a pool."""
 
-from mpreg_swap.record import Change, Engine, Pick, Strategies
+from mpreg_node.features.swap.record import Change, Engine, Pick, Strategies
 
 
 def test_a_swap_of_another_family_keeps_the_engine():

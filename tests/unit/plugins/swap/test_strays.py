@@ -2,10 +2,10 @@
 
 import pytest
 
-from mpreg_core.node.actions import Transmit
-from mpreg_swap.messages import Known
-from mpreg_swap.plugin import mpreg_features
-from mpreg_swap.record import Change, Pick, Strategies, read, write
+from mpreg_node.features.swap.messages import Known
+from mpreg_node.features.swap.plugin import mpreg_features
+from mpreg_node.features.swap.record import Change, Pick, Strategies, read, write
+from mpreg_node.kernel.actions import Transmit
 
 POOL = "local:l-us-1"
 

@@ -8,8 +8,8 @@ import sys
 
 import pytest
 
-from mpreg_core.plugin.discovery import load_plugins
 from mpreg_detector_swim.plugin import SPEC as SWIM
+from mpreg_node.plugins.discovery import load_plugins
 from mpreg_testkit import Finding, Report
 from mpreg_testkit.conformance.finding import command_for, name_of, specs_of
 from mpreg_testkit.conformance.kit import options_of

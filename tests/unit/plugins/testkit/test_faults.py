@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from mpreg_client.errors import InvalidInputError
+from mpreg_core.errors import InvalidInputError
 from mpreg_testkit.sim.faults import DEFAULT_KINDS, KINDS, Fault, parse_faults, targets_of
 
 NODES = {"global-1": "us-east", "us-east": "us-east", "eu-west": "eu-west", "us-east-1": "us-east"}

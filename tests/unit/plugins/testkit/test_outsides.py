@@ -4,10 +4,10 @@ import pytest
 from notary import NOTARY, Bring
 
 from mpreg_core import Ask
-from mpreg_core.embed.vitals import _quorum
-from mpreg_core.node.actions import AskOutside
-from mpreg_core.observe.health import Quorum
-from mpreg_operations.findings import _votes
+from mpreg_node.api.vitals import _quorum
+from mpreg_node.features.operations.findings import _votes
+from mpreg_node.kernel.actions import AskOutside
+from mpreg_node.observe.health import Quorum
 from mpreg_testkit.conformance.stand_ins import DICTATOR, NoOptions
 from mpreg_testkit.conformance.subject import HUB, POOL, Subject
 from mpreg_testkit.sim.outsides import OUTSIDE

@@ -5,9 +5,10 @@ from dataclasses import dataclass, replace
 import pytest
 
 from mpreg_core.contracts.events import Decided, MemberChanged, Occurrence
-from mpreg_core.features.requests.frames import ReplyFrame
-from mpreg_core.features.requests.pending import Outcome as Answer
 from mpreg_core.units import ns
+from mpreg_node.crdt.keys import full_key
+from mpreg_node.features.requests.frames import ReplyFrame
+from mpreg_node.features.requests.pending import Outcome as Answer
 from mpreg_testkit.sim import checkers
 from mpreg_testkit.sim.checkers import violations
 from mpreg_testkit.sim.errors import RunawayError
@@ -17,7 +18,6 @@ from mpreg_testkit.sim.report import page
 from mpreg_testkit.sim.scenario import Run
 from mpreg_testkit.sim.shrink import shrunk
 from mpreg_testkit.sim.watchdog import watched
-from mpreg_values.keys import full_key
 
 
 def test_a_run_without_faults_keeps_every_promise(plan):

@@ -5,10 +5,10 @@ from random import Random
 
 import pytest
 
-from mpreg_client.clusters import Coordinates
+from mpreg_core.api.clusters import Coordinates
 from mpreg_core.contracts.effects import Send
-from mpreg_core.node.actions import WriteRecord
 from mpreg_core.units import NS_PER_S
+from mpreg_node.kernel.actions import WriteRecord
 from mpreg_testkit import Faults, Network, RunawayError, World
 from mpreg_testkit.conformance.stand_ins import HEARTBEATS, Beat, Heartbeats, NoOptions
 from mpreg_testkit.conformance.subject import Subject

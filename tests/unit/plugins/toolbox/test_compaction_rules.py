@@ -3,7 +3,7 @@
 import pytest
 
 from mpreg_core import Horizon, Proposal
-from mpreg_toolbox import next_horizon, overtaken_at
+from mpreg_core.toolbox import next_horizon, overtaken_at
 
 
 def test_a_few_indexes_from_a_wrong_clock_do_not_move_the_floor():

@@ -1,7 +1,7 @@
 """A node that was away blames nobody for what it missed."""
 
 from mpreg_core import NS_PER_S, ns
-from mpreg_toolbox import PauseGuard
+from mpreg_core.toolbox import PauseGuard
 
 
 def test_a_pause_is_seen_when_something_was_due_long_ago_and_no_step_came_since() -> None:

@@ -3,7 +3,7 @@
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from mpreg_toolbox import Timers
+from mpreg_core.toolbox import Timers
 
 STEPS = st.tuples(st.sampled_from("abcde"), st.sampled_from(["set", "set", "cancel", "pop"]), st.integers(0, 9))
 

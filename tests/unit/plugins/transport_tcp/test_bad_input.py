@@ -8,9 +8,8 @@ from typing import Any
 import anyio
 import pytest
 
-from mpreg_client.limits import FRAME_BYTES_MAX
 from mpreg_core import Endpoint
-from mpreg_core.limits import DATAGRAM_BYTES_MAX
+from mpreg_core.limits import DATAGRAM_BYTES_MAX, FRAME_BYTES_MAX
 
 pytestmark = pytest.mark.anyio
 

@@ -10,10 +10,10 @@ import anyio
 import pytest
 from certificates import files
 
-from mpreg_client.wire.framing import stream_batches
 from mpreg_core import Endpoint, TransportContext, TransportError
-from mpreg_core.config.load import read_config
-from mpreg_core.security.certificates import certificates_of
+from mpreg_core.frames.framing import stream_batches
+from mpreg_node.config.load import read_config
+from mpreg_node.security.certificates import certificates_of
 from mpreg_transport_tcp.options import TcpOptions
 from mpreg_transport_tcp.plugin import SPEC
 

@@ -9,9 +9,9 @@ import anyio
 import pytest
 from certificates import files
 
-from mpreg_client.limits import FRAME_BYTES_MAX
 from mpreg_core import Endpoint, TransportContext
-from mpreg_core.security.certificates import Certificates
+from mpreg_core.limits import FRAME_BYTES_MAX
+from mpreg_node.security.certificates import Certificates
 from mpreg_transport_tcp.options import TcpOptions
 from mpreg_transport_tcp.plugin import SPEC
 

@@ -8,8 +8,8 @@ import anyio.lowlevel
 import pytest
 from free_ports import free_ports
 
-from mpreg_client.limits import FRAME_BYTES_MAX
 from mpreg_core import Endpoint, PayloadTooLargeError, TransportError
+from mpreg_core.limits import FRAME_BYTES_MAX
 from mpreg_transport_tcp.options import TcpOptions
 from mpreg_transport_tcp.sockets import tune
 

@@ -13,12 +13,12 @@ import anyio
 import pytest
 from certificates import files, others
 
-from mpreg_client.limits import FRAME_BYTES_MAX
 from mpreg_client.tls import tls_context
-from mpreg_client.wire.framing import stream_batches
 from mpreg_core import PLANES, Endpoint, Plane, TransportContext, TransportError
-from mpreg_core.config.load import read_config
-from mpreg_core.security.certificates import Certificates, certificates_of
+from mpreg_core.frames.framing import stream_batches
+from mpreg_core.limits import FRAME_BYTES_MAX
+from mpreg_node.config.load import read_config
+from mpreg_node.security.certificates import Certificates, certificates_of
 from mpreg_transport_tcp.options import TcpOptions
 from mpreg_transport_tcp.plugin import SPEC
 

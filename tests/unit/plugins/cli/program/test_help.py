@@ -14,14 +14,15 @@ from command_line import reference
 
 from mpreg_cli import events, options
 from mpreg_cli.watching import with_interval
-from mpreg_client import clusters, keys
+from mpreg_core.api import clusters
+from mpreg_core.api import state as keys
 from mpreg_core.contracts import members, router
 
 PAGE = Path(__file__).resolve().parents[5] / "docs" / "reference" / "cli.md"
-HEAVY = ("rich", "httpx2", "msgspec", "anyio", "yaml", "mpreg_core.config", "mpreg_core.plugin.")
+HEAVY = ("rich", "httpx2", "msgspec", "anyio", "yaml", "mpreg_node.config", "mpreg_node.plugins.")
 BRINGERS = ("mpreg_cli.", "mpreg_testkit.", "mpreg.demo.")
 PROGRAM = ("brought", "exits", "groups", "known", "main", "options", "pending")
-LIGHT = {"mpreg_core.plugin.hookspecs", *(f"{package}plugin" for package in BRINGERS)}  # these bring the commands
+LIGHT = {"mpreg_core.hookspecs", *(f"{package}plugin" for package in BRINGERS)}  # these bring the commands
 LIGHT |= {"mpreg_cli.program", *(f"mpreg_cli.program.{name}" for name in PROGRAM)}
 NAMES = reference.names()
 
@@ -89,7 +90,7 @@ def test_the_help_of_each_verb_ends_with_an_example(name, cli):
 @pytest.mark.parametrize("name", NAMES)
 def test_the_reference_tells_of_each_verb_as_it_is(name):
     text = PAGE.read_text(encoding="utf-8")
-    assert reference.sheet(name) in text, "run: python contrib/cli_reference.py > docs/reference/cli.md"
+    assert reference.sheet(name) in text, "run: python contrib/tools/cli_reference.py > docs/reference/cli.md"
 
 
 def test_the_reference_tells_of_no_other_verb():
@@ -157,7 +158,7 @@ def test_the_words_of_the_options_are_those_of_the_contracts(repeated, original)
 @pytest.mark.skipif(find_spec("mpreg_admin_http") is None, reason="the HTTP API is not installed")
 def test_the_bounds_of_the_options_are_those_of_the_api():
     from mpreg_admin_http import messages
-    from mpreg_core.embed import ring
+    from mpreg_node.api import event_ring as ring
 
     assert events.KEPT_MAX == ring.KEPT_MAX
     assert messages.Timeout.__metadata__[0].le == options.TIMEOUT_S_MAX

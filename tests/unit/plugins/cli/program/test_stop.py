@@ -9,8 +9,8 @@ import anyio
 import httpx2
 import pytest
 
+from mpreg_client import Client
 from mpreg_core import UnavailableError
-from mpreg_core.client import Client
 
 pytestmark = pytest.mark.anyio
 

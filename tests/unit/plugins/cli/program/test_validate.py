@@ -8,7 +8,7 @@ import pytest
 from mpreg_cli.program import exits
 from mpreg_cli.program.run import run
 from mpreg_cli.program.validate import validate
-from mpreg_core.planning import NO_HTTP, NO_KEYS
+from mpreg_node.plan import NO_HTTP, NO_KEYS
 from mpreg_transport_tcp import plugin as tcp
 
 CERTIFICATES = "security: {tls_enabled: true, cert_file: no.pem, key_file: no.pem, ca_file: no.pem}"

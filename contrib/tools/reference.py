@@ -1,0 +1,382 @@
+"""Writes the reference pages that follow from code: `python contrib/tools/reference.py`.
+
+The pages are contracts, hooks, effects, events, options and the public Python names. The options are those of the
+strategies that are installed, so run it where all of mpreg's own plugins are.
+"""
+
+import ast
+import inspect
+import re
+from collections.abc import Iterable, Iterator, Mapping
+from importlib import import_module
+from itertools import pairwise, zip_longest
+from pathlib import Path
+from types import ModuleType
+from typing import get_args, get_type_hints
+
+from msgspec import Struct
+
+import mpreg_cli
+import mpreg_client
+import mpreg_core
+import mpreg_core.toolbox
+from mpreg_cli.program.option_docs import descriptions, rows
+from mpreg_core import hookspecs
+from mpreg_core.api.messages import MessagesApi
+from mpreg_core.api.node import NodeApi, OperationsApi
+from mpreg_core.api.state import KeysApi, StateApi
+from mpreg_core.contracts import effects, events, failure_detector, machine, router, service
+from mpreg_core.contracts.caller import Call, Caller, CallerSpec
+from mpreg_core.contracts.command import CommandSpec
+from mpreg_core.contracts.consensus import ConsensusEngine, Proposal, Voters
+from mpreg_core.contracts.failure_detector import FailureDetector
+from mpreg_core.contracts.gossip import GossipStrategy, Item, Replica
+from mpreg_core.contracts.members import Member, Speaks
+from mpreg_core.contracts.outside import AskingEngine, CompanionContext, Outside
+from mpreg_core.contracts.router import Forward, Local, Refuse, Router, Target, View
+from mpreg_core.contracts.service import ServiceContext, ServicePlan, ServiceSpec
+from mpreg_core.contracts.strategy import ConsensusContext, GossipContext, StrategyContext, StrategySpec
+from mpreg_core.contracts.transport import Transport
+from mpreg_core.toolbox import outliers, pause_guard, routing, timers
+from mpreg_node.config.model import SECTION_OF, NodeConfig, Peer, Section
+from mpreg_node.features.spec import FeatureAccess, FeatureContext, FeatureSpec
+from mpreg_node.kernel.feature import Feature
+from mpreg_node.kernel.timers import Timed
+from mpreg_node.plugins import hookspecs as node_hookspecs
+from mpreg_node.plugins.discovery import load_plugins
+
+ROOT = Path(__file__).resolve().parents[2]
+FOLDER = ROOT / "docs" / "reference"
+NOTE = "<!-- Written by `python contrib/tools/reference.py`; do not edit. -->\n"
+CONTRACTS = (
+    machine.Machine,
+    StrategySpec,
+    StrategyContext,
+    Member,
+    Speaks,
+    FailureDetector,
+    GossipStrategy,
+    GossipContext,
+    Item,
+    Replica,
+    ConsensusEngine,
+    ConsensusContext,
+    Proposal,
+    Voters,
+    AskingEngine,
+    CompanionContext,
+    Outside,
+    Router,
+    View,
+    Target,
+    Forward,
+    Refuse,
+    Local,
+    Transport,
+)
+"""What every author needs first, then family by family."""
+
+WORDS = ((failure_detector, "Evidence"), (failure_detector, "Trouble"), (router, "Policy"))
+"""Types of words that methods of the contracts get, and their modules."""
+
+TOOLS = (timers.Timers, pause_guard.PauseGuard, routing.Destinations, routing.Ways, routing.Announcements)
+
+HOOK_EXAMPLES = {
+    "mpreg_transports": "plugins/mpreg-transport-tcp/mpreg_transport_tcp/plugin.py",
+    "mpreg_gossip_strategies": "plugins/mpreg-gossip-plumtree/mpreg_gossip_plumtree/plugin.py",
+    "mpreg_failure_detectors": "plugins/mpreg-detector-swim/mpreg_detector_swim/plugin.py",
+    "mpreg_consensus_engines": "plugins/mpreg-consensus-raft/mpreg_consensus_raft/plugin.py",
+    "mpreg_routers": "plugins/mpreg-routing-hub/mpreg_routing_hub/plugin.py",
+    "mpreg_services": "plugins/mpreg-admin-http/mpreg_admin_http/plugin.py",
+    "mpreg_merge_policies": "contrib/examples/span.py",
+    "mpreg_callers": "plugins/mpreg-applications/mpreg_applications/plugin.py",
+    "mpreg_features": "contrib/examples/arrivals.py",
+    "mpreg_commands": "contrib/mpreg/demo/plugin.py",
+    "mpreg_on_event": "contrib/examples/failures.py",
+}
+"""Hook -> a plugin that works and has it. A hook without an example is a `KeyError` here."""
+
+BROUGHT = (CommandSpec, CallerSpec, Caller, Call, FeatureSpec, FeatureContext, FeatureAccess, Feature, Timed)
+"""What the hooks name."""
+
+SERVICES = (ServiceSpec, ServicePlan, ServiceContext, NodeApi, OperationsApi, MessagesApi, StateApi, KeysApi)
+
+
+def pages() -> dict[str, str]:
+    """Every generated page, by its file name."""
+    return {
+        "configuration.md": configuration(),
+        "contracts.md": contracts(),
+        "hooks.md": hooks(),
+        "effects.md": effects_page(),
+        "events.md": events_page(),
+        "options.md": options(),
+        "python.md": python(),
+        "services.md": services(),
+        "toolbox.md": toolbox(),
+    }
+
+
+def hooks() -> str:
+    """What a plugin module may provide."""
+    text = f"# Hooks\n\n{NOTE}\n{_prose(hookspecs.__doc__)}\n\n"
+    text += f"Entry point group: `{hookspecs.ENTRY_POINT_GROUP}`. `from mpreg_core import hookimpl`.\n\n"
+    for node in ast.parse(inspect.getsource(hookspecs) + inspect.getsource(node_hookspecs)).body:
+        if isinstance(node, ast.FunctionDef):
+            text += f"## `{node.name}`\n\n{_function(node)}{_example(HOOK_EXAMPLES[node.name])}"
+    return (text + _contracts(BROUGHT)).rstrip() + "\n"
+
+
+def _example(path: str) -> str:
+    """The source of a small plugin, without the docstring of its module."""
+    source = (ROOT / path).read_text(encoding="utf-8").split('"""', 2)[2].strip()
+    return f"For example, `{path}`:\n\n```python\n{source}\n```\n\n"
+
+
+def contracts() -> str:
+    """What a strategy of each family has to be."""
+    text = f"# Contracts\n\n{NOTE}\n{_prose(machine.__doc__)}\n\n"
+    return (text + _contracts(CONTRACTS) + "".join(_word(*each) for each in WORDS)).rstrip() + "\n"
+
+
+def toolbox() -> str:
+    """The tools that strategies share, with their methods."""
+    text = f"# The toolbox\n\n{NOTE}\nTools for strategies: `from mpreg_core.toolbox import NAME`.\n"
+    text += "Each tool is pure: the time comes in as an argument.\n\n"
+    text += _contracts(TOOLS) + "## Functions\n\n"
+    for node in ast.parse(inspect.getsource(routing)).body:
+        if isinstance(node, ast.FunctionDef) and node.name in mpreg_core.toolbox.__all__:
+            text += _function(node)
+    return text.rstrip() + "\n"
+
+
+def _word(module: ModuleType, name: str) -> str:
+    """A type of a few words, and what its module says of them."""
+    source = inspect.getsource(module)
+    for node, after in pairwise(ast.parse(source).body):
+        if isinstance(node, ast.Assign) and ast.unparse(node.targets[0]) == name:
+            assert isinstance(after, ast.Expr)
+            head = ast.get_source_segment(source, node)
+            return f"## `{name}`\n\n```python\n{head}\n```\n\n{_prose(ast.literal_eval(after.value))}\n\n"
+    raise AssertionError(f"{module.__name__}: expected {name} at its top level")
+
+
+def services() -> str:
+    """What a plugin can run beside the node, and what the node offers it."""
+    text = f"# Services\n\n{NOTE}\n{_prose(service.__doc__)}\n\n"
+    text += (
+        "A plugin provides services by the hook `mpreg_services`. A program that enters `mpreg_node.Node` gets the "
+        "same `NodeApi`.\n\n"
+    )
+    return (text + _contracts(SERVICES)).rstrip() + "\n"
+
+
+def _contracts(kinds: Iterable[type]) -> str:
+    """Each with its fields, and its methods as they stand in the source."""
+    text = ""
+    for kind in kinds:
+        source = inspect.getsource(kind)
+        (tree,) = ast.parse(source).body
+        assert isinstance(tree, ast.ClassDef)
+        text += f"## `{kind.__name__}`\n\n{_prose(kind.__doc__)}\n\n"
+        fields = [
+            node for node in tree.body if isinstance(node, ast.AnnAssign) and not ast.unparse(node).startswith("_")
+        ]
+        lines = [line.strip() for node in fields for line in source.splitlines()[node.lineno - 1 : node.end_lineno]]
+        text += "```python\n{}\n```\n\n".format("\n".join(lines)) if lines else ""
+        for node in tree.body:
+            if isinstance(node, ast.FunctionDef) and node.name == "__init__" and node.args.args[1:]:
+                text += f"```python\n{kind.__name__}({ast.unparse(node.args).removeprefix('self, ')})\n```\n\n"
+            if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef) and not node.name.startswith("_"):
+                text += _function(node)
+    return text
+
+
+def python() -> str:
+    """The public names, by the alphabet, each with the first sentence that its own module says of it."""
+    text = f"# Python names\n\n{NOTE}\n"
+    text += (
+        "These names are public: `from mpreg_core import NAME`. The list is `mpreg_core/__init__.pyi`. Every other "
+        "name may move at any time. If your plugin needs one that is missing here, ask for it in an issue.\n\n"
+    )
+    text += _names(mpreg_core._HOME)
+    text += "\n## Public modules\n\nThese modules are public, too, with the names that they export.\n\n"
+    text += "| module | is |\n|---|---|\n"
+    public = mpreg_core.PUBLIC_MODULES | mpreg_cli.PUBLIC_MODULES
+    text += "".join(f"| `{module}` | {use} |\n" for module, use in public.items())
+    text += "\n## The client library\n\nPrograms that run no node write `from mpreg_client import NAME`.\n\n"
+    text += _names(mpreg_client._HOME)
+    text += (
+        "\n## The toolbox\n\nTools that strategies share. Plugins write `from mpreg_core.toolbox import NAME`. [The "
+    )
+    text += "toolbox](toolbox.md) has their methods.\n\n"
+    tools = mpreg_core.toolbox.__all__
+    return text + _names(
+        {
+            name: module.__name__
+            for module in (outliers, pause_guard, routing, timers)
+            for name in tools
+            if name in vars(module)
+        }
+    )
+
+
+def _names(home: Mapping[str, str]) -> str:
+    text = "| name | what it is |\n|---|---|\n"
+    for name in sorted(home, key=str.lower):
+        said = _said(Path(str(import_module(home[name]).__file__)), name).replace("|", "\\|")
+        text += f"| `{name}` | {said} |\n"
+    return text
+
+
+def _said(path: Path, name: str) -> str:
+    """What a module says of one of its names: a docstring, the comment on its line, or else its value."""
+    source = path.read_text(encoding="utf-8")
+    tree = ast.parse(source)
+    blocks = [tree.body, *(node.body for node in tree.body if isinstance(node, ast.If))]
+    for node, after in ((node, after) for block in blocks for node, after in zip_longest(block, block[1:])):
+        if isinstance(node, ast.ClassDef | ast.FunctionDef | ast.AsyncFunctionDef) and node.name == name:
+            return _first_sentence(ast.get_docstring(node))
+        if isinstance(node, ast.Assign | ast.AnnAssign) and node.value is not None:
+            target = node.targets[0] if isinstance(node, ast.Assign) else node.target
+            if ast.unparse(target) != name:
+                continue
+            if isinstance(after, ast.Expr) and isinstance(after.value, ast.Constant):
+                return _first_sentence(str(after.value.value))
+            comment = source.splitlines()[node.lineno - 1].partition("  # ")[2]
+            return f"`{ast.unparse(node.value)}`" + (f": {comment}" if comment else "")
+    raise AssertionError(f"{path}: expected {name} at its top level")
+
+
+def _first_sentence(text: str | None) -> str:
+    paragraph = _prose(text).partition("\n\n")[0]
+    return re.split(r"(?<=\.)\s", " ".join(paragraph.split()), maxsplit=1)[0]
+
+
+def effects_page() -> str:
+    """What a machine may return."""
+    text = f"# Effects\n\n{NOTE}\n{_prose(effects.__doc__)}\n\n"
+    for kind in (effects.Send, effects.Persist, effects.Emit):
+        text += _struct(kind)
+    return text.rstrip() + "\n"
+
+
+def events_page() -> str:
+    """The facts, under the headings of their module."""
+    text = f"# Events\n\n{NOTE}\n{_prose(events.__doc__)}\n\n{_struct(events.Occurrence)}"
+    for heading, names in _sections():
+        text += f"## {heading[0].upper()}{heading[1:]}\n\n"
+        text += "".join(_struct(getattr(events, name), level=3) for name in names)
+    return text.rstrip() + "\n"
+
+
+def configuration() -> str:
+    """Every key of a node's configuration file, section by section."""
+    text = f"# Configuration file\n\n{NOTE}\n"
+    text += (
+        "A YAML file for `mpreg run --config FILE`. Every key has a default. `mpreg validate FILE` finds mistakes. "
+        "Times are seconds, sizes are bytes.\n\n"
+        "`${NAME}` in a value is replaced by the environment variable `NAME`, and `${NAME:-default}` by `default` if "
+        "the variable is not set. [A variable](environment.md) such as `MPREG_NETWORK__LISTEN_PORT` is stronger than "
+        "the file, and the flag `--set network.listen_port=8180` is stronger than both.\n\n"
+    )
+    families = ", ".join(f"`{section}`" for section in SECTION_OF.values())
+    text += (
+        f"The sections {families} choose a strategy each, by the key `strategy`. The keys beside it are [the "
+        "strategy's options](options.md). Below `tiers.global`, `tiers.regional` or `tiers.local`, the same sections "
+        "hold for the pools of that tier only.\n\n"
+    )
+    return (text + "".join(_sections_of(NodeConfig, ""))).rstrip() + "\n"
+
+
+def _sections_of(kind: type[Struct], path: str) -> Iterator[str]:
+    """The sections within a section: each with its keys, then those within it."""
+    for name, hint in get_type_hints(kind).items():
+        for inner in (hint, *get_args(hint), *(each for one in get_args(hint) for each in get_args(one))):
+            if not (isinstance(inner, type) and issubclass(inner, Section)):
+                continue
+            place = f"{path}{name}" + (".ID" if inner is Peer else "")
+            table = [_row(each) for each in rows(inner)]
+            head = "| key | type | default | what it does |\n|---|---|---|---|\n"
+            yield f"{'##' if not path else '###'} `{place}`\n\n{descriptions(inner)[0]}\n\n{head}{''.join(table)}\n"
+            yield from _sections_of(inner, f"{place}.")
+
+
+def options() -> str:
+    """The options of every strategy, service and feature that mpreg ships."""
+    text = f"# Options of strategies, services and features\n\n{NOTE}\n"
+    text += (
+        "The options of a strategy stand beside `strategy` in its section of [the configuration](configuration.md). "
+        "Those of a service or a feature stand in `plugins.options.<name>`. Times are seconds, sizes are bytes. "
+        "`mpreg plugins show NAME` prints the same for every installed plugin.\n\n"
+    )
+    found = load_plugins()
+    specs = [(family, name, each.spec) for (family, name), each in sorted(found.strategies.items())]
+    specs += [("service", name, spec) for name, spec in sorted(found.services.items())]
+    specs += [("feature", spec.name, spec) for spec in found.of(FeatureSpec) if spec.options]
+    told: dict[type[Struct], str] = {}
+    for family, name, spec in specs:
+        heading = f"## {family.replace('_', ' ')}: {name}\n\n{spec.summary}\n\n"
+        if spec.options in told:
+            text += f"{heading}The same options as `{told[spec.options]}`.\n\n"
+            continue
+        told[spec.options] = name
+        table = [_row(each) for each in rows(spec.options)]
+        intro = descriptions(spec.options)[0]
+        head = "| option | type | default | what it does |\n|---|---|---|---|\n"
+        text += heading + (f"{intro}\n\n{head}{''.join(table)}\n" if table else "It has no options.\n\n")
+    return text.rstrip() + "\n"
+
+
+def _row(cells: tuple[str, str, str, str]) -> str:
+    name, kind, default, what = (each.replace("|", "\\|") for each in cells)
+    kind = re.sub(r"(?<=like )\S+", r"`\g<0>`", kind)  # a pattern
+    kind = kind.replace("number, above 0, up to 31536000", "seconds, above 0")  # `config.model.Seconds`
+    return f"| `{name}` | {kind} | {default} | {what} |\n"
+
+
+def _struct(kind: type[Struct], level: int = 2) -> str:
+    fields = "".join(f"    {line}\n" for line in _fields(kind))
+    code = f"```python\n{kind.__name__}(\n{fields})\n```\n\n" if fields else ""
+    return f"{'#' * level} `{kind.__name__}`\n\n{code}{_prose(kind.__doc__)}\n\n"
+
+
+def _fields(kind: type[Struct]) -> Iterator[str]:
+    """The fields as they stand in the source, with defaults."""
+    (tree,) = ast.parse(inspect.getsource(kind)).body
+    assert isinstance(tree, ast.ClassDef)
+    for node in tree.body:
+        if isinstance(node, ast.AnnAssign):
+            yield f"{ast.unparse(node)},"
+
+
+def _sections() -> Iterator[tuple[str, list[str]]]:
+    """The comments that part the module of events, with the classes below each."""
+    heading, names = "", list[str]()
+    for line in inspect.getsource(events).splitlines():
+        if line.startswith("# "):
+            if names:
+                yield heading, names
+            heading, names = line[2:], []
+        elif heading and (found := re.match(r"class (\w+)\(Event", line)):
+            names.append(found[1])
+    yield heading, names
+
+
+def _function(node: ast.FunctionDef | ast.AsyncFunctionDef) -> str:
+    """Its head as it stands in the source, and what it says."""
+    kind = "async def" if isinstance(node, ast.AsyncFunctionDef) else "def"
+    gives = f" -> {ast.unparse(node.returns)}" if node.returns is not None else ""
+    head = re.sub(r"(: |-> )'([^']*)'", r"\1\2", f"{kind} {node.name}({ast.unparse(node.args)}){gives}")
+    if any(ast.unparse(each) == "property" for each in node.decorator_list):
+        head = f"@property\n{head}"
+    return f"```python\n{head}\n```\n\n{_prose(ast.get_docstring(node))}\n\n"
+
+
+def _prose(text: str | None) -> str:
+    return inspect.cleandoc(text or "")
+
+
+if __name__ == "__main__":
+    for name, page in pages().items():
+        (FOLDER / name).write_text(page)

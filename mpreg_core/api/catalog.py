@@ -1,0 +1,128 @@
+"""The catalog: the services of the federation and their instances, as any node lists them."""
+
+from collections.abc import Iterable
+from math import exp2
+from typing import Literal, get_args
+
+from msgspec import Struct
+
+from mpreg_core.api.clusters import Coordinates
+
+InstanceKind = Literal["node", "client", "application"]
+"""Who serves: a handler of an embedded node, a program that is connected to a node, or a registered application."""
+
+InstanceStatus = Literal["healthy", "degraded", "unhealthy", "unknown"]
+INSTANCE_STATUSES: tuple[InstanceStatus, ...] = get_args(InstanceStatus)
+"""Best first. `unknown`: the node that holds the instance did not answer."""
+
+BreakerState = Literal["closed", "open", "half_open", "recovering"]
+"""`open`: the instance is ejected. `half_open`: it gets one request as a probe. `recovering`: its share grows again."""
+
+BUCKETS_PER_DOUBLING = 4
+"""The resolution of latency histograms: a percentile is right within 10 %."""
+
+
+class Traffic(Struct, frozen=True, omit_defaults=True):
+    """The requests of the last 30 to 60 seconds. `rate` and `error_rate` are per second.
+
+    `latencies` is their histogram, as pairs of a bucket and a count. Bucket `b` begins at `2 ** (b / 4)` microseconds.
+    """
+
+    rate: float
+    error_rate: float
+    p50_ms: float | None
+    p99_ms: float | None
+    latencies: tuple[tuple[int, int], ...] = ()
+
+
+NO_TRAFFIC = Traffic(0.0, 0.0, None, None)
+
+
+class Instance(Struct, frozen=True, kw_only=True):
+    """One instance of a service.
+
+    - `id`: that of the application or the node, or the name of the client. A request can have it as its `target`.
+    - `node`: the node that hands requests to it. `hub` is that node, or the hub above it.
+    - `check`: its health check. `output` says why it is not healthy: what the check found, or how it was lost.
+    - `breaker`: the state of a circuit breaker on the way from the asked node to it. `breaker_reason` says why it
+      opened, and at which node.
+    - `distance_km`, `rtt_ms`: from the asked node, if known. The round trip is the sum of the hops that lead there.
+    """
+
+    service: str
+    id: str
+    kind: InstanceKind
+    node: str
+    hub: str
+    region: str
+    status: InstanceStatus
+    endpoints: tuple[str, ...] = ()
+    tags: dict[str, str] = {}
+    zone: str = ""
+    coordinates: Coordinates | None = None
+    capacity: float = 1.0
+    load: float = 0.0
+    check: str = ""
+    output: str = ""
+    breaker: BreakerState = "closed"
+    breaker_reason: str = ""
+    distance_km: float | None = None
+    rtt_ms: float | None = None
+    traffic: Traffic = NO_TRAFFIC
+
+    @property
+    def is_available(self) -> bool:
+        """True if it is healthy, and not ejected."""
+        return self.status == "healthy" and self.breaker not in ("open", "half_open")
+
+
+class Service(Struct, frozen=True):
+    """A service with its instances: the available ones first, and of these the nearest first.
+
+    `status` is `healthy` if all instances are available, `unhealthy` if none takes requests, `unknown` if nothing could
+    be fetched, and else `degraded`. `status`, `available` and `total` are of all instances, whatever filter was given.
+    """
+
+    name: str
+    status: InstanceStatus
+    available: int
+    total: int
+    traffic: Traffic
+    instances: tuple[Instance, ...]
+
+
+class Catalog(Struct, frozen=True):
+    """Services by name. If `next` is not empty, more services follow after that name.
+
+    `unreachable` are the nodes that did not answer. Instances behind them are missing, or have the status `unknown`.
+    """
+
+    services: tuple[Service, ...]
+    next: str = ""
+    unreachable: tuple[str, ...] = ()
+
+
+def traffic_of(rate: float, error_rate: float, latencies: Iterable[tuple[int, int]]) -> Traffic:
+    """Traffic with its percentiles. A bucket may come several times, so histograms can be added."""
+    buckets: dict[int, int] = {}
+    for bucket, count in latencies:
+        buckets[bucket] = buckets.get(bucket, 0) + count
+    histogram = tuple(sorted(buckets.items()))
+    p50_ms, p99_ms = _percentile_ms(histogram, 0.5), _percentile_ms(histogram, 0.99)
+    return Traffic(round(rate, 3), round(error_rate, 3), p50_ms, p99_ms, histogram)
+
+
+def sum_traffic(parts: Iterable[Traffic]) -> Traffic:
+    """The traffic of several instances together."""
+    busy = [part for part in parts if part.latencies]
+    rate, error_rate = sum(part.rate for part in busy), sum(part.error_rate for part in busy)
+    return traffic_of(rate, error_rate, (bucket for part in busy for bucket in part.latencies)) if busy else NO_TRAFFIC
+
+
+def _percentile_ms(histogram: tuple[tuple[int, int], ...], share: float) -> float | None:
+    left = share * sum(count for _, count in histogram)
+    for bucket, count in histogram:
+        left -= count
+        if left <= 0:
+            return round(exp2((min(bucket, 200) + 0.5) / BUCKETS_PER_DOUBLING) / 1000, 3)
+    return None

@@ -1,0 +1,82 @@
+"""Who calls, what they may do, and how a certificate says so.
+
+A certificate names its owner in one URI (a SPIFFE id with the federation as trust domain), never in its common name. It
+is `spiffe://FEDERATION/node/ID/TIER` for a node, and `spiffe://FEDERATION/client/NAME/ROLE` for a client. Without TIER,
+the node may be of any tier.
+"""
+
+import ssl
+from collections.abc import Mapping
+from typing import Literal, get_args
+
+from msgspec import Struct
+
+from mpreg_core.errors import ForbiddenError
+from mpreg_core.names import TIERS
+
+SCHEME = "spiffe"
+
+
+def node_uri(federation: str, node: str, tier: str = "") -> str:
+    """The URI that names a node in its certificate. Without `tier`, the certificate is good for all tiers."""
+    return f"{SCHEME}://{federation}/node/{node}{'/' if tier else ''}{tier}"
+
+
+def client_uri(federation: str, name: str, role: str) -> str:
+    """The URI that names a client in its certificate."""
+    return f"{SCHEME}://{federation}/client/{name}/{role}"
+
+
+Role = Literal["viewer", "operator", "admin"]
+"""`viewer` reads and subscribes, `operator` also writes, asks, serves and publishes, `admin` also stops nodes."""
+
+ROLES: tuple[Role, ...] = get_args(Role)
+"""All roles, the weakest first: each may do what those before it may."""
+
+
+class Identity(Struct, frozen=True):
+    """A caller that is known. `expires_ms` is when its token or certificate ends, in Unix milliseconds; 0: never.
+
+    `is_node`: its certificate is that of a node of the federation, and `tier` the only tier that it is good for; empty:
+    all. `token_id`: the `jti` of its token.
+    """
+
+    subject: str
+    role: Role
+    expires_ms: int = 0
+    is_node: bool = False
+    token_id: str = ""
+    tier: str = ""
+
+    @property
+    def node(self) -> str:
+        """The id of the node, or nothing if this is a client."""
+        return self.subject.removeprefix("node ") if self.is_node else ""
+
+    def require(self, role: Role, what: str) -> None:
+        """Raise `ForbiddenError` if this caller's role is weaker than `role`."""
+        if ROLES.index(self.role) < ROLES.index(role):
+            raise ForbiddenError(f"{what} needs the role {role}, and {self.subject[:100]!r} has the role {self.role}")
+
+
+def identify(certificate: Mapping[str, object] | None, federation: str) -> Identity | None:
+    """The owner of a checked certificate, or None. An empty `federation` allows any. Raises `ForbiddenError`."""
+    if not certificate:
+        return None
+    names = certificate.get("subjectAltName", ())
+    uris = [value for kind, value in names if kind == "URI"]  # type: ignore[attr-defined]
+    expires_ms = int(ssl.cert_time_to_seconds(str(certificate["notAfter"])) * 1000)
+    match uris[0].split("/") if len(uris) == 1 else ():
+        case [scheme, "", domain, "node", node, *tier] if _is_ours(scheme, domain, federation) and node:
+            if not tier or (len(tier) == 1 and tier[0] in TIERS):
+                return Identity(f"node {node}", "admin", expires_ms, is_node=True, tier="".join(tier))
+        case [scheme, "", domain, "client", name, role] if _is_ours(scheme, domain, federation) and name:
+            for known in ROLES:
+                if role == known:
+                    return Identity(name, known, expires_ms)
+    one, got = f"{SCHEME}://{federation or 'FEDERATION'}", ", ".join(uris)[:200] or "none"
+    raise ForbiddenError(f"expected a certificate with one name, {one}/node/ID or {one}/client/NAME/ROLE, got {got}")
+
+
+def _is_ours(scheme: str, domain: str, federation: str) -> bool:
+    return scheme == f"{SCHEME}:" and federation in ("", domain)

@@ -1,0 +1,55 @@
+"""Members and pools, as programs see them."""
+
+from typing import Literal
+
+from msgspec import Struct
+
+from mpreg_core.api.clusters import Coordinates
+from mpreg_core.names import Name, Tier
+
+Status = Literal["alive", "suspect", "failed", "left"]
+"""A member that is `suspect` can still refute that. `failed`: considered dead. `left`: it said good-bye."""
+
+
+class MemberSeen(Struct, frozen=True, omit_defaults=True):
+    """A member of a pool. `since`: wall-clock seconds of the last change of its status.
+
+    `pool` is empty if the member stands in the list of a pool.
+    """
+
+    id: Name
+    tier: Tier
+    region: Name
+    status: Status
+    parent: Name | None
+    version: Name
+    since: float
+    draining: bool = False
+    coordinates: Coordinates | None = None
+    pool: Name = ""
+
+
+class PoolSeen(Struct, frozen=True):
+    """A pool anywhere in the federation, as the node `seen_by` saw it `at` a wall-clock time.
+
+    `unlisted` is how many more members it has than are named here.
+    """
+
+    id: Name
+    tier: Literal["global", "regional", "local"]
+    seen_by: Name
+    at: float
+    members: list[MemberSeen]
+    unlisted: int = 0
+
+
+class Happening(Struct, frozen=True):
+    """An event at a node, `at` a wall-clock time in seconds. `pool` is None if it concerns no pool.
+
+    `event` has its `type`, such as `MemberChanged`, and its fields by name.
+    """
+
+    at: float
+    node: str
+    pool: str | None
+    event: dict[str, object]

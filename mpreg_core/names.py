@@ -1,0 +1,80 @@
+"""Names as frames carry them: their bound, endpoints, topics, and the services that mpreg keeps for itself."""
+
+import re
+from typing import Annotated, Literal, NamedTuple, TypeAlias, get_args
+
+from msgspec import Meta
+
+from mpreg_core.limits import NAME_CHARACTERS_MAX
+
+Name: TypeAlias = Annotated[str, Meta(max_length=NAME_CHARACTERS_MAX)]
+"""Any name, id or code as a frame may bring it. Nodes remember many of them, so none may be long."""
+
+Tier = Literal["global", "regional", "local", "cluster"]
+"""A node's level. `cluster` is a plain member below a local hub; the other three are hubs."""
+
+TIERS: tuple[Tier, ...] = get_args(Tier)
+
+Plane = Literal["gossip", "membership", "consensus", "routing"]
+"""A node has a port for each. Clients use that of the routing plane."""
+
+PLANES: tuple[Plane, ...] = get_args(Plane)
+
+INTERNAL = "mpreg."
+"""Services whose names begin so are core's own: every node serves them."""
+
+BODY = "body."
+"""A service that takes bodies in parts has a second name that begins so, by which they are opened."""
+
+PARTS = "body-parts."
+"""Services whose names begin so take the parts of bodies that are open. That is running work: a node that drains lets
+it pass."""
+
+_ID = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}")
+
+
+def is_id(text: str) -> bool:
+    """True if `text` can name a node, cluster or region: 1 to 63 letters, digits, `.`, `_` or `-`.
+
+    It begins with a letter or a digit.
+    """
+    return _ID.fullmatch(text) is not None
+
+
+def pool_id(tier: str, name: str) -> str:
+    """The id of a pool: `global`, `regional:<region>` or `local:<hub id>`. `name` is not used for `global`."""
+    return "global" if tier == "global" else f"{tier}:{name}"
+
+
+_WORD = r"[^.*# \t\n]+"
+_TOPIC = re.compile(rf"{_WORD}(\.{_WORD})*")
+_PATTERN = re.compile(rf"#|({_WORD}|\*)(\.({_WORD}|\*))*(\.#)?")
+
+
+def is_topic(text: str) -> bool:
+    """True if messages can be published under `text`: words between dots, without `*`, `#` and white space."""
+    return _TOPIC.fullmatch(text) is not None
+
+
+def is_pattern(text: str) -> bool:
+    """True if `text` can match topics. `a.>` is refused, too: other systems mean `a.#` by it."""
+    return _PATTERN.fullmatch(text) is not None and ">" not in text.split(".")
+
+
+class Endpoint(NamedTuple):
+    """A host name or address, and a port."""
+
+    host: str
+    port: int
+
+    def __str__(self) -> str:
+        return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
+
+
+def matches(pattern: str, topic: str) -> bool:
+    """True if a topic matches a pattern of words between dots: `*` is one word, a last `#` is any number of them."""
+    wanted, words = pattern.split("."), topic.split(".")
+    if wanted[-1] == "#":
+        wanted.pop()
+        words = words[: len(wanted)]
+    return len(wanted) == len(words) and all(want in ("*", word) for want, word in zip(wanted, words, strict=True))

@@ -1,0 +1,39 @@
+"""Non-blocking sockets on any backend, for transports and the client: connecting, waiting, TLS, what errors say."""
+
+from mpreg_core.sockets.addresses import Address, SockAddr, digits, endpoint_of, resolve
+from mpreg_core.sockets.dialer import dial
+from mpreg_core.sockets.errors import certificate_trouble, evidence_of, evidence_of_errno, reason_of
+from mpreg_core.sockets.forks import not_inherited
+from mpreg_core.sockets.peers import HANDSHAKE, certificate_of, from_peer, to_node
+from mpreg_core.sockets.quotas import connections_max, network_of
+from mpreg_core.sockets.readiness import Readiness, end_of_turn, from_any_thread, running_asyncio_loop, send_all
+from mpreg_core.sockets.secure import WOULD_BLOCK, end_writing, receive, secure
+
+__all__ = [
+    "HANDSHAKE",
+    "WOULD_BLOCK",
+    "Address",
+    "Readiness",
+    "SockAddr",
+    "certificate_of",
+    "certificate_trouble",
+    "connections_max",
+    "dial",
+    "digits",
+    "end_of_turn",
+    "end_writing",
+    "endpoint_of",
+    "evidence_of",
+    "evidence_of_errno",
+    "from_any_thread",
+    "from_peer",
+    "network_of",
+    "not_inherited",
+    "reason_of",
+    "receive",
+    "resolve",
+    "running_asyncio_loop",
+    "secure",
+    "send_all",
+    "to_node",
+]

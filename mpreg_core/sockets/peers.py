@@ -1,0 +1,76 @@
+"""Connections between nodes: dial or accept, run the TLS handshake, and identify the peer by its certificate."""
+
+import socket
+from collections.abc import Mapping
+from ssl import PEM_cert_to_DER_cert, SSLObject, SSLSocket
+
+import anyio
+
+from mpreg_core.api.identity import Identity
+from mpreg_core.contracts.transport import Tls
+from mpreg_core.errors import ForbiddenError
+from mpreg_core.ids import Plane
+from mpreg_core.names import Endpoint
+from mpreg_core.sockets.dialer import dial
+from mpreg_core.sockets.secure import secure
+
+HANDSHAKE = b"\x16"
+"""How TLS begins (RFC 8446, 5.1). A frame begins with its length, and none is so long."""
+
+
+async def to_node(to: Endpoint, tls: Tls | None) -> tuple[socket.socket, Identity | None]:
+    """Connect to a node: the connection, and the owner of the certificate that the other end showed.
+
+    Raises `OSError`, `ValueError` for a bad endpoint, and `ForbiddenError` if the other end is no node.
+    """
+    connected = await dial(to)
+    if tls is None:
+        return connected, None
+    try:
+        return await _secured(connected, tls, None)
+    except (OSError, ForbiddenError):
+        if not tls.optional:
+            raise
+    return await dial(to), None
+
+
+async def from_peer(accepted: socket.socket, tls: Tls, plane: Plane) -> tuple[socket.socket, Identity | None]:
+    """The same of a connection that came in on a plane: on the routing plane, also from a client.
+
+    Takes the socket over. Raises `OSError`, and `ForbiddenError` if the other end may not connect.
+    """
+    if tls.optional or (tls.plain_clients and plane == "routing"):
+        try:
+            await anyio.wait_readable(accepted)
+            if accepted.recv(1, socket.MSG_PEEK) != HANDSHAKE:
+                return accepted, None
+        except BaseException:
+            accepted.close()
+            raise
+    return await _secured(accepted, tls, plane)
+
+
+def certificate_of(secured: SSLSocket | SSLObject) -> Mapping[str, object] | None:
+    """The certificate that the other end showed, for `Tls.identify`; None if it showed none.
+
+    It is what `getpeercert` gives, and `authority`: the certificate, as DER, of the authority that made it count.
+    """
+    certificate = secured.getpeercert()
+    if not certificate:
+        return None
+    chain = secured._sslobj.get_verified_chain()  # type: ignore[union-attr]  # it has a public name from 3.13 on
+    return {**certificate, "authority": PEM_cert_to_DER_cert(chain[-1].public_bytes()) if chain else b""}
+
+
+async def _secured(connected: socket.socket, tls: Tls, came_on: Plane | None) -> tuple[socket.socket, Identity | None]:
+    context = tls.outgoing() if came_on is None else tls.incoming(came_on)
+    secured = await secure(connected, context, server_side=came_on is not None)
+    try:
+        identity = tls.identify(certificate_of(secured))
+        if came_on != "routing" and (identity is None or not identity.is_node):  # that plane has clients, too
+            who = identity.subject[:100] if identity is not None else "nobody"
+            raise ForbiddenError(f"expected the certificate of a node, got that of {who}")
+    except (OSError, ForbiddenError):
+        secured.close()
+        raise
+    return secured, identity

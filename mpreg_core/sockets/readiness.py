@@ -1,0 +1,160 @@
+"""Waiting until a socket may be read or written.
+
+What comes in is dealt with by plain functions, so on asyncio (and uvloop) the event loop calls them itself: a standing
+registration costs one system call and one task switch less per wake-up than waiting anew each time, which makes a
+datagram or frame two to three times cheaper. Every other backend waits in a task.
+"""
+
+import asyncio
+import socket
+import sys
+from collections.abc import Callable
+from contextvars import copy_context
+from functools import partial
+
+import anyio
+from anyio.abc import TaskGroup
+
+from mpreg_core.sockets.secure import WOULD_BLOCK
+
+RENEW_S = 0.1
+"""If a connection is reset, libuv tells so once, and stops watching it. A turn that finds data then does not see the
+reset. So the watch is renewed this long after a turn: after each one, it would cost too much."""
+
+
+class Readiness:
+    """Calls `turn` whenever a non-blocking socket may have something to read, until that returns True.
+
+    A turn need not empty the socket: it is called again while something is left, after others had their turn.
+    """
+
+    def __init__(self, watched: socket.socket, turn: Callable[[], bool]) -> None:
+        self._socket = watched
+        self._turn = turn
+        self._stopped = False
+        self._needs_timer = False
+        self._loop: asyncio.AbstractEventLoop | None = None
+        self._ended: asyncio.Future[None] | None = None
+
+    async def run(self) -> None:
+        """Until a turn returned True, raised, or `stop` was called."""
+        self._loop = running_asyncio_loop()
+        if self._loop is None:
+            await self._wait_and_call()
+        elif not self._stopped:
+            say_asyncio()
+            self._ended = self._loop.create_future()
+            self._loop.add_reader(self._socket, self._call)
+            is_libuv = not isinstance(self._loop, asyncio.BaseEventLoop)
+            self._needs_timer = is_libuv and self._socket.type == socket.SOCK_STREAM
+            try:
+                await self._ended
+            finally:
+                self.stop()
+
+    def stop(self) -> None:
+        """End `run` and all waits for the socket. Call it right before the socket is closed, also if `run` has ended.
+
+        A write may have begun to wait since then. If a socket is closed while libuv watches it, libuv ends the process.
+        """
+        if not self._stopped:
+            self._stopped = True
+            self._turn = bool  # gives False; the real one holds its owner, which holds this
+            if self._loop is not None and self._ended is not None:
+                self._loop.remove_reader(self._socket)
+                if not self._ended.done():
+                    self._ended.set_result(None)
+        if self._socket.fileno() >= 0:
+            anyio.notify_closing(self._socket)
+
+    def renew(self) -> None:
+        """To be called after a turn that met an error of a socket which stays in use: libuv stops watching it then."""
+        if self._loop is not None and not self._stopped:
+            self._loop.remove_reader(self._socket)
+            self._loop.add_reader(self._socket, self._call)
+
+    def _call(self) -> None:
+        try:
+            if self._turn():
+                self.stop()
+            elif self._needs_timer and self._loop is not None:
+                self._needs_timer = False
+                self._loop.call_later(RENEW_S, self._on_timer)
+        except BaseException as error:
+            if self._ended is not None and not self._ended.done():
+                self._ended.set_exception(error)
+            self.stop()
+
+    def _on_timer(self) -> None:
+        self._needs_timer = True
+        self.renew()
+
+    async def _wait_and_call(self) -> None:
+        try:
+            while not self._stopped:
+                await anyio.wait_readable(self._socket)
+                if self._turn():
+                    return
+        except anyio.ClosedResourceError:
+            pass  # by `stop`
+
+
+def say_asyncio() -> None:
+    """Let what the loop calls know where it runs: in a program of plain `asyncio.run` only tasks are known to.
+
+    A callback has this task's context, and anyio asks sniffio, where that is installed.
+    """
+    sniffio = sys.modules.get("sniffio")
+    if sniffio is not None:
+        sniffio.current_async_library_cvar.set("asyncio")
+
+
+def running_asyncio_loop() -> asyncio.AbstractEventLoop | None:
+    """The loop whose task runs this; None on another backend, also where that is a guest of an asyncio loop."""
+    try:
+        return asyncio.get_running_loop() if asyncio.current_task() is not None else None
+    except RuntimeError:
+        return None
+
+
+def end_of_turn(tasks: TaskGroup) -> Callable[[Callable[[], None]], object]:
+    """What has a function called once those who can run now have had their turn; of `tasks` where that takes a task."""
+    loop = running_asyncio_loop()
+    if loop is not None:
+        say_asyncio()
+        return partial(loop.call_soon, context=copy_context())
+
+    async def call(function: Callable[[], None]) -> None:
+        function()
+
+    return lambda function: tasks.start_soon(call, function)
+
+
+def from_any_thread() -> Callable[..., object]:
+    """What has a function called in the event loop that runs this, with arguments, whichever thread asks for it."""
+    loop = running_asyncio_loop()
+    if loop is not None:
+        say_asyncio()
+        return partial(loop.call_soon_threadsafe, context=copy_context())
+    import trio
+
+    return trio.lowlevel.current_trio_token().run_sync_soon
+
+
+async def send_all(connected: socket.socket, data: bytes) -> None:
+    """Write all of `data` to a non-blocking socket, waiting for room. Cancelled, it may have written a part.
+
+    Raises `OSError` when the connection broke or was closed.
+    """
+    view = memoryview(data)
+    while True:
+        try:
+            view = view[connected.send(view) :]
+        except WOULD_BLOCK:
+            pass
+        if not view:
+            return
+        try:
+            await anyio.wait_writable(connected)
+        except anyio.ClosedResourceError as error:
+            raise ConnectionAbortedError from error

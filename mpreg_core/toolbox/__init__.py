@@ -1,0 +1,57 @@
+"""Tools that strategies share. They are pure, as the machines that use them are."""
+
+from mpreg_core.toolbox.compaction import (
+    COMPACTION_KEY,
+    ENGINE_BYTES_MAX,
+    ENGINE_KEYS_MAX,
+    begun_at,
+    encode_horizon,
+    is_compaction_due,
+    next_horizon,
+    overtaken_at,
+    read_horizon,
+)
+from mpreg_core.toolbox.handover import Ending, begun_ms, committed, ending, next_number, proposal_of, read_ending
+from mpreg_core.toolbox.outliers import Outliers
+from mpreg_core.toolbox.pause_guard import PauseGuard
+from mpreg_core.toolbox.routing import (
+    RTT_NS_PER_KM,
+    Announcements,
+    Destinations,
+    Ways,
+    distance_km,
+    reason_of,
+    round_trip_ns,
+    standing,
+)
+from mpreg_core.toolbox.timers import Timers
+
+__all__ = [
+    "COMPACTION_KEY",
+    "ENGINE_BYTES_MAX",
+    "ENGINE_KEYS_MAX",
+    "RTT_NS_PER_KM",
+    "Announcements",
+    "Destinations",
+    "Ending",
+    "Outliers",
+    "PauseGuard",
+    "Timers",
+    "Ways",
+    "begun_at",
+    "begun_ms",
+    "committed",
+    "distance_km",
+    "encode_horizon",
+    "ending",
+    "is_compaction_due",
+    "next_horizon",
+    "next_number",
+    "overtaken_at",
+    "proposal_of",
+    "read_ending",
+    "read_horizon",
+    "reason_of",
+    "round_trip_ns",
+    "standing",
+]

@@ -1,3 +1,0 @@
-"""Copies the state of a pool, brings a pool back to a copy, and recovers a pool without a quorum."""
-
-__version__ = "0.1.0"

@@ -1,0 +1,14 @@
+"""Hatchling metadata hook: installed alone from a clone, the client takes the core from the same clone."""
+
+from pathlib import Path
+from runpy import run_path
+from typing import Any
+
+from hatchling.metadata.plugin.interface import MetadataHookInterface
+
+
+class Hook(MetadataHookInterface):
+    def update(self, metadata: dict[str, Any]) -> None:
+        tools = Path(self.root).parents[1] / "contrib/tools/distributions.py"  # an sdist does not have it
+        locate = run_path(str(tools))["located"] if tools.exists() else list
+        metadata["dependencies"] = locate(self.config["dependencies"])

@@ -1,0 +1,160 @@
+"""What a program may pass to a client or to a node. Whatever is wrong is an error before anything is sent."""
+
+import inspect
+from collections.abc import Callable
+from functools import partial, wraps
+from typing import Any, TypeVar
+
+from mpreg_client.wire.payload import encode_payload
+from mpreg_core.api.messages import Payload
+from mpreg_core.errors import InvalidInputError, PayloadTooLargeError, did_you_mean
+from mpreg_core.limits import HEDGE_S_MIN, NAME_CHARACTERS_MAX, REQUEST_BYTES_MAX, REQUEST_TIMEOUT_S_MAX
+from mpreg_core.names import is_pattern
+
+C = TypeVar("C", bound=type)
+
+
+def explains_wrong_calls(cls: C) -> C:
+    """If a call does not fit a public method of the class, it raises `InvalidInputError` and no bare `TypeError`.
+
+    Inherited methods count, too. Methods named `on_...` do not: only mpreg calls them.
+    """
+    for name, method in inspect.getmembers_static(cls, inspect.isfunction):
+        if not name.startswith(("_", "on_")):
+            setattr(cls, name, _explaining(method))
+    return cls
+
+
+def _explaining(method: Callable[..., Any]) -> Callable[..., Any]:
+    """The same method. It looks at the arguments only after a `TypeError`, so a right call costs next to nothing."""
+
+    def call(*args: Any, **options: Any) -> Any:
+        try:
+            return method(*args, **options)
+        except TypeError:
+            _check_call(method, args, options)
+            raise
+
+    async def call_async(*args: Any, **options: Any) -> Any:
+        try:
+            begun = method(*args, **options)
+        except TypeError:
+            _check_call(method, args, options)
+            raise
+        return await begun
+
+    return wraps(method)(call_async if inspect.iscoroutinefunction(method) else call)
+
+
+def _check_call(method: Callable[..., Any], args: tuple[Any, ...], options: dict[str, Any]) -> None:
+    """Raise `InvalidInputError` if the arguments do not fit the method."""
+    signature = inspect.signature(method)
+    try:
+        signature.bind(*args, **options)
+    except TypeError as error:
+        _, *known = signature.parameters.values()
+        names = [each.name for each in known if each.kind not in (each.VAR_POSITIONAL, each.VAR_KEYWORD)]
+        unknown = next((option for option in options if option not in names), None)
+        wrong = str(error) if unknown is None else f"there is no option {unknown!r}{did_you_mean(unknown, names)}"
+        usage = ", ".join(map(_as_written, known))
+        raise InvalidInputError(f"{method.__name__}({usage}): {wrong}") from None
+
+
+def _as_written(parameter: inspect.Parameter) -> str:
+    """How a caller writes an argument: `key`, `*payloads`, or `ttl=...` if it must have its name."""
+    if parameter.kind is parameter.KEYWORD_ONLY:
+        return f"{parameter.name}=..."
+    return str(parameter.replace(annotation=parameter.empty, default=parameter.empty))
+
+
+def check_texts(**texts: object) -> None:
+    """Raise `InvalidInputError` for the first of a call's names that is not a text, or that no frame may carry."""
+    for name, text in texts.items():
+        if not isinstance(text, str):
+            raise InvalidInputError(f"{name}: expected a text, got {text!r:.80}")
+        if len(text) > NAME_CHARACTERS_MAX:
+            raise InvalidInputError(f"{name}: expected at most {NAME_CHARACTERS_MAX} characters, got {len(text)}")
+
+
+def check_choice(name: str, given: object, known: tuple[str, ...]) -> None:
+    """Raise `InvalidInputError` if an argument is none of the known words."""
+    if given not in known:
+        raise InvalidInputError(f"expected {', '.join(known)}, got {given!r:.80}", where=name)
+
+
+def check_pattern(pattern: str) -> None:
+    """Raise `InvalidInputError` for a pattern that no topic can match."""
+    if not is_pattern(pattern):
+        expected = "a pattern of words between dots, with * for one word and a # at the end for all the rest"
+        raise InvalidInputError(f"expected {expected}, got {pattern!r:.80}")
+
+
+def check_handler(handler: object) -> None:
+    """Raise `InvalidInputError` for a handler that is no async function, perhaps below its decorators.
+
+    It would block the event loop, and nobody could cancel it. Other objects that can be called are taken as they are.
+    """
+    function = _innermost(handler)
+    is_plain = inspect.isfunction(function) or inspect.ismethod(function)
+    if function is None or (is_plain and not inspect.iscoroutinefunction(function)):
+        hint = "write `async def`, and call what blocks with `anyio.to_thread.run_sync`"
+        raise InvalidInputError(f"expected an async function that takes a request, got {handler!r:.80}: {hint}")
+    check_takes_request(handler)
+
+
+def check_plain_handler(handler: object) -> None:
+    """Raise `InvalidInputError` for a handler that a thread cannot call: no function, or an async one."""
+    function = _innermost(handler)
+    if function is None or inspect.iscoroutinefunction(function):
+        hint = "write `def`, or use the async client"
+        raise InvalidInputError(f"expected a plain function that takes a request, got {handler!r:.80}: {hint}")
+    check_takes_request(handler)
+
+
+def _innermost(handler: object) -> object:
+    """The function below partials and decorators; None if it cannot be called."""
+    while isinstance(handler, partial):
+        handler = handler.func
+    return inspect.unwrap(handler) if callable(handler) else None
+
+
+def check_takes_request(handler: Any) -> None:
+    """Raise `InvalidInputError` for a function that cannot be called with one argument: each call of it would fail."""
+    try:
+        signature = inspect.signature(handler, follow_wrapped=False)
+    except ValueError:  # written in C
+        return
+    try:
+        signature.bind(None)
+    except TypeError as error:
+        message = f"expected a function that takes one argument, the request, got {handler!r:.80}: {error}"
+        raise InvalidInputError(message) from None
+
+
+def check_timeout(timeout_s: float) -> None:
+    """Raise `InvalidInputError` for a time that no call may take."""
+    if not (isinstance(timeout_s, int | float) and 0 < timeout_s <= REQUEST_TIMEOUT_S_MAX):
+        raise InvalidInputError(f"expected a timeout over 0 and up to {REQUEST_TIMEOUT_S_MAX} s, got {timeout_s!r:.80}")
+
+
+def check_hedge(hedge_s: float | None, *, idempotent: bool) -> None:
+    """Raises `InvalidInputError` for a second way that may not be, or a time that is none."""
+    if hedge_s is None:
+        return
+    if not idempotent:
+        raise InvalidInputError("a request with `hedge` may run twice: set idempotent=True, or leave out `hedge`")
+    if not (isinstance(hedge_s, int | float) and HEDGE_S_MIN <= hedge_s <= REQUEST_TIMEOUT_S_MAX):
+        raise InvalidInputError(f"expected a hedge of {HEDGE_S_MIN} to {REQUEST_TIMEOUT_S_MAX} s, got {hedge_s!r:.80}")
+
+
+def request_payload(
+    service: str, payload: Payload, target: str | None, timeout_s: float, hedge_s: float | None, *, idempotent: bool
+) -> bytes:
+    """The payload of a request as it is sent. Raises `InvalidInputError` or `PayloadTooLargeError` for a wrong one."""
+    check_texts(service=service, target="" if target is None else target)
+    check_timeout(timeout_s)
+    check_hedge(hedge_s, idempotent=idempotent)
+    encoded = encode_payload(payload)
+    if len(encoded) > REQUEST_BYTES_MAX:
+        raise PayloadTooLargeError(f"expected a payload of at most {REQUEST_BYTES_MAX} bytes, got {len(encoded)}")
+    return encoded

@@ -1,0 +1,288 @@
+"""A client's attachment to a hub: to the nearest one that is well, and to the next one when that stops or dies.
+
+A hub that is about to stop says so. Its client then goes to the next hub at once, with all that is new, and what is
+under way ends where it began, however long it takes. If a connection breaks, its calls are asked again at the next hub
+if they may be; the others fail.
+
+A hub that froze says nothing. If the client has other hubs, it soon treats such a hub as one that is about to stop, and
+asks again what may run twice. So a hub that was only slow still answers the rest.
+"""
+
+import logging
+import random
+import time
+from collections.abc import Sequence
+from functools import partial
+
+import anyio
+from anyio.abc import TaskGroup
+from msgspec import Struct
+
+from mpreg_client.hub_selection import Finder
+from mpreg_client.link import BrokenLinkError, Link
+from mpreg_client.pending_calls import Waiting, WaitingRoom
+from mpreg_client.runtime.calls import Calls
+from mpreg_client.services import Serving
+from mpreg_client.subscriptions import Subscriptions
+from mpreg_client.wire.frames import (
+    Answer,
+    Ask,
+    Call,
+    CallOff,
+    ClientWelcome,
+    Delivery,
+    Done,
+    MoveOn,
+    Offer,
+    Ping,
+    Pong,
+    QueueDelivery,
+    Subscribe,
+    Took,
+)
+from mpreg_client.wire.outcomes import HUB_LOST, error_at, error_of
+from mpreg_core.api.messages import Message
+from mpreg_core.api.state import Scope
+from mpreg_core.errors import UnavailableError
+from mpreg_core.names import PARTS
+
+logger = logging.getLogger("mpreg.client")
+
+PING_S = 10.0
+SILENT_S = 30.0
+"""A hub that says nothing for so long, not even to a ping, is left."""
+
+LOOK_S, LOOKS_MAX = 0.75, 3
+"""While somebody waits for an answer, the client looks so often if the hub has said anything. After the first look in
+vain it pings, after the last one it goes to another hub: that is 2 to 3 s."""
+
+FINISH_LOOK_S = 0.02
+"""How often to look if a hub that is about to stop has answered all."""
+
+WITHDRAW_S = 5.0
+"""How long such a hub may take to hear that it is to send no more calls."""
+
+RETRY_MIN_S, RETRY_MAX_S = 0.05, 5.0
+
+
+class Attachment:
+    """`link` is the connection for what is new, `settled` set when there was one or all hubs refused for good."""
+
+    def __init__(
+        self, finder: Finder, connect_timeout_s: float, serving: Serving, subscriptions: Subscriptions
+    ) -> None:
+        self.link: Link | None = None
+        self.default_scope: Scope = "federation"  # of the first hub: a failover must not hide a program's keys
+        self.settled = anyio.Event()
+        self.room = WaitingRoom()
+        self._finder = finder
+        self._connect_timeout_s = connect_timeout_s
+        self._serving = serving
+        self._subscriptions = subscriptions
+        self._linked = anyio.Event()
+        self._calls: dict[Link, Calls] = {}
+        self._had_hub = False
+        self._to_acknowledge: dict[tuple[str, str], None] = {}  # messages by id, and their queues
+
+    def put(self, message: Struct) -> None:
+        """Send if there is a hub; what is to hold is said again to the next one."""
+        if self.link is not None:
+            self.link.put(message)
+
+    def send(self, waiting: Waiting) -> None:
+        """Send a call to the hub, if there is one; else the next hub gets it.
+
+        A part of an open body goes to the hub that is about to stop, if there is no other one.
+        """
+        link = self.link
+        if link is None and isinstance(waiting.message, Ask) and waiting.message.service.startswith(PARTS):
+            link = next(reversed(self._calls), None)
+        if link is not None:
+            waiting.send(link)
+
+    def took(self, queue: str, message: Message) -> None:
+        """A member of a queue is done with a message."""
+        key = (message.id, queue)
+        if key in self._to_acknowledge:
+            del self._to_acknowledge[key]
+            self.put(Took(message.id, queue))
+
+    async def finish(self, within_s: float) -> None:
+        """Serve nothing any more, and let the handlers that run end, for `within_s` at most."""
+        services = self._serving.for_new_work
+        for service in services:
+            self._serving.remove(service)
+        with anyio.move_on_after(within_s):
+            if services and self.link is not None:
+                for service in services:
+                    self.link.put(Offer(0, service, False))
+                await self._heard(self.link)
+            while any(map(len, self._calls.values())):
+                await anyio.sleep(FINISH_LOOK_S)
+
+    async def hear_late_answers(self) -> None:
+        """If the hub may have answered a call that was cancelled, wait until that answer has come."""
+        if self.room.has_unread and self.link is not None:
+            await self._heard(self.link)
+
+    async def _heard(self, link: Link) -> None:
+        """Wait until the hub has read all that was put: a call that it sent before has come then."""
+        number = self.room.new_number()
+        waiting = self.room.enter(number, Subscribe(number, "", False), WITHDRAW_S, again=False)
+        try:
+            waiting.send(link)
+            await waiting.ended
+        finally:
+            self.room.leave(number)
+
+    async def run(self) -> None:
+        """Until cancelled."""
+        failures = 0
+        async with anyio.create_task_group() as links:
+            while True:
+                link = await self._finder.nearest(self._connect_timeout_s)
+                if link is None:
+                    if self._finder.refused_for_good:
+                        self.settled.set()
+                    if self._had_hub and not failures:
+                        text = "the client lost its hub and tries again: %s"
+                        logger.warning(text, self._finder.why(), extra={"event": "HubLost"})
+                    failures += 1
+                    await anyio.sleep(min(RETRY_MAX_S, RETRY_MIN_S * 2 ** min(failures, 10)) * random.uniform(0.5, 1.0))
+                    continue
+                if self._had_hub and failures:
+                    logger.warning("the client is connected again, to %s", link.hub, extra={"event": "HubFound"})
+                failures = 0
+                links.start_soon(self._use, link)
+                await link.left.wait()
+
+    async def _use(self, link: Link) -> None:
+        """Until it breaks, or the hub is about to stop and all that is under way there has ended."""
+        try:
+            self._begin(link)
+            async with anyio.create_task_group() as tasks:
+                self._calls[link] = calls = Calls(tasks)
+                tasks.start_soon(calls.run)
+                tasks.start_soon(self._ping, link)
+                if self._finder.has_choice:
+                    tasks.start_soon(self._watch, link, calls)
+                await link.run(tasks, partial(self._on_messages, link, calls, tasks))
+        except* BrokenLinkError:
+            pass
+        finally:
+            self._calls.pop(link, None)
+            self._leave(link)
+            await link.close()
+            self._interrupted(link)
+
+    def _begin(self, link: Link) -> None:
+        """Have all there from now on: what is to hold, what waits, what comes."""
+        for service in self._serving.services:
+            link.put(Offer(0, service))
+        for pattern, queue in self._subscriptions.wanted:
+            link.put(Subscribe(0, pattern, queue=queue, again=self._had_hub))
+        for waiting in self.room.of(None):
+            waiting.send(link)
+        if not self._had_hub:
+            self.default_scope = link.default_scope
+        elif link.default_scope != self.default_scope:
+            text = "hub %s has the default scope %s, the client keeps %s: give all hubs one federation.default_scope"
+            logger.warning(text, link.hub, link.default_scope, self.default_scope, extra={"event": "ConfigDoubted"})
+        self.link, self._had_hub = link, True
+        self._linked.set()
+        self.settled.set()
+
+    def _leave(self, link: Link) -> None:
+        """What comes now waits for the next hub."""
+        if self.link is link:
+            self.link, self._linked = None, anyio.Event()
+            self._to_acknowledge.clear()  # the next hub knows nothing of them, and this one gives them to others
+        link.left.set()
+
+    def _on_messages(self, link: Link, calls: Calls, tasks: TaskGroup, messages: Sequence[Struct]) -> None:
+        for message in messages:
+            if isinstance(message, Answer) and link.left.is_set() and _is_refusal(message):
+                self._ask_elsewhere(message.number)
+            elif isinstance(message, Answer | Done):
+                self.room.answer(message)
+            elif isinstance(message, Delivery):
+                self._subscriptions.take(message)
+            elif isinstance(message, QueueDelivery):
+                if message.to_acknowledge:
+                    self._to_acknowledge[message.message.id, message.queues[0]] = None
+                self._subscriptions.take(message.message, message.queues, plain=message.plain)
+            elif isinstance(message, Call):
+                self._serving.take(message, calls, link)
+            elif isinstance(message, CallOff):
+                calls.call_off(message.call)
+            elif isinstance(message, MoveOn):
+                self._leave(link)
+                tasks.start_soon(self._finish, link, calls)
+            elif isinstance(message, ClientWelcome):  # no longer: the token has expired
+                self._finder.refusal = error_of(message.code, message.message, message.node)
+                raise BrokenLinkError(message.message)
+            elif isinstance(message, Pong) and not message.known:
+                raise BrokenLinkError("the hub has forgotten this client")
+
+    async def _finish(self, link: Link, calls: Calls) -> None:
+        """The hub is left: go when the next one has all that is to hold, and all that is under way has ended."""
+        await self._linked.wait()
+        for pattern, queue in self._subscriptions.wanted:
+            link.put(Subscribe(0, pattern, False, queue))
+        for service in self._serving.for_new_work:
+            link.put(Offer(0, service, False))
+        number = self.room.new_number()
+        try:
+            self.room.enter(number, Subscribe(number, "", False), WITHDRAW_S, again=False).send(link)
+            while self.room.of(link) or len(calls):  # with the answer to that, the last call has come
+                await anyio.sleep(FINISH_LOOK_S)
+        finally:
+            self.room.leave(number)
+        raise BrokenLinkError(f"{link.hub} was left")
+
+    def _ask_elsewhere(self, number: int) -> None:
+        """A hub that is about to stop did not begin with a request."""
+        waiting = self.room.refused(number)
+        if waiting is not None and self.link is not None:
+            waiting.send(self.link)
+
+    async def _ping(self, link: Link) -> None:
+        while True:
+            await anyio.sleep(PING_S)
+            if time.monotonic() - link.heard_at > SILENT_S:
+                raise BrokenLinkError(f"{link.hub} has been silent for {SILENT_S:g} s")
+            link.put(Ping())
+
+    async def _watch(self, link: Link, calls: Calls) -> None:
+        """Leave a hub that says nothing while somebody waits for an answer.
+
+        Looks count, not seconds: if this program stood still, that is one look, and then it reads what has come.
+        """
+        heard_at, looks = link.heard_at, 0
+        while looks < LOOKS_MAX:
+            await anyio.sleep(LOOK_S)
+            if link.left.is_set():
+                return
+            if link.heard_at != heard_at:
+                heard_at, looks = link.heard_at, 0
+            elif looks or self.room.of(link):
+                looks += 1
+                if looks == 1:
+                    link.put(Ping())
+        self._leave(link)
+        for waiting in self.room.of(link):
+            if waiting.again:
+                waiting.link, waiting.lost = None, True  # the next hub gets it
+        await self._finish(link, calls)
+
+    def _interrupted(self, link: Link) -> None:
+        for waiting in self.room.of(link):
+            waiting.link, waiting.lost = None, True
+            if not waiting.again:
+                waiting.end(error_at(HUB_LOST, link.hub))
+            elif self.link is not None:
+                waiting.send(self.link)
+
+
+def _is_refusal(answer: Answer) -> bool:
+    return answer.code == UnavailableError.code and not answer.delivered

@@ -1,0 +1,235 @@
+"""Bodies that are too large for one request: sent in parts, no faster than the handler takes them.
+
+A body is opened by an ordinary request for its service, which finds the best place. Its parts are idempotent requests
+to a private service at the node that answered: each is answered when it found room, and so many are under way at once;
+that is the flow control, from end to end. The last one is answered with what the handler returned; if that is a body
+itself, its parts are asked for in the same way.
+
+One more request, `Stay`, is under way as long as the body is open. So the body is running work for every node and
+client on its way: if one of them is about to stop, it waits for the body, and lets its parts pass.
+"""
+
+import random
+import time
+from collections.abc import AsyncIterator, Iterable
+from contextlib import aclosing, asynccontextmanager, suppress
+from typing import TypeVar
+
+import anyio
+import msgspec
+from anyio.abc import TaskGroup
+
+from mpreg_client.bodies.parts import (
+    AHEAD,
+    STOP_S,
+    Ended,
+    Fetch,
+    Open,
+    Opened,
+    Part,
+    Stay,
+    check_body,
+    opening,
+    pieces,
+    unwrapped,
+)
+from mpreg_client.bodies.replies import ReplyBody
+from mpreg_client.runtime.background import despite_cancel, start_alone
+from mpreg_client.traces import current_trace
+from mpreg_client.wire.outcomes import NO_ROOM
+from mpreg_client.wire.payload import carry
+from mpreg_core.api.messages import Body, Json, MessagesApi, Reply
+from mpreg_core.errors import (
+    HandlerError,
+    InvalidInputError,
+    MpregError,
+    NoRouteError,
+    NotFoundError,
+    OverloadedError,
+    UnavailableError,
+)
+
+T = TypeVar("T")
+
+AGAIN_S, AGAIN_S_MAX = 0.05, 1.0
+"""A part that found no room is sent again after so long, and after twice as long each further time."""
+
+
+async def request_body(
+    asker: MessagesApi,
+    service: str,
+    body: AsyncIterator[bytes] | Iterable[bytes] | bytes,
+    payload: Body = None,
+    *,
+    target: str | None = None,
+    timeout: float = 60.0,
+) -> Reply:
+    """Ask a service with a large body, up to `BODY_BYTES_MAX`. The client sends it in parts.
+
+    `timeout` is for all parts together. Raises the errors of `request`.
+    """
+    check_body(body)
+    async with _exchange(asker, service, payload, target, timeout) as exchange:
+        reply, is_body = await exchange.send(body)
+        if is_body:
+            message = f"{service} replies with a body in parts: ask with mpreg_client.reply_body"
+            raise InvalidInputError(message, definite=False)  # its handler ran
+        return reply
+
+
+@asynccontextmanager
+async def reply_body(
+    asker: MessagesApi,
+    service: str,
+    payload: Body = None,
+    body: AsyncIterator[bytes] | Iterable[bytes] | bytes = (),
+    *,
+    target: str | None = None,
+    timeout: float = 60.0,
+) -> AsyncIterator[ReplyBody]:
+    """Ask a service that replies with a large body, and read its parts in order while the context is open.
+
+    The service sends only a little more than you have read. `timeout` includes your reading. Raises the errors of
+    `request_body`. If the handler fails midway, the iteration raises.
+    """
+    check_body(body)
+    async with _exchange(asker, service, payload, target, timeout) as exchange:
+        reply, is_body = await exchange.send(body)
+        yield ReplyBody(reply, exchange.fetch if is_body else None, exchange.tasks)
+
+
+@asynccontextmanager
+async def _exchange(
+    asker: MessagesApi, service: str, payload: Body, target: str | None, timeout_s: float
+) -> AsyncIterator["Exchange"]:
+    """A body that is open, until the context ends."""
+    with unwrapped():
+        async with anyio.create_task_group() as tasks:
+            exchange = Exchange(asker, timeout_s, tasks)
+            await exchange.open(service, payload, target)
+            tasks.start_soon(exchange.stay)
+            try:
+                yield exchange
+            finally:
+                if not exchange.is_over:
+                    await despite_cancel(exchange.stop)
+            tasks.cancel_scope.cancel()
+
+
+class Exchange:
+    """One body on its way, and the reply's: at its caller."""
+
+    def __init__(self, asker: MessagesApi, timeout_s: float, tasks: TaskGroup) -> None:
+        self.tasks = tasks
+        self.is_over = False  # if not, the server must hear that nobody waits any more
+        self._asker = asker
+        self._begun = time.monotonic()
+        self._timeout_s = timeout_s
+        self._body = self._parts = self._server = ""
+
+    async def open(self, service: str, payload: Body, target: str | None) -> None:
+        """Find the server. If this is cancelled, a body that is opened within `STOP_S` is stopped."""
+        scope, is_over, errors, trace = anyio.CancelScope(), anyio.Event(), list[Exception](), current_trace()
+
+        async def ask() -> None:
+            try:
+                with scope:
+                    await self._open(service, payload, target, trace)
+            except Exception as error:
+                errors.append(error)
+            is_over.set()
+
+        async def abandon() -> None:
+            scope.deadline = anyio.current_time() + STOP_S
+            await is_over.wait()
+            if self._body:
+                await self.stop()
+
+        start_alone(ask)
+        try:
+            await is_over.wait()
+        except anyio.get_cancelled_exc_class():
+            start_alone(abandon)
+            raise
+        if errors:
+            raise errors.pop()
+
+    async def _open(self, service: str, payload: Body, target: str | None, trace: str) -> None:
+        begin: Json = msgspec.to_builtins(Open(*carry(payload), body_follows=True))
+        try:
+            answer = await self._asker.request(
+                opening(service), begin, target=target, timeout=self._timeout_s, trace=trace
+            )
+        except (NoRouteError, NotFoundError) as error:
+            error.message += f"; {service} may be a service that takes no body: ask such a service with `request`"
+            raise
+        opened = _read(answer, Opened)
+        self._body, self._parts, self._server = opened.body, opened.parts, answer.served_by
+
+    async def stay(self) -> None:
+        """Have a request under way until all is over."""
+        with suppress(MpregError):  # the parts tell what is wrong
+            await self._ask(Stay(self._body))
+
+    async def send(self, body: AsyncIterator[bytes] | Iterable[bytes] | bytes) -> tuple[Reply, bool]:
+        """All of the body: the reply, and whether a body of its own is to follow."""
+        under_way = anyio.Semaphore(AHEAD)
+
+        async def send_and_release(part: Part) -> None:
+            try:
+                await self._ask(part)
+            finally:
+                under_way.release()
+
+        number = 0
+        with unwrapped():
+            async with anyio.create_task_group() as tasks, aclosing(pieces(body, InvalidInputError)) as parts:
+                async for data in parts:
+                    await under_way.acquire()
+                    tasks.start_soon(send_and_release, Part(self._body, number, data))
+                    number += 1
+        reply = await self._ask(Part(self._body, number, last=True))
+        ended = _read(reply, Ended)
+        self.is_over = not ended.body_follows
+        seconds = round(time.monotonic() - self._begun, 6)
+        return Reply(ended.whole, reply.served_by, reply.path, seconds, reply.instance), ended.body_follows
+
+    async def fetch(self, number: int) -> Part:
+        """A part of the reply."""
+        part = _read(await self._ask(Fetch(self._body, number)), Part)
+        self.is_over = self.is_over or part.last
+        return part
+
+    async def stop(self) -> None:
+        """Tell the server that nobody waits for the rest, in as much time as that may take."""
+        with anyio.move_on_after(STOP_S, shield=True), suppress(MpregError):
+            await self._ask(Fetch(self._body, 0, stop=True))
+
+    async def _ask(self, message: Part | Fetch | Stay) -> Reply:
+        sent, pause_s = msgspec.to_builtins(message), AGAIN_S
+        while True:
+            left_s = max(0.001, self._begun + self._timeout_s - time.monotonic())
+            try:
+                return await self._asker.request(
+                    self._parts, sent, target=self._server, timeout=left_s, idempotent=True
+                )
+            except MpregError as error:
+                if not _found_no_room(error) or pause_s >= left_s:
+                    self.is_over = True
+                    error.definite = False  # whatever became of this part, the handler began with the first
+                    raise
+            await anyio.sleep(pause_s * random.uniform(0.5, 1.0))
+            pause_s = min(2 * pause_s, AGAIN_S_MAX)
+
+
+def _read(reply: Reply, kind: type[T]) -> T:
+    try:
+        return msgspec.convert(reply.payload, kind)
+    except msgspec.ValidationError as error:
+        why = f"expected an answer from mpreg_client.serving_body, got something else: {error}"
+        raise HandlerError(why, where=reply.served_by) from None
+
+
+def _found_no_room(error: MpregError) -> bool:
+    """If a part did not get through because others were under way; not if the handler itself says such a thing."""
+    return isinstance(error, OverloadedError | UnavailableError) and (error.definite or error.message == NO_ROOM.when)

@@ -1,0 +1,135 @@
+"""Parts of bodies: how large, how many at once, and what the two ends say to each other about them."""
+
+from collections.abc import AsyncGenerator, AsyncIterator, Iterable, Iterator, Sequence
+from contextlib import AsyncExitStack, aclosing, contextmanager
+from typing import Any
+
+from msgspec import Struct
+
+from mpreg_core.api.messages import Body
+from mpreg_core.errors import HandlerError, InvalidInputError, first_of
+from mpreg_core.names import BODY
+
+PART_BYTES = 256 * 1024
+AHEAD = 4
+"""Parts under way at once, and parts that wait for their reader at most. Both ends must have the same number."""
+
+_BYTES = bytes | bytearray | memoryview
+
+IDLE_S = 30.0
+"""A body whose next part does not come, or is not asked for, for so long is given up."""
+
+STOP_S = 1.0
+"""How long an end may take to tell the other one that there is no more."""
+
+
+class Carried(Struct, omit_defaults=True):
+    """A payload inside of a JSON object, as `carry` splits it."""
+
+    payload: Any
+    payload_base64: bytes | None = None
+
+    @property
+    def whole(self) -> Body:
+        """The payload."""
+        return self.payload if self.payload_base64 is None else self.payload_base64
+
+
+class Open(Carried, kw_only=True, forbid_unknown_fields=True):
+    """Begins a body; the payload is what the handler's request has."""
+
+    body_follows: bool
+
+
+def opening(service: str) -> str:
+    """The service that bodies for `service` are opened with. Nobody offers it for a service that takes no bodies."""
+    return f"{BODY}{service}"
+
+
+class Opened(Struct):
+    """Where its parts go."""
+
+    body: str
+    parts: str
+
+
+class Part(Struct, tag="part", forbid_unknown_fields=True):
+    """One part, in base64 on the wire. The `last` one has no data; that of a request is answered by `Ended`."""
+
+    body: str
+    number: int
+    data: bytes = b""
+    last: bool = False
+
+
+class Ended(Carried):
+    """The handler returned: a payload, or a body to `Fetch`."""
+
+    body_follows: bool = False
+
+
+class Fetch(Struct, tag="fetch", forbid_unknown_fields=True):
+    """Asks for a part of the reply; with `stop` nobody waits for the rest of the body or of its reply."""
+
+    body: str
+    number: int
+    stop: bool = False
+
+
+class Stay(Struct, tag="stay", forbid_unknown_fields=True):
+    """Answered when all of the body and of its reply is over.
+
+    It is under way all that time, so every node and client on the way counts the body as running work: one that drains
+    waits for it.
+    """
+
+    body: str
+
+
+def check_body(body: object) -> None:
+    """Raise `InvalidInputError` for a body that is certainly not in bytes. An iterator shows its parts only later."""
+    if isinstance(body, str) or not isinstance(body, _BYTES | AsyncIterator | Iterable):
+        raise InvalidInputError(f"expected a body in bytes or an iterator over its parts, got {type(body).__name__}")
+    if isinstance(body, Sequence) and not isinstance(body, _BYTES):
+        for part in body:
+            if not isinstance(part, _BYTES):
+                raise InvalidInputError(_not_bytes(part))
+
+
+def _not_bytes(part: object) -> str:
+    return f"expected the parts of a body in bytes, got {type(part).__name__}"
+
+
+async def pieces(
+    body: AsyncIterator[bytes] | Iterable[bytes] | bytes, wrong: type[HandlerError | InvalidInputError]
+) -> AsyncGenerator[bytes]:
+    """The same bytes in parts of a size that fits. Raises `wrong` for a part that is not in bytes."""
+    async with aclosing(_chunks(body)) as chunks:
+        async for chunk in chunks:
+            if not isinstance(chunk, _BYTES):
+                raise wrong(_not_bytes(chunk), definite=False)  # the handler begins before the first part is made
+            for at in range(0, len(chunk), PART_BYTES):
+                yield bytes(chunk[at : at + PART_BYTES])
+
+
+async def _chunks(body: AsyncIterator[bytes] | Iterable[bytes] | bytes) -> AsyncGenerator[bytes]:
+    if isinstance(body, _BYTES):
+        yield bytes(body)
+    elif isinstance(body, AsyncIterator):
+        async with AsyncExitStack() as stack:
+            if isinstance(body, AsyncGenerator):
+                await stack.enter_async_context(aclosing(body))
+            async for chunk in body:
+                yield chunk
+    else:
+        for chunk in body:
+            yield chunk
+
+
+@contextmanager
+def unwrapped() -> Iterator[None]:
+    """An error comes out as it is, not wrapped by the tasks around it."""
+    try:
+        yield
+    except BaseExceptionGroup as group:
+        raise first_of(group) from None

@@ -1,0 +1,269 @@
+"""The server of bodies in parts: it keeps the parts that came until the handler takes them, and those of the reply."""
+
+from collections import deque
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
+from contextlib import aclosing, asynccontextmanager, suppress
+from functools import partial
+from typing import TypeAlias
+from uuid import uuid4
+
+import anyio
+import msgspec
+from anyio.abc import TaskGroup
+
+from mpreg_client.bodies.parts import AHEAD, IDLE_S, STOP_S, Ended, Fetch, Open, Part, Stay, opening, unwrapped
+from mpreg_client.bodies.replies import Outgoing
+from mpreg_client.runtime.background import despite_cancel
+from mpreg_client.runtime.handler_call import stops_task
+from mpreg_client.wire.payload import carry
+from mpreg_core.api.messages import Body, Json, MessagesApi, Request
+from mpreg_core.errors import (
+    HandlerError,
+    InvalidInputError,
+    MpregError,
+    NotFoundError,
+    OverloadedError,
+    PayloadTooLargeError,
+    RequestTimeoutError,
+    UnavailableError,
+    in_words,
+)
+from mpreg_core.limits import BODIES_OPEN_MAX, BODY_BYTES_MAX, REQUEST_TIMEOUT_S_MAX
+from mpreg_core.names import PARTS
+
+REMEMBERED_MAX = 256
+"""So many bodies that have ended are remembered, for `IDLE_S` at most: their last parts may be asked for again."""
+
+BodyHandler: TypeAlias = Callable[[Request, AsyncIterator[bytes]], Awaitable[Body | AsyncIterator[bytes]]]
+
+
+class Incoming:
+    """A body at its handler: parts that came and were not taken yet, by number.
+
+    Whoever knows its name may read and write it. So the name is random, and only the caller hears it. Who asks is not
+    checked: a client chooses what it is called, and may move to another hub while the body is open.
+    """
+
+    def __init__(self) -> None:
+        self.name = uuid4().hex
+        self._parts: dict[int, Part] = {}
+        self._next = 0
+        self._bytes = 0
+        self._came = anyio.Event()
+        self._taken = anyio.Event()
+        self.ended = anyio.Event()
+        self.stays = anyio.Event()  # `Stay` is under way
+        self.scope = anyio.CancelScope()  # of the handler, and of the reply that it makes
+        self.over = anyio.Event()  # nothing runs for it any more, and its caller has all of the reply
+        self.result = Ended(None)
+        self.outgoing: Outgoing | None = None
+        self.error: MpregError | None = None
+
+    async def put(self, part: Part) -> None:
+        """Keep a part as soon as there is room. One that came before is not kept again."""
+        while part.number >= self._next + AHEAD and not self.ended.is_set():
+            await self._taken.wait()
+        if self.error is not None:
+            raise self.error
+        if self.ended.is_set():
+            return  # the handler has heard enough
+        if part.number >= self._next and part.number not in self._parts:
+            self._bytes += len(part.data)
+            if self._bytes > BODY_BYTES_MAX:
+                self.error = PayloadTooLargeError(f"expected a body of at most {BODY_BYTES_MAX} bytes")
+                self._came.set()
+                raise self.error
+            self._parts[part.number] = part
+            self._came.set()
+
+    async def read(self) -> AsyncGenerator[bytes]:
+        """The parts in order. Raises `RequestTimeoutError` when the next does not come, `PayloadTooLargeError`."""
+        while True:
+            while self._next not in self._parts:
+                if self.error is not None:
+                    raise self.error
+                self._came = anyio.Event()
+                with anyio.move_on_after(IDLE_S) as scope:
+                    await self._came.wait()
+                if scope.cancelled_caught:
+                    raise RequestTimeoutError(f"no part {self._next} of the body came in {IDLE_S:g} s")
+            part = self._parts.pop(self._next)
+            self._next += 1
+            self.wake()
+            if part.last:
+                return
+            yield part.data
+
+    def wake(self) -> None:
+        """There is room, or nothing to wait for any more."""
+        taken, self._taken = self._taken, anyio.Event()
+        taken.set()
+
+    def end(self, result: "Ended | MpregError") -> None:
+        """The handler has returned, or raised; or the reply that it returned broke off."""
+        if self.outgoing is not None and isinstance(result, MpregError):
+            self.outgoing.fail(result)
+        elif isinstance(result, MpregError):
+            self.error = result
+        else:
+            self.result = result
+        self._parts.clear()  # the handler takes no more
+        self.ended.set()
+        self.wake()
+
+
+class BodyServer:
+    """The open bodies of one service at one server."""
+
+    def __init__(self, server: MessagesApi, handler: BodyHandler, tasks: TaskGroup) -> None:
+        self._server = server
+        self._handler = handler
+        self._tasks = tasks
+        self._open: dict[str, Incoming] = {}  # and those that are remembered
+        self._remembered: deque[anyio.CancelScope] = deque()  # as long as one lasts, its body is; the oldest first
+        self.parts = f"{PARTS}{uuid4().hex}"  # of this server alone: others at its node may serve the same service
+
+    async def open(self, request: Request) -> Json:
+        """A body begins."""
+        try:
+            opened = msgspec.convert(request.payload, Open)
+        except msgspec.ValidationError as error:
+            why = f"{request.service} takes a body in parts: ask with mpreg_client.request_body ({error})"
+            raise InvalidInputError(why) from None
+        if sum(not incoming.over.is_set() for incoming in self._open.values()) >= BODIES_OPEN_MAX:
+            raise OverloadedError(f"{BODIES_OPEN_MAX} bodies are open at this program, and it takes no more")
+        incoming = Incoming()
+        self._open[incoming.name] = incoming
+        self._tasks.start_soon(self._run, msgspec.structs.replace(request, payload=opened.whole), incoming)
+        self._tasks.start_soon(self._stay, request, incoming)
+        try:
+            await incoming.stays.wait()
+        except BaseException:  # the caller is gone, and never hears the name
+            incoming.scope.cancel()
+            raise
+        return {"body": incoming.name, "parts": self.parts}
+
+    async def _stay(self, request: Request, incoming: Incoming) -> None:
+        """Say so to the node here as well: it may drain before the caller's own `Stay` has come all the way."""
+        stay: Json = msgspec.to_builtins(Stay(incoming.name))
+        here, timeout_s = request.path[-1], REQUEST_TIMEOUT_S_MAX
+        with suppress(MpregError):
+            await self._server.request(self.parts, stay, target=here, timeout=timeout_s, idempotent=True)
+        incoming.stays.set()
+
+    async def _run(self, request: Request, incoming: Incoming) -> None:
+        try:
+            with incoming.scope:
+                async with aclosing(incoming.read()) as body:
+                    result = await self._handler(request, body)
+                if isinstance(result, AsyncIterator):
+                    incoming.outgoing = Outgoing()
+                    incoming.end(Ended(None, body_follows=True))
+                    await incoming.outgoing.fill(incoming.name, result)
+                else:
+                    incoming.end(Ended(*_carried(result)))
+            if incoming.scope.cancelled_caught:
+                incoming.end(_not_open(incoming.name))
+        except MpregError as error:
+            incoming.end(error)
+        except BaseException as error:  # user code: its caller is told
+            if stops_task(error):
+                raise
+            incoming.end(HandlerError(in_words(error)))
+        finally:
+            incoming.over.set()
+            if not incoming.scope.cancel_called:
+                await self._remember()
+            del self._open[incoming.name]
+
+    async def _remember(self) -> None:
+        """Wait until a body that has ended now is to be forgotten."""
+        with anyio.move_on_after(IDLE_S) as scope:
+            self._remembered.append(scope)
+            if len(self._remembered) > REMEMBERED_MAX:
+                self._remembered.popleft().cancel()
+            await anyio.sleep_forever()
+
+    async def take(self, request: Request) -> Json:
+        """A part came, or one of the reply is asked for, or the caller stays."""
+        try:
+            asked = msgspec.convert(request.payload, Part | Fetch | Stay)
+        except msgspec.ValidationError as error:
+            raise InvalidInputError(f"expected a part of a body, or a request for one: {error}") from None
+        incoming = self._open.get(asked.body)
+        if incoming is None:
+            raise _not_open(asked.body)
+        if isinstance(asked, Stay):
+            incoming.stays.set()
+            await incoming.over.wait()
+            return None
+        answer = await (self._give(incoming, asked) if isinstance(asked, Fetch) else self._keep(incoming, asked))
+        encoded: Json = msgspec.to_builtins(answer)
+        return encoded
+
+    async def finish(self, within_s: float) -> None:
+        """Let the open bodies end, for so long at most."""
+        with anyio.move_on_after(within_s):
+            for incoming in tuple(self._open.values()):
+                await incoming.over.wait()
+
+    async def _keep(self, incoming: Incoming, part: Part) -> Ended | None:
+        await incoming.put(part)
+        if not part.last:
+            return None
+        await incoming.ended.wait()
+        if incoming.error is not None:
+            raise incoming.error
+        return incoming.result
+
+    async def _give(self, incoming: Incoming, fetch: Fetch) -> Part | None:
+        if fetch.stop:
+            incoming.scope.cancel()
+            return None
+        if incoming.outgoing is None:
+            raise InvalidInputError(f"the reply to {fetch.body!r} is no body")
+        return await incoming.outgoing.give(fetch.number)
+
+
+def _not_open(body: str) -> NotFoundError:
+    return NotFoundError(f"no body {body!r} is open here: it is over, or this server is another one")
+
+
+def _carried(answer: Body) -> tuple[Json, bytes | None]:
+    try:
+        return carry(answer)
+    except InvalidInputError as error:
+        raise HandlerError(f"the handler's answer: {error.message}") from None
+
+
+@asynccontextmanager
+async def serving_body(
+    server: MessagesApi, service: str, handler: BodyHandler, *, drain_timeout: float = 30.0
+) -> AsyncIterator[None]:
+    """Serve a service with large bodies while the context is open.
+
+    The handler gets the request and an iterator over the parts of its body. It returns the reply's payload, or an
+    iterator over the parts of a large body, up to `BODY_BYTES_MAX`. This iterator is closed if the reader is gone.
+    Leaving the context waits for open bodies, at most `drain_timeout` seconds. If an exception ends the context, they
+    end at once.
+    """
+    with unwrapped():
+        async with anyio.create_task_group() as tasks:
+            bodies = BodyServer(server, handler, tasks)
+            offered = (opening(service), service)  # under its own name it tells whoever asks without a body
+            try:
+                await server.serve(bodies.parts, bodies.take)
+                for each in offered:
+                    await server.serve(each, bodies.open)
+                yield
+                await _withdraw(server, *offered)
+                await bodies.finish(drain_timeout)
+            finally:
+                await despite_cancel(partial(_withdraw, server, *offered, bodies.parts))
+                tasks.cancel_scope.cancel()
+
+
+async def _withdraw(server: MessagesApi, *services: str) -> None:
+    with anyio.move_on_after(STOP_S, shield=True), suppress(UnavailableError, RequestTimeoutError):
+        for each in services:
+            await server.stop_serving(each)

@@ -1,0 +1,381 @@
+"""The client: it stays connected to the nearest of its hubs that is well, and says again there what is to hold.
+
+Requests that certainly were not run, or that may run twice, are asked again at the next hub while their time lasts;
+others fail when the connection breaks, for nobody knows whether they took effect.
+"""
+
+import inspect
+import os
+import random
+import sys
+import time
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
+from functools import partial
+from ssl import SSLContext
+from typing import Any, Never, TypeVar
+from weakref import WeakSet
+
+import anyio
+from msgspec import Struct
+
+from mpreg_client.arguments import (
+    check_handler,
+    check_pattern,
+    check_texts,
+    check_timeout,
+    explains_wrong_calls,
+    request_payload,
+)
+from mpreg_client.attachment import Attachment
+from mpreg_client.hub_calls import HubCalls
+from mpreg_client.hub_selection import Finder
+from mpreg_client.recipes import Federation
+from mpreg_client.registrations import Registered
+from mpreg_client.runtime.background import despite_cancel
+from mpreg_client.runtime.teardown import Leaving
+from mpreg_client.services import Serving
+from mpreg_client.slow_consumer import report_drops
+from mpreg_client.subscriptions import Reading, Subscriptions
+from mpreg_client.traces import current_trace
+from mpreg_client.typed import read_reply
+from mpreg_client.wire.frames import Answer, Ask, Done, Forget, Offer, Publish, Subscribe
+from mpreg_client.wire.outcomes import NO_ANSWER, NOT_SENT, error_at, error_in
+from mpreg_client.wire.payload import decode_payload, encode_payload
+from mpreg_client.wire.services import WORK
+from mpreg_core.api.messages import Handler, Message, Payload, Reply, typed_request
+from mpreg_core.api.state import Scope
+from mpreg_core.errors import (
+    ConfigError,
+    InvalidInputError,
+    MpregError,
+    PayloadTooLargeError,
+    UnavailableError,
+    did_you_mean,
+)
+from mpreg_core.limits import MESSAGE_BYTES_MAX, REQUEST_TIMEOUT_S_MAX
+
+T = TypeVar("T")
+
+GIVE_BACK_S = 1.0
+"""How long a client that closes tries to give back the jobs that no loop has seen."""
+
+SPARE_S = 0.25
+"""How much longer than its hub a client waits for an answer, which then is the hub's own."""
+
+
+@explains_wrong_calls
+class Client(HubCalls, Federation):
+    """A program's connection to a federation. It uses the nearest healthy hub.
+
+    - `hubs`: their addresses, `host:routing_port`.
+    - `name`: what others see as `request.client` and `reply.instance`: 1 to 63 letters, digits, `.`, `_` and `-`. It
+      must not be the id of a node.
+    - `federation`: if it is given, the client refuses hubs of other federations.
+    - `token`: it tells the hubs who this is, if they ask. Tokens expire, so it may be a function: the client calls it
+      each time it connects.
+    - `tls`: for hubs that encrypt; `tls_context` makes it. If it has a certificate of the client, no token is needed.
+    - `connect_timeout`: how many seconds entering may take. After that, a call waits for a hub until its own time is
+      up.
+    - `drain_timeout`: at the end of the context, the client withdraws its services and waits at most so many seconds
+      for running handlers. It does not wait if an exception or a cancellation ends the context.
+
+    Raises `ConfigError` if an address is wrong. Entering raises `UnavailableError` if no hub answers, or the error with
+    which all hubs refused.
+
+        async with Client("hub-1:8084", "hub-2:8084") as client:
+            reply = await client.request("billing.total", {"customer": 7}, timeout=2.0)
+    """
+
+    def __init__(
+        self,
+        *hubs: str,
+        name: str = "",
+        federation: str = "",
+        token: str | Callable[[], str] = "",
+        tls: SSLContext | None = None,
+        connect_timeout: float = 5.0,
+        drain_timeout: float = 30.0,
+        **unknown: "Never",
+    ) -> None:
+        for option in unknown:
+            known = list(inspect.signature(Client).parameters)[1:-1]
+            hint = did_you_mean(option, [*known, "timeout"]).replace("'timeout'", "'connect_timeout'")
+            hint = hint or f": it takes {', '.join(known)}"
+            raise ConfigError(f"a client has no option {option!r}{hint}")
+        for option, seconds in (("connect_timeout", connect_timeout), ("drain_timeout", drain_timeout)):
+            if not isinstance(seconds, int | float | None):
+                raise ConfigError(f"expected a number of seconds, got {seconds!r:.80}", where=option)
+        self._given_name = name
+        get_token = token if callable(token) else lambda: token
+        self._make_finder = partial(Finder, hubs, federation=federation, token=get_token, tls=tls)
+        self._connect_timeout = connect_timeout
+        self._drain_timeout = drain_timeout
+        self._begin()
+        _all.add(self)
+
+    def _begin(self) -> None:
+        """Set all that belongs to one process."""
+        self.name = self._given_name or f"client-{random.getrandbits(32):08x}"  # no node bears such a name by chance
+        self._finder = self._make_finder(self.name)
+        self._serving = Serving()
+        self._subscriptions = Subscriptions()
+        self._registered = Registered()
+        self._entered: Attachment | None = None  # it knows the event loop
+        self._exit = Leaving()
+        self.__dict__.pop("_desk", None)
+
+    @property
+    def hub(self) -> str | None:
+        """The hub it is connected to."""
+        link = self._entered.link if self._entered is not None else None
+        return link.hub if link is not None else None
+
+    @property
+    def _default_scope(self) -> Scope:
+        return self._attached.default_scope
+
+    @property
+    def _attached(self) -> Attachment:
+        if self._entered is None:
+            raise _not_connected()
+        return self._entered
+
+    async def __aenter__(self) -> "Client":
+        if self._entered is not None:
+            raise InvalidInputError("the client is connected already: use it, or make another one")
+        try:
+            error = await self._enter()
+        except BaseException:  # cancelled
+            await self._exit.__aexit__(*sys.exc_info())
+            raise
+        if error is not None:
+            await self._exit.__aexit__(None, None, None)
+            raise error
+        return self
+
+    async def _enter(self) -> MpregError | None:
+        self._exit.callback(self._end)
+        tasks = await self._exit.enter_async_context(anyio.create_task_group())
+        connected = anyio.CancelScope(shield=True)
+        self._exit.callback(connected.cancel)
+        self._entered = Attachment(self._finder, self._connect_timeout, self._serving, self._subscriptions)
+        tasks.start_soon(self._run, self._entered, connected)
+        self._exit.push_async_exit(self._finish)
+        with anyio.move_on_after(self._connect_timeout):
+            await self._entered.settled.wait()
+        return self._finder.why(self._connect_timeout) if self._entered.link is None else None
+
+    async def _run(self, attached: Attachment, connected: anyio.CancelScope) -> None:
+        """The client's own tasks. They outlive a cancelled body, which needs the connection to free what it holds."""
+        with connected:
+            async with anyio.create_task_group() as tasks:
+                tasks.start_soon(attached.room.run)
+                tasks.start_soon(attached.run)
+                tasks.start_soon(self._registered.run, self, lambda: attached.link)
+                tasks.start_soon(report_drops, self._subscriptions.drops, self.request)
+
+    def _end(self) -> None:
+        if self._entered is not None:
+            for waiting in self._entered.room.of(None):
+                waiting.end(_not_connected())
+            self._entered = None
+
+    async def _finish(self, kind: type[BaseException] | None, error: object, trace: object) -> None:
+        if self._entered is not None and "_desk" in self.__dict__:  # it had to do with queues
+            await despite_cancel(self._give_jobs_back)
+        if kind is None and self._entered is not None:
+            await self._entered.finish(self._drain_timeout)
+
+    async def _give_jobs_back(self) -> None:
+        with anyio.move_on_after(GIVE_BACK_S, shield=True):
+            await self._attached.hear_late_answers()
+            await self._desk.close()
+
+    async def __aexit__(self, *error: Any) -> bool | None:
+        return await self._exit.__aexit__(*error)
+
+    # what it is for
+
+    @typed_request
+    async def request(
+        self,
+        service: str,
+        payload: Payload,
+        *,
+        reply: Any = None,
+        target: str | None = None,
+        timeout: float = 5.0,
+        idempotent: bool = False,
+        hedge: float | None = None,
+        trace: str = "",
+    ) -> Any:
+        """Ask a service, wherever it is served best, or at a `target`: a node's or a cluster's id.
+
+        Raises the `RequestError` it ended with, `InvalidInputError`, `PayloadTooLargeError`, `UnavailableError`. An
+        error is `definite` if the request certainly did nothing; else it may have taken effect. An `idempotent` request
+        is asked again then, and elsewhere as well after `hedge` seconds without an answer. `trace` is as in
+        `MessagesApi.request`.
+        """
+        encoded = request_payload(service, payload, target, timeout, hedge, idempotent=idempotent)
+        begun = time.monotonic()
+        budget_ms, hedge_ms = max(1, round(timeout * 1000)), round((hedge or 0) * 1000)
+        if trace:
+            check_texts(trace=trace)
+        else:
+            trace = current_trace()
+
+        def ask(number: int) -> Ask:
+            return Ask(number, service, encoded, budget_ms, idempotent, target, hedge_ms, trace)
+
+        answer = await self._outcome(ask, timeout + SPARE_S, again=idempotent)
+        assert isinstance(answer, Answer)
+        took_s = round(time.monotonic() - begun, 6)
+        came = decode_payload(answer.payload)
+        if reply is not None:
+            return read_reply(service, came, reply, answer.where)
+        return Reply(came, answer.where, answer.path, took_s, answer.instance)
+
+    async def publish(
+        self,
+        topic: str,
+        payload: Payload,
+        *,
+        at_least_once: bool = False,
+        allow_no_receivers: bool = False,
+        timeout: float = 5.0,
+    ) -> Message:
+        """Publish to all who subscribed. Returns when the hub has taken the message. Raises as `request` does.
+
+        With `at_least_once` the hub keeps it, on its disk if it has one, until the next nodes have done the same. The
+        answer's `receivers` say for how many. If nobody subscribes within two seconds, or within a shorter `timeout`,
+        that is a `NoReceiversError`, unless it is allowed. If the connection ends before the hub answers, the message
+        is published again: it may come twice, and out of order.
+        """
+        check_texts(topic=topic)
+        check_timeout(timeout)
+        encoded = encode_payload(payload)
+        if len(encoded) > MESSAGE_BYTES_MAX:
+            raise PayloadTooLargeError(f"expected a message of at most {MESSAGE_BYTES_MAX} bytes, got {len(encoded)}")
+        wait_ms = round(min(timeout, REQUEST_TIMEOUT_S_MAX) * 1000)
+        done = await self._done(
+            lambda number: Publish(number, topic, encoded, at_least_once, allow_no_receivers, wait_ms),
+            timeout + SPARE_S,
+            again=at_least_once,
+        )
+        return Message(topic, payload, self.hub or "", done.id, done.receivers)
+
+    @asynccontextmanager
+    async def subscribe(
+        self, pattern: str, *, queue: str = "", timeout: float = 5.0
+    ) -> AsyncIterator[AsyncIterator[Message]]:
+        """The messages whose topic matches, while the context is open.
+
+        A subscriber that reads too slowly loses the oldest ones; while no hub is connected, messages are lost. One of a
+        `queue` is done with a message that was published to arrive at least once when it asks for the next one or
+        leaves without an exception; else, or after a minute, another member of the queue gets it. If several tasks loop
+        over the messages, each is done with its own when it asks for the next one.
+        """
+        check_texts(pattern=pattern, queue=queue)
+        check_pattern(pattern)
+        check_timeout(timeout)
+        attached = self._attached
+        feed = self._subscriptions.add(pattern, queue)
+        try:
+            await self._done(lambda number: Subscribe(number, pattern, queue=queue), timeout, again=True)
+            if queue:
+                reading = Reading(feed, partial(attached.took, queue))
+                yield reading
+                reading.done()
+            else:
+                yield feed
+        finally:
+            if self._subscriptions.remove(pattern, queue, feed):
+                attached.put(Subscribe(0, pattern, False, queue))
+
+    async def serve(self, service: str, handler: Handler, *, timeout: float = 5.0) -> None:
+        """Serve from now on, at whatever hub the client is connected to, until it closes or `stop_serving`.
+
+        Each call runs in a copy of the `contextvars` context in which `serve` was called. If this raises or is
+        cancelled, the client does not serve it.
+        """
+        check_texts(service=service)
+        check_timeout(timeout)
+        check_handler(handler)
+        attached = self._attached
+        self._serving.add(service, handler)
+        try:
+            await self._done(lambda number: Offer(number, service), timeout, again=True)
+        except BaseException:
+            self._serving.remove(service)
+            attached.put(Offer(0, service, False))  # the hub may have taken the offer
+            raise
+
+    async def stop_serving(self, service: str, *, timeout: float = 5.0) -> None:
+        """Serve it no longer; calls that run are answered."""
+        check_texts(service=service)
+        self._serving.remove(service)
+        await self._done(lambda number: Offer(number, service, False), timeout, again=False)
+
+    # numbered messages and their answers
+
+    async def _done(self, make: Callable[[int], Struct], timeout_s: float, *, again: bool) -> Done:
+        done = await self._outcome(make, timeout_s, again=again)
+        assert isinstance(done, Done)
+        return done
+
+    async def _outcome(self, make: Callable[[int], Struct], timeout_s: float, *, again: bool) -> Answer | Done:
+        attached = self._attached
+        room = attached.room
+        number = room.new_number()
+        waiting = room.enter(number, make(number), timeout_s, again=again)
+        try:
+            attached.send(waiting)
+            if waiting.ended.done():  # refused: a program that asks again at once must leave others their turn
+                await anyio.lowlevel.checkpoint()
+            await waiting.ended
+        except BaseException:  # cancelled
+            if isinstance(waiting.message, Ask) and waiting.message.service == WORK:
+                room.cancelled(number, partial(self._desk.unread, waiting.message.payload))
+            raise
+        finally:
+            room.leave(number)
+            if waiting.link is not None and not waiting.is_over and isinstance(waiting.message, Ask):
+                waiting.link.put(Forget(number))  # whoever asked was cancelled
+        hub = waiting.link.hub if waiting.link is not None else self.hub  # the client may have left that hub since
+        if waiting.answer is None:
+            refusal = self._finder.refusal
+            if waiting.is_definite and refusal is not None and not refusal.retryable:
+                raise refusal
+            ending = NOT_SENT if waiting.is_definite else NO_ANSWER
+            raise error_at(ending, hub or "no hub is connected", f"no answer in {timeout_s:g} s")
+        if isinstance(waiting.answer, MpregError):
+            error = waiting.answer
+        elif waiting.answer.code:
+            error = error_in(waiting.answer, hub or "")
+        else:
+            return waiting.answer
+        error.definite = error.definite and not waiting.lost
+        raise error
+
+
+def _not_connected() -> UnavailableError:
+    error = UnavailableError("the client is not connected: use it within `async with`")
+    error.retryable = False  # it will never be again
+    return error
+
+
+_all: WeakSet[Client] = WeakSet()
+_inherited: list[object] = []
+"""The connections of the parent process. If they were collected, their tasks would run their `finally` blocks here."""
+
+
+def _after_fork() -> None:
+    """In the child of a fork, each client is as new: `async with` connects it."""
+    for client in _all:
+        _inherited.append(dict(vars(client)))
+        client._begin()
+
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_after_fork)

@@ -1,0 +1,128 @@
+"""What a cluster may look like. A node checks it before it asks its hub, and the hub checks it again."""
+
+from collections.abc import Iterator
+from contextlib import suppress
+from ipaddress import ip_address
+from itertools import chain
+from typing import TypeAlias
+from urllib.parse import urlsplit
+
+from mpreg_core import limits
+from mpreg_core.api.clusters import CLUSTER_STATUSES, Cluster
+from mpreg_core.errors import InvalidInputError
+from mpreg_core.names import INTERNAL, is_id
+
+TTL_MAX_S = 1e8
+ENDPOINTS_MAX = 16
+CHECK_INTERVAL_S = (1.0, 3600.0)
+ENDPOINT_BYTES_MAX = 256
+ID_GRAMMAR = "1 to 63 letters, digits, '.', '_' or '-', the first a letter or digit"
+
+Wrong: TypeAlias = Iterator[tuple[str, str, str]]
+"""A field, what was expected in it, and what it has."""
+
+
+def check_cluster(cluster: Cluster) -> None:
+    """Raises `InvalidInputError` naming the cluster and the field."""
+    if not isinstance(cluster, Cluster):
+        raise InvalidInputError(f"expected a `mpreg_client.Cluster(id=..., services=...)`, got {cluster!r:.80}")
+    if not is_id(cluster.id):
+        raise InvalidInputError(f"expected a cluster id of {ID_GRAMMAR}, got {cluster.id!r:.80}")
+    for field, expected, got in chain(_wrong_words(cluster), _wrong_check(cluster), wrong_numbers(cluster)):
+        raise InvalidInputError(f"{field}: expected {expected}, got {got}", where=f"cluster {cluster.id}")
+
+
+def wrong_numbers(cluster: Cluster) -> Wrong:
+    """The numbers that cannot be true."""
+    if not 0 < cluster.capacity <= limits.CLUSTER_CAPACITY_MAX:
+        yield "capacity", f"a number above 0, up to {limits.CLUSTER_CAPACITY_MAX:g}", f"{cluster.capacity}"
+    if not 0 <= cluster.load <= limits.CLUSTER_LOAD_MAX:
+        yield "load", f"a number from 0 (idle) up to {limits.CLUSTER_LOAD_MAX:g}, 1 being full", f"{cluster.load}"
+    place = cluster.coordinates
+    if place is not None and not (-90 <= place.latitude <= 90 and -180 <= place.longitude <= 180):
+        expected = "a latitude of -90 to 90 and a longitude of -180 to 180 degrees"
+        yield "coordinates", expected, f"{place.latitude}, {place.longitude}"
+    if cluster.ttl is not None and not 0 < cluster.ttl <= TTL_MAX_S:
+        yield "ttl", f"seconds above 0, up to {TTL_MAX_S:g}", f"{cluster.ttl}"
+
+
+def _wrong_words(cluster: Cluster) -> Wrong:
+    for field, node in (("node", cluster.node), ("home", cluster.home)):
+        if node and not is_id(node):
+            yield field, f"an id of {ID_GRAMMAR}", f"{node!r:.80}"
+    if cluster.status not in CLUSTER_STATUSES:
+        yield "status", ", ".join(CLUSTER_STATUSES), f"{cluster.status!r:.80}"
+    if not 1 <= len(cluster.services) <= limits.SERVICES_PER_CLUSTER_MAX:
+        yield "services", f"1 to {limits.SERVICES_PER_CLUSTER_MAX}", f"{len(cluster.services)}"
+    for service in cluster.services:
+        if not is_id(service) or service.startswith(INTERNAL):
+            yield "services", f"names of {ID_GRAMMAR}, not {INTERNAL}*", f"{service!r:.80}"
+    if len(cluster.endpoints) > ENDPOINTS_MAX:
+        yield "endpoints", f"at most {ENDPOINTS_MAX}", f"{len(cluster.endpoints)}"
+    for endpoint in cluster.endpoints:
+        if not (_is_address(endpoint) and _takes_requests(endpoint)):
+            expected = f"http://host:port/path or https://..., up to {ENDPOINT_BYTES_MAX} printable ASCII characters"
+            yield "endpoints", expected, f"{endpoint!r:.80}"
+    if len(cluster.tags) > limits.TAGS_MAX:
+        yield "tags", f"at most {limits.TAGS_MAX}", f"{len(cluster.tags)}"
+    for name, text in cluster.tags.items():
+        size = max(len(name.encode(errors="replace")), len(text.encode(errors="replace")))
+        if not name or size > limits.TAG_BYTES_MAX:
+            expected = f"a name, and name and text of at most {limits.TAG_BYTES_MAX} bytes"
+            yield "tags", expected, f"{name!r:.80} with {size} bytes"
+
+
+def _wrong_check(cluster: Cluster) -> Wrong:
+    low, high = CHECK_INTERVAL_S
+    if not low <= cluster.check_interval <= high:
+        yield "check_interval", f"{low:g} to {high:g} seconds", f"{cluster.check_interval}"
+    if not cluster.check:
+        return
+    kind, _, rest = cluster.check.partition(":")
+    if not kind or not rest.strip("/") or not _is_address(cluster.check):
+        expected = (
+            f"an address such as http://host:port/path, of at most {ENDPOINT_BYTES_MAX} printable ASCII characters"
+        )
+        yield "check", expected, f"{cluster.check!r:.80}"
+    if kind in ("tcp", "grpc", "grpcs"):
+        _, _, port = rest.removeprefix("//").partition("/")[0].rpartition(":")
+        if not (rest.startswith("//") and port.isdigit() and 0 < int(port) < 1 << 16):
+            yield "check", f"{kind}://host:port", f"{cluster.check!r:.80}"
+
+
+def is_reachable(cluster: Cluster, hub_host: str, host: str) -> bool:
+    """False if the cluster has a loopback address, and `host` is another machine than that of its hub.
+
+    There, the same address would lead to another application.
+    """
+    if host == hub_host or (_is_loopback(host) and _is_loopback(hub_host)):
+        return True
+    for address in (*cluster.endpoints, cluster.check):
+        with suppress(ValueError):
+            if _is_loopback(urlsplit(address).hostname or ""):
+                return False
+    return True
+
+
+def _is_loopback(host: str) -> bool:
+    try:
+        return host == "localhost" or ip_address(host).is_loopback or ip_address(host).is_unspecified
+    except ValueError:
+        return False
+
+
+def _is_address(text: str) -> bool:
+    return text.isascii() and text.isprintable() and len(text) <= ENDPOINT_BYTES_MAX
+
+
+def _takes_requests(endpoint: str) -> bool:
+    try:
+        parts = urlsplit(endpoint)
+        return parts.scheme in ("http", "https") and bool(parts.hostname) and parts.port != 0
+    except ValueError:  # its host or its port is none
+        return False
+
+
+def place(cluster: Cluster) -> str:
+    """Where a cluster is, for people: what must be the same for two registrations to be one cluster's."""
+    return f"node {cluster.node}" if cluster.node else f"endpoints {', '.join(cluster.endpoints) or 'none'}"

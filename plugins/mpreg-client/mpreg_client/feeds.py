@@ -1,0 +1,99 @@
+"""What a listener has not read yet: bounded, the oldest dropped, so a slow one never fills the memory."""
+
+import logging
+from collections import deque
+from collections.abc import AsyncIterator, Callable
+from typing import Generic, TypeVar
+
+from mpreg_client.runtime.timers import OneShot, one_shots
+from mpreg_client.wire.payload import decode_payload
+from mpreg_core.api.messages import Message
+from mpreg_core.errors import HandlerError
+from mpreg_core.limits import EVENT_QUEUE_MAX
+
+logger = logging.getLogger("mpreg.messages")
+
+T = TypeVar("T")
+
+
+def received(topic: str, payload: bytes, origin: str, id: str) -> Message | None:
+    """A message for subscribers. None if it cannot be decoded here, which is logged.
+
+    How deeply JSON may be nested depends on the stack of the program, so other nodes may have decoded it.
+    """
+    try:
+        decoded = decode_payload(payload)
+    except HandlerError as error:
+        text = "dropped a message on %s that %s published: %s"
+        logger.warning(text, topic, origin, error, extra={"event": "MessageDropped"})
+        return None
+    return Message(topic, decoded, origin, id)
+
+
+class Drops:
+    """The number of values that some feeds dropped together. `on_drop` is called after each."""
+
+    def __init__(self) -> None:
+        self.count = 0
+        self.on_drop: Callable[[], object] = lambda: None
+
+
+class Feed(Generic[T]):
+    """What one listener has not read yet. `dropped` counts what it was too slow for.
+
+    Several tasks may read it: each value goes to one of them. `what` names the values in the log. `drops` also counts
+    what was dropped.
+    """
+
+    def __init__(self, what: str = "values", drops: Drops | None = None) -> None:
+        self._what = what
+        self._drops = drops or Drops()
+        self._queue: deque[T] = deque()
+        self._waiting: dict[OneShot[None], None] = {}  # one for each task that found nothing
+        self._has_ended = False
+        self.dropped = 0
+
+    def put(self, value: T) -> None:
+        """Add; drops the oldest when the listener is slow."""
+        if len(self._queue) >= EVENT_QUEUE_MAX:
+            self._drop()
+        self._queue.append(value)
+        if self._waiting:
+            self._wake()
+
+    def _drop(self) -> None:
+        """The log tells of the first drop, and then of one in `EVENT_QUEUE_MAX`."""
+        self._queue.popleft()
+        self.dropped += 1
+        self._drops.count += 1
+        self._drops.on_drop()
+        if (self.dropped - 1) % EVENT_QUEUE_MAX == 0:
+            text = "a listener has %d unread %s and loses the oldest, %d so far: read them faster"
+            logger.warning(text, EVENT_QUEUE_MAX, self._what, self.dropped, extra={"event": "SlowConsumer"})
+
+    def end(self) -> None:
+        """Nobody listens any more: loops that still read end."""
+        self._has_ended = True
+        self._queue.clear()
+        self._wake()
+
+    def _wake(self) -> None:
+        waiting, self._waiting = self._waiting, {}
+        for news in waiting:
+            if not news.done():
+                news.set_result(None)
+
+    def __aiter__(self) -> AsyncIterator[T]:
+        return self
+
+    async def __anext__(self) -> T:
+        while not self._queue:
+            if self._has_ended:
+                raise StopAsyncIteration
+            news = one_shots()()
+            self._waiting[news] = None
+            try:
+                await news
+            finally:
+                self._waiting.pop(news, None)
+        return self._queue.popleft()

@@ -1,0 +1,97 @@
+"""Which of its hubs a client connects to: the one that welcomes it first, of all that are asked at once."""
+
+from collections.abc import Callable, Sequence
+from ssl import SSLContext
+
+import anyio
+from anyio.abc import TaskGroup
+
+from mpreg_client.link import MAYBE_TLS, BrokenLinkError, Link
+from mpreg_core.errors import ConfigError, MpregError, UnauthenticatedError, UnavailableError, in_words
+from mpreg_core.names import Endpoint, is_id
+
+
+class Finder:
+    """Asks `hubs`, each `host:routing_port`. Raises `ConfigError` for one that is none.
+
+    `refusal` is what a hub said last that took nobody, until one does; `refused_for_good` that all hubs said what a
+    retry does not help against; `trouble` why a connection came to nothing; `has_choice` that there are several hubs.
+    """
+
+    def __init__(
+        self, hubs: Sequence[str], name: str, federation: str, token: Callable[[], str], tls: SSLContext | None
+    ) -> None:
+        if not is_id(name):
+            raise ConfigError(f"expected a name of 1 to 63 letters, digits, '.', '_' and '-', got {name!r:.80}")
+        if tls is not None and (not isinstance(tls, SSLContext) or tls.check_hostname):
+            got = "another one" if isinstance(tls, SSLContext) else f"{tls!r:.80}"
+            raise ConfigError(f"expected a context that `mpreg_client.tls_context` made, got {got}", where="tls")
+        self._addresses = [_address(hub) for hub in hubs]
+        if not self._addresses:
+            raise ConfigError("expected at least one hub, as host:routing_port")
+        self._name, self._federation, self._token, self._tls = name, federation, token, tls
+        self.has_choice = len(self._addresses) > 1
+        self.refusal: MpregError | None = None
+        self.refused_for_good = False
+        self.trouble = ""
+
+    def why(self, timeout_s: float = 0.0) -> MpregError:
+        """What to tell who waited so long in vain. With 0, the hub has just been lost: then TLS is not the reason."""
+        if self.refusal is not None:
+            return self.refusal
+        hubs = ", ".join(str(Endpoint(host, port)) for host, port in self._addresses)
+        trouble = self.trouble or "expected the routing_port of a hub that can be reached from here"
+        if not timeout_s:
+            return UnavailableError(f"no hub answers: {trouble.removesuffix(MAYBE_TLS)}", where=hubs)
+        return UnavailableError(f"no hub answers in {timeout_s:g} s: {trouble}", where=hubs)
+
+    async def nearest(self, timeout_s: float) -> Link | None:
+        """The hub that welcomes first; None when nobody did in time."""
+        found: list[Link] = []
+        refusals: list[MpregError] = []
+        try:
+            token = self._token()
+            if not isinstance(token, str):
+                raise TypeError(f"expected a text, got {token!r:.80}")
+        except Exception as error:  # user code; a file that is being replaced is there again at the next try
+            self.refusal = UnauthenticatedError(f"cannot get a token: {in_words(error)}")
+            return None
+
+        async def attempt(host: str, port: int, tasks: TaskGroup) -> None:
+            try:
+                link = await Link.open(host, port, self._name, self._federation, token, self._tls)
+            except MpregError as refusal:
+                refusals.append(refusal)
+                return
+            except BrokenLinkError as broken:
+                self.trouble = str(broken) if len(self._addresses) == 1 else f"{Endpoint(host, port)}: {broken}"
+                return
+            if found:
+                await link.close()
+            else:
+                found.append(link)
+                tasks.cancel_scope.cancel()
+
+        try:
+            with anyio.move_on_after(timeout_s):
+                async with anyio.create_task_group() as tasks:
+                    for host, port in self._addresses:
+                        tasks.start_soon(attempt, host, port, tasks)
+        except BaseException:  # cancelled, perhaps just when a hub had welcomed it
+            for link in found:
+                await link.close()
+            raise
+        self.refusal = None if found else refusals[-1] if refusals else self.refusal
+        lasting = [refusal for refusal in refusals if not refusal.retryable]
+        self.refused_for_good = len(lasting) == len(self._addresses)
+        return found[0] if found else None
+
+
+def _address(hub: str) -> tuple[str, int]:
+    """Host and port of `host:routing_port`. Raises `ConfigError`."""
+    if isinstance(hub, str) and "," in hub:
+        raise ConfigError(f"expected each hub as an argument of its own, got {hub!r:.80}: split it at the commas")
+    host, _, port = hub.rpartition(":") if isinstance(hub, str) else ("", "", "")
+    if not host or "/" in host or not port.isdigit() or not 0 < int(port) < 65_536:
+        raise ConfigError(f"expected a hub as host:routing_port, got {hub!r:.80}")
+    return host.strip("[]"), int(port)

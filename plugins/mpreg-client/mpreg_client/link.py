@@ -1,0 +1,271 @@
+"""One connection of a client to a hub.
+
+What is put goes out at once; of what is put in one turn of the event loop the rest follows in bursts, and at its end.
+"""
+
+import socket
+import time
+from collections import deque
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from ssl import SSLContext
+
+import anyio
+from anyio.abc import TaskGroup
+from msgspec import Struct
+
+from mpreg_client.wire.frames import TO_CLIENT, Ask, ClientHello, ClientWelcome, Publish
+from mpreg_client.wire.outcomes import error_of
+from mpreg_core.api.identity import identify
+from mpreg_core.api.state import Scope
+from mpreg_core.errors import ForbiddenError, UnavailableError, WrongFederationError
+from mpreg_core.frames.codec import CLIENT_CHANNEL, FrameEncoder, FrameError, MessageDecoder, decode_frame
+from mpreg_core.frames.framing import HEADER, Framer, stream_batches
+from mpreg_core.limits import OUTBOX_BYTES_MAX, WIRE_VERSION
+from mpreg_core.names import Endpoint
+from mpreg_core.sockets import WOULD_BLOCK, Readiness, dial, end_of_turn, end_writing, reason_of, receive, secure
+
+FLUSH_S, FLUSH_LOOK_S = 0.2, 0.001
+CHUNK_BYTES = 64 * 1024
+BURST = 16
+"""So many frames of one turn are written before its end: the hub can begin with them meanwhile."""
+
+CLOSED = "the hub closed the connection"
+MAYBE_TLS = "; if it speaks TLS, name its authority by ca_file"
+"""Added if a hub hangs up on a client that does not speak TLS."""
+
+OTHER_FEDERATION = "; correct the client's option `federation`, or name hubs of your own federation"
+
+_decoder = MessageDecoder(TO_CLIENT)
+
+
+class BrokenLinkError(Exception):
+    """The connection is of no more use."""
+
+
+class Link:
+    """An open connection that was welcomed by `hub`. `run` must run meanwhile.
+
+    `heard_at` is when bytes last came, or when the hub last took some of what waited for it. Its user keeps here if
+    the hub was `left`: then only what is under way goes on.
+    """
+
+    def __init__(self, connected: socket.socket, frames: FrameEncoder) -> None:
+        self.hub: str = ""
+        self.default_scope: Scope = "federation"  # the hub's
+        self.heard_at = time.monotonic()
+        self.left = anyio.Event()
+        self._socket = connected
+        self._frames = frames
+        self._framer = Framer()
+        self._readiness = Readiness(connected, self._receive)
+        self._on_messages: Callable[[Sequence[Struct]], None] = lambda messages: None
+        self._tasks: TaskGroup | None = None
+        self._early: list[Struct] = []
+        self._broken = ""
+        self._out: deque[bytes] = deque()
+        self._out_bytes = 0
+        self._rest = b""  # of a write that did not fit
+        self._is_full = False  # and a task waits for room
+        self._fewer: anyio.Event | None = None  # what `room` waits for
+        self._in_turn = False  # something was written in this turn; its end is awaited
+        self._later: Callable[[Callable[[], None]], object] | None = None
+
+    @classmethod
+    async def open(cls, host: str, port: int, name: str, federation: str, token: str, tls: SSLContext | None) -> "Link":
+        """Connect and say hello. Raises `BrokenLinkError`, or the error the hub refused with."""
+        try:
+            connected = await _connect(Endpoint(host, port), federation, tls)
+        except (OSError, ValueError) as error:
+            raise BrokenLinkError(reason_of(error)) from error
+        link = cls(connected, FrameEncoder(CLIENT_CHANNEL, name))
+        try:
+            link.put(ClientHello(federation, WIRE_VERSION, token))
+            link.hub = await link._welcome(MAYBE_TLS if tls is None else "")
+        except BaseException:
+            connected.close()
+            raise
+        return link
+
+    async def _welcome(self, hint: str) -> str:
+        """The name of the hub. `hint` says to people why it may hang up."""
+        while not self._early:
+            await anyio.wait_readable(self._socket)
+            try:
+                is_on = self._take(receive(self._socket, CHUNK_BYTES))
+            except WOULD_BLOCK:
+                continue
+            except OSError as error:
+                raise BrokenLinkError(reason_of(error) + hint) from error
+            if not is_on:
+                raise BrokenLinkError(self._broken + hint if self._broken == CLOSED else self._broken)
+        welcome = self._early.pop(0)
+        if not isinstance(welcome, ClientWelcome):
+            raise BrokenLinkError(f"expected a welcome, got {type(welcome).__name__}")
+        if welcome.code:
+            advice = OTHER_FEDERATION if welcome.code == WrongFederationError.code else ""
+            raise error_of(welcome.code, welcome.message + advice, welcome.node)
+        self.default_scope = welcome.default_scope
+        return welcome.node
+
+    async def run(self, tasks: TaskGroup, on_messages: Callable[[Sequence[Struct]], None]) -> None:
+        """Hand on what comes, until the connection ends or `on_messages` raises. Raises `BrokenLinkError`."""
+        self._tasks, self._on_messages, self._later = tasks, on_messages, end_of_turn(tasks)
+        try:
+            self._write()
+            if self._early:
+                early, self._early = self._early, []
+                on_messages(early)
+            await self._readiness.run()
+        finally:
+            self._tasks = self._later = None
+        raise BrokenLinkError(self._broken or CLOSED)
+
+    # in
+
+    def _receive(self) -> bool:
+        """Take in what came; True if that was the end."""
+        try:
+            chunk = receive(self._socket, CHUNK_BYTES)
+        except WOULD_BLOCK:
+            return False
+        except OSError as error:
+            self._broken = reason_of(error)
+            return True
+        self.heard_at = time.monotonic()
+        is_on = self._take(chunk)
+        if self._early:
+            messages, self._early = self._early, []
+            self._on_messages(messages)
+        return not is_on
+
+    def _take(self, chunk: bytes) -> bool:
+        """Decode; what cannot be read is left out. False if that was the end."""
+        if not chunk:
+            self._broken = CLOSED
+            return False
+        for frame in self._framer.feed(chunk):
+            message = _decoded(frame)
+            if message is not None:
+                self._early.append(message)
+        if self._framer.fault:
+            is_http = chunk.startswith(b"HTTP/")
+            said = "an answer in HTTP" if is_http else f"other bytes ({self._framer.fault})"
+            self._broken = f"expected frames, got {said}; is this the routing_port of a hub?"
+        return not self._framer.fault
+
+    # out
+
+    def put(self, message: Struct) -> None:
+        """Have a message sent.
+
+        Raises `UnavailableError` for a request or a published message if too much waits already. The hub must hear all
+        else: that is small, or has waited for `room`. If even that is too much, the connection ends.
+        """
+        frame = self._frames.encode(message)
+        if self._out_bytes + len(frame) > OUTBOX_BYTES_MAX:
+            full = f"{self._out_bytes} bytes wait to be sent to {self.hub} already"
+            if isinstance(message, Ask | Publish):
+                raise UnavailableError(f"{full}; ask again when some have left", where=self.hub)
+            if self._out_bytes > 2 * OUTBOX_BYTES_MAX:
+                self._broken = full
+                self._readiness.stop()
+                return
+        self._out.append(frame)
+        self._out_bytes += HEADER.size + len(frame)
+        if self._later is None:
+            self._write()
+        elif not self._in_turn and not self._is_full:
+            self._write()
+            self._in_turn = True
+            self._later(self._end_turn)
+        elif len(self._out) >= BURST and not self._is_full:
+            self._write()
+
+    async def room(self) -> None:
+        """Wait until less waits than may."""
+        while self._out_bytes >= OUTBOX_BYTES_MAX:
+            if self._fewer is None:
+                self._fewer = anyio.Event()
+            await self._fewer.wait()
+
+    def _end_turn(self) -> None:
+        self._in_turn = False
+        if not self._is_full:
+            self._write()
+
+    def _write(self) -> bool:
+        """What is put, as much of it as the socket takes now; True if that was all."""
+        while self._rest or self._out:
+            if not self._rest:
+                self._rest = b"".join(stream_batches(tuple(self._out)))
+                self._out.clear()
+            try:
+                sent = self._socket.send(self._rest)
+            except WOULD_BLOCK:
+                if self._tasks is not None and not self._is_full:
+                    self._is_full = True
+                    self._tasks.start_soon(self._make_room)
+                return False
+            except OSError as error:
+                self._broken = reason_of(error)
+                self._readiness.stop()
+                return False
+            self._rest = self._rest[sent:]
+            self._out_bytes -= sent
+            if self._fewer is not None and self._out_bytes < OUTBOX_BYTES_MAX:
+                self._fewer.set()
+                self._fewer = None
+        return True
+
+    async def _make_room(self) -> None:
+        with suppress(anyio.ClosedResourceError):
+            try:
+                while not self._broken:
+                    await anyio.wait_writable(self._socket)
+                    self.heard_at = time.monotonic()
+                    if self._write():
+                        return
+            finally:
+                self._is_full = False
+
+    async def flush(self, timeout_s: float) -> None:
+        """Wait until all that was put is written, for so long at most."""
+        with anyio.move_on_after(timeout_s, shield=True):
+            while not self._broken and not self._write():
+                await anyio.sleep(FLUSH_LOOK_S)
+
+    async def close(self) -> None:
+        """Let go of the connection; what is put goes out first, if that takes no time."""
+        try:
+            await self.flush(FLUSH_S)
+        finally:
+            self._readiness.stop()
+            end_writing(self._socket)
+            self._socket.close()
+
+
+async def _connect(to: Endpoint, federation: str, tls: SSLContext | None) -> socket.socket:
+    """Raises `OSError`, `ValueError`, `ForbiddenError` for a hub whose certificate is not that of a node."""
+    connected = await dial(to)
+    connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    if tls is None:
+        return connected
+    secured = await secure(connected, tls, server_side=False)
+    try:
+        hub = identify(secured.getpeercert(), federation)
+        if hub is None or not hub.is_node:
+            who = hub.subject if hub is not None else "nobody"
+            raise ForbiddenError(f"expected the certificate of a node, got that of {who}", where=str(to))
+    except BaseException:
+        secured.close()
+        raise
+    return secured
+
+
+def _decoded(frame: bytes) -> Struct | None:
+    try:
+        envelope = decode_frame(frame)
+        return _decoder.decode(envelope.body) if envelope.channel == CLIENT_CHANNEL else None
+    except FrameError:  # of a newer hub
+        return None

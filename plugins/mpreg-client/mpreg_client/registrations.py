@@ -1,0 +1,66 @@
+"""The clusters that a client registered: if their hub dies, the client registers them at the next one.
+
+A client may also lose a hub that lives, or that another one stands in for. Then the clusters are still there. So the
+client first looks for a while whether anybody has them.
+"""
+
+import logging
+from collections.abc import Callable, Sequence
+from typing import Protocol
+
+import anyio
+
+from mpreg_core.api.clusters import Candidate, Cluster
+from mpreg_core.errors import MpregError
+
+logger = logging.getLogger("mpreg.client")
+
+LOOK_S = 2.0
+LOOKS = 5
+"""So often a client looks after each change of its hub: the others need some seconds to find out that a hub is dead."""
+
+CANDIDATES_MAX = 100
+
+
+class Registry(Protocol):
+    """The calls of a client that a renewal needs."""
+
+    async def discover(self, service: str, *, limit: int) -> Sequence[Candidate]: ...
+
+    async def register(self, cluster: Cluster) -> object: ...
+
+
+class Registered:
+    """`clusters` are those that the program registered and did not deregister, by id. `under_way` are ids, too."""
+
+    def __init__(self) -> None:
+        self.clusters: dict[str, Cluster] = {}
+        self.under_way: list[str] = []
+        self._looks_left: dict[str, int] = {}
+
+    async def run(self, hub: Registry, link_now: Callable[[], object | None]) -> None:
+        """Until cancelled. `link_now` gives the connection to the hub, if there is one."""
+        before = link_now()
+        while True:
+            await anyio.sleep(LOOK_S)
+            link = link_now()
+            if link is None:
+                continue
+            if link is not before:
+                before, self._looks_left = link, dict.fromkeys(self.clusters, LOOKS)
+            for name in [name for name, left in self._looks_left.items() if left and name in self.clusters]:
+                try:
+                    await self._look(hub, self.clusters[name])
+                except MpregError as error:
+                    if not error.retryable:
+                        self._looks_left[name] = 0
+                        text = "the cluster %s is not registered again: %s"
+                        logger.warning(text, name, error, extra={"event": "ClusterLost"})
+
+    async def _look(self, client: Registry, cluster: Cluster) -> None:
+        found = await client.discover(cluster.services[0], limit=CANDIDATES_MAX)
+        if any(each.cluster == cluster.id and each.status != "unknown" for each in found):
+            self._looks_left[cluster.id] -= 1
+        else:
+            await client.register(cluster)
+            self._looks_left[cluster.id] = 0

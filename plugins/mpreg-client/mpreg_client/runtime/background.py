@@ -1,0 +1,94 @@
+"""Tasks that nobody waits for. They do what must follow the end of a loop or a cancellation, or what comes later."""
+
+import asyncio
+import logging
+import sys
+from collections.abc import Callable, Coroutine
+from functools import partial
+from typing import Any, TypeAlias
+
+import anyio
+
+from mpreg_core.errors import MpregError
+from mpreg_core.sockets import running_asyncio_loop
+
+logger = logging.getLogger("mpreg.client")
+
+Work: TypeAlias = Callable[[], Coroutine[Any, Any, object]]
+
+_running: set[asyncio.Task[None]] = set()
+
+
+def start_alone(work: Work) -> bool:
+    """Do something in the event loop of this thread. False if it has none. An error ends the work."""
+
+    async def run() -> None:
+        try:
+            await work()
+        except MpregError:
+            pass  # nobody waits for it
+        except Exception:  # trio would end the program
+            logger.exception("something that nobody waited for has failed", extra={"event": "TaskFailed"})
+
+    trio = sys.modules.get("trio")
+    if trio is not None and trio.lowlevel.in_trio_run():
+        trio.lowlevel.spawn_system_task(run)
+        return True
+    try:
+        loop = asyncio.get_running_loop()
+    except RuntimeError:
+        return False
+    task = loop.create_task(run())
+    _running.add(task)  # the loop itself would forget it
+    task.add_done_callback(_running.discard)
+    return True
+
+
+async def to_the_end(work: Work) -> None:
+    """Do something that frees what is held. If the caller is cancelled, it is done again in a task of its own."""
+    try:
+        await work()
+    except anyio.get_cancelled_exc_class():
+        start_alone(work)
+        raise
+
+
+async def despite_cancel(work: Work) -> None:
+    """Do something that shields itself. asyncio's `Task.cancel` passes a shield: then do it again before giving way."""
+    try:
+        await work()
+    except anyio.get_cancelled_exc_class():
+        await to_the_end(work)
+        raise
+
+
+class Later:
+    """Work that begins after a time, in a task that nobody waits for.
+
+    On asyncio, the event loop waits for the time. A task that only sleeps would cost more than all else that a short
+    lock costs a program.
+    """
+
+    def __init__(self, delay_s: float, work: Work) -> None:
+        self._is_over = False
+        self._scope: anyio.CancelScope | None = None  # while it runs
+        self._timer: asyncio.TimerHandle | None = None
+        loop = running_asyncio_loop()
+        if loop is not None:
+            self._timer = loop.call_later(delay_s, start_alone, partial(self._run, 0.0, work))
+        else:
+            start_alone(partial(self._run, delay_s, work))
+
+    async def _run(self, delay_s: float, work: Work) -> None:
+        if not self._is_over:
+            with anyio.CancelScope() as self._scope:
+                await anyio.sleep(delay_s)
+                await work()
+
+    def cancel(self) -> None:
+        """End the work, or never begin it."""
+        self._is_over = True
+        if self._timer is not None:
+            self._timer.cancel()
+        if self._scope is not None:
+            self._scope.cancel()

@@ -1,0 +1,92 @@
+"""Handlers under way, of a node or a client: side by side, each with its time, and called off by their calls' ids."""
+
+from collections.abc import Awaitable, Callable
+from typing import TypeAlias
+
+import anyio
+from anyio.abc import TaskGroup
+
+from mpreg_client.runtime.timers import Deadlines, OneShot, one_shots
+
+Ran: TypeAlias = tuple[str, bytes, str, bool]
+"""An error's code or empty, payload, message, and whether the handler may have done something."""
+
+Run = Callable[[], Awaitable[Ran]]
+"""Runs a handler."""
+
+Ended = Callable[[str, str, bytes, str, bool], None]
+"""Told of the outcome: the call, then what `Run` gave."""
+
+IDLE_MAX = 64
+"""Tasks that wait for their next call; a further one ends. To begin a task costs more than many a call."""
+
+_Work: TypeAlias = tuple[int, str, Run, Ended]
+"""A handler's number, its call, how to run it and whom to tell."""
+
+
+class Calls:
+    """Runs handlers in a task group, and with it they end: then nobody is told. `run` must run meanwhile.
+
+    The id of a call comes from outside and may come again while its first handler still ends. So each handler that runs
+    has a number of its own.
+    """
+
+    def __init__(self, tasks: TaskGroup) -> None:
+        self._number = 0
+        self._numbers: dict[str, int] = {}  # by call, as long as somebody waits for it
+        self._scopes: dict[int, anyio.CancelScope | None] = {}  # by number; None: it has not begun yet
+        self._tasks = tasks
+        self._idle: list[OneShot[_Work]] = []  # each is awaited by a task that has nothing to do
+        self._one_shot = one_shots()
+        self._deadlines = Deadlines[int](self._end, self._scopes.__contains__)
+        self.run = self._deadlines.run
+
+    def __len__(self) -> int:
+        return len(self._scopes)
+
+    def start(self, call: str, run: Run, timeout_s: float, ended: Ended) -> None:
+        """Run a handler soon; after `timeout_s` its outcome is `timeout`."""
+        self.call_off(call)
+        self._number += 1
+        self._numbers[call] = self._number
+        self._scopes[self._number] = None
+        self._deadlines.add(self._number, timeout_s)
+        work = self._number, call, run, ended
+        if self._idle:
+            self._idle.pop().set_result(work)
+        else:
+            self._tasks.start_soon(self._work, work)
+
+    def call_off(self, call: str) -> None:
+        """Nobody waits for a call any more, and nobody is told its outcome: end its handler, or do not begin it."""
+        number = self._numbers.pop(call, None)
+        if number is not None:
+            self._end(number)
+
+    def _end(self, number: int) -> None:
+        scope = self._scopes.get(number)
+        if scope is not None:
+            scope.cancel()
+        else:
+            self._scopes.pop(number, None)
+
+    async def _work(self, work: _Work) -> None:
+        with anyio.CancelScope() as scope:
+            await self._run(scope, *work)
+            while len(self._idle) < IDLE_MAX and not scope.cancel_called:  # a handler may swallow its cancellation
+                given: OneShot[_Work] = self._one_shot()
+                self._idle.append(given)
+                await self._run(scope, *await given)
+
+    async def _run(self, scope: anyio.CancelScope, number: int, call: str, run: Run, ended: Ended) -> None:
+        outcome: Ran | None = "timeout", b"", "the time was up before the handler began", False
+        try:
+            if number in self._scopes:
+                self._scopes[number], outcome = scope, None
+                outcome = await run()
+        finally:
+            self._scopes.pop(number, None)
+            if self._numbers.get(call) == number:
+                del self._numbers[call]
+                if outcome is not None or scope.cancel_called:
+                    ended(call, *(outcome or ("timeout", b"", "the handler took too long", True)))

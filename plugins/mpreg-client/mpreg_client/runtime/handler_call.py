@@ -1,0 +1,124 @@
+"""What a handler does for one call: its outcome as a code, a payload and a message, and a context of its own."""
+
+import asyncio
+import logging
+from collections.abc import Coroutine, Generator
+from contextvars import Context, copy_context
+from math import inf
+from types import coroutine
+from typing import Any
+
+import anyio
+
+from mpreg_client.runtime.calls import Ran
+from mpreg_client.traces import trace_id_of
+from mpreg_client.typed import RefusedPayloadError, taking_requests
+from mpreg_client.wire.payload import decode_payload, encode_payload
+from mpreg_core.api.messages import Handler, Request
+from mpreg_core.errors import InvalidInputError, MpregError, in_words
+from mpreg_core.limits import ERROR_CHARACTERS_MAX, NAME_CHARACTERS_MAX, REQUEST_BYTES_MAX
+from mpreg_core.names import INTERNAL
+from mpreg_core.sockets import running_asyncio_loop
+
+logger = logging.getLogger("mpreg.handlers")
+
+
+class Served:
+    """A handler, and the context in which it was given.
+
+    Each call runs in a copy of that context: it sees the context variables that were set before the handler was given,
+    and none that its caller or another call has set.
+    """
+
+    __slots__ = ("_context", "_handler")
+
+    def __init__(self, handler: Handler) -> None:
+        self._handler = taking_requests(handler)
+        self._context = copy_context()
+
+    def run(
+        self, call: str, service: str, payload: bytes, path: tuple[str, ...], client: str = "", trace: str = ""
+    ) -> Coroutine[Any, Any, Ran]:
+        """Run the handler for one call, which a `client` of the first node of `path` made."""
+        return _run_in(self._context.copy(), outcome_of(self._handler, call, service, payload, path, client, trace))
+
+
+async def outcome_of(
+    handler: Handler, call: str, service: str, payload: bytes, path: tuple[str, ...], client: str, trace: str
+) -> Ran:
+    """Run a handler: an empty code and its answer, or an error's code and message.
+
+    What a handler did before it raised is not known, whatever it raised: the error may come from a call of its own.
+    Only the node's own services do one thing each, so their errors say whether it took effect.
+    """
+    try:
+        asked = Request(call, service, decode_payload(payload), path[0], path, client, trace)
+        given = await handler(asked)
+    except RefusedPayloadError as error:
+        return InvalidInputError.code, b"", sendable(str(error)), False
+    except MpregError as error:
+        may_have_run = not (error.definite and service.startswith(INTERNAL))
+        return sendable(error.code, NAME_CHARACTERS_MAX), b"", sendable(error.message), may_have_run
+    except BaseException as error:
+        if stops_task(error):
+            raise
+        about = {"event": "HandlerFailed", "service": service}
+        if trace:
+            about["trace_id"] = trace_id_of(trace)
+        logger.exception("the handler of %s failed", service, extra=about)
+        return "handler_failed", b"", sendable(f"the handler of {service} raised {in_words(error)}"), True
+    try:
+        answer = encode_payload(given)
+    except InvalidInputError as error:
+        return "handler_failed", b"", sendable(f"the handler's answer: {error.message}"), True
+    if len(answer) > REQUEST_BYTES_MAX:
+        too_large = f"expected a reply of at most {REQUEST_BYTES_MAX} bytes, got {len(answer)}"
+        return "payload_too_large", b"", too_large, True
+    return "", answer, "", True
+
+
+def sendable(text: str, characters_max: int = ERROR_CHARACTERS_MAX) -> str:
+    """A text of an error as a frame can carry it: not too long, and without halves of characters."""
+    whole = text[:characters_max].encode(errors="backslashreplace").decode()  # half a character becomes six
+    return whole[:characters_max]
+
+
+@coroutine
+def _run_in(context: Context, running: Coroutine[Any, Any, Ran]) -> Generator[Any, Any, Ran]:
+    """Await `running` with each of its steps in `context`: calls share tasks, and a task has one context."""
+    step = context.run
+    try:
+        waits_for = step(running.send, None)
+        while True:
+            try:
+                value = yield waits_for
+            except BaseException as error:
+                waits_for = step(running.throw, error)
+            else:
+                waits_for = step(running.send, value)
+    except StopIteration as end:
+        outcome: Ran = end.value
+        return outcome
+
+
+def stops_task(error: BaseException) -> bool:
+    """True for Ctrl-C and for the cancellation of the current task. Everything else is an error of the user code.
+
+    A `CancelledError` may also come from another task: the user code awaited it, and somebody cancelled it. Then the
+    current task is not cancelled.
+    """
+    if isinstance(error, Exception | SystemExit):  # user code does not decide over the process
+        return False
+    if isinstance(error, BaseExceptionGroup):
+        return any(map(stops_task, error.exceptions))
+    return isinstance(error, KeyboardInterrupt) or _is_cancelled()
+
+
+def _is_cancelled() -> bool:
+    try:
+        if anyio.current_effective_deadline() == -inf:
+            return True
+    except RuntimeError:  # the event loop is gone, and Python closes its coroutines
+        return True
+    task = asyncio.current_task() if running_asyncio_loop() is not None else None
+    return task is not None and task.cancelling() > 0

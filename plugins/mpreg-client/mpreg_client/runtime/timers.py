@@ -1,0 +1,126 @@
+"""What calls wait with, at a cost that does not show beside a call: one-shot signals, and deadlines in one task."""
+
+import time
+from collections.abc import Callable, Generator
+from heapq import heapify, heappop, heappush
+from typing import Any, Generic, Protocol, TypeVar
+
+import anyio
+
+from mpreg_core.sockets import running_asyncio_loop
+
+K = TypeVar("K")
+T = TypeVar("T")
+
+STALE_MAX = 1_024
+
+
+class OneShot(Protocol[T]):
+    """A result that one task awaits and that is set once; of asyncio it is a future, which needs no wrapper."""
+
+    def __await__(self) -> Generator[Any, None, T]:
+        """Until it is set."""
+
+    def done(self) -> bool:
+        """If it was set, or whoever awaited it was cancelled."""
+
+    def set_result(self, result: T, /) -> None:
+        """Set it; not when it is `done`."""
+
+
+class _Event(Generic[T]):
+    """The same on other backends."""
+
+    def __init__(self) -> None:
+        self._event = anyio.Event()
+        self._result: T
+
+    def __await__(self) -> Generator[Any, None, T]:
+        yield from self._event.wait().__await__()
+        return self._result
+
+    def done(self) -> bool:
+        return self._event.is_set()
+
+    def set_result(self, result: T, /) -> None:
+        self._result = result
+        self._event.set()
+
+
+def one_shots() -> Callable[[], OneShot[Any]]:
+    """Makes signals for the event loop that runs this."""
+    loop = running_asyncio_loop()
+    return loop.create_future if loop is not None else _Event
+
+
+def loop_clock() -> Callable[[], float]:
+    """`anyio.current_time` for the event loop that runs this. That function asks each time which one it is."""
+    loop = running_asyncio_loop()
+    return loop.time if loop is not None else anyio.current_time
+
+
+class Alarm:
+    """Where one task sleeps until a time. A cancel scope and an event for each sleep would cost many times as much."""
+
+    def __init__(self) -> None:
+        self._loop = running_asyncio_loop()
+        self._one_shot = one_shots()
+        self._awake: OneShot[None] | None = None
+
+    async def sleep(self, timeout_s: float) -> None:
+        """Until then, or until somebody calls `wake`."""
+        self._awake = self._one_shot()
+        if self._loop is None:
+            with anyio.move_on_after(timeout_s):
+                await self._awake
+            return
+        timer = self._loop.call_later(timeout_s, self.wake)
+        try:
+            await self._awake
+        finally:
+            timer.cancel()
+
+    def wake(self) -> None:
+        """End the sleep, if there is one."""
+        if self._awake is not None and not self._awake.done():
+            self._awake.set_result(None)
+
+
+class Deadlines(Generic[K]):
+    """Tells `late` of each key whose time is up, unless it `is_open` no more. `run` must run meanwhile.
+
+    A cancel scope for each call would cost more than all else that a call does.
+    """
+
+    def __init__(self, late: Callable[[K], None], is_open: Callable[[K], bool]) -> None:
+        self._late = late
+        self._is_open = is_open
+        self._heap: list[tuple[float, K]] = []
+        self._armed = anyio.Event()
+        self._stale_at = STALE_MAX
+
+    def add(self, key: K, timeout_s: float) -> None:
+        """From now on."""
+        entry = (time.monotonic() + timeout_s, key)
+        heappush(self._heap, entry)
+        if self._heap[0] is entry:
+            self._armed.set()
+        elif len(self._heap) > self._stale_at:
+            self._heap = [each for each in self._heap if self._is_open(each[1])]
+            heapify(self._heap)
+            self._stale_at = 2 * len(self._heap) + STALE_MAX
+
+    async def run(self) -> None:
+        """Until cancelled."""
+        while True:
+            self._armed = anyio.Event()
+            left_s = self._heap[0][0] - time.monotonic() if self._heap else None
+            if left_s is None:
+                await self._armed.wait()
+            elif left_s > 0:
+                with anyio.move_on_after(left_s):
+                    await self._armed.wait()
+            else:
+                _, key = heappop(self._heap)
+                if self._is_open(key):
+                    self._late(key)

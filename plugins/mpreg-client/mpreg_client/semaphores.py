@@ -1,0 +1,77 @@
+"""Semaphores: as many locks as there are places. Programs that wait stand in one line, as in Kazoo's `Semaphore`.
+
+The line is a lock, too. Its holder is next: it takes a free place, or waits for one, and then gives the line back.
+"""
+
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager, suppress
+from math import inf
+
+import anyio
+
+from mpreg_client.leases import Lease, held
+from mpreg_client.state import KeyValueBase
+from mpreg_core.api.state import Scope
+from mpreg_core.errors import ExistsError, LeaseLostError
+
+SEMAPHORES = "mpreg.semaphores/"
+"""Prefix of the keys of semaphores. The name follows, then the number of a permit, or `LINE`."""
+
+LINE = "line"
+"""It comes after all numbers. So whoever is told the keys in their order knows all places when it hears of the line."""
+
+TAKE_S = 0.5
+"""How long the next program waits for a place that looks free, before it looks for another one."""
+
+
+@asynccontextmanager
+async def place(
+    keys: KeyValueBase, name: str, most: int, scope: Scope, make: Callable[[str], Lease], timeout_s: float | None
+) -> AsyncIterator[Lease]:
+    """Hold one of `most` places while the context is open. `make` gives the lease of a key."""
+    prefix = f"{SEMAPHORES}{name}/"
+    end = anyio.current_time() + (inf if timeout_s is None else timeout_s)
+    tried: list[Lease] = []
+    try:
+        while not (tried and tried[-1].token):
+            left_s = end - anyio.current_time()
+            if left_s <= 0:
+                raise ExistsError("", where=name)
+            with suppress(LeaseLostError):  # it was cut off while it was next, so it waits again
+                async with held(make(prefix + LINE), None if timeout_s is None else left_s):
+                    with anyio.CancelScope(deadline=end):
+                        await _take(keys, prefix, most, scope, make, tried)
+    except ExistsError:
+        await _give_back(tried)
+        message = f"all {most} places of the semaphore are taken" if most > 1 else "the semaphore is taken"
+        raise ExistsError(message, where=name) from None
+    except BaseException:
+        await _give_back(tried)
+        raise
+    async with held(tried[-1], None) as lease:
+        yield lease
+
+
+async def _take(
+    keys: KeyValueBase, prefix: str, most: int, scope: Scope, make: Callable[[str], Lease], tried: list[Lease]
+) -> None:
+    """Take the first place that is free. It is the last one in `tried` then."""
+    places = [f"{prefix}{number}" for number in range(most)]
+    free, is_complete = set(places), False
+    async for change in keys.watch_prefix(prefix, scope=scope):
+        (free.add if change.entry is None else free.discard)(change.key)
+        is_complete = is_complete or change.key == prefix + LINE
+        for key in places if is_complete else ():
+            if key in free:
+                await _give_back(tried)
+                tried.append(make(key))
+                with anyio.move_on_after(TAKE_S):
+                    await tried[-1].take()
+                if tried[-1].token:
+                    return
+                free.discard(key)  # this hub had not heard yet that somebody has it
+
+
+async def _give_back(tried: list[Lease]) -> None:
+    while tried:
+        await tried.pop().give_back()

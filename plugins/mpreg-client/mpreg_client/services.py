@@ -1,0 +1,57 @@
+"""Services that a client serves: handlers run side by side, bounded, and their outcome goes back to the hub."""
+
+from mpreg_client.link import Link
+from mpreg_client.runtime.calls import Calls, Ran
+from mpreg_client.runtime.handler_call import Served
+from mpreg_client.wire.frames import Call, Handled
+from mpreg_client.wire.outcomes import FULL, NOT_SERVED
+from mpreg_core.api.messages import Handler
+from mpreg_core.limits import CLIENT_CALLS_MAX
+from mpreg_core.names import PARTS
+
+
+class Serving:
+    """The handlers by service. They run in the `Calls` of the connection that a call came by."""
+
+    def __init__(self) -> None:
+        self._served: dict[str, Served] = {}
+
+    @property
+    def services(self) -> tuple[str, ...]:
+        """What is served."""
+        return tuple(self._served)
+
+    @property
+    def for_new_work(self) -> tuple[str, ...]:
+        """What is served without the parts of open bodies, which must still come while running work ends."""
+        return tuple(service for service in self._served if not service.startswith(PARTS))
+
+    def add(self, service: str, handler: Handler) -> None:
+        """Serve; a later handler of the same name takes over."""
+        self._served[service] = Served(handler)
+
+    def remove(self, service: str) -> None:
+        """No longer."""
+        self._served.pop(service, None)
+
+    def take(self, call: Call, calls: Calls, link: Link) -> None:
+        """Somebody asks by `link`, and the outcome goes back there, as soon as there is room."""
+
+        def ended(id: str, code: str, payload: bytes, message: str, delivered: bool) -> None:
+            link.put(Handled(id, code, payload, message, delivered))
+
+        served = self._served.get(call.service)
+        if served is None:
+            message = f"the client serves {call.service!r} no longer"
+            ended(call.call, NOT_SERVED.code, b"", message, NOT_SERVED.delivered)
+            return
+        if len(calls) >= CLIENT_CALLS_MAX:
+            ended(call.call, FULL.code, b"", f"{CLIENT_CALLS_MAX} handlers run in this client", FULL.delivered)
+            return
+
+        async def run() -> Ran:
+            outcome = await served.run(call.call, call.service, call.payload, call.path, call.client, call.trace)
+            await link.room()
+            return outcome
+
+        calls.start(call.call, run, call.budget_ms / 1000, ended)

@@ -1,0 +1,121 @@
+"""A client's subscriptions: each message that comes goes to the feeds whose pattern matches its topic."""
+
+from collections.abc import AsyncIterator, Callable
+
+import anyio
+
+from mpreg_client.feeds import Drops, Feed, received
+from mpreg_client.trie import TopicTrie
+from mpreg_client.wire.frames import Delivery
+from mpreg_core.api.messages import Message
+from mpreg_core.errors import InvalidInputError
+from mpreg_core.limits import CLIENT_SEEN_MAX
+
+TOPICS_REMEMBERED_MAX = 1_024
+
+
+class Reading:
+    """What a member of a queue iterates over: done with a message when it asks for the next, or leaves in peace.
+
+    Several tasks may loop over it. Each other task than the one that subscribed then has a reading of its own, so none
+    is done with what another one got. What such a task got last is for others if the task ends: it may have failed.
+    """
+
+    def __init__(self, feed: Feed[Message], finish: Callable[[Message], None]) -> None:
+        self._feed = feed
+        self._finish = finish
+        self._task = anyio.get_current_task()
+        self._last: Message | None = None
+        self._asks = False
+
+    def __aiter__(self) -> AsyncIterator[Message]:
+        return self if anyio.get_current_task() == self._task else Reading(self._feed, self._finish)
+
+    async def __anext__(self) -> Message:
+        if self._asks:
+            raise InvalidInputError("another task waits for the next message: have each task use `async for`")
+        self.done()
+        self._asks = True
+        try:
+            self._last = message = await anext(self._feed)
+        finally:
+            self._asks = False
+        return message
+
+    def done(self) -> None:
+        """With the last message."""
+        last, self._last = self._last, None
+        if last is not None:
+            self._finish(last)
+
+
+class Subscriptions:
+    """Feeds by pattern and queue group; which of them a topic goes to is remembered. The empty group is no group."""
+
+    def __init__(self) -> None:
+        self._feeds: TopicTrie[dict[str, list[Feed[Message]]]] = TopicTrie()
+        self._of_topic: dict[tuple[str, str], list[Feed[Message]]] = {}
+        self._seen: dict[str, None] = {}  # ids of plain messages, oldest first
+        self.drops = Drops()
+
+    def __bool__(self) -> bool:
+        return bool(self._feeds)
+
+    @property
+    def wanted(self) -> tuple[tuple[str, str], ...]:
+        """What the hub is to send: patterns and groups."""
+        return tuple((pattern, queue) for pattern, queues in self._feeds.items() for queue in queues)
+
+    def add(self, pattern: str, queue: str = "") -> Feed[Message]:
+        """One more."""
+        feed: Feed[Message] = Feed(f"messages on {pattern}", self.drops)
+        queues = self._feeds.get(pattern) or self._feeds.put(pattern, {})
+        queues.setdefault(queue, []).append(feed)
+        self._of_topic.clear()
+        return feed
+
+    def remove(self, pattern: str, queue: str, feed: Feed[Message]) -> bool:
+        """One less; True if it was the last one of its pattern and group."""
+        queues = self._feeds.get(pattern, {})
+        feeds = queues[queue]
+        feeds.remove(feed)
+        feed.end()
+        self._of_topic.clear()
+        if not feeds:
+            del queues[queue]
+        if not queues:
+            self._feeds.remove(pattern)
+        return not feeds
+
+    def take(self, delivery: Delivery, queues: tuple[str, ...] = (), *, plain: bool = True) -> None:
+        """A message came: to all feeds outside of groups, and in each group it is for to the one whose turn it is.
+
+        While the client moves, two hubs may send the same message. The feeds outside of groups get it once.
+        """
+        feeds = list(self._wanting(delivery.topic, "")) if plain and self._is_new(delivery.id) else []
+        for queue in queues:
+            in_group = self._wanting(delivery.topic, queue)
+            if in_group:
+                feeds.append(in_group[0])
+                in_group.append(in_group.pop(0))
+        message = received(delivery.topic, delivery.payload, delivery.origin, delivery.id) if feeds else None
+        if message is not None:
+            for feed in feeds:
+                feed.put(message)
+
+    def _is_new(self, id: str) -> bool:
+        if id in self._seen:
+            return False
+        self._seen[id] = None
+        if len(self._seen) > CLIENT_SEEN_MAX:
+            del self._seen[next(iter(self._seen))]
+        return True
+
+    def _wanting(self, topic: str, queue: str) -> list[Feed[Message]]:
+        feeds = self._of_topic.get((topic, queue))
+        if feeds is None:
+            if len(self._of_topic) >= TOPICS_REMEMBERED_MAX:
+                self._of_topic.clear()
+            found = [feed for queues in self._feeds.match(topic) for feed in queues.get(queue, ())]
+            feeds = self._of_topic[topic, queue] = found
+        return feeds

@@ -1,0 +1,409 @@
+"""The client for programs that are not async: the same names without `await`, for scripts, Django and Celery."""
+
+import threading
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
+from contextlib import AbstractAsyncContextManager, AbstractContextManager, contextmanager
+from functools import partial, update_wrapper, wraps
+from operator import attrgetter
+from os import getpid
+from types import TracebackType
+from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Self, TypeVar, Unpack, overload
+
+from mpreg_client.arguments import check_plain_handler, explains_wrong_calls
+from mpreg_client.client import Client as AsyncClient
+from mpreg_client.hub_calls import HubKeys
+from mpreg_client.leases import Lease as AsyncLease
+from mpreg_client.prefix_watch import PrefixWatch as AsyncPrefixWatch
+from mpreg_client.queues import Job as AsyncJob
+from mpreg_client.queues import Jobs as AsyncJobs
+from mpreg_client.recipes import LEADERS, LOCKS, once
+from mpreg_client.runtime.thread import ClientThread, in_worker, is_exiting
+from mpreg_client.semaphores import SEMAPHORES
+from mpreg_client.typed import taken_by
+from mpreg_client.watch import Watch as AsyncWatch
+from mpreg_client.wire.services import WatchAnswer, WatchCall
+from mpreg_core.api.catalog import InstanceStatus, Service
+from mpreg_core.api.members import Happening
+from mpreg_core.api.messages import Asking, Message, Payload, Reply, T, TypeForm
+from mpreg_core.api.state import ANYTHING, DEFAULT_SCOPE, NOTHING, Scope, StateChange, StateEntry
+from mpreg_core.errors import LeaseLostError
+
+P = ParamSpec("P")
+R = TypeVar("R")
+V = TypeVar("V")
+
+if TYPE_CHECKING:
+    from mpreg_core.api.state import D
+
+
+class _Blocking:
+    """What has methods that wait for the thread of a client."""
+
+    def __init_subclass__(cls) -> None:
+        super().__init_subclass__()
+        explains_wrong_calls(cls)
+
+    def __init__(self, thread: ClientThread) -> None:
+        self._thread = thread
+        self._process = getpid()
+        self._run: Callable[[Callable[[AsyncClient], Awaitable[Any]]], Any] = partial(thread.run_in, self._process)
+
+
+def _blocking(
+    method: Callable[Concatenate[Any, P], Awaitable[R]], of: Callable[[AsyncClient], object] = lambda client: client
+) -> Callable[Concatenate[Any, P], R]:
+    """An async method for callers that wait. `of` gives the object that has it."""
+
+    def call(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> R:
+        thread: ClientThread = self._thread
+        return thread.run(lambda client: method(of(client), *args, **kwargs))
+
+    update_wrapper(call, method)
+    return call
+
+
+def _as(
+    method: Callable[Concatenate[Any, P], None],
+) -> Callable[[Callable[..., None]], Callable[Concatenate[Any, P], None]]:
+    """Has people and type checkers see the arguments of another method."""
+    return wraps(method)
+
+
+class Client(_Blocking):
+    """A client for programs that are not async. It takes the same arguments as `mpreg_client.Client`.
+
+    It connects when a `with` block begins, or at its first call. It closes at the end of the block, by `close`, or when
+    the program ends. Threads, or the greenlets of gevent, may share it. After a fork, the child's first call connects
+    anew.
+
+        with Client("hub-1:8084", "hub-2:8084") as client:
+            reply = client.request("billing.total", {"customer": 7}, timeout=2.0)
+    """
+
+    @_as(AsyncClient.__init__)  # type: ignore[arg-type]  # mypy dislikes `self` beside unknown options
+    def __init__(self, *hubs: str, **options: Any) -> None:
+        AsyncClient(*hubs, **options)  # whatever is wrong is told now
+        super().__init__(ClientThread(partial(AsyncClient, *hubs, **options)))
+
+    def __enter__(self) -> "Client":
+        self._thread.start()
+        return self
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        self.close()
+
+    def close(self) -> None:
+        """Withdraw the services, wait for handlers that run, and disconnect. A later call connects again."""
+        self._thread.stop()
+
+    if TYPE_CHECKING:
+
+        @overload
+        def request(self, service: str, payload: Payload, *, reply: None = None, **how: Unpack[Asking]) -> Reply: ...
+
+        @overload
+        def request(self, service: str, payload: Payload, *, reply: type[V], **how: Unpack[Asking]) -> V: ...
+
+        @overload
+        def request(self, service: str, payload: Payload, *, reply: TypeForm[V], **how: Unpack[Asking]) -> V: ...
+
+        def request(self, service: str, payload: Payload, *, reply: Any = None, **how: Unpack[Asking]) -> Any: ...
+    else:
+        request = _blocking(AsyncClient.request)
+
+    publish = _blocking(AsyncClient.publish)
+    stop_serving = _blocking(AsyncClient.stop_serving)
+    propose = _blocking(AsyncClient.propose)
+    discover = _blocking(AsyncClient.discover)
+    catalog = _blocking(AsyncClient.catalog)
+    services = _blocking(AsyncClient.services)
+    register = _blocking(AsyncClient.register)
+    deregister = _blocking(AsyncClient.deregister)
+    heartbeat = _blocking(AsyncClient.heartbeat)
+    members = _blocking(AsyncClient.members)
+
+    def serve(self, service: str, handler: Callable[[Any], Payload], *, timeout: float = 5.0) -> None:
+        """Offer a service from now on. The handler is a plain function. Each of its calls has a thread of its own."""
+        check_plain_handler(handler)
+        handle = in_worker(handler)
+        handle.__annotations__["payload"] = taken_by(handler)
+        self._thread.run(lambda client: client.serve(service, handle, timeout=timeout))
+
+    def subscribe(
+        self, pattern: str, *, queue: str = "", timeout: float = 5.0
+    ) -> AbstractContextManager[Iterator[Message]]:
+        """The messages whose topic matches, while the context is open. See `mpreg_client.Client`."""
+        return self._open(lambda client: client.subscribe(pattern, queue=queue, timeout=timeout))
+
+    def watch_services(
+        self, name: str = "", *, tags: Sequence[str] = (), region: str = "", status: InstanceStatus | None = None
+    ) -> AbstractContextManager[Iterator[Sequence[Service]]]:
+        """What `services` gives: first as it is, then after each change. See `mpreg_client.Client`."""
+        return self._open(lambda client: client.watch_services(name, tags=tags, region=region, status=status))
+
+    def events(self) -> AbstractContextManager[Iterator[Happening]]:
+        """What happens at the hub from now on. See `mpreg_client.Client`."""
+        return self._open(lambda client: client.events())
+
+    @contextmanager
+    def _open(
+        self, opened: Callable[[AsyncClient], AbstractAsyncContextManager[AsyncIterator[V]]]
+    ) -> Iterator[Iterator[V]]:
+        with self._thread.entered(opened) as items:
+            yield Each(self._thread, items)
+
+    def lock(
+        self, name: str, *, ttl: float = 15.0, scope: Scope = "federation", timeout: float | None = None
+    ) -> "AbstractContextManager[Lease]":
+        """Hold a lock while the context is open. See `mpreg_client.Client`. Nobody cancels a thread: see `left_s`."""
+        return self._lease(LOCKS, name, scope, lambda it: it.lock(name, ttl=ttl, scope=scope, timeout=timeout))
+
+    def lead(
+        self, name: str, *, ttl: float = 5.0, scope: Scope = "federation", timeout: float | None = None
+    ) -> "AbstractContextManager[Lease]":
+        """Lead while the context is open. The same as `lock` under other names."""
+        return self._lease(LEADERS, name, scope, lambda it: it.lead(name, ttl=ttl, scope=scope, timeout=timeout))
+
+    def semaphore(
+        self, name: str, places: int, *, ttl: float = 15.0, scope: Scope = "federation", timeout: float | None = None
+    ) -> "AbstractContextManager[Lease]":
+        """Hold one of some places while the context is open. See `mpreg_client.Client`."""
+        how: dict[str, Any] = {"ttl": ttl, "scope": scope, "timeout": timeout}
+        return self._lease(SEMAPHORES, name, scope, lambda it: it.semaphore(name, places, **how), places)
+
+    def barrier(self, name: str, parties: int, *, scope: Scope = "federation") -> "Barrier":
+        """Where programs wait for each other. See `mpreg_client.Client`."""
+        return Barrier(self._thread, name, parties, scope)
+
+    @contextmanager
+    def _lease(
+        self,
+        kind: str,
+        name: str,
+        scope: Scope,
+        opened: Callable[[AsyncClient], AbstractAsyncContextManager[AsyncLease]],
+        places: int = 1,
+    ) -> Iterator["Lease"]:
+        with once(self, threading.get_ident(), f"{kind}{name}", scope, places), self._thread.entered(opened) as lease:
+            yield Lease(self._thread, lease)
+            if lease.is_given_back and not (lease.is_lost or is_exiting()):
+                raise LeaseLostError("the client was closed, and gave it back: close the client after the block")
+
+    def counter(self, name: str, *, scope: Scope = DEFAULT_SCOPE) -> "Counter":
+        """A number that many programs add to at the same time."""
+        return Counter(self._thread, name, scope)
+
+    def queue(self, name: str, kind: TypeForm[T] = ANYTHING, *, scope: Scope = "federation") -> "Queue[T]":
+        """Jobs that the hubs of a scope keep until a worker has done them. See `mpreg_client.Client`."""
+        return Queue(self._thread, name, scope, kind)
+
+    @property
+    def state(self) -> "Keys":
+        """The replicated keys, as the hub knows them."""
+        return Keys(self._thread)
+
+
+class Lease(_Blocking):
+    """What the holder of a lock has. `token` is larger than that of every earlier holder of the same lock."""
+
+    def __init__(self, thread: ClientThread, lease: AsyncLease) -> None:
+        super().__init__(thread)
+        self.token = lease.token
+        self._lease = lease
+
+    @property
+    def left_s(self) -> float:
+        """For how many more seconds the lock is certainly held, even if nobody renews it. 0 if it is lost."""
+        return self._lease.left_s  # it asks the clock of an asyncio loop, which any thread may do
+
+
+class Barrier(_Blocking):
+    """Where programs wait for each other."""
+
+    def __init__(self, thread: ClientThread, name: str, parties: int, scope: Scope) -> None:
+        super().__init__(thread)
+        self._name = name
+        self._parties = parties
+        self._scope: Scope = scope
+
+    def wait(self, timeout: float | None = None) -> int:
+        """Wait until as many programs wait as the barrier needs. See `mpreg_client.barriers.Barrier`."""
+        return self._thread.run(
+            lambda client: client.barrier(self._name, self._parties, scope=self._scope).wait(timeout)
+        )
+
+
+class Counter(_Blocking):
+    """A number that many programs add to."""
+
+    def __init__(self, thread: ClientThread, name: str, scope: Scope) -> None:
+        super().__init__(thread)
+        self._name = name
+        self._scope: Scope = scope
+
+    def add(self, amount: int = 1) -> int:
+        """Add a whole number, which may be below 0. Gives the sum as the hub knows it."""
+        return self._thread.run(lambda client: client.counter(self._name, scope=self._scope).add(amount))
+
+    def get(self) -> int:
+        """The sum as the hub knows it."""
+        return self._thread.run(lambda client: client.counter(self._name, scope=self._scope).get())
+
+
+class Queue(_Blocking, Generic[T]):
+    """Jobs for workers anywhere."""
+
+    def __init__(self, thread: ClientThread, name: str, scope: Scope, kind: TypeForm[T]) -> None:
+        super().__init__(thread)
+        self._name = name
+        self._scope: Scope = scope
+        self._kind = kind
+
+    def put(self, *payloads: T, key: str = "") -> None:
+        """Put one job or several. Returns when the pool keeps them. See `mpreg_client.queues.Queue`."""
+        self._thread.run(lambda client: client.queue(self._name, self._kind, scope=self._scope).put(*payloads, key=key))
+
+    def work(self, *, within: float = 30.0, attempts: int = 5, ahead: int = 1, until_empty: bool = False) -> "Jobs[T]":
+        """The jobs for this worker, one after the other, for ever. See `mpreg_client.queues.Queue`."""
+
+        async def work(client: AsyncClient) -> AsyncJobs[T]:
+            queue = client.queue(self._name, self._kind, scope=self._scope)
+            return queue.work(within=within, attempts=attempts, ahead=ahead, until_empty=until_empty)
+
+        return Jobs(self._thread, self._thread.run(work))
+
+
+class Job(_Blocking, Generic[T]):
+    """A job that a worker has. `attempt` counts from 1, and says how often a worker's loop got the job."""
+
+    def __init__(self, thread: ClientThread, job: AsyncJob[T]) -> None:
+        super().__init__(thread)
+        self.payload = job.payload
+        self.attempt = job.attempt
+        self.key = job.key
+        self._job = job
+
+    @property
+    def left_s(self) -> float:
+        """For how many more seconds no other worker gets the job."""
+
+        async def left_s(_: AsyncClient) -> float:
+            return self._job.left_s
+
+        return self._thread.run(left_s)
+
+    def ack(self) -> None:
+        """The job is done. Returns when the pool has written that down."""
+        self._run(lambda _: self._job.ack())
+
+    def nak(self, delay: float = 0.0) -> None:
+        """Give the job back: a worker gets it again, after `delay` seconds at the soonest."""
+        self._run(lambda _: self._job.nak(delay))
+
+    def extend(self) -> None:
+        """Begin the time anew that this worker has for the job. Raises `ConflictError` if another one has the job."""
+        self._run(lambda _: self._job.extend())
+
+
+class Each(_Blocking, Generic[V]):
+    """An async iterator for loops that wait."""
+
+    def __init__(self, thread: ClientThread, items: AsyncIterator[V]) -> None:
+        super().__init__(thread)
+        self._items = items
+
+    def __iter__(self) -> Self:
+        return self
+
+    def __next__(self) -> V:
+        try:
+            item: V = self._run(lambda client: anext(self._items))
+            return item
+        except StopAsyncIteration:
+            raise StopIteration from None
+
+
+class Jobs(Each[Any], Generic[T]):
+    """Jobs for workers. Threads may share them. After a `with`, the queue has those again that were got ahead."""
+
+    _items: AsyncJobs[T]
+
+    def __next__(self) -> Job[T]:
+        return Job(self._thread, super().__next__())
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *error: object) -> None:
+        if self._process == getpid():
+            self._thread.run(lambda client: self._items.__aexit__(*error))
+
+    def __del__(self) -> None:
+        if self._process == getpid():
+            self._thread.post(self._items.close)
+
+
+class _Watching(Each[V]):
+    _items: Any
+
+    def __init__(self, thread: ClientThread, items: AsyncIterator[V]) -> None:
+        super().__init__(thread, items)
+        self._run = thread.run  # a child that was forked looks by its own client
+
+    @property
+    def gaps(self) -> int:
+        """How often values or changes may have been missed."""
+        return int(self._items.gaps)
+
+
+class Watch(_Watching[V]):
+    """Values of a key, for one `for`. `entry` and `gaps` are as `mpreg_client.Watch` has them."""
+
+    _items: AsyncWatch[V]
+
+    @property
+    def entry(self) -> StateEntry | None:
+        """The whole entry of the last value, None if there is no such key."""
+        return self._items.entry
+
+
+class PrefixWatch(_Watching[StateChange[T]]):
+    """Changes of keys, for one `for`. `gaps` is as `mpreg_client` has it."""
+
+
+class Keys(_Blocking):
+    """The replicated keys."""
+
+    put = _blocking(HubKeys.put, attrgetter("state"))
+    take = _blocking(HubKeys.take, attrgetter("state"))
+    get = _blocking(HubKeys.get, attrgetter("state"))
+    delete = _blocking(HubKeys.delete, attrgetter("state"))
+    list = _blocking(HubKeys.list, attrgetter("state"))
+    renew = _blocking(HubKeys.renew, attrgetter("state"))
+
+    @property
+    def default_scope(self) -> Scope:
+        """The scope of a call that names none."""
+
+        async def read(client: AsyncClient) -> Scope:
+            return client.state.default_scope
+
+        scope: Scope = self._run(read)
+        return scope
+
+    def watch(
+        self, key: str, kind: TypeForm[T] = ANYTHING, *, default: "D" = NOTHING, scope: Scope = DEFAULT_SCOPE
+    ) -> "Watch[T | D]":
+        """The value of a key now, then newer ones. It may miss some, but not the last. See `mpreg_client.Client`."""
+        return Watch(self._thread, AsyncWatch(self._look, key, kind, default, scope))
+
+    def watch_prefix(
+        self, prefix: str, kind: TypeForm[T] = ANYTHING, *, scope: Scope = DEFAULT_SCOPE
+    ) -> "PrefixWatch[T]":
+        """The keys that begin with `prefix` now, then their changes. See `mpreg_client.Client`."""
+        return PrefixWatch(self._thread, AsyncPrefixWatch(self._look, prefix, kind, scope))
+
+    async def _look(self, call: WatchCall) -> WatchAnswer:
+        return await self._thread.client.state.look(call)  # after a fork, that is another client

@@ -1,0 +1,56 @@
+"""TLS 1.3, and whom each end trusts."""
+
+import ssl
+
+from mpreg_core.errors import ConfigError
+
+
+def tls_context(ca_file: str, cert_file: str = "", key_file: str = "", crl_file: str = "") -> ssl.SSLContext:
+    """What a client needs if hubs encrypt: the authority of their certificates, and perhaps a certificate of its own.
+
+    With its own certificate, the client needs no token. With the authority's list of revoked certificates, `crl_file`,
+    it refuses a hub whose key was stolen. Raises `ConfigError` if a file cannot be used.
+    """
+    context = context_of(ssl.PROTOCOL_TLS_CLIENT, cert_file, key_file or cert_file, ca_file)
+    if crl_file:
+        context.verify_flags |= ssl.VERIFY_CRL_CHECK_LEAF
+        try:
+            context.load_verify_locations(crl_file)
+        except (OSError, ssl.SSLError) as error:
+            raise ConfigError(f"cannot take {crl_file} as a list of revoked certificates: {reason_of(error)}") from None
+    return context
+
+
+def context_of(protocol: int, cert_file: str, key_file: str, ca_file: str | None) -> ssl.SSLContext:
+    """A context for one side. Without `ca_file` it trusts nobody yet."""
+    context = ssl.SSLContext(protocol)
+    context.minimum_version = ssl.TLSVersion.TLSv1_3
+    # Every TLS 1.3 has this curve (RFC 8446, 9.1). With OpenSSL's whole list, a handshake takes three times as long.
+    context.set_ecdh_curve("prime256v1")
+    context.check_hostname = False  # hubs move; it is the name in the certificate that counts
+    context.verify_mode = ssl.CERT_REQUIRED
+    context.verify_flags |= ssl.VERIFY_X509_STRICT
+    try:
+        if ca_file is not None:
+            context.load_verify_locations(ca_file)
+    except (OSError, ssl.SSLError) as error:
+        raise ConfigError(
+            f"cannot take {ca_file} as certificates: {reason_of(error)}", where="security.ca_file"
+        ) from None
+    if cert_file:
+        try:
+            context.load_cert_chain(cert_file, key_file, password=_no_password)
+        except (OSError, ssl.SSLError, ValueError) as error:
+            why = f"cannot take {cert_file} with the key {key_file}: {reason_of(error)}"
+            raise ConfigError(why, where="security.cert_file") from None
+    return context
+
+
+def _no_password() -> str:
+    raise ValueError("the key is encrypted; a node has nobody to ask for its password")
+
+
+def reason_of(error: Exception) -> str:
+    if isinstance(error, ssl.SSLError):
+        return f"{error.reason or error}".lower().replace("_", " ")
+    return (error.strerror or str(error)).lower() if isinstance(error, OSError) else str(error)

@@ -1,0 +1,125 @@
+"""Payloads of a type: what programs send as a Struct, a dataclass or a pydantic model, and get as one.
+
+On the wire they are JSON. A handler says by the annotation of its parameter what it takes: `async def pay(order:
+Order)`. pydantic is never imported here: its models bring what is needed.
+"""
+
+import inspect
+import typing
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import Any, TypeVar
+
+import msgspec
+from msgspec.structs import replace
+
+from mpreg_core.api.messages import Handler, Payload, Request
+from mpreg_core.api.state import ANYTHING, StateEntry
+from mpreg_core.errors import InvalidInputError, ReplyTypeError, in_words
+
+T = TypeVar("T")
+
+
+class _UnreadableTypeError(Exception):
+    """JSON cannot be read as this type."""
+
+
+class RefusedPayloadError(Exception):
+    """A payload is not of the type that the handler takes: the handler did not run."""
+
+
+def read(payload: Any, kind: Any) -> Any:
+    """A payload, as it came, as a value of a type.
+
+    Raises `ValueError`, whatever the type's own code raises, and `TypeError` if nothing can be read as this type.
+    """
+    if isinstance(payload, bytes) or kind is bytes:
+        if isinstance(payload, bytes) and kind in (bytes, Any):
+            return payload
+        raise ValueError(f"expected {'JSON' if isinstance(payload, bytes) else 'bytes'}, got {payload!r:.80}")
+    try:
+        return msgspec.convert(payload, kind, str_keys=True, dec_hook=_read_model)
+    except (ValueError, TypeError):
+        raise
+    except _UnreadableTypeError as error:
+        raise TypeError(str(error)) from None
+    except Exception as error:  # the type's own code, as `__post_init__`
+        raise ValueError(in_words(error)) from error
+
+
+def _read_model(kind: Any, payload: Any) -> Any:
+    """A pydantic model, by its rules for JSON."""
+    validate = getattr(kind, "model_validate_json", None)
+    if validate is None:
+        raise _UnreadableTypeError(f"mpreg cannot make a {kind} of JSON")
+    return validate(msgspec.json.encode(payload))
+
+
+def typed_value(value: Any, kind: Any, where: str) -> Any:
+    """The value of a key, or the payload of a job, as one of a type. Raises `InvalidInputError`."""
+    try:
+        return read(value, kind)
+    except ValueError as error:
+        message = f"expected a value of type {name_of(kind)}, got {value!r:.80}: {error}"
+        raise InvalidInputError(message, where=where) from None
+    except TypeError as error:
+        raise InvalidInputError(f"expected a type that JSON can be read as, got {kind!r:.80}: {error}") from None
+
+
+def read_reply(service: str, payload: Any, kind: type[T], where: str) -> T:
+    """The payload of a reply. Raises `ReplyTypeError`."""
+    try:
+        found: T = read(payload, kind)
+        return found
+    except (ValueError, TypeError) as error:
+        message = f"{service} answered, but not with a value of type {name_of(kind)}: {error}"
+        raise ReplyTypeError(message, where=where) from None
+
+
+def name_of(kind: Any) -> str:
+    """A type, for people."""
+    return kind.__name__ if isinstance(kind, type) and not typing.get_args(kind) else str(kind)
+
+
+def taking_requests(handler: Handler) -> Callable[[Request], Awaitable[Payload]]:
+    """A handler as one that takes a `Request`. Raises `InvalidInputError` for an annotation that cannot be read."""
+    kind = taken_by(handler)
+    if kind in (Request, Any, inspect.Parameter.empty, object):
+        return handler
+
+    async def typed(request: Request) -> Payload:
+        try:
+            payload = read(request.payload, kind)
+        except (ValueError, TypeError) as error:
+            raise RefusedPayloadError(f"{request.service} takes a value of type {name_of(kind)}: {error}") from None
+        return await handler(payload)
+
+    return typed
+
+
+def taken_by(handler: Any) -> Any:
+    """The annotation of a handler's first parameter that is still to be given."""
+    function = handler if inspect.isroutine(handler) or isinstance(handler, partial) else type(handler).__call__
+    try:
+        parameters = list(inspect.signature(handler).parameters.values())
+    except (TypeError, ValueError):  # written in C
+        return Any
+    if not parameters:
+        return Any
+    kind = parameters[0].annotation
+    if not isinstance(kind, str):
+        return kind
+    while isinstance(function, partial):
+        function = function.func
+    try:
+        return typing.get_type_hints(inspect.unwrap(function))[parameters[0].name]
+    except (NameError, AttributeError, TypeError) as error:
+        if "Request" in kind:
+            return Request
+        message = f"expected a type that can be read now, got {kind!r} for {parameters[0].name}: {error}"
+        raise InvalidInputError(f"{message}; import it outside of `if TYPE_CHECKING`") from None
+
+
+def typed_entry(entry: StateEntry, kind: Any) -> StateEntry:
+    """An entry whose value is of a type. Raises `InvalidInputError`."""
+    return entry if kind is ANYTHING else replace(entry, value=typed_value(entry.value, kind, entry.key))

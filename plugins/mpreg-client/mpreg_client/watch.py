@@ -1,0 +1,146 @@
+"""Watches: the value of a key now, then newer values, whatever fails on the way. And the events of a hub.
+
+Each step is one question to a node: the next change after a revision, please, as soon as there is one. So nothing of a
+watch is left at a node if the program stops to look. If another node answers, its revisions are others. Then the watch
+asks how the key is now: it may miss changes in between, and never the last one. It shows no value that is older than
+one it has shown (`progress.py`).
+"""
+
+from collections import deque
+from collections.abc import Awaitable, Callable
+from random import uniform
+from typing import Any, Generic, TypeVar
+
+import anyio
+
+from mpreg_client.typed import typed_entry
+from mpreg_client.watch_progress import NO_RANK, ask, is_older, may_arrive, note_answer, note_version
+from mpreg_client.wire.services import EventsAnswer, EventsCall, WatchAnswer, WatchCall
+from mpreg_core.api.members import Happening
+from mpreg_core.api.messages import T
+from mpreg_core.api.state import DEFAULT_SCOPE, NOTHING, Scope, StateEntry
+from mpreg_core.errors import MpregError
+
+A = TypeVar("A")
+
+WAIT_S = 25.0
+"""How long one question may wait for a change."""
+
+RECHECK_S = 5.0
+"""How often a watch asks anew for keys that it saw elsewhere, and that are absent at its node. If the removal of such a
+key arrives there, nothing changes visibly."""
+
+RETRY_MIN_S, RETRY_MAX_S = 0.02, 2.0
+
+
+async def lasting(ask: Callable[[], Awaitable[A]]) -> A:
+    """Ask until there is an answer. Raises only errors that stay."""
+    wait_s = RETRY_MIN_S
+    while True:
+        try:
+            return await ask()
+        except MpregError as error:
+            if not error.retryable:
+                raise
+            await anyio.sleep(max(error.retry_after_s, uniform(wait_s / 2, wait_s)))
+            wait_s = min(2 * wait_s, RETRY_MAX_S)
+
+
+class Watch(Generic[T]):
+    """Values of a key, for one `async for`. `entry` is the whole entry of the last value, None if there is no such key.
+
+    `gaps` counts how often values may have been missed: when another node answered, or when the program read slowly.
+    It is the client's form of HTTP's `compacted`. It cannot count values that gossip never brought to the node.
+    """
+
+    def __init__(
+        self,
+        look: Callable[[WatchCall], Awaitable[WatchAnswer]],
+        key: str,
+        kind: Any,
+        default: Any = NOTHING,
+        scope: Scope = DEFAULT_SCOPE,
+    ) -> None:
+        self.entry: StateEntry[T] | None = None
+        self.gaps = 0
+        self._look = look
+        self._kind = kind
+        self._default = default
+        self._next = WatchCall(key, scope, wait=WAIT_S)
+        self._has_begun = False
+        self._rank, self._life = NO_RANK, ""  # of the last value, and the node that gave it
+        self._is_missing = False  # the key is absent at the node, and may still be on its way
+
+    def __aiter__(self) -> "Watch[T]":
+        return self
+
+    async def __anext__(self) -> T:
+        while True:
+            answer = await lasting(lambda: ask(self._look, self._next))
+            self._next.life, self._next.revision = answer.life, answer.revision
+            is_new = self._is_new(answer)
+            self._next.wait = RECHECK_S if self._is_missing else WAIT_S
+            if self._is_missing and not answer.is_news:
+                self._next.revision = 0
+            if not is_new:
+                continue
+            self.gaps += self._has_begun and not answer.is_next
+            self._has_begun, self.entry = True, answer.entry
+            if answer.entry is not None:
+                self.entry = typed_entry(answer.entry, self._kind)
+                return self.entry.value
+            if self._default is not NOTHING:
+                default: T = self._default
+                return default
+
+    def _is_new(self, answer: WatchAnswer) -> bool:
+        """If an answer has something to show. Notes how far the watch has come."""
+        note_answer(self._next, answer)
+        if answer.is_unrelated:
+            self._rank = NO_RANK
+        if not answer.is_news and not self._is_missing:
+            return False
+        is_elsewhere = answer.life != self._life
+        has_no_trace = answer.entry is None and not answer.ranks
+        self._is_missing = has_no_trace and is_elsewhere and self.entry is not None and may_arrive(self._rank, answer)
+        if self._is_missing:
+            return False
+        rank = answer.ranks[0] if answer.ranks else (self._rank[0], self._rank[1] + (self.entry is not None), "")
+        if is_elsewhere and is_older(rank, self._rank, answer):
+            self._is_missing = answer.entry is None and self.entry is not None
+            return False
+        is_repeat = not self._differs(answer.entry) and (not answer.is_next or (is_elsewhere and bool(answer.ranks)))
+        if answer.ranks or self.entry is not None:
+            self._rank, self._life = rank if answer.pool else NO_RANK, answer.life
+            note_version(self._next, self._next.key, self._rank)
+        return not (self._has_begun and is_repeat)
+
+    def _differs(self, entry: StateEntry | None) -> bool:
+        """If an entry is another one than the last that the program saw."""
+        if entry is None or self.entry is None:
+            return entry is not self.entry
+        return entry.version != self.entry.version
+
+
+class Events:
+    """Events of a hub, for one `async for`. `lost` counts those that the program was too slow for.
+
+    `ask` asks a hub for the next ones, after those that `call` names.
+    """
+
+    def __init__(self, ask: Callable[[EventsCall], Awaitable[EventsAnswer]], call: EventsCall) -> None:
+        self.lost = 0
+        self._ask = ask
+        self._next = call
+        self._told: deque[Happening] = deque()
+
+    def __aiter__(self) -> "Events":
+        return self
+
+    async def __anext__(self) -> Happening:
+        while not self._told:
+            answer = await lasting(lambda: self._ask(self._next))
+            self._next.last, self._next.at = answer.last, answer.at
+            self._told.extend(answer.events)
+            self.lost += answer.lost
+        return self._told.popleft()

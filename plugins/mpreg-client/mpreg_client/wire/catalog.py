@@ -1,0 +1,72 @@
+"""How a node is asked for the catalog. An answer may be larger than a reply, so it is fetched in parts."""
+
+from collections.abc import Awaitable, Callable
+from typing import TypeAlias, TypeVar
+
+import msgspec
+
+from mpreg_client.wire.services import CATALOG_PART
+from mpreg_core.api.catalog import InstanceStatus
+from mpreg_core.errors import ProtocolError, UnavailableError
+from mpreg_core.frames.numbers import Natural
+from mpreg_core.names import Name
+
+T = TypeVar("T")
+
+SERVICES_LISTED = 500
+"""Services in one page of the catalog, unless the caller says otherwise."""
+
+ANSWER_BYTES_MAX = 256 * 1024 * 1024
+
+
+class CatalogCall(msgspec.Struct, omit_defaults=True):
+    """The arguments of `NodeApi.catalog`."""
+
+    name: Name = ""
+    tags: tuple[str, ...] = ()
+    region: Name = ""
+    status: InstanceStatus | None = None
+    after: Name = ""
+    limit: int = SERVICES_LISTED
+
+
+class PartCall(msgspec.Struct):
+    """The part of an answer that begins at `offset`."""
+
+    answer: Name
+    offset: Natural
+
+
+class Part(msgspec.Struct, array_like=True):
+    """A part of an answer of `size` bytes, which the node keeps for a moment under the name `answer`."""
+
+    answer: Name
+    size: Natural
+    data: bytes
+
+
+Ask: TypeAlias = Callable[[str, msgspec.Struct], Awaitable[object]]
+"""Asks a service of one node, and gives the payload of the reply."""
+
+
+async def fetch(ask: Ask, service: str, call: msgspec.Struct, kind: type[T]) -> T:
+    """A whole answer. Raises what `ask` raises, and `ProtocolError`."""
+    part = _decode(await ask(service, call), Part)
+    data = bytearray(part.data)
+    while part.data and len(data) < part.size <= ANSWER_BYTES_MAX:
+        part = _decode(await ask(CATALOG_PART, PartCall(part.answer, len(data))), Part)
+        data += part.data
+    if len(data) != part.size:
+        raise UnavailableError(
+            f"expected an answer of {part.size} bytes, got {len(data)}; ask again, for fewer services"
+        )
+    return _decode(data, kind)
+
+
+def _decode(payload: object, kind: type[T]) -> T:
+    try:
+        if not isinstance(payload, bytes | bytearray):
+            raise msgspec.DecodeError("it is JSON")
+        return msgspec.msgpack.decode(payload, type=kind)
+    except (msgspec.MsgspecError, RecursionError, UnicodeDecodeError) as error:
+        raise ProtocolError(f"expected a part of the catalog, got other bytes: {error}") from None

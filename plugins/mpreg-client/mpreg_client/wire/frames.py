@@ -1,0 +1,189 @@
+"""What a client and the node it is connected to say to each other, on `CLIENT_CHANNEL` of the routing plane.
+
+Both ends count: a client's `number` names what it asked, and comes back with the answer. Fields are only ever
+appended, with defaults.
+"""
+
+from typing import Annotated, TypeAlias
+
+from msgspec import Meta, Struct
+
+from mpreg_core.api.state import Scope
+from mpreg_core.limits import ERROR_CHARACTERS_MAX, PATH_NODES_MAX, UNCLAIMED_S_MAX
+from mpreg_core.names import Name
+
+Path: TypeAlias = Annotated[tuple[Name, ...], Meta(max_length=PATH_NODES_MAX)]
+ErrorText: TypeAlias = Annotated[str, Meta(max_length=ERROR_CHARACTERS_MAX)]
+
+
+class ClientHello(Struct, frozen=True, array_like=True, tag=1):
+    """The first word of a connection. `token` says who the client is, where the node wants to know."""
+
+    federation: Name
+    wire: int
+    token: str = ""
+
+
+class Ask(Struct, frozen=True, array_like=True, tag=2, gc=False):
+    """A request; `Answer` follows within `budget_ms`. `trace` is the program's `traceparent`, if it has one."""
+
+    number: int
+    service: Name
+    payload: bytes
+    budget_ms: int
+    idempotent: bool = False
+    target: Name | None = None
+    hedge_ms: int = 0
+    trace: Name = ""
+
+
+class Offer(Struct, frozen=True, array_like=True, tag=3):
+    """The client serves a service from now on, or no longer; `Done` follows."""
+
+    number: int
+    service: Name
+    until_further_notice: bool = True
+
+
+class Handled(Struct, frozen=True, array_like=True, tag=4, gc=False):
+    """How a `Call` ended: an empty `code` for success, else an error's code. If not `delivered`, no handler began."""
+
+    call: Name
+    code: Name
+    payload: bytes
+    message: ErrorText = ""
+    delivered: bool = True
+
+
+class Publish(Struct, frozen=True, array_like=True, tag=5, gc=False):
+    """A message for all who subscribed to its topic; `Done` with its id follows, at least once when it is durable.
+
+    If nobody subscribes within `wait_ms`, one that is to arrive `at_least_once` fails, unless `allow_no_receivers`.
+    """
+
+    number: int
+    topic: Name
+    payload: bytes
+    at_least_once: bool = False
+    allow_no_receivers: bool = False
+    wait_ms: int = UNCLAIMED_S_MAX * 1000
+
+
+class Subscribe(Struct, frozen=True, array_like=True, tag=6):
+    """Send what matches a pattern from now on, or no longer; of a `queue` group one member gets it. `Done` follows.
+
+    If the client comes from another hub and subscribes `again`, it may have missed messages: it gets the last ones that
+    are to arrive at least once.
+    """
+
+    number: int
+    pattern: Name
+    until_further_notice: bool = True
+    queue: Name = ""
+    again: bool = False
+
+
+class Ping(Struct, frozen=True, array_like=True, tag=7):
+    """Is somebody there? `Pong` follows."""
+
+
+class ClientWelcome(Struct, frozen=True, array_like=True, tag=8):
+    """The node takes the client; with a `code` it does not, and says why. `default_scope` is the node's."""
+
+    node: Name
+    code: Name = ""
+    message: ErrorText = ""
+    default_scope: Scope = "federation"
+
+
+class Answer(Struct, frozen=True, array_like=True, tag=9, gc=False):
+    """The outcome of an `Ask`, as `ReplyFrame` has it."""
+
+    number: int
+    code: Name
+    payload: bytes
+    where: Name
+    path: Path
+    message: ErrorText = ""
+    delivered: bool = False
+    retry_after_ms: int = 0
+    instance: Name = ""
+
+
+class Call(Struct, frozen=True, array_like=True, tag=10, gc=False):
+    """A request for a service that the client serves; `Handled` is to follow within `budget_ms`."""
+
+    call: Name
+    service: Name
+    payload: bytes
+    path: Path
+    budget_ms: int
+    client: Name = ""
+    trace: Name = ""
+
+
+class Delivery(Struct, frozen=True, array_like=True, tag=11, gc=False):
+    """A message that matches one of the client's patterns or several; it comes once."""
+
+    id: Name
+    topic: Name
+    payload: bytes
+    origin: Name
+
+
+class Done(Struct, frozen=True, array_like=True, tag=12):
+    """An `Offer`, `Publish` or `Subscribe` took effect; with a `code` it did not.
+
+    `id` is the published message's, `receivers` for how many it is kept if it is to arrive at least once.
+    """
+
+    number: int
+    code: Name = ""
+    message: ErrorText = ""
+    id: Name = ""
+    receivers: int | None = None
+
+
+class Pong(Struct, frozen=True, array_like=True, tag=13):
+    """Somebody is. Sent after a `ClientHello` is missing, too: `known` is False then."""
+
+    known: bool = True
+
+
+class MoveOn(Struct, frozen=True, array_like=True, tag=14):
+    """The node is about to stop: finish what is under way, then connect elsewhere."""
+
+
+class Forget(Struct, frozen=True, array_like=True, tag=15):
+    """By the client: it waits for the answer to a request no longer."""
+
+    number: int
+
+
+class CallOff(Struct, frozen=True, array_like=True, tag=16):
+    """To the client: nobody waits for the outcome of a call any more."""
+
+    call: Name
+
+
+class QueueDelivery(Struct, frozen=True, array_like=True, tag=17, gc=False):
+    """A message for queue groups of the client's; `plain` when it matches a subscription outside of groups, too.
+
+    With `to_acknowledge`, of one group, another member gets it unless the client says `Took` in time.
+    """
+
+    message: Delivery
+    queues: tuple[Name, ...]
+    plain: bool
+    to_acknowledge: bool = False
+
+
+class Took(Struct, frozen=True, array_like=True, tag=18):
+    """The client is done with a message, by its id, that it had for a queue group."""
+
+    id: Name
+    queue: Name
+
+
+FROM_CLIENT = (ClientHello, Ask, Offer, Handled, Publish, Subscribe, Ping, Forget, Took)
+TO_CLIENT = (ClientWelcome, Answer, Call, Delivery, Done, Pong, MoveOn, CallOff, QueueDelivery)

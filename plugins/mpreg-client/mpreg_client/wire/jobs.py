@@ -1,0 +1,219 @@
+"""What programs ask of queues: how a client, a node and the pool that keeps the jobs speak about them.
+
+Each call is a request for one of two services, as bytes in MessagePack. Fields are only ever appended, with defaults.
+"""
+
+from typing import Annotated, TypeAlias
+
+import msgspec
+from msgspec import Meta, Struct
+
+from mpreg_client.wire.services import WORK as WORK
+from mpreg_core.api.state import Scope
+from mpreg_core.frames.numbers import Natural
+from mpreg_core.limits import NAME_CHARACTERS_MAX, REQUEST_TIMEOUT_S_MAX
+
+QUEUES = "mpreg.queues"
+"""The service for all calls that are answered at once. Nodes with the distribution `mpreg-queues` have it."""
+
+FOREVER = -1
+"""In place of a time until a job is free again: it is done."""
+
+PLACES_MAX = 10_000
+"""In a pool. The engine remembers each for ever."""
+
+JOBS_MAX = 256
+"""Jobs that a worker may have at once, and jobs in a page."""
+
+ENDS_MAX = 1_000
+"""A hub may have to look for each of them. If a client has more to say at once, it says each thing on its own."""
+
+DAY_MS = 86_400_000
+"""How long a worker may have a job, and how long a job may be delayed."""
+
+QueueName: TypeAlias = Annotated[str, Meta(max_length=NAME_CHARACTERS_MAX)]
+PlaceNumber: TypeAlias = Annotated[int, Meta(ge=0, lt=PLACES_MAX)]
+Position: TypeAlias = Annotated[int, Meta(ge=0, lt=JOBS_MAX)]
+Delay: TypeAlias = Annotated[int, Meta(ge=FOREVER, le=DAY_MS)]
+
+
+class NewJob(Struct, frozen=True, array_like=True, gc=False):
+    """A job on its way in. `id` is random: a job that comes twice is kept once. `key`: see `Queue.put`."""
+
+    id: int
+    payload: bytes
+    key: str = ""
+
+
+class JobId(Struct, frozen=True, array_like=True, gc=False):
+    """Where the pool keeps a job: a place, the number of the page that is there, and a position in that page."""
+
+    place: PlaceNumber
+    page: Natural
+    position: Position
+
+
+class GivenJob(Struct, frozen=True, array_like=True, gc=False):
+    """A job for a worker. `attempt` counts from 1. `change` is another one each time when the job is given away.
+
+    `spared`: so many earlier attempts are not charged, because their workers got the job ahead and never began it.
+    `is_ahead`: neither is this one, until the worker says that it has begun.
+    """
+
+    id: JobId
+    payload: bytes
+    attempt: int
+    key: str
+    born_ms: int
+    change: int = 0
+    spared: int = 0
+    is_ahead: bool = False
+
+    @property
+    def unseen(self) -> "End":
+        """What gives the job back if nobody began it: the attempt does not count."""
+        return End(self.id, self.attempt, 0, unseen=self.change)
+
+
+class End(Struct, frozen=True, array_like=True, gc=False):
+    """What a worker says of a job that it got as `attempt`: it is free again after `free_ms`, or done (`FOREVER`).
+
+    If somebody else has the job meanwhile, only the second one counts. With `must`, that is an error. If nobody began
+    the job, `unseen` is its `change`: then it is given back, and the attempt does not count. `may_fail`: the worker
+    reads `Kept.taken`, which those of older versions do not.
+
+    `is_begun`: the worker only says that it has begun a job that it got ahead, and the answer waits for no decision.
+    `free_ms` is the time that it has left, so that an older hub changes nothing.
+    """
+
+    id: JobId
+    attempt: int
+    free_ms: Delay = FOREVER
+    must: bool = False
+    unseen: int = 0
+    may_fail: bool = False
+    is_begun: bool = False
+
+
+class Put(Struct, frozen=True, array_like=True, tag=1):
+    """Keep jobs. The answer is `Kept`, once the pool has decided on them."""
+
+    queue: QueueName
+    scope: Scope
+    jobs: tuple[NewJob, ...]
+
+
+class Take(Struct, frozen=True, array_like=True, tag=2):
+    """Give a worker up to `most` jobs for `within_ms` each, as soon as there is one. The answer is `Given`.
+
+    Without a job, the answer comes after `wait_ms` and is empty. With 0, it is empty if no job is free that was put
+    before. A job that was given `attempts` times already goes to the dead letters. `tells_begun`: the worker sends
+    `End.is_begun`. `id` is random, for a `Withdraw`; workers of older versions give none.
+    """
+
+    queue: QueueName
+    scope: Scope
+    most: Annotated[int, Meta(ge=1, le=JOBS_MAX)]
+    within_ms: Annotated[int, Meta(ge=0, le=DAY_MS)]
+    attempts: Natural
+    wait_ms: Annotated[int, Meta(ge=0, le=int(REQUEST_TIMEOUT_S_MAX * 1000))]
+    tells_begun: bool = False
+    id: int = 0
+
+
+class Settle(Struct, frozen=True, array_like=True, tag=3):
+    """Workers are done with jobs, or give them back. The answer is `Kept`, once the pool has decided on it."""
+
+    queue: QueueName
+    scope: Scope
+    ends: Annotated[tuple[End, ...], Meta(min_length=1, max_length=ENDS_MAX)]
+
+
+class Look(Struct, frozen=True, array_like=True, tag=4):
+    """How the queues of a pool are. The answer is `Seen`."""
+
+    scope: Scope
+
+
+class Withdraw(Struct, frozen=True, array_like=True, tag=5):
+    """A worker never read the answer to the `Take` with this id: its jobs go back. Older hubs refuse this call.
+
+    The answer is `Kept`, once the pool has decided on it.
+    """
+
+    scope: Scope
+    id: int
+
+
+class CopiedJob(Struct, frozen=True, array_like=True, gc=False):
+    """A job in a backup. `id` is that of `NewJob`, and `at` is where the pool kept it."""
+
+    queue: str
+    id: int
+    payload: bytes
+    key: str
+    at: JobId
+
+
+Call: TypeAlias = Put | Take | Settle | Look | Withdraw
+
+
+def service_of(call: Call) -> str:
+    """Where to ask."""
+    return WORK if isinstance(call, Take) else QUEUES
+
+
+def is_idempotent(call: Call) -> bool:
+    """Whether the same may be asked twice.
+
+    If the answer to a `Take` is lost, its jobs are with nobody until their time is over. A worker that asks until the
+    queue is empty must hear of that.
+    """
+    return not isinstance(call, Take) or call.wait_ms > 0
+
+
+class Kept(Struct, frozen=True, array_like=True, tag=1):
+    """It is decided, and no crash of a hub undoes it.
+
+    Some acknowledgements came too late: the jobs in `dead` are dead letters, and those that `taken` names have a key
+    and are with another worker.
+    """
+
+    dead: tuple[JobId, ...] = ()
+    taken: tuple[End, ...] = ()
+
+
+class Given(Struct, frozen=True, array_like=True, tag=2):
+    """Jobs for a worker. So long after it had asked, the hub began to count their time."""
+
+    jobs: tuple[GivenJob, ...] = ()
+    waited_ms: int = 0
+
+
+class QueueSeen(Struct, frozen=True, omit_defaults=False):
+    """A queue, as a hub knows it.
+
+    `waiting` jobs are free for workers, or blocked by another one of their key. `working` ones are with workers, or
+    their delay is not over. `workers` wait for jobs at this hub. `oldest_s` is the age of the oldest job.
+    """
+
+    name: str
+    pool: str
+    waiting: int
+    working: int
+    bytes: int
+    workers: int
+    oldest_s: float
+
+
+class Seen(Struct, frozen=True, array_like=True, tag=3):
+    """The queues of a pool that have jobs or waiting workers, by name."""
+
+    queues: tuple[QueueSeen, ...] = ()
+
+
+Answer: TypeAlias = Kept | Given | Seen
+
+encode = msgspec.msgpack.Encoder().encode
+calls = msgspec.msgpack.Decoder(Call)
+answers = msgspec.msgpack.Decoder(Answer)

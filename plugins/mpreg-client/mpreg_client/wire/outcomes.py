@@ -1,0 +1,110 @@
+"""How a request ends without an answer, and whether a handler may have begun by then: the one table of `definite`.
+
+An error is definite if it is certain that nothing happened. That is so until a handler may have begun, and never again:
+a handler that was asked may have done its work although its program, its node or the way back is lost. If a request is
+tried several times, one try that may have run is enough. Every place that ends a request names its row here;
+`docs/how-to/client.md` shows the table to users, and `tests/unit/features/requests/test_endings.py` plays each row.
+"""
+
+from msgspec import Struct
+
+from mpreg_client.wire.frames import Answer, Done
+from mpreg_core.errors import (
+    BudgetSpentError,
+    ConflictError,
+    ExistsError,
+    ForbiddenError,
+    HandlerError,
+    InvalidInputError,
+    MpregError,
+    NoQuorumError,
+    NoReceiversError,
+    NoRouteError,
+    NotFoundError,
+    OverloadedError,
+    PayloadTooLargeError,
+    ProposalError,
+    RequestError,
+    RequestTimeoutError,
+    UnauthenticatedError,
+    UnavailableError,
+    WrongFederationError,
+    WrongVersionError,
+)
+from mpreg_core.limits import DRAIN_RETRY_MS
+
+
+class Ending(Struct, frozen=True):
+    """One row. `code` is what the caller gets, `delivered` says that a handler may have begun, `when` is for people.
+
+    `retry_after_ms` is when the same request is worth another try; 0 if that is not known.
+    """
+
+    code: str
+    delivered: bool
+    when: str
+    retry_after_ms: int = 0
+
+    @property
+    def definite(self) -> bool:
+        """True if certainly nothing happened."""
+        return not self.delivered
+
+
+# before a handler was asked
+
+NOT_SENT = Ending("timeout", False, "the client found no hub in time to send the request to")
+NO_WAY = Ending("no_route", False, "no live way to the service or target is known")
+HOPS_SPENT = Ending("budget_spent", False, "the request passed too many nodes")
+TIME_SPENT = Ending("timeout", False, "the time was up before a way was found")
+FULL = Ending("overloaded", False, "a node on the way has too many requests, or the serving program too many calls")
+DRAINING = Ending("unavailable", False, "the node that serves it drains and takes no new requests", DRAIN_RETRY_MS)
+NOT_SERVED = Ending("not_found", False, "the node or program that was asked does not serve it any more")
+NOT_CONNECTED = Ending("unavailable", False, "the endpoint of a registered cluster took no connection")
+
+# after that
+
+NODE_LOST = Ending("no_route", True, "a node on the way was lost after the request had been sent to it")
+PROGRAM_LOST = Ending("unavailable", True, "the program that ran the handler ended or lost its connection")
+HUB_LOST = Ending("unavailable", True, "the client's connection to its hub broke before the answer came")
+NODE_STOPPED = Ending("unavailable", True, "the program's own node stopped before the answer came")
+NO_ROOM = Ending("overloaded", True, "too many bytes waited on the way back, so the answer was dropped", 1_000)
+NO_ANSWER = Ending("timeout", True, "no answer came in time after the request had been sent")
+HANDLER_FAILED = Ending("handler_failed", True, "the handler raised an exception, or an error of mpreg with its code")
+
+ENDINGS = tuple(row for row in vars().values() if isinstance(row, Ending))
+
+ERRORS: dict[str, type[MpregError]] = {
+    error.code: error
+    for error in (
+        BudgetSpentError, ConflictError, ExistsError, ForbiddenError, HandlerError, InvalidInputError, NoQuorumError,
+        NoReceiversError, NoRouteError, NotFoundError, OverloadedError, PayloadTooLargeError, ProposalError,
+        RequestError, RequestTimeoutError, UnauthenticatedError, UnavailableError, WrongFederationError,
+        WrongVersionError,
+    )
+}  # fmt: skip
+"""The errors that an answer can tell of, by code."""
+
+
+def error_in(answer: Answer | Done, hub: str) -> MpregError:
+    """The failure that an answer tells of. A `Done` comes from the `hub` itself, which did nothing."""
+    if isinstance(answer, Done):
+        return error_of(answer.code, answer.message, hub)
+    return error_of(
+        answer.code, answer.message, answer.where, delivered=answer.delivered, retry_after_ms=answer.retry_after_ms
+    )
+
+
+def error_at(ending: Ending, where: str, message: str = "") -> MpregError:
+    """The error of a request that ended so; `message` if there is more to say than the table does."""
+    return error_of(ending.code, message or ending.when, where, delivered=ending.delivered)
+
+
+def error_of(code: str, message: str, where: str, *, delivered: bool = False, retry_after_ms: int = 0) -> MpregError:
+    """A failure as an error; `where` is the node that gave up. `endings.py` says when one is definite."""
+    error = ERRORS.get(code, RequestError)(message or code, where=where)
+    error.code = code
+    error.definite = not delivered
+    if retry_after_ms > 0:
+        error.retry_after_s = retry_after_ms / 1000
+    return error

@@ -1,0 +1,259 @@
+"""The services that every node has under the prefix `mpreg.`: how nodes and clients ask a node for what it can do.
+
+The fields of a call are the arguments of the method that it stands for. Fields are only ever appended, with defaults.
+"""
+
+from typing import Annotated, Any, TypeAlias, cast
+
+import msgspec
+
+from mpreg_client.wire.payload import check_plain, model_json
+from mpreg_core.api.clusters import Cluster, Coordinates
+from mpreg_core.api.members import Happening
+from mpreg_core.api.messages import Json
+from mpreg_core.api.state import Consistency, PolicyName, Scope, StateChange, StateEntry
+from mpreg_core.errors import InvalidInputError
+from mpreg_core.frames.numbers import Seconds
+
+ECHO, PROPOSE, DISCOVER, CLUSTERS = "mpreg.echo", "mpreg.propose", "mpreg.discover", "mpreg.clusters"
+GET, LIST, WATCH, PUT, DELETE, RENEW = (f"mpreg.{verb}" for verb in ("get", "list", "watch", "put", "delete", "renew"))
+MEMBERS, EVENTS, TAKE = "mpreg.members", "mpreg.events", "mpreg.take"
+CATALOG, CATALOG_PART = "mpreg.catalog", "mpreg.catalog.part"
+CATALOG_GATHER, CATALOG_HUBS = "mpreg.catalog.gather", "mpreg.catalog.hubs"
+"""Their calls are in `catalog.py`. Only nodes ask the last two."""
+
+DROPPED = "mpreg.operations.dropped"
+"""Where a client reports messages that its program read too slowly."""
+
+READS = frozenset((CATALOG, CATALOG_PART, DISCOVER, DROPPED, EVENTS, GET, LIST, MEMBERS, WATCH))
+"""Clients with the role `viewer` may ask these, as over HTTP. All other requests need the role `operator`."""
+
+WORK = "mpreg.queues.work"
+"""Where workers ask for jobs. `jobs.py` has the calls about queues."""
+
+WAITS = frozenset((EVENTS, TAKE, WATCH, WORK))
+"""They answer when there is news. So the time that they take says nothing about a node, and no metric has it."""
+
+GATHERS = frozenset((CATALOG_GATHER, CATALOG_HUBS, CATALOG_PART))
+"""Nodes ask each other these for the catalog."""
+
+UNCOUNTED = WAITS | GATHERS | {DROPPED, "mpreg.operations.overview", "mpreg.operations.ended"}
+"""These are no traffic: waits, reports, and what nodes ask each other while somebody looks at the federation."""
+
+
+class DroppedCall(msgspec.Struct):
+    """The client dropped so many messages since its last report."""
+
+    count: Annotated[int, msgspec.Meta(ge=1, le=1 << 40)]
+
+
+class ProposeCall(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True):
+    """Propose in the pool of a scope that the asked node is in."""
+
+    key: str
+    value: Any
+    scope: Scope
+    timeout: Seconds
+
+
+class DiscoverCall(msgspec.Struct, forbid_unknown_fields=True):
+    """Where is a service, as the asked node knows; `down` = and the hubs below it."""
+
+    service: str
+    near: Coordinates | None = None
+    limit: int = 10
+    down: bool = False
+
+
+class ClustersCall(msgspec.Struct, forbid_unknown_fields=True):
+    """Register, deregister or heartbeat a cluster at the asked hub, or list the best `limit` ones that serve `id`.
+
+    A hub that drains lends its clusters to another one, and that one returns them (`lend`, `return`).
+    """
+
+    verb: str
+    cluster: Cluster | None = None
+    id: str = ""
+    load: float | None = None
+    status: str | None = None
+    near: Coordinates | None = None
+    limit: int = 10
+
+
+class GetCall(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True):
+    """Read a key."""
+
+    key: str
+    scope: Scope = "federation"
+    consistency: Consistency = "eventual"
+    timeout: Seconds = 5.0
+
+
+class PutCall(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True):
+    """Write a key."""
+
+    key: str
+    value: Any
+    scope: Scope = "federation"
+    policy: PolicyName | None = None
+    if_version: str | None = None
+    if_absent: bool = False
+    consistency: Consistency = "eventual"
+    timeout: Seconds = 5.0
+    ttl: float | None = None
+    ephemeral: bool = False
+
+
+class TakeCall(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True):
+    """Create a key as soon as there is none, in the order in which callers asked. Waits for `wait` seconds at most."""
+
+    key: str
+    value: Any
+    ttl: float
+    wait: Seconds
+    scope: Scope = "federation"
+
+
+class DeleteCall(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True):
+    """Remove a key."""
+
+    key: str
+    scope: Scope = "federation"
+    if_version: str | None = None
+    consistency: Consistency = "eventual"
+
+
+class RenewCall(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True):
+    """Let the time to live of a linearizable key begin anew, if decision `index` still holds."""
+
+    key: str
+    index: int
+    scope: Scope = "federation"
+    timeout: Seconds = 3.0
+
+
+class ListCall(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True):
+    """The entries whose keys begin with `prefix`, after a key and its scope; as many as fit into an answer."""
+
+    prefix: str = ""
+    scope: Scope | None = None
+    after: tuple[str, str] = ("", "")
+
+
+class MembersCall(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True):
+    """The members of the node's pools, after a pool and an id; as many as fit into an answer."""
+
+    after: tuple[str, str] = ("", "")
+
+
+class EventsCall(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True):
+    """What happened after an event, by the `last` of an earlier answer. Waits for it, for `wait` seconds at most.
+
+    Without `last`, the answer comes at once and has none. If `last` is of another node, events since `at` are told.
+    """
+
+    last: str = ""
+    at: float = 0.0
+    wait: Seconds = 0.0
+
+
+class EventsAnswer(msgspec.Struct):
+    """Events, oldest first. `lost` counts those that the node did not keep."""
+
+    last: str
+    at: float
+    events: list[Happening]
+    lost: int = 0
+
+
+UNORDERED, STAMPED, DECIDED = range(3)
+
+Rank: TypeAlias = tuple[Annotated[int, msgspec.Meta(ge=UNORDERED, le=DECIDED)], int, str]
+"""Where a version stands among those of its key, at every node: a kind, and a number that grows with each change.
+
+The number is a stamp of the hybrid clock, or the index of a decision. Counters and `first_write_wins` have none.
+The text is the writer of a `last_write_wins` key: it orders writes with equal stamps.
+"""
+
+
+class Seen(msgspec.Struct, array_like=True):
+    """What a watch has seen of a pool's keys: the key with the highest rank, and a bit for each kind of rank."""
+
+    pool: str
+    key: str = ""
+    rank: Rank = (UNORDERED, 0, "")
+    kinds: int = 0
+
+
+class WatchCall(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True):
+    """The next change of a key after `revision`, as soon as there is one, for `wait` seconds at most.
+
+    A node counts its revisions anew in each life. If `life` is not the node's own, it answers how the key is, once
+    it is not behind what the watch has `seen`. If it cannot catch up, it refuses with `unavailable`.
+
+    With `is_prefix`, all keys are meant that begin with `key`. How they are comes in parts: with `after`, only the keys
+    after that one, as many as fit into an answer.
+    """
+
+    key: str
+    scope: Scope = "federation"
+    life: str = ""
+    revision: int = 0
+    wait: Seconds = 0.0
+    is_prefix: bool = False
+    after: str = ""
+    seen: Seen | None = None
+
+
+class WatchAnswer(msgspec.Struct, omit_defaults=True):
+    """How a key is at a revision: its entry, or None if there is no such key. Without `is_news`, nothing has changed.
+
+    `is_next`: it is the very next change after the revision that the caller named. Else changes may lie between.
+
+    For a prefix, the next `changes` are told, or a part of how its keys are. If the call has `seen`, a part has the
+    removed keys, too.
+
+    `ranks` has the rank of each change, or of the key; it is empty if the node has no trace of the key. If such a key
+    was seen with a number up to `settled`, it is gone. A number above `newest` came from a wrong clock. `is_unrelated`:
+    the watch comes from the keys of another pool or federation, so its ranks do not count here.
+    """
+
+    life: str
+    revision: int
+    entry: StateEntry | None = None
+    is_news: bool = True
+    is_next: bool = False
+    changes: list[StateChange] = []
+    pool: str = ""
+    ranks: list[Rank] = []
+    settled: int = 0
+    newest: int = 0
+    is_unrelated: bool = False
+
+
+_BYTES = (bytes, bytearray, memoryview)
+_NO_BYTES = "expected a JSON value, got bytes: put them as a text, `base64.b64encode(value).decode()`"
+
+
+def to_json(value: object, *, from_program: bool = False) -> Json:
+    """A Struct as JSON data. Bytes inside stay bytes, so that sending them is refused.
+
+    If a value comes `from_program`, the bytes in its objects become base64, as in a job. Then the type reads them.
+    Raises `InvalidInputError` for what JSON cannot hold.
+    """
+    if type(value) is str or type(value) is int:
+        return value
+    if from_program and isinstance(value, _BYTES):
+        raise InvalidInputError(_NO_BYTES)
+    try:
+        if from_program:
+            check_plain(value, numbers=False)
+        kept = () if from_program else _BYTES
+        return cast("Json", msgspec.to_builtins(value, builtin_types=kept, enc_hook=_plain))
+    except (TypeError, ValueError, RecursionError) as error:
+        raise InvalidInputError(f"expected a JSON value: {error}") from None
+
+
+def _plain(value: object) -> Any:
+    """A pydantic model as JSON data."""
+    return msgspec.json.decode(model_json(value))

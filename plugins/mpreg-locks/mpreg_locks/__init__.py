@@ -1,3 +1,0 @@
-"""Locks and leaders: linearizable keys that programs take in their turn, and that end with their holder."""
-
-__version__ = "0.1.0"

@@ -1,0 +1,90 @@
+"""From gathered instances to the catalog: filters, order, and the status of each service."""
+
+from collections.abc import Collection, Sequence
+
+from mpreg_client.wire.catalog import CatalogCall
+from mpreg_core.api.catalog import INSTANCE_STATUSES, Catalog, Instance, InstanceStatus, Service, sum_traffic
+from mpreg_core.errors import InvalidInputError, NotFoundError, UnavailableError, did_you_mean
+from mpreg_core.ids import Region
+from mpreg_core.limits import NAME_CHARACTERS_MAX
+from mpreg_node.api.instance_fetch import SERVICES_MAX, Gathered
+from mpreg_node.features.registry.selection import Caller
+
+NAMED_MAX = 12
+"""An error names so many of the regions or tags that there are."""
+
+
+def check_call(call: CatalogCall) -> None:
+    """Raises `InvalidInputError`."""
+    if not isinstance(call.limit, int) or not 1 <= call.limit <= SERVICES_MAX:
+        raise InvalidInputError(f"expected 1 to {SERVICES_MAX} services, got {call.limit!r:.40}", where="limit")
+    if call.status is not None and call.status not in INSTANCE_STATUSES:
+        raise InvalidInputError(f"expected {', '.join(INSTANCE_STATUSES)}, got {call.status!r:.40}", where="status")
+    for field, text in (("name", call.name), ("region", call.region), ("after", call.after)):
+        if not isinstance(text, str) or len(text) > NAME_CHARACTERS_MAX:
+            message = f"expected a text of at most {NAME_CHARACTERS_MAX} characters, got {text!r:.80}"
+            raise InvalidInputError(message, where=field)
+    for tag in call.tags:
+        if not isinstance(tag, str) or not tag.partition("=")[0]:
+            raise InvalidInputError(f"expected a tag as NAME or NAME=VALUE, got {tag!r:.80}", where="tags")
+
+
+def catalog_of(call: CatalogCall, found: Gathered, caller: Caller, regions: Collection[Region]) -> Catalog:
+    """`regions` are those of the federation. Raises `NotFoundError`, or `UnavailableError` if that is not certain."""
+    by_service: dict[str, list[Instance]] = {}
+    for instance in once_each(found.instances):
+        by_service.setdefault(instance.service, []).append(instance)
+    served = {(instance.service, instance.region) for instance in found.instances}
+    for instance in found.lost:
+        if (instance.service, instance.region) not in served:
+            by_service.setdefault(instance.service, []).append(instance)
+    unreachable = tuple(sorted(set(found.unreachable)))
+    if call.name and not by_service:
+        if unreachable:
+            raise UnavailableError(f"{call.name!r} is not known here, and {', '.join(unreachable)} did not answer")
+        raise NotFoundError(f"there is no service or instance {call.name!r}{found.hint}")
+    instances = [instance for each in by_service.values() for instance in each]
+    if call.region:
+        _check_known("region", call.region, {*regions, *(instance.region for instance in instances)})
+    if not (call.after or found.next or unreachable):  # else other instances may have the tag
+        for tag in call.tags:
+            _check_known("tag", tag.partition("=")[0], {name for instance in instances for name in instance.tags})
+    services = (_service(name, caller.rank(each), call) for name, each in sorted(by_service.items()))
+    is_kept = bool(call.name)  # whoever names a service learns how it is, also if no instance passes the filters
+    return Catalog(tuple(it for it in services if it.instances or is_kept), found.next, unreachable)
+
+
+def once_each(instances: Sequence[Instance]) -> list[Instance]:
+    """While a hub drains, another one has its applications, too. The available one stands for both."""
+    best: dict[object, Instance] = {}
+    for number, it in enumerate(sorted(instances, key=lambda it: not it.is_available)):
+        best.setdefault((it.service, it.id, it.endpoints) if it.kind == "application" else number, it)
+    return list(best.values())
+
+
+def _check_known(what: str, name: str, known: Collection[str]) -> None:
+    if name not in known:
+        names = sorted(known)
+        there = ", ".join(names[:NAMED_MAX]) + (" and more" if len(names) > NAMED_MAX else "") or "none"
+        raise NotFoundError(f"there is no {what} {name!r:.80} (known: {there}){did_you_mean(name, names)}")
+
+
+def _service(name: str, instances: Sequence[Instance], call: CatalogCall) -> Service:
+    """An ejected instance counts as an unhealthy one."""
+    available = sum(instance.is_available for instance in instances)
+    statuses = {"unhealthy" if it.status == "healthy" and not it.is_available else it.status for it in instances}
+    status: InstanceStatus = "degraded"
+    if available == len(instances):
+        status = "healthy"
+    elif statuses <= {"unhealthy", "unknown"}:
+        status = "unknown" if "unknown" in statuses else "unhealthy"
+    traffic = sum_traffic(instance.traffic for instance in instances)
+    return Service(name, status, available, len(instances), traffic, tuple(it for it in instances if _passes(it, call)))
+
+
+def _passes(instance: Instance, call: CatalogCall) -> bool:
+    for tag in call.tags:
+        name, has_value, value = tag.partition("=")
+        if name not in instance.tags or (has_value and instance.tags[name] != value):
+            return False
+    return call.region in ("", instance.region) and call.status in (None, instance.status)

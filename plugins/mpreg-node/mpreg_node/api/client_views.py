@@ -1,0 +1,45 @@
+"""What a node tells its clients of itself, in answers that are not too large: keys, members and events."""
+
+import anyio
+from msgspec import structs
+
+from mpreg_client.wire.services import EventsAnswer, EventsCall, ListCall, MembersCall
+from mpreg_core.api.members import MemberSeen
+from mpreg_core.api.state import StateEntry
+from mpreg_core.units import MS_PER_S
+from mpreg_node.api.reads import members_seen
+from mpreg_node.api.rpc import fitting
+from mpreg_node.api.running_node import RunningNode
+from mpreg_node.kernel.state import NodeState
+from mpreg_node.runtime import clock
+
+EVENTS_WAIT_S_MAX = 60.0
+
+
+def entries(node: RunningNode, call: ListCall) -> list[StateEntry]:
+    """The next entries of a list of keys."""
+    found, _ = node.keys.iterate(call.prefix, scope=call.scope, after=call.after)
+    return list(fitting(found))
+
+
+def members(state: NodeState, call: MembersCall) -> list[MemberSeen]:
+    """The next members of the node's pools, by pool and id."""
+    pools = sorted(state.stacks.items())
+    found = (structs.replace(member, pool=pool) for pool, stack in pools for member in members_seen(state, stack))
+    return list(fitting(member for member in found if (member.pool, member.id) > call.after))
+
+
+async def events(node: RunningNode, call: EventsCall) -> EventsAnswer:
+    """The next events of the node, as soon as there are some."""
+    ring = node.recent
+    number = ring.resume_from(call.last)
+    if call.last:
+        with anyio.move_on_after(min(call.wait, EVENTS_WAIT_S_MAX)):
+            await ring.wait(number)
+    lost, kept = ring.after(number)
+    if call.last.rpartition("-")[0] != ring.epoch:  # the client comes from another node
+        lost, kept = 0, [entry for entry in kept if entry.at > call.at]
+    told = list(fitting(kept, lambda entry: len(entry.text)))
+    last = told[-1].number if told else ring.last
+    happenings = [entry.happening for entry in told]
+    return EventsAnswer(ring.wire_id(last), clock.wall_ms() / MS_PER_S, happenings, lost)

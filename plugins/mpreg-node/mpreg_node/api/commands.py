@@ -1,0 +1,149 @@
+"""The ways in which a command acts on a running node: it asks a service, writes what is kept, or has a pool decide."""
+
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import Any, TypeVar
+
+import anyio
+import msgspec
+from msgspec import Struct
+
+from mpreg_client.arguments import request_payload
+from mpreg_client.wire.outcomes import error_of
+from mpreg_client.wire.payload import decode_payload
+from mpreg_client.wire.services import to_json
+from mpreg_core.api.messages import Json, Payload, Reply
+from mpreg_core.api.state import Scope
+from mpreg_core.errors import (
+    ConflictError,
+    InvalidInputError,
+    NotFoundError,
+    PayloadTooLargeError,
+    UnavailableError,
+)
+from mpreg_core.ids import NodeId, PoolTier
+from mpreg_core.units import ns, seconds
+from mpreg_node.features.journaled_store import STATE_JOURNAL
+from mpreg_node.features.node_core import NodeCore
+from mpreg_node.features.requests.pending import Outcome
+from mpreg_node.features.state.decisions import DecisionMade
+from mpreg_node.runtime.driver import Answer, Driver
+
+DURABLE_TIMEOUT_S = 10.0
+
+ResultT = TypeVar("ResultT")
+
+
+class Commands:
+    """Commands of one node, over its driver."""
+
+    def __init__(self, driver: Driver) -> None:
+        self._driver = driver
+
+    async def request(
+        self,
+        service: str,
+        payload: Payload,
+        *,
+        target: str | None = None,
+        timeout_s: float = 5.0,
+        idempotent: bool = False,
+        climb: PoolTier | None = None,
+        hedge_s: float | None = None,
+        trace: str = "",
+        heard: Callable[[Outcome], None] | None = None,
+    ) -> Reply:
+        """Ask a service. Raises the `RequestError` it ended with, `InvalidInputError`, `PayloadTooLargeError`.
+
+        `heard` gets the outcome, whatever it is, before that.
+        """
+        encoded = request_payload(service, payload, target, timeout_s, hedge_s, idempotent=idempotent)
+        asked: list[str] = []
+
+        def ask(core: NodeCore, answer: Answer) -> None:
+            node, cluster = core.registry.split_target(target, service)
+            request_id = core.requests.ask(
+                answer,
+                service,
+                encoded,
+                ns(timeout_s),
+                idempotent=idempotent,
+                node=node,
+                cluster=cluster,
+                climb=climb,
+                hedge_ns=ns(hedge_s or 0),
+                trace=trace,
+            )
+            asked.append(request_id)
+
+        try:
+            outcome: Outcome = await self._driver.perform(ask)
+        except BaseException:  # whoever asked was cancelled
+            with self._driver.step() as core:
+                for request_id in asked:
+                    core.requests.cancel(request_id)
+            raise
+        if heard is not None:
+            heard(outcome)
+        reply = outcome.reply
+        if reply.code:
+            raise error_of(
+                reply.code, reply.message, reply.where, delivered=reply.delivered, retry_after_ms=reply.retry_after_ms
+            )
+        took_s = round(seconds(outcome.duration_ns), 6)
+        return Reply(decode_payload(reply.payload), reply.where, reply.path, took_s, reply.instance)
+
+    async def ask(self, node: NodeId, service: str, call: Struct, kind: type[ResultT], **how: Any) -> ResultT:
+        """Ask another node by one of the services that every node has; `how` is as in `request`."""
+        reply = await self.request(service, to_json(call), target=node, **how)
+        return msgspec.convert(reply.payload, kind)
+
+    async def ask_above(self, tier: PoolTier, service: str, call: Json, timeout_s: float) -> Any:
+        """Have the pool of a tier above decide, by one of the services that every node has. Raises what it raised."""
+        try:
+            return (await self.request(service, call, timeout_s=timeout_s + 1.0, climb=tier)).payload
+        except (ConflictError, InvalidInputError, NotFoundError, PayloadTooLargeError) as error:
+            error.definite = True  # in general a handler that failed may have done something; these refuse first
+            raise
+
+    async def write(
+        self, journal: str, change: Callable[[NodeCore], ResultT], timeout_s: float = DURABLE_TIMEOUT_S
+    ) -> ResultT:
+        """Change what the node keeps in a journal; ends when a crash does not undo it. Raises what `change` raises."""
+
+        def write(core: NodeCore, answer: Answer) -> None:
+            if failure := self._driver.journal.failure_of(journal):
+                message = f"the disk takes no writes: {failure}; retry when it takes them again"
+                raise UnavailableError(message, where=core.state.id)
+            result = change(core)
+            keeping = (core.replication if journal == STATE_JOURNAL else core.clusters).keeping
+            keeping.when_durable(partial(answer, result))
+
+        return await self.durable(self._driver.perform(write), timeout_s)
+
+    async def durable(self, written: Awaitable[ResultT], timeout_s: float = DURABLE_TIMEOUT_S) -> ResultT:
+        """Wait for the disk. Raises `UnavailableError` if that takes too long."""
+        try:
+            with anyio.fail_after(timeout_s):
+                return await written
+        except TimeoutError:
+            message = "the disk did not take the write in time; it is in force, but this node may forget it in a crash"
+            raise UnavailableError(message, where=self._driver.core.state.id, definite=False) from None
+
+    async def decide(
+        self, key: str, value: Json, scope: Scope, timeout_s: float, *, gone: bool = False, **how: Any
+    ) -> DecisionMade:
+        """Propose a value, or that the key is `gone`, and wait for the end; `how` is as in `Decisions.propose`.
+
+        Raises `UnavailableError` if the proposal was committed, and the store did not take it.
+        """
+
+        def propose(core: NodeCore, answer: Answer) -> None:
+            if gone:
+                core.decisions.remove(answer, scope, key, ns(timeout_s))
+            else:
+                core.decisions.propose(answer, scope, key, value, ns(timeout_s), **how)
+
+        made: DecisionMade = await self._driver.perform(propose)
+        made.check_taken(key)
+        return made

@@ -1,0 +1,182 @@
+"""Instances as one node knows them without asking, and how `discover` lists instances."""
+
+from collections.abc import Collection, Iterable, Iterator, Sequence
+
+from msgspec import structs
+
+from mpreg_core.api.catalog import Instance, InstanceStatus, sum_traffic
+from mpreg_core.api.clusters import Candidate, Cluster, Coordinates
+from mpreg_core.ids import ZONE, NodeId
+from mpreg_core.names import BODY, PARTS
+from mpreg_core.units import NS_PER_MS, seconds
+from mpreg_node.features.node_core import NodeCore
+from mpreg_node.features.registry.directory import Offer
+from mpreg_node.features.registry.instances import Local
+from mpreg_node.features.registry.rows import Group
+from mpreg_node.features.registry.selection import Caller
+from mpreg_node.features.requests.breakers import Backend
+from mpreg_node.features.requests.locator import beginning
+
+OUTSIDE = "in no region of its failover policy"
+
+
+def instances_here(core: NodeCore, service: str) -> list[Instance]:
+    """The instances at this node. An application is one instance, whatever its endpoints."""
+    entries: dict[tuple[str, str], list[Local]] = {}
+    for local in core.directory.instances.of(service):
+        entries.setdefault((local.id, "" if local.kind == "application" else local.key), []).append(local)
+    return [_instance(core, service, locals_) for locals_ in entries.values()]
+
+
+def lost_here(core: NodeCore, service: str) -> list[Instance]:
+    """The instances that this node has lost."""
+    lost = core.directory.instances.lost.get(service, {}).values()
+    return [_described(core, service, each.local) for each in lost]
+
+
+def _instance(core: NodeCore, service: str, entries: Sequence[Local]) -> Instance:
+    """An application's breaker is that of its best endpoint."""
+    instance, breakers = _described(core, service, entries[0]), core.requests.locating.planner.breakers
+    if instance.kind == "application":
+        cluster = core.clusters.get(instance.id)
+        instance = structs.replace(
+            instance,
+            endpoints=cluster.endpoints,
+            tags=cluster.tags,
+            coordinates=cluster.coordinates or instance.coordinates,
+            capacity=cluster.capacity,
+            check=cluster.check,
+        )
+    backends = [backend for local in entries if (backend := breakers.find(service, local.key)) is not None]
+    if not backends:
+        return instance
+    instance = structs.replace(instance, traffic=sum_traffic(it.traffic(core.state.now_ns) for it in backends))
+    return behind(instance, min(backends, key=lambda it: (it.is_ejected, it.state != "closed")), core.state.id)
+
+
+def _described(core: NodeCore, service: str, local: Local) -> Instance:
+    state, settings = core.state, core.state.settings
+    return Instance(
+        service=service,
+        id=local.id,
+        kind=local.kind,
+        node=state.id,
+        hub=state.id if settings.tier != "cluster" else state.parent or state.id,
+        region=settings.region,
+        status=local.status,
+        endpoints=(local.endpoint,) if local.endpoint else (),
+        tags=dict(settings.tags) if local.kind == "node" else {},
+        zone=local.zone,
+        coordinates=settings.coordinates,
+        load=local.load,
+        output=local.reason,
+        rtt_ms=0.0,
+    )
+
+
+def behind(instance: Instance, backend: Backend | None, at: NodeId) -> Instance:
+    """An instance with the circuit breaker that a node has for the way to it, unless its own says more."""
+    if backend is None or backend.state == "closed" or instance.breaker in ("open", "half_open"):
+        return instance
+    return structs.replace(instance, breaker=backend.state, breaker_reason=f"{backend.reason}, seen by {at}")
+
+
+def through(core: NodeCore, member: NodeId, instances: Iterable[Instance]) -> Iterator[Instance]:
+    """Instances that a member has told of, as this node reaches them: by that member, or by their own hub or node."""
+    state, breakers = core.state, core.requests.locating.planner.breakers
+    rtts_ms = {
+        entry.member.id: entry.rtt_ns / NS_PER_MS
+        for stack in state.lowest_first()
+        for entry in stack.table
+        if entry.rtt_ns is not None and entry.member.status in ("alive", "suspect")
+    }
+    for instance in instances:
+        near = next((node for node in (instance.node, instance.hub) if state.member(node) is not None), member)
+        first_ms, rest_ms = rtts_ms.get(near), instance.rtt_ms if near == member else 0.0
+        rtt_ms = None if first_ms is None or rest_ms is None else round(first_ms + rest_ms, 3)
+        yield behind(structs.replace(instance, rtt_ms=rtt_ms), breakers.find(instance.service, near), state.id)
+
+
+def samples(service: str, offer: Offer, *, is_reached: bool = True) -> Iterator[tuple[Group, Instance]]:
+    """One instance of each group, for a member that is not asked for its details, or does not answer."""
+    member = offer.member
+    for group in offer.groups:
+        status: InstanceStatus = "healthy" if group.healthy else "degraded" if group.live else "unhealthy"
+        is_node = group.sample == member.id
+        instance = Instance(
+            service=service,
+            id=group.sample,
+            kind="node" if is_node else "application",
+            node=member.id if is_node or member.tier == "cluster" else group.hub,
+            hub=group.hub,
+            region=group.region,
+            status=status if is_reached else "unknown",
+            tags=dict(member.tags) if is_node else {},
+            zone=group.zone,
+            coordinates=member.coordinates,
+            output=group.reason if is_reached else f"no way leads there now, last known as {status}",
+            rtt_ms=0.0,
+        )
+        if group.sample:
+            yield group, instance
+
+
+def caller_of(core: NodeCore, near: Coordinates | None = None) -> Caller:
+    """A caller at this node, or at another place."""
+    settings = core.state.settings
+    return (
+        Caller(near) if near is not None else Caller(settings.coordinates, settings.region, settings.tags.get(ZONE, ""))
+    )
+
+
+def discover_here(
+    core: NodeCore, service: str, near: Coordinates | None, limit: int, instances: Sequence[Instance]
+) -> Sequence[Candidate]:
+    """The best `limit` of the instances, in the order in which requests from here prefer them, or from `near`."""
+    caller, state = caller_of(core, near), core.state
+    ranked, notes = caller.rank(instances), {}
+    policy = core.requests.locating.failover(beginning(state.id, service)) if near is None else None
+    if policy is not None:
+        order = policy.order({it.region for it in ranked}, state.settings.region, lambda: 0.5)
+        turns = {region: turn for turn, region in enumerate(order)}
+        ranked.sort(key=lambda it: (it.region not in turns, not it.is_available, turns.get(it.region, 0)))
+        notes = {it.id: OUTSIDE for it in ranked if it.region not in turns and it.id != state.id}
+    if near is None:  # a node's own handler answers the node's own program
+        ranked.sort(key=lambda it: not (it.id == it.node == state.id and it.is_available))
+    return [caller.candidate(it, _age_s(core, it), notes.get(it.id, "")) for it in ranked[:limit]]
+
+
+def _age_s(core: NodeCore, instance: Instance) -> float | None:
+    """How long ago this node heard the nearest node on the way to an instance."""
+    state = core.state
+    if instance.node == state.id:
+        return 0.0
+    by = next((node for node in (instance.node, instance.hub) if state.member(node) is not None), state.parent or "")
+    heard_ns = max((entry.heard_ns for stack in state.lowest_first() if (entry := stack.table.get(by))), default=-1)
+    return None if heard_ns < 0 else round(seconds(state.now_ns - heard_ns), 3)
+
+
+def as_cluster(instance: Instance) -> Cluster:
+    """An instance for a node of an older release."""
+    return Cluster(
+        id=instance.id,
+        services=(instance.service,),
+        endpoints=instance.endpoints,
+        coordinates=instance.coordinates,
+        capacity=instance.capacity,
+        load=instance.load,
+        hub=instance.hub,
+        region=instance.region,
+        status="degraded" if instance.status == "unknown" else instance.status,
+        node="" if instance.kind == "application" else instance.node,
+        tags=instance.tags,
+    )
+
+
+def named(services: Collection[str]) -> tuple[str, ...]:
+    """The services without those that serve parts of bodies: only the client library asks for them."""
+    return tuple(
+        service
+        for service in services
+        if not service.startswith(PARTS) and not (service.startswith(BODY) and service.removeprefix(BODY) in services)
+    )

@@ -1,0 +1,211 @@
+"""What a node logs of its own life: the facts an operator asks for first, one calm line each."""
+
+from collections.abc import Callable
+from logging import DEBUG, ERROR, INFO, WARNING, getLogger
+from typing import Any
+
+from mpreg_client.traces import trace_id_of
+from mpreg_core.api.node import Health, HealthReport
+from mpreg_core.contracts.events import (
+    BreakerChanged,
+    ChannelRefused,
+    ClusterChanged,
+    ClusterMisplaced,
+    ClusterTakenOver,
+    CoreFailed,
+    FrameDropped,
+    JoinRefused,
+    LeaderChanged,
+    MemberChanged,
+    NameConflict,
+    NodeStateChanged,
+    Occurrence,
+    ParentChanged,
+    PoolJoined,
+    PoolLeft,
+    RegionContested,
+    RegionDoubted,
+    RequestDone,
+    StorageFailed,
+    StrategyFailed,
+    SuccessionChanged,
+)
+from mpreg_core.ids import NodeId
+from mpreg_core.names import INTERNAL
+from mpreg_core.units import NS_PER_S
+from mpreg_node.kernel.context import Seldom
+
+_log = getLogger("mpreg.node")
+_discovery = getLogger("mpreg.discovery")
+
+DROPS_EVERY_NS = 60 * NS_PER_S
+"""Dropped frames of one plane and reason are told at most this often, and so are certificates of one host."""
+
+ILL_EVERY_NS = 86_400 * NS_PER_S
+"""A check that stays ill is told again so often."""
+
+Line = tuple[int, str]
+
+
+class Narrator:
+    """Logs the occurrences of one node that people want to read.
+
+    Each line has the fields `event`, `node` and `pool`. `event` is the name of the event's class, which stays the same.
+    """
+
+    def __init__(self, node: NodeId = "") -> None:
+        self._node = node
+        self._drops, self._failures = Seldom(DROPS_EVERY_NS), Seldom()
+        self._health: dict[str, tuple[Health, int]] = {}  # check -> its status when it was told last, and when
+
+    def tell(self, occurrence: Occurrence, last_error: BaseException | None = None) -> None:
+        """Log an event, if it has a line. `last_error` is what mpreg's own code raised last."""
+        event = occurrence.event
+        line = self.line_of(occurrence)
+        if line is not None:
+            log = _discovery if type(event) in _FINDING else _log
+            about = {"event": type(event).__name__, "node": occurrence.node}
+            if occurrence.pool:
+                about["pool"] = occurrence.pool
+            if isinstance(event, RequestDone) and event.trace:
+                about["trace_id"] = trace_id_of(event.trace)
+            log.log(*line, exc_info=last_error if isinstance(event, CoreFailed) else None, extra=about)
+
+    def line_of(self, occurrence: Occurrence) -> Line | None:
+        """The level and the words of the next event. None: the log says nothing of it."""
+        event = occurrence.event
+        if isinstance(event, FrameDropped) and not self._drops.add(occurrence.at_ns, _kind(event)):
+            return None
+        if isinstance(event, RequestDone):
+            is_failure = event.outcome != "ok" and not event.service.startswith(INTERNAL)  # a taken lock is none
+            if not is_failure or not self._failures.add(occurrence.at_ns, event.outcome):
+                return None
+        words = LINES.get(type(event))
+        return words(occurrence.pool, event) if words is not None else None
+
+    def tell_health(self, report: HealthReport, now_ns: int) -> None:
+        """Log each check whose status is another than the last time, and once a day each that is still not healthy."""
+        for name, check in report.checks.items():
+            status, told_ns = self._health.get(name, ("healthy", now_ns))
+            if check.status == status and (status == "healthy" or now_ns - told_ns < ILL_EVERY_NS):
+                continue
+            self._health[name] = check.status, now_ns
+            about = {"event": "HealthChanged", "node": self._node, "check": name}
+            if check.status == "healthy":
+                _log.info("health: %s is healthy again", name, extra=about)
+            else:
+                reasons = check.details.get("reasons")
+                why = "; ".join(map(str, reasons)) if isinstance(reasons, list) else "see /health"
+                _log.warning("health: %s is %s: %s", name, check.status, why, extra=about)
+
+
+def _because(reason: str) -> str:
+    return f": {reason}" if reason else ""
+
+
+def _parent(pool: str, event: ParentChanged) -> Line:
+    if event.parent is None:
+        return WARNING, f"lost the hub {event.previous}: {event.reason}"
+    return INFO, f"attached to the hub {event.parent}"
+
+
+def _cluster(pool: str, event: ClusterChanged) -> Line | None:
+    if not event.status:
+        return None
+    level = INFO if event.status == "healthy" else WARNING
+    return level, f"cluster {event.cluster} is {event.status}{_because(event.reason)}"
+
+
+def _join_refused(pool: str, event: JoinRefused) -> Line:
+    asked = f" {event.by}" if event.by != "nobody" else ""
+    return WARNING, f"cannot join{asked}: {event.reason}" + (f"; {event.hint}" if event.hint else "")
+
+
+def _kind(event: FrameDropped) -> tuple[str, str]:
+    """Drops of one kind are told together."""
+    host, _, _ = event.source.rpartition(":")
+    return (event.reason, host) if event.detail else (event.plane, event.reason)
+
+
+def _dropped(pool: str, event: FrameDropped) -> Line:
+    if event.reason == "certificate":
+        return WARNING, f"no connection with {event.source} on the {event.plane} port: {event.detail}"
+    level = DEBUG if event.reason == "unknown_channel" else WARNING  # usual while a node joins or leaves
+    why = event.reason + _because(event.detail)
+    return level, f"dropped {event.count} frames on the {event.plane} port from {event.source}: {why}"
+
+
+def _member(pool: str, event: MemberChanged) -> Line | None:
+    if event.change == "updated":
+        return None
+    by = f" by {event.by}" if event.by else ""
+    level = WARNING if event.change == "failed" else INFO
+    change = "failed before" if event.previous is None and event.member.status == "failed" else event.change
+    return level, f"{event.member.id} in {pool}: {change} ({event.cause}{by})"
+
+
+def _breaker(pool: str, event: BreakerChanged) -> Line | None:
+    if event.state == "open":
+        return WARNING, f"{event.backend} is ejected from service {event.service!r}: {event.reason!r}"
+    if event.state == "recovering":
+        return INFO, f"{event.backend} gets requests for service {event.service!r} again"
+    return None
+
+
+def _core_failed(pool: str, event: CoreFailed) -> Line:
+    cause = f", {event.cause}" if event.cause else ""
+    what = f"a bug of mpreg or a plugin came up in {event.work}{cause}: {event.error}"
+    return ERROR, f"{what}; the cause was dropped, the node goes on; please report the bug"
+
+
+_FINDING = frozenset((PoolJoined, PoolLeft, ParentChanged, JoinRefused, MemberChanged))
+"""How nodes find each other. These lines have the logger `mpreg.discovery`, so that `grep discovery` finds them."""
+
+LINES: dict[type, Callable[[str, Any], Line | None]] = {
+    BreakerChanged: _breaker,
+    ChannelRefused: lambda pool, event: (  # the health checks warn if it lasts
+        INFO,
+        f"{event.peer} speaks {event.theirs} for {event.family} in {pool}, this node {event.ours}",
+    ),
+    ClusterChanged: _cluster,
+    ClusterMisplaced: lambda pool, event: (
+        WARNING,
+        f"cluster {event.cluster} is {event.distance_km:,.0f} km away: "
+        f"register it with {event.hub} or below, {event.hub_distance_km:,.0f} km from it",
+    ),
+    ClusterTakenOver: lambda pool, event: (INFO, f"took over cluster {event.cluster} from {event.hub}"),
+    CoreFailed: _core_failed,
+    FrameDropped: _dropped,
+    JoinRefused: _join_refused,
+    LeaderChanged: lambda pool, event: (INFO, f"{pool} follows {event.leader or 'no leader'} in term {event.term}"),
+    MemberChanged: _member,
+    NameConflict: lambda pool, event: (
+        ERROR,
+        f"two nodes have the id {event.id}: the one at {event.kept} stays, the one at {event.refused} steps aside",
+    ),
+    NodeStateChanged: lambda pool, event: (INFO, f"the node is {event.state}{_because(event.reason)}"),
+    ParentChanged: _parent,
+    PoolJoined: lambda pool, event: (INFO, f"joined {pool} through {event.via}" if event.via else f"leads {pool}"),
+    PoolLeft: lambda pool, event: (INFO, f"left {pool}: {event.reason}"),
+    RegionContested: lambda pool, event: (
+        WARNING,
+        f"{event.hub} leads region {event.region}, too: "
+        "give one of the two another node.region, or have it stand by: node.stands_by_for",
+    ),
+    RegionDoubted: lambda pool, event: (
+        WARNING,
+        f"the hub {event.hub} of region {event.region} is {event.distance_km:,.0f} km away: "
+        "check node.region and node.coordinates of both",
+    ),
+    RequestDone: lambda pool, event: (INFO, f"a request for {event.service!r} ended with {event.outcome}"),
+    StorageFailed: lambda pool, event: (ERROR, f"the journal cannot be written: {event.error}; durable work waits"),
+    StrategyFailed: lambda pool, event: (
+        ERROR,
+        f"{event.family} {event.strategy} in {pool}: {event.error} ({'stopped' if event.stopped else 'started again'})",
+    ),
+    SuccessionChanged: lambda pool, event: (
+        WARNING,
+        f"{'leads' if event.leads else 'stands by in'} {pool} from now on: {event.reason}",
+    ),
+}
+"""What an event says in the log, given its pool. Other events are not told."""

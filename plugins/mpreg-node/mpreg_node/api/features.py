@@ -1,0 +1,32 @@
+"""Opens the features that distributions brought: makes what programs and other nodes use of them."""
+
+import logging
+from collections.abc import Iterable
+
+from mpreg_core.api.messages import Handler
+from mpreg_node.api.running_node import RunningNode
+from mpreg_node.features.spec import AnyFeatureSpec, FeatureAccess
+from mpreg_node.runtime.driver import Driver
+
+logger = logging.getLogger("mpreg.node")
+
+
+def open_features(node: RunningNode, driver: Driver, specs: Iterable[AnyFeatureSpec]) -> None:
+    """From now on, `node.feature` gives them. One that raises is left out."""
+
+    def serve(service: str, handler: Handler) -> None:
+        assert service.startswith("mpreg."), f"expected a service whose name begins with 'mpreg.', got {service!r}"
+        node.add_handler(service, handler)
+
+    access = FeatureAccess(
+        node, driver.step, driver.perform, serve, node.commands.ask, node.request,
+        lambda: (node.plan, node.waits), driver.transport,
+    )  # fmt: skip
+    for spec in specs:
+        feature, node.features[spec.name] = driver.core.brought.get(spec.name), None
+        if feature is not None:
+            try:
+                node.features[spec.name] = spec.api(feature, access)
+            except Exception:
+                text = "the feature %s raised, and this node runs without it"
+                logger.exception(text, spec.name, extra={"event": "FeatureFailed"})

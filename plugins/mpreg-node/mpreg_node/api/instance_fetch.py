@@ -1,0 +1,244 @@
+"""Fetches the details of instances on demand, along the tree. The directory says whom to ask.
+
+A node asks the hub above it. A hub of the global pool asks those members of its pools that advertise the services, and
+each of these asks the members below it. Answers are cached for a moment, or until the directory changes.
+"""
+
+from collections import OrderedDict
+from collections.abc import Awaitable, Callable, Hashable
+from functools import partial
+from typing import Annotated, TypeVar
+
+import anyio
+from msgspec import Meta, Struct, field, msgpack, structs
+
+from mpreg_client.wire.catalog import Part, PartCall, fetch
+from mpreg_client.wire.services import CATALOG_GATHER, to_json
+from mpreg_core.api.catalog import Instance
+from mpreg_core.errors import MpregError, UnavailableError, did_you_mean
+from mpreg_core.frames.numbers import Seconds
+from mpreg_core.ids import NodeId
+from mpreg_core.names import Name
+from mpreg_core.units import MIB, NS_PER_MS, NS_PER_S
+from mpreg_node.api.commands import Commands
+from mpreg_node.api.discovery import instances_here, lost_here, named, samples, through
+from mpreg_node.features.bounded_cache import Memory
+from mpreg_node.features.node_core import NodeCore
+from mpreg_node.features.registry.directory import Offer
+from mpreg_node.features.tables import has_tables
+from mpreg_node.runtime import clock
+
+T = TypeVar("T")
+
+TIMEOUT_S = 3.0
+LEFT_FOR_NEXT = 0.7
+"""The share of its time that a node gives the next one, so that its own answer is in time."""
+
+CACHE_NS = 500 * NS_PER_MS
+CACHED_MAX = 4_096
+ASKED_MAX = 64
+"""Members that are asked at once."""
+
+SERVICES_MAX = 2_000
+"""Services in one question."""
+
+PART_BYTES = 400 * 1024
+PARTS_NS, PARTS_BYTES_MAX = 10 * NS_PER_S, 64 * MIB
+"""A large answer is kept so long for its other parts. If too many are, the caller is told to ask again."""
+
+
+class GatherCall(Struct, frozen=True, omit_defaults=True):
+    """The instances of the service or the id `name`. Without one, those of `limit` services after the name `after`.
+
+    With `below`, only of these services, and only at and below the asked node.
+    """
+
+    name: Name = ""
+    after: Name = ""
+    limit: Annotated[int, Meta(ge=0, le=SERVICES_MAX)] = 0
+    below: Annotated[tuple[Name, ...], Meta(max_length=SERVICES_MAX)] | None = None
+    timeout: Seconds = TIMEOUT_S
+
+
+class Gathered(Struct):
+    """`lost` instances matter only if their region has no other. `hint` is for whoever asked for an unknown name.
+
+    If `next` is not empty, it is the last service of this answer, and more follow.
+    """
+
+    instances: list[Instance] = field(default_factory=list)
+    lost: list[Instance] = field(default_factory=list)
+    unreachable: list[NodeId] = field(default_factory=list)
+    next: str = ""
+    hint: str = ""
+
+
+class Cached(Struct):
+    """A member's answer, valid until `until_ns` while the directory has the same `rows`. One task fetches it."""
+
+    lock: anyio.Lock
+    rows: Hashable = None
+    until_ns: int = 0
+    answer: Gathered | None = None
+
+
+class Gathering:
+    """Asks other nodes, and answers them."""
+
+    def __init__(self, core: NodeCore, commands: Commands) -> None:
+        self._core = core
+        self._commands = commands
+        self._cache: OrderedDict[tuple[NodeId, GatherCall], Cached] = OrderedDict()
+        self._answers: Memory[str, bytes] = Memory(CACHED_MAX, PARTS_BYTES_MAX)
+        self._numbers = 0
+
+    async def gather(self, call: GatherCall) -> Gathered:
+        """What a call asks for. A node that does not answer is named, and nothing is raised."""
+        state = self._core.state
+        if call.below is not None:
+            return await self._from_pools(call, call.below, only_below=True)
+        parent = state.parent if state.upper != "global" else None
+        if parent is None:
+            return await self._at_top(call)
+        above = await self._ask(parent, call, self._core.directory.version) if self._core.uplink.hub else None
+        if above is None:
+            found = await self._at_top(structs.replace(call, timeout=call.timeout * (1 - LEFT_FOR_NEXT)))
+            found.unreachable.append(parent)
+            return found
+        names = self._names(structs.replace(call, limit=SERVICES_MAX))
+        names = tuple(name for name in names if not above.next or name <= above.next)
+        own = await self._from_pools(structs.replace(call, timeout=call.timeout / 4), names, only_below=True)
+        return self._merged(parent, above, own)
+
+    def _merged(self, parent: NodeId, above: Gathered, own: Gathered) -> Gathered:
+        """What is at and below this node is fresher here, but the hub above has its own circuit breakers for it."""
+        nodes = {self._core.state.id, *(it.node for it in own.instances)}
+        tripped = {(it.service, it.id): it for it in above.instances if it.node in nodes and it.breaker != "closed"}
+        instances = list(through(self._core, parent, (it for it in above.instances if it.node not in nodes)))
+        for instance in own.instances:
+            seen = tripped.get((instance.service, instance.id)) if instance.breaker == "closed" else None
+            changed = {"breaker": seen.breaker, "breaker_reason": seen.breaker_reason} if seen is not None else {}
+            instances.append(structs.replace(instance, **changed))
+        lost = [it for it in above.lost if it.node != self._core.state.id]
+        lost += (it for it in own.lost if it.node == self._core.state.id)
+        return Gathered(instances, lost, [*above.unreachable, *own.unreachable], above.next, above.hint)
+
+    async def _at_top(self, call: GatherCall) -> Gathered:
+        names = self._names(structs.replace(call, limit=call.limit + 1))
+        has_more = not call.name and len(names) > call.limit
+        found = await self._from_pools(call, names[: call.limit] if has_more else names, only_below=False)
+        if has_more:
+            found.next = names[call.limit - 1]
+        if call.name and not found.instances and not found.lost:
+            found.hint = did_you_mean(call.name, named(self._core.directory.services()))
+        return found
+
+    def _names(self, call: GatherCall) -> tuple[str, ...]:
+        if call.name:
+            return (call.name,)
+        return tuple(sorted(name for name in named(self._core.directory.services()) if name > call.after)[: call.limit])
+
+    async def _from_pools(self, call: GatherCall, names: tuple[str, ...], *, only_below: bool) -> Gathered:
+        """The instances here, and those behind the members of this node's pools.
+
+        A name that is no service here may be an id.
+        """
+        core, found = self._core, Gathered()
+        offers: dict[NodeId, dict[str, Offer]] = {}
+        for name in names:
+            found.instances += instances_here(core, name)
+            found.lost += lost_here(core, name)
+            for offer in core.directory.offers(name):
+                if not offer.is_uplink and (not only_below or offer.stack.tier == core.state.lower):
+                    offers.setdefault(offer.member.id, {})[name] = offer
+        limiter = anyio.CapacityLimiter(ASKED_MAX)
+        async with anyio.create_task_group() as tasks:
+            for member, offered in offers.items():
+                tasks.start_soon(self._add_member, found, member, offered, call, limiter)
+        if call.name and not (offers or found.instances or found.lost):
+            await self._add_id(found, call, only_below=only_below)
+        return found
+
+    async def _add_member(
+        self, found: Gathered, name: NodeId, offers: dict[str, Offer], call: GatherCall, limiter: anyio.CapacityLimiter
+    ) -> None:
+        member, answer = next(iter(offers.values())).member, None
+        is_asked = member.status != "failed" and has_tables(member)
+        if is_asked:
+            async with limiter:
+                asked = GatherCall(below=tuple(offers), timeout=call.timeout)
+                answer = await self._ask(name, asked, tuple(offer.groups for offer in offers.values()))
+        if answer is None:
+            answer = Gathered(unreachable=[name] if is_asked else [])
+            for service, offer in offers.items():
+                for group, instance in samples(service, offer, is_reached=not is_asked):
+                    is_listed = group.instances or (member.tier == "cluster" and member.status == "failed")
+                    (answer.instances if is_listed else answer.lost).append(instance)
+        self._add(found, name, answer)
+
+    async def _add_id(self, found: Gathered, call: GatherCall, *, only_below: bool) -> None:
+        core, name = self._core, call.name
+        for service in dict.fromkeys(service for service, _ in core.directory.instances.named(name)):
+            found.instances += (it for it in instances_here(core, service) if it.id == name)
+        for stack, member, _ in core.directory.holders(name):
+            if has_tables(member) and (not only_below or stack.tier == core.state.lower):
+                answer = await self._ask(member.id, GatherCall(name, below=(name,), timeout=call.timeout), None)
+                self._add(found, member.id, answer or Gathered(unreachable=[member.id]))
+
+    def _add(self, found: Gathered, member: NodeId, answer: Gathered) -> None:
+        found.instances += through(self._core, member, answer.instances)
+        found.lost += answer.lost
+        found.unreachable += answer.unreachable
+
+    async def _ask(self, node: NodeId, call: GatherCall, rows: Hashable) -> Gathered | None:
+        """The answer of another node, or None if there is none. Whoever asks meanwhile gets the same."""
+        key, timeout_s = (node, structs.replace(call, timeout=0.0)), call.timeout * LEFT_FOR_NEXT
+        while self._cache and self._is_stale(next(iter(self._cache.values()))):
+            self._cache.popitem(last=False)
+        cached = self._cache.setdefault(key, Cached(anyio.Lock()))
+        self._cache.move_to_end(key)
+        with anyio.move_on_after(timeout_s + 0.1):
+            async with cached.lock:
+                if cached.until_ns <= clock.now_ns() or cached.rows != rows:
+                    try:
+                        answer = await self.fetch(
+                            node, CATALOG_GATHER, structs.replace(call, timeout=timeout_s), Gathered, timeout_s
+                        )
+                    except MpregError:
+                        answer = None
+                    cached.answer, cached.rows, cached.until_ns = answer, rows, clock.now_ns() + CACHE_NS
+                return cached.answer
+        return None
+
+    def _is_stale(self, cached: Cached) -> bool:
+        return len(self._cache) >= CACHED_MAX or (cached.until_ns <= clock.now_ns() and not cached.lock.locked())
+
+    async def fetch(self, node: NodeId, service: str, call: Struct, kind: type[T], timeout_s: float) -> T:
+        """Another node's answer, from all its parts. Raises `MpregError`."""
+        return await fetch(partial(self._request, node, timeout_s), service, call, kind)
+
+    async def _request(self, node: NodeId, timeout_s: float, service: str, call: Struct) -> object:
+        reply = await self._commands.request(service, to_json(call), target=node, timeout_s=timeout_s, idempotent=True)
+        return reply.payload
+
+    # answers in parts
+
+    def in_parts(self, answer: Callable[[T], Awaitable[object]]) -> Callable[[T], Awaitable[bytes]]:
+        """A service that gives the first part of its answer, and keeps the rest for `part`."""
+
+        async def first_part(call: T) -> bytes:
+            data, name = msgpack.encode(await answer(call)), ""
+            if len(data) > PART_BYTES:
+                self._numbers += 1
+                name, now_ns = f"{self._core.state.id}/{self._numbers}", clock.now_ns()
+                self._answers.keep(now_ns, name, data, now_ns + PARTS_NS, len(data))
+            return msgpack.encode(Part(name, len(data), data[:PART_BYTES]))
+
+        return first_part
+
+    async def part(self, call: PartCall) -> bytes:
+        """A later part of an answer. Raises `UnavailableError` if the answer is no longer kept."""
+        data = self._answers.get(clock.now_ns(), call.answer)
+        if data is None:
+            raise UnavailableError("this answer is no longer kept; ask again, for fewer services")
+        return msgpack.encode(Part(call.answer, len(data), data[call.offset : call.offset + PART_BYTES]))

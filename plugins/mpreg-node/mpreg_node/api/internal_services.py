@@ -1,0 +1,132 @@
+"""The services that every node serves under the prefix `mpreg.`: how nodes ask each other for what only some can do."""
+
+from collections.abc import Awaitable, Callable
+from typing import Any
+
+import msgspec
+from msgspec import structs
+
+from mpreg_client.wire import services as calls
+from mpreg_client.wire.catalog import CatalogCall, PartCall
+from mpreg_client.wire.services import ClustersCall, DiscoverCall, ProposeCall, to_json
+from mpreg_core.api.messages import Handler, Json, Request
+from mpreg_core.errors import InvalidInputError, NoQuorumError
+from mpreg_core.limits import NAME_CHARACTERS_MAX
+from mpreg_node.api import client_views as telling
+from mpreg_node.api.discovery import as_cluster, caller_of
+from mpreg_node.api.instance_fetch import GatherCall
+from mpreg_node.api.linearizable import STATE_SERVICE, StateCall
+from mpreg_node.api.rpc import answering, decode_call
+from mpreg_node.api.running_node import RunningNode
+from mpreg_node.api.watch_catchup import VERSIONS_SERVICE, VersionsCall
+from mpreg_node.features.node_core import NodeCore
+from mpreg_node.kernel.state import NodeState
+
+
+def handlers(node: RunningNode, core: NodeCore) -> dict[str, Handler]:
+    """The internal services of a node by name."""
+
+    async def echo(request: Request) -> Any:
+        return request.payload
+
+    async def propose(request: Request) -> Json:
+        call = decode_call(request, ProposeCall)
+        try:
+            return to_json(await node.propose(call.key, call.value, scope=call.scope, timeout=call.timeout))
+        except NoQuorumError as error:
+            if error.decision is None:
+                raise
+            return to_json(error.decision)
+
+    async def state(request: Request) -> Json:
+        call = decode_call(request, StateCall)
+        if call.verb not in ("put", "take", "get", "delete", "renew"):
+            raise InvalidInputError(f"expected put, take, get, delete or renew, got {call.verb!r:.40}")
+        return to_json(await node.keys.decided.act(call, request.caller))
+
+    async def discover(request: Request) -> Json:
+        call = decode_call(request, DiscoverCall)
+        return to_json(await node.discover(call.service, near=call.near, limit=min(call.limit, 100)))
+
+    async def clusters(request: Request) -> Json:
+        call, caller = decode_call(request, ClustersCall), core.state.member(request.caller)
+        passed = len(request.path) > 1 and (caller is None or caller.tier != "cluster")
+        if call.verb in ("register", "lend", "return") and call.cluster is not None:
+            return to_json(await node.registrations.register(call.cluster, call.verb))
+        if call.verb == "heartbeat":
+            return to_json(await node.registrations.heartbeat(call.id, call.load, call.status, passed=passed))
+        if call.verb == "deregister":
+            await node.registrations.deregister(call.id, passed=passed)
+            return None
+        if call.verb == "serving":  # from a node of an older release
+            found = await node.gathering.gather(GatherCall(call.id[:NAME_CHARACTERS_MAX], timeout=0.9))
+            best = caller_of(core.itself, call.near).rank(it for it in found.instances if it.status != "unknown")
+            return to_json([as_cluster(instance) for instance in best[: min(call.limit, 100)]])
+        raise InvalidInputError(
+            f"expected register, lend, return, heartbeat, deregister or serving, got {call.verb!r:.40}"
+        )
+
+    return {
+        calls.ECHO: echo,
+        calls.PROPOSE: propose,
+        calls.DISCOVER: discover,
+        calls.CLUSTERS: clusters,
+        STATE_SERVICE: state,
+        VERSIONS_SERVICE: answering(VersionsCall, node.keys.catching_up.answer),
+        **for_clients(node, core.state),
+        **for_catalog(node),
+    }
+
+
+def for_catalog(node: RunningNode) -> dict[str, Handler]:
+    """These answer with bytes, in parts."""
+    in_parts = node.gathering.in_parts
+
+    async def hubs(_: GatherCall) -> object:
+        return node.hubs()
+
+    def handler(kind: type[msgspec.Struct], answer: Callable[[Any], Awaitable[bytes]]) -> Handler:
+        async def handle(request: Request) -> bytes:
+            return await answer(decode_call(request, kind))
+
+        return handle
+
+    return {
+        calls.CATALOG: handler(CatalogCall, in_parts(lambda call: node.catalog(**structs.asdict(call)))),
+        calls.CATALOG_GATHER: handler(GatherCall, in_parts(node.gathering.gather)),
+        calls.CATALOG_HUBS: handler(GatherCall, in_parts(hubs)),
+        calls.CATALOG_PART: handler(PartCall, node.gathering.part),
+    }
+
+
+def for_clients(node: RunningNode, state: NodeState) -> dict[str, Handler]:
+    """What clients ask their hub beside that."""
+    keys = node.keys
+
+    async def watched(call: calls.WatchCall) -> object:
+        if state.draining:  # nobody would wake it
+            raise state.refusal()
+        return await keys.look(call)
+
+    async def listed(call: calls.ListCall) -> object:
+        return telling.entries(node, call)
+
+    async def members(call: calls.MembersCall) -> object:
+        return telling.members(state, call)
+
+    return {
+        calls.GET: _method(calls.GetCall, keys.find),
+        calls.PUT: _method(calls.PutCall, keys.put),
+        calls.TAKE: _method(calls.TakeCall, keys.take),
+        calls.DELETE: _method(calls.DeleteCall, keys.delete),
+        calls.RENEW: _method(calls.RenewCall, keys.renew),
+        calls.WATCH: answering(calls.WatchCall, watched),
+        calls.LIST: answering(calls.ListCall, listed),
+        calls.MEMBERS: answering(calls.MembersCall, members),
+        calls.EVENTS: answering(calls.EventsCall, lambda call: telling.events(node, call)),
+    }
+
+
+def _method(kind: type[msgspec.Struct], method: Callable[..., Awaitable[object]]) -> Handler:
+    """A service whose call has the arguments of a method."""
+    return answering(kind, lambda call: method(**structs.asdict(call)))

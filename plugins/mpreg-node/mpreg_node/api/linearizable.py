@@ -1,0 +1,174 @@
+"""Linearizable accesses: what a pool decides about a key, for this node or for one below.
+
+A write with a condition is one decision. This node compares by what it knows, and proposes the write as the very next
+decision after the last one that it knows (`Proposal.after`). If it missed a decision, the engine refuses the proposal,
+and the node compares again. Only if the comparison fails, the node first asks the pool whether it missed something.
+"""
+
+from collections.abc import Callable
+from typing import Any
+
+import msgspec
+
+from mpreg_client.wire.services import to_json
+from mpreg_core.api.state import Scope
+from mpreg_core.errors import (
+    ConflictError,
+    ExistsError,
+    InvalidInputError,
+    MpregError,
+    NoQuorumError,
+)
+from mpreg_core.frames.numbers import Seconds
+from mpreg_core.ids import NodeId
+from mpreg_core.units import ns, seconds
+from mpreg_node.api.commands import Commands
+from mpreg_node.crdt.registers import Decision, First, Last, Lease, holder_of
+from mpreg_node.crdt.store import ABSENT
+from mpreg_node.crdt.version import legacy_version_of, policy_of, version_of
+from mpreg_node.features.spec import LOCKS
+from mpreg_node.features.state.decisions import DecisionMade
+from mpreg_node.runtime import clock
+from mpreg_node.runtime.driver import Driver
+
+STATE_SERVICE = "mpreg.state"
+"""The service of every node that acts on linearizable keys for other nodes."""
+
+
+class StateCall(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True):
+    """What only nodes ask each other: a linearizable access in the pool of a scope that the asked node is in.
+
+    `verb` is put, take, get, delete or renew. `lease` goes with put and take: the asking node made it. A renewal names
+    the decision `index` that gave the key. `undecided`: `if_version` is what the asking node holds, and nobody has
+    decided it. `to_keeper`: the asked node keeps the line of the key, as far as the asking node knows.
+    """
+
+    verb: str
+    key: str
+    scope: Scope
+    timeout: Seconds
+    value: Any = None
+    if_version: str | None = None
+    lease: Lease | None = None
+    index: int = 0
+    undecided: bool = False
+    to_keeper: bool = False
+
+
+class Decided:
+    """What one node has decided, or decides for others. `feature` gives what a distribution brought."""
+
+    def __init__(self, driver: Driver, commands: Commands, feature: Callable[[str], Any]) -> None:
+        self._driver = driver
+        self._feature = feature
+        self._commands = commands
+        self._core = driver.core.itself
+
+    async def act(self, call: StateCall, caller: NodeId = "") -> Any:
+        """A linearizable access, for this node or one below: here if this node is in the pool that decides, else above.
+
+        Gives the entry, for a removal the revision. `caller` is the node that asked, if it is another one.
+        """
+        above = self._core.replication.scopes.above(call.scope)
+        if not caller and call.if_version is not None:
+            call.undecided = self._is_undecided(call)
+        if above is not None:
+            try:
+                return await self._commands.ask_above(above, STATE_SERVICE, to_json(call), call.timeout)
+            except InvalidInputError:
+                if not call.undecided:
+                    raise
+            call.undecided = False  # hubs of an older version refuse this field, and compare by what they know
+            return await self._commands.ask_above(above, STATE_SERVICE, to_json(call), call.timeout)
+        if call.verb in ("take", "renew"):
+            return await self._feature(LOCKS).act(call)
+        if call.verb == "put":
+            return (await self._decide(call, caller)).written(call.key)
+        if call.verb == "delete":
+            if call.if_version is not None and self._holder(call):
+                await self._feature(LOCKS).release(call, lambda: self._decide(call, caller))
+            else:
+                await self._decide(call, caller)
+            return self._core.replication.store.revision
+        await self._confirm(call.scope, call.timeout)
+        return self._core.replication.get(call.key, call.scope)
+
+    async def _confirm(self, scope: Scope, timeout_s: float) -> None:
+        """Wait until all that was committed before is here. Raises `NoQuorumError`."""
+        await self._driver.perform(lambda core, answer: core.decisions.read(answer, scope, ns(timeout_s)))
+
+    async def _decide(self, call: StateCall, caller: NodeId) -> DecisionMade:
+        end_ns, is_sure = clock.now_ns() + ns(call.timeout), False
+        while True:
+            left_s = seconds(end_ns - clock.now_ns())
+            if left_s <= 0:
+                message = "other decisions about the key came first until the time was up: nothing was written"
+                raise NoQuorumError(message, where=call.key, definite=True)
+            try:
+                if call.if_version is not None:
+                    self._check_version(call, call.if_version)
+                elif call.verb == "delete":
+                    self._check_holder(call, caller or self._core.state.id)
+            except MpregError:
+                if is_sure:
+                    raise
+                await self._confirm(call.scope, left_s)  # this node may have missed a decision
+                is_sure = True
+                continue
+            made = await self._commands.decide(
+                call.key, call.value, call.scope, left_s,
+                gone=call.verb == "delete", exactly_next=call.if_version is not None, lease=call.lease,
+            )  # fmt: skip
+            if made.applied:
+                return made
+            made.check(call.key, self._core.state.id)
+            # Another decision came first. It may have said only that a holder lives: look at the version again.
+            is_sure = False
+
+    # conditions: each raises its error if it does not hold, as far as this node knows
+
+    def _check_holder(self, call: StateCall, caller: NodeId) -> None:
+        """A removal without a version: of a key with a lease, only the lease's holder may ask for it."""
+        version = self._core.replication.get(call.key, call.scope).version
+        holder = self._holder(call)
+        if holder not in ("", caller):
+            message = (
+                f"node {holder} holds the lease of this key, not {caller}: nothing was removed; "
+                f"to remove the key all the same, name its version: if_version {version}"
+            )
+            raise ConflictError(message, where=call.key)
+
+    def _holder(self, call: StateCall) -> str:
+        replication = self._core.replication
+        return holder_of(replication.store.state(replication.scopes.full(call.scope, call.key)))
+
+    def _check_version(self, call: StateCall, expected: str) -> None:
+        replication = self._core.replication
+        full = replication.scopes.full(call.scope, call.key)
+        state = replication.store.state(full)
+        if call.undecided and not isinstance(state, Decision):
+            return  # the first decision about the key
+        found = version_of(replication.store.payload(full)) if state is not None and state.alive() else ABSENT
+        if found == ABSENT and call.verb == "delete":
+            replication.get(call.key, call.scope)  # raises that there is none
+        if found == expected == ABSENT:
+            return
+        if expected == ABSENT:
+            raise ExistsError(f"the key exists, with version {found}", where=call.key)
+        if state is not None and found != ABSENT and not isinstance(state, Decision | Last | First):
+            message = (
+                f"the key has the policy {policy_of(state)}, which merges all writes, so a write can have no "
+                "condition; leave out if_version, or delete the key first"
+            )
+            raise ConflictError(message, where=call.key)
+        if found != expected:
+            if found != ABSENT and expected == legacy_version_of(replication.store.payload(full)):
+                return
+            now = "there is no key" if found == ABSENT else f"it has {found}"
+            message = f"expected version {expected}, but {now}; another write came first: read the key again"
+            raise ConflictError(message, where=call.key)
+
+    def _is_undecided(self, call: StateCall) -> bool:
+        """True if this node holds the expected version, which was written without a decision."""
+        full, store = self._core.replication.scopes.full(call.scope, call.key), self._core.replication.store
+        return isinstance(store.state(full), Last | First) and version_of(store.payload(full)) == call.if_version

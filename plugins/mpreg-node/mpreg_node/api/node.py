@@ -1,0 +1,346 @@
+"""`mpreg_node.Node`: a node inside a program, as an async context manager on any anyio backend."""
+
+import logging
+from collections.abc import Awaitable, Callable, Mapping
+from dataclasses import replace
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+import anyio
+from anyio.abc import TaskStatus
+
+from mpreg_client.runtime.teardown import Leaving, only
+from mpreg_core.api.node import Check, Reloaded
+from mpreg_core.contracts.events import Occurrence
+from mpreg_core.contracts.service import ServiceContext
+from mpreg_core.errors import InvalidInputError, MpregError
+from mpreg_core.ids import Plane
+from mpreg_core.names import Endpoint
+from mpreg_core.sockets import running_asyncio_loop
+from mpreg_core.units import ns
+from mpreg_node.api.event_log import LINES, Narrator
+from mpreg_node.api.event_streams import Broadcast
+from mpreg_node.api.features import open_features
+from mpreg_node.api.internal_services import handlers
+from mpreg_node.api.overflows import DriverOverflows
+from mpreg_node.api.reload import change, moves_services, refusals, waiting
+from mpreg_node.api.running_node import RunningNode
+from mpreg_node.api.shutdown import finish, leave
+from mpreg_node.assembly import assemble
+from mpreg_node.config.checks import check
+from mpreg_node.config.model import NodeConfig
+from mpreg_node.config.problems import ConfigProblems, dotted
+from mpreg_node.config.values import differing, keeping
+from mpreg_node.features.spec import FeatureSpec
+from mpreg_node.plan import Plan, plan_of
+from mpreg_node.plugins.discovery import load_plugins
+from mpreg_node.plugins.registry import Loaded, Plugins
+from mpreg_node.runtime import clock
+from mpreg_node.runtime.driver import Driver
+from mpreg_node.runtime.supervisor import supervise
+from mpreg_node.security.certificates import Certificates, renew
+
+if TYPE_CHECKING:
+    from mpreg_node.observe.traces import Traces
+from mpreg_node.security.tokens import check_of_files
+
+logger = logging.getLogger("mpreg.node")
+
+EXAMINE_S = 2.0
+"""How often a node looks at its own health, so that the rest of the federation hears of it."""
+
+OBSERVED_MAX = 256
+"""Events that an observer gets in one turn, so that a flood of them does not hold up the node."""
+
+
+class Node:
+    """A node that runs as long as the context is open. Entering the context gives its `NodeApi`.
+
+    - `plugins`: by default, all that are installed. `specs`: as the flag `--plugins`.
+    - `services`: whether service plugins, such as the HTTP API, run beside the node.
+    - `read` reads the configuration again, for a node that has the process for itself. Only such a node can be
+      reloaded. If a reload changes the section `logging`, `write_log` is called.
+
+    Leaving the context drains the node, tells the others that it leaves, and stops it. If the node cannot start, it
+    raises `ConfigError`, `PluginError`, `StorageError` or `TransportError`.
+    """
+
+    def __init__(
+        self,
+        config: NodeConfig,
+        *,
+        plugins: Plugins | None = None,
+        specs: tuple[str, ...] = (),
+        services: bool = False,
+        seed: int | None = None,
+        read: Callable[[], NodeConfig] | None = None,
+        write_log: Callable[[NodeConfig], object] = lambda config: None,
+    ) -> None:
+        self._config = config
+        self._read, self._write_log = read, write_log
+        self._plan: Plan
+        self._shown: dict[str, Any] = {}  # the configuration in force, without secrets
+        self._plugins = plugins or load_plugins(block=config.plugins.block, require=config.plugins.require)
+        self._specs = specs
+        self._services = services
+        self._seed = seed
+        self._exit = Leaving()
+        self._events: Broadcast = Broadcast()
+        self._serving = anyio.CancelScope()  # if it is cancelled, the services start anew
+        self._narrator = Narrator(config.node.id)
+        self._node: RunningNode | None = None
+        self.endpoints: Mapping[Plane, Endpoint] = {}
+        self.served: dict[str, Endpoint] = {}
+        self.driver: Driver | None = None
+        self.grace_s = config.node.drain_timeout
+
+    @property
+    def departed(self) -> bool:
+        """True once the node has announced that it leaves."""
+        return self.driver is not None and self.driver.core.state.life == "stopped"
+
+    async def __aenter__(self) -> RunningNode:
+        await self._exit.__aenter__()
+        try:
+            return await self._start()
+        except BaseException as error:
+            cause = await self._undo(error)
+            if cause is not error:
+                raise cause from None
+            raise
+
+    async def __aexit__(self, *error: Any) -> bool | None:
+        return await self._exit.__aexit__(*error)
+
+    async def _undo(self, error: BaseException) -> BaseException:
+        """Stop what was started; gives the one error that says why, out of the groups that tasks wrap it in."""
+        try:
+            await self._exit.__aexit__(type(error), error, error.__traceback__)
+        except BaseExceptionGroup as group:
+            return only(group) or group
+        return only(error) or error
+
+    async def _start(self) -> RunningNode:
+        self._backend = "trio" if running_asyncio_loop() is None else "asyncio"
+        plan = self._plan = self._planned(self._config)
+        driver, listen = assemble(plan, self._plugins, self._on_occurrence, seed=self._seed)
+        for warning in plan.warnings:
+            logger.warning("%s", warning, extra={"event": "ConfigDoubted"})
+        traces = self._traces() if self._config.monitoring.tracing.enabled else None
+        self.driver = driver
+        tasks = await self._exit.enter_async_context(anyio.create_task_group())
+        self._exit.callback(tasks.cancel_scope.cancel)
+        for plugin in self._plugins.loaded:
+            if plugin.observe is not None:
+                await tasks.start(observe, plugin, self._events)
+        self.endpoints = await tasks.start(driver.run, listen)
+        node = self._node = RunningNode(driver, self._events, plan, traces, self.reload)
+        for service, handler in handlers(node, driver.core).items():
+            node.add_handler(service, handler)
+        open_features(node, driver, self._plugins.of(FeatureSpec))
+        self._watch_token_files()
+        tasks.start_soon(self._watch_health, node, plan.tls)
+        self._exit.push_async_exit(_unless_failed(partial(leave, driver)))
+        self._exit.push_async_exit(_unless_failed(node.keys.give_back))
+        if self._services:
+            tasks = await self._exit.enter_async_context(anyio.create_task_group())  # ends before the node does
+            self._exit.callback(tasks.cancel_scope.cancel)
+            await tasks.start(self._serve, node)
+        self._exit.push_async_exit(_unless_failed(lambda: finish(driver, self.grace_s)))
+        self._exit.push_async_exit(_unless_failed(node.give_jobs_back))
+        return node
+
+    def change(self, config: NodeConfig) -> None:
+        """Go on with another configuration. Options of strategies, connections and services change at once.
+
+        Raises `ConfigProblems` if the configuration is wrong, or if it changes what only a restart can change. Then
+        everything stays as it is. The HTTP API starts anew if it has to listen elsewhere, or to ask for tokens.
+        """
+        assert self.driver is not None, "the node does not run"
+        after = self._planned(config)
+        if reasons := waiting(self.driver, self._plan, after, owns_log=self._read is not None):
+            raise ConfigProblems(refusals(config, reasons))
+        self._go_on_as(after, {})
+
+    async def reload(self) -> Reloaded:
+        """See `NodeApi`."""
+        if self._read is None:
+            message = "this node runs in a program, which decides about its configuration: use `Node.change` there"
+            raise InvalidInputError(message, where=self._config.node.id)
+        try:
+            after, waits = await anyio.to_thread.run_sync(self._read_again, self._read)
+            changed = [dotted(path) for path in differing(self._config, after.config)]
+            self._go_on_as(after, waits)
+        except MpregError as error:
+            text = "the configuration was read again, and is not used: %s"
+            logger.error(text, error, extra={"event": "ReloadRefused"})
+            self._judge(Check("degraded", {"reasons": [f"the new configuration is wrong, and is not used: {error}"]}))
+            raise
+        self._judge(Check("healthy", {}))
+        text = "the configuration was read again; changed: %s"
+        logger.info(text, ", ".join(changed) or "nothing", extra={"event": "Reloaded"})
+        for key, reason in waits.items():
+            logger.warning("%s changes when the node starts again: %s", key, reason, extra={"event": "RestartNeeded"})
+        return Reloaded(changed, dict(waits))
+
+    def _judge(self, check: Check) -> None:
+        """From now on, the node's health says whether the last reload found a configuration that is right."""
+        assert self._node is not None
+        self._node.add_check("configuration", lambda _: check)
+
+    def _watch_token_files(self) -> None:
+        """If the node has `keys_file` or `revoked_file`, its health says from now on whether they are understood."""
+        assert self._node is not None
+        settings = self._config.security.authentication
+        if settings is not None and (settings.keys_file or settings.revoked_file):
+            self._node.add_check("tokens", lambda _: check_of_files(self._plan.authenticator, clock.wall_ms()))
+
+    def _read_again(self, read: Callable[[], NodeConfig]) -> tuple[Plan, Mapping[str, str]]:
+        """The new plan without what needs a restart; and the keys that do, with the reason."""
+        assert self.driver is not None, "the node does not run"
+        config = read()
+        after = self._planned(config)
+        reasons = waiting(self.driver, self._plan, after, owns_log=True)
+        if reasons:
+            config = keeping(self._config, config, reasons)
+            if problems := check(config):
+                raise ConfigProblems(problems)
+            after = replace(self._planned(config), at_next_start=after)
+        return after, {dotted(path): reason for path, reason in reasons.items()}
+
+    def _go_on_as(self, after: Plan, waits: Mapping[str, str]) -> None:
+        assert self.driver is not None, "the node does not run"
+        assert self._node is not None
+        before, config = self._plan, after.config
+        change(self.driver, before, after)
+        after = replace(after, tls=before.tls)  # the transport has it, and it has changed itself
+        for warning in after.warnings:
+            if warning not in before.warnings:
+                logger.warning("%s", warning, extra={"event": "ConfigDoubted"})
+        if config.node.drain_timeout != before.config.node.drain_timeout:
+            self.grace_s = config.node.drain_timeout
+        if config.logging != before.config.logging:
+            self._write_log(config)
+        self._config, self._plan = config, after
+        self._node.plan, self._node.waits = after, waits
+        self._watch_token_files()
+        self._shown.clear()
+        self._shown.update(after.services.config)
+        if moves_services(before, after):
+            self._serving.cancel()
+
+    async def finish(self, within_s: float) -> None:
+        """Take nothing new, and wait until the requests that run have ended, for `within_s` at most."""
+        assert self.driver is not None, "the node does not run"
+        self.grace_s = 0.0  # they have had their time
+        await finish(self.driver, within_s)
+
+    async def leave(self) -> None:
+        """Tell the others that this node leaves. It takes part no more, and is to be stopped."""
+        assert self.driver is not None, "the node does not run"
+        assert self._node is not None
+        await self._node.keys.give_back()
+        await leave(self.driver)
+
+    def _planned(self, config: NodeConfig) -> Plan:
+        return plan_of(config, self._plugins, self._specs, backend=self._backend, services=self._services)
+
+    def _traces(self) -> "Traces":
+        from mpreg_node.observe import traces  # imported by the nodes that trace
+
+        provider = traces.exporting(self._config)
+        self._exit.push_async_callback(traces.close, provider)
+        return traces.Traces(self._config.node.id, provider)
+
+    async def _serve(self, node: RunningNode, *, task_status: TaskStatus[None]) -> None:
+        """Run the services, and start them anew whenever a change of the configuration concerns them."""
+        self._shown.update(self._plan.services.config)
+        is_first = True
+        while True:
+            async with anyio.create_task_group() as tasks:
+                self._serving = tasks.cancel_scope
+                plan = self._plan
+                context = ServiceContext(
+                    node=node,
+                    http=plan.services.http,
+                    metrics=plan.services.metrics,
+                    config=self._shown,
+                    plugins=self._plugins.as_json(),
+                    authenticator=plan.authenticator,
+                    tls=plan.tls,
+                    dual_stack=plan.dual_stack,
+                )
+                for name, spec in sorted(self._plugins.services.items()):
+                    run = partial(spec.run, context, plan.resolved.services[name])
+                    self.served.update(await tasks.start(supervise, name, run, is_first))
+                if is_first:
+                    task_status.started()
+                is_first = False
+                await anyio.sleep_forever()
+
+    def _on_occurrence(self, occurrence: Occurrence) -> None:
+        if self.driver is not None and type(occurrence.event) in LINES:
+            self._narrator.tell(occurrence, self.driver.core.itself.state.core_errors.last)
+        self._events.put(occurrence)
+        if self._node is not None:
+            self._node.on_occurrence(occurrence)
+
+    async def _watch_health(self, node: RunningNode, tls: Certificates | None) -> None:
+        """Tell the federation of this node's health until it leaves: then its parts stop in good order.
+
+        Now and then, log what changed, and look for a renewed certificate.
+        """
+        assert self.driver is not None, "the node does not run"
+        overflows = DriverOverflows(self.driver, (self._events.drops, node.subscriptions.drops))
+        told_ns = clock.now_ns()
+        while True:
+            interval_s = self._config.monitoring.health_check_interval
+            await anyio.sleep(min(EXAMINE_S, interval_s))
+            if node.status().node.state == "stopped":
+                return
+            overflows.report()
+            self.driver.resolver.review_address()
+            report = node.examine()
+            if clock.now_ns() - told_ns >= ns(interval_s):
+                told_ns = clock.now_ns()
+                if tls is not None:
+                    renew(tls, self._config)
+                self._narrator.tell_health(report, told_ns)
+
+    async def wait_stopped(self) -> None:
+        """Wait until somebody asks the node to stop."""
+        assert self._node is not None
+        await self._node.stopping.wait()
+
+    def __repr__(self) -> str:
+        return f"Node({self._config.node.id!r})"
+
+
+def _unless_failed(step: Callable[[], Awaitable[None]]) -> Callable[..., Awaitable[None]]:
+    """A step of an orderly end: for an `AsyncExitStack`, which goes on with the next one if this one is cancelled."""
+
+    async def leaving(kind: type[BaseException] | None, error: object, trace: object) -> None:
+        if kind is None:
+            await step()
+
+    return leaving
+
+
+async def observe(plugin: Loaded, events: Broadcast, *, task_status: TaskStatus[None]) -> None:
+    """Show a plugin's observer every event. One that raises is logged once and sees no more."""
+    assert plugin.observe is not None
+    async with events.listen() as feed:
+        task_status.started()
+        seen = 0
+        async for occurrence in feed:
+            try:
+                plugin.observe(occurrence)
+            except KeyboardInterrupt:
+                raise
+            except BaseException:  # SystemExit too: an observer does not decide over the process
+                text = "observer %s (%s) raised and is switched off"
+                logger.exception(text, plugin.found.name, plugin.found.source, extra={"event": "ObserverFailed"})
+                return
+            seen += 1
+            if seen % OBSERVED_MAX == 0:
+                await anyio.lowlevel.checkpoint()

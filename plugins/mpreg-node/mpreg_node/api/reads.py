@@ -1,0 +1,268 @@
+"""What may be read of a running node, as the api's Structs. Snapshots: nothing here waits or changes anything."""
+
+from collections import deque
+from collections.abc import Collection, Sequence
+from typing import Any
+
+import msgspec
+from msgspec import structs
+
+from mpreg_core.api.clusters import Cluster
+from mpreg_core.api.members import MemberSeen
+from mpreg_core.api.messages import Json
+from mpreg_core.api.node import HubView, MemberView, NodeApi, NodeStatus, PoolStatus, RouteView, Status
+from mpreg_core.api.state import Decision
+from mpreg_core.contracts.consensus import ProposalView
+from mpreg_core.contracts.members import Member
+from mpreg_core.contracts.router import Policy, Target
+from mpreg_core.errors import NoRouteError
+from mpreg_core.ids import Family, NodeId, PoolId
+from mpreg_core.names import Endpoint
+from mpreg_core.units import NS_PER_MS, seconds
+from mpreg_node.api.discovery import named
+from mpreg_node.crdt.value import decode_value
+from mpreg_node.features.node_core import NodeCore
+from mpreg_node.features.requests.frames import RequestFrame
+from mpreg_node.features.requests.locator import beginning
+from mpreg_node.features.state.decisions import Decree
+from mpreg_node.kernel.admission import children
+from mpreg_node.kernel.pool_stack import PoolStack
+from mpreg_node.kernel.state import NodeState
+from mpreg_node.runtime import clock
+from mpreg_node.wire.hub_summary import HubSummary
+
+DECIDED_ABOVE_MAX = 100
+"""Proposals of this node that a pool above decided, and that are listed here, too."""
+
+_decrees = msgspec.msgpack.Decoder(Decree)
+
+
+class Reads(NodeApi):
+    """The part of `NodeApi` that only reads. `Operated` and `RunningNode` have the rest.
+
+    All take their docstrings from `NodeApi`. `transport` is the name of the transport over sockets.
+    """
+
+    def __init__(self, core: NodeCore, transport: str) -> None:
+        self._core = core.itself
+        self._state = core.itself.state
+        self._transport = transport
+        self._started_ns = clock.now_ns()
+        self._decided_above: deque[Decision] = deque(maxlen=DECIDED_ABOVE_MAX)
+
+    def status(self) -> Status:
+        state, settings = self._state, self._state.settings
+        node = NodeStatus(
+            id=settings.id,
+            region=settings.region,
+            hub_tier=settings.tier,
+            incarnation=state.incarnation,
+            uptime_seconds=round(seconds(clock.now_ns() - self._started_ns), 3),
+            version=settings.version,
+            state=state.life,
+            federation=settings.federation,
+            coordinates=settings.coordinates,
+            routing=str(Endpoint(settings.address.host, settings.address.routing)),
+            stands_by_for=settings.stands_by_for if state.stands_by else None,
+            default_scope=state.default_scope,
+        )
+        pools = [self._pool(stack) for stack in state.lowest_first()]
+        below = [member.id for member in children(state)]
+        return Status(node, pools, self._core.uplink.hub, below, self._core.joining.trouble())
+
+    def _pool(self, stack: PoolStack) -> PoolStatus:
+        by_status = stack.table.counts()
+        strategies: dict[Family, str] = {hosted.part.family: hosted.part.strategy for hosted in stack.hosted[:4]}
+        strategies["transport"] = self._state.settings.relays.get(stack.tier, self._transport)
+        return PoolStatus(
+            id=stack.pool,
+            tier=stack.tier,
+            members=by_status.total(),
+            alive=by_status["alive"],
+            suspect=by_status["suspect"],
+            failed=by_status["failed"],
+            left=by_status["left"],
+            hub=self._core.hierarchy.hub_of(stack),
+            strategies=strategies,
+        )
+
+    def ready(self) -> bool:
+        return self._state.life == "ready" and not self._core.uplink.is_stranded()
+
+    def members(self) -> Sequence[MemberView]:
+        state = self._state
+        return [
+            MemberView(
+                stack.pool,
+                entry.member,
+                entry.rtt_ns,
+                seconds(state.wall_offset_ns + entry.since_ns),
+                self._estimate_ns(entry.member),
+            )
+            for stack in self._state.lowest_first()
+            for entry in sorted(stack.table, key=lambda entry: entry.member.id)
+        ]
+
+    def _estimate_ns(self, member: Member) -> int | None:
+        if member.network is None or member.id == self._state.id:
+            return None
+        return self._core.round_trips.vivaldi.current().round_trip_ns(member.network)
+
+    def hubs(self) -> Sequence[HubView]:
+        present, _ = self._state.known_nodes()
+        return [_view(hub, present, *self._core.directory.below(hub.hub)) for hub in self._state.summaries().values()]
+
+    def gossip_stats(self) -> dict[str, Any]:
+        return {"pools": [self._gossip(stack) for stack in self._state.lowest_first()]}
+
+    def _gossip(self, stack: PoolStack) -> Json:
+        snapshot = stack.gossip.machine.snapshot() if not stack.gossip.stopped else None
+        return {
+            "pool": stack.pool,
+            "strategy": stack.gossip.part.strategy,
+            "items": len(stack.items),
+            "digest": f"{stack.items.root():016x}",
+            "stats": msgspec.to_builtins(snapshot),
+        }
+
+    def consensus_status(self) -> dict[str, Any]:
+        return {"pools": [self._consensus(stack) for stack in self._state.lowest_first()]}
+
+    def _consensus(self, stack: PoolStack) -> Json:
+        views = self._core.decisions.views(stack)
+        snapshot = stack.consensus.machine.snapshot() if not stack.consensus.stopped else None
+        return {
+            "pool": stack.pool,
+            "strategy": stack.consensus.part.strategy,
+            "stopped": stack.consensus.stopped,
+            "voters": list[Json](stack.counted()),
+            "wanted": list[Json](stack.voters.ids),
+            "open": sum(1 for view in views if view.status == "pending"),
+            "stats": msgspec.to_builtins(snapshot),
+        }
+
+    def proposals(self) -> list[Decision]:
+        """Open and recent proposals of all pools, and those of this node that a pool above decided.
+
+        That the holder of an ephemeral key lives is decided every few seconds, and left out.
+        """
+        here = [
+            self._decision(view, stack.pool, value)
+            for stack in self._state.lowest_first()
+            for view in self._core.decisions.views(stack)
+            for value, is_renewal in (read_decree(view.proposal.value),)
+            if not is_renewal and "/" in view.proposal.key  # else it is a feature's own
+        ]
+        return [*self._decided_above, *here]
+
+    def _proposal(self, proposal: str) -> Decision:
+        """A proposal in one of this node's pools. Raises `NotFoundError`."""
+        stack, view = self._core.decisions.find(proposal)
+        return self._decision(view, stack.pool, read_decree(view.proposal.value)[0])
+
+    def _decision(self, view: ProposalView, pool: PoolId, value: Json) -> Decision:
+        """A proposal as users see it."""
+        proposal = view.proposal
+        return Decision(
+            id=proposal.id,
+            key=proposal.key.partition("/")[2],  # without its domain
+            value=value,
+            proposer=proposal.proposer,
+            status=view.status,
+            votes=view.votes,
+            needed=view.needed,
+            voters=view.voters,
+            created=proposal.created_ms / 1000,
+            decided=None if view.ended_ns is None else seconds(self._state.wall_offset_ns + view.ended_ns),
+            threshold=view.threshold,
+            pool=pool,
+        )
+
+    def clusters(self) -> Sequence[Cluster]:
+        return [structs.replace(each, services=named(each.services)) for each in self._core.registry.clusters()]
+
+    def route(self, to: str, policy: Policy = "optimal") -> RouteView:
+        """As a request goes that begins now, its failover policy included."""
+        state, requests = self._state, self._core.requests
+        self._core.hierarchy.refresh_views()
+        frame, reason = self._asking(to, policy), ""
+        for place, way in requests.sending.ways(frame, frozenset(frame.path)):
+            if way is None:
+                why = "this node is the target" if to == state.id else "it is served here"
+                return RouteView(to, None, state.lowest_first()[0].pool, 0.0, [], why)
+            if isinstance(way, str):
+                reason = way
+                continue
+            stack, route = way
+            policied = place.frame.served_in if requests.locating.failover(frame) is not None else None
+            why = f"region {policied} by the failover policy; " if policied else self._gone(to)
+            is_known = place.target != Target(node=to) or state.member(to) is not None
+            alternatives, cost_ms = list(route.alternatives), route.cost_ns / NS_PER_MS
+            return RouteView(to, route.next_hop, stack.pool, cost_ms, alternatives, why + route.reason, is_known)
+        if frame.node is None:
+            raise NoRouteError(requests.locating.why_not(frame, reason), where=state.id)
+        raise NoRouteError(f"no way to {to!r} ({self._gone(to)}{reason})", where=state.id)
+
+    def _asking(self, to: str, policy: Policy) -> RequestFrame:
+        """A request to a service, a region, a cluster or a node of that name; to a node if nobody knows the name."""
+        frame = beginning(self._state.id, to, policy)
+        if self._state.member(to) is None:
+            if self._core.requests.locating.regions(to):
+                return frame
+            regions = {view.member.region for view in self.members()}
+            if to in regions.union(hub.region for hub in self._state.summaries().values()):
+                return msgspec.structs.replace(frame, region=to)
+        node, cluster = self._core.registry.split_target(to)
+        return msgspec.structs.replace(frame, node=node, cluster=cluster)
+
+    def _gone(self, to: str) -> str:
+        """What the pools say of a node that does not run there any more; it may still be found elsewhere."""
+        member = self._state.member(to)
+        return f"{to} {member.status}; " if member is not None and member.status in ("failed", "left") else ""
+
+
+def members_seen(state: NodeState, stack: PoolStack) -> list[MemberSeen]:
+    """The members of a pool, by id, as clients and other pools hear of them."""
+    return [
+        MemberSeen(
+            id=entry.member.id,
+            tier=entry.member.tier,
+            region=entry.member.region,
+            status=entry.member.status,
+            parent=entry.member.parent,
+            version=entry.member.version,
+            since=round(seconds(state.wall_offset_ns + entry.since_ns), 3),
+            draining=entry.member.draining,
+            coordinates=entry.member.coordinates,
+        )
+        for entry in sorted(stack.table, key=lambda entry: entry.member.id)
+    ]
+
+
+def _view(hub: HubSummary, present: Collection[NodeId], clusters: int | None, services: list[str]) -> HubView:
+    """A hub as people see it. What failed below it, and is `present` elsewhere, has moved."""
+    below = hub.services
+    if below is not None and below.clusters and not clusters:  # a hub of an older release has relayed it
+        clusters, services = below.clusters, list(below.services)
+    return HubView(
+        id=hub.hub,
+        tier=hub.tier,
+        region=hub.region,
+        status=hub.status,
+        draining=hub.draining,
+        coordinates=hub.coordinates,
+        parent=hub.parent,
+        children=hub.children if below is not None else None,
+        clusters=clusters if below is not None else None,
+        services=named(dict.fromkeys(services)) if below is not None else (),
+        failed=tuple(node for node in hub.failed if node not in present),
+    )
+
+
+def read_decree(encoded: bytes) -> tuple[Json, bool]:
+    """The value that a proposal carries, None if it does not decode; and if the proposal only renews a lease."""
+    try:
+        decree = _decrees.decode(encoded)
+        return decode_value(decree.value), decree.renews is not None
+    except (msgspec.MsgspecError, RecursionError, UnicodeDecodeError):
+        return None, False

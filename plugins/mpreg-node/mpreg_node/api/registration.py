@@ -1,0 +1,241 @@
+"""Registrations at a running node. Any node takes a heartbeat or a deregistration, and passes it to the right hub."""
+
+from collections.abc import Collection
+from contextlib import suppress
+from functools import partial
+from typing import TypeVar
+
+import anyio
+
+from mpreg_client.cluster_checks import check_cluster, place
+from mpreg_client.runtime.background import start_alone
+from mpreg_client.wire.services import CLUSTERS, ClustersCall
+from mpreg_core.api.clusters import Cluster
+from mpreg_core.errors import (
+    ConflictError,
+    MpregError,
+    NoRouteError,
+    NotFoundError,
+    RequestTimeoutError,
+    UnavailableError,
+)
+from mpreg_core.ids import ClusterId, NodeId
+from mpreg_node.api.commands import Commands
+from mpreg_node.api.instance_fetch import GatherCall, Gathering
+from mpreg_node.features.journaled_store import CLUSTERS_JOURNAL
+from mpreg_node.features.node_core import NodeCore
+from mpreg_node.features.registry.rows import SERVICE, decode_groups
+from mpreg_node.features.tables import has_tables
+from mpreg_node.runtime.driver import Driver
+
+T = TypeVar("T")
+
+TAKEOVER_S = 4.0
+"""How long a call waits for another hub to take over, if that of its cluster has just failed."""
+
+ANSWER_S, LOOK_S = 1.5, 0.1
+
+REPLICATED_S = 0.25
+"""An id that another hub has just given up is known to be free after this time."""
+
+
+class Registrations:
+    """The methods of `NodeApi` for registered clusters. A call that another hub has passed on is not `passed` again."""
+
+    def __init__(self, driver: Driver, commands: Commands, gathering: Gathering) -> None:
+        self._driver = driver
+        self._core = driver.core.itself
+        self._commands = commands
+        self._gathering = gathering
+        self._at_hub: set[ClusterId] = set()  # what the program has registered, if this node is no hub
+        self._under_way: list[ClusterId] = []
+        self._doubtful: set[ClusterId] = set()  # new ones whose call was cancelled, until they are removed
+
+    async def register_own(self, cluster: Cluster) -> Cluster:
+        """For the program of this node. If it is cancelled, an application that is new is removed again."""
+        check_cluster(cluster)
+        name, clusters = cluster.id, self._core.clusters
+        is_known = name in self._at_hub or name in clusters.held_keys() or clusters.copies(name)
+        is_new = name in self._doubtful or not is_known
+        self._under_way.append(name)
+        try:
+            kept = await self.register(cluster)
+        except anyio.get_cancelled_exc_class():
+            if is_new:
+                self._doubtful.add(name)
+                start_alone(partial(self._undo_register, cluster))
+            raise
+        finally:
+            self._under_way.remove(name)
+        self._doubtful.discard(name)
+        if self._core.state.settings.tier == "cluster":
+            self._at_hub.add(name)
+        return kept
+
+    async def _undo_register(self, cluster: Cluster) -> None:
+        """Not if the program has registered it since, or if another application has the id."""
+        name = cluster.id
+        try:
+            found = await self.heartbeat(name, None, None)
+            if name in self._doubtful and name not in self._under_way and place(found) == place(cluster):
+                await self.deregister(name)
+        finally:
+            if name not in self._under_way:
+                self._doubtful.discard(name)
+
+    async def deregister_own(self, cluster: ClusterId) -> None:
+        """For the program of this node. If it is cancelled, the node finishes the call by itself."""
+        self._at_hub.discard(cluster)
+        try:
+            await self.deregister(cluster)
+        except anyio.get_cancelled_exc_class():
+            start_alone(partial(self._finish_deregister, cluster))
+            raise
+
+    async def _finish_deregister(self, cluster: ClusterId) -> None:
+        if cluster not in self._at_hub and cluster not in self._under_way:
+            await self.deregister(cluster)
+
+    async def register(self, cluster: Cluster, verb: str = "register") -> Cluster:
+        """`verb` is that of a `ClustersCall`: register, lend or return."""
+        check_cluster(cluster)
+        if self._core.state.settings.tier == "cluster":
+            return await self._at_parent(ClustersCall("register", cluster), Cluster)
+        self._driver.handlers.callers.need(filter(None, [*cluster.endpoints, cluster.check]))
+        method = {"register": "register", "lend": "take_in", "return": "take_back"}[verb]
+
+        def change(core: NodeCore) -> Cluster:
+            kept: Cluster = getattr(core.clusters, method)(cluster)
+            return kept
+
+        try:
+            return await self._commands.write(CLUSTERS_JOURNAL, change)
+        except ConflictError:
+            if not self._core.clusters.copies(cluster.id):
+                raise
+        await anyio.sleep(REPLICATED_S)
+        return await self._commands.write(CLUSTERS_JOURNAL, change)
+
+    async def deregister(self, cluster: ClusterId, *, passed: bool = False) -> None:
+        """It also ends the report of a lost instance, at whichever node."""
+        call = ClustersCall("deregister", id=cluster)
+        with self._driver.step() as core:
+            was_lost = core.directory.instances.forget_id(cluster)
+        try:
+            if not await self._elsewhere(call, passed=passed):
+                borrowers = self._borrowers(cluster)
+                await self._commands.write(CLUSTERS_JOURNAL, lambda core: core.clusters.deregister(cluster))
+                await self._tell(borrowers, call)
+        except NotFoundError:
+            if not was_lost and not await self._forget_lost(call, passed=passed):
+                raise
+
+    async def heartbeat(
+        self, cluster: ClusterId, load: float | None, status: str | None, *, passed: bool = False
+    ) -> Cluster:
+        call = ClustersCall("heartbeat", id=cluster, load=load, status=status)
+        answers = await self._elsewhere(call, passed=passed)
+        if answers and answers[0] is not None:
+            return answers[0]
+        with self._driver.step() as core:
+            beating = core.clusters.heartbeat(cluster, load, status)
+        await self._tell(self._borrowers(cluster), call)
+        return beating
+
+    def _borrowers(self, cluster: ClusterId) -> list[NodeId]:
+        return self._core.lending.borrowers(cluster) if self._core.state.draining else []
+
+    async def _tell(self, nodes: list[NodeId], call: ClustersCall) -> bool:
+        """True if one of the nodes did it. The successor of a hub that fails begins a time to live anew."""
+        is_done = False
+        for node in nodes:
+            with suppress(MpregError):
+                await self._ask(node, call)
+                is_done = True
+        return is_done
+
+    async def _ask(self, node: NodeId, call: ClustersCall) -> Cluster | None:
+        kind: type[Cluster | None] = Cluster | None  # type: ignore[assignment]
+        how = {"timeout_s": ANSWER_S, "idempotent": call.verb == "heartbeat"}
+        return await self._commands.ask(node, CLUSTERS, call, kind, **how)
+
+    async def _forget_lost(self, call: ClustersCall, *, passed: bool) -> bool:
+        """End the report of an instance that another node lost. Only members of the global pool know of all such."""
+        state = self._core.state
+        if state.settings.tier == "cluster":  # its hub has looked
+            return False
+        nodes: list[NodeId] = []
+        with anyio.move_on_after(ANSWER_S):
+            for service in self._with_lost(call.id):
+                found = await self._gathering.gather(GatherCall(service))
+                nodes = sorted({it.node for it in found.lost if it.id == call.id} - {state.id})
+                if nodes:
+                    break
+        if not nodes and not passed and state.upper != "global" and state.parent is not None:
+            nodes = [state.parent]
+        return await self._tell(nodes, call)
+
+    def _with_lost(self, instance: str) -> list[str]:
+        """The services of which a living member advertises lost instances. Those that name this one come first."""
+        tables = (each for stack in self._core.state.lowest_first() for each in self._core.directory.tables(stack))
+        found = {
+            (group.sample != instance, key.removeprefix(SERVICE))
+            for member, rows in tables
+            for key, row in rows.items()
+            if member.status != "failed" and key.startswith(SERVICE)
+            for group in decode_groups(row)
+            if group.lost
+        }
+        return list(dict.fromkeys(service for _, service in sorted(found)))
+
+    async def _elsewhere(self, call: ClustersCall, *, passed: bool) -> list[Cluster | None]:
+        """The answer of the hub that has the cluster. Empty if that is this one, or none."""
+        core = self._core
+        kind: type[Cluster | None] = Cluster | None  # type: ignore[assignment]
+        if core.state.settings.tier == "cluster":
+            return [await self._at_parent(call, kind)]
+        until_s = anyio.current_time() + TAKEOVER_S
+        refused: set[NodeId] = set()
+        while not passed and call.id not in core.clusters.held_keys():
+            hub, is_late = await self._holder(call.id, refused), anyio.current_time() >= until_s
+            if hub is not None:
+                try:
+                    return [await self._ask(hub, call)]
+                except (NoRouteError, RequestTimeoutError, UnavailableError):
+                    if is_late:
+                        raise
+                    if hub not in refused:
+                        refused.add(hub)
+                        continue
+                except NotFoundError:  # it may have moved on this very moment
+                    if await self._holder(call.id, refused) in (None, hub):
+                        raise
+            elif is_late or not core.takeover.is_orphan(call.id):
+                break
+            await anyio.sleep(LOOK_S)
+        return []
+
+    async def _holder(self, cluster: ClusterId, refused: Collection[NodeId]) -> NodeId | None:
+        """A hub that neither drains nor has `refused` the call comes first.
+
+        A regional hub names only one of the hubs below it that have a cluster, and one of an older release names none.
+        """
+        core = self._core
+        holders = [
+            (holder.node in refused, member.draining, holder.node)
+            for _, member, holder in core.directory.holders(cluster)
+            if holder.kind == "application" and (has_tables(member) or member.tier == "local")
+        ]
+        is_unknown = not holders and core.state.upper != "global" and not core.takeover.is_orphan(cluster)
+        if is_unknown or (holders and min(holders)[0]):
+            found = await self._gathering.gather(GatherCall(cluster[:256]))
+            nodes = (it.node for it in found.instances if (it.id, it.kind) == (cluster, "application"))
+            holders += ((node in refused, False, node) for node in nodes)
+        return next((node for _, _, node in sorted(holders) if node != core.state.id), None)
+
+    async def _at_parent(self, call: ClustersCall, kind: type[T]) -> T:
+        state = self._core.state
+        if state.parent is None or self._core.uplink.is_stranded():
+            why = "; ".join(self._core.joining.trouble())
+            raise UnavailableError(f"this node has no hub that a cluster could register with: {why}", where=state.id)
+        return await self._commands.ask(state.parent, CLUSTERS, call, kind)

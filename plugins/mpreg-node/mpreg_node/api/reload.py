@@ -1,0 +1,140 @@
+"""Another configuration for a node that runs: what takes effect at once, and what needs a restart."""
+
+import socket
+from collections.abc import Iterator, Mapping
+from dataclasses import replace
+
+from msgspec import structs
+
+from mpreg_core.ids import Family
+from mpreg_core.sockets import reason_of
+from mpreg_node.assembly import changeable_settings, part_of, parts_of, seals_of
+from mpreg_node.config.model import SECTION_OF, NodeConfig
+from mpreg_node.config.problems import ConfigProblems, Path, Problem, problem_at
+from mpreg_node.config.resolve import HANDED_ON
+from mpreg_node.config.values import differing
+from mpreg_node.plan import Plan
+from mpreg_node.runtime.driver import Driver
+
+KNOWN = "other nodes know this node by it"
+OPEN = "its ports are open"
+JOURNAL = "its journal is open"
+LOADED = "plugins are loaded once"
+PROMISED = "the engine must keep what it has promised to the other voters"
+STRANGERS = "the other members of the pool would not understand the new strategy"
+CONNECTED = "connections that are open would stay as they are"
+MADE = "it is read when the node starts"
+LOGS = "the program in which this node runs decides about the log"
+
+FIXED: Mapping[str, str] = {
+    **dict.fromkeys(("node.id", "node.region", "node.hub_tier", "node.stands_by_for", "federation.name"), KNOWN),
+    "node.data_dir": JOURNAL,
+    **dict.fromkeys(("network.listen_host", "network.listen_port", "network.gossip_port"), OPEN),
+    **dict.fromkeys(("network.membership_port", "network.consensus_port", "network.routing_port"), OPEN),
+    "network.advertise_host": KNOWN,
+    "hubs.application_networks": MADE,
+    "federation.default_scope": CONNECTED,
+    **dict.fromkeys(("plugins.block", "plugins.require"), LOADED),
+    "monitoring.tracing": MADE,
+    **dict.fromkeys(("recorder.minutes", "recorder.bytes_max"), MADE),
+    **dict.fromkeys(("security.tls_enabled", "security.tls_optional"), CONNECTED),
+    **dict.fromkeys(("security.gossip_keys_optional", "security.strangers_are_nodes"), CONNECTED),
+}
+"""Key -> why only a restart can change it. All other keys take effect at once, but for those in `_why_fixed`."""
+
+MACHINES: tuple[Family, ...] = ("failure_detector", "gossip", "routing")
+"""Families whose machine may be made anew at any time. A consensus engine must keep what it has promised."""
+
+_TO_TRANSPORT = frozenset((section, key) for section, key, family, _ in HANDED_ON if family == "transport")
+
+
+def waiting(driver: Driver, before: Plan, after: Plan, *, owns_log: bool) -> dict[Path, str]:
+    """The keys that differ, and that only a restart can change: each with the reason. Changes nothing.
+
+    `owns_log`: the log of the process is that of the node.
+    """
+    reasons = {path: _why_fixed(driver, before, after, path) for path in differing(before.config, after.config)}
+    if not owns_log:
+        reasons |= {path: LOGS for path in reasons if path[0] == "logging"}
+    return {path: reason for path, reason in reasons.items() if reason}
+
+
+def _why_fixed(driver: Driver, before: Plan, after: Plan, path: Path) -> str:
+    """Why a key cannot change while the node runs. Empty if it can."""
+    section = path[2] if path[0] == "tiers" else path[0]
+    swapped = driver.core.state.swapped  # these run what their pool has decided, whatever the configuration says
+    if section == "transport" or path in _TO_TRANSPORT:
+        old, new = before.transport, after.transport
+        can_change = old.options == new.options or hasattr(driver.transport, "change")
+        is_same = all(
+            before.relays.get(tier) == after.relays.get(tier) or (tier, "transport") in swapped
+            for tier in before.resolved.pools
+        )
+        return "" if can_change and old.spec is new.spec and is_same else OPEN
+    family = next((family for family, name in SECTION_OF.items() if name == section), None)
+    if family is not None:
+        pools = [
+            (pool[family], after.resolved.pools[tier][family])
+            for tier, pool in before.resolved.pools.items()
+            if (tier, family) not in swapped
+        ]
+        if family == "consensus":
+            return PROMISED if any(old != new for old, new in pools) else ""
+        speaks = [(old.spec.protocol or old.spec.name, new.spec.protocol or new.spec.name) for old, new in pools]
+        return STRANGERS if any(old != new for old, new in speaks) else ""
+    if path[:2] == ("security", "gossip_keys"):
+        is_switch = bool(before.config.security.gossip_keys) != bool(after.config.security.gossip_keys)
+        return CONNECTED if is_switch else ""
+    return FIXED.get(f"{section}.{path[1]}", "")
+
+
+def refusals(config: NodeConfig, reasons: Mapping[Path, str]) -> list[Problem]:
+    """The problems of a configuration that shall take effect as a whole."""
+    text = "only a restart of the node can change this: "
+    return [problem_at(path, text + reason, config.origins) for path, reason in reasons.items()]
+
+
+def change(driver: Driver, before: Plan, after: Plan) -> None:
+    """Have the node go on as `after` says; nothing in it may need a restart.
+
+    Raises `ConfigProblems`, and changes nothing, if the new port for metrics is taken.
+    """
+    if problems := [*_taken_port(before, after)]:
+        raise ConfigProblems(problems)
+    if before.transport.options != after.transport.options:
+        driver.transport.change(after.transport.options)
+    if before.config.security.gossip_keys != after.config.security.gossip_keys:
+        driver.seals = seals_of(after.config)
+    if before.tls is not None and after.tls is not None:
+        before.tls.become(after.tls)
+    with driver.step() as core:
+        state = core.state
+        record = state.own_record(state.upper)
+        state.settings = replace(state.settings, authenticator=after.authenticator, **changeable_settings(after.config))
+        state.parts_of = parts_of(after.resolved)
+        for tier, strategies in after.resolved.pools.items():
+            for family in MACHINES:
+                if strategies[family] != before.resolved.pools[tier][family]:
+                    state.change(tier, part_of(strategies[family]))
+        if state.own_record(state.upper) != record:
+            state.announce()
+        state.review_by(state.now_ns)
+
+
+def moves_services(before: Plan, after: Plan) -> bool:
+    """True if the HTTP API and other services must start anew: they listen elsewhere, or ask others for tokens."""
+    security = structs.replace(before.config.security, gossip_keys=after.config.security.gossip_keys)  # of nodes alone
+    secured = security, before.services.http, before.services.metrics, before.resolved.services
+    return secured != (after.config.security, after.services.http, after.services.metrics, after.resolved.services)
+
+
+def _taken_port(before: Plan, after: Plan) -> Iterator[Problem]:
+    """The new port for metrics, if it is in use: the services could not start anew, and the node would be mute."""
+    old, new = before.services.metrics, after.services.metrics
+    if new is None or (old is not None and old.port == new.port):
+        return
+    try:
+        socket.create_server(new, family=socket.AF_INET6 if ":" in new.host else socket.AF_INET).close()
+    except OSError as error:
+        message = f"cannot listen on {new}: {reason_of(error)}; choose another port"
+        yield problem_at(("monitoring", "metrics_port"), message, after.config.origins)

@@ -1,0 +1,352 @@
+"""A running node as programs and services see it: the `NodeApi`, over one driver."""
+
+import time
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager, AbstractContextManager, asynccontextmanager, nullcontext
+from typing import TYPE_CHECKING, Any
+
+import msgspec
+
+from mpreg_client.arguments import check_handler, check_texts, explains_wrong_calls
+from mpreg_client.catalog_reader import Browsing
+from mpreg_client.recipes import Federation
+from mpreg_client.subscriptions import Subscriptions
+from mpreg_client.traces import current_trace
+from mpreg_client.typed import read_reply, taking_requests
+from mpreg_client.wire.catalog import SERVICES_LISTED, CatalogCall
+from mpreg_client.wire.frames import Delivery
+from mpreg_client.wire.payload import encode_payload
+from mpreg_client.wire.services import (
+    CATALOG_HUBS,
+    PROPOSE,
+    ProposeCall,
+    to_json,
+)
+from mpreg_core.api.catalog import Catalog, InstanceStatus
+from mpreg_core.api.clusters import Candidate, Cluster, Coordinates
+from mpreg_core.api.members import PoolSeen
+from mpreg_core.api.messages import Body, Handler, Message, Payload, Value, typed_request
+from mpreg_core.api.node import (
+    AddedCheck,
+    FindingView,
+    HealthReport,
+    HubView,
+    OperationsApi,
+    Reloaded,
+    Setting,
+)
+from mpreg_core.api.state import DEFAULT_SCOPE, Decision, Scope, ended
+from mpreg_core.api.traces import TraceView
+from mpreg_core.contracts.consensus import Proposal, ProposalView
+from mpreg_core.contracts.events import (
+    Event,
+    NodeStateChanged,
+    Occurrence,
+    Published,
+    RequestPassed,
+    StateChanged,
+)
+from mpreg_core.errors import (
+    MpregError,
+    NotFoundError,
+)
+from mpreg_core.limits import NAME_CHARACTERS_MAX
+from mpreg_core.units import ns
+from mpreg_node.api.catalog import catalog_of, check_call, once_each
+from mpreg_node.api.commands import Commands
+from mpreg_node.api.discovery import caller_of, discover_here
+from mpreg_node.api.event_ring import MEASUREMENTS, EventRing
+from mpreg_node.api.event_streams import Broadcast
+from mpreg_node.api.instance_fetch import GatherCall, Gathered, Gathering
+from mpreg_node.api.operator import Operated
+from mpreg_node.api.reads import read_decree
+from mpreg_node.api.registration import Registrations
+from mpreg_node.api.state import Keys
+from mpreg_node.api.vitals import counters, health
+from mpreg_node.features.messages.unclaimed import Taken
+from mpreg_node.features.node_core import NodeCore
+from mpreg_node.features.requests.pending import Outcome
+from mpreg_node.features.spec import OPERATIONS, missing
+from mpreg_node.kernel.context import CounterKey
+from mpreg_node.kernel.events import Examined
+from mpreg_node.plan import Plan
+from mpreg_node.runtime import clock
+from mpreg_node.runtime.driver import Answer, Driver
+
+if TYPE_CHECKING:
+    from mpreg_node.observe.traces import Traces
+
+
+HUB_TIMEOUT_S = 1.0
+"""How long a node of a local pool waits for its hub, which may have just failed."""
+
+
+@explains_wrong_calls
+class RunningNode(Federation, Browsing, Operated):
+    """Implements `NodeApi`."""
+
+    def __init__(
+        self,
+        driver: Driver,
+        events: Broadcast,
+        plan: Plan,
+        traces: "Traces | None",
+        reload: Callable[[], Awaitable[Reloaded]],
+    ) -> None:
+        super().__init__(driver, plan, reload)
+        self.name = driver.core.state.id
+        engines = [pool["consensus"].options for pool in plan.resolved.pools.values()]
+        self._proposal_timeout_s = max(getattr(options, "proposal_timeout", 10.0) for options in engines)
+        self._tls = plan.tls
+        self._traces = traces
+        self.commands = Commands(driver)
+        self.gathering = Gathering(self._core, self.commands)
+        self.registrations = Registrations(driver, self.commands, self.gathering)
+        self._events = events
+        self.subscriptions = Subscriptions()
+        self._queues: dict[int, str] = {}  # the queue group of a subscriber, by its token
+        self.keys = Keys(driver, self.commands, self.feature)
+        self.recent = EventRing(f"{driver.core.state.id}/{driver.core.state.settings.started_ms:x}")
+        self._added_checks: dict[str, AddedCheck] = {}
+        self.features: dict[str, Any] = {}  # what distributions brought; None if it failed
+
+    @property
+    def state(self) -> Keys:
+        return self.keys
+
+    def health(self) -> HealthReport:
+        return health(self._driver, self._tls, self.status(), self._added_checks)
+
+    def examine(self) -> HealthReport:
+        """The node's health. Its features hear of it, too."""
+        report = self.health()
+        with self._driver.step() as core:
+            core.state.emit(None, Examined(report))
+        return report
+
+    def feature(self, name: str) -> Any:
+        found = self.features.get(name)
+        if found is None:
+            raise missing(name, self.features)
+        return found
+
+    @property
+    def _operations(self) -> OperationsApi:
+        """The feature `operations`."""
+        found: OperationsApi = self.feature(OPERATIONS)
+        return found
+
+    def findings(self) -> Sequence[FindingView]:
+        return self._operations.findings()
+
+    async def federation(self) -> Sequence[PoolSeen]:
+        return await self._operations.federation()
+
+    async def trace(self, service: str, payload: Body, **how: Any) -> TraceView:
+        return await self._operations.trace(service, payload, **how)
+
+    def traces(self) -> Sequence[TraceView]:
+        return self._operations.traces()
+
+    def settings(self) -> Sequence[Setting]:
+        return self._operations.settings()
+
+    async def gossip_test(self, *, timeout: float = 5.0) -> dict[str, Any]:
+        return await self._operations.gossip_test(timeout=timeout)
+
+    def add_check(self, name: str, check: AddedCheck) -> None:
+        self._added_checks[name] = check
+
+    def counters(self) -> Mapping[CounterKey, float]:
+        return counters(self._driver, self._tls)
+
+    # requests and messages
+
+    @typed_request
+    async def request(
+        self,
+        service: str,
+        payload: Payload,
+        *,
+        reply: Any = None,
+        target: str | None = None,
+        timeout: float = 5.0,
+        idempotent: bool = False,
+        hedge: float | None = None,
+        trace: str = "",
+        heard: Callable[[Outcome], None] | None = None,
+    ) -> Any:
+        with self._spanning(service, trace) as told:
+            came = await self.commands.request(
+                service,
+                payload,
+                target=target,
+                timeout_s=timeout,
+                idempotent=idempotent,
+                hedge_s=hedge,
+                trace=told,
+                heard=heard,
+            )
+        return came if reply is None else read_reply(service, came.payload, reply, came.served_by)
+
+    def _spanning(self, service: str, trace: str) -> AbstractContextManager[str]:
+        """A span around a request, if this node traces. Gives the `traceparent` that goes along with the request."""
+        if trace:
+            check_texts(trace=trace)
+        return nullcontext(trace or current_trace()) if self._traces is None else self._traces.asking(service, trace)
+
+    async def serve(self, service: str, handler: Handler) -> None:
+        check_texts(service=service)
+        check_handler(handler)
+        with self._driver.step() as core:
+            core.registry.serve(service)
+        self.add_handler(service, handler)
+
+    def add_handler(self, service: str, handler: Handler) -> None:
+        """Have a service's requests handled, without a word to others."""
+        handler = taking_requests(handler)
+        self._driver.handlers.add(service, handler if self._traces is None else self._traces.handler(handler))
+
+    async def stop_serving(self, service: str) -> None:
+        check_texts(service=service)
+        with self._driver.step() as core:
+            core.registry.unserve(service)
+
+    async def publish(
+        self, topic: str, payload: Payload, *, at_least_once: bool = False, allow_no_receivers: bool = False
+    ) -> Message:
+        check_texts(topic=topic)
+        encoded = encode_payload(payload)
+        if not at_least_once:
+            with self._driver.step() as core:
+                self._driver.check_running()
+                return Message(topic, payload, core.state.id, core.messages.publish(topic, encoded))
+
+        def publish(core: NodeCore, answer: Answer) -> None:
+            core.messages.publish_to_receivers(topic, encoded, answer, allow_no_receivers=allow_no_receivers)
+
+        taken: Taken = await self.commands.durable(self._driver.perform(publish))
+        return Message(topic, payload, self._state.id, taken.id, taken.receivers)
+
+    @asynccontextmanager
+    async def subscribe(self, pattern: str, *, queue: str = "") -> AsyncIterator[AsyncIterator[Message]]:
+        check_texts(pattern=pattern, queue=queue)
+        with self._driver.step() as core:
+            token = core.messages.subscribe(pattern, queue)
+            feed = self.subscriptions.add(pattern, queue)  # before the step ends: a message may wait for it
+            if queue:
+                self._queues[token] = queue
+        try:
+            yield feed
+        finally:
+            self.subscriptions.remove(pattern, queue, feed)
+            self._queues.pop(token, None)
+            with self._driver.step() as core:
+                core.messages.unsubscribe(token)
+
+    def on_occurrence(self, occurrence: Occurrence) -> None:
+        """From the driver: programs may wait for it."""
+        event = occurrence.event
+        if type(event) in MEASUREMENTS:
+            if isinstance(event, RequestPassed) and self._traces is not None:
+                self._traces.passed(event)
+            return
+        self.recent.add(occurrence, time.time())
+        if type(event) is StateChanged:
+            self.keys.watchers.on_changed(event)
+        elif type(event) is Published:
+            self._on_published(event)
+        elif type(event) is NodeStateChanged and event.state == "draining":
+            self.keys.watchers.dismiss()
+
+    def _on_published(self, event: Published) -> None:
+        if self.subscriptions:
+            delivery = Delivery(event.id, event.topic, event.payload, event.origin)
+            queues = tuple(self._queues[token] for token in event.chosen if token in self._queues)
+            self.subscriptions.take(delivery, queues, plain=event.plain)
+
+    def events(self, *kinds: type[Event]) -> AbstractAsyncContextManager[AsyncIterator[Occurrence]]:
+        return self._events.listen(*kinds)
+
+    async def give_jobs_back(self) -> None:
+        """The node stops: the jobs that no loop has seen go back."""
+        if "_desk" in self.__dict__:  # it had to do with queues
+            await self._desk.close()
+
+    # consensus
+
+    async def propose(
+        self, key: str, value: Value, *, scope: Scope = DEFAULT_SCOPE, timeout: float | None = None, wait: bool = True
+    ) -> Decision:
+        if scope is DEFAULT_SCOPE:
+            scope = self._core.state.default_scope
+        value = to_json(value, from_program=True)
+        above, timeout_s = self._core.replication.scopes.above(scope), timeout or self._proposal_timeout_s
+        if above is not None:
+            call = to_json(ProposeCall(key, value, scope, timeout_s))
+            answer = await self.commands.ask_above(above, PROPOSE, call, timeout_s)
+            decision = msgspec.convert(answer, Decision)
+            self._decided_above.append(decision)
+            return ended(decision)
+        if not wait:
+            with self._driver.step() as core:
+                name = core.decisions.propose(lambda outcome: None, scope, key, value, ns(timeout_s))
+            return self._proposal(name)
+        created_ms = clock.wall_ms()
+        made = await self.commands.decide(key, value, scope, timeout_s)
+        try:
+            return ended(self._proposal(made.decided.proposal))
+        except NotFoundError:  # so many ended at once that the engine does not list this one any more
+            end = made.decided
+            proposal = Proposal(end.proposal, end.key, end.value, end.proposer, created_ms, ns(timeout_s))
+            view = ProposalView(proposal, end.status, end.votes, 0, len(end.votes), clock.now_ns())
+            return ended(self._decision(view, self.keys.pool(scope), read_decree(end.value)[0]))
+
+    async def vote(self, proposal: str, yes: bool) -> Decision:
+        with self._driver.step() as core:
+            core.decisions.vote(proposal, yes)
+        return self._proposal(proposal)
+
+    # registry
+
+    async def register(self, cluster: Cluster) -> Cluster:
+        return await self.registrations.register_own(cluster)
+
+    async def deregister(self, cluster: str) -> None:
+        await self.registrations.deregister_own(cluster)
+
+    async def heartbeat(self, cluster: str, *, load: float | None = None, status: str | None = None) -> Cluster:
+        return await self.registrations.heartbeat(cluster, load, status)
+
+    async def discover(self, service: str, *, near: Coordinates | None = None, limit: int = 10) -> Sequence[Candidate]:
+        check_texts(service=service)
+        found = await self.gathering.gather(GatherCall(service[:NAME_CHARACTERS_MAX])) if service else Gathered()
+        return discover_here(self._core, service, near, limit, once_each(found.instances))
+
+    async def catalog(
+        self,
+        name: str = "",
+        *,
+        tags: Sequence[str] = (),
+        region: str = "",
+        status: InstanceStatus | None = None,
+        after: str = "",
+        limit: int = SERVICES_LISTED,
+    ) -> Catalog:
+        call = CatalogCall(name, (tags,) if isinstance(tags, str) else tuple(tags), region, status, after, limit)
+        check_call(call)
+        found = await self.gathering.gather(GatherCall(name) if name else GatherCall(after=after, limit=limit))
+        regions = {hub.region for hub in self._state.summaries().values()}
+        regions.update(entry.member.region for stack in self._state.lowest_first() for entry in stack.table)
+        return catalog_of(call, found, caller_of(self._core), regions)
+
+    async def fetch_hubs(self) -> Sequence[HubView]:
+        hubs, parent = self.hubs(), self._core.uplink.hub
+        if self._state.upper != "local" or parent is None:
+            return hubs
+        try:
+            told = await self.gathering.fetch(parent, CATALOG_HUBS, GatherCall(), list[HubView], HUB_TIMEOUT_S)
+        except MpregError:
+            return hubs
+        below = {hub.id: {"clusters": hub.clusters, "services": hub.services} for hub in told}
+        return [msgspec.structs.replace(hub, **below.get(hub.id, {})) for hub in hubs]

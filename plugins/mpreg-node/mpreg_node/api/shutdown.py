@@ -1,0 +1,91 @@
+"""How a node leaves: it finishes what runs, then it tells the pools, and its voters go on without it."""
+
+import logging
+from typing import Any
+
+import anyio
+
+from mpreg_core.api.node import Remaining
+from mpreg_node.kernel.admission import children
+from mpreg_node.kernel.pool_stack import PoolStack
+from mpreg_node.runtime import clock
+from mpreg_node.runtime.driver import Driver
+
+logger = logging.getLogger("mpreg.node")
+
+STAY_S = 5.0
+QUIET_S = 0.1
+"""A client may have asked just before it heard that the node stops. While clients are connected, the node waits until
+no request has run for so long."""
+
+FLUSH_S = 1.0
+LOOK_S = 0.01
+
+
+def remaining(driver: Driver) -> Remaining:
+    """See `NodeApi`. Nodes stay if no other hub could take them, and so does the leadership of a pool of one."""
+    core = driver.core
+    state, tier = core.state, core.state.settings.tier
+    others = [hub for hub in core.joining.book.in_pools().values() if hub.tier == tier and hub.is_usable]
+    lending = core.lending.under_way()
+    return Remaining(
+        requests=max(0, driver.under_way - len(lending)),
+        clients=len(core.clients),
+        nodes=[member.id for member in children(state)] if others else [],
+        clusters=[*lending, *(cluster.id for cluster in core.lending.left())],
+        leads=[stack.pool for stack in state.lowest_first() if _could_hand_over(stack)],
+    )
+
+
+def _could_hand_over(stack: PoolStack) -> bool:
+    """True if this node leads the pool's engine, and another voter could."""
+    me = stack.state.id
+    machine: Any = stack.consensus.machine
+    if stack.consensus.stopped or getattr(machine.snapshot(), "leader", "") != me:
+        return False
+    return any(member.id in stack.counted() and not member.draining for member in stack.table.present())
+
+
+async def finish(driver: Driver, within_s: float) -> None:
+    """Take nothing new, and wait until what runs has ended, for `within_s` at most."""
+    core = driver.core
+    driver.carry_out(core.drain(clock.now_ns()))
+    if driver.under_way:
+        text = "requests that still run: %d; the node waits for %g s at most"
+        logger.info(text, driver.under_way, within_s, extra={"event": "DrainWaits"})
+    with anyio.move_on_after(within_s):
+        busy_at = anyio.current_time()
+        while (
+            driver.under_way
+            or not core.lending.is_over()
+            or (len(core.clients) and anyio.current_time() - busy_at < QUIET_S)
+        ):
+            if driver.under_way:
+                busy_at = anyio.current_time()
+            await anyio.sleep(LOOK_S)
+    if driver.under_way and within_s:
+        text = "requests that did not end within node.drain_timeout (%g s): %d"
+        logger.warning(text, within_s, driver.under_way, extra={"event": "DrainTimedOut"})
+
+
+def is_busy(driver: Driver) -> bool:
+    """True while requests run, or clusters are on their way to another hub."""
+    return driver.under_way > 0 or not driver.core.lending.is_over()
+
+
+async def leave(driver: Driver) -> None:
+    """Announce the departure, and let that leave the process.
+
+    For at most `STAY_S` the node still votes, so that the pool's voters can go on without it.
+    """
+    core = driver.core
+    if core.state.life == "stopped":  # it has said so
+        return
+    driver.carry_out(core.leave(clock.now_ns()))
+    if not core.may_stop():
+        text = "the node votes on for %g s at most, until the other voters can go on without it"
+        logger.info(text, STAY_S, extra={"event": "DrainWaits"})
+    with anyio.move_on_after(STAY_S):
+        while not core.may_stop():
+            await anyio.sleep(LOOK_S)
+    await driver.outbox.flush(FLUSH_S)

@@ -1,0 +1,130 @@
+"""A node's own health and numbers."""
+
+from collections.abc import Iterable, Mapping
+from dataclasses import replace
+
+from mpreg_core.api.node import AddedCheck, HealthReport, Status
+from mpreg_core.ids import Family
+from mpreg_core.units import MS_PER_S, NS_PER_S, seconds
+from mpreg_node.features.node_core import NodeCore
+from mpreg_node.kernel.context import CounterKey
+from mpreg_node.kernel.pool_stack import PoolStack
+from mpreg_node.observe.health import Observed, Quorum, assess
+from mpreg_node.runtime import clock
+from mpreg_node.runtime.driver import Driver
+from mpreg_node.security.certificates import Certificates, own_certificate
+
+TRANSPORT_GAUGES = frozenset(("connections_open", "partial_bytes"))
+"""What a transport counts as of now; all else it counts since its start."""
+
+FOLLOWS_NS = 10 * NS_PER_S
+
+
+def health(driver: Driver, tls: Certificates | None, status: Status, added: Mapping[str, AddedCheck]) -> HealthReport:
+    """The checks, as of now, with those that a program added."""
+    observed = replace(
+        observed_in(driver.core.itself, status, clock.now_ns()),
+        storage_error=driver.journal.failure,
+        room=driver.journal.room,
+        outbox_bytes=float(driver.outbox.fullest_bytes),
+        locked_out_s=seconds(driver.refused_ns - driver.opened_ns),
+        certificate=own_certificate(tls, clock.wall_ms()) if tls is not None else None,
+    )
+    return assess(observed, added)
+
+
+def observed_in(core: NodeCore, status: Status, now_ns: int) -> Observed:
+    """What the checks need of the node itself, without its driver. So the simulator can ask, too."""
+    stacks, probes = core.state.lowest_first(), core.probes
+    return Observed(
+        status=status,
+        gossip_age_s={stack.pool: _age_s(now_ns, stack.gossip.heard_ns, stack) for stack in stacks},
+        heard_age_s={stack.pool: _age_s(now_ns, max(it.heard_ns for it in stack.hosted), stack) for stack in stacks},
+        quorums={stack.pool: _quorum(core, stack) for stack in stacks},
+        undecided={stack.pool: why for stack in stacks if (why := stack.undecided())},
+        strangers=_strangers(stacks),
+        stopped={} if core.state.life == "stopped" else _stopped(stacks),  # by itself
+        is_stranded=core.uplink.is_stranded(),
+        cut_off=core.state.cut_off,
+        alone=core.joining.alone(),
+        address_doubt=_address_doubt(core),
+        unspread={stack.pool: why for stack, probe in probes.gossip.items() if (why := probe.failure())},
+        unreachable=[each.what for each in probes.reachability.failures()],
+        disk_delay=probes.disk.failure(),
+        clock_ahead_s=core.clock.error_ms / MS_PER_S,
+        clock_reference=core.clock.reference,
+        has_majority_time=core.state.has_majority_time,
+        usage=[usage for feature in (core.replication, *core.brought.values()) for usage in feature.usage()],
+    )
+
+
+def _address_doubt(core: NodeCore) -> str:
+    """A choice among several addresses counts as right once another node uses it."""
+    settings = core.state.settings
+    host, stacks = settings.address.host, core.state.lowest_first()
+    is_used = any(len(stack.table.present()) > 1 for stack in stacks)
+    return f"this node advertises {host}: {settings.address_doubt}" if settings.address_doubt and not is_used else ""
+
+
+def _quorum(core: NodeCore, stack: PoolStack) -> Quorum:
+    present = {member.id for member in stack.table.present()}.difference(stack.forgetful())
+    voters = stack.counted() or stack.voters.ids or (core.state.id,)
+    reachable = sum(1 for voter in voters if voter in present and (voter, "consensus") not in stack.refused)
+    if not stack.needs_voters():
+        return Quorum(0, reachable)
+    views = core.decisions.views(stack)
+    is_of_these = views and views[-1].voters == len(voters)
+    return Quorum(views[-1].needed if is_of_these else len(voters) // 2 + 1, reachable)
+
+
+def _age_s(now_ns: int, heard_ns: int, stack: PoolStack) -> float:
+    """Since something was heard; a pool entered a moment ago has not been silent for longer."""
+    return seconds(now_ns - max(heard_ns, stack.entered_ns))
+
+
+def counters(driver: Driver, tls: Certificates | None) -> Mapping[CounterKey, float]:
+    """The core's counters, and gauges of the driver."""
+    core, state = driver.core.itself, driver.core.itself.state
+    numbers: dict[CounterKey, float] = {**state.counters, **dict(driver.traffic.counters())}
+    for name, feature in core.brought.items():
+        state.core_errors.attempt(f"the figures of feature {name}", lambda it: numbers.update(it.gauges()), feature)
+    numbers["mpreg_event_loop_lag_seconds", ()] = driver.lag_s
+    numbers["mpreg_outbox_bytes", ()] = float(driver.outbox.waiting_bytes)
+    numbers["mpreg_requests_pending", ()] = float(len(core.requests))
+    numbers["mpreg_messages_in_custody", ()] = float(len(core.messages.custody))
+    numbers["mpreg_state_keys", ()] = float(len(core.replication.store))
+    numbers["mpreg_state_bytes", ()] = float(core.replication.store.bytes)
+    if tls is not None and tls.ends_ms:
+        numbers["mpreg_certificate_expiry_timestamp_seconds", ()] = tls.ends_ms / MS_PER_S
+    for stack in state.stacks.values():
+        numbers["mpreg_gossip_items", (("pool", stack.pool),)] = float(len(stack.items))
+        numbers["mpreg_records_rejected_total", (("pool", stack.pool),)] = float(stack.table.rejected)
+    for name, count in driver.transport.stats().items():
+        suffix = "" if name in TRANSPORT_GAUGES else "_total"
+        numbers[f"mpreg_transport_{name}{suffix}", ()] = float(count)
+    return numbers
+
+
+def _stopped(stacks: Iterable[PoolStack]) -> Mapping[Family, list[str]]:
+    """The strategies that broke too often, by family."""
+    found: dict[Family, list[str]] = {}
+    for stack in stacks:
+        for hosted in stack.hosted:
+            if hosted.stopped:
+                found.setdefault(hosted.part.family, []).append(f"{stack.pool}: {hosted.part.strategy}")
+    return found
+
+
+def _strangers(stacks: Iterable[PoolStack]) -> Mapping[Family, list[str]]:
+    """The members that speak another protocol than this node, by the family in which they do.
+
+    A member that has just come may still follow what its pool has decided.
+    """
+    found: dict[Family, list[str]] = {}
+    for stack in stacks:
+        came_ns = {entry.member.id: entry.since_ns for entry in stack.table}
+        present = {each.id for each in stack.table.present() if stack.state.now_ns - came_ns[each.id] >= FOLLOWS_NS}
+        for (node, family), words in sorted(stack.refused.items()):
+            if node in present:
+                found.setdefault(family, []).append(f"{stack.pool}: {words}")
+    return found

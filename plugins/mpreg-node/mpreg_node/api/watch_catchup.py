@@ -1,0 +1,288 @@
+"""Before a node goes on with a watch that began at another node, it makes sure that it is not behind that watch.
+
+The node reads the watched keys at some other members, removed keys included, and merges them (read repair). It sends
+them the live keys that they lack, because their tombstones may no longer be listed. It is then up to date if one of
+these holds:
+
+- The process that served the watch before was among those members.
+- The watch saw only eventual keys, and the node has the newest version that it saw.
+- Those members are a majority of the voters. If linearizable keys are concerned, a linearizable read must succeed, too.
+  A node below the pool that decides has its hub prove this, and reads the keys there.
+
+Otherwise it refuses, and the watch asks again.
+"""
+
+from base64 import b64decode, b64encode
+from collections import Counter
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import suppress
+from itertools import count, islice, takewhile
+from typing import NamedTuple
+
+import anyio
+from msgspec import Struct
+
+from mpreg_client.wire.services import DECIDED, STAMPED, UNORDERED, Rank, Seen
+from mpreg_core.api.state import Scope
+from mpreg_core.errors import MpregError, NotFoundError, ProtocolError, UnavailableError
+from mpreg_core.ids import NodeId
+from mpreg_core.units import ns
+from mpreg_node.api.commands import Commands
+from mpreg_node.api.rpc import fitting
+from mpreg_node.crdt.clock import COUNTER_BITS
+from mpreg_node.crdt.counter import Counter as CounterState
+from mpreg_node.crdt.keys import FullKey, full_key, read_path
+from mpreg_node.crdt.registers import Decision, First, Last
+from mpreg_node.crdt.version import decode
+from mpreg_node.kernel.item_store import make_stamp
+from mpreg_node.runtime.driver import Driver
+
+VERSIONS_SERVICE = "mpreg.versions"
+"""The service of every node that gives other nodes its versions of some keys."""
+
+PEERS_MAX = 4
+"""How many members a node reads at. In a large pool, so many stand for a majority."""
+
+COMPARED_MAX = 1_000
+"""How many keys one call compares."""
+
+PEER_S, CONFIRM_S = 1.0, 2.0
+HUB_S = 2 * (PEER_S + CONFIRM_S) + 1
+"""How long a member, the engine and the hub may take to answer."""
+
+
+class Span(Struct, frozen=True):
+    """The keys of a watch: one key of a domain, or all that begin with it."""
+
+    scope: Scope
+    domain: str
+    key: str
+    is_prefix: bool
+
+    @property
+    def full(self) -> FullKey:
+        return full_key(self.scope, self.domain, self.key)
+
+
+class VersionsCall(Struct, omit_defaults=True):
+    """The keys of a span from the one `after` up to `last`, or to the end. `digest` is of the caller's versions.
+
+    With `catches_up`, the asked node first catches up itself. With `offered`, it merges those versions instead, and
+    answers with the tombstones of the stale ones.
+    """
+
+    span: Span
+    after: str
+    last: str
+    digest: int
+    catches_up: bool = False
+    offered: list[tuple[str, str]] = []
+
+
+class VersionsAnswer(Struct, omit_defaults=True):
+    """The first of those versions by key, in Base64; none unless the digest `differs`. See `Proof` for the rest."""
+
+    life: str
+    versions: list[tuple[str, str]] = []
+    has_majority: bool = False
+    has_decisions: bool = False
+    differs: bool = False
+
+
+class Proof(NamedTuple):
+    """What a round of reading showed: the processes that answered, and whether the node now has all that a majority
+    has, and all decisions."""
+
+    lives: frozenset[str]
+    has_majority: bool
+    has_decisions: bool
+
+
+def rank_of(payload: bytes) -> Rank:
+    """Where a version stands among those of its key."""
+    version = decode(payload) if payload else None
+    if version is None or isinstance(version.state, CounterState | First):  # a later state has no higher stamp
+        return UNORDERED, 0, ""
+    if isinstance(version.state, Decision):
+        return DECIDED, max(version.epoch, version.state.index << COUNTER_BITS), ""
+    return STAMPED, version.stamp(), version.state.register.node if isinstance(version.state, Last) else ""
+
+
+class CatchUp:
+    """Watches of the same keys that come at the same time share a round of reading."""
+
+    def __init__(self, driver: Driver, commands: Commands) -> None:
+        self._driver = driver
+        self._commands = commands
+        self._core = driver.core.itself
+        self.life = f"{self._core.state.id}/{self._core.state.settings.started_ms:x}"
+        self._numbers = count()
+        self._locks: dict[Span, anyio.Lock] = {}
+        self._users: Counter[Span] = Counter()
+        self._proofs: dict[Span, tuple[int, Proof]] = {}
+
+    def versions(self, span: Span, after: str = "") -> Iterator[tuple[FullKey, bytes]]:
+        """What this node holds of a span, by key, removed keys included."""
+        store = self._core.replication.store
+        if not span.is_prefix:
+            found = [span.full] if not after and store.payload(span.full) else []
+            return ((full, store.payload(full)) for full in found)
+        keys = store.keys_since(span.key, (after, span.scope))
+        return ((it, store.payload(it)) for it in keys if (it.scope, it.domain) == (span.scope, span.domain))
+
+    def is_unrelated(self, span: Span, life: str, seen: Seen | None) -> bool:
+        """True if a watch comes from other keys: those of another pool, or of a node that this one never met."""
+        state = self._core.state
+        is_stranger = state.is_standalone() and life.rpartition("/")[0] != state.id
+        return is_stranger or (seen is not None and seen.pool != span.full.pool)
+
+    async def reach(self, span: Span, life: str = "", seen: Seen | None = None) -> None:
+        """Get as far as a watch that has `seen` so much at the process `life`. Raises `UnavailableError`."""
+        if seen is not None and (not seen.key or (not span.is_prefix and self._holds(span, seen))):
+            return
+        proof = await self._shared_round(span, life.rpartition("/")[0])
+        if life in proof.lives or (seen is not None and seen.kinds == 1 << STAMPED and self._holds(span, seen)):
+            return
+        if proof.has_majority and (proof.has_decisions or not self._concerns_decisions(span, seen)):
+            return
+        message = (
+            f"this node may be behind what the watch has seen, and reaches too few voters of {span.full.pool} to "
+            "catch up; retry, or go on at another node"
+        )
+        raise UnavailableError(message, where=self._core.state.id)
+
+    def _holds(self, span: Span, seen: Seen) -> bool:
+        rank = rank_of(self._core.replication.store.payload(full_key(span.scope, span.domain, seen.key)))
+        return rank[0] == seen.rank[0] != UNORDERED and rank >= seen.rank
+
+    def _concerns_decisions(self, span: Span, seen: Seen | None) -> bool:
+        if seen is not None:
+            return bool(seen.kinds & 1 << DECIDED)
+        return any(rank_of(payload)[0] == DECIDED for _, payload in self.versions(span))
+
+    async def _shared_round(self, span: Span, previous: NodeId = "") -> Proof:
+        """The proof of a round that began after this call."""
+        came = next(self._numbers)
+        self._users[span] += 1
+        try:
+            async with self._locks.setdefault(span, anyio.Lock()):
+                if span not in self._proofs or self._proofs[span][0] < came:
+                    self._proofs[span] = next(self._numbers), await self._round(span, previous)
+                return self._proofs[span][1]
+        finally:
+            self._users[span] -= 1
+            if not self._users[span]:
+                del self._users[span], self._locks[span]
+                self._proofs.pop(span, None)
+
+    async def _round(self, span: Span, previous: NodeId) -> Proof:
+        state, scopes = self._core.state, self._core.replication.scopes
+        stacks = [stack for stack in state.lowest_first() if scopes.belongs(stack, span.full)]
+        if not stacks:
+            return Proof(frozenset(), has_majority=False, has_decisions=False)
+        stack = state.stacks.get(span.full.pool, stacks[-1])
+        is_top = stack.pool == span.full.pool or (state.home_address is None and not state.settings.seeds)
+        hub = "" if is_top else state.parent or ""
+        voters = stack.counted() or stack.voters.ids or ((state.id,) if state.is_standalone() else ())
+        alive = [it.id for it in stack.table.present() if it.id != state.id]
+        peers = sorted(alive, key=lambda node: (node not in voters, node < state.id))[:PEERS_MAX]
+        answers: dict[NodeId, VersionsAnswer] = {}
+
+        async def read(node: NodeId) -> None:
+            try:
+                answers[node] = await self._read_at(node, span, catches_up=node == hub)
+            except NotFoundError:  # of an older release: gossip is all that there is
+                answers[node] = VersionsAnswer("", has_majority=True, has_decisions=True)
+            except MpregError:
+                pass
+
+        async with anyio.create_task_group() as tasks:
+            known = state.member(previous)
+            for node in sorted({*peers, hub, previous if known and known.status == "alive" else ""} - {"", state.id}):
+                tasks.start_soon(read, node)
+        lives = frozenset(answer.life for answer in answers.values() if answer.life)
+        if not is_top:
+            above = answers.get(hub, VersionsAnswer(""))
+            return Proof(lives, above.has_majority, above.has_decisions)
+        reached = sum(voter == state.id or voter in answers for voter in voters)
+        # One of two is enough for eventual keys, unless this node has been alone since it started.
+        is_survivor = 0 < 2 * reached == len(voters) and any(entry.heard_ns > 0 for entry in stack.table)
+        has_majority = 2 * reached > len(voters) or reached >= PEERS_MAX or is_survivor
+        is_sure = stack.pool != span.full.pool or (has_majority and await self._confirm(span.scope))
+        return Proof(lives, has_majority, is_sure)
+
+    async def _confirm(self, scope: Scope) -> bool:
+        with suppress(MpregError):
+            await self._driver.perform(lambda core, answer: core.decisions.read(answer, scope, ns(CONFIRM_S)))
+            return True
+        return False
+
+    async def _read_at(self, node: NodeId, span: Span, *, catches_up: bool) -> VersionsAnswer:
+        """Merge what another node holds of a span. Gives its first answer."""
+        first, after = None, ""
+        while True:
+            mine = list(islice(self.versions(span, after), COMPARED_MAX))
+            last = mine[-1][0].key if len(mine) == COMPARED_MAX else ""
+            call = VersionsCall(span, after, last, _digest(mine), catches_up and first is None)
+            answer = await self._ask(node, call)
+            first = first or answer
+            following = answer.versions[-1][0] if answer.versions else last
+            if answer.differs:
+                listed = {key for key, _ in answer.versions}
+                covered = (it for it in mine if not following or it[0].key <= following or not span.is_prefix)
+                await self._offer(node, span, [it for it in covered if it[0].key not in listed])
+            if following <= after or not span.is_prefix:
+                return first
+            after = following
+
+    async def _offer(self, node: NodeId, span: Span, lacking: list[tuple[FullKey, bytes]]) -> None:
+        alive = (it for it in lacking if decode(it[1]).state.alive())
+        while part := _encoded(alive):
+            await self._ask(node, VersionsCall(span, "", "", 0, offered=part))
+
+    async def _ask(self, node: NodeId, call: VersionsCall) -> VersionsAnswer:
+        """Merges the versions of the answer. Raises `UnavailableError` if the store refuses one."""
+        timeout_s = HUB_S if call.catches_up else PEER_S
+        answer = await self._commands.ask(node, VERSIONS_SERVICE, call, VersionsAnswer, timeout_s=timeout_s)
+        refusals = self._core.replication.refusals
+        self._merge(node, call.span, answer.versions)
+        if self._core.replication.refusals > refusals:
+            raise UnavailableError(f"the store is full, or its time is wrong: it refuses versions of {node}")
+        return answer
+
+    def _merge(self, node: NodeId, span: Span, encoded: list[tuple[str, str]]) -> Sequence[tuple[FullKey, bytes]]:
+        if not encoded:
+            return ()
+        try:
+            versions = [(read_path(span.scope, f"{span.domain}/{key}"), b64decode(text)) for key, text in encoded]
+        except ValueError as error:
+            raise ProtocolError(f"expected versions of keys, got something else: {error}", where=node) from None
+        with self._driver.step() as core:
+            return core.replication.merge(node, versions)
+
+    async def answer(self, call: VersionsCall) -> VersionsAnswer:
+        """Serve `VERSIONS_SERVICE`."""
+        answer = VersionsAnswer(self.life)
+        if call.offered:
+            answer.versions = _encoded(self._merge(self._core.state.id, call.span, call.offered))
+            return answer
+        if call.catches_up:
+            _, answer.has_majority, answer.has_decisions = await self._shared_round(call.span)
+        asked = takewhile(lambda it: not call.last or it[0].key <= call.last, self.versions(call.span, call.after))
+        held = list(islice(asked, COMPARED_MAX + 1))
+        if _digest(held) != call.digest:
+            answer.versions, answer.differs = _encoded(held), True
+        return answer
+
+
+def _encoded(versions: Iterable[tuple[FullKey, bytes]]) -> list[tuple[str, str]]:
+    """The first versions that fit into a call. Base64 makes the largest one a third larger, so fewer come before it."""
+    part = fitting(versions, lambda it: 2 * (len(it[0].path) + len(it[1])))
+    return [(full.key, b64encode(payload).decode()) for full, payload in part]
+
+
+def _digest(versions: Iterable[tuple[FullKey, bytes]]) -> int:
+    digest = 0
+    for full, payload in versions:
+        digest ^= make_stamp(payload, full.key)
+    return digest

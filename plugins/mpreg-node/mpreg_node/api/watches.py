@@ -1,0 +1,154 @@
+"""Whoever watches a key at this node: each waits for its next change, and costs nothing while others change."""
+
+from collections import Counter
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from itertools import islice
+
+import anyio
+
+from mpreg_client.runtime.timers import OneShot, one_shots
+from mpreg_client.wire.services import Rank, WatchAnswer, WatchCall
+from mpreg_core.api.state import StateChange
+from mpreg_core.contracts.events import StateChanged
+from mpreg_core.errors import CompactedError
+from mpreg_node.api.event_ring import rest_s
+from mpreg_node.api.rpc import fitting
+from mpreg_node.api.watch_catchup import CatchUp, Span, rank_of
+from mpreg_node.crdt.clock import COUNTER_BITS
+from mpreg_node.crdt.policies import entry_of
+from mpreg_node.features.node_core import NodeCore
+
+WAIT_S_MAX = 60.0
+
+SETTLED_MS = 120_000
+"""If a node that has caught up has no trace of an eventual key that was written so long ago, the key was removed."""
+
+AHEAD_MS_MAX = 60_000
+"""A rank further ahead of this node's time holds no watch back."""
+
+NUMBER_MAX = (1 << 63) - 1
+
+CROWD_MIN = 100
+"""Fewer watchers of a key need no rest."""
+
+
+class Watchers:
+    """`_waiting` has, by scope and key, who is to hear the revision of the next change, and `_below` by prefix.
+
+    `_crowds` has how many watch a key. The more there are, the longer each rests after a change.
+    """
+
+    def __init__(self, core: NodeCore, catch_up: CatchUp) -> None:
+        self._core = core
+        self._catch_up = catch_up
+        self._waiting: dict[tuple[str, str], list[OneShot[int]]] = {}
+        self._below: dict[tuple[str, str], list[OneShot[int]]] = {}
+        self._crowds: Counter[tuple[str, str]] = Counter()
+
+    async def look(self, call: WatchCall) -> WatchAnswer:
+        """See `KeysApi`. Raises `InvalidInputError` for a scope that is not here, `UnavailableError` while behind."""
+        state, store, life = self._core.state, self._core.replication.store, self._catch_up.life
+        span = Span(call.scope, self._core.replication.scopes.domain(call.scope), call.key, call.is_prefix)
+        answer = None
+        if call.life == life and not call.after:
+            with suppress(CompactedError), self._in_crowd(call) as others:
+                if others >= CROWD_MIN:
+                    await anyio.sleep(rest_s(others))
+                answer = self._next(call, call.revision)
+                if answer is None and (revision := await self._changed(call)):
+                    answer = self._next(call, max(call.revision, revision - 1))
+                answer = answer or WatchAnswer(life, store.revision, is_news=False)
+        is_resumed = call.life not in ("", life)
+        is_unrelated = is_resumed and self._catch_up.is_unrelated(span, call.life, call.seen)
+        if is_resumed and not is_unrelated:
+            await self._catch_up.reach(span, call.life, call.seen)
+        answer = answer or self._as_it_is(call, span)
+        answer.pool, answer.is_unrelated = span.full.pool, is_unrelated
+        answer.settled, answer.newest = store.epoch(span.full), NUMBER_MAX  # a restore removes keys without a trace
+        if state.is_time_confirmed():
+            answer.settled = max(answer.settled, (state.wall_ms - SETTLED_MS) << COUNTER_BITS)
+            answer.newest = (state.wall_ms + AHEAD_MS_MAX) << COUNTER_BITS
+        if not state.settings.durable and state.is_standalone():  # there is no other copy of the keys
+            answer.settled = NUMBER_MAX
+        return answer
+
+    def _as_it_is(self, call: WatchCall, span: Span) -> WatchAnswer:
+        """A key, or the next part of the keys of a prefix."""
+        store, life = self._core.replication.store, self._catch_up.life
+        if not call.is_prefix:
+            ranks = [rank_of(payload) for _, payload in self._catch_up.versions(span)]
+            return WatchAnswer(life, store.revision, store.entry(span.full), ranks=ranks)
+        found = (
+            (StateChange(store.revision_of(full), full.key, call.scope, entry), rank_of(payload))
+            for full, payload in self._catch_up.versions(span, call.after)
+            if (entry := store.entry(full)) is not None or call.seen is not None
+        )
+        part = list(fitting(found))
+        return WatchAnswer(life, store.revision, changes=[it for it, _ in part], ranks=[rank for _, rank in part])
+
+    @contextmanager
+    def _in_crowd(self, call: WatchCall) -> Iterator[int]:
+        """Gives how many others watch the key."""
+        key = call.scope, call.key
+        self._crowds[key] += 1
+        try:
+            yield self._crowds[key] - 1
+        finally:
+            self._crowds[key] -= 1
+            if not self._crowds[key]:
+                del self._crowds[key]
+
+    def _next(self, call: WatchCall, after: int) -> WatchAnswer | None:
+        """The first change of a key after a revision, or those of a prefix. Raises `CompactedError`."""
+        found = self._changes(call, after)
+        part = list(fitting(found) if call.is_prefix else islice(found, 1))
+        if not part:
+            return None
+        changes, ranks = [change for change, _ in part], [rank for _, rank in part]
+        if call.is_prefix:
+            return WatchAnswer(call.life, changes[-1].revision, is_next=True, changes=changes, ranks=ranks)
+        return WatchAnswer(call.life, changes[0].revision, changes[0].entry, is_next=True, ranks=ranks)
+
+    def _changes(self, call: WatchCall, after: int) -> Iterator[tuple[StateChange, Rank]]:
+        replication = self._core.replication
+        full, policies = replication.scopes.full(call.scope, call.key), replication.store.policies
+        for change in replication.store.history.since(after):
+            key, revision = change.full, change.revision
+            if key == full or (call.is_prefix and key.scope == full.scope and key.path.startswith(full.path)):
+                entry = None if change.deleted else entry_of(key, change.payload, revision, policies)
+                yield StateChange(revision, key.key, call.scope, entry), rank_of(change.payload)
+
+    async def _changed(self, call: WatchCall) -> int:
+        """Wait for a change of a key: its revision, or 0 if there is none in time."""
+        all_waiting = self._below if call.is_prefix else self._waiting
+        key, waiter = (call.scope, call.key), one_shots()()
+        waiting = all_waiting.setdefault(key, [])
+        waiting.append(waiter)
+        try:
+            with anyio.move_on_after(min(call.wait, WAIT_S_MAX)):
+                revision: int = await waiter
+                return revision
+            return 0
+        finally:
+            waiting.remove(waiter)
+            if not waiting:
+                all_waiting.pop(key, None)
+
+    def on_changed(self, event: StateChanged) -> None:
+        """A key changed here."""
+        if self._waiting:
+            self._tell(self._waiting.get((event.scope, event.key), ()), event.revision)
+        for (scope, prefix), waiting in self._below.items():
+            if scope == event.scope and event.key.startswith(prefix):
+                self._tell(waiting, event.revision)
+
+    def dismiss(self) -> None:
+        """The node drains: its watchers go on at another one."""
+        for waiting in (*self._waiting.values(), *self._below.values()):
+            self._tell(waiting, 0)
+
+    def _tell(self, waiting: "list[OneShot[int]] | tuple[()]", revision: int) -> None:
+        for waiter in waiting:
+            if not waiter.done():
+                waiter.set_result(revision)

@@ -1,0 +1,197 @@
+"""What must hold between keys, and of texts with a form of their own."""
+
+import base64
+import binascii
+from collections.abc import Callable, Sequence
+from ipaddress import ip_network
+
+from mpreg_core.errors import ConfigError, did_you_mean
+from mpreg_core.limits import TAG_BYTES_MAX, TAGS_MAX
+from mpreg_core.names import is_id
+from mpreg_node.config.decode import shown
+from mpreg_node.config.endpoints import is_ipv6, parse_endpoint
+from mpreg_node.config.model import NodeConfig
+from mpreg_node.config.problems import Path, Problem, problem_at
+from mpreg_node.config.requirements import parse_requirement
+
+_ID_FORM = "expected 1 to 63 letters, digits, '.', '_' or '-' that begin with a letter or digit"
+_GOSSIP_KEY_BYTES = (16, 24, 32)  # AES-128, -192, -256
+_TOKEN_KEY_BYTES_MIN = 32
+
+Report = Callable[[Path, str], None]
+
+
+def check(config: NodeConfig) -> list[Problem]:
+    """The problems that no single key's type shows."""
+    return _found_by((_node, _federation, _hubs, _ports, _security, _roles, _plugins), config)
+
+
+def advise(config: NodeConfig) -> list[Problem]:
+    """What is odd, and does not keep a node from running."""
+    return _found_by((_hub_to_join, _half_secured, _outside_roles), config)
+
+
+def _found_by(rules: Sequence[Callable[[NodeConfig, Report], None]], config: NodeConfig) -> list[Problem]:
+    problems: list[Problem] = []
+
+    def report(path: Path, message: str) -> None:
+        problems.append(problem_at(path, message, config.origins))
+
+    for rule in rules:
+        rule(config, report)
+    return problems
+
+
+def _node(config: NodeConfig, report: Report) -> None:
+    node = config.node
+    names = {"id": node.id, "region": node.region, "parent_hub": node.parent_hub, "stands_by_for": node.stands_by_for}
+    for key, text in names.items():
+        if text is not None and not is_id(text):
+            report(("node", key), f"{_ID_FORM}, got {shown(text, False)}")
+    own = f"{shown(node.id, False)}, this node's own ({problem_at(('node', 'id'), '', config.origins)})"
+    if node.hub_tier == "global" and node.parent_hub is not None:
+        report(("node", "parent_hub"), "a global hub has no parent: remove the key, or choose another hub_tier")
+    elif node.parent_hub == node.id:
+        report(("node", "parent_hub"), f"expected another node's id, got {own}")
+    if node.stands_by_for is not None and node.hub_tier not in ("global", "regional"):
+        report(("node", "stands_by_for"), f"only a global or regional hub stands by, and hub_tier is {node.hub_tier}")
+    elif node.stands_by_for == node.id:
+        report(("node", "stands_by_for"), f"expected another hub's id, got {own}")
+    if len(node.tags) > TAGS_MAX:
+        report(("node", "tags"), f"expected at most {TAGS_MAX} tags, got {len(node.tags)}")
+    for key, text in node.tags.items():
+        if max(len(key.encode()), len(text.encode())) > TAG_BYTES_MAX:
+            report(("node", "tags", key), f"expected at most {TAG_BYTES_MAX} bytes for key and for value, got more")
+        elif (size := len(key) + len(text)) > TAG_BYTES_MAX:  # other nodes would drop this node's record
+            report(("node", "tags", key), f"expected at most {TAG_BYTES_MAX} characters in key and value, got {size}")
+
+
+def _federation(config: NodeConfig, report: Report) -> None:
+    federation = config.federation
+    if not is_id(federation.name):
+        report(("federation", "name"), f"{_ID_FORM}, got {federation.name!r}")
+    if federation.bootstrap_expect is not None and config.node.hub_tier != "global":
+        message = f"only global hubs wait for each other, and hub_tier is {config.node.hub_tier}: remove the key"
+        report(("federation", "bootstrap_expect"), message)
+    for index, seed in enumerate(federation.seeds):
+        try:
+            parse_endpoint(seed, 1)
+        except ValueError as error:
+            report(("federation", "seeds", index), str(error))
+    for peer_id in federation.peers:
+        path = ("federation", "peers", peer_id)
+        host = config.peer(peer_id).host
+        if not is_id(peer_id):
+            report(path, f"{_ID_FORM} as the peer's id, got {peer_id!r}")
+        if ":" in host and not is_ipv6(host):
+            report(
+                path,
+                f"expected a host without a port, got {shown(host, False)}: write {{host: ..., membership_port: ...}}",
+            )
+
+
+def _hubs(config: NodeConfig, report: Report) -> None:
+    for index, text in enumerate(config.hubs.application_networks):
+        try:
+            ip_network(text)
+        except ValueError as error:
+            report(("hubs", "application_networks", index), f"expected a network such as 10.0.0.0/8: {error}")
+
+
+def _ports(config: NodeConfig, report: Report) -> None:
+    keys = ("listen_port", "gossip_port", "membership_port", "consensus_port", "routing_port")
+    ports = [("network", key, getattr(config.network, key)) for key in keys]
+    if config.monitoring.metrics_enabled:
+        ports.append(("monitoring", "metrics_port", config.monitoring.metrics_port))
+    used: dict[int, str] = {}
+    for section, key, port in ports:
+        if port and port in used:
+            report((section, key), f"expected an unused port, got {port}, which {used[port]} has")
+        used.setdefault(port, f"{section}.{key}")
+
+
+def _security(config: NodeConfig, report: Report) -> None:
+    security = config.security
+    for key in ("cert_file", "key_file", "ca_file"):
+        if security.tls_enabled and getattr(security, key) is None:
+            report(("security", key), "expected a path, because tls_enabled is true")
+    for index, gossip_key in enumerate(security.gossip_keys):
+        try:
+            size = len(base64.b64decode(gossip_key, validate=True))
+        except (binascii.Error, ValueError):
+            size = 0
+        if size not in _GOSSIP_KEY_BYTES:
+            report(("security", "gossip_keys", index), "expected base64 of 16, 24 or 32 bytes, got something else")
+    if len(set(security.gossip_keys)) < len(security.gossip_keys):
+        report(("security", "gossip_keys"), "expected each key once")
+    authentication = security.authentication
+    if authentication and authentication.method == "jwt":
+        path = ("security", "authentication", "secret_key")
+        size = len((authentication.secret_key or "").encode())
+        if not size and authentication.keys_file is None:
+            report(path, "expected the key that signs tokens, because method is jwt")
+        elif 0 < size < _TOKEN_KEY_BYTES_MIN:
+            # RFC 7518, section 3.2
+            report(path, f"expected at least {_TOKEN_KEY_BYTES_MIN} bytes (`openssl rand -base64 32`), got {size}")
+
+
+def _roles(config: NodeConfig, report: Report) -> None:
+    roles = config.security.authorization
+    if roles is None or not roles.listed_roles_only:
+        return
+    path = ("security", "authorization", "listed_roles_only")
+    if not roles.rbac_enabled:
+        report(path, "rbac_enabled is false, so every token may do everything: remove one of the two keys")
+    elif not (roles.admin_roles or roles.operator_roles or roles.viewer_roles):
+        report(path, "expected a name in admin_roles, operator_roles or viewer_roles, or no token is accepted")
+
+
+def _plugins(config: NodeConfig, report: Report) -> None:
+    for index, text in enumerate(config.plugins.require):
+        try:
+            parse_requirement(text)
+        except ConfigError as error:
+            report(("plugins", "require", index), error.message)
+
+
+def _hub_to_join(config: NodeConfig, report: Report) -> None:
+    node, federation = config.node, config.federation
+    if node.hub_tier == "global" or federation.seeds:
+        return
+    if node.parent_hub is None:
+        report(
+            ("node", "parent_hub"), f"a {node.hub_tier} node has no hub to join without this key or federation.seeds"
+        )
+    elif federation.peers and node.parent_hub not in federation.peers:
+        near = did_you_mean(node.parent_hub, list(federation.peers))
+        report(("node", "parent_hub"), f"not in federation.peers, so it is taken as the name of a host{near}")
+
+
+def _half_secured(config: NodeConfig, report: Report) -> None:
+    security = config.security
+    if security.gossip_keys and security.gossip_keys_optional:
+        why = "nodes without a key are accepted, too: remove this key as soon as all nodes have gossip_keys"
+        report(("security", "gossip_keys_optional"), why)
+    if security.tls_enabled and security.tls_optional:
+        why = "nodes without a certificate are accepted, too: remove this key as soon as all nodes have one"
+        report(("security", "tls_optional"), why)
+    if security.cert_file and not security.tls_enabled:
+        report(("security", "cert_file"), "the certificate is not used, because tls_enabled is false")
+    if security.crl_file and not security.ca_file:
+        report(("security", "crl_file"), "nobody is refused, because there is no ca_file whose certificates it revokes")
+    if security.strangers_are_nodes and not security.gossip_keys and not security.tls_enabled:
+        why = "whoever reaches this node's ports counts as a node, and can read and change everything"
+        report(("security", "strangers_are_nodes"), why)
+
+
+def _outside_roles(config: NodeConfig, report: Report) -> None:
+    authentication, roles = config.security.authentication, config.security.authorization
+    if authentication is None or authentication.method != "jwt" or authentication.keys_file is None:
+        return
+    if roles is None or not roles.listed_roles_only:
+        who = "every token" if roles and not roles.rbac_enabled else "a token with the role `admin`"
+        report(
+            ("security", "authentication", "keys_file"),
+            f"{who} of this issuer is an administrator's here: list your roles in security.authorization, "
+            "and set listed_roles_only: true",
+        )

@@ -1,0 +1,401 @@
+"""The configuration's shape: one Struct per section, with the guide's keys, their units, bounds and defaults.
+
+Times are seconds. A family's section (gossip, membership, consensus, routing, transport) is a `Choice`: the keys beside
+`strategy` are options of that strategy, and only its spec knows them (`config.resolve`).
+"""
+
+import base64
+from collections.abc import Mapping
+from typing import Annotated, Any, Literal, TypeAlias
+
+from msgspec import Meta, Struct, field
+from msgspec.structs import fields
+
+from mpreg_core.api.clusters import Coordinates
+from mpreg_core.api.state import Scope
+from mpreg_core.ids import PLANE_OF, Family, NodeId, PoolTier, Tier
+from mpreg_core.names import Endpoint
+from mpreg_node.config.decode import SECRET
+from mpreg_node.config.endpoints import parse_endpoint
+from mpreg_node.config.problems import Origins, Path, Problem
+from mpreg_node.config.redact import redact
+
+SECTION_OF: dict[Family, str] = {"transport": "transport", **PLANE_OF}
+"""Family -> the section that chooses its strategy. It is called as the plane of the family."""
+
+DEFAULT_STRATEGIES: dict[Family, str] = {
+    "transport": "tcp",
+    "gossip": "hybrid",
+    "failure_detector": "swim",
+    "consensus": "quorum",
+    "routing": "hub",
+}
+"""Family -> the strategy of a pool for which nothing else was chosen."""
+
+Port = Annotated[int, Meta(ge=0, le=65535)]
+Seconds = Annotated[float, Meta(gt=0, le=31_536_000)]
+Count = Annotated[int, Meta(ge=1, le=1_000_000)]
+Host = Annotated[str, Meta(min_length=1, max_length=253, pattern=r"^[^\s/@]+$", description="a host name or address")]
+File = Annotated[str, Meta(min_length=1, max_length=4096, description="a path")]
+Secret = Annotated[str, Meta(min_length=1, description="a text that is not empty", extra=SECRET)]
+Options: TypeAlias = Mapping[str, object]
+
+
+class Section(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """Base of all sections: what it prints is redacted."""
+
+    def __repr__(self) -> str:
+        return f"{type(self).__name__}({redact(self)})"
+
+
+class NodeSection(Section, frozen=True, kw_only=True):
+    """The node itself.
+
+    - `id`: the node's name, unique in the federation. By default, it is the host's name.
+    - `region`: the part of the world that the node is in, such as `eu-west`.
+    - `hub_tier`: the node's level in the tree. A node of tier `cluster` leads nobody.
+    - `coordinates`: where the node stands, as `{latitude: 50.1, longitude: 8.7}`. Requests then prefer near clusters.
+    - `parent_hub`: the id of the hub above. By default, the node asks `federation.seeds` for a hub.
+    - `goes_home`: if the parent hub fails and comes back, the node returns to it. If false, the node stays where it is.
+    - `stands_by_for`: the id of a hub. If that hub fails, this one takes over. Both must be global hubs, or regional
+      hubs of one region.
+    - `drain_timeout`: how long a node that stops waits for running requests. A supervisor must wait longer before it
+      kills the process.
+    - `data_dir`: the folder for the node's identity, values and decisions. Without it, a restarted node has forgotten
+      them.
+    - `tags`: texts that others see at the node. `zone` names its availability zone.
+    """
+
+    id: str = ""
+    region: str = "default"
+    hub_tier: Tier = "cluster"
+    coordinates: Coordinates | None = None
+    parent_hub: str | None = None
+    goes_home: bool = True
+    stands_by_for: str | None = None
+    drain_timeout: Seconds = 30.0
+    data_dir: File | None = None
+    tags: dict[str, str] = {}
+
+
+class Peer(Section, frozen=True, kw_only=True):
+    """Where another node is. By default, its id is its host name, and its ports are the usual ones.
+
+    If only the host differs, write the host alone: `global-hub: 10.0.0.7`.
+
+    - `host`: a host name or an address.
+    - `listen_port`, `gossip_port`, `membership_port`, `consensus_port`, `routing_port`: as in that node's `network`.
+    """
+
+    host: Host = "localhost"
+    listen_port: Port = 8080
+    gossip_port: Port = 8081
+    membership_port: Port = 8082
+    consensus_port: Port = 8083
+    routing_port: Port = 8084
+
+
+class FederationSection(Section, frozen=True, kw_only=True):
+    """What the node belongs to.
+
+    - `name`: the federation's name. All its nodes need the same one.
+    - `seeds`: some members, as `host:membership_port`. A node without `parent_hub` asks them for a hub. If a name
+      has several addresses, it asks at each.
+    - `peers`: where other nodes are: an id, and a host or a host with its ports.
+    - `bootstrap_expect`: for global hubs: how many of them must meet before a new federation decides anything or takes
+      in other nodes. Give all global hubs the same number. It has no effect once the global pool has voters.
+    - `default_scope`: the scope of a key, counter or proposal if the caller names none. Give all nodes the same one.
+      If it is not set, a node keeps the default of the release that last wrote its `data_dir`. A new node takes the
+      default of the hub that it joins, and a new federation has `federation`.
+    """
+
+    name: str = "mpreg"
+    seeds: tuple[str, ...] = ()
+    peers: dict[str, Peer | Host] = {}
+    bootstrap_expect: Count | None = None
+    default_scope: Scope | None = None
+
+
+class NetworkSection(Section, frozen=True, kw_only=True):
+    """Where the node listens, and what it tells others. Port 0 takes a free port.
+
+    - `listen_host`: the address on which all ports listen. If it is not set, they listen on IPv4 and IPv6.
+    - `advertise_host`: the address at which others reach this node. By default, it is `listen_host`, or this machine's
+      address on the route to its hub.
+    - `listen_port`: the HTTP API, the health endpoints and the page at `/`. TCP.
+    - `gossip_port`: values and news about members. TCP and UDP.
+    - `membership_port`: joining and failure detection. TCP and UDP.
+    - `consensus_port`: decisions. TCP and UDP.
+    - `routing_port`: requests and messages of nodes and clients. TCP.
+    - `tcp_nodelay`, `tcp_keepalive`, `connection_pooling`, `max_connections_per_node`, `connection_timeout`: see the
+      options of the transport. By default, the transport's own value counts.
+    """
+
+    listen_host: Host = "0.0.0.0"
+    advertise_host: Host | None = None
+    listen_port: Port = 8080
+    gossip_port: Port = 8081
+    membership_port: Port = 8082
+    consensus_port: Port = 8083
+    routing_port: Port = 8084
+    tcp_nodelay: bool | None = None
+    tcp_keepalive: bool | None = None
+    connection_pooling: bool | None = None
+    max_connections_per_node: Count | None = None
+    connection_timeout: Seconds | None = None
+
+
+class Choice(Struct, frozen=True, kw_only=True):
+    """A family's section. `strategy` None leaves the choice to a weaker layer.
+
+    `written_for` tells of options written for another strategy than the one named here, because a stronger layer
+    (environment, flag) named it later: key -> that other strategy, None = the one of a weaker layer.
+    """
+
+    strategy: str | None = None
+    options: Options = {}
+    path: Path = ()
+    written_for: Mapping[str, str | None] = {}
+
+    def redacted(self) -> object:
+        """The section as plain data without secrets."""
+        return redact(({"strategy": self.strategy} if self.strategy else {}) | dict(self.options))
+
+    def __repr__(self) -> str:
+        return f"Choice({self.redacted()})"
+
+
+class HubsSection(Section, frozen=True, kw_only=True):
+    """How much may be under this hub. If it is full, it refuses further nodes and clusters, and names other hubs.
+
+    Nodes whose own hub is gone or drains do not count. A hub takes at most as many nodes of other hubs as its limit.
+
+    - `max_regional_hubs`: regional hubs under a global hub.
+    - `max_child_hubs`: local hubs under a regional hub.
+    - `max_clusters`: nodes under a local hub, and clusters that are registered with a hub of any tier.
+    - `check_commands`: whether a cluster's health check may run a command on this host.
+    - `application_networks`: the networks in which this hub may call applications, such as `10.0.0.0/8`. By default, it
+      may call all but link-local addresses.
+    """
+
+    max_regional_hubs: Count = 100
+    max_child_hubs: Count = 100
+    max_clusters: Count = 1000
+    check_commands: bool = False
+    application_networks: tuple[str, ...] = ()
+
+
+class MemorySection(Section, frozen=True, kw_only=True):
+    """Bounds on what the node holds. By default, the strategy's own value counts.
+
+    - `max_graph_cache_size`: routes that the router remembers.
+    - `max_gossip_messages`: messages that the gossip strategy holds for members who missed them.
+    - `max_consensus_proposals`: proposals of this node that may be open at once.
+    - `cleanup_interval`: how often the node forgets removed keys, and members that failed or left long ago.
+    """
+
+    max_graph_cache_size: Count | None = None
+    max_gossip_messages: Count | None = None
+    max_consensus_proposals: Count | None = None
+    cleanup_interval: Seconds = 300.0
+
+
+class PluginsSection(Section, frozen=True, kw_only=True):
+    """Which plugins are loaded.
+
+    - `block`: plugins or distributions that are never imported.
+    - `require`: distributions that must be installed, as `name>=1.2,<2`. `name==1.2 sha256:...` also says which files
+      they must have. `mpreg plugins list --no-import` prints this hash. If it differs, the node does not start.
+    - `options`: options of services and features that plugins bring, by the name. Strategies have theirs in their
+      own sections.
+    """
+
+    block: tuple[str, ...] = ()
+    require: tuple[str, ...] = ()
+    options: dict[str, dict[str, Any]] = {}
+
+
+class TracingSection(Section, frozen=True, kw_only=True):
+    """A trace for each request, exported by OTLP over HTTP. It needs the extra `otel`: `pip install mpreg-node[otel]`.
+
+    - `enabled`: whether traces are made.
+    - `endpoint`: the collector, as `http://collector:4318`. By default, OTEL_EXPORTER_OTLP_ENDPOINT names it.
+    - `sample_ratio`: the share of requests that are traced, of those that begin at this node.
+    """
+
+    enabled: bool = False
+    endpoint: str | None = None
+    sample_ratio: Annotated[float, Meta(ge=0, le=1)] = 1.0
+
+
+class MonitoringSection(Section, frozen=True, kw_only=True):
+    """What the node tells about itself.
+
+    - `metrics_enabled`: whether the node serves metrics.
+    - `metrics_port`: the port of the page `/metrics` for Prometheus.
+    - `health_check_interval`: how often the node looks at its own health. It logs each check that changes. `/health`
+      always answers with the present state.
+    - `tracing`: see below.
+    """
+
+    metrics_enabled: bool = True
+    metrics_port: Port = 9090
+    health_check_interval: Seconds = 30.0
+    tracing: TracingSection = TracingSection()
+
+
+class RecorderSection(Section, frozen=True, kw_only=True):
+    """What the node keeps of its latest minutes, so that `mpreg replay` can run them again. It needs `mpreg-recorder`.
+
+    - `minutes`: how many minutes, at least. 0 switches the recorder off.
+    - `bytes_max`: the memory that they may take. If there is no room, the oldest part goes.
+    """
+
+    minutes: Annotated[float, Meta(ge=0, le=60)] = 5.0
+    bytes_max: Annotated[int, Meta(ge=1_000_000)] = 16_000_000
+
+
+class LoggingSection(Section, frozen=True, kw_only=True):
+    """The log on stderr.
+
+    - `level`: the least important lines that are written.
+    - `format`: `console` writes lines for people, `json` writes one JSON object a line.
+    """
+
+    level: Literal["DEBUG", "INFO", "WARNING", "ERROR", "CRITICAL"] = "INFO"
+    format: Literal["console", "json"] = "console"
+
+
+class AuthenticationSection(Section, frozen=True, kw_only=True):
+    """Who may call the API. Without this section, a node answers only programs on its own machine.
+
+    - `method`: `jwt` accepts callers with a token. `none` accepts everybody.
+    - `secret_key`: the secret that signs tokens, 32 bytes or more. A placeholder is refused.
+    - `keys_file`: a JSON Web Key Set. Tokens that were signed with one of these public keys are accepted, too.
+    - `token_expiry`: how long the tokens of `mpreg token issue` last.
+    - `issuer`: what the claim `iss` of a token must be.
+    - `audience`: what the claim `aud` of a token must have. By default, it is the name of the federation, and a token
+      that was signed with `secret_key` may have no `aud`.
+    - `revoked_file`: the tokens and clients that are refused, one a line: `jti ID` or `sub NAME`.
+
+    If `keys_file` or `revoked_file` changes, the node reads it again.
+    """
+
+    method: Literal["jwt", "none"] = "jwt"
+    secret_key: Secret | None = None
+    keys_file: File | None = None
+    token_expiry: Seconds = 3600.0
+    issuer: str = "mpreg-federation"
+    audience: str | None = None
+    revoked_file: File | None = None
+
+
+class AuthorizationSection(Section, frozen=True, kw_only=True):
+    """Which role names in tokens stand for which role.
+
+    - `rbac_enabled`: whether roles count. If false, every token may do everything.
+    - `admin_roles`, `operator_roles`, `viewer_roles`: names that tokens may use for this role.
+    - `listed_roles_only`: whether only the names that the configuration lists count. If false, `admin`, `operator` and
+      `viewer` count, too. Set it if you use `keys_file`.
+    """
+
+    rbac_enabled: bool = True
+    admin_roles: tuple[str, ...] = ("admin",)
+    operator_roles: tuple[str, ...] = ("operator",)
+    viewer_roles: tuple[str, ...] = ("viewer",)
+    listed_roles_only: bool = False
+
+
+class SecuritySection(Section, frozen=True, kw_only=True):
+    """Who is a node, and who may call the API. Without keys and certificates, a node talks on loopback only.
+
+    - `gossip_keys`: the keys of the federation, from `mpreg keys generate`. They encrypt all that nodes say to each
+      other, and whoever has none of them is no node. The first one is used, and the others are still accepted.
+    - `gossip_keys_optional`: whether nodes without a key are also accepted, for the time in which nodes get keys.
+    - `tls_enabled`: whether each node and client proves with a certificate of its own who it is. It needs the three
+      files.
+    - `tls_optional`: whether nodes and clients without a certificate are also accepted, for the time in which they get
+      certificates. If there are `gossip_keys`, a node still needs one.
+    - `cert_file`, `key_file`: this node's certificate, and its private key.
+    - `ca_file`: the certificate of the authority that signs all certificates of the federation.
+    - `crl_file`: the certificates that the authority has revoked, from `mpreg tls cert revoke`.
+    - `strangers_are_nodes`: whether the node talks to other machines although it has neither keys nor certificates.
+      Then whoever reaches its ports counts as a node, and can read and change everything.
+    - `authentication`, `authorization`: see below.
+    """
+
+    gossip_keys: tuple[Secret, ...] = ()
+    gossip_keys_optional: bool = False
+    tls_enabled: bool = False
+    tls_optional: bool = False
+    cert_file: File | None = None
+    key_file: File | None = None
+    ca_file: File | None = None
+    crl_file: File | None = None
+    strangers_are_nodes: bool = False
+    authentication: AuthenticationSection | None = None
+    authorization: AuthorizationSection | None = None
+
+    def keys(self) -> list[bytes]:
+        """The bytes of `gossip_keys`."""
+        return [base64.b64decode(key) for key in self.gossip_keys]
+
+    @property
+    def takes_plain(self) -> bool:
+        """Whether a node needs neither a key nor a certificate."""
+        needs_certificate = self.tls_enabled and not self.tls_optional
+        needs_key = self.gossip_keys and not self.gossip_keys_optional
+        return not (needs_certificate or needs_key)
+
+
+class NodeConfig(Section, frozen=True, kw_only=True):
+    """A node's whole configuration. `warnings` and `origins` are about it, not of it: they do not print."""
+
+    node: NodeSection = NodeSection()
+    federation: FederationSection = FederationSection()
+    network: NetworkSection = NetworkSection()
+    gossip: Choice = Choice(path=("gossip",))
+    membership: Choice = Choice(path=("membership",))
+    consensus: Choice = Choice(path=("consensus",))
+    routing: Choice = Choice(path=("routing",))
+    transport: Choice = Choice(path=("transport",))
+    tiers: dict[PoolTier, dict[Family, Choice]] = {}
+    hubs: HubsSection = HubsSection()
+    memory: MemorySection = MemorySection()
+    plugins: PluginsSection = PluginsSection()
+    monitoring: MonitoringSection = MonitoringSection()
+    recorder: RecorderSection = RecorderSection()
+    logging: LoggingSection = LoggingSection()
+    security: SecuritySection = SecuritySection()
+    warnings: tuple[Problem, ...] = ()
+    origins: Origins = field(default_factory=dict)
+
+    def choice(self, family: Family) -> Choice:
+        """The section of a family."""
+        choice: Choice = getattr(self, SECTION_OF[family])
+        return choice
+
+    def peer(self, node: NodeId) -> Peer:
+        """Where a node is: as `federation.peers` says, else its id as a host name with the default ports."""
+        peer = self.federation.peers.get(node, node)
+        return Peer(host=peer) if isinstance(peer, str) else peer
+
+    def seeds(self) -> tuple[Endpoint, ...]:
+        """The membership endpoints of `federation.seeds`, without this node's own. The port may be left out there."""
+        own = (self.network.advertise_host or self.network.listen_host, self.network.membership_port)
+        found = (parse_endpoint(seed, Peer().membership_port) for seed in self.federation.seeds)
+        return tuple(seed for seed in found if seed != own)
+
+    def redacted(self) -> dict[str, object]:
+        """The configuration as plain data, in the shape of the file, without secrets."""
+        plain = {name: redact(getattr(self, name)) for name in SECTIONS}
+        plain |= {section: self.choice(family).redacted() for family, section in SECTION_OF.items()}
+        tiers = self.tiers.items()
+        return plain | {"tiers": {tier: {SECTION_OF[f]: c.redacted() for f, c in own.items()} for tier, own in tiers}}
+
+    def __repr__(self) -> str:
+        return f"NodeConfig({self.redacted()})"
+
+
+SECTIONS = tuple(item.name for item in fields(NodeConfig) if item.name not in ("warnings", "origins"))
+"""The top-level keys of a configuration file."""

@@ -1,0 +1,173 @@
+"""Policies that know which writes a state contains, so that a merge can tell what is new from what was removed.
+
+`vector_clock` keeps concurrent values as siblings until a write that saw them takes their place. It is a dotted version
+vector set (Preguiça et al. 2012, "Dotted Version Vectors: Efficient Causality Tracking for Distributed Key-Value
+Stores") whose actors are nodes, not clients: a write at a node saw all that the node holds. So there is at most one
+sibling for each actor, and the vector is as long as the writers of the key are many.
+
+`custom:<name>` keeps siblings too; a plugin's function makes them one value.
+
+`set` has elements that come and go on many nodes at once; of an addition and a concurrent removal, the addition wins.
+It is an observed-remove set without tombstones (Bieniusa et al. 2012, "An Optimized Conflict-free Replicated Set"): an
+element stands on the dots of its additions, and a removal takes away the dots that the remover saw.
+"""
+
+from collections.abc import Iterable
+from typing import ClassVar, Generic, Self, TypeAlias, TypeVar
+
+from msgspec import field, structs
+
+from mpreg_core.api.messages import Json
+from mpreg_core.api.state import StatePolicy
+from mpreg_core.errors import InvalidInputError
+from mpreg_node.crdt.clock import Actor, Stamp
+from mpreg_node.crdt.value import GONE, State, Write, decode_value, encode_value
+
+VersionVector: TypeAlias = dict[Actor, Stamp]
+"""actor -> stamp of the last write seen of it; that covers all its earlier ones. Absent: none seen."""
+
+Dots: TypeAlias = dict[Actor, Stamp]
+"""The writes that hold something in place: actor -> the stamp of its write."""
+
+HeldT = TypeVar("HeldT")
+
+
+class Causal(State, Generic[HeldT], frozen=True, array_like=True):
+    """`seen`: all writes this state contains; `held`: what stands of them."""
+
+    seen: VersionVector = field(default_factory=dict)
+    held: dict[str, HeldT] = field(default_factory=dict)
+
+    def erase(self, by: Write) -> Self:
+        return structs.replace(self, seen={**self.seen, by.actor: by.stamp}, held={})
+
+    def alive(self) -> bool:
+        return bool(self.held)
+
+    def stamp(self) -> int:
+        return max(self.seen.values(), default=0)
+
+
+class Siblings(Causal[tuple[Stamp, bytes]], frozen=True, array_like=True, tag=3):
+    """`held`: actor -> (stamp, text) of its value that nobody has replaced."""
+
+    policy: ClassVar[StatePolicy] = "vector_clock"
+
+    def merge(self, other: Self) -> Self:
+        kept = surviving(self._dots(), self.seen, other._dots(), other.seen)
+        nothing = (0, GONE)
+        held = {actor: max(self.held.get(actor, nothing), other.held.get(actor, nothing)) for actor in kept}
+        return structs.replace(self, seen=join(self.seen, other.seen), held=held)
+
+    def _dots(self) -> Dots:
+        return {actor: stamp for actor, (stamp, _) in self.held.items()}
+
+    def write(self, value: Json, by: Write) -> Self:
+        text = encode_value(value)
+        return structs.replace(self, seen={**self.seen, by.actor: by.stamp}, held={by.actor: (by.stamp, text)})
+
+    def read(self) -> Json:
+        return decode_value(self._newest_first()[0])
+
+    def siblings(self) -> list[Json]:
+        return [decode_value(text) for text in self._newest_first()[1:]]
+
+    def _newest_first(self) -> list[bytes]:
+        ranked = sorted(((stamp, actor, text) for actor, (stamp, text) in self.held.items()), reverse=True)
+        return [text for _, _, text in ranked]
+
+    def texts(self) -> Iterable[bytes]:
+        return [text for _, text in self.held.values()]
+
+    def check(self) -> None:
+        super().check()
+        if not covers(self.seen, self._dots()):
+            raise ValueError("expected the vector to cover every sibling")
+        if GONE in self.texts():
+            raise ValueError("expected no removed value among the siblings")
+
+
+class Custom(Siblings, frozen=True, array_like=True, tag=9):
+    """Siblings, and the name of what merges them. Of two names chosen concurrently the higher one wins whole."""
+
+    policy: ClassVar[StatePolicy] = "custom"
+    name: str = ""
+
+    def merge(self, other: Self) -> Self:
+        if self.name != other.name:
+            return self if self.name > other.name else other
+        return super().merge(other)
+
+    def check(self) -> None:
+        super().check()
+        if not self.name:
+            raise ValueError("expected the name of a merge function beside the siblings")
+
+
+EXISTS = ""
+"""Stands beside the elements (no text is empty) for the set itself: so an empty set can be told from none."""
+
+EXPECTED = 'expected {"add": [...], "remove": [...]} or one of the two for a set'
+
+
+class AddWins(Causal[Dots], frozen=True, array_like=True, tag=5):
+    """`held`: an element's JSON text -> the dots of its additions."""
+
+    policy: ClassVar[StatePolicy] = "set"
+
+    def merge(self, other: Self) -> Self:
+        held: dict[str, Dots] = {}
+        for element in self.held.keys() | other.held.keys():
+            dots = surviving(self.held.get(element, {}), self.seen, other.held.get(element, {}), other.seen)
+            if dots:
+                held[element] = dots
+        return type(self)(join(self.seen, other.seen), held)
+
+    def write(self, value: Json, by: Write) -> Self:
+        added, removed = _changes(value)
+        dot = {by.actor: by.stamp}
+        held = {element: dots for element, dots in self.held.items() if element not in removed}
+        return type(self)({**self.seen, **dot}, held | dict.fromkeys([EXISTS, *added], dot))
+
+    def read(self) -> Json:
+        return [decode_value(text) for text in sorted(self.texts())]
+
+    def texts(self) -> Iterable[bytes]:
+        return [element.encode() for element in self.held if element != EXISTS]
+
+    def check(self) -> None:
+        super().check()
+        for dots in self.held.values():
+            if not dots or not covers(self.seen, dots):
+                raise ValueError("expected the vector to cover the dots of every element, and each to have one")
+
+
+def _changes(value: Json) -> tuple[set[str], set[str]]:
+    if isinstance(value, dict) and value and value.keys() <= {"add", "remove"}:
+        added, removed = value.get("add", []), value.get("remove", [])
+        if isinstance(added, list) and isinstance(removed, list):
+            return {encode_value(item).decode() for item in added}, {encode_value(item).decode() for item in removed}
+    raise InvalidInputError(f"{EXPECTED}, got {value!r:.80}")
+
+
+def join(a: VersionVector, b: VersionVector) -> VersionVector:
+    """What has been seen by either."""
+    return a | {actor: stamp for actor, stamp in b.items() if stamp > a.get(actor, 0)}
+
+
+def covers(seen: VersionVector, dots: Dots) -> bool:
+    """True if all the writes have been seen."""
+    return all(stamp <= seen.get(actor, 0) for actor, stamp in dots.items())
+
+
+def surviving(a: Dots, seen_by_a: VersionVector, b: Dots, seen_by_b: VersionVector) -> Dots:
+    """The dots that stand after a merge: those both sides have, and those the other side never saw.
+
+    A dot that the other side saw and no longer has was removed there. Almeida, Shoker, Baquero 2018, "Delta State
+    Replicated Data Types", section 7 (causal data types).
+    """
+    kept = {actor: s for actor, s in a.items() if b.get(actor) == s or s > seen_by_b.get(actor, 0)}
+    for actor, s in b.items():
+        if s > seen_by_a.get(actor, 0):
+            kept[actor] = max(s, kept.get(actor, 0))
+    return kept

@@ -1,0 +1,131 @@
+"""The copy of a pool's keys, and how a store goes back to one. `restored` has the rule that makes this safe.
+
+A pool has the keys that name it as their `pool`: those of its own scope, and also those of the federation if it is the
+global pool, or those of its region. What the pool decided is among them. The keys `PRESENT` are in no copy: a pool that
+goes back to older values is still the same pool, with the strategies that run now.
+"""
+
+from collections.abc import Iterable, Iterator, Sequence
+from hashlib import blake2b
+from typing import TypeAlias
+
+from mpreg_core.api.messages import Json
+from mpreg_core.api.state import Scope
+from mpreg_core.errors import InvalidInputError
+from mpreg_node.crdt.clock import Stamp, stamp_ms
+from mpreg_node.crdt.history import Change
+from mpreg_node.crdt.keys import FullKey, read_path
+from mpreg_node.crdt.registers import Decision
+from mpreg_node.crdt.restore import PRESENT, RESTORED, epoch_above, mark, moved
+from mpreg_node.crdt.store import StateStore
+from mpreg_node.crdt.version import decode, version_of
+
+CopyEntry: TypeAlias = tuple[Scope, str, bytes]
+"""The scope, the path and the version of a key."""
+
+Held: TypeAlias = Iterable[tuple[FullKey, bytes]]
+Told: TypeAlias = list[tuple[FullKey, Change | None]]
+"""Keys that were written, with what watchers see of them."""
+
+PART_KEYS = 500
+PART_BYTES = 256 * 1024
+"""A part of a copy ends here, so that no node is busy with one for long."""
+
+
+class Copies:
+    """Copies of one store's keys, pool by pool. `wall_ms` is wall-clock milliseconds."""
+
+    def __init__(self, store: StateStore) -> None:
+        self._store = store
+
+    def held(self, pool: str) -> Held:
+        """All keys of a pool as they are now. Later writes do not change this. It can be read once."""
+        everything = self._store.frozen()
+        return (each for each in everything if each[0].pool == pool)
+
+    def parts(self, pool: str) -> Iterator[list[CopyEntry]]:
+        """A copy of a pool as it is now: the keys that are not removed, in parts."""
+        return _parts(self.held(pool))
+
+    def digests(self, pool: str) -> Iterator[int]:
+        """A number for each key and value. All of them joined by `^` are the same for the same keys in any order."""
+        return (_digest(full, payload) for full, payload in self.held(pool) if full.key not in PRESENT)
+
+    def newest_ms(self, pool: str) -> int:
+        """About when the last decision or restore was made that is known, in wall-clock milliseconds; 0 for none.
+
+        A restore counts, because no decision before it does any more.
+        """
+        newest = 0
+        for full, payload in self.held(pool):
+            version = decode(payload)
+            if isinstance(version.state, Decision):
+                newest = max(newest, version.state.newest)
+            elif full.key == RESTORED:
+                newest = max(newest, stamp_ms(version.epoch))
+        return newest
+
+    # a restore
+
+    def begin(self, pool: str, wall_ms: int) -> Stamp:
+        """The epoch of a restore that begins now."""
+        return epoch_above((payload for _, payload in self.held(pool)), self._store.clock.now(wall_ms))
+
+    def put_back(self, pool: str, epoch: Stamp, part: Iterable[CopyEntry], wall_ms: int) -> tuple[Told, int]:
+        """Put a part of a copy in the place of what is held. Gives the keys, and how many others do not take it yet.
+
+        Those hold a decision, and the copy has none. They take it after `end`. Raises `InvalidInputError` if the copy
+        is of another pool, `ProtocolError` if it has no versions, and as `StateStore.merge`.
+        """
+        store, told, missed = self._store, list[tuple[FullKey, Change | None]](), 0
+        for scope, path, payload in part:
+            full = _read(scope, path)
+            if full.pool != pool:
+                message = f"the copy has keys of pool {full.pool}, expected keys of {pool}"
+                raise InvalidInputError(message, where=full.key)
+            if full.key in PRESENT:  # copies of earlier versions have them
+                continue
+            change = store.merge(full, moved(payload, epoch), wall_ms=wall_ms)
+            if decode(store.payload(full)).epoch >= epoch:
+                told.append((full, change))
+            else:
+                missed += 1
+        return told, missed
+
+    def end(self, pool: str, epoch: Stamp, source: Json, wall_ms: int) -> Told:
+        """From now on, nothing older than the restore counts in the pool. `source` says what it was restored from."""
+        marks = [mark(scope, domain, epoch, source) for scope, domain in _domains(pool)]
+        return [(full, self._store.merge(full, payload, wall_ms=wall_ms)) for full, payload in marks]
+
+
+def _parts(found: Held) -> Iterator[list[CopyEntry]]:
+    part: list[CopyEntry] = []
+    size = 0
+    for full, payload in found:
+        if full.key != RESTORED and full.key not in PRESENT and decode(payload).state.alive():
+            part.append((full.scope, full.path, payload))
+            size += len(full.path) + len(payload)
+        if len(part) >= PART_KEYS or size >= PART_BYTES:
+            yield part
+            part, size = [], 0
+    if part:
+        yield part
+
+
+def _digest(full: FullKey, payload: bytes) -> int:
+    text = f"{full.scope}/{full.path}/{version_of(payload)}"
+    return int.from_bytes(blake2b(text.encode(), digest_size=8).digest())
+
+
+def _read(scope: Scope, path: str) -> FullKey:
+    try:
+        return read_path(scope, path)
+    except ValueError as error:
+        raise InvalidInputError(str(error), where="keys") from None
+
+
+def _domains(pool: str) -> Sequence[tuple[Scope, str]]:
+    """The domains whose keys a pool has."""
+    tier, _, place = pool.partition(":")
+    more: dict[str, tuple[Scope, str]] = {"global": ("federation", ""), "regional": ("region", place)}
+    return [("pool", pool), more[tier]] if tier in more else [("pool", pool)]

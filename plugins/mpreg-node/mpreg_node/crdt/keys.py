@@ -1,0 +1,64 @@
+"""Names of replicated keys: what a user writes, and the domain in which it is meant."""
+
+from collections.abc import Mapping
+from typing import get_args
+
+from msgspec import Struct
+
+from mpreg_core.api.state import Scope
+from mpreg_core.errors import InvalidInputError
+from mpreg_core.limits import KEY_BYTES_MAX, STATE_KEY_BYTES_MAX
+from mpreg_core.names import pool_id
+
+SCOPES: tuple[Scope, ...] = get_args(Scope)
+
+
+class FullKey(Struct, frozen=True, order=True, gc=False):
+    """`path` is `<domain>/<key>`. A domain is one pool, one region, or the federation, whose name is empty."""
+
+    scope: Scope
+    path: str
+
+    @property
+    def domain(self) -> str:
+        """What the scope means here."""
+        return self.path.partition("/")[0]
+
+    @property
+    def key(self) -> str:
+        """The key as its user wrote it."""
+        return self.path.partition("/")[2]
+
+    @property
+    def pool(self) -> str:
+        """The pool that the domain is named after in answers: its engine decides about the domain's keys."""
+        if self.scope == "pool":
+            return self.path.partition("/")[0]
+        return pool_id("regional", self.domain) if self.scope == "region" else pool_id("global", "")
+
+    def is_within(self, beginnings: Mapping[Scope, str]) -> bool:
+        """True if the path begins as the mapping has it for its scope."""
+        beginning = beginnings.get(self.scope)
+        return beginning is not None and self.path.startswith(beginning)
+
+
+def full_key(scope: Scope, domain: str, key: str) -> FullKey:
+    """A key in a domain."""
+    return FullKey(scope, f"{domain}/{key}")
+
+
+def read_path(scope: Scope, path: str) -> FullKey:
+    """The key of a path that came from outside. Raises `ValueError` if it is none."""
+    if "/" not in path or len(path.encode()) > KEY_BYTES_MAX:
+        raise ValueError(f"expected a domain, '/' and a key in at most {KEY_BYTES_MAX} bytes, got {path!r:.80}")
+    return FullKey(scope, path)
+
+
+def check_key(key: str) -> None:
+    """Raises `InvalidInputError` for a user's key that is empty, too long or no Unicode."""
+    try:
+        size = len(key.encode())
+    except UnicodeEncodeError:
+        raise InvalidInputError(f"expected a key in Unicode without lone surrogates, got {key!r:.80}") from None
+    if not 1 <= size <= STATE_KEY_BYTES_MAX:
+        raise InvalidInputError(f"expected a key of 1 to {STATE_KEY_BYTES_MAX} bytes, got {size}", where=key[:80])

@@ -1,0 +1,502 @@
+"""The store: one node's replica of all keys of all its scopes, as encoded versions that merge."""
+
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from typing import Literal, TypeAlias
+
+import msgspec
+from msgspec import Struct, structs
+
+from mpreg_core import limits
+from mpreg_core.api.messages import Json
+from mpreg_core.api.state import PolicyName, Scope, StateEntry
+from mpreg_core.errors import (
+    ConflictError,
+    InvalidInputError,
+    MpregError,
+    NotFoundError,
+    PayloadTooLargeError,
+    UnavailableError,
+)
+from mpreg_node.crdt.causal import Custom
+from mpreg_node.crdt.clock import HybridClock, Stamp, stamp_ms
+from mpreg_node.crdt.history import Change, History
+from mpreg_node.crdt.keys import FullKey
+from mpreg_node.crdt.order import FIRST, Order, Place
+from mpreg_node.crdt.policies import Merge, Policies, entry_of
+from mpreg_node.crdt.registers import Decision, Last, Lease
+from mpreg_node.crdt.restore import Epochs, check_free
+from mpreg_node.crdt.snapshots import Snapshot, read_entries, read_snapshot
+from mpreg_node.crdt.tombstones import ROUNDS_MIN, Kind, Tombstones, kind_of
+from mpreg_node.crdt.value import Write
+from mpreg_node.crdt.version import AnyState, Version, arrived, decode, decode_checked, encode, policy_of, version_of
+
+TOMBSTONE_MS = 24 * 3600 * 1000
+"""An eventual key's tombstone is active for at most this long. `tombstones` says which ones are forgotten sooner."""
+
+WOKEN_ROUNDS = 30
+"""A dormant tombstone that had to become active stays so for so many rounds."""
+
+MAKE_ROOM = "remove some, then retry"
+
+ABSENT = "0"
+"""The version of a key that does not exist, for `if_version`."""
+
+REVISIONS_PER_MS = 1024
+
+Spare: TypeAlias = Literal[0, 1, 2]
+"""How many eighths of the store's bounds a write may use above them.
+
+New writes may use none. The first eighth is for what other replicas took meanwhile, and the second for decisions: all
+members of a pool have to take them. Removals, and versions no larger than what they replace, always have room.
+"""
+
+
+class Slot(Struct, gc=False):
+    """A key's place: its encoded version, the revision that last changed it, whether it is alive.
+
+    `born` is `Tombstones.absences` as of when the store first held the key.
+    """
+
+    payload: bytes
+    revision: int
+    alive: bool
+    born: int = 0
+
+
+class StateStore:
+    """What a node holds. `Change` is what watchers see of a call, None if they see nothing.
+
+    `life` parts this start of the node from its earlier ones (`Member.started_ms` does): writes of a node that lost
+    its memory must not look like old ones, and revisions of an earlier life are not given out again, for they begin
+    at `life * REVISIONS_PER_MS`. `wall_ms` is wall-clock milliseconds throughout. `merges` are for `custom` policies.
+    """
+
+    def __init__(self, node: str, life: int, merges: Mapping[str, Merge]) -> None:
+        self.clock = HybridClock()
+        self.policies = Policies(merges)
+        self.history = History(node, life * REVISIONS_PER_MS)
+        self._node = node
+        self._actor = f"{node}~{life:x}"
+        self._slots: dict[FullKey, Slot] = {}  # also of removed keys that are still remembered
+        self.held_keys = self._slots.keys
+        self._order = Order(self._slots.keys())
+        self.keys_since = self._order.since
+        self.bytes = 0  # of the paths and payloads of live keys
+        self._removed: dict[FullKey, None] = {}  # eventual keys, in the order of their removal
+        self.tombstones = Tombstones()
+        self.decided: dict[FullKey, int] = {}  # live keys that an engine decided, with their newest index
+        self.removal_of: Callable[[FullKey, Version], Version | None] = lambda full, version: None
+        """The tombstone of a decided version, if the key's engine knows that it was removed."""
+        self.refuted: dict[FullKey, Version] = {}  # tombstones against stale versions that came; see `wake`
+        self.unsaved: dict[FullKey, None] = {}
+        self.leased: dict[FullKey, Last | Decision] = {}
+        self._epochs = Epochs()
+        self.dropped: list[Change] = []  # by a restore; whoever tells watchers and other replicas clears it
+
+    @property
+    def revision(self) -> int:
+        """Grows by one with each visible change here; a number of this node alone."""
+        return self.history.revision
+
+    def __len__(self) -> int:
+        """Keys held, removed ones that are still remembered included."""
+        return len(self._slots)
+
+    @property
+    def keys_used(self) -> int:
+        """What counts against `limits.STATE_KEYS_MAX`: live keys, and tombstones that cannot be forgotten."""
+        return len(self._slots) - self.tombstones.count
+
+    # writing
+
+    def put(
+        self,
+        full: FullKey,
+        value: Json,
+        policy: PolicyName | None = None,
+        if_version: str | None = None,
+        lease: Lease | None = None,
+        *,
+        wall_ms: int,
+    ) -> Change | None:
+        """Write. `payload` then gives what to publish.
+
+        The value is the new one, but for a counter a number to add or `{"add": n}`, for a set `{"add": [...],
+        "remove": [...]}`, for a map fields to merge in, where null removes. Without a policy the key's own holds, or
+        `last_write_wins` where there is none. `if_version` is a version read before, or `ABSENT`. A `lease` goes with
+        `last_write_wins` only; a write without one ends it. Raises
+        `InvalidInputError`, `ConflictError`, `PayloadTooLargeError`, `UnavailableError`; then nothing has changed.
+        """
+        check_free(full)
+        held = self._held(full, wall_ms)
+        alive = held is not None and held.state.alive()
+        self._check_version(full, alive, if_version)
+        # A removed key forgets its policy. What is decided once stays decided.
+        governing = held.state if held is not None and (alive or isinstance(held.state, Decision)) else None
+        begun = self.policies.begun(full.key, governing, policy)
+        if isinstance(begun, Custom):
+            value = self.policies.merged(full.key, governing if isinstance(governing, Custom) else begun, value)
+        stamp = self.clock.now(wall_ms, after=held.stamp() if held else 0)
+        if held is None:
+            base = Version(self._epochs.since(full), begun)
+        elif policy_of(held.state) == policy_of(begun):
+            base = held
+        else:
+            base = Version(stamp, begun)
+        state: AnyState = base.state.write(value, Write(stamp, self._node, self._actor))
+        if lease is not None:
+            if not isinstance(state, Last):
+                message = f"expected policy last_write_wins for a key that ends by itself, got {policy_of(state)}"
+                raise InvalidInputError(message, where=full.key)
+            state = structs.replace(state, lease=lease)
+        version = Version(base.epoch, state)
+        payload = encode(version)
+        self._check_size(full, payload)
+        self.check_bytes(full, len(payload))
+        return self._keep(full, version, payload)
+
+    def delete(self, full: FullKey, if_version: str | None = None, *, wall_ms: int) -> Change | None:
+        """Remove. Raises `NotFoundError`, `ConflictError`; then nothing has changed."""
+        check_free(full)
+        held = self._held(full, wall_ms)
+        if held is None or not held.state.alive():
+            raise _missing(full)
+        self._check_version(full, True, if_version)
+        stamp = self.clock.now(wall_ms, after=held.stamp())
+        return self._keep(full, held.erase(Write(stamp, self._node, self._actor)))
+
+    def epoch(self, full: FullKey) -> Stamp:
+        """The epoch to which the next decision about a key belongs."""
+        if not self._epochs.are_used:  # it is asked for each decision
+            return 0
+        slot = self._slots.get(full)
+        version = decode(slot.payload) if slot is not None else Version(0, Decision())
+        return max(version.epoch if isinstance(version.state, Decision) else 0, self._epochs.since(full))
+
+    def decide(self, full: FullKey, decision: Decision, epoch: Stamp = 0, *, wall_ms: int) -> Change | None:
+        """Apply a committed decision: the highest index holds. Raises `PayloadTooLargeError`, `UnavailableError`."""
+        version, held = Version(epoch, decision), self.state(full)
+        payload = encode(version)
+        if epoch or self._epochs.are_used or (type(held) is Decision and decision.newest <= held.newest):
+            change = self._take(full, version, payload, wall_ms, spare=2, is_committed=True)
+        else:  # nearly always: it replaces what is held, and a merge would only take time
+            if decision.alive():
+                self.check_bytes(full, len(payload), spare=2)
+            change = self._keep(full, version, payload)
+        if full not in self.tombstones.dormant:
+            self.unsaved.pop(full, None)
+        return change
+
+    def lapse(self, full: FullKey) -> Change | None:
+        """Remove a key whose lease ended. Replicas that do so make the same of it."""
+        version = decode(self._slots[full].payload)
+        assert isinstance(version.state, Last)
+        return self._keep(full, Version(version.epoch, version.state.lapse()))
+
+    def replace(self, full: FullKey, version: Version) -> Change | None:
+        """Put a version in place of a higher one that no other replica takes."""
+        return self._keep(full, version)
+
+    # reading
+
+    def get(self, full: FullKey) -> StateEntry:
+        """The entry of a key. Raises `NotFoundError`."""
+        entry = self.entry(full)
+        if entry is None:
+            raise _missing(full)
+        return entry
+
+    def entry(self, full: FullKey) -> StateEntry | None:
+        """The entry of a key, if there is one."""
+        slot = self._slots.get(full)
+        return entry_of(full, slot.payload, slot.revision, self.policies) if slot is not None and slot.alive else None
+
+    def entries(self, prefix: str, beginnings: Mapping[Scope, str], after: Place = FIRST) -> Iterator[StateEntry]:
+        """The entries whose key begins with `prefix` and whose path as `beginnings` has it for their scope.
+
+        They come by key and scope, from the one after a place on. Each is read when its turn comes.
+        """
+        for full in self._order.since(prefix, after):
+            slot = self._slots.get(full)
+            if slot is not None and slot.alive and full.is_within(beginnings):
+                yield entry_of(full, slot.payload, slot.revision, self.policies)
+
+    def state(self, full: FullKey) -> AnyState | None:
+        """What is held of a key, removed or not."""
+        slot = self._slots.get(full)
+        return decode(slot.payload).state if slot is not None else None
+
+    def payload(self, full: FullKey) -> bytes:
+        """The encoded version of a key, removed ones included, for other replicas; empty if nothing is known of it."""
+        slot = self._slots.get(full)
+        return slot.payload if slot is not None else b""
+
+    def revision_of(self, full: FullKey) -> int:
+        """The revision that last changed a key that is held; 0 if nobody could see it here."""
+        return self._slots[full].revision
+
+    def frozen(self) -> Iterator[tuple[FullKey, bytes]]:
+        """The versions of all keys as they are now. Later writes do not change them."""
+        return zip(list(self._slots), [slot.payload for slot in self._slots.values()], strict=True)
+
+    # what other replicas send
+
+    def merge(self, full: FullKey, payload: bytes, *, wall_ms: int) -> Change | None:
+        """Take in another replica's version; the same twice changes nothing.
+
+        A remembered removal that is over `TOMBSTONE_MS` old changes nothing either. Raises `ProtocolError` for bytes
+        that are no version or are stamped too far ahead, `PayloadTooLargeError` where both sides together are over
+        the limit, `UnavailableError` when the store is full; then nothing has changed.
+        """
+        if payload and payload == self.payload(full):
+            return None
+        version = arrived(payload, wall_ms)
+        self.clock.observe(version.stamp(), wall_ms)
+        return self._take(full, version, payload, wall_ms, spare=1)
+
+    def is_news(
+        self, full: FullKey, payload: bytes, *, wall_ms: int, refused: Callable[[MpregError], None] | None = None
+    ) -> bool:
+        """True if `merge` would change something. `refused` gets the error that it would raise."""
+        if payload and payload == self.payload(full):
+            return False
+        try:
+            merged = self._merged(full, arrived(payload, wall_ms), payload, wall_ms)
+            if merged is not None:
+                self._check_size(full, merged[1])
+                if merged[0].state.alive():
+                    self.check_bytes(full, len(merged[1]), spare=1)
+        except MpregError as error:
+            if refused is not None:
+                refused(error)
+            return False
+        return merged is not None
+
+    def collect(self, wall_ms: int) -> Sequence[FullKey]:
+        """Forget removed keys whose time is over, the longest known first; these are to leave the pools' items too."""
+        forgotten = []
+        for full in self._removed:
+            if not _forgettable(decode(self._slots[full].payload), wall_ms):
+                break
+            forgotten.append(full)
+        return self._forget(forgotten)
+
+    def trim(self, may_forget: Callable[[FullKey], bool]) -> Sequence[FullKey]:
+        """Forget the tombstones that have no room, as `collect` does. Call it every few seconds while they are busy."""
+        return self._forget(self.tombstones.trim(may_forget))
+
+    def _forget(self, removed: Sequence[FullKey]) -> Sequence[FullKey]:
+        for full in removed:
+            del self._slots[full]
+            self._removed.pop(full, None)
+            self.tombstones.discard(full)
+        self._order.remove(removed)
+        return removed
+
+    def on_absence(self) -> None:
+        """A replica may be away from now on: the keys that it may hold get dormant tombstones when they are removed."""
+        for full in self.tombstones.on_absence():
+            slot = self._slots.get(full)
+            if slot is not None and not slot.alive:
+                self.tombstones.keep_dormant(full, slot.payload)
+                self.unsaved[full] = None
+
+    def wake(self) -> Sequence[FullKey]:
+        """Make the tombstones active that stale versions have met. They are to be published."""
+        refuted, self.refuted = self.refuted, {}
+        woken = [full for full in refuted if full not in self._slots]
+        for full in woken:
+            self._keep(full, refuted[full], rounds=WOKEN_ROUNDS)
+        return woken
+
+    # over a restart
+
+    def known_keys(self) -> Sequence[FullKey]:
+        """The keys of a checkpoint: those with a dormant tombstone, oldest first, and all that are held."""
+        dormant = self.tombstones.dormant
+        return [*dormant, *(full for full in self._slots if full not in dormant)]
+
+    def excerpt(self, keys: Iterable[FullKey]) -> bytes:
+        """What `restore` takes, of some keys; those that are forgotten are left out."""
+        keys, asleep = list(keys), self.tombstones.dormant
+        entries = [(full.scope, full.path, slot.payload) for full in keys if (slot := self._slots.get(full))]
+        dormant = [(full.scope, full.path, asleep[full]) for full in keys if full in asleep] if asleep else []
+        return msgspec.msgpack.encode(Snapshot(self.revision, self.clock.highest, entries, dormant))
+
+    def restore(self, data: bytes, *, wall_ms: int) -> None:
+        """Take in a snapshot, of an earlier life or another replica; what is newer here stays. Raises `ProtocolError`.
+
+        All is checked before anything changes; too many keys, and a value over its limit, raise as in `merge`.
+        """
+        snapshot, entries = read_snapshot(data)
+        versions = [(full, decode_checked(payload), payload) for full, payload in entries]
+        dormant = [(full, decode_checked(payload), payload) for full, payload in read_entries(snapshot.dormant)]
+        self.clock.resume(snapshot.clock)
+        self.history.skip_to(snapshot.revision)
+        for full, version, payload in versions:
+            self._take(full, version, payload, wall_ms, is_committed=True)
+        for full, _, payload in dormant:
+            self.tombstones.keep_dormant(full, payload)
+        self.dropped.clear()
+
+    def _held(self, full: FullKey, wall_ms: int) -> Version | None:
+        """The version of a key; None also for a removal whose time is over."""
+        slot = self._slots.get(full)
+        if slot is None:
+            return None
+        version = decode(slot.payload)
+        return None if not slot.alive and _forgettable(version, wall_ms) else version
+
+    def _check_version(self, full: FullKey, alive: bool, expected: str | None) -> None:
+        if expected is None:
+            return
+        found = version_of(self._slots[full].payload) if alive else ABSENT
+        if found != expected:
+            message = f"expected version {expected!r}, got {found!r}; read the key again, then retry"
+            raise ConflictError(message, where=full.key)
+
+    def _take(
+        self,
+        full: FullKey,
+        version: Version,
+        came: bytes,
+        wall_ms: int,
+        spare: Spare | None = None,
+        *,
+        is_committed: bool = False,
+    ) -> Change | None:
+        """Keep what a version that came makes of the key, if that is something else than before.
+
+        Without `spare`, the store takes it even if it is over its bounds. A version that `is_committed` is from the
+        engine or the journal, not from another replica.
+        """
+        merged = self._merged(full, version, came, wall_ms, is_committed=is_committed)
+        if merged is None:
+            return None
+        if spare is not None and merged[0].state.alive():
+            self.check_bytes(full, len(merged[1]), spare)
+        return self._keep(full, *merged)
+
+    def _merged(
+        self, full: FullKey, version: Version, came: bytes, wall_ms: int, *, is_committed: bool = False
+    ) -> tuple[Version, bytes] | None:
+        """What is held together with a version that came, also as bytes; None if that is what is held."""
+        if version.epoch < self._epochs.since(full):
+            return None
+        held = self._held(full, wall_ms)
+        if not is_committed and self._is_stale(full, version, held):
+            return None
+        if held is None:
+            return None if _forgettable(version, wall_ms) else (version, came)
+        merged = held.merge(version)
+        # Bytes stay as they came if they can: a later release may have appended something.
+        is_theirs = merged.state is version.state and merged.epoch == version.epoch
+        payload = came if is_theirs else encode(merged)
+        return (merged, payload) if payload != self._slots[full].payload else None
+
+    def _is_stale(self, full: FullKey, version: Version, held: Version | None) -> bool:
+        """True for another replica's version that is older than a tombstone which is no longer active here."""
+        kind = self._kind(full, version)
+        if not version.state.alive():
+            if held is None:
+                return self.tombstones.has_no_room(full, version, kind)
+            is_ordered = kind != "merging" and kind == self._kind(full, held)
+            return not is_ordered and self.tombstones.is_forgotten(full, version, kind)
+        if kind == "merging" or (held is not None and (kind == "last" or isinstance(held.state, Decision))):
+            return False
+        dormant = decode(payload) if (payload := self.tombstones.dormant.get(full)) else None
+        is_older = (
+            dormant is not None and self._kind(full, dormant) == kind and not dormant.merge(version).state.alive()
+        )
+        tombstone = dormant if is_older else self.removal_of(full, version) if kind == "decided" else None
+        if tombstone is not None:
+            self.refuted[full] = tombstone
+        return tombstone is not None
+
+    def _kind(self, full: FullKey, version: Version) -> Kind:
+        return kind_of(version, self._epochs.since(full))
+
+    def check_bytes(self, full: FullKey, size: int, spare: Spare = 0) -> None:
+        """Raise `UnavailableError` if a live version of so many bytes makes the store larger than it may be."""
+        slot = self._slots.get(full)
+        more = size - len(slot.payload) if slot is not None and slot.alive else size + len(full.path)
+        if more > 0 and self.bytes + more > limits.STATE_BYTES_MAX * (8 + spare) // 8:
+            message = f"the store is full: its keys take {self.bytes} of {limits.STATE_BYTES_MAX} bytes; {MAKE_ROOM}"
+            raise UnavailableError(message, where=full.key)
+        most = limits.STATE_KEYS_MAX * (8 + spare) // 8
+        if (slot is None or not slot.alive) and self.keys_used >= most:
+            message = f"the store is full: expected at most {limits.STATE_KEYS_MAX} keys; {MAKE_ROOM}"
+            raise UnavailableError(message, where=full.key)
+
+    def _check_size(self, full: FullKey, payload: bytes) -> None:
+        if len(payload) > limits.ITEM_BYTES_MAX:
+            message = f"expected at most {limits.ITEM_BYTES_MAX} bytes with what the key keeps, got {len(payload)}"
+            raise PayloadTooLargeError(message, where=full.key)
+
+    def _drop_older(self, mark: FullKey) -> None:
+        """A domain was restored: forget what is of an earlier epoch."""
+        for full in [full for full in self._slots if (full.scope, full.domain) == (mark.scope, mark.domain)]:
+            slot = self._slots[full]
+            if decode(slot.payload).epoch < self._epochs.since(full):
+                del self._slots[full]
+                self.bytes -= _size(full, slot.payload) * slot.alive
+                self.tombstones.discard(full)
+                for by_key in (self._removed, self.unsaved, self.leased, self.decided):
+                    by_key.pop(full, None)
+                self.dropped.append(self.history.record(full, True, b""))
+
+    def _keep(self, full: FullKey, version: Version, payload: bytes = b"", rounds: int = ROUNDS_MIN) -> Change | None:
+        """Put a version in its place; a tombstone is active for so many `rounds`. Raises if it is too large."""
+        payload, state = payload or encode(version), version.state
+        self._check_size(full, payload)
+        slot, alive = self._slots.get(full), state.alive()
+        if slot is None:
+            slot = self._slots[full] = Slot(b"", 0, False, self.tombstones.absences)
+            self._order.add(full)
+        elif not slot.alive:
+            self.tombstones.discard(full)
+        if not alive:
+            self._bury(full, version, payload, slot, rounds)
+        if alive and type(state) is Decision:
+            self.decided[full] = state.newest
+        self.bytes += _size(full, payload) * alive - _size(full, slot.payload) * slot.alive
+        seen = payload != slot.payload and (alive or slot.alive)
+        if type(state) is Decision and state.renewed and slot.alive:
+            seen = version_of(payload) != version_of(slot.payload)
+        slot.payload, slot.alive = payload, alive
+        self.unsaved[full] = None
+        self._removed.pop(full, None)
+        self.leased.pop(full, None)
+        if (type(state) is Decision or type(state) is Last) and state.lease is not None:
+            self.leased[full] = state
+        if not alive and not isinstance(state, Decision):
+            self._removed[full] = None
+        if version.epoch and self._epochs.begin(full, version.epoch):
+            self._drop_older(full)
+        if not seen:
+            return None
+        change = self.history.record(full, not alive, payload)
+        slot.revision = change.revision
+        return change
+
+    def _bury(self, full: FullKey, version: Version, payload: bytes, before: Slot, rounds: int) -> None:
+        kind = self._kind(full, version)
+        self.decided.pop(full, None)
+        self.tombstones.add(full, version, kind, rounds)
+        if kind != "merging" and before.alive and before.born < self.tombstones.absences:
+            self.tombstones.keep_dormant(full, payload)
+
+
+def _size(full: FullKey, payload: bytes) -> int:
+    return len(full.path) + len(payload)
+
+
+def _missing(full: FullKey) -> NotFoundError:
+    return NotFoundError(f"there is no key {full.key!r} in scope {full.scope} ({full.pool})", where=full.key)
+
+
+def _forgettable(version: Version, wall_ms: int) -> bool:
+    """True for a removal whose time is over. Removals by decision have no such time."""
+    if version.state.alive() or isinstance(version.state, Decision):
+        return False
+    return stamp_ms(version.stamp()) + TOMBSTONE_MS < wall_ms

@@ -1,0 +1,134 @@
+"""A version of a key: a state of one of the policies, as it travels between replicas and lies in a store."""
+
+from hashlib import blake2b
+from typing import TypeAlias, get_args
+
+import msgspec
+from msgspec import Struct, structs
+
+from mpreg_core import limits
+from mpreg_core.api.state import PolicyName, StatePolicy
+from mpreg_core.errors import ProtocolError
+from mpreg_node.crdt.causal import AddWins, Custom, Siblings
+from mpreg_node.crdt.clock import Stamp, stamp_ms
+from mpreg_node.crdt.counter import Counter
+from mpreg_node.crdt.maps import Fields
+from mpreg_node.crdt.registers import Decision, First, Last
+from mpreg_node.crdt.sequences import Sequence
+from mpreg_node.crdt.value import Write
+
+AnyState: TypeAlias = Last | First | Siblings | Counter | AddWins | Fields | Sequence | Custom | Decision
+
+STATES: dict[StatePolicy, type[AnyState]] = {state.policy: state for state in get_args(AnyState)}
+
+PREFIX = "custom:"
+
+AHEAD_MS_MAX = 24 * 3600 * 1000
+"""A version stamped further ahead of this node's wall clock is refused: its writer's clock is broken, not just off."""
+
+DECIDED_AHEAD_MS_MAX = 100 * 365 * 24 * 3600 * 1000
+"""The same for the index of a decision, which is about its time. The engines believe as much."""
+
+
+def policy_of(state: AnyState) -> PolicyName:
+    """The policy as users name it."""
+    return PREFIX + state.name if type(state) is Custom else state.policy
+
+
+_RANK = {state: rank for rank, state in enumerate(STATES.values())}
+
+
+class Version(Struct, frozen=True, array_like=True):
+    """A key's state, and the epoch it belongs to: the stamp at which the key was last begun anew, 0 for never.
+
+    Merging is lexicographic, which keeps its laws. A decision wins whole over all else: no eventual write takes a lock
+    away. Then the higher epoch wins whole; decisions get a new one only by a restore (`restored`). Within an epoch, of
+    two policies that were chosen concurrently the later one in `AnyState` wins whole; within one policy the states
+    merge.
+    """
+
+    epoch: Stamp
+    state: AnyState
+
+    def merge(self, other: "Version") -> "Version":
+        """What both sides know, together."""
+        ours, theirs = self._order(), other._order()
+        if ours != theirs:
+            return self if ours > theirs else other
+        # Equal ranks: both are of one class, which a union does not show to the type checker.
+        return Version(max(self.epoch, other.epoch), self.state.merge(other.state))  # type: ignore[arg-type]
+
+    def _order(self) -> tuple[bool, Stamp, int]:
+        return isinstance(self.state, Decision), self.epoch, _RANK[type(self.state)]
+
+    def erase(self, by: Write) -> "Version":
+        """With all that is here removed."""
+        state = self.state.erase(by)
+        return Version(self.epoch if state.stamp() else by.stamp, state)
+
+    def stamp(self) -> int:
+        """The newest stamp inside."""
+        return max(self.epoch, self.state.stamp())
+
+
+_encoder = msgspec.msgpack.Encoder(order="deterministic")
+_decoder = msgspec.msgpack.Decoder(Version)
+
+
+def encode(version: Version) -> bytes:
+    """Its bytes: equal versions, equal bytes."""
+    return memoryview(_encoder.encode(version)).tobytes()  # the encoder leaves up to half as much again of unused room
+
+
+def decode(payload: bytes) -> Version:
+    """A version from bytes that this node made or checked."""
+    return _decoder.decode(payload)
+
+
+def decode_checked(payload: bytes) -> Version:
+    """A version from bytes that came from outside. Raises `ProtocolError`."""
+    try:
+        version = _decoder.decode(payload)
+        version.state.check()
+    except (ValueError, RecursionError, msgspec.MsgspecError) as error:
+        raise ProtocolError(f"expected a version of a key, got {len(payload)} bytes that are none: {error}") from None
+    return version
+
+
+def arrived(payload: bytes, wall_ms: int) -> Version:
+    """A version from another replica. Raises `ProtocolError`."""
+    if len(payload) > limits.ITEM_BYTES_MAX:
+        raise ProtocolError(f"expected at most {limits.ITEM_BYTES_MAX} bytes in a version, got {len(payload)}")
+    version = decode_checked(payload)
+    state = version.state
+    if isinstance(state, Decision):  # none could follow one at the end of the range
+        ahead_ms, most = state.newest - wall_ms, DECIDED_AHEAD_MS_MAX
+    else:
+        ahead_ms, most = stamp_ms(version.stamp()) - wall_ms, AHEAD_MS_MAX
+    if ahead_ms > most:
+        raise ProtocolError(f"expected stamps at most {most} ms ahead of this node's clock, got {ahead_ms}")
+    return version
+
+
+def version_of(payload: bytes, version: Version | None = None) -> str:
+    """The opaque version of an entry: the same wherever the key holds the same. That its holder lives is no change.
+
+    `version` is the payload decoded, if the caller has it.
+    """
+    version = version or decode(payload)
+    if type(version.state) is Decision and version.state.renewed:
+        payload = encode(structs.replace(version, state=structs.replace(version.state, renewed=0)))
+    return blake2b(payload, digest_size=10).hexdigest()
+
+
+def legacy_version_of(payload: bytes) -> str | None:
+    """Return the version that a decision had before decisions had leases, or None if it had none.
+
+    Programs may have saved it for `if_version`. It is the hash of the same decision without its last two fields.
+    """
+    version = decode(payload)
+    state = version.state
+    if not isinstance(state, Decision) or state.lease is not None:
+        return None
+    fields = (Decision.__struct_config__.tag, state.index, state.proposal, state.text)
+    return blake2b(_encoder.encode((version.epoch, fields)), digest_size=10).hexdigest()

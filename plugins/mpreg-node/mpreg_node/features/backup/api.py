@@ -1,0 +1,209 @@
+"""The outer part: `node.feature("backup")`, which the HTTP API uses.
+
+A copy is lines of JSON. The first one is a header, then come parts with keys, and the last one has the SHA-256 of all
+lines before. `docs/how-to/backup.md` describes the format.
+"""
+
+import json
+from collections import Counter
+from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
+from contextlib import suppress
+from datetime import UTC, datetime
+from hashlib import sha256
+from itertools import chain
+from time import monotonic
+from typing import Any, NamedTuple
+
+import anyio
+import msgspec
+
+from mpreg_core import ConflictError, Json, MpregError, NodeId, NotFoundError, PoolId, Request
+from mpreg_node import FeatureAccess
+from mpreg_node.crdt.copies import CopyEntry
+from mpreg_node.features.backup.feature import Backup
+
+FORMAT = 1
+"""The version of the format. A reader refuses a higher one."""
+
+CONTENT = "mpreg.backup.content"
+"""Tells other members what this node holds of a pool."""
+
+UNABLE = "unable"
+"""Instead of a reason, if a member has no part in restores, because it runs an older version or lacks this plugin."""
+
+ASK_S = 5.0
+TURN_KEYS = 500
+CONTENT_S = 10.0
+"""What is known of removed keys can change without a new revision. So a node reads all of its keys again after this."""
+
+REST = 12
+"""A node that is copied has so many times longer for requests than it works for the copy."""
+
+
+class Content(NamedTuple):
+    """What a node held at a revision."""
+
+    revision: int
+    at_s: float
+    content: str
+
+
+class BackupApi:
+    """One running node. All calls raise `NotFoundError` if the node is not in the pool."""
+
+    def __init__(self, backup: Backup, access: FeatureAccess) -> None:
+        self._backup = backup
+        self._access = access
+        self._contents: dict[PoolId, Content] = {}
+        access.serve(CONTENT, self._tell_content)
+
+    # a copy
+
+    async def copy(self, pool: PoolId) -> AsyncIterator[bytes]:
+        """The lines of a copy of this moment."""
+        is_complete = await self._has_quorum(pool)
+        memory, jobs = await self._jobs(pool)
+        with self._access.step():
+            keys = self._backup.copies(pool).parts(pool)
+        header = {
+            "mpreg": "backup",
+            "version": FORMAT,
+            "pool": pool,
+            "node": self._access.node.status().node.id,
+            "taken": datetime.now(UTC).isoformat(timespec="milliseconds"),
+            "complete": is_complete,
+        }
+        line, digest, counts = json.dumps(header).encode(), sha256(), Counter(total=0)
+        digest.update(line + b"\n")
+        yield line
+        begun_s = monotonic()
+        for name, part, more in chain(
+            (("total", part, {"keys": part}) for part in keys),
+            (("jobs", part, {"jobs": part, "memory": memory}) for part in jobs),
+        ):
+            counts[name] += len(part)
+            line = msgspec.json.encode(more)
+            digest.update(line + b"\n")
+            await anyio.sleep(REST * (monotonic() - begun_s))
+            yield line
+            begun_s = monotonic()
+        yield json.dumps({**counts, "sha256": digest.hexdigest()}).encode()
+
+    async def _jobs(self, pool: PoolId) -> tuple[str, Iterator[Sequence[Any]]]:
+        """What the feature `queues` copies, if the node has it."""
+        try:
+            queues: Any = self._access.node.feature("queues")
+        except NotFoundError:
+            return "", iter(())
+        found: tuple[str, Iterator[Sequence[Any]]] = await queues.copy(pool)
+        return found
+
+    async def _has_quorum(self, pool: PoolId) -> bool:
+        """True if the pool decides. Then all that it decided before is here, too."""
+        self._backup.stack(pool)
+        try:
+            await self._access.perform(lambda core, answer: self._backup.read(pool, answer))
+        except MpregError:
+            return False
+        return True
+
+    def _refuse_outside(self, pool: PoolId) -> None:
+        """Raise `ConflictError` if something outside decides for the pool, and does not now."""
+        if why := self._backup.stack(pool).trouble():
+            raise ConflictError(f"{why}. Repair that: `recover` is only for pools whose members vote", where=pool)
+
+    # a restore
+
+    async def begin(self, pool: PoolId) -> int:
+        """The epoch of a restore that begins now."""
+        with self._access.step():
+            return self._backup.begin(pool)
+
+    async def put_back(self, pool: PoolId, epoch: int, part: Sequence[CopyEntry]) -> int:
+        """Take a part of a copy. Gives how many keys have to be put back again after `end`."""
+        missed: int = await self._access.perform(lambda core, answer: self._backup.put_back(pool, epoch, part, answer))
+        return missed
+
+    async def end(self, pool: PoolId, epoch: int, source: Json) -> None:
+        """From now on, nothing older than the restore counts in the pool."""
+        await self._access.perform(lambda core, answer: self._backup.end(pool, epoch, source, answer))
+
+    async def others(self, pool: PoolId) -> Mapping[NodeId, str]:
+        """The other members that do not hold the same as this node.
+
+        The reason is `differs`, `failed`, `unable` or an error. A voter that is away counts as failed, also if this
+        node has not seen it since it started.
+        """
+        ours, me = await self._content(pool), self._access.node.status().node.id
+        with self._access.step():
+            stack = self._backup.stack(pool)
+            away = set(stack.counted()) - {member.id for member in stack.table.present()}
+        found = dict.fromkeys(away, "failed")
+
+        async def ask(member: NodeId) -> None:
+            try:
+                reply = await self._access.node.request(CONTENT, pool, target=member, timeout=ASK_S, idempotent=True)
+                if reply.payload != ours:
+                    found[member] = "differs"
+            except MpregError as error:
+                found[member] = UNABLE if isinstance(error, NotFoundError) else error.message
+
+        async with anyio.create_task_group() as tasks:
+            for view in self._access.node.members():
+                member = view.member
+                if view.pool != pool or member.id == me or member.status == "left":
+                    continue
+                if member.status == "failed":
+                    found[member.id] = "failed"
+                else:
+                    tasks.start_soon(ask, member.id)
+        return dict(sorted(found.items()))
+
+    async def _tell_content(self, request: Request) -> Json:
+        return await self._content(str(request.payload))
+
+    async def _content(self, pool: PoolId) -> Json:
+        """A number for all that this node holds of a pool. If nothing changes, it is the one found lately."""
+        with self._access.step():
+            copies, revision, at_s = self._backup.copies(pool), self._backup.revision, monotonic()
+            found = self._contents.get(pool)
+            if found is not None and found.revision == revision and at_s - found.at_s < CONTENT_S:
+                return found.content
+            digests = copies.digests(pool)
+        total = keys = 0
+        for each in digests:
+            total, keys = total ^ each, keys + 1
+            if keys % TURN_KEYS == 0:
+                await anyio.sleep(0)
+        self._contents[pool] = Content(revision, at_s, f"{keys} {total:x}")
+        return self._contents[pool].content
+
+    async def put_jobs_back(self, pool: PoolId, memory: str, jobs: Sequence[Any]) -> None:
+        """Take jobs of a copy."""
+        queues: Any = self._access.node.feature("queues")
+        await queues.put_back(pool, memory, jobs)
+
+    # a pool without a quorum
+
+    async def losses(self, pool: PoolId) -> dict[str, Any]:
+        """Who votes in a pool, and what is known here: for an operator who has to decide about `recover`."""
+        self._refuse_outside(pool)
+        decides = await self._has_quorum(pool)
+        with self._access.step():
+            stack, newest_ms = self._backup.stack(pool), self._backup.copies(pool).newest_ms(pool)
+            forgetful = stack.forgetful()
+            status = {node: getattr(stack.table.member(node), "status", "unknown") for node in stack.counted()}
+        voters = {node: "lost its disk" if node in forgetful else word for node, word in status.items()}
+        return {"pool": pool, "decides": decides, "voters": voters, "newest_ms": newest_ms}
+
+    async def recover(self, pool: PoolId) -> dict[str, Any]:
+        """Have a pool decide again that lost its quorum for good. Raises `ConflictError` if it decides."""
+        self._refuse_outside(pool)
+        if await self._has_quorum(pool):
+            raise ConflictError(f"pool {pool} decides, so there is nothing to recover", where=pool)
+        with self._access.step():
+            self._backup.recover(pool)
+        with suppress(NotFoundError):
+            queues: Any = self._access.node.feature("queues")
+            await queues.rename(pool)
+        return await self.losses(pool)

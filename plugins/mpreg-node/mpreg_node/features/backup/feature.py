@@ -1,0 +1,131 @@
+"""The inner part: what a node does with the copy of a pool, and with a pool that decides nothing any more."""
+
+from collections.abc import Sequence
+from functools import partial
+
+from msgspec import Struct
+
+from mpreg_core import (
+    NORMAL,
+    ConflictError,
+    Delivered,
+    InvalidInputError,
+    Json,
+    NodeId,
+    NotFoundError,
+    PoolId,
+    Scope,
+    ns,
+)
+from mpreg_core.names import Name
+from mpreg_node import Feature, FeatureContext
+from mpreg_node.crdt.copies import Copies, CopyEntry
+from mpreg_node.features.notices import is_present
+from mpreg_node.features.spec import Answer
+from mpreg_node.features.state.replication import item_key
+from mpreg_node.kernel.feature import CONTROL
+from mpreg_node.kernel.item_store import make_item
+from mpreg_node.kernel.pool_stack import PoolStack
+from mpreg_node.wire.channels import CONTROL_CHANNEL
+
+READ_S = 3.0
+"""So long a pool has to say what it decided last. Otherwise it has no quorum."""
+
+SCOPES: dict[str, Scope] = {"global": "federation", "regional": "region", "local": "pool"}
+"""Tier of a pool -> the scope in which its members ask it for decisions."""
+
+NAMED = 3
+"""So many nodes are named that can recover a pool."""
+
+
+class PutBack(Struct, frozen=True, array_like=True, tag=11):
+    """Keys of a pool that a restore has put back at the sender: the key of each gossip item, and its payload.
+
+    The sender tells all members at once, because gossip is made for few keys at a time. It finds what gets lost.
+    """
+
+    pool: Name
+    keys: tuple[tuple[str, bytes], ...]
+
+
+class Backup(Feature):
+    """All calls are for one pool of this node, and raise `NotFoundError` if the node is not in it."""
+
+    def __init__(self, context: FeatureContext) -> None:
+        self._state = context.state
+        self._replication = context.replication
+        self._decisions = context.decisions
+        self._copies = Copies(context.replication.store)
+        self.frames = {CONTROL: {PutBack: lambda source, _, message: self._on_put_back(source, message)}}
+
+    def stack(self, pool: PoolId) -> PoolStack:
+        """What the node has of a pool."""
+        stack = self._state.stacks.get(pool)
+        if stack is None:
+            pools = " and ".join(sorted(self._state.stacks)) or "no pool yet"
+            raise NotFoundError(f"this node is not in pool {pool}, but in {pools}; ask a member of it", where="pool")
+        return stack
+
+    def copies(self, pool: PoolId) -> Copies:
+        """Copies of the keys."""
+        self.stack(pool)
+        return self._copies
+
+    @property
+    def revision(self) -> int:
+        """Grows with each change that a watcher sees."""
+        return self._replication.store.revision
+
+    def read(self, pool: PoolId, answer: Answer) -> None:
+        """Answer once all is here that the pool decided before, or with an error if it has no quorum."""
+        self._decisions.read(answer, SCOPES[self.stack(pool).tier], ns(READ_S))
+
+    def begin(self, pool: PoolId) -> int:
+        """Begin a restore: gives its epoch."""
+        return self.copies(pool).begin(pool, self._state.wall_ms)
+
+    def put_back(self, pool: PoolId, epoch: int, part: Sequence[CopyEntry], answer: Answer) -> None:
+        """Take a part of a copy. Answers when it is durable: how many keys have to be put back again at the end."""
+        told, missed = self.copies(pool).put_back(pool, epoch, part, self._state.wall_ms)
+        stack, replication, state = self.stack(pool), self._replication, self._state
+        keys = tuple((item_key(full), replication.store.payload(full)) for full, _ in told)
+        for (full, change), (key, payload) in zip(told, keys, strict=True):
+            stack.items.put(make_item(key, payload, state.id, state.wall_ms, NORMAL))
+            replication.tell(full, change, stack)
+        others = [member.address for member in stack.table.present() if member.id != state.id]
+        state.send(others, CONTROL_CHANNEL, "gossip", PutBack(pool, keys))
+        replication.keeping.when_durable(partial(answer, missed))
+
+    def _on_put_back(self, source: NodeId, message: PutBack) -> None:
+        """Take the keys as if gossip had brought them."""
+        stack = self._state.stacks.get(message.pool)
+        if stack is None or not is_present(stack, source):
+            return
+        for key, payload in message.keys:
+            item = make_item(key, payload, source, self._state.wall_ms, NORMAL)
+            event = Delivered(item.key, item.stamp, item.payload, item.origin, item.born_ms, 1)
+            self._state.emit(stack, event)
+
+    def end(self, pool: PoolId, epoch: int, source: Json, answer: Answer) -> None:
+        """From now on, nothing older than the restore counts. Answers when this is durable here."""
+        for full, change in self.copies(pool).end(pool, epoch, source, self._state.wall_ms):
+            self._replication.tell(full, change, None)
+        self._replication.keeping.when_durable(partial(answer, 0))
+
+    def recover(self, pool: PoolId) -> None:
+        """Have this node be the only voter of a pool; the others come to it.
+
+        Raises `InvalidInputError`, and `ConflictError` if the engine has lost its memory here.
+        """
+        stack = self.stack(pool)
+        engine = stack.consensus
+        if getattr(engine.machine, "on_recover", None) is None:
+            raise InvalidInputError(f"the engine {engine.part.strategy} cannot go on without its voters", where=pool)
+        me, present = self._state.id, {member.id for member in stack.table.present()}
+        others = sorted(present.intersection(stack.counted() or present).difference(stack.forgetful(), {me}))
+        if me not in stack.forgetful() or not others:
+            engine.call("on_recover")
+            if me in stack.counted():
+                return
+        where = f"run `mpreg recover` at {' or '.join(others[:NAMED])}" if others else "restart all its hubs"
+        raise ConflictError(f"this node has lost what {pool} decided; {where}", where=me)

@@ -1,0 +1,108 @@
+"""Whom a node takes as a client, and what each may say: as over HTTP, by token and role."""
+
+from ipaddress import ip_address
+
+from msgspec import Struct
+
+from mpreg_client.wire.frames import Ask, ClientHello, Offer, Publish, Subscribe
+from mpreg_client.wire.services import READS
+from mpreg_core.api.identity import Identity, Role
+from mpreg_core.contracts.access import ANYBODY
+from mpreg_core.errors import (
+    ForbiddenError,
+    InvalidInputError,
+    OverloadedError,
+    UnauthenticatedError,
+    WrongFederationError,
+    WrongVersionError,
+)
+from mpreg_core.limits import CLIENTS_MAX, REQUEST_BYTES_MAX, REQUEST_TIMEOUT_S_MAX, WIRE_VERSION
+from mpreg_core.names import Endpoint
+from mpreg_core.units import MS_PER_S
+from mpreg_node.kernel.state import NodeState
+
+_TAKES: dict[type[Struct], tuple[Role, str]] = {
+    Ask: ("operator", "asking a service"),
+    Offer: ("operator", "serving"),
+    Publish: ("operator", "publishing"),
+    Subscribe: ("viewer", "subscribing"),
+}
+"""Which role a message takes, and what it is called; the others are about what these began."""
+
+
+def admit(state: NodeState, source: Endpoint, hello: ClientHello, shown: Identity | None, connected: int) -> Identity:
+    """Who says hello, while so many are `connected`; `shown` is who that is by certificate.
+
+    Raises the `MpregError` to refuse it with.
+    """
+    federation = state.settings.federation
+    if hello.wire != WIRE_VERSION:
+        raise WrongVersionError(f"expected wire version {WIRE_VERSION}, got {hello.wire}")
+    if hello.federation not in ("", federation):
+        raise WrongFederationError(f"this node is of federation {federation}, not {hello.federation}")
+    identity = shown if shown is not None and not hello.token else _identify(state, source, hello.token)
+    if is_revoked(state, identity):
+        raise revoked()
+    if state.draining:
+        raise state.refusal()
+    if connected >= CLIENTS_MAX:
+        raise OverloadedError(f"{CLIENTS_MAX} clients are connected to this hub, and it takes no more; use another hub")
+    return identity
+
+
+def _identify(state: NodeState, source: Endpoint, token: str) -> Identity:
+    settings = state.settings
+    if settings.authenticator is not None:
+        return settings.authenticator.identify(token, state.wall_ms)
+    if not settings.open_to_all and not _is_loopback(source.host):
+        raise ForbiddenError(
+            "this node takes clients of other machines only if its security.authentication is configured"
+        )
+    return ANYBODY
+
+
+def check_request(state: NodeState, ask: Ask) -> None:
+    """Raise the `MpregError` to refuse a request with."""
+    if state.refuses(ask.service):
+        raise state.refusal()
+    if not 0 < ask.budget_ms <= REQUEST_TIMEOUT_S_MAX * MS_PER_S or len(ask.payload) > REQUEST_BYTES_MAX:
+        raise InvalidInputError(
+            f"expected a time-out of 1 ms to {REQUEST_TIMEOUT_S_MAX} s, up to {REQUEST_BYTES_MAX} bytes of payload"
+        )
+
+
+def require(identity: Identity, message: Struct, state: NodeState) -> None:
+    """Raise `ForbiddenError` unless a client may say `message`, `UnauthenticatedError` if its token has expired."""
+    takes = _TAKES.get(type(message))
+    if takes is None:
+        return
+    if isinstance(message, Ask) and message.service in READS:
+        takes = ("viewer", "reading")
+    elif isinstance(message, Subscribe) and message.queue:
+        takes = ("operator", "subscribing with a queue")  # it takes work from the others
+    if identity.expires_ms and identity.expires_ms <= state.wall_ms:
+        raise expired()
+    identity.require(*takes)
+
+
+def expired() -> UnauthenticatedError:
+    """What a client hears whose token has expired."""
+    return UnauthenticatedError("the token of this connection has expired; connect with another one")
+
+
+def is_revoked(state: NodeState, identity: Identity) -> bool:
+    """True if the operator has ended the token of a client, or all that the client has."""
+    authenticator = state.settings.authenticator
+    return authenticator is not None and authenticator.is_revoked(identity, state.wall_ms)
+
+
+def revoked() -> UnauthenticatedError:
+    """What a client hears if the operator has ended its access."""
+    return UnauthenticatedError("the access of this client was revoked; ask the operator of this node")
+
+
+def _is_loopback(host: str) -> bool:
+    try:
+        return ip_address(host.partition("%")[0]).is_loopback
+    except ValueError:  # the simulator's hosts have names
+        return False

@@ -1,0 +1,1 @@
+"""Locks and leaders: linearizable keys that programs take in their turn, and that end with their holder."""

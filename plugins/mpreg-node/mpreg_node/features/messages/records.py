@@ -1,0 +1,130 @@
+"""What nodes say to each other about messages: by gossip, and straight on `CONTROL_CHANNEL`.
+
+Fields are only ever appended, with defaults. `node/frames.py` has the other tags of the channel.
+"""
+
+from typing import Annotated
+
+from msgspec import Meta, Struct, msgpack
+
+from mpreg_client.wire.payload import is_payload
+from mpreg_core.contracts.gossip import BULK, Item
+from mpreg_core.frames.numbers import Natural
+from mpreg_core.limits import INTEREST_GROUPS_MAX, INTEREST_PATTERNS_MAX
+from mpreg_core.names import Name
+from mpreg_node.features.notices import Notice
+from mpreg_node.features.tables import Key
+from mpreg_node.kernel.item_store import make_item
+
+MESSAGE, INTEREST = "e", "i"
+"""The gossip topics of messages and of interest records."""
+
+INTEREST_TABLE = "interests"
+
+TOPIC_CHARACTERS_MAX = 255
+
+
+class MessageRecord(Struct, frozen=True, array_like=True):
+    """A published message: the payload is as `wire.payload` makes it. At most once, without `at_least_once`."""
+
+    id: Name
+    topic: Name
+    payload: bytes
+    origin: Name
+    at_least_once: bool = False
+
+
+Pattern = Annotated[str, Meta(max_length=TOPIC_CHARACTERS_MAX)]
+Queue = Annotated[str, Meta(min_length=1, max_length=TOPIC_CHARACTERS_MAX)]
+"""A queue group. One without a name would be all subscribers that are in none."""
+
+
+class InterestRecord(Notice, frozen=True, array_like=True):
+    """Which messages are wanted at a member and beyond it.
+
+    `groups` are pattern and name of queue groups; `bits` a filter (`interests.Filter`) in place of too many patterns.
+    """
+
+    patterns: Annotated[tuple[Pattern, ...], Meta(max_length=INTEREST_PATTERNS_MAX)] = ()
+    groups: Annotated[tuple[tuple[Pattern, Queue], ...], Meta(max_length=INTEREST_GROUPS_MAX)] = ()
+    bits: bytes = b""
+
+
+class Deliver(Struct, frozen=True, array_like=True, tag=6):
+    """Straight: a published message for a member of a pool that wants it, as a message's item of that pool.
+
+    `served` are the queue groups that have it, or will have it by another way. A message that is to arrive at least
+    once comes for the plain subscribers, or for one `group`.
+
+    `relay`: a leaf sends it by its default route, so the hub also routes it within the pool. `unconfirmed`: the leaf
+    took it from its publisher without knowing a receiver.
+    """
+
+    pool: Name
+    key: Name
+    payload: bytes
+    born_ms: int
+    served: tuple[Name, ...] = ()
+    group: Name = ""
+    relay: bool = False
+    unconfirmed: bool = False
+
+
+class TookCustody(Struct, frozen=True, array_like=True, tag=7):
+    """Straight: the sender has taken on a message that is to arrive at least once, for plain subscribers or a `group`.
+
+    Nobody needs to send it the message again.
+    """
+
+    pool: Name
+    id: Name
+    group: Name = ""
+
+
+class ReceiversQuery(Struct, frozen=True, array_like=True, tag=16):
+    """Straight: a leaf asks its hub who subscribes to a topic."""
+
+    topic: Name
+
+
+class Receivers(Struct, frozen=True, array_like=True, tag=17):
+    """Straight: the answer. So many other `nodes` have plain subscribers. The hub updates it for `lease_ms`."""
+
+    topic: Name
+    nodes: Natural
+    groups: tuple[Queue, ...]
+    lease_ms: Natural = 0
+
+
+class InterestsQuery(Struct, frozen=True, array_like=True, tag=18):
+    """Straight: a hub asks another one for its copy of the table of a `node` that has failed."""
+
+    pool: Name
+    node: Name
+
+
+class InterestsCopy(Struct, frozen=True, array_like=True, tag=19):
+    """Straight: a page of that copy. `started_ms` names the process run of the node that wrote the table."""
+
+    pool: Name
+    node: Name
+    started_ms: Natural
+    rows: dict[Key, bytes]
+    is_first: bool
+    is_last: bool
+
+
+_messages = msgpack.Decoder(MessageRecord)
+
+
+def read_message(payload: bytes) -> MessageRecord:
+    """The message in an item of others. Raises one of `topics.UNREADABLE`."""
+    record = _messages.decode(payload)
+    if not is_payload(record.payload):
+        raise ValueError("a message that is neither JSON nor marked bytes")
+    return record
+
+
+def message_item(record: MessageRecord, born_ms: int) -> Item:
+    """A published message as an item: delivered once, not kept."""
+    return make_item(f"{MESSAGE}/{record.id}", msgpack.encode(record), record.origin, born_ms, BULK, kept=False)

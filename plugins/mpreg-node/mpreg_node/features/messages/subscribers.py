@@ -1,0 +1,92 @@
+"""The subscribers of this node: plain ones, and members of queue groups."""
+
+from collections import OrderedDict
+from itertools import count
+from typing import NamedTuple, TypeAlias
+
+from mpreg_client.arguments import check_pattern
+from mpreg_client.trie import TopicTrie
+from mpreg_core.errors import InvalidInputError, OverloadedError
+from mpreg_core.limits import SUBSCRIPTIONS_MAX
+from mpreg_node.features.messages.interests import Interest
+from mpreg_node.features.messages.records import TOPIC_CHARACTERS_MAX
+
+Turns: TypeAlias = OrderedDict[int, int]
+"""The subscribers of one interest: token -> the number of its last turn, the lowest first."""
+
+
+class Subscriber(NamedTuple):
+    """A subscriber of this node: a plain one, or a member of a `queue` group, and maybe a `client`."""
+
+    pattern: str
+    queue: str
+    client: str
+
+
+class Subscribers:
+    """The subscribers by token, and by pattern and queue group."""
+
+    def __init__(self) -> None:
+        self._by_token: dict[int, Subscriber] = {}
+        self._by_pattern: TopicTrie[dict[str, Turns]] = TopicTrie()
+        self._tokens = count(1)
+        self._turns = count()
+
+    def __len__(self) -> int:
+        return len(self._by_token)
+
+    def add(self, pattern: str, queue: str, client: str = "") -> int:
+        """One more, perhaps at a client; gives its token. Raises `InvalidInputError`, `OverloadedError`."""
+        check_pattern(pattern)
+        if len(pattern) > TOPIC_CHARACTERS_MAX or len(queue) > TOPIC_CHARACTERS_MAX:
+            expected = f"a pattern and a queue of at most {TOPIC_CHARACTERS_MAX} characters each"
+            raise InvalidInputError(f"expected {expected}, got {pattern!r:.80} and {queue!r:.80}")
+        if len(self._by_token) >= SUBSCRIPTIONS_MAX:
+            advice = "end some, or subscribe at another node"
+            raise OverloadedError(f"{SUBSCRIPTIONS_MAX} subscriptions are open at this node; {advice}")
+        token = next(self._tokens)
+        self._by_token[token] = Subscriber(pattern, queue, client)
+        queues = self._by_pattern.get(pattern) or self._by_pattern.put(pattern, {})
+        queues.setdefault(queue, OrderedDict())[token] = next(self._turns)
+        return token
+
+    def remove(self, token: int) -> Interest:
+        """One less; gives what it had subscribed to."""
+        pattern, queue, _ = self._by_token.pop(token)
+        queues = self._by_pattern.get(pattern, {})
+        del queues[queue][token]
+        if not queues[queue]:
+            del queues[queue]
+        if not queues:
+            self._by_pattern.remove(pattern)
+        return pattern, queue
+
+    def has(self, pattern: str, queue: str) -> bool:
+        """True if somebody has subscribed to exactly this."""
+        return queue in self._by_pattern.get(pattern, ())
+
+    def interests(self) -> list[Interest]:
+        """All that somebody has subscribed to."""
+        return [(pattern, queue) for pattern, queues in self._by_pattern.items() for queue in queues]
+
+    def client(self, token: int) -> str:
+        """The client that subscribed; empty for a subscriber in this process."""
+        return self._by_token[token].client
+
+    def count(self, topic: str) -> int:
+        """How many plain subscribers want a topic."""
+        return sum(len(queues.get("", ())) for queues in self._by_pattern.match(topic))
+
+    def queues(self, topic: str) -> set[str]:
+        """The queue groups with a member here that wants a topic."""
+        return {queue for queues in self._by_pattern.match(topic) for queue in queues if queue}
+
+    def choose(self, queue: str, topic: str) -> int | None:
+        """The member of a group whose turn it is, of those that want the topic."""
+        wanting = [queues[queue] for queues in self._by_pattern.match(topic) if queue in queues]
+        if not wanting:
+            return None
+        turns = min(wanting, key=lambda each: next(iter(each.values())))
+        token, _ = turns.popitem(last=False)
+        turns[token] = next(self._turns)
+        return token

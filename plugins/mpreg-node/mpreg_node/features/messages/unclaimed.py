@@ -1,0 +1,167 @@
+"""Messages that are to arrive at least once, until this node knows a receiver of them.
+
+Subscribers restart, and they move from hub to hub. So such a message is held for a moment if nobody waits for it. If a
+subscriber comes meanwhile, the message is published. If none comes, the message is given up, and its publisher is told.
+The moment ends before the publisher stops waiting: else the publisher would not know, and publish the message again.
+
+A leaf first asks its hub (`queries.py`). If the hub does not answer, the leaf cannot know. It then takes the message
+and keeps it for the hub, so that programs can publish while their hub restarts.
+"""
+
+from bisect import insort
+from collections.abc import Callable
+from typing import TypeAlias
+
+from msgspec import Struct
+
+from mpreg_core.errors import MpregError, NoReceiversError, OverloadedError
+from mpreg_core.ids import NodeId
+from mpreg_core.limits import CUSTODY_BYTES_MAX, CUSTODY_MESSAGES_MAX, UNCLAIMED_MESSAGES_MAX
+from mpreg_core.units import NEVER_NS, NS_PER_MS, NS_PER_S
+from mpreg_node.features.messages.fanout import Audience
+from mpreg_node.features.messages.records import MessageRecord, Receivers
+from mpreg_node.kernel.state import NodeState
+
+ANSWER_NS = NS_PER_S
+"""How long a leaf waits for the answer of a hub that counts as alive."""
+
+QUERY_AGAIN_NS = 250 * NS_PER_MS
+
+
+class Taken(Struct, frozen=True):
+    """A message is safe at this node, which keeps it for so many `receivers`: see `Audience.receivers`."""
+
+    id: str
+    receivers: int
+
+
+Told: TypeAlias = Callable[[Taken | MpregError], None]
+
+
+class Held(Struct, frozen=True):
+    """A message that is not published yet. `publisher` is the client that it came from."""
+
+    record: MessageRecord
+    since_ns: int
+    until_ns: int
+    told: Told
+    publisher: str
+    allow_no_receivers: bool
+
+
+class Unclaimed:
+    """`send` publishes a message. It gets the number of receivers, or None if a leaf could not find out."""
+
+    def __init__(self, state: NodeState, audience: Audience, send: Callable[[Held, int | None], None]) -> None:
+        self._state = state
+        self._audience = audience
+        self._send = send
+        self._held: list[Held] = []  # by the time at which they are given up
+        self._asking: dict[str, list[Held]] = {}  # those that wait for the gateway's answer, by topic
+        self._asking_count = self._asking_bytes = 0
+        self._query_ns = NEVER_NS
+        self.due_ns = NEVER_NS
+
+    def add(self, held: Held) -> None:
+        """Publish a message, hold it or refuse it."""
+        topic, propagation = held.record.topic, self._audience.propagation
+        if self._audience.answers.is_due(topic):
+            self._ask(held)
+            return
+        receivers = self._audience.receivers(topic)
+        if not receivers and propagation.gateway is not None and not propagation.is_gateway_alive:
+            self._send(held, None)
+        elif receivers or held.allow_no_receivers:
+            self._send(held, receivers)
+        elif len(self._held) < UNCLAIMED_MESSAGES_MAX:
+            insort(self._held, held, key=lambda each: each.until_ns)
+            self.due_ns = min(self.due_ns, held.until_ns)
+            if propagation.is_gateway_alive:
+                self._query_by(self._state.now_ns + QUERY_AGAIN_NS)
+        else:
+            self._give_up(held)
+
+    def on_changed(self) -> None:
+        """Subscribers came or went, or the gateway did: publish what somebody waits for now."""
+        if not self._audience.propagation.is_gateway_alive:
+            for topic in list(self._asking):
+                self._resume(topic)
+        elif self._held:
+            self._query_by(self._state.now_ns + QUERY_AGAIN_NS)
+        self._release(list(self._held))
+
+    def on_answer(self, source: NodeId, answer: Receivers) -> None:
+        if self._audience.answers.on_answer(source, answer):
+            self._release([held for held in self._held if held.record.topic == answer.topic])
+            self._resume(answer.topic)
+
+    def on_deadline(self) -> None:
+        """Give up what nobody came for. Repeat the queries that have no answer."""
+        now_ns = self._state.now_ns
+        while self._held and self._held[0].until_ns <= now_ns:
+            self._give_up(self._held.pop(0))
+        if self._query_ns <= now_ns:
+            self._query_ns = NEVER_NS
+            for topic in list(self._asking):
+                self._time_out(topic)
+            topics = dict.fromkeys((*self._asking, *(held.record.topic for held in self._held)))
+            for topic in filter(self._audience.answers.is_due, topics):
+                self._audience.answers.ask(topic)
+            if topics and self._audience.propagation.is_gateway_alive:
+                self._query_by(now_ns + QUERY_AGAIN_NS)
+        self.due_ns = min(self._query_ns, self._held[0].until_ns if self._held else NEVER_NS)
+
+    def _release(self, candidates: list[Held]) -> None:
+        for held in candidates:
+            if receivers := self._audience.receivers(held.record.topic):
+                self._held.remove(held)
+                self._send(held, receivers)
+
+    def _give_up(self, held: Held) -> None:
+        why = f"no subscriber of {held.record.topic!r} is known here; the message was not published"
+        held.told(NoReceiversError(why, where=self._state.id))
+
+    # at a leaf
+
+    def _ask(self, held: Held) -> None:
+        topic, size = held.record.topic, len(held.record.payload)
+        if self._asking_count >= CUSTODY_MESSAGES_MAX or self._asking_bytes + size > CUSTODY_BYTES_MAX:
+            why = f"{self._asking_count} messages wait at this node for an answer of its hub; publish more slowly"
+            held.told(OverloadedError(why, where=self._state.id))
+            return
+        if topic not in self._asking:
+            self._audience.answers.ask(topic)
+        self._wait(held)
+        self._query_by(self._state.now_ns + QUERY_AGAIN_NS)
+
+    def _wait(self, held: Held) -> None:
+        self._asking.setdefault(held.record.topic, []).append(held)
+        self._asking_count += 1
+        self._asking_bytes += len(held.record.payload)
+        self._query_by(min(held.until_ns, held.since_ns + ANSWER_NS))
+
+    def _query_by(self, due_ns: int) -> None:
+        self._query_ns = min(self._query_ns, due_ns)
+        self.due_ns = min(self.due_ns, due_ns)
+
+    def _pop(self, topic: str) -> list[Held]:
+        waiting = self._asking.pop(topic, [])
+        self._asking_count -= len(waiting)
+        self._asking_bytes -= sum(len(held.record.payload) for held in waiting)
+        return waiting
+
+    def _resume(self, topic: str) -> None:
+        for held in self._pop(topic):
+            self.add(held)
+
+    def _time_out(self, topic: str) -> None:
+        now_ns = self._state.now_ns
+        for held in self._pop(topic):
+            if now_ns < min(held.until_ns, held.since_ns + ANSWER_NS):
+                self._wait(held)
+                continue
+            receivers = self._audience.receivers(topic)
+            if receivers or held.allow_no_receivers or now_ns >= held.since_ns + ANSWER_NS:
+                self._send(held, receivers or None)
+            else:
+                self._give_up(held)

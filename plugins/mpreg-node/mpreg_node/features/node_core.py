@@ -1,0 +1,125 @@
+"""A node with all its features. Here, and nowhere else, each part gets the parts that it needs."""
+
+from collections.abc import Iterable
+from functools import partial
+
+from mpreg_core.ids import ClusterId
+from mpreg_node.features.clients.clients import Clients
+from mpreg_node.features.clients.services import ClientServices
+from mpreg_node.features.failback import Homing
+from mpreg_node.features.hierarchy import Hierarchy
+from mpreg_node.features.id_conflicts import Twins
+from mpreg_node.features.messages.messages import Messages
+from mpreg_node.features.probes.probes import Probes
+from mpreg_node.features.registration_handoff import Lending
+from mpreg_node.features.registry.clusters import Clusters
+from mpreg_node.features.registry.directory import Directory
+from mpreg_node.features.registry.instances import Instances
+from mpreg_node.features.registry.legacy import LegacySummaries
+from mpreg_node.features.registry.registry import NodeRegistry
+from mpreg_node.features.registry.takeover import Takeover
+from mpreg_node.features.requests.hold_policy import Holding
+from mpreg_node.features.requests.locator import Locating
+from mpreg_node.features.requests.requests import Requests
+from mpreg_node.features.spec import AnyFeatureSpec, FeatureContext, FindStrategy
+from mpreg_node.features.standby.succession import Succession
+from mpreg_node.features.state.clock import ClockSync
+from mpreg_node.features.state.compaction import Reclaiming
+from mpreg_node.features.state.decisions import Decisions
+from mpreg_node.features.state.future_writes import FutureWrites
+from mpreg_node.features.state.leases import Leases
+from mpreg_node.features.state.replication import Replication
+from mpreg_node.features.tables import Tables
+from mpreg_node.features.vivaldi import RoundTrips
+from mpreg_node.kernel.actions import Action
+from mpreg_node.kernel.bindings import NodeSettings, PartsOf
+from mpreg_node.kernel.feature import Feature
+from mpreg_node.kernel.kernel import Kernel
+from mpreg_node.kernel.migration import Beside
+from mpreg_node.kernel.state import NodeState
+
+
+class NodeCore(Kernel):
+    """The machine that drivers run. For a command: `step`, call a feature, `finish`."""
+
+    def __init__(self, settings: NodeSettings, parts_of: PartsOf) -> None:
+        state = NodeState(settings, parts_of)
+        self.tables = Tables(state)
+        self.clusters = Clusters(state)
+        self.directory = Directory(state, self.tables, Instances(state))
+        self.clusters.observers.append(self.directory.instances.on_cluster)
+        self.registry = NodeRegistry(state, self.clusters, self.directory)
+        self.takeover = Takeover(state, self.tables, self.clusters, self.directory)
+        super().__init__(state)
+        self.hierarchy = Hierarchy(state, LegacySummaries(state, self.directory))
+        self.clock = ClockSync(state)
+        self.replication = Replication(state)
+        future_writes = FutureWrites(state, self.clock, self.replication)
+        self.clock.on_corrected, self.clock.on_polled = future_writes.on_corrected, future_writes.repair
+        locating = Locating(state, self.directory, self.uplink, self.replication.failover)
+        services = ClientServices(state, self.registry)
+        self.requests = Requests(state, locating, Holding(state, self.uplink, self.directory), services)
+        self.decisions = Decisions(state, self.replication)
+        self.reclaiming = Reclaiming(state, self.replication, self.decisions)
+        self.leases = Leases(state, self.replication)
+        self.messages = Messages(state, self.tables)
+        self.clients = Clients(state, self.requests, self.registry, services, self.messages)
+        self.succession = Succession(state, self.joining, self.pools, self.decisions)
+        self.round_trips = RoundTrips(state)
+        self.homing = Homing(state, self.uplink, self.joining)
+        self.probes = Probes(state, self.decisions)
+        self.twins = Twins(state, self.pools, self.uplink, self.joining, self.admission, self.probes.reachability)
+        self.lending = Lending(state, self.clusters, self.takeover, self.requests)
+        for feature in (
+            self.clock, self.hierarchy, self.replication, self.decisions, self.reclaiming, self.leases,
+            self.clusters, self.directory, self.registry, self.takeover,
+            self.messages.audience.propagation, self.messages, self.requests,
+            self.clients, self.succession, self.round_trips, self.homing, self.twins, self.lending,
+            self.tables, self.probes,
+        ):  # fmt: skip
+            self.add(feature)
+        self.brought: dict[str, Feature] = {}
+        self.itself = self  # for whoever only reads, also if a feature watches all that goes in
+
+    def bring(self, specs: Iterable[AnyFeatureSpec], find: FindStrategy) -> None:
+        """Before the start: add the features of plugins. `brought` has them by name, but for those that raise.
+
+        `find` gives an installed strategy.
+        """
+        context = FeatureContext(
+            self.state, self.requests, self.clusters, self.replication, self.decisions,
+            Beside(self.state, self.pools), find, self.directory, self.takeover, self.tables, self.messages,
+            self.probes,
+        )  # fmt: skip
+        for spec in specs:
+            try:
+                self.brought[spec.name] = spec.create(context)
+            except Exception as error:
+                self.state.core_errors.add(f"making the feature {spec.name}", error)
+
+    def _start_features(self) -> None:
+        """A feature of the core that cannot start stops the node. A brought one is left out."""
+        super()._start_features()
+        for name, feature in list(self.brought.items()):
+            if self.state.core_errors.attempt(f"the start of the feature {name}", self._start_brought, feature):
+                continue
+            del self.brought[name]
+
+    def _start_brought(self, feature: Feature) -> None:
+        feature.start()
+        self.add(feature)
+
+    def on_handled(
+        self, now_ns: int, call: str, code: str, payload: bytes, message: str = "", *, delivered: bool = True
+    ) -> list[Action]:
+        """A handler ended: empty `code` for success, else an error's code. If not `delivered`, it did nothing."""
+        self.step(now_ns)
+        ended = partial(self.requests.on_handled, call, code, payload, message, delivered=delivered)
+        self.state.core_errors.attempt("the end of a handler", ended)
+        return self.finish()
+
+    def on_checked(self, now_ns: int, cluster: ClusterId, error: str) -> list[Action]:
+        """A health check ended: empty `error` when it passed."""
+        self.step(now_ns)
+        self.state.core_errors.attempt("the end of a health check", self.clusters.checks.on_checked, cluster, error)
+        return self.finish()

@@ -1,0 +1,169 @@
+"""Notices: what each node tells its pools of itself and of what lies behind it, one notice for each topic and pool.
+
+A node that is in two pools tells each of them what the other one knows. So news crosses the whole tree. It leaves out
+what nodes say that are in both pools, for they tell it themselves. Otherwise news would go round for ever.
+"""
+
+from collections.abc import Callable, Iterator
+from typing import Generic, Protocol, TypeAlias, TypeVar
+
+from msgspec import Struct, msgpack, structs
+
+from mpreg_core.contracts.gossip import NORMAL, Item
+from mpreg_core.contracts.members import incarnation_limit
+from mpreg_core.frames.numbers import Natural
+from mpreg_core.ids import NodeId
+from mpreg_core.limits import CLOCK_AHEAD_MS_MAX
+from mpreg_core.names import Name
+from mpreg_node.kernel.item_store import make_item
+from mpreg_node.kernel.pool_stack import PoolStack
+from mpreg_node.kernel.state import NodeState
+from mpreg_node.kernel.topics import Own, Topic, Version
+
+Counts: TypeAlias = Callable[[PoolStack, NodeId], bool]
+"""`is_present` or `is_expected`: which members count."""
+
+
+class Notice(Struct, frozen=True, array_like=True):
+    """What all notices begin with. The node alone writes it: in one of its lives, by a sequence.
+
+    What a topic adds has defaults, because the notice of a node that told nothing yet is empty.
+    """
+
+    node: Name
+    life: Natural
+    sequence: Natural
+
+    @property
+    def version(self) -> Version:
+        """Higher is newer."""
+        return self.life, self.sequence
+
+
+class Held(Protocol):
+    """A notice, ready for use."""
+
+    @property
+    def record(self) -> Notice:
+        """The notice itself."""
+
+
+NoticeT = TypeVar("NoticeT", bound=Notice)
+
+
+HeldT = TypeVar("HeldT", bound=Held)
+
+
+class Notices(Generic[NoticeT, HeldT]):
+    """The notices of one topic. `hold` prepares one for use. `changed` is called if others tell something else."""
+
+    def __init__(
+        self,
+        state: NodeState,
+        topic: str,
+        kind: type[NoticeT],
+        hold: Callable[[NoticeT], HeldT],
+        changed: Callable[[], object],
+    ) -> None:
+        self._state = state
+        self._topic = topic
+        self._kind = kind
+        self._hold = hold
+        self._changed = changed
+        self._decode = msgpack.Decoder(kind).decode
+        self._life = state.settings.started_ms
+        self._sequence = 0
+        own = Own(lambda item: self._read(item).version, lambda stack: self._told_in(stack).version, self._refute)
+        self.items = {topic: Topic(self._on_notice, lambda stack, item: self._is_news(stack, self._read(item)), own)}
+
+    def of(self, stack: PoolStack) -> dict[NodeId, HeldT]:
+        """What the members of a pool told."""
+        return stack.told[self._topic]
+
+    def beyond(self, stack: PoolStack, counts: Counts) -> Iterator[HeldT]:
+        """What this node can tell a pool of its other pools: the notices there of the members that count.
+
+        Those of members that this node has heard come first. Others may not exist.
+        """
+        for other in self._state.lowest_first():
+            told = [(other.unheard.is_known(node), node, held) for node, held in self.of(other).items()]
+            for _, node, held in sorted(told, key=lambda each: (not each[0], each[1])):
+                if other is not stack and counts(other, node) and stack.table.get(node) is None:
+                    yield held
+
+    def tell(self, stack: PoolStack, compose: Callable[[NodeId, int, int], NoticeT]) -> None:
+        """Tell a pool, if that is news there. `compose` makes the notice of a node, a life and a sequence."""
+        told = self._told_in(stack)
+        notice = compose(self._state.id, self._life, told.sequence)
+        if notice != told:
+            self._sequence += 1
+            notice = structs.replace(notice, sequence=self._sequence)
+            stack.publish(notice_item(self._topic, notice, self._state.wall_ms))
+
+    def on_member(self, stack: PoolStack, node: NodeId, started_ms: int) -> bool:
+        """A member changed. If it has started anew, its notice is no longer true: forget it, and return True."""
+        held = self.of(stack).get(node)
+        if held is None or (held.record.life >= started_ms and self._is_possible(held.record)):
+            return False
+        stack.items.remove(f"{self._topic}/{node}")
+        del self.of(stack)[node]
+        return True
+
+    def _told_in(self, stack: PoolStack) -> NoticeT:
+        """The newest notice of this node in a pool; an empty one if there is none."""
+        held = stack.items.get(f"{self._topic}/{self._state.id}")
+        return self._decode(held.payload) if held is not None else self._kind(self._state.id, self._life, 0)
+
+    def _on_notice(self, stack: PoolStack, item: Item) -> None:
+        """A member tells something. Raises one of `UNREADABLE` for a notice that cannot be true."""
+        notice = self._read(item)
+        if self._is_news(stack, notice):
+            stack.items.put(item)
+            self.of(stack)[notice.node] = self._hold(notice)
+            self._changed()
+
+    def _read(self, item: Item) -> NoticeT:
+        notice = self._decode(item.payload)
+        if item.key != f"{self._topic}/{notice.node}":
+            raise ValueError("a notice under another key")
+        if not self._is_possible(notice):
+            self._state.exceeded("CLOCK_AHEAD_MS_MAX")
+            raise ValueError(f"a notice from a life in the future: {notice.life}")
+        return notice
+
+    def _is_possible(self, notice: Notice) -> bool:
+        """A life in the future is that of a member that started with a wrong clock, or it is false."""
+        if notice.life <= incarnation_limit(self._state.wall_ms + CLOCK_AHEAD_MS_MAX):
+            return True
+        member = self._state.member(notice.node)
+        return member is not None and 0 <= notice.life - member.started_ms <= CLOCK_AHEAD_MS_MAX
+
+    def _is_news(self, stack: PoolStack, notice: NoticeT) -> bool:
+        """True if a notice is newer than the one held, and not of an earlier life of its member."""
+        member = stack.table.member(notice.node)
+        if member is not None and notice.life < member.started_ms:
+            return False
+        held = self.of(stack).get(notice.node)
+        return held is None or notice.version > held.record.version or not self._is_possible(held.record)
+
+    def _refute(self, stack: PoolStack, false: Version) -> None:
+        """A pool was told something else in the name of this node: tell it again, in another life."""
+        stack.items.put(notice_item(self._topic, self._kind(self._state.id, *false), self._state.wall_ms))
+        self._life = max(self._life, false[0] + 1)
+        self._changed()
+
+
+def notice_item(topic: str, notice: Notice, born_ms: int) -> Item:
+    """A notice as an item of gossip."""
+    return make_item(f"{topic}/{notice.node}", msgpack.encode(notice), notice.node, born_ms, NORMAL)
+
+
+def is_present(stack: PoolStack, node: NodeId) -> bool:
+    member = stack.table.member(node)
+    return member is not None and member.status in ("alive", "suspect")
+
+
+def is_expected(stack: PoolStack, node: NodeId) -> bool:
+    """True for a member that is there, and for a failed hub: what is below it may live on, and come back with it."""
+    member = stack.table.member(node)
+    return member is not None and (is_present(stack, node) or (member.status == "failed" and member.tier != "cluster"))

@@ -1,0 +1,59 @@
+"""The finding of a service whose instances at this node fail most of their requests.
+
+No circuit breaker opens if all instances fail alike, and their checks may well pass.
+"""
+
+from collections.abc import Iterable
+
+from msgspec.structs import replace
+
+from mpreg_core import PARTS
+from mpreg_node import FeatureContext
+from mpreg_node.features.operations.findings import Finding, shortened
+
+REQUESTS_MIN, SHARE_MIN = 20, 0.5
+"""Of at least so many requests in the last 30 to 60 s, more than this share has failed."""
+
+JUDGED_MAX = 200
+"""Services that are judged in one look. More take turns."""
+
+
+class FailingServices:
+    """Only services that had an error lately, or that are reported, cost more than a glance."""
+
+    def __init__(self, context: FeatureContext) -> None:
+        self._state = context.state
+        self._breakers = context.requests.locating.planner.breakers
+        self._waiting: list[str] = []
+        self._found: dict[str, Finding] = {}
+
+    def look(self) -> Iterable[Finding]:
+        """The findings as of now."""
+        if not self._waiting:
+            suspects = (name for name, health in self._breakers.services.items() if health.failing)
+            self._waiting = [name for name in dict.fromkeys((*self._found, *suspects)) if not name.startswith(PARTS)]
+        turn, self._waiting = self._waiting[:JUDGED_MAX], self._waiting[JUDGED_MAX:]
+        for service in turn:
+            held, found = self._found.pop(service, None), self._judge(service)
+            if found is not None:
+                self._found[service] = replace(found, since_ms=(held or found).since_ms)
+        return self._found.values()
+
+    def _judge(self, service: str) -> Finding | None:
+        """Ejected instances have their own finding. Errors that successes have made up for since are not reported."""
+        health, state = self._breakers.services.get(service), self._state
+        if health is None:
+            return None
+        scored = {backend for caller in health.failing.values() for backend, it in caller.evidence.items() if it.score}
+        requests, errors, goes_on = 0, 0.0, False
+        for backend in health.backends.values():
+            traffic = backend.traffic(state.now_ns)
+            if traffic.rate and not backend.is_ejected:
+                count = sum(count for _, count in traffic.latencies)
+                requests += count
+                errors += count * traffic.error_rate / traffic.rate
+                goes_on = goes_on or backend in scored
+        if not goes_on or requests < REQUESTS_MIN or errors <= SHARE_MIN * requests:
+            return None
+        what = f"service {service} fails {100 * errors / requests:.0f} % of its requests at {state.id}"
+        return Finding("service_failing", service, shortened(what), state.wall_ms)

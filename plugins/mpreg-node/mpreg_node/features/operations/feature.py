@@ -1,0 +1,100 @@
+"""The inner part: what each node looks at, and tells the pools."""
+
+from collections.abc import Iterator, Mapping
+
+from msgspec.structs import replace
+
+from mpreg_core import NS_PER_MS, FindingView
+from mpreg_node import Feature, FeatureContext
+from mpreg_node.features.notices import is_present
+from mpreg_node.features.operations.advice import advise, findings_of
+from mpreg_node.features.operations.capacity import capacity_findings
+from mpreg_node.features.operations.census import Census
+from mpreg_node.features.operations.checkups import CHECKUPS, Checkups
+from mpreg_node.features.operations.findings import Finding, Findings, shortened
+from mpreg_node.features.operations.lateness import Lateness
+from mpreg_node.features.operations.overflows import Overflows
+from mpreg_node.features.operations.queue_groups import truncated_groups
+from mpreg_node.features.operations.refusals import Refusals
+from mpreg_node.features.operations.regions import Regions
+from mpreg_node.features.operations.remote_diagnosis import Afar
+from mpreg_node.features.operations.service_findings import ServiceFindings
+from mpreg_node.features.operations.spread import Spread
+from mpreg_node.kernel.context import CounterKey
+from mpreg_node.kernel.events import Examined
+from mpreg_node.kernel.pool_stack import PoolStack
+
+AHEAD_MS_MAX = 100 * 365 * 24 * 3600 * 1000
+"""A neighbour may name any time. With a larger one, a finding would not fit into its message."""
+
+
+class Operations(Feature):
+    """Findings, checkups, refusals, the census, test messages, doubts about regions and late work, at one node."""
+
+    def __init__(self, context: FeatureContext) -> None:
+        self.state = context.state
+        self.requests = context.requests
+        self._context = context
+        self.services = ServiceFindings(context)
+        self.findings = Findings(context, self.services.look)
+        self.afar = Afar(context.state, self.findings)
+        self.checkups = Checkups(context.state)
+        self.overflows = Overflows(context.state)
+        self.refusals = Refusals(context.state)
+        self.census = Census(context.state)
+        self.spread = Spread(context.state)
+        self.regions = Regions(context.state)
+        self.lateness = Lateness(context.state)
+        parts = (self.findings, self.checkups, self.census, self.spread, self.regions, self.lateness)
+        self.frames = {CHECKUPS: {**self.checkups.frames[CHECKUPS], **self.afar.takes}, **self.spread.frames}
+        self.datagrams = self.spread.datagrams
+        self.items = {topic: take for part in parts for topic, take in part.items.items()}
+        self.timed = [self.afar.round, self.services.index, *(timed for part in parts for timed in part.timed)]
+        self.events = {
+            Examined: lambda _, event: self.on_examined(event),
+            **self.refusals.events,
+            **self.regions.events,
+        }
+
+    def on_hub(self, stack: PoolStack) -> None:
+        self.findings.settle("hub")
+        self.regions.on_hub(stack)
+
+    def on_examined(self, event: Examined) -> None:
+        """The node looked at its own health. What is wrong with it is told to the federation."""
+        undecided = {
+            stack.pool: (why, self.findings.is_told_by_most("undecided", stack))
+            for stack in self.state.lowest_first()
+            if (why := stack.undecided()) and not _is_changing(stack)
+        }
+        own = findings_of(event.report, self.state.id, self.state.wall_ms, undecided)
+        found = [*own, *self._paths(), *self.checkups.found(), *self.refusals.found(), *self.lateness.found()]
+        found += capacity_findings(self.state)
+        found += truncated_groups(self._context)
+        found += self.overflows.found()
+        _, ahead_ms = self.checkups.right_clock()  # others read the times by their clocks
+        ahead_ms = min(ahead_ms, AHEAD_MS_MAX)
+        self.findings.say(replace(each, since_ms=max(0, each.since_ms + ahead_ms)) for each in found)
+
+    def _paths(self) -> Iterator[Finding]:
+        """What the probes of ports found. Unlike the health check `reachability`, it names the node at fault."""
+        probed = self._context.probes.reachability
+        found = [("udp_blocked" if each.lane == "datagram" else "closed_port", each) for each in probed.failures()]
+        for kind, each in (*found, *(("unresponsive_node", each) for each in probed.unresponsive())):
+            since_ms = max(0, (each.since_ns + self.state.wall_offset_ns) // NS_PER_MS)
+            yield Finding(kind, each.where, shortened(each.what), since_ms)
+
+    def views(self) -> list[FindingView]:
+        """All that is wrong, as people see it: the worst first."""
+        return [advise(finding) for finding in self.findings.known()]
+
+    def gauges(self) -> Mapping[CounterKey, float]:
+        """How many nodes there are, how many are well, and the same of services."""
+        nodes, well = self.census.count()
+        census = {("federation_nodes_total", ()): float(nodes), ("federation_nodes_healthy", ()): float(well)}
+        return dict(self.services.gauges()) | census
+
+
+def _is_changing(stack: PoolStack) -> bool:
+    """Whether some members still have another engine. Then that one may decide."""
+    return any(family == "consensus" and is_present(stack, node) for node, family in stack.refused)

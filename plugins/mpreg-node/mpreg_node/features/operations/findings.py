@@ -1,0 +1,434 @@
+"""What is wrong anywhere in the federation, as far as a node knows.
+
+Each node looks at its own health and at the members of its pools. It tells each pool what it found elsewhere, the worst
+first. So every node hears of a dead node in another region. Nothing is told while all is well.
+"""
+
+import re
+from collections import Counter
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from functools import partial
+from itertools import chain, islice, zip_longest
+from typing import Annotated, NamedTuple, TypeAlias
+
+from msgspec import Meta, Struct, structs
+from msgspec.structs import replace
+
+from mpreg_core import NS_PER_MS, NS_PER_S, ClusterId, Member, NodeId
+from mpreg_core.frames.numbers import Natural
+from mpreg_core.names import Name
+from mpreg_node import Feature, FeatureContext
+from mpreg_node.features.notices import Notice, Notices, is_present
+from mpreg_node.features.operations.moved_nodes import NO_LIFE, Life, Seen, failed_in, let_go, life_of, seen_later
+from mpreg_node.features.registry.rows import INSTANCE, decode_holder
+from mpreg_node.kernel.pool_stack import LEAVING_NS, PoolStack
+from mpreg_node.kernel.state import NodeState
+from mpreg_node.kernel.timers import Round
+from mpreg_node.wire.hub_summary import nodes_below
+
+FINDING = "f"
+"""The gossip topic."""
+
+LOOK_NS = NS_PER_S
+"""How often a node looks at its pools, and tells what is new."""
+
+REWORD_NS = 60 * NS_PER_S
+"""What is wrong with a node is told in other words no more often than this. Its texts have numbers, which change."""
+
+NEW_CAUSE_NS = 4 * NS_PER_S
+"""The same, if more than the numbers has changed: the old words may name a wrong cause."""
+
+TOLD_MAX = 32
+"""What is wrong elsewhere, as one node tells it to a pool."""
+
+SILENT, MOVED = "silent", "running, but below another hub"
+FULL, FORGETFUL = "running, but with a full disk", "running, but without their memory"
+AWAITED = "not met yet"
+"""Why voters do not vote."""
+
+LOST = ("lost_nodes", "lost_clusters")
+
+Moved: TypeAlias = dict[str, set[str]]
+"""For each failed hub, the keys of its instances that another hub has advertised since."""
+
+LACKING_MAX = 8
+
+WHAT_CHARACTERS_MAX = 300
+LOST_NAMED_MAX = 5
+
+OTHER_SERVICES = "mpreg.other"
+"""Stands for the services that are summed up, in findings and metrics. No service can have this name."""
+
+OF_SERVICES = {
+    "no_healthy_instance": (8, "without a healthy instance"),
+    "served_from_far_away": (3, "served only from far away"),
+    "service_degraded": (3, "degraded"),
+    "service_failing": (3, "failing most requests"),
+    "breaker_open": (3, "with an open circuit breaker"),
+}
+"""The kinds whose `where` is a service: how many have a finding of their own, and the words for the rest."""
+
+
+class Finding(Struct, frozen=True, array_like=True):
+    """Something that is wrong. `kind` is the rule that found it; `where` is a node, a pool or a service.
+
+    `life` is that of a dead node: whoever has seen a later one says so. `lacking` says why voters do not vote.
+    """
+
+    kind: Name
+    where: Name
+    what: Annotated[str, Meta(max_length=WHAT_CHARACTERS_MAX)]
+    since_ms: Natural
+    is_critical: bool = False
+    life: Life = NO_LIFE
+    lacking: Annotated[tuple[Name, ...], Meta(max_length=LACKING_MAX)] = ()
+
+
+class FindingsNotice(Notice, frozen=True, array_like=True):
+    """What is wrong behind a member, the worst first. `seen` are nodes that this pool calls dead, and that moved."""
+
+    findings: Annotated[tuple[Finding, ...], Meta(max_length=TOLD_MAX)] = ()
+    seen: Annotated[tuple[Seen, ...], Meta(max_length=TOLD_MAX)] = ()
+
+
+class Heard(NamedTuple):
+    """A notice as it came."""
+
+    record: FindingsNotice
+
+
+class Findings(Feature):
+    """`own` is what this node found wrong with itself and its neighbours. `services` gives the findings about services.
+
+    `afar` is what a hub further up says while this node has no hub.
+    """
+
+    def __init__(self, context: FeatureContext, services: Callable[[], tuple[Finding, ...]]) -> None:
+        self._state = state = context.state
+        self._context = context
+        self._services = services
+        self._of_services: tuple[Finding, ...] = ()
+        self.own: tuple[Finding, ...] = ()
+        self.afar: tuple[Finding, ...] = ()
+        self._worded_ns = 0
+        self._moved: dict[str, Moved] = {}  # by pool
+        self._notices = Notices(state, FINDING, FindingsNotice, Heard, lambda: None)
+        self.items = self._notices.items
+        self.timed = (Round(state, lambda: LOOK_NS, self._tell),)
+
+    def say(self, found: Iterable[Finding]) -> None:
+        """This node looked at itself and its neighbours. What goes on keeps its time and, for a while, its words."""
+        held, now_ns = {(each.kind, each.where): each for each in self.own}, self._state.now_ns
+        found = list(found)
+        has_news = any(_words(held.get((each.kind, each.where), each)) != _words(each) for each in found)
+        is_due = now_ns - self._worded_ns >= (NEW_CAUSE_NS if has_news else REWORD_NS)
+        if is_due:
+            self._worded_ns = now_ns
+        self.own = tuple(_go_on(held.get((each.kind, each.where)), each, reword=is_due) for each in found)
+
+    def settle(self, kind: str) -> None:
+        """What this node found wrong with itself is over, before it looks again."""
+        self.own = tuple(each for each in self.own if (each.kind, each.where) != (kind, self._state.id))
+
+    def is_told_by_most(self, kind: str, stack: PoolStack) -> bool:
+        """Whether most members of a pool, this node included, find the same wrong with it."""
+        present = {member.id for member in stack.table.present()} - {self._state.id}
+        tellers = [
+            node
+            for node, heard in self._notices.of(stack).items()
+            if node in present and any((each.kind, each.where) == (kind, stack.pool) for each in heard.record.findings)
+        ]
+        return 2 * (len(tellers) + 1) > len(present) + 1
+
+    def known(self) -> list[Finding]:
+        """All that is wrong, as far as this node knows: the worst first, then what began first."""
+        stacks = self._state.lowest_first()
+        seen = [*self._lost(), *self._in_pools(stacks), *self.own, *self._of_services]
+        told = [self.afar, *(notice.findings for stack in stacks for notice in self._heard(stack))]
+        return _causes_first(_once(seen, told))
+
+    def _heard(self, stack: PoolStack) -> list[FindingsNotice]:
+        """What the members of a pool say that are there."""
+        return [heard.record for node, heard in self._notices.of(stack).items() if is_present(stack, node)]
+
+    def _in_pools(self, stacks: Iterable[PoolStack]) -> Iterator[Finding]:
+        for stack in stacks:
+            yield from _dead(self._state, stack)
+            yield from _votes(self._state, stack, self._full(stack))
+            yield from _versions(self._state, stack)
+
+    def _full(self, stack: PoolStack) -> dict[NodeId, int]:
+        """The members whose disk takes nothing, and since when: their votes do not count."""
+        told = chain(self.own, *(notice.findings for notice in self._heard(stack)))
+        return {
+            each.where: each.since_ms * NS_PER_MS - self._state.wall_offset_ns
+            for each in told
+            if each.kind == "storage" and each.is_critical
+        }
+
+    def _lost(self) -> Iterator[Finding]:
+        """What was below dead hubs. Only the hub above them knows what other hubs have taken in meanwhile."""
+        for stack in self._state.lowest_first():
+            if stack.tier in (self._state.lower, "global"):
+                yield from _lost(self._context, stack, self._moved.setdefault(stack.pool, {}))
+
+    def _tell(self) -> None:
+        stacks = self._state.lowest_first()
+        self._of_services = self._services()
+        for stack in stacks:
+            others = [other for other in stacks if other is not stack]
+            let_go(stack, self._seen(failed_in(stack), others, stacks))
+            beyond = [heard.record.findings for heard in self._notices.beyond(stack, is_present)]
+            here = [*self._lost(), *self._in_pools(others), *self.own, *self._of_services]
+            found = _in_turn(here, [self.afar, *beyond])
+            seen = self._seen(self._called_dead(stack), others, others)[:TOLD_MAX]
+            self._notices.tell(stack, partial(FindingsNotice, findings=found, seen=seen))
+
+    def _called_dead(self, stack: PoolStack) -> dict[NodeId, Life]:
+        """The nodes of which somebody in a pool says that they are dead."""
+        told = (finding for notice in self._heard(stack) for finding in notice.findings)
+        return failed_in(stack) | {finding.where: finding.life for finding in told if finding.life != NO_LIFE}
+
+    def _seen(
+        self, dead: Mapping[NodeId, Life], pools: Iterable[PoolStack], told_in: Iterable[PoolStack]
+    ) -> tuple[Seen, ...]:
+        """Which dead nodes were seen later in some pools, or as the members of others say."""
+        return (
+            seen_later(
+                dead, pools, (seen for stack in told_in for notice in self._heard(stack) for seen in notice.seen)
+            )
+            if dead
+            else ()
+        )
+
+
+def _words(finding: Finding) -> str:
+    return re.sub(r"[\d.]+", "", finding.what)
+
+
+def _go_on(held: Finding | None, found: Finding, *, reword: bool) -> Finding:
+    if held is None or held.is_critical != found.is_critical:
+        return found
+    return replace(found, since_ms=held.since_ms) if reword else held
+
+
+def _sorted(found: Iterable[Finding]) -> list[Finding]:
+    return sorted(found, key=lambda each: (not each.is_critical, each.since_ms, each.where))
+
+
+def _causes_first(found: Mapping[tuple[str, str], Finding]) -> list[Finding]:
+    """A dead hub is as bad as the loss of what was below it, and it comes before all that follows from its death."""
+    lost = {where for (kind, where), each in found.items() if kind in LOST and each.is_critical}
+    judged = (
+        structs.replace(each, is_critical=True) if each.kind == "dead_hub" and each.where in lost else each
+        for each in found.values()
+    )
+    return sorted(_sorted(judged), key=lambda each: (not each.is_critical, each.kind != "dead_hub"))
+
+
+def _once(seen: Iterable[Finding], told: Iterable[Iterable[Finding]]) -> dict[tuple[str, str], Finding]:
+    """Each thing once: as this node sees it, else as whoever saw it first. But if one calls it critical, it is.
+
+    So a member cannot play down what others found, and all nodes come to the same judgement.
+    """
+    worst: dict[tuple[str, str], Finding] = {}
+    for each in chain(seen, sorted(chain(*told), key=lambda each: (each.since_ms, each.what))):
+        held = worst.setdefault((each.kind, each.where), each)
+        if each.is_critical and not held.is_critical:
+            worst[each.kind, each.where] = each
+    return worst
+
+
+def _in_turn(seen: Sequence[Finding], told: Sequence[Sequence[Finding]]) -> tuple[Finding, ...]:
+    """As much as a notice may have: the worst that each one found, then the next worst of each, and so on.
+
+    So a member that tells much does not push out what others found.
+    """
+    known = {(each.kind, each.where): each for each in summed_up(_once(seen, told).values())}
+    turns = chain(*zip_longest(*map(_sorted, (seen, *told))))
+    keys = ((each.kind, each.where) for each in turns if each is not None)
+    kept = dict.fromkeys(key if key in known else (key[0], OTHER_SERVICES) for key in keys)
+    return tuple(_sorted(known[key] for key in islice(kept, TOLD_MAX)))
+
+
+def summed_up(found: Iterable[Finding]) -> list[Finding]:
+    """Of each kind about services the oldest findings, and one for all the rest. Other kinds stay as they are.
+
+    If another node has summed up already, its sum stands: the two may overlap, so they cannot be added.
+    """
+    kept: list[Finding] = []
+    by_kind: dict[str, list[Finding]] = {}
+    for each in found:
+        is_named = each.kind in OF_SERVICES and each.where != OTHER_SERVICES
+        (by_kind.setdefault(each.kind, []) if is_named else kept).append(each)
+    for kind, findings in by_kind.items():
+        (named_max, words), ordered = OF_SERVICES[kind], _sorted(findings)
+        kept += ordered[:named_max]
+        rest = ordered[named_max:]
+        if rest and not any((each.kind, each.where) == (kind, OTHER_SERVICES) for each in kept):
+            names = ", ".join(each.where for each in rest[:WHAT_CHARACTERS_MAX])
+            what = f"at least {len(rest)} more {'service' if len(rest) == 1 else 'services'} {words}: {names}"
+            kept.append(Finding(kind, OTHER_SERVICES, shortened(what), rest[0].since_ms, rest[0].is_critical))
+    return kept
+
+
+# the rules for a pool
+
+
+def _wall_ms(state: NodeState, at_ns: int) -> int:
+    return max(0, (at_ns + state.wall_offset_ns) // NS_PER_MS)
+
+
+def _dead(state: NodeState, stack: PoolStack) -> Iterator[Finding]:
+    """Members that failed, and neither left nor came back. It is critical if a pool has lost its only hub.
+
+    `_lost` tells which nodes and clusters found no other hub.
+    """
+    is_led = any(member.leads(stack.tier) for member in stack.table.present())
+    for entry in stack.table:
+        member = entry.member
+        if member.status == "failed":
+            kind = "dead_node" if member.tier == "cluster" else "dead_hub"
+            what = shortened(f"{_named(member)} does not answer at {member.address.host}")
+            since_ms = _wall_ms(state, entry.since_ns)
+            is_critical = member.leads(stack.tier) and not is_led
+            yield Finding(kind, member.id, what, since_ms, is_critical, life_of(member))
+
+
+def _lost(context: FeatureContext, stack: PoolStack, moved: Moved) -> Iterator[Finding]:
+    """What was below a hub that failed, and of which no other hub has told since: nodes, and registered clusters.
+
+    It is critical if it was there when the hub failed. Other nodes had failed before, and only that hub told of them.
+    """
+    state = context.state
+    entries = [entry for name in stack.summaries if (entry := stack.table.get(name)) is not None]
+    failed = [entry for entry in entries if entry.member.status == "failed"]
+    for name in moved.keys() - {entry.member.id for entry in failed}:
+        del moved[name]
+    if not failed:
+        return
+    present = [hub for hub in state.summaries().values() if hub.is_present]
+    nodes = nodes_below(present)[0]
+    for entry in failed:
+        name, summary = entry.member.id, stack.summaries[entry.member.id]
+        known_below = sorted({*summary.ids, *summary.failed})
+        gone = [node for node in known_below if node not in nodes and not _is_here(state, node)]
+        homeless = _homeless(context, stack, entry.member, moved.setdefault(name, set()))
+        for kind, what, lost in (
+            ("lost_nodes", f"nothing is known of nodes that were below {name}", gone),
+            ("lost_clusters", f"no hub has the clusters that were registered with {name}", homeless),
+        ):
+            if lost:
+                text = shortened(f"{what}: {listed(lost)}")
+                is_critical = not {*lost} <= {*summary.failed}
+                yield Finding(kind, name, text, _wall_ms(state, entry.since_ns), is_critical)
+
+
+def _homeless(context: FeatureContext, stack: PoolStack, hub: Member, moved: set[str]) -> list[ClusterId]:
+    """The applications at or below a failed hub that no other hub has taken over, or has had registered anew.
+
+    `moved` collects the rows that another hub has had since. If one ends there, it was not lost with this hub.
+    """
+    directory, unclaimed = context.directory, context.takeover.unclaimed(stack, hub.id)
+    rows = directory.rows_of(stack, hub)
+    keys = (
+        [key for key in rows if key.startswith(INSTANCE)] if unclaimed is None else [INSTANCE + it for it in unclaimed]
+    )
+    for pool in context.state.lowest_first() if keys else ():
+        for member, held in directory.tables(pool):
+            if member.status != "failed":
+                moved.update(key for key in keys if key in held)
+    keys = [key for key in keys if key not in moved]
+    if unclaimed is None:
+        keys = [key for key in keys if decode_holder(rows[key]).kind == "application"]
+    return sorted({key.removeprefix(INSTANCE) for key in keys}.difference(context.clusters.held_keys()))
+
+
+def shortened(text: str) -> str:
+    """What a finding may say of a text. A long one is cut after a word, and ends with `...`."""
+    if len(text) <= WHAT_CHARACTERS_MAX:
+        return text
+    start = text[: WHAT_CHARACTERS_MAX - 3]
+    return (start[: start.rfind(" ") + 1] or start) + "..."
+
+
+def listed(names: Sequence[str]) -> str:
+    """The first few names, and how many more there are."""
+    more = len(names) - LOST_NAMED_MAX
+    return ", ".join(names[:LOST_NAMED_MAX]) + (f" and {more} more" if more > 0 else "")
+
+
+def _is_here(state: NodeState, node: NodeId) -> bool:
+    return any(is_present(stack, node) for stack in state.lowest_first())
+
+
+def _is_elsewhere(state: NodeState, stack: PoolStack, node: NodeId) -> bool:
+    """True if another pool has the node now. What this node once heard of a hub proves nothing."""
+    leaders = {entry.member.id for entry in stack.table if entry.member.leads(stack.tier)}
+    others = (hub for hub in state.summaries().values() if hub.is_present and hub.hub not in leaders)
+    return _is_here(state, node) or any(node in hub.ids for hub in others)
+
+
+def _named(member: Member) -> str:
+    kind = "node" if member.tier == "cluster" else f"{member.tier} hub"
+    return f"{kind} {member.id} of region {member.region}"
+
+
+def _votes(state: NodeState, stack: PoolStack, full: Mapping[NodeId, int]) -> Iterator[Finding]:
+    """Too few voters, or as few as are needed. The disks of `full` members take nothing.
+
+    A voter that runs may have lost its memory. If most have, `mpreg recover` helps at one that has not.
+    If a node does not know who votes, it cannot tell that as few are left as are needed.
+    """
+    if not stack.needs_voters():
+        return
+    voters, forgetful = stack.counted() or sorted(stack.voters.ids), stack.forgetful()
+    silent = {node: since_ns for node in voters if (since_ns := _silent_ns(state, stack, node, forgetful)) is not None}
+    full = {node: full[node] for node in voters if node in full and node not in silent}
+    silent |= full
+    if not silent:
+        return
+    left, needed = len(voters) - len(silent), len(voters) // 2 + 1
+    if left < needed or (left == needed and stack.counted()):
+        lost = {node for node in silent if node in forgetful and is_present(stack, node)}
+        moved = {node for node in silent if not is_present(stack, node) and _is_elsewhere(state, stack, node)}
+        named = {
+            SILENT: silent.keys() - lost - moved - full.keys(),
+            MOVED: moved,
+            FULL: full.keys(),
+            FORGETFUL: lost,
+            "with their memory": {*voters} - silent.keys() if lost else set[NodeId](),
+        }
+        what = f"pool {stack.pool}: {left} of {len(voters)} voters can vote, and {needed} are needed"
+        what += "".join(f"; {how}: {listed(sorted(nodes))}" for how, nodes in named.items() if nodes)
+        kind = "no_quorum" if left < needed else "quorum_at_risk"
+        lacking = tuple(how for how in (SILENT, MOVED, FULL, FORGETFUL) if named[how])
+        since_ms = _wall_ms(state, max(silent.values()))
+        yield Finding(kind, stack.pool, shortened(what), since_ms, left < needed, lacking=lacking)
+
+
+def _silent_ns(state: NodeState, stack: PoolStack, voter: NodeId, forgetful: Collection[NodeId]) -> int | None:
+    """Since when a voter does not vote; None if it does.
+
+    A member that has left still votes for a moment. A voter that the pool does not know has been silent since this node
+    came.
+    """
+    entry = stack.table.get(voter)
+    if entry is not None and (entry.member.status == "failed" or voter in forgetful):
+        return entry.since_ns
+    if entry is not None and entry.member.status != "left":
+        return None
+    since_ns = stack.entered_ns if entry is None else entry.since_ns
+    return since_ns if state.now_ns - since_ns > LEAVING_NS else None
+
+
+def _versions(state: NodeState, stack: PoolStack) -> Iterator[Finding]:
+    """Members that run different versions. That is usual while they are updated."""
+    present = [entry for entry in stack.table if entry.member.status == "alive" and entry.member.version]
+    versions = Counter(entry.member.version for entry in present)
+    if len(versions) > 1:
+        (usual, many), *others = versions.most_common()
+        found = ", ".join(f"{count} run {version}" for version, count in others[:3])
+        since_ms = _wall_ms(state, min(entry.since_ns for entry in present if entry.member.version != usual))
+        what = f"pool {stack.pool}: {many} members run {usual}, {found}"
+        yield Finding("mixed_versions", stack.pool, shortened(what), since_ms)

@@ -1,0 +1,138 @@
+"""The whole federation, as its hubs tell it: each pool by one of its members, who says when that was.
+
+A node asks the hub above it. A hub in the global pool asks the hubs below that pool, and these ask theirs. What a hub
+told last is shown for a while if it does not answer any more.
+"""
+
+import time
+from collections.abc import Awaitable, Callable, Iterable
+from contextlib import suppress
+from typing import Any
+
+import anyio
+from msgspec import Struct
+from msgspec.structs import replace
+
+from mpreg_core import Member, MpregError, NodeId, PoolId, PoolSeen
+from mpreg_node.api.reads import members_seen
+from mpreg_node.kernel.pool_stack import PoolStack
+from mpreg_node.kernel.state import NodeState
+
+OVERVIEW = "mpreg.operations.overview"
+"""The service by which nodes ask each other."""
+
+TIMEOUT_S = 3.0
+TIMEOUT_S_MIN = 1.0
+"""An answer is for all who ask at this time, so nobody may ask for one in a hurry that lacks most pools."""
+
+LEFT_FOR_NEXT = 0.7
+"""The share of its time that a node gives the next one, so that its own answer is in time."""
+
+FRESH_S = 1.0
+"""Whoever asks again so soon gets the same answer: many may look at once."""
+
+REMEMBERED_S = 600.0
+"""How long a pool is shown whose members do not answer."""
+
+REMEMBERED_MAX = 10_000
+"""Pools and members that are remembered. If a hub makes up more, the oldest are forgotten."""
+
+MEMBERS_MAX = 1_500
+"""Members in an answer, which must fit into one reply. Of the others there is only the number."""
+
+
+class OverviewCall(Struct, forbid_unknown_fields=True):
+    """Tell of the pools; if `below`, only of the one that the asked hub leads, and of those below it."""
+
+    below: bool = False
+    timeout: float = TIMEOUT_S
+
+
+class Overview:
+    """`_told` is what this node heard last of each pool.
+
+    `_answers` has the last answers to others, and when they came. Each takes work at all hubs below, so many who ask at
+    once get the same one.
+    """
+
+    def __init__(self, state: NodeState, ask: Callable[..., Awaitable[Any]]) -> None:
+        self._state = state
+        self._ask_node = ask
+        self._told: dict[PoolId, PoolSeen] = {}
+        self._asked_s = -FRESH_S
+        self._answers: dict[bool, tuple[float, list[PoolSeen]]] = {}
+        self._turns = {below: anyio.Lock() for below in (False, True)}
+
+    async def pools(self) -> list[PoolSeen]:
+        """All pools of the federation, by name. Some may be from earlier."""
+        asked_s = time.time()
+        if asked_s - self._asked_s >= FRESH_S:
+            self._asked_s = asked_s
+            told = await self._gather(OverviewCall())
+            here = {
+                seen.id: seen for seen in bounded(map(self._seen, self._state.lowest_first()))
+            }  # nobody knows better
+            self._told = newest(self._told.values(), told, time.time()) | here
+        return sorted(self._told.values(), key=lambda seen: seen.id)
+
+    async def tell(self, call: OverviewCall) -> list[PoolSeen]:
+        """What another node asks for."""
+        async with self._turns[call.below]:
+            at_s, answer = self._answers.get(call.below, (-FRESH_S, []))
+            if time.monotonic() - at_s >= FRESH_S:
+                answer = await self._gather(replace(call, timeout=max(call.timeout, TIMEOUT_S_MIN)))
+                self._answers[call.below] = time.monotonic(), answer
+            return answer
+
+    async def _gather(self, call: OverviewCall) -> list[PoolSeen]:
+        state = self._state
+        stacks = [stack for stack in state.lowest_first() if not call.below or stack.tier == state.lower]
+        is_below_others = not call.below and state.stack_of("global") is None
+        if is_below_others:
+            hubs = {state.parent} if state.parent is not None else set()
+        else:
+            hubs = {member.id for stack in stacks for member in stack.table.present() if _leads_below(member, stack)}
+        timeout_s = min(call.timeout, TIMEOUT_S) * LEFT_FOR_NEXT
+        answers: list[list[PoolSeen]] = []
+        async with anyio.create_task_group() as tasks:
+            for hub in hubs - {state.id}:
+                tasks.start_soon(self._ask, hub, OverviewCall(not is_below_others, timeout_s), answers)
+        return bounded([*map(self._seen, stacks), *(seen for answer in answers for seen in answer)])
+
+    async def _ask(self, hub: NodeId, call: OverviewCall, answers: list[list[PoolSeen]]) -> None:
+        with suppress(MpregError):  # what it told last is known
+            found = await self._ask_node(hub, OVERVIEW, call, list[PoolSeen], timeout_s=call.timeout, idempotent=True)
+            answers.append(found)
+
+    def _seen(self, stack: PoolStack) -> PoolSeen:
+        state = self._state
+        return PoolSeen(stack.pool, stack.tier, state.id, time.time(), members_seen(state, stack))
+
+
+def _leads_below(member: Member, stack: PoolStack) -> bool:
+    """True if a member of a pool is a hub that leads another one below it."""
+    return member.tier not in (stack.tier, "cluster") and member.stands_by_for is None
+
+
+def newest(held: Iterable[PoolSeen], told: Iterable[PoolSeen], now_s: float) -> dict[PoolId, PoolSeen]:
+    """The newest word on each pool. A word from the future would stay for good, so it counts as one of now."""
+    found: dict[PoolId, PoolSeen] = {}
+    for seen in (*held, *(replace(seen, at=min(seen.at, now_s)) for seen in told)):
+        if seen.id not in found or found[seen.id].at <= seen.at:
+            found[seen.id] = seen
+    kept, size = {}, 0
+    for seen in sorted(found.values(), key=lambda seen: -seen.at):
+        size += 1 + len(seen.members)
+        if size <= REMEMBERED_MAX and now_s - seen.at < REMEMBERED_S:
+            kept[seen.id] = seen
+    return kept
+
+
+def bounded(found: Iterable[PoolSeen]) -> list[PoolSeen]:
+    """The same with as many members as fit into an answer."""
+    left, kept = MEMBERS_MAX, []
+    for seen in found:
+        members = seen.members[:left]
+        left -= len(members)
+        kept.append(replace(seen, members=members, unlisted=seen.unlisted + len(seen.members) - len(members)))
+    return kept

@@ -1,0 +1,54 @@
+"""Tells with whom this node has no connection because one of the two refuses the other's key or certificate.
+
+Such a node cannot join, so no pool knows it, and no failure detector misses it.
+"""
+
+from collections.abc import Iterator
+from typing import NamedTuple
+
+from mpreg_core import NS_PER_S, FrameDropped
+from mpreg_node import Feature
+from mpreg_node.features.operations.findings import Finding, shortened
+from mpreg_node.kernel.state import NodeState
+
+OVER_NS = 60 * NS_PER_S
+"""A node that cannot join tries again within a few seconds. If nothing comes for so long, it has given up or joined."""
+
+HOSTS_MAX = 32
+
+
+class Refusal(NamedTuple):
+    """The latest one at a host. `since_ms` is when the first was."""
+
+    why: str
+    since_ms: int
+    last_ns: int
+
+
+class Refusals(Feature):
+    """`_seen` has the hosts, the latest one last."""
+
+    def __init__(self, state: NodeState) -> None:
+        self._state = state
+        self._seen: dict[str, Refusal] = {}
+        self.events = {FrameDropped: lambda _, event: self._on_dropped(event)}
+
+    def _on_dropped(self, event: FrameDropped) -> None:
+        if event.reason != "certificate":
+            return
+        host, now_ns = event.source.rpartition(":")[0], self._state.now_ns  # each attempt has another port
+        before = self._seen.pop(host, None)
+        is_new = before is None or now_ns - before.last_ns > OVER_NS
+        since_ms = self._state.wall_ms if before is None or is_new else before.since_ms
+        self._seen[host] = Refusal(event.detail, since_ms, now_ns)
+        if len(self._seen) > HOSTS_MAX:
+            del self._seen[next(iter(self._seen))]
+
+    def found(self) -> Iterator[Finding]:
+        """One finding for all hosts."""
+        seen = {host: each for host, each in self._seen.items() if self._state.now_ns - each.last_ns <= OVER_NS}
+        self._seen = seen
+        if seen:
+            hosts = "; ".join(f"{host}: {each.why}" for host, each in reversed(seen.items()))
+            what = shortened(f"{self._state.id} has no connection with {hosts}")
+            yield Finding("different_keys", self._state.id, what, min(each.since_ms for each in seen.values()))

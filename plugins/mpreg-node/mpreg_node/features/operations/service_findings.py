@@ -1,0 +1,163 @@
+"""Findings about services: no healthy instance, served only from far away, degraded, failing, an open breaker.
+
+The first three come from hubs that know all instances (`service_index.py`). A service has at most one of them. Each
+node reports its own circuit breakers and errors, because no other node may have seen the failures.
+"""
+
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from mpreg_core import NS_PER_MS, NS_PER_S, PARTS
+from mpreg_node import FeatureContext
+from mpreg_node.features.operations.failing_services import FailingServices
+from mpreg_node.features.operations.findings import Finding, listed, shortened, summed_up
+from mpreg_node.features.operations.service_index import ServiceIndex, counts_of
+from mpreg_node.features.registry.rows import Group
+from mpreg_node.features.requests.breakers import Backend
+from mpreg_node.kernel.context import CounterKey
+
+SETTLE_NS = 1_500 * NS_PER_MS
+"""A problem is reported after this time. A takeover, or a client that moves to another hub, takes less."""
+
+REWORD_NS = 5 * NS_PER_S
+"""The same findings are told in other words no more often than this: each text goes to all nodes."""
+
+LAGGING_NS = 15 * NS_PER_S
+CUT_NS = 300 * NS_PER_S
+"""How long a record that was cut is reported."""
+
+REASONS = ("errors", "slow", "timeouts", "unreachable")
+"""The first word of a circuit breaker's reason."""
+
+
+class Problem(NamedTuple):
+    """The finding of one service, reported from `settled_ns` on. Until then, the `earlier` one stands."""
+
+    finding: Finding
+    settled_ns: int
+    earlier: Finding | None
+
+    def at(self, now_ns: int) -> Finding | None:
+        """The finding that is reported at this time."""
+        return self.finding if now_ns >= self.settled_ns else self.earlier
+
+
+class ServiceFindings:
+    """`look` is called once a second, within a step."""
+
+    def __init__(self, context: FeatureContext) -> None:
+        self._state = context.state
+        self._tables = context.tables
+        self._breakers = context.requests.locating.planner.breakers
+        self.index = ServiceIndex(context.state, context.directory, self._on_service)
+        self._failing = FailingServices(context)
+        self._problems: dict[str, Problem] = {}
+        self._told: dict[tuple[str, str], Finding] = {}
+        self._worded_ns = 0
+        self._cuts, self._cut_until_ns = 0.0, 0
+
+    def _on_service(self, service: str, groups: Sequence[Group]) -> None:
+        found, held, now_ns = (
+            _judge(service, groups, self._state.wall_ms),
+            self._problems.get(service),
+            self._state.now_ns,
+        )
+        if found is None or (found.kind == "service_degraded" and self._is_only_drained(service, groups)):
+            self._problems.pop(service, None)
+        elif held is not None and held.finding.kind == found.kind:
+            self._problems[service] = held._replace(finding=replace(found, since_ms=held.finding.since_ms))
+        else:
+            self._problems[service] = Problem(found, now_ns + SETTLE_NS, held.at(now_ns) if held is not None else None)
+
+    def _is_only_drained(self, service: str, groups: Sequence[Group]) -> bool:
+        """A hub that drains still has the applications that it has lent to another. The finding `draining` says so."""
+        counts = counts_of(groups)
+        return bool(counts.healthy) and not (counts.unhealthy or counts.lost or self.index.has_degraded(service))
+
+    def look(self) -> tuple[Finding, ...]:
+        """The findings as of now. One that goes on keeps its time."""
+        ejected = self._ejected()
+        self.index.check_scope()
+        self.index.check_breakers(ejected)
+        now_ns, told = self._state.now_ns, self._told
+        settled = (finding for problem in self._problems.values() if (finding := problem.at(now_ns)) is not None)
+        found = {}
+        for each in summed_up((*settled, *self._open_breakers(ejected), *self._failing.look(), *self._outdated())):
+            held = told.get((each.kind, each.where), each)
+            found[each.kind, each.where] = replace(each, since_ms=held.since_ms)
+        if found.keys() != told.keys() or (found != told and now_ns - self._worded_ns >= REWORD_NS):
+            self._told, self._worded_ns = found, now_ns
+        return tuple(self._told.values())
+
+    def _ejected(self) -> list[Backend]:
+        return [it for it in self._breakers.tripped() if it.is_ejected and not it.service.name.startswith(PARTS)]
+
+    def _open_breakers(self, ejected: Sequence[Backend]) -> Iterator[Finding]:
+        by_service: dict[str, list[Backend]] = {}
+        for backend in ejected:
+            by_service.setdefault(backend.service.name, []).append(backend)
+        for service, backends in by_service.items():
+            names, held = listed(sorted({it.name for it in backends})), self._told.get(("breaker_open", service))
+            state, reason = "open" if any(it.state == "open" for it in backends) else "half-open", backends[0].reason
+            what = f"service {service}: the circuit breaker of {names} is {state} at {self._state.id}: {reason}"
+            yield Finding("breaker_open", service, shortened(what), held.since_ms if held else self._state.wall_ms)
+
+    def _outdated(self) -> Iterator[Finding]:
+        """Other nodes do not know all that this node serves."""
+        state = self._state
+        if lagging := self._tables.lagging(LAGGING_NS):
+            what = (
+                f"the service directory of {listed(lagging)} is outdated: the changes of {state.id} are not confirmed"
+            )
+            yield Finding("outdated_directory", state.id, shortened(what), state.wall_ms)
+        cuts = state.counters.get(("mpreg_service_records_cut_total", ()), 0)
+        if cuts > self._cuts:
+            self._cuts, self._cut_until_ns = cuts, state.now_ns + CUT_NS
+        if state.now_ns < self._cut_until_ns:
+            what = f"{state.id} has more clients and services than fit into the record that it sends to its hub"
+            yield Finding("service_record_cut", state.id, what, state.wall_ms)
+
+    def gauges(self) -> Iterator[tuple[CounterKey, float]]:
+        """Those of the index, and this node's open circuit breakers."""
+        yield from self.index.gauges()
+        by_reason = Counter(backend.reason.partition(":")[0] for backend in self._ejected())
+        for reason in REASONS:
+            yield ("mpreg_breakers_open", (("reason", reason),)), by_reason[reason]
+
+
+def _judge(service: str, groups: Sequence[Group], wall_ms: int) -> Finding | None:
+    """The worst that is wrong with a service. Ejected instances alone are left to the node whose breaker is open."""
+    counts = counts_of(groups)
+    if counts.status == "healthy":
+        return None
+    if counts.status == "unhealthy":
+        what = f"service {service} has no healthy instance{_reasons(groups)}"
+        return Finding("no_healthy_instance", service, shortened(what), wall_ms, is_critical=True)
+    serving = sorted({group.region for group in groups if group.healthy})
+    down = [group for group in groups if group.region not in serving]
+    if serving and down:
+        regions = listed(sorted({group.region for group in down}))
+        what = f"service {service} is served only from {listed(serving)}, with no healthy instance in {regions}"
+        return Finding("served_from_far_away", service, shortened(what + _reasons(down)), wall_ms)
+    if counts.healthy + counts.ejected == sum(counts):
+        return None
+    rest = ", ".join(f"{count} {status}" for status, count in zip(counts._fields, counts, strict=True) if count)
+    what = f"service {service} is degraded, its instances are {rest}{_reasons(groups)}"
+    return Finding("service_degraded", service, shortened(what), wall_ms)
+
+
+def _reasons(groups: Sequence[Group]) -> str:
+    """A row names one instance, and only if none of its group is healthy."""
+    served = {group.region for group in groups if group.instances}
+    counted = (it for it in groups if not it.healthy and it.reason and (it.instances or it.region not in served))
+    reasons = sorted({f"{_named(group)}: {group.reason}" for group in counted})
+    return f": {'; '.join(reasons)}" if reasons else ""
+
+
+def _named(group: Group) -> str:
+    """The node that lost an instance. If that has failed, the reason names it."""
+    is_lost = not group.instances and group.hub and not group.reason.endswith(" has failed")
+    return f"{group.sample}, lost at {group.hub}" if is_lost else group.sample

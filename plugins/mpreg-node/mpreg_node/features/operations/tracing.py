@@ -1,0 +1,117 @@
+"""A request and its hops, as people read them: from the notes that the nodes on its way made.
+
+If nobody answers in time, the first node gives up first, and never hears from the others. So it asks the next node how
+the request ended there, and that one asks the next. The last one knows where the time went.
+"""
+
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from typing import Any
+
+import anyio
+from msgspec import Struct, structs
+
+from mpreg_client.traces import trace_id_of
+from mpreg_core import HopView, MpregError, TraceView, seconds
+from mpreg_core.names import Name
+from mpreg_core.units import MS_PER_S
+from mpreg_node.features.requests.frames import Hop, ReplyFrame
+from mpreg_node.features.requests.request_log import Past
+from mpreg_node.features.requests.requests import Requests
+from mpreg_node.kernel.state import NodeState
+
+ENDED = "mpreg.operations.ended"
+"""The service by which nodes ask each other how a request ended."""
+
+TIMEOUT_S = 3.0
+LEFT_FOR_NEXT = 0.7
+POLL_S = 0.02
+US_PER_S = 1_000_000
+
+
+class EndedCall(Struct, forbid_unknown_fields=True):
+    """How did this request end at the asked node, and at those after it?"""
+
+    id: str
+    timeout: float = TIMEOUT_S
+
+
+class Ended(Struct, frozen=True):
+    """The end of a request, as `ReplyFrame` has it. `path` is empty if the node does not know the request."""
+
+    code: str = ""
+    message: str = ""
+    where: str = ""
+    path: tuple[Name, ...] = ()
+    hops: tuple[Hop, ...] = ()
+
+
+class Endings:
+    """How requests ended here, and at the nodes that they went on to."""
+
+    def __init__(self, state: NodeState, requests: Requests, ask: Callable[..., Awaitable[Any]]) -> None:
+        self._state = state
+        self._requests = requests
+        self._ask = ask
+
+    async def tell(self, call: EndedCall) -> Ended:
+        """What another node asks for. The request may still be here for a moment."""
+        requests, timeout_s = self._requests, min(call.timeout, TIMEOUT_S)
+        with anyio.move_on_after(timeout_s / 2):
+            while requests.is_open(call.id):
+                await anyio.sleep(POLL_S)
+        reply = requests.notes.lost.get(self._state.now_ns, call.id)
+        if reply is None:
+            return Ended()
+        whole = await self.follow(reply, timeout_s * LEFT_FOR_NEXT)
+        return Ended(whole.code, whole.message, whole.where, whole.path, whole.hops)
+
+    async def follow(self, reply: ReplyFrame, timeout_s: float = TIMEOUT_S) -> ReplyFrame:
+        """A reply with the notes of the nodes after this one, if it lacks them because they were too late."""
+        own = reply.hops[-1] if reply.hops else None
+        if not reply.code or own is None or not own.to or own.to in {hop.node for hop in reply.hops}:
+            return reply
+        with suppress(MpregError):  # the node may be gone: then this one has the last word
+            call = EndedCall(reply.id, timeout_s)
+            ended = await self._ask(own.to, ENDED, call, Ended, timeout_s=timeout_s, idempotent=True)
+            if ended.path:
+                reply = structs.replace(reply, path=ended.path, hops=(*ended.hops, own))
+                if ended.code:
+                    return structs.replace(reply, code=ended.code, message=ended.message, where=ended.where)
+        return reply
+
+
+def trace_of(past: Past) -> TraceView:
+    """What each hop took. Only times of one clock are compared, because the clocks of two nodes differ.
+
+    If the last node handed the request on and got no answer, the silent node is a hop, too.
+    """
+    reply = past.reply
+    noted = {hop.node: hop for hop in reply.hops}
+    hops: list[HopView] = []
+    before: Hop | None = None
+    path = reply.path
+    if path and (last := noted.get(path[-1])) is not None and last.to and last.to not in path:
+        path = (*path, last.to)
+    for place, node in enumerate(path):
+        hop, is_last = noted.get(node), place == len(path) - 1
+        way_us = None if before is None else before.stay_us - before.before_us - (hop.stay_us if hop else 0)
+        way_s = None if way_us is None else max(0, way_us) / US_PER_S
+        if hop is None:
+            hops.append(HopView(node, way_s))
+        else:
+            here_us = hop.stay_us if is_last else hop.before_us
+            hops.append(HopView(node, way_s, here_us / US_PER_S, hop.requests, hop.lag_us / US_PER_S))
+        before = hop
+    return TraceView(
+        service=past.service,
+        at=past.at_ms / MS_PER_S,
+        outcome=reply.code or "ok",
+        message=reply.message,
+        where=reply.where,
+        instance=reply.instance,
+        seconds=round(seconds(past.duration_ns), 6),
+        hops=hops,
+        times=past.times,
+        trace_id=trace_id_of(past.trace),
+    )

@@ -1,0 +1,78 @@
+"""The messages of probes, on `PROBE_CHANNEL`. Members of releases before the probes get none."""
+
+from msgspec import Struct
+
+from mpreg_core.contracts.gossip import Item
+from mpreg_core.contracts.members import Member
+from mpreg_core.frames.codec import FrameEncoder, MessageDecoder, decode_frame
+from mpreg_core.frames.numbers import Natural
+from mpreg_core.ids import PLANES, Lane, Plane, PoolId
+from mpreg_node.kernel.context import CORE_PROTOCOL
+from mpreg_node.kernel.feature import Channel
+from mpreg_node.wire.channels import PROBE_CHANNEL
+
+PROBES = Channel(PROBE_CHANNEL, PLANES)
+
+UDP_PLANES: tuple[Plane, ...] = ("gossip", "membership", "consensus")
+
+WIRE_MIN = 3
+"""The first version of the core's protocol that has probes."""
+
+
+class Probe(Struct, frozen=True, array_like=True, tag=1):
+    """Asks for a `ProbeAck` on the same plane and lane. `plane` is that of the port."""
+
+    token: Natural
+    plane: Plane
+
+
+class ProbeAck(Struct, frozen=True, array_like=True, tag=2):
+    """The answer to a `Probe`."""
+
+    token: Natural
+
+
+class PathDoubted(Struct, frozen=True, array_like=True, tag=3):
+    """The sender has trouble with a port of the receiver, which is to test the way back. `is_closed`: it is certain."""
+
+    plane: Plane
+    lane: Lane
+    is_closed: bool = False
+
+
+class ItemProbe(Struct, frozen=True, array_like=True, tag=4):
+    """Asks whether gossip has brought an item, or a later version of it. The receiver does not take the item.
+
+    Mostly `key` and `stamp` are enough. If the receiver holds another version, it needs the whole `item` to compare.
+    """
+
+    token: Natural
+    pool: PoolId
+    key: str
+    stamp: Natural
+    item: Item | None = None
+
+
+class ItemAck(Struct, frozen=True, array_like=True, tag=5):
+    """The answer to an `ItemProbe`. `has_item` is None if the whole item is needed."""
+
+    token: Natural
+    has_item: bool | None
+
+
+def answers_probes(member: Member) -> bool:
+    """False for a member of an older release."""
+    return any(each.strategy == CORE_PROTOCOL.strategy and each.wire_max >= WIRE_MIN for each in member.speaks)
+
+
+def probe_frame(token: int, plane: Plane) -> bytes:
+    """A datagram for tools. A node answers it if the token came with a `question_frame` a moment ago."""
+    return FrameEncoder(PROBE_CHANNEL, "").encode(Probe(token, plane))
+
+
+_acks = MessageDecoder((ProbeAck,))
+
+
+def is_probe_ack(frame: bytes, token: int) -> bool:
+    """True for the answer to a `probe_frame`. Raises `ProtocolError` for another message."""
+    return _acks.decode(decode_frame(frame).body) == ProbeAck(token)

@@ -1,0 +1,371 @@
+"""The service directory: behind which member of this node's pools each service and each instance is.
+
+Each hub advertises a table of `rows.py` to the other hubs of its pools, by deltas (`features/tables.py`):
+
+- To the pool above: its own instances, and the sum of what the members of the pool below advertise.
+- From a regional hub to the pool below: what lies beyond that pool. Other regions are only named, without counts.
+- To a local pool: nothing. Its nodes have a default route to their hub.
+
+So a change costs one small row at each hub. The rows of a member without a table are derived from what it gossips:
+from its record if it is a node of a local pool (`registry.py`), from its summary if it is a hub of an older release.
+"""
+
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from typing import NamedTuple
+
+from mpreg_core.contracts.events import MemberChanged, NodeStateChanged, PoolJoined, PoolLeft, SuccessionChanged
+from mpreg_core.contracts.members import Member
+from mpreg_core.ids import NodeId, PoolTier
+from mpreg_core.limits import REAP_AFTER_NS
+from mpreg_core.units import NEVER_NS, NS_PER_MS, NS_PER_S
+from mpreg_node.features.registry.instances import Instances
+from mpreg_node.features.registry.rows import (
+    COUNT,
+    INSTANCE,
+    SERVICE,
+    Group,
+    Groups,
+    Holder,
+    check_row,
+    decode_count,
+    decode_groups,
+    decode_holder,
+    down,
+    encode,
+    merged,
+    outline,
+)
+from mpreg_node.features.tables import Tables, difference, has_tables
+from mpreg_node.kernel.feature import Feature
+from mpreg_node.kernel.pool_stack import PoolStack
+from mpreg_node.kernel.state import NodeState
+from mpreg_node.kernel.timers import Round
+from mpreg_node.wire.hub_summary import COUNT_MAX
+
+TOPIC, DERIVED, REMAINING = "services", "derived services", "remaining services"
+
+ADVERTISE_NS = 2 * NS_PER_MS
+"""Rows are computed so long after a change, because changes come in bursts."""
+
+REPLACED_NS = 5 * NS_PER_S
+"""A lost instance is forgotten if its region has another one after this time. Earlier, that one may be lost, too."""
+
+
+class Offer(NamedTuple):
+    """What one member of a pool advertises of a service."""
+
+    stack: PoolStack
+    member: Member
+    groups: Groups
+
+    @property
+    def is_uplink(self) -> bool:
+        """True if the member is the hub above this node, and advertises what lies beyond the pool."""
+        return _leads(self.stack, self.member)
+
+
+class Directory(Feature):
+    """Each of the `observers` hears of each service whose offers have changed, or None if all may have.
+
+    `ejected` has, by service, the local instances and the members whose circuit breaker is open at this node. They are
+    advertised as ejected. `on_local` hears that an instance at this node has changed.
+    """
+
+    def __init__(self, state: NodeState, tables: Tables, instances: Instances) -> None:
+        self._state = state
+        self.instances = instances
+        instances.on_change = self._on_instance
+        self._table = tables.open(TOPIC, _subscribes, check_row, self._on_rows)
+        self._stale: dict[str, None] = {}  # the keys whose rows are to be computed again
+        self._ejected: dict[str, set[str]] = {}
+        self.observers: list[Callable[[str | None], None]] = []
+        self.on_local: Callable[[], None] = lambda: None
+        self.own_clusters: Callable[[], int] = lambda: 0
+        self.version = 0  # grows with each change
+        self.due_ns = NEVER_NS
+        self._forgetting = Round(state, lambda: REPLACED_NS if instances.lost else NEVER_NS, self._forget_lost)
+        self.timed = (self, self._forgetting)
+        roles = (NodeStateChanged, PoolJoined, PoolLeft, SuccessionChanged)
+        self.events = {MemberChanged: self._on_member, **dict.fromkeys(roles, self._on_role)}
+
+    # what is known
+
+    def tables(self, stack: PoolStack) -> Iterator[tuple[Member, Mapping[str, bytes]]]:
+        """The rows of each member of a pool that has not left, by id. Of those who lead it, only the parent counts."""
+        replicas, derived = self._table.replicas(stack), stack.told[DERIVED]
+        for node in sorted(replicas.keys() | derived.keys()):
+            member = stack.table.member(node)
+            if member is None or member.status == "left" or (_leads(stack, member) and node != self._state.parent):
+                continue
+            rows = self.rows_of(stack, member)
+            if rows:
+                yield member, rows
+
+    def rows_of(self, stack: PoolStack, member: Member) -> Mapping[str, bytes]:
+        """What a member advertised last, whatever has become of it. Of a failed hub, only what is not replaced."""
+        if member.status == "failed" and member.id in stack.told[REMAINING]:
+            remaining: Mapping[str, bytes] = stack.told[REMAINING][member.id]
+            return remaining
+        if member.tier == "cluster" or not has_tables(member):
+            derived: Mapping[str, bytes] = stack.told[DERIVED].get(member.id, {})
+            return derived
+        replica = self._table.replicas(stack).get(member.id)
+        return replica.rows if replica is not None else {}
+
+    def offers(self, service: str) -> list[Offer]:
+        """What the members of this node's pools advertise of a service, the lowest pool first."""
+        key = SERVICE + service
+        return [
+            Offer(stack, member, _as_member_is(member, decode_groups(rows[key])))
+            for stack in self._state.lowest_first()
+            for member, rows in self.tables(stack)
+            if key in rows
+        ]
+
+    def groups(self, service: str) -> list[Group]:
+        """All instances of a service that this node knows of, with its circuit breakers applied."""
+        offered = (group for offer in self.offers(service) for group in self._ejecting(service, offer[1], offer[2]))
+        return [*self.local_groups(service), *offered]
+
+    def has_backend(self, service: str, key: str) -> bool:
+        """True if the instance here with this key, or the member with this id, can still be asked for a service."""
+        if self.instances.has(service, key) or key == self._state.parent:
+            return True
+        found = ((stack, stack.table.member(key)) for stack in self._state.lowest_first())
+        return any(
+            member is not None
+            and member.status in ("alive", "suspect")
+            and SERVICE + service in self.rows_of(stack, member)
+            for stack, member in found
+        )
+
+    def local_groups(self, service: str) -> Groups:
+        """The instances at this node."""
+        return self.instances.groups(service, self._ejected.get(service, ()))
+
+    def services(self, stacks: Iterable[PoolStack] | None = None) -> set[str]:
+        """The services at this node, and those that the members of some pools advertise. By default, of all pools."""
+        stacks = self._state.lowest_first() if stacks is None else stacks
+        tables = (rows for stack in stacks for _, rows in self.tables(stack))
+        return {*self.instances.services(), *(key[1:] for rows in tables for key in rows if key.startswith(SERVICE))}
+
+    def holders(self, instance: str) -> list[tuple[PoolStack, Member, Holder]]:
+        """The present members behind which there is an instance with this id."""
+        key = INSTANCE + instance
+        return [
+            (stack, member, decode_holder(rows[key]))
+            for stack in self._state.lowest_first()
+            for member, rows in self.tables(stack)
+            if key in rows and member.status != "failed"
+        ]
+
+    def is_instance(self, name: str) -> bool:
+        """True if an application or a client has this id, as far as this node knows, and no node has it."""
+        state = self._state
+        if state.member(name) is not None:
+            return False
+        holders = [self.instances.holder(name), *(holder for _, _, holder in self.holders(name))]
+        if not any(holder is not None and holder.kind != "node" for holder in holders):
+            return False
+        return not any(name == hub.hub or name in hub.ids for hub in state.summaries().values())
+
+    def below(self, hub: NodeId) -> tuple[int | None, list[str]]:
+        """How many clusters are below a hub, and their services. None if this node is not told."""
+        state = self._state
+        for stack in state.lowest_first():
+            member = stack.table.member(hub)
+            if member is not None and member.status != "left" and not _leads(stack, member):
+                rows = self.rows_of(stack, member)
+                count = decode_count(rows[COUNT]) if COUNT in rows else 0
+                return count, sorted(key[1:] for key in rows if key.startswith(SERVICE))
+        upper, summary = state.upper_stack(), state.summaries().get(hub)
+        parent = upper.table.member(state.parent or "") if upper is not None and upper.tier == "regional" else None
+        if upper is None or parent is None or summary is None or summary.tier != "regional" or hub == parent.id:
+            return None, []
+        rows = self.rows_of(upper, parent)
+        offered = ((key[1:], decode_groups(row)) for key, row in rows.items() if key.startswith(SERVICE))
+        names = sorted(name for name, groups in offered if any(group.region == summary.region for group in groups))
+        return decode_count(rows[COUNT + hub]) if COUNT + hub in rows else 0, names
+
+    # what changes
+
+    def derive(self, stack: PoolStack, node: NodeId, rows: Mapping[str, bytes]) -> None:
+        """These rows stand for what a member without a table gossips."""
+        before = stack.told[DERIVED].pop(node, {})
+        if rows:
+            stack.told[DERIVED][node] = rows
+        self._on_rows(stack, node, difference(before, rows))
+
+    def eject(self, service: str, key: str, *, is_ejected: bool) -> None:
+        """The circuit breaker of a local instance or of a member has opened, or lets requests through again."""
+        keys = self._ejected.setdefault(service, set())
+        (keys.add if is_ejected else keys.discard)(key)
+        if not keys:
+            del self._ejected[service]
+        self._touch((SERVICE + service,))
+        self.on_local()
+
+    def _on_instance(self, service: str, instance: str) -> None:
+        self._touch((SERVICE + service, INSTANCE + instance, COUNT))
+        self.on_local()
+        if self.instances.lost:
+            self._forgetting.hurry(self._state.now_ns + REPLACED_NS)
+
+    def _on_rows(self, stack: PoolStack, node: NodeId, keys: Iterable[str]) -> None:
+        self._touch(COUNT + node if key == COUNT and stack.tier == "global" else key for key in keys)
+
+    def _on_member(self, stack: PoolStack, event: MemberChanged) -> None:
+        """Both kinds of rows count, because a member may have restarted with another release."""
+        if event.change not in ("suspect", "refuted"):
+            if event.member.status != "failed":
+                stack.told[REMAINING].pop(event.member.id, None)
+            replica = self._table.replicas(stack).get(event.member.id)
+            derived = stack.told[DERIVED].get(event.member.id, ())
+            self._on_rows(stack, event.member.id, (*(replica.rows if replica is not None else ()), *derived))
+
+    def _on_role(self, *_: object) -> None:
+        """This node drains, or has other pools or another place in them."""
+        self._touch(list(self.keys()))
+        self._touch(sorted(self._table.exported("regional") | self._table.exported(self._state.upper)))
+        self._notify(None)
+        self.on_local()
+
+    def on_hub(self, stack: PoolStack) -> None:
+        self._notify(None)
+
+    def clean(self) -> None:
+        """Members that are long gone were forgotten, and their rows with them."""
+        self._on_role()
+
+    def keys(self) -> Iterator[str]:
+        """The keys of all rows that this node has or knows."""
+        yield COUNT
+        yield from (SERVICE + service for service in sorted(self.instances.services()))
+        yield from (INSTANCE + instance for instance in self.instances.ids())
+        for stack in self._state.lowest_first():
+            for member, rows in self.tables(stack):
+                if not _leads(stack, member):
+                    yield from (COUNT + member.id if key == COUNT and stack.tier == "global" else key for key in rows)
+
+    def _touch(self, keys: Iterable[str]) -> None:
+        advertises = self._state.settings.tier != "cluster"
+        for key in keys:
+            self.version += 1
+            if key.startswith(SERVICE):
+                self._notify(key[1:])
+            if advertises:
+                self._stale[key] = None
+        if self._stale and self.due_ns == NEVER_NS:
+            self.due_ns = self._state.now_ns + ADVERTISE_NS
+
+    def _notify(self, service: str | None) -> None:
+        for observer in self.observers:
+            observer(service)
+
+    def _forget_replaced(self, keys: Iterable[str]) -> None:
+        """Miss the instances of a failed hub no longer, once their region has others, as after a takeover."""
+        for stack in self._state.lowest_first():
+            for member, rows in self.tables(stack):
+                if member.status != "failed" or member.tier == "cluster":
+                    continue
+                for key in [key for key in keys if key in rows and key.startswith(SERVICE)]:
+                    served = {group.region for group in self.groups(key[1:]) if group.instances}
+                    if all(group.region in served for group in decode_groups(rows[key])):
+                        if member.id not in stack.told[REMAINING]:
+                            stack.told[REMAINING][member.id] = dict(rows)
+                        del stack.told[REMAINING][member.id][key]
+                        self._notify(key[1:])
+
+    def _forget_lost(self) -> None:
+        now_ns = self._state.now_ns
+        for service, lost in list(self.instances.lost.items()):
+            age_ns = now_ns - max(each.at_ns for each in lost.values())
+            is_replaced = any(it.instances and it.region == self._state.settings.region for it in self.groups(service))
+            if age_ns >= REAP_AFTER_NS or (age_ns >= REPLACED_NS and is_replaced):
+                self.instances.forget(service)
+
+    # what this node advertises
+
+    def on_deadline(self) -> None:
+        """Compute the rows that may have changed."""
+        state, keys = self._state, self._stale
+        self._stale, self.due_ns = {}, NEVER_NS
+        self._forget_replaced(keys)
+        for key, row in self.upward(keys):
+            self._table.put(state.upper, key, row)
+        if state.lower == "regional":
+            beyond = self._sources("global")
+            for key in keys:
+                self._table.put("regional", key, self._downward(key, beyond))
+
+    def upward(self, keys: Iterable[str]) -> Iterator[tuple[str, bytes | None]]:
+        """The rows for the pool above."""
+        below = self._sources(self._state.lower)
+        for key in keys:
+            row = None
+            if key.startswith(SERVICE):
+                groups = merged((*self.local_groups(key[1:]), *self._offered(key, below)))
+                row = encode(groups) if groups else None
+            elif key.startswith(INSTANCE):
+                holder = self.instances.holder(key[1:])
+                held = (rows[key] for member, rows in below if key in rows and member.status != "failed")
+                row = encode(holder) if holder is not None else next(held, None)
+            elif key == COUNT:
+                counted = (rows[key] for member, rows in below if key in rows and member.status != "failed")
+                count = min(COUNT_MAX, self.own_clusters() + sum(map(decode_count, counted)))
+                row = encode(count) if count else None
+            yield key, row
+
+    def _downward(self, key: str, beyond: list[tuple[Member, Mapping[str, bytes]]]) -> bytes | None:
+        """A row for the regional pool that this hub leads. The ids of instances take the default route."""
+        if key.startswith(SERVICE):
+            region, known = self._state.settings.region, (*self.local_groups(key[1:]), *self._offered(key, beyond))
+            near = merged(group for group in known if group.region == region and group.instances)
+            groups = (*near, *outline(group for group in known if group.region != region))
+            return encode(groups) if groups else None
+        if key.startswith(COUNT):
+            return next((rows.get(COUNT) for member, rows in beyond if COUNT + member.id == key), None)
+        return None
+
+    def _sources(self, tier: PoolTier | None) -> list[tuple[Member, Mapping[str, bytes]]]:
+        stack = self._state.stack_of(tier)
+        return [each for each in self.tables(stack) if not _leads(stack, each[0])] if stack is not None else []
+
+    def _offered(self, key: str, sources: Iterable[tuple[Member, Mapping[str, bytes]]]) -> Iterator[Group]:
+        for member, rows in sources:
+            if key in rows:
+                yield from self._ejecting(key[1:], member, _as_member_is(member, decode_groups(rows[key])))
+
+    def _ejecting(self, service: str, member: Member, groups: Groups) -> Iterable[Group]:
+        if member.id not in self._ejected.get(service, ()):
+            return groups
+        reason = f"the circuit breaker of {member.id} is open at {self._state.id}"
+        return [
+            down(
+                it, reason, degraded=it.degraded, unhealthy=it.unhealthy, ejected=it.ejected + it.healthy, lost=it.lost
+            )
+            if it.healthy
+            else it
+            for it in groups
+        ]
+
+
+def _subscribes(tier: PoolTier, writer: Member, member: Member) -> bool:
+    """Hubs get each other's tables."""
+    return "cluster" not in (writer.tier, member.tier)
+
+
+def _leads(stack: PoolStack, member: Member) -> bool:
+    """True if a member is the way up from a pool. The global pool has none."""
+    return stack.tier != "global" and member.leads(stack.tier)
+
+
+def _as_member_is(member: Member, groups: Groups) -> Groups:
+    """Instances are lost with a member that has failed. A hub that drains says so itself; a node's record does not."""
+    if member.status == "failed":
+        reason = f"{'its node' if member.tier == 'cluster' else 'its hub'} {member.id} has failed"
+        return tuple(down(it, reason, lost=min(COUNT_MAX, it.instances + it.lost)) for it in groups)
+    if member.draining and (member.tier == "cluster" or member.tier == "global"):
+        reason = f"{member.id} is draining"
+        return tuple(down(it, reason, degraded=it.live, lost=it.lost) if it.live else it for it in groups)
+    return groups

@@ -1,0 +1,198 @@
+"""The instances to which this node itself hands requests: its handlers, its clients, and registered applications.
+
+All three kinds are the same to the directory and to the load balancer. An application has one entry for each endpoint.
+"""
+
+from collections.abc import Callable, Collection, Iterable, Iterator
+
+from msgspec import Struct, structs
+
+from mpreg_core.api.catalog import InstanceKind
+from mpreg_core.api.clusters import Cluster, ClusterStatus
+from mpreg_core.ids import ZONE
+from mpreg_core.limits import LOST_INSTANCES_MAX
+from mpreg_node.features.registry.clusters import Removal
+from mpreg_node.features.registry.rows import Group, Groups, Holder, down, merged
+from mpreg_node.kernel.state import NodeState
+
+HANDLER = "."
+"""The key of the node's own handler. No id can be the same."""
+
+FULL_WEIGHT = 0.25
+OVERLOAD_MAX = 8
+"""An instance that reports a load of 1 keeps this part of its weight, one that reports 2 half of that, and so on."""
+
+
+class Local(Struct, frozen=True):
+    """An instance at this node. `key` is unique here: a client's connection, or an endpoint of an application.
+
+    `node` is set for an application that was registered as served by a member. `reason` says why it is not healthy.
+    """
+
+    key: str
+    id: str
+    kind: InstanceKind
+    endpoint: str = ""
+    node: str = ""
+    zone: str = ""
+    status: ClusterStatus = "healthy"
+    capacity: float = 1.0
+    load: float = 0.0
+    reason: str = ""
+
+    @property
+    def takes_requests(self) -> bool:
+        """False for an application that is only there to be discovered."""
+        return self.kind != "application" or bool(self.endpoint or self.node)
+
+    @property
+    def weight(self) -> float:
+        """The capacity that it has for requests. The load only counts in whole steps, so it rarely changes a row."""
+        return self.capacity if self.load < 1 else self.capacity * FULL_WEIGHT / min(int(self.load), OVERLOAD_MAX)
+
+
+class Lost(Struct, frozen=True):
+    """An instance that is gone without a deregistration."""
+
+    local: Local
+    at_ns: int
+
+
+class Instances:
+    """The instances by service and by id. `on_change` hears of each service and id whose row may have changed.
+
+    `lost` has those that are gone without a deregistration, by service and id. Without it, a service would vanish with
+    its last instance, and nobody would miss it.
+    """
+
+    def __init__(self, state: NodeState) -> None:
+        self._state = state
+        self._by_service: dict[str, dict[str, Local]] = {}
+        self._services_of: dict[str, dict[tuple[str, str], None]] = {}  # id -> its services and keys
+        self.lost: dict[str, dict[str, Lost]] = {}
+        self.on_change: Callable[[str, str], None] = lambda service, instance: None
+
+    def services(self) -> Collection[str]:
+        """The services with an instance here, lost ones included."""
+        return self._by_service.keys() | self.lost.keys()
+
+    def ids(self) -> Collection[str]:
+        return self._services_of.keys()
+
+    def has(self, service: str, key: str) -> bool:
+        return key in self._by_service.get(service, ())
+
+    def of(self, service: str) -> list[Local]:
+        """The instances of a service, by key. While this node drains, none is better than degraded."""
+        found = [self._zoned(local) for _, local in sorted(self._by_service.get(service, {}).items())]
+        if not self._state.draining:
+            return found
+        reason = f"{self._state.id} is draining"
+        return [structs.replace(it, status="degraded", reason=reason) if it.status == "healthy" else it for it in found]
+
+    def _zoned(self, local: Local) -> Local:
+        zone = self._state.settings.tags.get(ZONE, "")
+        return structs.replace(local, zone=zone) if zone and not local.zone else local
+
+    def named(self, instance: str) -> Iterator[tuple[str, Local]]:
+        """The services of the instance with an id, each with its entry."""
+        for service, key in self._services_of.get(instance, ()):
+            yield service, self._by_service[service][key]
+
+    def holder(self, instance: str) -> Holder | None:
+        """The row of an id, if it is one of an instance here."""
+        return next((Holder(self._state.id, local.kind) for _, local in self.named(instance)), None)
+
+    def groups(self, service: str, ejected: Collection[str] = ()) -> Groups:
+        """The instances of a service as rows have them. `ejected` are the keys whose circuit breaker is open."""
+        endpoints: dict[tuple[str, str], list[Local]] = {}
+        for local in self.of(service):
+            endpoints.setdefault((local.id, "" if local.kind == "application" else local.key), []).append(local)
+        groups = [self._group(parts, ejected) for parts in endpoints.values()]
+        for lost in self.lost.get(service, {}).values():
+            groups.append(down(self._group([self._zoned(lost.local)], ()), lost.local.reason, lost=1))
+        return merged(groups)
+
+    def _group(self, endpoints: list[Local], ejected: Collection[str]) -> Group:
+        """One instance as a group."""
+        first, state = endpoints[0], self._state
+        capacity = sum(local.capacity for local in endpoints if local.takes_requests)
+        weight = sum(local.weight for local in endpoints if local.takes_requests and local.key not in ejected)
+        group = Group(state.settings.region, 1, float(capacity), float(weight), first.id, state.id, first.zone)
+        reason = first.reason or f"it reports that it is {first.status}"
+        if first.status != "healthy":
+            return down(group, reason, **{first.status: 1})
+        return down(group, "its circuit breaker is open", ejected=1) if capacity and not weight else group
+
+    # changes
+
+    def add(self, service: str, local: Local) -> None:
+        """Add an instance, or replace the one with its key. It stands in for the lost ones of its service."""
+        entries = self._by_service.setdefault(service, {})
+        before, entries[local.key] = entries.get(local.key), local
+        if before is not None and before.weight == local.weight and structs.replace(before, load=local.load) == local:
+            return  # no row changes, and a plan takes the load up when it is next made
+        self._services_of.setdefault(local.id, {})[service, local.key] = None
+        self.lost.pop(service, None)
+        self.on_change(service, local.id)
+
+    def remove(self, service: str, key: str, lost_because: str = "") -> None:
+        """Remove an instance, if it is there. With a reason, it is remembered as lost."""
+        local = self._by_service.get(service, {}).pop(key, None)
+        if local is None:
+            return
+        if not self._by_service[service]:
+            del self._by_service[service]
+        del self._services_of[local.id][service, key]
+        if not self._services_of[local.id]:
+            del self._services_of[local.id]
+        if lost_because and service not in self._by_service:
+            gone = structs.replace(local, status="unhealthy", reason=lost_because)
+            self.lost.setdefault(service, {})[local.id] = Lost(gone, self._state.now_ns)
+            if len(self.lost) > LOST_INSTANCES_MAX:
+                self._state.exceeded("LOST_INSTANCES_MAX")
+                self.forget(next(iter(self.lost)))
+        self.on_change(service, local.id)
+
+    def forget(self, service: str) -> None:
+        """Miss the lost instances of a service no longer."""
+        for instance in self.lost.pop(service, ()):
+            self.on_change(service, instance)
+
+    def forget_id(self, instance: str) -> bool:
+        """Miss a lost instance no longer. False if there is none with this id."""
+        services = [service for service, lost in self.lost.items() if instance in lost]
+        for service in services:
+            self.forget(service)
+        return bool(services)
+
+    def on_cluster(self, before: Cluster | None, after: Cluster | None, removal: Removal | None) -> None:
+        """A registered application has come, changed or gone."""
+        lost_because = f"no heartbeat for {before.ttl:g} s" if removal == "expired" and before is not None else ""
+        old, new = dict(_entries(before)), dict(_entries(after))
+        for (service, key), local in new.items():
+            if old.get((service, key)) != local:
+                self.add(service, local)
+        for service, key in (entry for entry in old if entry not in new):
+            self.remove(service, key, lost_because)
+
+
+def _entries(cluster: Cluster | None) -> Iterable[tuple[tuple[str, str], Local]]:
+    if cluster is None:
+        return
+    endpoints = ("",) if cluster.node else cluster.endpoints or ("",)
+    for number, endpoint in enumerate(endpoints):
+        local = Local(
+            key=f"{cluster.id}#{number + 1}" if number else cluster.id,
+            id=cluster.id,
+            kind="application",
+            endpoint=endpoint,
+            node=cluster.node,
+            zone=cluster.tags.get(ZONE, ""),
+            status=cluster.status,
+            capacity=cluster.capacity / len(endpoints),
+            load=cluster.load,
+            reason=cluster.check_error,
+        )
+        for service in cluster.services:
+            yield (service, local.key), local

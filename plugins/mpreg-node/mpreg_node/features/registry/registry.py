@@ -1,0 +1,299 @@
+"""What this node serves, and which clusters it knows in full: its own, its hub's, and those of its pools' members.
+
+A node of a local pool gossips what it serves there, as one record. A hub advertises a table instead (`directory.py`).
+"""
+
+from collections.abc import Iterable
+
+from msgspec import Struct, msgpack, structs
+
+from mpreg_client.cluster_checks import wrong_numbers
+from mpreg_core.api.clusters import Cluster
+from mpreg_core.contracts.events import ClusterChanged, MemberChanged
+from mpreg_core.contracts.gossip import NORMAL, Item
+from mpreg_core.contracts.members import incarnation_limit
+from mpreg_core.errors import InvalidInputError
+from mpreg_core.frames.numbers import Natural
+from mpreg_core.ids import ZONE, NodeId
+from mpreg_core.limits import ITEM_BYTES_MAX, NAME_CHARACTERS_MAX, RECORD_NAMES_BYTES_MAX, SERVICES_PER_NODE_MAX
+from mpreg_core.names import INTERNAL
+from mpreg_core.units import NEVER_NS
+from mpreg_node.features.hierarchy import SOON_NS
+from mpreg_node.features.registry.clusters import Clusters
+from mpreg_node.features.registry.directory import ADVERTISE_NS, Directory
+from mpreg_node.features.registry.instances import HANDLER, Local
+from mpreg_node.features.registry.legacy import has_older
+from mpreg_node.features.registry.rows import (
+    COUNT,
+    INSTANCE,
+    SERVICE,
+    Group,
+    Holder,
+    check_row,
+    decode_groups,
+    encode,
+)
+from mpreg_node.features.tables import has_tables
+from mpreg_node.kernel.feature import Feature
+from mpreg_node.kernel.item_store import make_item
+from mpreg_node.kernel.pool_stack import PoolStack
+from mpreg_node.kernel.state import NodeState
+from mpreg_node.kernel.timers import Round
+from mpreg_node.kernel.topics import Own, Topic, Version
+
+SERVICE_CHARACTERS_MAX = 128
+
+CLUSTER = "c"
+"""The topic of what members serve."""
+
+
+class ClusterRecord(Struct, frozen=True, array_like=True):
+    """What a member serves. The member alone writes it: `incarnation` and `sequence` order the versions.
+
+    Each service of the `cluster` stands for one healthy handler. `rows` has the directory's rows that say otherwise.
+    """
+
+    node: NodeId
+    incarnation: Natural
+    sequence: Natural
+    cluster: Cluster | None  # None = nothing any more
+    rows: dict[str, bytes] = {}
+
+    @property
+    def version(self) -> Version:
+        """Higher is newer."""
+        return self.incarnation, self.sequence
+
+
+_clusters = msgpack.Decoder(ClusterRecord)
+
+
+class NodeRegistry(Feature):
+    """`served` has, for each service of this node's own, the keys of its handler and of the clients that serve it."""
+
+    def __init__(self, state: NodeState, registered: Clusters, directory: Directory) -> None:
+        self._state = state
+        self._registered = registered
+        self._directory = directory
+        self._life = 0
+        self._sequence = 0
+        self._names_bytes = 0
+        self._told: tuple[Cluster | None, dict[str, bytes]] = None, {}
+        self.served: dict[str, set[str]] = {}
+        own = Own(lambda item: self._read(item).version, self._written, self._refute)
+        self.items = {CLUSTER: Topic(self._on_record, lambda stack, item: self._is_news(stack, self._read(item)), own)}
+        self._announcing = Round(state, lambda: NEVER_NS, self._announce)
+        self.timed = (self._announcing,)
+        self.events = {ClusterChanged: lambda *_: self._on_change(), MemberChanged: self._on_member}
+        directory.on_local = self._on_change
+        directory.own_clusters = lambda: len(registered.held_keys()) + bool(self.served)
+
+    # this node's own services
+
+    def serve(self, service: str, client: Local | None = None) -> None:
+        """This node's handler, or a client, serves a service from now on. Raises `InvalidInputError`."""
+        state = self._state
+        if not service or service.startswith(INTERNAL) or len(service) > SERVICE_CHARACTERS_MAX:
+            expected = f"a service of 1 to {SERVICE_CHARACTERS_MAX} letters, not {INTERNAL}*"
+            raise InvalidInputError(f"expected {expected}, got {service!r:.80}", where=state.id)
+        if service not in self.served:
+            if len(self.served) >= SERVICES_PER_NODE_MAX:
+                message = f"a node serves at most {SERVICES_PER_NODE_MAX} services; serve this one at another node"
+                raise InvalidInputError(message, where=state.id)
+            if state.settings.tier == "cluster" and self._names_bytes + _size(service) > RECORD_NAMES_BYTES_MAX:
+                message = (
+                    f"the names of this node's services may take {RECORD_NAMES_BYTES_MAX} bytes; use a hub for more"
+                )
+                raise InvalidInputError(message, where=state.id)
+            self._names_bytes += _size(service)
+        local = client or Local(HANDLER, state.id, "node")
+        self.served.setdefault(service, set()).add(local.key)
+        self._directory.instances.add(service, local)
+
+    def unserve(self, service: str, key: str = HANDLER, lost_because: str = "") -> None:
+        """The handler or the client with this key serves it no longer; others may go on."""
+        servers = self.served.get(service, set())
+        servers.discard(key)
+        if not servers and self.served.pop(service, None) is not None:
+            self._names_bytes -= _size(service)
+        self._directory.instances.remove(service, key, lost_because)
+
+    def _on_change(self) -> None:
+        """Nodes of an older release learn of it from a summary."""
+        state, upper = self._state, self._state.upper_stack()
+        if state.settings.tier in ("cluster", "global"):
+            self._announcing.hurry(state.now_ns + ADVERTISE_NS)
+        elif upper is not None and state.review_ns > state.now_ns + SOON_NS and has_older(upper):
+            state.review_by(state.now_ns + SOON_NS)
+
+    def _on_member(self, stack: PoolStack, event: MemberChanged) -> None:
+        if self._state.settings.tier == "global" and not has_tables(event.member):
+            self._on_change()
+
+    def on_hub(self, stack: PoolStack) -> None:
+        """What this node serves is below another hub now."""
+        self._publish(stack)
+
+    def split_target(self, target: str | None, service: str = "") -> tuple[NodeId | None, str | None]:
+        """A target is an instance where one of that name is known that is no node, else a node: node, instance.
+
+        Only nodes serve what every node has. So no application can answer in the name of a node.
+        """
+        if target is None or service.startswith(INTERNAL) or not self._directory.is_instance(target):
+            return target, None
+        return None, target
+
+    def own_cluster(self) -> Cluster | None:
+        """What this node serves, as a cluster of its own name."""
+        settings = self._state.settings
+        if not self.served:
+            return None
+        return Cluster(
+            id=settings.id,
+            services=tuple(sorted(self.served)),
+            coordinates=settings.coordinates,
+            hub=settings.id if settings.tier != "cluster" else self._state.parent or settings.id,
+            region=settings.region,
+            node=settings.id,
+        )
+
+    def _announce(self) -> None:
+        upper = self._state.upper_stack()
+        if upper is not None and self._content(upper) != self._told:
+            self._publish(upper)
+
+    def _content(self, stack: PoolStack) -> tuple[Cluster | None, dict[str, bytes]]:
+        """The cluster and the rows of this node's record. A global hub has one only for nodes of an older release."""
+        settings, directory = self._state.settings, self._directory
+        cluster = self.own_cluster()
+        if settings.tier == "global" and has_older(stack):
+            names = sorted(directory.instances.services() - directory.instances.lost.keys())
+            fitting = tuple(names[: RECORD_NAMES_BYTES_MAX // max(map(_size, names), default=1)])
+            whole = Cluster(id=settings.id, services=fitting, hub=settings.id, region=settings.region, node=settings.id)
+            return structs.replace(whole, coordinates=settings.coordinates) if fitting else None, {}
+        if settings.tier != "cluster":
+            return None, {}
+        rows, usual = {}, (Group(settings.region, sample=settings.id, hub=settings.id),)
+        for service in sorted(directory.instances.services()):
+            groups = tuple(structs.replace(group, zone="") for group in directory.local_groups(service))
+            if groups != usual:
+                rows[SERVICE + service] = encode(groups)
+        clients = sorted(name for name in directory.instances.ids() if name != settings.id)
+        rows.update((INSTANCE + name, encode(Holder(settings.id, "client"))) for name in clients)
+        return cluster, rows
+
+    def _publish(self, stack: PoolStack) -> None:
+        """Tell the pool what this node serves. If the rows do not fit, each service counts as one instance there."""
+        cluster, rows = self._told = self._content(stack)
+        if cluster is None and not rows and not self._sequence:
+            return
+        self._sequence += 1
+        record = ClusterRecord(self._state.id, max(self._state.incarnation, self._life), self._sequence, cluster, rows)
+        if len(msgpack.encode(record)) > ITEM_BYTES_MAX:
+            self._state.count("mpreg_service_records_cut_total")
+            record = structs.replace(record, rows={})
+        stack.publish(cluster_item(record, self._state.wall_ms))
+
+    def _written(self, stack: PoolStack) -> Version:
+        held = stack.items.get(f"{CLUSTER}/{self._state.id}")
+        return read_cluster(held.payload).version if held is not None else (-1, 0)  # others say something, all the same
+
+    def _refute(self, stack: PoolStack, false: Version) -> None:
+        """A pool was told something else of what this node serves: tell it again, in another life."""
+        self._life = false[0] + 1
+        self._sequence += 1  # it is told also if this node never served anything
+        self._publish(stack)
+
+    # what members announce
+
+    def _on_record(self, stack: PoolStack, item: Item) -> None:
+        record = self._read(item)
+        if not self._is_news(stack, record):
+            return
+        stack.items.put(item)
+        self._directory.derive(stack, record.node, self._rows(stack, record))
+        announced = _announced(stack)
+        is_known = record.node in announced
+        if record.cluster is None:
+            announced.pop(record.node, None)
+            self._state.emit(stack, ClusterChanged(record.node, "deregistered"))
+        else:
+            announced[record.node] = record.cluster
+            self._state.emit(stack, ClusterChanged(record.node, "updated" if is_known else "registered"))
+
+    def _rows(self, stack: PoolStack, record: ClusterRecord) -> dict[str, bytes]:
+        """The rows that a record stands for. A node without a zone is in that of its hub."""
+        node, cluster, member = record.node, record.cluster, stack.table.member(record.node)
+        hub = stack.table.member(cluster.hub) if cluster is not None else None
+        zone = next((it.tags[ZONE] for it in (member, hub) if it is not None and ZONE in it.tags), "")
+        rows = dict(record.rows)
+        for key in (key for key in record.rows if key.startswith(SERVICE)):
+            placed = {"zone": zone, "hub": cluster.hub if cluster is not None else node}
+            rows[key] = encode([structs.replace(group, **placed) for group in decode_groups(rows[key])])
+        if cluster is not None:
+            usual = encode((Group(cluster.region, sample=node, hub=cluster.hub, zone=zone),))
+            rows = {SERVICE + service: usual for service in cluster.services} | rows
+            rows |= {INSTANCE + node: encode(Holder(node, "node")), COUNT: encode(1)}
+        return rows
+
+    def _is_news(self, stack: PoolStack, record: ClusterRecord) -> bool:
+        held = stack.items.get(f"{CLUSTER}/{record.node}")
+        return held is None or record.version > read_cluster(held.payload).version
+
+    def _read(self, item: Item) -> ClusterRecord:
+        record = read_cluster(item.payload)
+        if item.key != f"{CLUSTER}/{record.node}" or record.incarnation > incarnation_limit(self._state.wall_ms):
+            raise ValueError(f"a record of what {record.node!r:.80} serves that cannot be true")
+        return record
+
+    # what is known
+
+    def clusters(self) -> list[Cluster]:
+        """The clusters this node knows in full, by id: registered here, announced in its pools, its own."""
+        known = {cluster.id: cluster for cluster in self._living()}
+        known.update((cluster.id, cluster) for cluster in self._registered.known())
+        own = self.own_cluster()
+        if own is not None:
+            known[own.id] = own
+        return [known[name] for name in sorted(known)]
+
+    def _living(self) -> Iterable[Cluster]:
+        """Clusters of members that live; a member's failure makes its cluster unhealthy, not unknown."""
+        for stack in self._state.lowest_first():
+            for node, cluster in sorted(_announced(stack).items()):
+                member = stack.table.member(node)
+                if member is None or member.status == "left":
+                    continue
+                if member.status == "failed":
+                    yield structs.replace(cluster, status="unhealthy")
+                else:
+                    yield structs.replace(cluster, status="degraded") if member.draining else cluster
+
+
+def _announced(stack: PoolStack) -> dict[NodeId, Cluster]:
+    """What the members of a pool serve, as they told it."""
+    return stack.told[CLUSTER]
+
+
+def read_cluster(payload: bytes) -> ClusterRecord:
+    """What a member says that it serves. Raises one of `topics.UNREADABLE`."""
+    record = _clusters.decode(payload)
+    cluster = record.cluster
+    if cluster is not None and (not cluster.id == cluster.node == record.node or any(wrong_numbers(cluster))):
+        raise ValueError(f"{record.node!r:.80} announces the cluster of another, or numbers that cannot be true")
+    names = (record.node, *record.rows, *((cluster.region, cluster.hub, *cluster.services) if cluster else ()))
+    if max(map(len, names)) > NAME_CHARACTERS_MAX:
+        raise ValueError(f"{record.node!r:.80} announces a name that is too long")
+    for key, row in record.rows.items():
+        check_row(key, row)
+    return record
+
+
+def _size(service: str) -> int:
+    """What a name takes in a record."""
+    return len(service.encode(errors="replace")) + 3
+
+
+def cluster_item(record: ClusterRecord, born_ms: int) -> Item:
+    """What a member serves as an item."""
+    return make_item(f"{CLUSTER}/{record.node}", msgpack.encode(record), record.node, born_ms, NORMAL)

@@ -1,0 +1,143 @@
+"""The rows of the service directory: what one node advertises of the instances behind it.
+
+| key | row |
+|---|---|
+| `s<service>` | its instances, as one `Group` for each region and zone |
+| `i<instance id>` | the instance's `Holder` |
+| `#` | how many clusters there are |
+| `#<hub>` | the same of another region's hub, in what a regional hub advertises downwards |
+
+Rows have what a load balancer needs, and change when that does. Endpoints, tags and the exact load are not in them.
+"""
+
+from collections.abc import Iterable
+from typing import Annotated, TypeAlias
+
+from msgspec import Meta, Struct, msgpack
+
+from mpreg_core.api.catalog import InstanceKind
+from mpreg_core.names import Name
+from mpreg_node.wire.hub_summary import COUNT_MAX, Count
+
+SERVICE, INSTANCE, COUNT = "s", "i", "#"
+
+REASON_CHARACTERS_MAX = 160
+CAPACITY_MAX = 1e24
+
+Capacity: TypeAlias = Annotated[float, Meta(ge=0, le=CAPACITY_MAX)]
+
+
+class Group(Struct, frozen=True, array_like=True, omit_defaults=True, gc=False):
+    """The instances of one service in one region and zone. Fields are only ever appended, with defaults.
+
+    - `healthy`, `degraded`, `unhealthy`: how many have that status. `ejected` would be healthy, but their circuit
+      breaker is open. `lost` are gone without a deregistration: with their process, their node or their hub.
+    - `capacity`: that of all but the lost ones. `weight`: the part of it that can take requests now.
+    - `sample`: the id of one instance, which `hub` holds. It stands for the group where details cannot be fetched.
+    - `reason`: what is wrong with that one, if none is healthy.
+    """
+
+    region: Name
+    healthy: Count = 1
+    capacity: Capacity = 1.0
+    weight: Capacity = 1.0
+    sample: Name = ""
+    hub: Name = ""
+    zone: Name = ""
+    degraded: Count = 0
+    unhealthy: Count = 0
+    ejected: Count = 0
+    lost: Count = 0
+    reason: Annotated[str, Meta(max_length=REASON_CHARACTERS_MAX)] = ""
+
+    @property
+    def live(self) -> int:
+        """How many instances may get a request, if only as the last resort."""
+        return self.healthy + self.degraded + self.ejected
+
+    @property
+    def instances(self) -> int:
+        """How many there are, without the lost ones."""
+        return self.live + self.unhealthy
+
+
+class Holder(Struct, frozen=True, array_like=True, gc=False):
+    """The node that hands requests to an instance."""
+
+    node: Name
+    kind: InstanceKind
+
+
+Groups: TypeAlias = tuple[Group, ...]
+
+encode = msgpack.Encoder().encode
+decode_groups = msgpack.Decoder(Groups).decode
+decode_holder = msgpack.Decoder(Holder).decode
+decode_count = msgpack.Decoder(Count).decode
+
+
+def check_row(key: str, row: bytes) -> None:
+    """Raises one of `topics.UNREADABLE`. Rows of a kind that a later release adds are kept unread."""
+    if key.startswith(SERVICE):
+        decode_groups(row)
+    elif key.startswith(INSTANCE):
+        decode_holder(row)
+    elif key.startswith(COUNT):
+        decode_count(row)
+
+
+def merged(groups: Iterable[Group]) -> Groups:
+    """One group for each region and zone, sorted by these."""
+    places: dict[tuple[str, str], list[Group]] = {}
+    for group in groups:
+        places.setdefault((group.region, group.zone), []).append(group)
+    return tuple(parts[0] if len(parts) == 1 else total(parts) for _, parts in sorted(places.items()))
+
+
+def total(groups: Iterable[Group]) -> Group:
+    """The sum of groups. The region, the zone and the sample are those of the group with the best instance."""
+    parts = list(groups)
+    best = min(parts, key=lambda part: (not part.healthy, not part.live, not part.instances, part.sample, part.hub))
+    healthy, degraded, unhealthy, ejected, lost = (
+        min(COUNT_MAX, sum(counts))
+        for counts in zip(*((p.healthy, p.degraded, p.unhealthy, p.ejected, p.lost) for p in parts), strict=True)
+    )
+    capacity = min(CAPACITY_MAX, sum(part.capacity for part in parts))
+    weight = min(CAPACITY_MAX, sum(part.weight for part in parts))
+    return Group(
+        best.region, healthy, capacity, weight, best.sample, best.hub, best.zone,
+        degraded, unhealthy, ejected, lost, best.reason,
+    )  # fmt: skip
+
+
+def down(group: Group, reason: str, *, degraded: int = 0, unhealthy: int = 0, ejected: int = 0, lost: int = 0) -> Group:
+    """A group in the same place, none of whose instances is healthy."""
+    capacity = group.capacity if degraded or unhealthy or ejected else 0.0
+    return Group(
+        group.region, 0, capacity, 0.0, group.sample, group.hub, group.zone,
+        degraded, unhealthy, ejected, lost, reason[:REASON_CHARACTERS_MAX],
+    )  # fmt: skip
+
+
+def outline(groups: Iterable[Group]) -> Groups:
+    """For each region only the best status that an instance has there. It changes far less often than the counts."""
+    regions: dict[str, Group] = {}
+    for group in groups:
+        if group.healthy:
+            regions[group.region] = Group(group.region)
+        elif group.degraded and not regions.get(group.region, group).healthy:
+            regions[group.region] = down(Group(group.region), "", degraded=1)
+        elif group.ejected:
+            regions.setdefault(group.region, down(Group(group.region), "", ejected=1))
+    return tuple(regions[region] for region in sorted(regions))
+
+
+def unavailable(groups: Iterable[Group]) -> str:
+    """Why no instance of a service takes a request, for people. Empty if one may, or if there is none."""
+    parts = sorted(groups, key=lambda group: (not group.instances, group.sample))
+    if not parts or any(group.live for group in parts):
+        return ""
+    count = sum(group.instances for group in parts) or max(group.lost for group in parts)
+    reasons = dict.fromkeys(f"{group.sample}: {group.reason}" for group in parts[:3])
+    subject = "its only instance is" if count == 1 else f"its {count} instances are"
+    return f"{subject} unhealthy: {'; '.join(reasons)}"

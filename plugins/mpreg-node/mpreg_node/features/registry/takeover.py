@@ -1,0 +1,368 @@
+"""Registrations outlive their hub: each hub replicates them to the other hubs of its region, and these take over.
+
+If a hub fails, stops, or restarts without its disk, its registrations are orphans. All hubs rank the possible
+successors of an orphan alike (rendezvous hashing, Thaler and Ravishankar 1998). The first one takes it in at once,
+runs its check and serves its requests. If it does not, the next one does so a moment later.
+
+The successor holds the cluster as a guest, and `features/lending.py` returns it when its home hub is back. Two rules
+keep a partition, in which both sides take the other for failed, from doing harm:
+
+- A guest never displaces a registration of a living hub. If a guest expires, only the guest is gone.
+- If a guest is deregistered, or a cluster registers anew elsewhere, a tombstone makes all hubs drop the old copy.
+
+Each hub that sees a tombstone keeps it, also in its journal, and replicates it while the home hub is away. If one
+application has registered with two hubs of a region that did not know of each other, the higher version stays.
+"""
+
+from collections.abc import Mapping
+from contextlib import suppress
+from hashlib import blake2b
+from typing import Annotated, TypeAlias
+
+from msgspec import Meta, Struct, msgpack, structs
+
+from mpreg_client.cluster_checks import check_cluster, is_reachable
+from mpreg_core.api.clusters import Cluster
+from mpreg_core.contracts.events import ClusterTakenOver, MemberChanged, PoolLeft
+from mpreg_core.contracts.members import Member
+from mpreg_core.errors import InvalidInputError, MpregError
+from mpreg_core.ids import ClusterId, NodeId, PoolTier
+from mpreg_core.limits import REAP_AFTER_NS
+from mpreg_core.names import Name
+from mpreg_core.units import NS_PER_MS, NS_PER_S
+from mpreg_node.features.agenda import Agenda
+from mpreg_node.features.registry.clusters import VERSION_MAX, Clusters, Copy, Removal
+from mpreg_node.features.registry.directory import Directory
+from mpreg_node.features.tables import Tables, has_tables
+from mpreg_node.kernel.feature import Feature
+from mpreg_node.kernel.pool_stack import PoolStack
+from mpreg_node.kernel.state import NodeState
+
+TOPIC = "registrations"
+
+TOMBSTONE = "-"
+"""The key of a tombstone is this, the cluster's id, a slash and the home hub. No id begins so."""
+
+TURN_NS = NS_PER_S
+"""How long each successor has until the next one tries. A hub that has restarted has as long to show what it kept."""
+
+MOVED_NS = 30 * NS_PER_S
+"""A hub that has left a pool so recently may have done so because the pool's leader failed."""
+
+TOMBSTONE_NS = 10 * NS_PER_S
+"""How often a hub looks whether the home hub has obeyed a tombstone."""
+
+
+Version: TypeAlias = Annotated[int, Meta(ge=0, le=VERSION_MAX)]
+
+
+class Tombstone(Struct, frozen=True, array_like=True):
+    """What registered with `home` under this id is no longer valid below `version`."""
+
+    home: Name
+    version: Version
+
+
+class Versioned(Struct, frozen=True):
+    """What a row has beside the fields of its cluster."""
+
+    version: Version = 0
+
+
+class Orphan(Struct, frozen=True):
+    """A registration of a hub that is gone, and that no other hub has yet."""
+
+    cluster: Cluster
+    holder: Member
+    version: int
+
+    @property
+    def home(self) -> NodeId:
+        return self.cluster.home or self.holder.id
+
+
+_clusters, _tombstones, _versions = msgpack.Decoder(Cluster), msgpack.Decoder(Tombstone), msgpack.Decoder(Versioned)
+_UNSET = Cluster(id="", services=())
+_REPLICATED = [name for name in Cluster.__struct_fields__ if name not in ("load", "check_error", "hub", "region")]
+
+
+class Takeover(Feature):
+    """`_adopted` are the guests that this hub took over, each as it was then.
+
+    `_orphaned` has the process run of each hub whose registrations were made orphans already. `reported` are the guests
+    of which their home hub only lacks the status.
+    """
+
+    def __init__(self, state: NodeState, tables: Tables, clusters: Clusters, directory: Directory) -> None:
+        self._directory = directory
+        self._state = state
+        self._clusters = clusters
+        clusters.observers.append(self._on_cluster)
+        clusters.copies, clusters.on_buried = self._copies, self._on_buried
+        self._table = tables.open(TOPIC, _subscribes, _check_row, self._on_rows)
+        self._tier: PoolTier = "regional" if state.settings.tier == "regional" else state.upper  # the region's pool
+        self._orphans: dict[ClusterId, Orphan] = {}
+        self._orphaned: dict[NodeId, int] = {}
+        self._adopted: dict[ClusterId, Orphan] = {}
+        self.reported: set[ClusterId] = set()
+        self._is_hearing = False  # of another hub's tombstone
+        self._turns: Agenda[ClusterId] = Agenda(self._adopt)
+        self._burials: Agenda[tuple[ClusterId, NodeId]] = Agenda(self._drop_tombstones)
+        self.timed = (self._turns, self._burials)
+        self.events = {MemberChanged: self._on_member, PoolLeft: self._on_left}
+
+    def start(self) -> None:
+        """Replicate the tombstones of an earlier life."""
+        for name, home in self._buried():
+            self._on_buried(name, home)
+
+    def unclaimed(self, stack: PoolStack, hub: NodeId) -> list[ClusterId] | None:
+        """The registrations of a failed hub that nobody has taken over. None if they were not replicated here."""
+        if hub not in self._table.replicas(stack):
+            return None
+        orphans = (name for name, orphan in self._orphans.items() if orphan.holder.id == hub)
+        return sorted(name for name in orphans if not self._directory.holders(name))
+
+    def is_orphan(self, cluster: ClusterId) -> bool:
+        """True if the hub of this cluster is gone, and no other hub has it yet."""
+        return cluster in self._orphans
+
+    def successors(self, cluster: Cluster, holder: Member) -> list[NodeId]:
+        """The hubs that could take over a cluster, best first: of the holder's region, of its tier, by hash."""
+        stack = self._state.stack_of(self._tier)
+        members = stack.table.present() if stack is not None else []
+        if stack is not None and holder.status == "failed" and holder.leads(stack.tier):  # those who saw it first moved
+            since_ns = self._state.now_ns - MOVED_NS
+            members += (it.member for it in stack.table if it.member.status == "left" and it.since_ns > since_ns)
+        hubs = [it for it in members if it.tier != "cluster" and it.id != holder.id and has_tables(it)]
+        able = [it for it in hubs if not it.draining and is_reachable(cluster, holder.address.host, it.address.host)]
+        ranked = sorted(able, key=lambda it: (it.region != holder.region, it.tier != holder.tier, _rank(cluster, it)))
+        return [hub.id for hub in ranked]
+
+    # what this hub replicates
+
+    def _on_cluster(self, before: Cluster | None, after: Cluster | None, removal: Removal | None) -> None:
+        name = (after or before or _UNSET).id
+        self._table.put(self._tier, name, _encode(after, self._clusters.versions[name]) if after is not None else None)
+        self._claimed(name)
+        if after is None or not after.home:
+            self._adopted.pop(name, None)
+            self.reported.discard(name)
+
+    def _buried(self) -> list[tuple[ClusterId, NodeId]]:
+        return [(name, home) for name, homes in self._clusters.tombstones.items() for home in homes]
+
+    def _on_buried(self, cluster: ClusterId, home: NodeId) -> None:
+        orphan, member = self._orphans.get(cluster), self._state.member(home)
+        if orphan is not None and self._clusters.is_buried(cluster, orphan.home, orphan.version):
+            self._claimed(cluster)
+        if not self._is_hearing or member is None or member.status != "alive":
+            self._publish(cluster, home)
+        self._burials.plan((cluster, home), self._state.now_ns + TOMBSTONE_NS)
+
+    def _publish(self, cluster: ClusterId, home: NodeId) -> None:
+        """Replicate a tombstone, or that it is gone. A global hub only hears of it in the pool above."""
+        version, key = self._clusters.tombstones.get(cluster, {}).get(home), f"{TOMBSTONE}{cluster}/{home}"
+        row = msgpack.encode(Tombstone(home, version)) if version is not None else None
+        self._table.put(self._tier, key, row)
+        member = self._state.member(home)
+        if row is None or (member is not None and member.tier == "global"):
+            self._table.put(self._state.upper, key, row)
+
+    def _drop_tombstones(self) -> None:
+        """A tombstone stays until its home hub has been back for a while, or is forgotten.
+
+        The home hub itself keeps it while another hub is away, which may come back with a guest.
+        """
+        state, is_sibling_away = self._state, self._clusters.is_sibling_away(TOMBSTONE_NS)
+        for name, home in self._burials.due(state.now_ns):
+            entries = filter(None, (stack.table.get(home) for stack in state.lowest_first()))
+            is_back = any(
+                it.member.status == "alive" and not it.member.draining and state.now_ns - it.since_ns > TOMBSTONE_NS
+                for it in entries
+            )
+            is_back = is_back and not (home == state.id and is_sibling_away)
+            if is_back or (state.wall_ms - self._clusters.tombstones[name][home]) * NS_PER_MS > REAP_AFTER_NS:
+                self._clusters.drop_tombstone(name, home)
+            else:
+                self._burials.plan((name, home), state.now_ns + TOMBSTONE_NS)
+            self._publish(name, home)
+
+    # what other hubs replicate
+
+    def _copies(self, cluster: ClusterId) -> list[Copy]:
+        """What other hubs have under an id, also those that are gone."""
+        return [
+            self._copy(stack, member, replica.rows[cluster])
+            for stack in self._state.lowest_first()
+            for hub, replica in self._table.replicas(stack).items()
+            if cluster in replica.rows and (member := stack.table.member(hub)) is not None
+        ]
+
+    def _copy(self, stack: PoolStack, hub: Member, row: bytes) -> Copy:
+        cluster, me = _clusters.decode(row), stack.table.member(self._state.id) or hub
+        return Copy(
+            cluster,
+            _versions.decode(row).version,
+            hub.id,
+            cluster.home or hub.id,
+            is_present=_is_present(stack, hub.id),
+            is_near=hub.region == me.region,
+            is_reachable=is_reachable(cluster, hub.address.host, me.address.host),
+        )
+
+    def _on_rows(self, stack: PoolStack, hub: NodeId, before: Mapping[str, bytes | None]) -> None:
+        replica, member = self._table.replicas(stack).get(hub), stack.table.member(hub)
+        if member is None:
+            return
+        if replica is None:  # it has restarted
+            if self._orphaned.pop(hub, None) is None:
+                self._orphan(member, before, TURN_NS)
+            return
+        for key in before:
+            row = replica.rows.get(key)
+            if row is not None and key.startswith(TOMBSTONE):
+                self._on_tombstone(stack, key[1:].partition("/")[0], _tombstones.decode(row))
+            elif row is not None and (key in self._orphans or key in self._clusters.held_keys()):
+                self._on_copy(member, self._copy(stack, member, row))
+
+    def _on_tombstone(self, stack: PoolStack, cluster: ClusterId, tombstone: Tombstone) -> None:
+        is_mine = tombstone.home == self._state.id
+        if is_mine and not self._clusters.is_buried(cluster, tombstone.home, tombstone.version - 1):
+            self._directory.instances.forget_id(cluster)  # it may have expired here while another hub served it
+        if is_mine or stack.tier == self._tier or cluster in self._clusters.guests or cluster in self._orphans:
+            self._is_hearing = True
+            try:
+                self._clusters.bury(cluster, tombstone.home, tombstone.version)
+            finally:
+                self._is_hearing = False
+
+    def _on_copy(self, hub: Member, theirs: Copy) -> None:
+        """Another hub has a cluster that is an orphan, or that this hub has, too."""
+        clusters, name, me = self._clusters, theirs.cluster.id, self._state.member(self._state.id)
+        if clusters.is_buried(name, theirs.home, theirs.version):
+            return
+        self._claimed(name)
+        if name not in clusters.held_keys() or me is None:
+            return
+        mine = clusters.get(name)
+        home = clusters.home_of(mine)
+        if home == theirs.home:
+            is_rival = hub.id != home and not hub.draining and name in self._adopted
+            if is_rival and _rank(mine, hub) < _rank(mine, me):
+                clusters.release(name)
+        elif theirs.is_near and theirs.is_same(mine):
+            (older, loser), (newer, _) = sorted(((clusters.versions[name], home), (theirs.version, theirs.home)))
+            clusters.bury(name, loser, max(newer, older + 1))
+
+    def _claimed(self, cluster: ClusterId) -> None:
+        if self._orphans.pop(cluster, None) is not None:
+            self._turns.drop(cluster)
+
+    # orphans
+
+    def _on_member(self, stack: PoolStack, event: MemberChanged) -> None:
+        member, replica = event.member, self._table.replicas(stack).get(event.member.id)
+        if member.status == "failed" or (member.status == "left" and member.draining):  # else it only moves
+            if replica is not None and self._orphaned.get(member.id) != replica.started_ms:
+                self._orphaned[member.id] = replica.started_ms
+                self._orphan(member, replica.rows, 0)
+        elif member.status == "alive" and self._orphaned.get(member.id) == member.started_ms:
+            del self._orphaned[member.id]
+            self._on_recovered(member)
+        for name, homes in self._clusters.tombstones.items():
+            if member.id in homes:
+                self._publish(name, member.id)
+
+    def _on_left(self, stack: PoolStack, _: PoolLeft) -> None:
+        """From another pool, this hub would not see that an earlier successor has taken an orphan in."""
+        if stack.tier == self._tier:
+            self._adopt()
+            for name in list(self._orphans):
+                self._claimed(name)
+
+    def _on_recovered(self, hub: Member) -> None:
+        """A hub was only cut off, so it knows best. But it may have missed heartbeats, and those guests go back."""
+        for name in [name for name, orphan in self._orphans.items() if orphan.holder.id == hub.id]:
+            self._claimed(name)
+        for name, orphan in [each for each in self._adopted.items() if each[1].holder.id == hub.id]:
+            guest = self._clusters.get(name)
+            if guest.home == hub.id and guest.ttl is not None:
+                continue
+            if guest.home == hub.id and not guest.check and guest.status != orphan.cluster.status:
+                self.reported.add(name)
+            else:
+                self._clusters.release(name)
+
+    def _orphan(self, holder: Member, rows: Mapping[str, bytes | None], grace_ns: int) -> None:
+        for key, row in rows.items():
+            if row is None or key.startswith(TOMBSTONE) or self._is_held(key, holder.id):
+                continue
+            orphan = Orphan(_clusters.decode(row), holder, _versions.decode(row).version)
+            if self._clusters.is_buried(key, orphan.home, orphan.version):
+                continue
+            self._orphans[key] = orphan
+            successors = self.successors(orphan.cluster, holder)
+            if self._state.id in successors:
+                self._turns.plan(key, self._state.now_ns + grace_ns + TURN_NS * successors.index(self._state.id))
+
+    def _is_held(self, cluster: ClusterId, but: NodeId) -> bool:
+        """True if this hub or another one that is present has the cluster."""
+        return cluster in self._clusters.held_keys() or any(
+            it.hub != but and it.is_present and not self._clusters.is_buried(cluster, it.home, it.version)
+            for it in self._copies(cluster)
+        )
+
+    def _adopt(self) -> None:
+        """It is this hub's turn. If it cannot take a cluster in, the orphan is left to the next one."""
+        for name in self._turns.due(self._state.now_ns):
+            orphan = self._orphans[name]
+            if self._directory.holders(name):  # a regional hub replicates what it took from a global one only below
+                self._claimed(name)
+                continue
+            with suppress(MpregError):
+                guest = self._clusters.take_in(structs.replace(orphan.cluster, home=orphan.home), orphan.version)
+                if guest.home:
+                    self._adopted[name] = orphan
+                self._state.emit(None, ClusterTakenOver(name, orphan.holder.id))
+
+    def clean(self) -> None:
+        """Forget the orphans of hubs that are forgotten."""
+        known = self._state.member
+        self._orphaned = {hub: started_ms for hub, started_ms in self._orphaned.items() if known(hub) is not None}
+        for name in [name for name, orphan in self._orphans.items() if known(orphan.holder.id) is None]:
+            self._claimed(name)
+
+
+def _is_present(stack: PoolStack, hub: NodeId) -> bool:
+    member = stack.table.member(hub)
+    return member is not None and member.status in ("alive", "suspect")
+
+
+def _rank(cluster: Cluster, hub: Member) -> bytes:
+    return blake2b(f"{cluster.id}/{hub.id}".encode(), digest_size=8).digest()
+
+
+def _subscribes(tier: PoolTier, writer: Member, member: Member) -> bool:
+    return "cluster" not in (writer.tier, member.tier)
+
+
+def _encode(cluster: Cluster, version: int) -> bytes:
+    """Without defaults, and without what changes often."""
+    values = ((name, getattr(cluster, name)) for name in _REPLICATED)
+    fields = {name: value for name, value in values if value != getattr(_UNSET, name)}
+    return msgpack.encode({**fields, "version": version})
+
+
+def _check_row(key: str, row: bytes) -> None:
+    if key.startswith(TOMBSTONE):
+        _tombstones.decode(row)
+        return
+    cluster = _clusters.decode(row)
+    _versions.decode(row)
+    try:
+        check_cluster(cluster)
+    except InvalidInputError as error:
+        raise ValueError(str(error)) from None
+    if cluster.id != key:
+        raise ValueError(f"a registration under another key: {key!r:.80}")

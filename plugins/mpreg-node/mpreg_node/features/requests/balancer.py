@@ -1,0 +1,169 @@
+"""The load balancer: which backend of a service gets the next request from this node.
+
+Backends are in priority levels, as in Envoy: the caller's zone, the rest of its region, then the other regions by round
+trip. A level takes all requests while half of its capacity is available. Below that, it takes a share in proportion,
+and the rest spills to the next level. Degraded and ejected backends get requests only if no other one is left.
+
+Within a level, backends take turns by weight. A member weighs as much as the instances behind it, so each hub on the
+way makes a part of one fair choice. Turns follow the golden ratio, a low-discrepancy sequence: they are as even as
+round robin, and need no state that a change of the weights would upset. If the backend whose turn it is has far more
+requests in flight than another one, that one takes the request (the power of two choices, Mitzenmacher 2001).
+"""
+
+from bisect import bisect_right
+from collections.abc import Iterable, Iterator, Sequence
+from itertools import accumulate, groupby
+from math import inf
+from typing import TypeAlias
+
+from msgspec import Struct
+
+from mpreg_core.contracts.router import Target
+from mpreg_core.ids import Region
+from mpreg_core.units import NS_PER_MS
+from mpreg_node.features.registry.instances import Local
+from mpreg_node.features.requests.breakers import SLOW_TIMES, Backend, Caller, ServiceHealth
+
+GOLDEN = 0.6180339887498949
+MIXING = 1009
+"""Makes a second choice of a turn that has nothing to do with the first."""
+
+OVERPROVISIONING = 2.0
+
+BUSIER = 2
+"""A backend loses its turn if it has more than so many times the requests in flight that another would have."""
+
+OTHERS_COMPARED = 3
+STALLED_NS = 100 * NS_PER_MS
+"""It also loses its turn if it has given no reply for so much longer than another backend takes for one."""
+
+SAME_RTT_NS = 2 * NS_PER_MS
+"""Round trips that differ by no more are the same: then the distance on the globe decides."""
+
+Priority: TypeAlias = tuple[int, float, float]
+"""Less is nearer: a rank, the round trip in ns, the distance in km."""
+
+
+class Choice(Struct):
+    """A backend as a plan has it: an instance here, or the instances of a region and zone behind `target`.
+
+    `key` names it among the ways that a request has tried. `weight` is what it can take of its `capacity`, and 0 if it
+    is only a last resort. Unless it `is_live`, it gets no request, and only its capacity counts. `backend` is None if
+    this node keeps no account of it. `is_known` is false for a hub that only may know more.
+    """
+
+    key: str
+    priority: Priority
+    region: Region
+    zone: str = ""
+    capacity: float = 0.0
+    weight: float = 0.0
+    local: Local | None = None
+    target: Target | None = None
+    is_uplink: bool = False
+    is_degraded: bool = False
+    is_live: bool = True
+    is_known: bool = True
+    backend: Backend | None = None
+
+
+class Plan:
+    """The choices for one kind of request, as of a moment. If `is_strict`, nothing spills while a level has a backend.
+
+    `fallbacks` are tried, in their order, after all others. `shares` has the part of the requests for each of `picks`.
+    """
+
+    def __init__(
+        self, choices: Iterable[Choice], fallbacks: Sequence[Choice], now_ns: int, *, is_strict: bool = False
+    ) -> None:
+        self.levels: list[list[Choice]] = []
+        self.picks: list[Choice] = []
+        self.shares: list[float] = []
+        self._level_of: list[list[Choice]] = []
+        self._probes: list[Choice] = []
+        last_resort: list[Choice] = []
+        left = 1.0
+        for level in _levels(choices):
+            weights = [it.weight * (it.backend.share(now_ns) if it.backend is not None else 1.0) for it in level]
+            available = [choice for choice, weight in zip(level, weights, strict=True) if weight > 0]
+            last_resort += (choice for choice, weight in zip(level, weights, strict=True) if weight <= 0)
+            if left > 0:
+                self._probes += (it for it in level if it.backend is not None and it.backend.state == "half_open")
+            if not available:
+                continue
+            self.levels.append(available)
+            total, capacity = sum(weights), sum(choice.capacity for choice in level)
+            share = left if is_strict or not capacity else min(left, OVERPROVISIONING * total / capacity)
+            if share > 0:
+                left -= share
+                self.picks += available
+                self.shares += (share * weight / total for weight in weights if weight > 0)
+                self._level_of += [available] * len(available)
+        last_resort = [choice for choice in last_resort if choice.is_live]
+        for is_degraded in (True, False):
+            self.levels += _levels(choice for choice in last_resort if choice.is_degraded is is_degraded)
+        self.levels += ([choice] for choice in fallbacks)
+        self.shares = [share / (1 - left) for share in self.shares] if 0 < left < 1 else self.shares
+        self._bounds = list(accumulate(self.shares))[:-1]
+        accounts = (it.backend.service for level in self.levels for it in level if it.backend is not None)
+        self._health: ServiceHealth | None = next(accounts, None)
+
+    def choices(self, caller: Caller | None, now_ns: int) -> Iterator[Choice]:
+        """All choices for one request, the pick first. Without a `caller`, nobody takes a turn."""
+        health, turn, first = self._health, 0.0, None
+        if health is not None and caller is not None:
+            turn = health.turn = (health.turn + GOLDEN) % 1
+            first = self._pick(health, caller, turn, now_ns)
+            if first is not None:
+                yield first
+        for level in self.levels:
+            start = int(turn * 1e6) % len(level)  # the requests of a failed backend spread over its peers
+            for choice in (*level[start:], *level[:start]):
+                if choice is not first:
+                    yield choice
+
+    def _pick(self, health: ServiceHealth, caller: Caller, turn: float, now_ns: int) -> Choice | None:
+        for choice in self._probes:
+            assert choice.backend is not None
+            if not choice.backend.is_probed and not health.fails_elsewhere(caller):
+                return choice
+        if not self.picks:
+            return None
+        at = bisect_right(self._bounds, turn)
+        choice = self.picks[at]
+        backend = choice.backend
+        if backend is None:
+            return choice
+        if health.failing and turn * MIXING % 1 < health.canary_share(backend, caller):
+            others = (it for level in self.levels for it in level if it.backend not in (None, backend))
+            return next((it for it in others if it.backend is not None and not it.backend.is_ejected), choice)
+        if backend.active > 1 and len(self._level_of[at]) > 1:
+            level, start = self._level_of[at], int(turn * 1e6)
+            for other in (level[(start + step) % len(level)] for step in range(min(OTHERS_COMPARED, len(level)))):
+                if other.backend is not None and _is_busier(
+                    backend, choice.weight, other.backend, other.weight, now_ns
+                ):
+                    return other
+        return choice
+
+
+def _is_busier(backend: Backend, weight: float, other: Backend, other_weight: float, now_ns: int) -> bool:
+    """True if a backend has far more requests in flight than another, or answers none of them while the other does."""
+    if backend.active / weight > BUSIER * (other.active + 1) / other_weight:
+        return True
+    patience_ns = STALLED_NS + SLOW_TIMES * other.latency_ns
+    is_working = other.latency_ns > 0 and (not other.active or now_ns - other.progress_ns <= patience_ns)
+    return is_working and now_ns - backend.progress_ns > patience_ns
+
+
+def _levels(choices: Iterable[Choice]) -> Iterator[list[Choice]]:
+    """Choices that are equally near, the nearest first."""
+    ordered = sorted(choices, key=lambda choice: choice.priority)
+    while ordered:
+        rank, rtt_ns, _ = ordered[0].priority
+        count = sum(
+            it.priority[0] == rank and (rtt_ns == inf or it.priority[1] <= rtt_ns + SAME_RTT_NS) for it in ordered
+        )
+        near, ordered = sorted(ordered[:count], key=lambda choice: (choice.priority[2], choice.key)), ordered[count:]
+        for _, level in groupby(near, key=lambda choice: choice.priority[2]):
+            yield list(level)

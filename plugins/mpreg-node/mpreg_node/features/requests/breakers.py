@@ -1,0 +1,482 @@
+"""Circuit breakers and outlier ejection: which backends of a service this node avoids, and when it tries them again.
+
+A backend is whatever a node can hand a request to: an instance at the node, or a member with instances behind it.
+
+    closed --outlier--> open --after 1, 2, 4 .. 30 s--> half_open --probe passes--> recovering --after 10 s--> closed
+                          ^------------------------------ probe fails
+
+A bad outcome is an error, a time-out, or a reply that takes three times as long as those of the backend's peers. Bad
+outcomes alone prove nothing, because the payload may be the cause. So a backend is ejected only as an outlier: it keeps
+failing a caller, while witnesses, other backends, answer that same caller without fault, or so much better that chance
+cannot explain it (Fisher's exact test). Hence a working backend is always left, and a caller whose payloads fail
+everywhere ejects nobody. If the others get no traffic, some of the caller's requests go to one of them as canaries.
+Only a refused connection needs no witness.
+
+An ejected backend still gets requests if nothing else is left (Envoy's panic mode).
+"""
+
+from collections.abc import Callable
+from math import ceil, comb, log2
+from typing import Literal, NamedTuple, TypeAlias
+
+from msgspec import Struct, field
+
+from mpreg_core.api.catalog import BUCKETS_PER_DOUBLING, NO_TRAFFIC, BreakerState, Traffic, traffic_of
+from mpreg_core.contracts.events import BreakerChanged
+from mpreg_core.units import NS_PER_MS, NS_PER_S
+from mpreg_node.features.agenda import Agenda
+from mpreg_node.kernel.state import NodeState
+
+Result: TypeAlias = Literal["ok", "rejected", "error", "timeout", "refused", "abandoned"]
+"""`rejected`: the answer blames the request, so its time says nothing. `refused`: the endpoint took no connection.
+`abandoned`: nobody waited any more, so only the time counts."""
+
+Caller: TypeAlias = tuple[str, str]
+"""The node at which a request began, and the client there."""
+
+EVERYBODY: Caller = ("", "")
+"""All callers as one. Many callers with few requests each can show an outlier only together."""
+
+SCORE_TO_EJECT, SCORE_MAX, SCORE_OF_SUCCESS, SCORE_PER_OUTCOME_MAX = 8.0, 16.0, -0.5, 3.0
+"""A bad outcome adds 1 to a score, and more if it took long: eight errors eject, or three time-outs (a CUSUM test)."""
+
+SCORED_NS = 250 * NS_PER_MS
+"""A slow outcome counts once more for each such time that it took."""
+
+WITNESSED = 4
+CLEAN_RUN = 32
+"""Witnesses must have answered so many requests. One that has failed the caller needs a longer run of successes."""
+
+CHANCE_MAX, GAP_MIN = 1e-6, 0.25
+COMPARED_MAX = 128
+"""Else the share of bad outcomes must be so much above that of the witnesses, and so unlikely if both were equal. A
+comparison begins anew after so many outcomes."""
+
+SHARED_SCORE_MAX = 3.0
+"""One caller adds no more to the score of `EVERYBODY`."""
+
+CANARY_SHARE, CANARIES, CANARY_SHARE_MIN = 0.5, 16, 0.01
+"""The part of a failing caller's requests that goes elsewhere. It is less once so many have done no better."""
+
+REFUSALS_TO_EJECT = 3
+
+SLOW_TIMES, SLOW_MARGIN_NS = 3, 5 * NS_PER_MS
+SLOW_FOR_NS = 500 * NS_PER_MS
+"""A reply is slow if it takes so many times the peers' latency, and the margin. A shorter pause ejects nobody."""
+
+EJECT_NS, EJECT_NS_MAX = NS_PER_S, 30 * NS_PER_S
+HALF_OPEN_NS = 30 * NS_PER_S
+"""If no request comes to probe a backend for so long, it recovers without one."""
+
+SLOW_START_NS, SLOW_START_SHARE = 10 * NS_PER_S, 0.1
+
+FORGET_NS = 60 * NS_PER_S
+"""After this time, a node forgets a caller's failures, a backend's earlier ejections, and a backend without traffic."""
+
+CALLERS_MAX = 64
+"""Failing callers that are told apart for each service. The oldest gives way."""
+
+RETRY_SHARE, RETRIES_PER_S, RETRIES_MAX = 0.2, 10.0, 100.0
+"""The retry budget: a fifth of the requests, and ten a second in any case (Finagle's defaults)."""
+
+WINDOW_NS = 30 * NS_PER_S
+LATENCY_SMOOTHING = 0.125
+REASON_CHARACTERS_MAX = 200
+
+
+class Window(Struct):
+    """The outcomes of one backend since `began_ns`."""
+
+    began_ns: int
+    errors: int = 0
+    latencies: dict[int, int] = field(default_factory=dict)
+
+
+class Backend(Struct, eq=False):
+    """What a node has seen of one backend of one service. `name` is the id of the instance or member.
+
+    `active` counts its requests in flight; none of them has had a reply since `progress_ns`.
+    `latency_ns` is a moving average, 0 before the first reply. `changed_ns` is
+    when the `state` began. `is_probed`: its probe is in flight. Backends with the same `locality` are peers.
+    """
+
+    service: "ServiceHealth"
+    key: str
+    name: str
+    used_ns: int
+    windows: tuple[Window, Window] | None
+    locality: str = ""
+    active: int = 0
+    progress_ns: int = 0
+    latency_ns: float = 0.0
+    refusals: int = 0
+    state: BreakerState = "closed"
+    changed_ns: int = 0
+    ejections: int = 0
+    reason: str = ""
+    is_probed: bool = False
+    is_gone: bool = False
+
+    @property
+    def is_ejected(self) -> bool:
+        return self.state == "open" or self.state == "half_open"
+
+    def share(self, now_ns: int) -> float:
+        """The part of its weight that it has now."""
+        if self.state == "recovering":
+            return min(1.0, max(SLOW_START_SHARE, (now_ns - self.changed_ns) / SLOW_START_NS))
+        return 0.0 if self.is_ejected else 1.0
+
+    def traffic(self, now_ns: int) -> Traffic:
+        """The requests of an instance at this node."""
+        windows = [window for window in self.windows or () if now_ns - window.began_ns < 2 * WINDOW_NS]
+        latencies = [bucket for window in windows for bucket in window.latencies.items()]
+        if not latencies:
+            return NO_TRAFFIC
+        span_s = max(1.0, (now_ns - windows[0].began_ns) / NS_PER_S)
+        errors = sum(window.errors for window in windows)
+        return traffic_of(sum(count for _, count in latencies) / span_s, errors / span_s, latencies)
+
+
+class Tally(NamedTuple):
+    """A count of outcomes."""
+
+    good: int = 0
+    bad: int = 0
+
+    @property
+    def total(self) -> int:
+        return self.good + self.bad
+
+    def is_worse(self, other: "Tally") -> bool:
+        """True if clearly more of these outcomes are bad."""
+        return bool(self.total and other.total) and self.bad / self.total - other.bad / other.total >= GAP_MIN
+
+    def chance(self, other: "Tally") -> float:
+        """How likely it is that at least so many of all bad outcomes are among these, if both are alike."""
+        both, bad = self.total + other.total, self.bad + other.bad
+        ways = (comb(self.total, it) * comb(other.total, bad - it) for it in range(self.bad, min(bad, self.total) + 1))
+        return sum(ways) / comb(both, bad)
+
+
+class Evidence(Struct):
+    """How one backend has answered one caller since that caller's first bad outcome.
+
+    `run` counts the good outcomes in a row. The `score` has been above 0 since `since_ns`. `before` has what each
+    backend had answered then, because only later answers can be compared.
+    """
+
+    score: float = 0.0
+    since_ns: int = 0
+    run: int = 0
+    good: int = 0
+    bad: int = 0
+    before: dict[Backend, Tally] = field(default_factory=dict)
+
+    @property
+    def is_clean(self) -> bool:
+        return not self.bad or self.run >= CLEAN_RUN
+
+    def since(self, before: Tally | None) -> Tally:
+        return Tally(self.good - before.good, self.bad - before.bad) if before else Tally(self.good, self.bad)
+
+
+class Failing(Struct):
+    """A caller that had a bad outcome lately, with the evidence by backend."""
+
+    failed_ns: int
+    evidence: dict[Backend, Evidence] = field(default_factory=dict)
+
+    def compared(self, backend: Backend) -> tuple[Tally, Tally, int]:
+        """Since a backend began to fail: its outcomes, those of the witnesses, and the answers of faultless ones."""
+        own = self.evidence[backend]
+        good = bad = faultless = 0
+        for other, evidence in self.evidence.items():
+            if other is not backend and not other.is_ejected:
+                tally = evidence.since(own.before.get(other))
+                faultless += min(tally.good, evidence.run) if evidence.is_clean else 0
+                if evidence.score < SCORE_TO_EJECT:  # else it may be an outlier itself
+                    good, bad = good + tally.good, bad + tally.bad
+        return own.since(own.before.get(backend)), Tally(good, bad), faultless
+
+    def is_outlier(self, backend: Backend) -> bool:
+        own, others, faultless = self.compared(backend)
+        if faultless >= WITNESSED:
+            return True
+        if not own.is_worse(others):
+            return False
+        scale = max(1.0, others.total / COMPARED_MAX)  # more witnesses would cost time, and add little
+        return own.chance(Tally(int(others.good / scale), ceil(others.bad / scale))) <= CHANCE_MAX
+
+
+class Ledger(dict[Caller, Failing]):
+    """The callers that had one kind of bad outcome lately, the latest last."""
+
+    def good(self, backend: Backend, caller: Caller) -> None:
+        for failing in (self.get(caller), self.get(EVERYBODY)):
+            if failing is not None:
+                evidence = failing.evidence.get(backend) or failing.evidence.setdefault(backend, Evidence())
+                evidence.score = max(0.0, evidence.score + SCORE_OF_SUCCESS)
+                evidence.run += 1
+                evidence.good += 1
+
+    def bad(self, backend: Backend, caller: Caller, now_ns: int, sent_ns: int, score: float) -> int | None:
+        """Note a bad outcome. If the backend is an outlier now, gives since when it has been failing."""
+        own = self._note(backend, caller, now_ns, sent_ns, score)
+        self._note(backend, EVERYBODY, now_ns, sent_ns, score if own.score <= SHARED_SCORE_MAX else 0.0)
+        for failing in (self[caller], self[EVERYBODY]):
+            evidence = failing.evidence[backend]
+            if evidence.score >= SCORE_TO_EJECT and failing.is_outlier(backend):
+                return evidence.since_ns
+        return None
+
+    def _note(self, backend: Backend, caller: Caller, now_ns: int, sent_ns: int, score: float) -> Evidence:
+        failing = self.pop(caller, None) or Failing(now_ns)
+        self[caller], failing.failed_ns = failing, now_ns
+        if len(self) > CALLERS_MAX:
+            del self[next(iter(self))]
+        own = failing.evidence.setdefault(backend, Evidence())
+        if not own.score:
+            own.since_ns = sent_ns
+        if not own.score or own.since(own.before.get(backend)).total >= COMPARED_MAX:
+            own.before = {other: Tally(it.good, it.bad) for other, it in failing.evidence.items()}
+        own.score, own.run, own.bad = min(SCORE_MAX, own.score + score), 0, own.bad + 1
+        return own
+
+    def forget(self, backend: Backend) -> None:
+        for failing in self.values():
+            failing.evidence.pop(backend, None)
+            for evidence in failing.evidence.values():
+                evidence.before.pop(backend, None)
+
+    def expire(self, since_ns: int) -> None:
+        for caller in [caller for caller, failing in self.items() if failing.failed_ns <= since_ns]:
+            del self[caller]
+
+
+class ServiceHealth:
+    """The backends of one service at this node. `turn` is the balancer's.
+
+    `failing` has the evidence of errors and time-outs, and `waiting` that of slow replies. They are apart, because a
+    backend that was slow once is still a good witness against one that fails.
+    """
+
+    def __init__(self, name: str, turn: float) -> None:
+        self.name = name
+        self.turn = turn
+        self.backends: dict[str, Backend] = {}
+        self.failing, self.waiting = Ledger(), Ledger()
+        self.retries = RETRIES_PER_S
+        self._retried_ns = 0
+        self._baselines: dict[Backend, float] = {}
+        self._baselines_ns = 0
+
+    def may_retry(self, now_ns: int) -> bool:
+        """Take one retry from the budget, if it has one."""
+        earned = RETRIES_PER_S * (now_ns - self._retried_ns) / NS_PER_S
+        self.retries = min(RETRIES_MAX, max(self.retries, min(RETRIES_PER_S, self.retries + earned)))
+        self._retried_ns = now_ns
+        if self.retries < 1:
+            return False
+        self.retries -= 1
+        return True
+
+    def baseline_ns(self, backend: Backend, now_ns: int) -> float:
+        """The median latency of a backend's peers. 0 if none of them has answered."""
+        if now_ns >= self._baselines_ns:
+            self._baselines, self._baselines_ns = {}, now_ns + SCORED_NS
+        if not self._baselines.get(backend):
+            peers = sorted(peer.latency_ns for peer in self.peers(backend) if peer.latency_ns and not peer.is_ejected)
+            self._baselines[backend] = peers[(len(peers) - 1) // 2] if peers else 0.0
+        return self._baselines[backend]
+
+    def peers(self, backend: Backend) -> list[Backend]:
+        return [it for it in self.backends.values() if it.locality == backend.locality and it is not backend]
+
+    def can_spare(self, backend: Backend) -> bool:
+        """True if half of the peers stay without it. Fewer might become slower than it is."""
+        peers = self.peers(backend)
+        return 2 * (1 + sum(peer.is_ejected for peer in peers)) <= 1 + len(peers)
+
+    def forget(self, backend: Backend) -> None:
+        """Drop the evidence for and against a backend."""
+        self.failing.forget(backend)
+        self.waiting.forget(backend)
+
+    def canary_share(self, backend: Backend, caller: Caller) -> float:
+        """The part of a caller's requests that other backends should get, because this one keeps failing it."""
+        for failing in (self.failing.get(caller), self.failing.get(EVERYBODY)):
+            if failing is not None and backend in failing.evidence:
+                if failing.evidence[backend].score < SCORE_TO_EJECT:
+                    continue
+                own, others, _ = failing.compared(backend)
+                is_open = others.total < CANARIES or own.is_worse(others)
+                return CANARY_SHARE if is_open and not self.fails_elsewhere(caller, but=backend) else CANARY_SHARE_MIN
+        return 0.0
+
+    def fails_elsewhere(self, caller: Caller, but: Backend | None = None) -> bool:
+        """True if a backend that is not ejected fails much of what a caller asks. That is no good as a probe."""
+        failing = self.failing.get(caller)
+        evidence = failing.evidence.items() if failing is not None else ()
+        return any(it.score > SHARED_SCORE_MAX and not other.is_ejected and other is not but for other, it in evidence)
+
+
+class Breakers:
+    """The health of the services that this node has balanced lately. `on_change` hears of each new breaker state."""
+
+    def __init__(self, state: NodeState, on_change: Callable[[Backend], None]) -> None:
+        self._state = state
+        self._on_change = on_change
+        self._rng = state.stream("balancer")
+        self.services: dict[str, ServiceHealth] = {}
+        self.due: Agenda[Backend] = Agenda(self._on_deadline)
+
+    def backend(self, service: str, key: str, name: str, *, is_local: bool) -> Backend:
+        """A backend, which is made at its first use."""
+        health, now_ns = self.services.get(service), self._state.now_ns
+        if health is None:
+            health = self.services[service] = ServiceHealth(service, self._rng.random())
+        backend = health.backends.get(key)
+        if backend is None:
+            windows = (Window(now_ns), Window(now_ns)) if is_local else None
+            backend = health.backends[key] = Backend(health, key, name, now_ns, windows)
+        backend.used_ns = now_ns
+        return backend
+
+    def find(self, service: str, key: str) -> Backend | None:
+        health = self.services.get(service)
+        return health.backends.get(key) if health is not None else None
+
+    def tripped(self) -> list[Backend]:
+        """The backends whose breaker is not closed."""
+        return [it for health in self.services.values() for it in health.backends.values() if it.state != "closed"]
+
+    def record(self, backend: Backend, caller: Caller | None, sent_ns: int, result: Result, message: str = "") -> None:
+        """A request that went to a backend has ended.
+
+        It has no `caller` if it is no fair sample: it named the backend, or has failed at another one before.
+        """
+        if backend.is_gone:
+            return
+        health, now_ns = backend.service, self._state.now_ns
+        took_ns = now_ns - sent_ns
+        health.retries += RETRY_SHARE if caller is not None else 0.0
+        is_timed = result == "ok" or result == "abandoned"
+        is_failed = not is_timed and result != "rejected"
+        if backend.windows is not None:
+            _count(backend, now_ns, took_ns, is_failed=is_failed)
+        may_be_slow = is_timed and took_ns > SLOW_MARGIN_NS and len(health.backends) > 1
+        baseline_ns = health.baseline_ns(backend, now_ns) if may_be_slow else 0.0
+        is_slow = baseline_ns > 0 and took_ns > SLOW_TIMES * baseline_ns + SLOW_MARGIN_NS
+        if result == "ok":
+            backend.latency_ns += (took_ns - backend.latency_ns) * (LATENCY_SMOOTHING if backend.latency_ns else 1)
+        if result == "ok" or result == "rejected":
+            backend.refusals, backend.progress_ns = 0, now_ns
+        elif result == "abandoned" and not is_slow:
+            return
+        if not (is_failed or is_slow or health.failing or health.waiting or backend.is_ejected):
+            return
+        reason = _reason(result, message, took_ns, baseline_ns) if is_failed or is_slow else ""
+        score = 1.0 if result == "error" else min(SCORE_PER_OUTCOME_MAX, 1 + took_ns / SCORED_NS)
+        if backend.is_ejected:
+            self._on_probe(backend, sent_ns, reason, took_ns if is_timed else 0)
+        elif result == "refused":
+            backend.refusals += 1
+            if backend.refusals >= REFUSALS_TO_EJECT:
+                self._eject(backend, reason)
+        elif caller is None:
+            return
+        elif is_failed or (result == "abandoned" and took_ns >= SLOW_FOR_NS):  # its caller's time was up
+            if health.failing.bad(backend, caller, now_ns, sent_ns, score) is not None:
+                self._eject(backend, reason)
+        elif not is_slow:
+            health.failing.good(backend, caller)
+            if is_timed:
+                health.waiting.good(backend, caller)
+        else:
+            health.failing.good(backend, caller)
+            since_ns = health.waiting.bad(backend, caller, now_ns, sent_ns, score)
+            if since_ns is not None and now_ns - since_ns >= SLOW_FOR_NS and health.can_spare(backend):
+                self._eject(backend, reason)
+
+    def _on_probe(self, backend: Backend, sent_ns: int, reason: str, latency_ns: int) -> None:
+        """An ejected backend has answered. Requests from before its ejection say nothing new."""
+        if sent_ns < backend.changed_ns:
+            return
+        if not reason:
+            backend.latency_ns = float(latency_ns)
+            self._enter(backend, "recovering", SLOW_START_NS)
+        elif backend.state == "half_open":
+            self._eject(backend, reason)
+
+    def _eject(self, backend: Backend, reason: str) -> None:
+        if backend.state == "closed" and self._state.now_ns - backend.changed_ns > FORGET_NS:
+            backend.ejections = 0
+        backend.service.forget(backend)
+        backend.reason, backend.refusals = reason[:REASON_CHARACTERS_MAX], 0
+        self._state.count("mpreg_breaker_ejections_total", reason=reason.partition(":")[0])
+        self._enter(backend, "open", min(EJECT_NS << min(backend.ejections, 8), EJECT_NS_MAX))
+        backend.ejections += 1
+
+    def _enter(self, backend: Backend, state: BreakerState, for_ns: int = 0) -> None:
+        backend.state, backend.changed_ns, backend.is_probed = state, self._state.now_ns, False
+        if for_ns:
+            self.due.plan(backend, backend.changed_ns + for_ns)
+        else:
+            backend.reason = ""
+        self._state.emit(None, BreakerChanged(backend.service.name, backend.name, state, backend.reason))
+        self._on_change(backend)
+
+    def _on_deadline(self) -> None:
+        for backend in self.due.due(self._state.now_ns):
+            if backend.state == "open":
+                self._enter(backend, "half_open", HALF_OPEN_NS)
+            elif backend.state == "half_open":
+                self._enter(backend, "recovering", SLOW_START_NS)
+            else:
+                self._enter(backend, "closed")
+
+    def forget(self, backend: Backend) -> None:
+        """A backend is gone. If it comes back, it is a new one."""
+        if backend.is_gone:
+            return
+        backend.is_gone, health = True, backend.service
+        del health.backends[backend.key]
+        if not health.backends:
+            del self.services[health.name]
+        health.forget(backend)
+        self.due.drop(backend)
+        if backend.state != "closed":
+            self._enter(backend, "closed")
+
+    def expire(self) -> None:
+        """Forget the callers that have had no bad outcome for a while, and the backends without traffic."""
+        since_ns = self._state.now_ns - FORGET_NS
+        for health in list(self.services.values()):
+            health.failing.expire(since_ns)
+            health.waiting.expire(since_ns)
+            for backend in list(health.backends.values()):
+                if backend.used_ns <= since_ns and not backend.active and backend.state == "closed":
+                    self.forget(backend)
+
+
+def _count(backend: Backend, now_ns: int, took_ns: int, *, is_failed: bool) -> None:
+    assert backend.windows is not None
+    window = backend.windows[1]
+    if now_ns - window.began_ns >= WINDOW_NS:
+        backend.windows = window, Window(now_ns)
+        window = backend.windows[1]
+    bucket = int(BUCKETS_PER_DOUBLING * log2(took_ns // 1000 or 1))
+    window.latencies[bucket] = window.latencies.get(bucket, 0) + 1
+    window.errors += is_failed
+
+
+def _reason(result: Result, message: str, took_ns: int, baseline_ns: float) -> str:
+    """It begins with a word for the metrics."""
+    if result == "error":
+        return f"errors: {message or 'its handler fails'}"
+    if result == "refused":
+        return f"unreachable: {message or 'it takes no connection'}"
+    if result == "timeout" or (result == "abandoned" and took_ns >= SLOW_FOR_NS):
+        return f"timeouts: no reply within {took_ns / NS_PER_MS:.0f} ms"
+    return f"slow: {took_ns / NS_PER_MS:.0f} ms, where its peers take {baseline_ns / NS_PER_MS:.1f} ms"

@@ -1,0 +1,216 @@
+"""Makes the load balancer's plans from the service directory, and keeps each until it is out of date."""
+
+from collections.abc import Iterator
+from math import inf
+from typing import Literal, NamedTuple, TypeAlias
+
+from mpreg_core.contracts.members import Member, great_circle_km
+from mpreg_core.contracts.router import Target
+from mpreg_core.ids import Region
+from mpreg_core.units import NEVER_NS, NS_PER_MS
+from mpreg_node.features.registry.directory import Directory, Offer
+from mpreg_node.features.registry.instances import HANDLER
+from mpreg_node.features.registry.rows import Group, total
+from mpreg_node.features.requests.balancer import Choice, Plan, Priority
+from mpreg_node.features.requests.breakers import FORGET_NS, Backend, Breakers
+from mpreg_node.kernel.pool_stack import PoolStack
+from mpreg_node.kernel.state import NodeState
+from mpreg_node.kernel.timers import Round
+
+PLAN_NS = 250 * NS_PER_MS
+"""Round trips and the weights of recovering backends change without an event, so a plan holds no longer."""
+
+PLANS_MAX = 16_384
+"""Services with plans. If there are more, all plans are made anew."""
+
+RTT_NS_PER_KM = 15_000
+"""While a round trip is not measured: light in fibre, on a route half as long again as the direct one."""
+
+LOAD_BIAS = 0.75
+"""Among the applications at one hub, a nearly full one weighs so much less than an idle one."""
+
+OWN, ZONE, REGION, ABROAD, SEEN = range(5)
+"""The ranks of priorities. `SEEN` are the members that the node before has considered already."""
+
+Scope: TypeAlias = Literal["own", "all", "beyond", "below", "here"]
+"""Which instances a request may go to.
+
+- `all`: any. `own`: the same, but this node's own handler comes first, because the node's own program asks.
+- `beyond`: any, but a local hub has given the members of its pool their share already.
+- `below`: those at and below this hub, which another node has chosen. `here`: those at this node.
+"""
+
+
+class Demand(NamedTuple):
+    """A kind of request. `region` and `zone` come first; if `is_confined`, no other region may serve it."""
+
+    scope: Scope
+    region: Region
+    zone: str = ""
+    is_confined: bool = False
+
+
+class Planner:
+    """The plans by service and demand, and the circuit breakers that shape them."""
+
+    def __init__(self, state: NodeState, directory: Directory) -> None:
+        self._state = state
+        self._directory = directory
+        directory.observers.append(self._on_service)
+        self.breakers = Breakers(state, self._on_breaker)
+        self._plans: dict[str, dict[Demand, tuple[int, Plan]]] = {}
+        self._expiring = Round(state, lambda: FORGET_NS if self.breakers.services else NEVER_NS, self._expire)
+        self.timed = (self.breakers.due, self._expiring)
+
+    def plan(self, service: str, demand: Demand) -> Plan:
+        """The plan for a request that is about to go."""
+        now_ns, plans = self._state.now_ns, self._plans.get(service)
+        known = plans.get(demand) if plans is not None else None
+        if known is not None and known[0] > now_ns:
+            return known[1]
+        plan = self._make(service, demand, is_used=True)
+        if len(self._plans) >= PLANS_MAX or (plans is not None and len(plans) >= PLANS_MAX):
+            self._plans.clear()
+        self._plans.setdefault(service, {})[demand] = now_ns + PLAN_NS, plan
+        self._expiring.hurry(now_ns + FORGET_NS)
+        return plan
+
+    def preview(self, service: str, demand: Demand) -> Plan:
+        """The same for whoever only looks: nothing changes."""
+        return self._make(service, demand, is_used=False)
+
+    def _on_service(self, service: str | None) -> None:
+        """A backend that is gone takes its breaker along."""
+        if service is None:
+            self._plans.clear()
+            return
+        self._plans.pop(service, None)
+        health = self.breakers.services.get(service)
+        for backend in list(health.backends.values()) if health is not None else ():
+            if not self._directory.has_backend(service, backend.key):
+                self.breakers.forget(backend)
+
+    def _on_breaker(self, backend: Backend) -> None:
+        self._plans.pop(backend.service.name, None)
+        self._directory.eject(backend.service.name, backend.key, is_ejected=backend.state == "open")
+
+    def _expire(self) -> None:
+        self._plans.clear()
+        self.breakers.expire()
+
+    # making a plan
+
+    def _make(self, service: str, demand: Demand, *, is_used: bool) -> Plan:
+        state = self._state
+        offers = [] if demand.scope == "here" else self._directory.offers(service)
+        if demand.scope == "below":
+            offers = [offer for offer in offers if offer.stack.tier == state.lower and not offer.is_uplink]
+        choices = list(self._local(service, demand))
+        members = [choice for offer in offers for choice in self._remote(offer, demand)]
+        fallbacks = [] if demand.scope == "here" else list(self._maybe(service, demand))
+        parent = state.parent if demand.scope not in ("here", "below") and not demand.is_confined else None
+        up = [] if parent is None else [self._default_route(parent, demand)]
+        is_leaf = state.upper == "local"
+        if is_leaf:  # its hub knows all instances, and its pool only matters if the hub is gone
+            choices, fallbacks = [*choices, *up], [choice for choice in members if choice.is_live]
+        else:
+            choices, fallbacks = [*choices, *members], [*fallbacks, *up]
+        if demand.is_confined:
+            choices = [choice for choice in choices if choice.region == demand.region]
+        if len(choices) > 1 or any(choice.local is not None for choice in choices):
+            for choice in choices:
+                self._account(service, choice, is_used=is_used)
+        return Plan(choices, fallbacks, state.now_ns, is_strict=is_leaf or demand.scope in ("here", "below", "own"))
+
+    def _account(self, service: str, choice: Choice, *, is_used: bool) -> None:
+        if not is_used:
+            choice.backend = self.breakers.find(service, choice.key)
+            return
+        name = choice.local.id if choice.local is not None else choice.key
+        choice.backend = self.breakers.backend(service, choice.key, name, is_local=choice.local is not None)
+        is_far = choice.priority[0] == ABROAD or choice.is_uplink
+        choice.backend.locality = choice.key if is_far else ""
+
+    def _local(self, service: str, demand: Demand) -> Iterator[Choice]:
+        region, found = self._state.settings.region, self._directory.instances.of(service)
+        found = [local for local in found if local.takes_requests]
+        healthy = [local for local in found if local.status == "healthy"]
+        biased = {local.key: local.weight * (1 - LOAD_BIAS * min(local.load, 1.0)) for local in healthy}
+        scale = sum(local.weight for local in healthy) / (sum(biased.values()) or 1.0)
+        for local in found:
+            is_own = self._state.upper == "local" or (demand.scope == "own" and local.key == HANDLER)
+            yield Choice(
+                local.key,
+                (OWN, 0.0, 0.0) if is_own else _priority(demand, region, local.zone, 0.0, 0.0),
+                region,
+                local.zone,
+                local.capacity,
+                biased.get(local.key, 0.0) * scale,
+                local=local,
+                is_degraded=local.status == "degraded",
+                is_live=local.status != "unhealthy",
+            )
+
+    def _remote(self, offer: Offer, demand: Demand) -> Iterator[Choice]:
+        """One choice for each region behind a member, and for each zone if that matters to the caller."""
+        stack, member, groups = offer
+        places: dict[tuple[Region, str], list[Group]] = {}
+        for group in groups:
+            is_zoned = bool(demand.zone) and group.region == demand.region
+            if group.capacity:
+                places.setdefault((group.region, group.zone if is_zoned else ""), []).append(group)
+        is_node = offer.is_uplink or member.tier in ("cluster", "global") or member.stands_by_for is not None
+        target = Target(hub=member.id, region=member.region)
+        if is_node:
+            target = Target(node=member.id, hub=member.parent if member.tier == "cluster" else None)
+        rtt_ns, km = (inf, inf) if offer.is_uplink else self._distance(stack, member)
+        for (region, zone), parts in places.items():
+            group, priority = total(parts), _priority(demand, region, zone, rtt_ns, km)
+            if demand.scope == "beyond" and stack.tier == self._state.lower:
+                priority = (SEEN, *priority[1:])
+            yield Choice(
+                member.id,
+                priority,
+                region,
+                zone,
+                group.capacity,
+                group.weight,
+                target=target,
+                is_uplink=offer.is_uplink,
+                is_degraded=group.degraded > 0,
+                is_live=group.live > 0,
+            )
+
+    def _distance(self, stack: PoolStack, member: Member) -> tuple[float, float]:
+        """The round trip and the kilometres. Of the last two round trips the lower counts: a busy host delays one."""
+        here, entry = self._state.settings.coordinates, stack.table.get(member.id)
+        km = great_circle_km(here, member.coordinates) if here and member.coordinates else inf
+        measured = [rtt_ns for rtt_ns in (entry.rtt_ns, entry.rtt_before_ns) if rtt_ns is not None] if entry else []
+        return min(measured, default=km * RTT_NS_PER_KM), km
+
+    def _default_route(self, parent: str, demand: Demand) -> Choice:
+        """The hub above. It is all that a node of a local pool needs, and the last resort of other hubs."""
+        is_leaf, target = self._state.upper == "local", Target(node=parent)
+        weight = 1.0 if is_leaf else 0.0
+        return Choice(
+            parent, (SEEN, inf, inf), "", "", weight, weight, target=target, is_uplink=True, is_known=False
+        )  # fmt: skip
+
+    def _maybe(self, service: str, demand: Demand) -> Iterator[Choice]:
+        """The hubs of an older release whose summary was cut, and may lack the service."""
+        for stack in self._state.lowest_first():
+            if demand.scope == "below" and stack.tier != self._state.lower:
+                continue
+            for name, hub in sorted(stack.summaries.items()):
+                is_cut = hub.services is not None and hub.services.names and service not in hub.services.services
+                if not is_cut or not hub.is_present or stack.table.get(name) is None or name == self._state.id:
+                    continue
+                assert hub.services is not None
+                if hub.services.may_have(service) and (not demand.is_confined or hub.region == demand.region):
+                    yield Choice(name, (SEEN, inf, inf), hub.region, target=Target(hub=name, region=hub.region))
+
+
+def _priority(demand: Demand, region: Region, zone: str, rtt_ns: float, km: float) -> Priority:
+    if region != demand.region:
+        return ABROAD, rtt_ns, km
+    return (ZONE if not demand.zone or zone == demand.zone else REGION), 0.0, 0.0

@@ -1,0 +1,158 @@
+"""Features that distributions bring: what they say of themselves, and what they get of their node.
+
+A brought feature works as those of the core do. Its inner part is a `Feature`, made by `create`: a pure machine in the
+kernel, which the simulator runs, too. Its outer part is any object, made by `api` when the node runs: what programs and
+the HTTP API use, as `node.feature(name)`. The outer part also answers other nodes and clients, by services whose names
+begin with `mpreg.<name of the feature>`.
+
+If a feature raises, the node and all other features go on. If it raises in `create`, `start` or `api`, the node runs
+without it. The log says why.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Collection, Mapping
+from contextlib import AbstractContextManager
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any, Generic, TypeAlias, TypeVar
+
+from msgspec import Struct
+
+from mpreg_core.errors import NotFoundError
+from mpreg_core.ids import Family
+from mpreg_core.names import INTERNAL
+from mpreg_node.kernel.feature import Feature
+
+if TYPE_CHECKING:
+    from mpreg_core.api.messages import Handler, Reply
+    from mpreg_core.api.node import NodeApi
+    from mpreg_node.features.messages.messages import Messages
+    from mpreg_node.features.probes.probes import Probes
+    from mpreg_node.features.registry.clusters import Clusters
+    from mpreg_node.features.registry.directory import Directory
+    from mpreg_node.features.registry.takeover import Takeover
+    from mpreg_node.features.requests.requests import Requests
+    from mpreg_node.features.state.decisions import Decisions
+    from mpreg_node.features.state.replication import Replication
+    from mpreg_node.features.tables import Tables
+    from mpreg_node.kernel.migration import Beside
+    from mpreg_node.kernel.state import NodeState
+
+FeatureT = TypeVar("FeatureT", bound=Feature)
+
+FindStrategy: TypeAlias = Callable[[Family, str], Any]
+
+Answer: TypeAlias = Callable[[Any], None]
+"""Takes the outcome of one call. If it is an `MpregError`, the call failed."""
+
+_NOT_GIVEN: Any = None
+"""A node gives all parts of a context. The test of a feature may make one without the later ones."""
+
+
+@dataclass(frozen=True, slots=True)
+class FeatureContext:
+    """What the inner part of a feature gets. It may use all of this, but only within a step of the node.
+
+    - `state`: who the node is, its time, its pools and its random numbers; it counts, sends, tells events and keeps
+      journals.
+    - `requests`: asks services, of other nodes, too.
+    - `clusters`: the applications that are registered with this hub.
+    - `replication`: the replicated keys.
+    - `decisions`: has the pool of a scope decide.
+    - `beside`: has a pool change to another strategy while it serves.
+    - `find_strategy`: gives a strategy that is installed, by family and name. Raises `PluginError`.
+    - `directory`: behind which member each service is.
+    - `takeover`: the registrations of other hubs.
+    - `tables`: what this node replicates to others by deltas.
+    - `messages`: publishes, subscribes, and knows the subscribers elsewhere.
+    - `probes`: test the ports of members, gossip, the engines and the disk.
+    """
+
+    state: NodeState
+    requests: Requests
+    clusters: Clusters
+    replication: Replication
+    decisions: Decisions
+    beside: Beside
+    find_strategy: FindStrategy
+    directory: Directory = _NOT_GIVEN
+    takeover: Takeover = _NOT_GIVEN
+    tables: Tables = _NOT_GIVEN
+    messages: Messages = _NOT_GIVEN
+    probes: Probes = _NOT_GIVEN
+
+
+@dataclass(frozen=True, slots=True)
+class FeatureAccess:
+    """What the outer part of a feature gets. It runs in the event loop, outside the steps of the node.
+
+    - `node`: the running node. `node.request` with a `target` asks another one.
+    - `step`: `with access.step(): feature.act()` calls the inner part. The node then carries out what it wants done.
+    - `perform`: the same for a call whose outcome comes later: `await access.perform(lambda core, answer: ...)`. The
+      function hands `answer` to the inner part, and the result is what that one answers. An `MpregError` is raised.
+    - `serve`: has a handler answer a service whose name begins with `mpreg.<name of the feature>`. `answering` makes a
+      handler of a function that gets a Struct.
+    - `ask`: asks another node by such a service: `await access.ask(node, service, call, kind, timeout_s=1.0)`. `call`
+      is a Struct, and `kind` the type of the answer.
+    - `in_force`: gives the node's `Plan`, and the keys that change at the next start, with the reason.
+    - `request`: as `node.request`. It also hands the `Outcome` to a function `heard`, before it raises an error.
+    - `transports`: those of the node. They listen by one more if they are told to.
+    """
+
+    node: NodeApi
+    step: Callable[[], AbstractContextManager[Any]]
+    perform: Callable[[Callable[[Any, Answer], object]], Awaitable[Any]]
+    serve: Callable[[str, Handler], None]
+    ask: Callable[..., Awaitable[Any]]
+    request: Callable[..., Awaitable[Reply]]
+    in_force: Callable[[], tuple[Any, Mapping[str, str]]]
+    transports: Any
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class FeatureSpec(Generic[FeatureT]):
+    """A feature that every node with this distribution has.
+
+    - `name`: lower case, digits, `_`, `-`. Programs ask for the feature by it: `node.feature("queues")`.
+    - `summary`: one line for `mpreg plugins list`.
+    - `create`: makes the inner part of one node. It must not read a clock, a file or a socket.
+    - `api`: makes the outer part, once the node runs.
+    - `options`: as those of a service. `in_force` has them in `resolved.services`, by the name of the feature.
+    - `watch`: sees all that goes into the node. It gets the `NodeCore` and the configuration, and gives what the driver
+      calls instead.
+    """
+
+    name: str
+    summary: str
+    create: Callable[[FeatureContext], FeatureT]
+    api: Callable[[FeatureT, FeatureAccess], Any]
+    options: type[Struct] | None = None
+    watch: Callable[[Any, Any], Any] | None = None
+
+
+AnyFeatureSpec: TypeAlias = FeatureSpec[Any]
+
+OPERATIONS = "operations"
+"""What operators see of a federation. `NodeApi` has methods for it."""
+
+LOCKS = "locks"
+"""Gives locks, and ends linearizable keys that have a lease."""
+
+BUILT_IN = ("backup", LOCKS, OPERATIONS, "swap")
+"""The features of this distribution that are plugins, and so can be blocked."""
+
+
+def missing(feature: str, installed: Collection[str]) -> NotFoundError:
+    """The error about a feature that the node does not have. `installed` are those that it should have."""
+    if feature in installed:
+        return NotFoundError(f"the feature {feature!r} failed when this node started: the log of the node says why")
+    source = "mpreg-queues" if feature == "queues" else "the distribution that brings it"
+    remedy = f"unblock the plugin {feature}" if feature in BUILT_IN else f"install {source}"
+    return NotFoundError(f"this node has no feature {feature!r}: {remedy} there, and start the node again")
+
+
+def missing_service(service: str) -> str:
+    """What to say of a service that nobody here serves."""
+    feature = service.removeprefix(INTERNAL).partition(".")[0]
+    is_brought = service.startswith(INTERNAL) and feature in (*BUILT_IN, "queues")
+    return missing(feature, ()).message if is_brought else f"no handler of {service!r} here"

@@ -1,0 +1,380 @@
+"""Proposals and linearizable access: what core adds around a pool's consensus engine.
+
+A proposal's key is a replicated key of policy `consensus`: once committed, the store holds the value and the domain's
+other pools hear of it. A compare-and-set names the decision that it must follow directly (`Proposal.after`). The engine
+commits it there or never, so core needs no more of `Decided.index` than an order. That order holds over an engine's
+loss of memory, too, for each proposal says above which index it belongs (`Proposal.above`).
+"""
+
+from collections.abc import Callable
+from typing import Any, TypeAlias
+
+import msgspec
+from msgspec import Struct
+
+from mpreg_core.api.messages import Json
+from mpreg_core.api.state import Scope, StateEntry
+from mpreg_core.contracts.consensus import Horizon, Proposal, ProposalView
+from mpreg_core.contracts.events import Decided, ReadDone, SnapshotInstalled
+from mpreg_core.errors import (
+    ConflictError,
+    InvalidInputError,
+    MpregError,
+    NoQuorumError,
+    NotFoundError,
+    OverloadedError,
+    PayloadTooLargeError,
+    ProtocolError,
+    UnavailableError,
+)
+from mpreg_core.ids import NodeId, PoolId
+from mpreg_core.limits import ITEM_BYTES_MAX
+from mpreg_core.units import NS_PER_S
+from mpreg_node.crdt.clock import stamp_ms
+from mpreg_node.crdt.keys import FullKey, check_key, full_key, read_path
+from mpreg_node.crdt.registers import Decision, Lease
+from mpreg_node.crdt.restore import check_free
+from mpreg_node.crdt.snapshots import read_snapshot
+from mpreg_node.crdt.value import GONE, decode_value, encode_value
+from mpreg_node.crdt.version import decode
+from mpreg_node.features.agenda import Agenda
+from mpreg_node.features.registry.failover import check_failover
+from mpreg_node.features.state.origins import horizon_of, is_decided_by, marked
+from mpreg_node.features.state.replication import Replication, state_item
+from mpreg_node.kernel.feature import Feature
+from mpreg_node.kernel.pool_stack import PoolStack
+from mpreg_node.kernel.state import NodeState
+
+GRACE_NS = NS_PER_S
+"""An engine that does not end a proposal this long after its time-out has failed."""
+
+INDEXES_MAX = 100_000
+
+
+class Decree(Struct, array_like=True):
+    """What a proposal's value bytes hold: JSON text, or a removal; `after` is the index it must follow directly.
+
+    `above` is the newest index that the proposer knew for the key. A decision that is not above it is not taken: the
+    store holds a later one. `renews` names an earlier decision, by index and proposal, whose holder still lives: this
+    one only says it again. `epoch` is the key's: a restore begins a new one, and decisions of an older one end with it.
+    """
+
+    scope: Scope
+    value: bytes
+    gone: bool = False
+    after: int | None = None
+    lease: Lease | None = None
+    renews: tuple[int, str] | None = None
+    above: int = 0
+    epoch: int = 0
+
+
+OWN_KEYS = "mpreg."
+"""How the federation's own keys begin: they have room left if users have filled the store."""
+
+
+class DecisionMade(Struct, frozen=True):
+    """The outcome of a proposal of this node. `entry` is the key as the decision left it, None if it is gone.
+
+    `applied` is true only if the proposal was committed and the store took the decision.
+    """
+
+    decided: Decided
+    applied: bool
+    entry: StateEntry | None = None
+
+    @property
+    def overtaken(self) -> bool:
+        """True if another decision took the only place that the proposal was for. Nothing changed."""
+        return self.decided.status == "rejected" and self.decided.index > 0
+
+    def check_taken(self, where: str) -> None:
+        """Raise `UnavailableError` if the proposal was committed, and the store did not take the decision."""
+        if self.decided.status == "committed" and not self.applied:
+            message = (
+                "the engine committed the write, but the store did not take it: the store is full, or it holds a later "
+                "decision; read the key, and write it again if it does not hold your value"
+            )
+            raise UnavailableError(message, where=where, definite=False)
+
+    def check(self, key: str, node: NodeId) -> None:
+        """Raise the error of a proposal that was not decided, unless another decision came first."""
+        self.check_taken(key)
+        if self.applied or self.overtaken:
+            return
+        if self.decided.status == "timeout":
+            raise NoQuorumError("no quorum in time: the write is undecided", where=node)
+        if not all(self.decided.votes.values()):
+            raise ConflictError("the voters rejected the write", where=key)
+        raise UnavailableError("the engine has no room for the write now", where=node)
+
+    def written(self, key: str) -> StateEntry:
+        """The key that the decision wrote. Raises `UnavailableError` if it is gone already."""
+        if self.entry is None:
+            message = "the write was committed, and another one removed the key at once"
+            raise UnavailableError(message, where=key, definite=False)
+        return self.entry
+
+
+class ReadReady(Struct, frozen=True):
+    """The store may be read now."""
+
+
+Answer: TypeAlias = Callable[[Struct | MpregError], None]
+
+_decrees = msgspec.msgpack.Decoder(Decree)
+
+
+class Decisions(Feature):
+    """Proposals and reads of this node that wait, and the newest index of each key that the store did not take.
+
+    The feature `locks` sets `on_leased`, which is told of each key that is decided with a lease, and of the index; and
+    `hand_on`, which may give a key to the program that waits for it, instead of its removal.
+    """
+
+    def __init__(self, state: NodeState, replication: Replication) -> None:
+        self._state = state
+        self._replication = replication
+        self._waiting: dict[str, Answer] = {}
+        self._overdue: Agenda[str] = Agenda(self.on_deadline)
+        self._indexes: dict[FullKey, int] = {}
+        self._deciders: dict[FullKey, NodeId] = {}
+        self.on_leased: Callable[[FullKey, int], None] = lambda full, newest: None
+        self.hand_on: Callable[[Answer, FullKey, int], bool] = lambda answer, full, timeout_ns: False
+        self.events = {
+            Decided: self.on_decided,
+            ReadDone: lambda _, event: self.on_read_done(event),
+            SnapshotInstalled: self.on_snapshot,
+        }
+        self.timed = (self._overdue,)
+
+    def propose(
+        self,
+        answer: Answer,
+        scope: Scope,
+        key: str,
+        value: Json,
+        timeout_ns: int,
+        *,
+        gone: bool = False,
+        exactly_next: bool = False,
+        lease: Lease | None = None,
+        pool: PoolId = "",
+        own: bool = False,
+    ) -> str:
+        """Propose in this node's pool of the scope; gives the proposal's id. `answer` gets `DecisionMade` or an error.
+
+        `pool` names a pool of this node for a key of scope `pool`, if it is not the one that the scope means.
+        `own`: the node itself writes, so it may write keys that users may not.
+
+        Raises `InvalidInputError`, `UnavailableError`, `OverloadedError`, `PayloadTooLargeError`.
+        """
+        if not gone:
+            check_key(key)
+            check_failover(key, value, scope)
+        full = full_key(scope, pool, key) if pool else self._replication.scopes.full(scope, key)
+        if not own:
+            check_free(full)
+        text = encode_value(value)
+        if not gone and not own:  # afterwards it is too late: all have to take it
+            self._replication.store.check_bytes(full, len(text), spare=1 if key.startswith(OWN_KEYS) else 0)
+        return self._submit(answer, full, Decree(scope, text, gone, None, lease), timeout_ns, exactly_next=exactly_next)
+
+    def remove(self, answer: Answer, scope: Scope, key: str, timeout_ns: int) -> None:
+        """Propose that a key is gone, as it is known here. Raises as `propose`."""
+        if not self.hand_on(answer, self._replication.scopes.full(scope, key), timeout_ns):
+            self.propose(answer, scope, key, None, timeout_ns, gone=True, exactly_next=True)
+
+    def follow(self, answer: Answer, full: FullKey, held: Decision, timeout_ns: int, *, gone: bool) -> None:
+        """Propose about a key as it is `held` here: that its holder lives, or that it is `gone`, for its lease ended.
+
+        It counts only as the very next decision: a holder that renewed in time is not overtaken. Raises as `propose`.
+        """
+        decree = Decree(full.scope, b"null", gone)
+        if not gone:
+            decree = Decree(full.scope, held.text, gone, None, held.lease, (held.index, held.proposal))
+        self._submit(answer, full, decree, timeout_ns, exactly_next=True)
+
+    def decider(self, full: FullKey) -> NodeId:
+        """Who gave a key its lease, if it is another member of the pool that lives; else this node."""
+        stack, decider = self._state.stacks.get(full.pool), self._deciders.get(full, "")
+        member = stack.table.member(decider) if stack is not None else None
+        return decider if member is not None and member.status == "alive" else self._state.id
+
+    def forget(self, full: FullKey) -> None:
+        """A key was removed, and this node missed that decision."""
+        self._indexes.pop(full, None)
+        self._deciders.pop(full, None)
+
+    def _newest(self, full: FullKey) -> int:
+        """The index of the last decision about a key, as far as is known here."""
+        store = self._replication.store
+        held = store.state(full)
+        decided = held.newest if isinstance(held, Decision) else 0
+        return max(self._indexes.get(full, 0), decided, stamp_ms(store.epoch(full)))
+
+    def _is_engines(self, full: FullKey, horizon: Horizon | None) -> bool:
+        """True if a key lives here by a decision of the present engine: if that lacks the key, it was removed."""
+        store = self._replication.store
+        return horizon is not None and full in store.decided and is_decided_by(decode(store.payload(full)), horizon)
+
+    def _engine(self, full: FullKey) -> PoolStack:
+        """The pool that decides about a key. Raises `UnavailableError`."""
+        stack = self._state.stacks.get(full.pool)
+        if stack is None:
+            raise UnavailableError(
+                f"this node is not in pool {full.pool}, which decides this key", where=self._state.id
+            )
+        if stack.consensus.stopped:
+            message = (
+                f"the consensus engine of pool {stack.pool} has failed at this node; ask another one, or restart it"
+            )
+            raise UnavailableError(message, where=self._state.id)
+        return stack
+
+    def _submit(self, answer: Answer, full: FullKey, decree: Decree, timeout_ns: int, *, exactly_next: bool) -> str:
+        stack = self._engine(full)
+        most = self._state.settings.proposals_max
+        if len(self._waiting) >= most:
+            raise OverloadedError(f"{most} proposals are open at this node already", where=self._state.id)
+        newest, epoch = self._newest(full), self._replication.store.epoch(full)
+        decree.after, decree.above, decree.epoch = newest if exactly_next else None, newest, epoch
+        encoded = msgspec.msgpack.encode(decree)
+        if len(encoded) > ITEM_BYTES_MAX:
+            raise PayloadTooLargeError(f"expected at most {ITEM_BYTES_MAX} bytes in a value, got {len(encoded)}")
+        state, wall_ms, horizon = self._state, self._state.wall_ms, horizon_of(stack)
+        proposal = Proposal(
+            id=marked(state.new_id(), horizon),
+            key=full.path,
+            value=encoded,
+            proposer=state.id,
+            created_ms=wall_ms,
+            timeout_ns=timeout_ns,
+            after=decree.after,
+            above=max(newest, wall_ms),
+            gone=decree.gone,
+            or_absent=exactly_next and not self._is_engines(full, horizon),
+        )
+        self._wait(proposal.id, answer, timeout_ns)
+        stack.consensus.call("on_proposal", proposal)
+        return proposal.id
+
+    def read(self, answer: Answer, scope: Scope, timeout_ns: int, pool: PoolId = "") -> None:
+        """Wait until all that was committed before now is here. Then `answer` gets `ReadReady`.
+
+        `pool` names a pool of this node, instead of the one that the scope means.
+        """
+        stack = self._engine(full_key("pool", pool, "") if pool else self._replication.scopes.full(scope))
+        read = f"read-{self._state.new_id()}"
+        self._wait(read, answer, timeout_ns)
+        stack.consensus.call("on_read", read, timeout_ns)
+
+    def vote(self, proposal: str, yes: bool) -> None:
+        """This node's operator votes. Raises `NotFoundError`."""
+        stack, _ = self.find(proposal)
+        stack.consensus.call("on_vote", proposal, yes)
+
+    def find(self, proposal: str) -> tuple[PoolStack, ProposalView]:
+        """A proposal that is known in a pool of this node. Raises `NotFoundError`."""
+        stacks = self._state.lowest_first()
+        for stack in stacks:
+            for view in self.views(stack):
+                if view.proposal.id == proposal:
+                    return stack, view
+        pools = ", ".join(stack.pool for stack in stacks)
+        raise NotFoundError(f"no proposal {proposal!r} is known in this node's pools: {pools}", where=self._state.id)
+
+    @property
+    def is_waiting(self) -> bool:
+        """True while a proposal or a read of this node is open."""
+        return bool(self._waiting)
+
+    def oldest_read(self) -> str:
+        """The id of the read that has been open longest. Empty if none is open."""
+        return next((name for name in self._waiting if name.startswith("read-")), "")
+
+    def views(self, stack: PoolStack) -> list[ProposalView]:
+        """The proposals a pool's engine knows."""
+        if stack.consensus.stopped:
+            return []
+        machine: Any = stack.consensus.machine
+        return list(machine.proposals())
+
+    # what the engine says
+
+    def on_decided(self, stack: PoolStack, event: Decided) -> None:
+        """A proposal ended, here or at another member. A key without a `/` belongs to another feature."""
+        applied = self._apply(stack, event) if event.status == "committed" and "/" in event.key else None
+        self._state.count("mpreg_proposals_total", pool=stack.pool, outcome=event.status)
+        if event.proposal in self._waiting:
+            entry = self._replication.store.entry(applied) if applied is not None else None
+            self._answer(event.proposal, DecisionMade(event, applied is not None, entry))
+
+    def _apply(self, stack: PoolStack, event: Decided) -> FullKey | None:
+        """The key that a decision changed here; None if it cannot be read, or the store did not take it."""
+        try:
+            decree = _decrees.decode(event.value)
+            full, text = read_path(decree.scope, event.key), encode_value(decode_value(decree.value))
+        except (ValueError, RecursionError, msgspec.MsgspecError, InvalidInputError):
+            self._state.count("mpreg_state_refused_total", code="bad_decree")
+            return None
+        if len(self._indexes) < INDEXES_MAX or full in self._indexes:
+            self._indexes[full] = max(event.index, self._indexes.get(full, 0))
+        if decree.lease is None:
+            self._deciders.pop(full, None)
+        elif decree.renews is None and (len(self._deciders) < INDEXES_MAX or full in self._deciders):
+            self._deciders[full] = event.proposer
+        if event.index <= decree.above or decree.epoch < self._replication.store.epoch(full):
+            self._state.count("mpreg_state_refused_total", code="old_decision")
+            return None
+        index, proposal = decree.renews or (event.index, event.proposal)
+        renewed = event.index if decree.renews else 0
+        decision = Decision(index, proposal, GONE if decree.gone else text, decree.lease, renewed)
+        if not self._replication.decide(stack, full, decision, decree.epoch):
+            return None
+        if self._indexes.get(full, 0) <= event.index:  # the store knows it now
+            self._indexes.pop(full, None)
+        if decree.lease is not None:
+            self.on_leased(full, decision.newest)
+        return full
+
+    def on_read_done(self, event: ReadDone) -> None:
+        """A linearizable read may go on, or may not."""
+        if event.ok:
+            self._answer(event.read, ReadReady())
+        else:  # a read changes nothing
+            self._answer(event.read, NoQuorumError(event.reason or "no quorum", where=self._state.id, definite=True))
+
+    def on_pool(self, stack: PoolStack) -> None:
+        """A checkpoint of the pool's engine covers what the pool decided."""
+        store = self._replication.store
+
+        def capture() -> bytes:
+            mine = [full for full in store.held_keys() if full.pool == stack.pool]
+            return store.excerpt(full for full in mine if isinstance(store.state(full), Decision))
+
+        stack.capture = capture
+
+    def on_snapshot(self, stack: PoolStack, event: SnapshotInstalled) -> None:
+        """What another member captured has decisions that this one missed. Other pools hear of them from here."""
+        try:
+            for full, payload in read_snapshot(event.state)[1]:
+                item = state_item(full, payload, self._state.id, self._state.wall_ms)
+                self._replication.on_remote(stack, item)
+        except (ProtocolError, ValueError):
+            self._state.count("mpreg_state_refused_total", code="bad_snapshot")
+
+    def _wait(self, name: str, answer: Answer, timeout_ns: int) -> None:
+        self._waiting[name] = answer
+        self._overdue.plan(name, self._state.now_ns + timeout_ns + GRACE_NS)
+
+    def _answer(self, name: str, result: Struct | MpregError) -> None:
+        answer = self._waiting.pop(name, None)
+        self._overdue.drop(name)
+        if answer is not None:
+            answer(result)
+
+    def on_deadline(self) -> None:
+        """Give up on what the engine never answered."""
+        for name in self._overdue.due(self._state.now_ns):
+            self._answer(name, NoQuorumError("the consensus engine did not answer in time", where=self._state.id))

@@ -1,0 +1,144 @@
+"""Eventual keys that end by themselves: after a time, or with the life of the node that wrote them.
+
+Every replica can tell that a time is over, every member of the holder's pool that the holder failed, left or came back
+as another process. Whoever sees it first removes the key, in a way that comes out the same wherever it is done. One
+that was taken for dead and is not writes its keys again, ever more seldom while that goes on.
+
+A replica turns the end of a key into a deadline on its monotonic clock when it first sees the write, so no later change
+of its time ends a key. While no majority has confirmed its time, it counts the whole TTL from then.
+"""
+
+from typing import NamedTuple
+
+from msgspec import structs
+
+from mpreg_core.api.messages import Json
+from mpreg_core.api.state import Scope
+from mpreg_core.errors import InvalidInputError, MpregError
+from mpreg_core.limits import LEASE_S_MAX, LEASE_S_MIN
+from mpreg_core.units import MS_PER_S, NEVER_NS, NS_PER_MS, NS_PER_S
+from mpreg_node.crdt.keys import FullKey
+from mpreg_node.crdt.registers import Last, Lease
+from mpreg_node.features.state.replication import Replication
+from mpreg_node.kernel.feature import Feature
+from mpreg_node.kernel.state import NodeState
+
+CHECK_NS = 500 * NS_PER_MS
+GRACE_MS = 2_000
+"""Others than the writer wait this much longer for a time to be over: their clocks may be ahead."""
+
+AGAIN_NS_MAX = 60 * NS_PER_S
+
+
+class Mine(NamedTuple):
+    """An ephemeral key of this node: its value and lease, and how long to wait before it is written again."""
+
+    value: Json
+    lease: Lease
+    wait_ns: int = CHECK_NS
+    not_before_ns: int = 0
+
+
+class Deadline(NamedTuple):
+    """When the write with this stamp ends. `is_exact`: by its date, which takes a confirmed time."""
+
+    stamp: int
+    at_ns: int
+    is_exact: bool
+
+
+class Leases(Feature):
+    """What ends by itself here, and the keys of this node that must not while it lives."""
+
+    def __init__(self, state: NodeState, replication: Replication) -> None:
+        self._state = state
+        self._deadlines: dict[FullKey, Deadline] = {}
+        self._replication = replication
+        self._mine: dict[FullKey, Mine] = {}
+        self._due_ns = 0
+        self.timed = (self,)
+
+    def lease(self, ttl_s: float | None, *, ephemeral: bool) -> Lease | None:
+        """The lease of a write of now; None when it asks for none. Raises `InvalidInputError`, `UnavailableError`."""
+        if ttl_s is None and not ephemeral:
+            return None
+        if ttl_s is not None and not LEASE_S_MIN <= ttl_s <= LEASE_S_MAX:
+            raise InvalidInputError(f"expected a ttl of {LEASE_S_MIN} to {LEASE_S_MAX} s, got {ttl_s}", where="ttl")
+        state = self._state
+        pool = self._replication.scopes.domain("pool") if ephemeral else ""
+        ttl_ms = round((ttl_s or 0) * MS_PER_S)
+        return Lease(state.id, state.settings.started_ms, state.wall_ms + ttl_ms if ttl_ms else 0, pool, ttl_ms)
+
+    def hold(self, scope: Scope, key: str, value: Json, lease: Lease | None) -> None:
+        """A key was written here under a lease, or none."""
+        full = self._replication.scopes.full(scope, key)
+        if lease is not None and lease.pool:
+            self._mine[full] = Mine(value, lease)
+        else:
+            self._mine.pop(full, None)
+
+    @property
+    def due_ns(self) -> int:
+        return self._due_ns if self._mine or self._replication.store.leased else NEVER_NS
+
+    def on_deadline(self) -> None:
+        """Remove what ended; write again what should not have."""
+        self._due_ns = self._state.now_ns + CHECK_NS
+        store = self._replication.store
+        known, self._deadlines, is_confirmed = self._deadlines, {}, self._state.is_time_confirmed()
+        for full, held in sorted(store.leased.items(), key=lambda each: each[0]):
+            if isinstance(held, Last) and held.lease is not None:
+                deadline = self._deadline(held.stamp(), held.lease, known.get(full), is_confirmed)
+                if deadline.at_ns <= self._state.now_ns or self._has_lost_holder(held.lease):
+                    self._replication.tell(full, store.lapse(full), self._state.own_pool())
+                else:
+                    self._deadlines[full] = deadline
+        for full, mine in sorted(self._mine.items(), key=lambda each: each[0]):
+            if 0 < mine.lease.expires_ms <= self._state.wall_ms:
+                del self._mine[full]
+            else:
+                self._defend(full, mine)
+
+    def _deadline(self, stamp: int, lease: Lease, known: Deadline | None, is_confirmed: bool) -> Deadline:
+        state = self._state
+        is_mine = self._is_mine(lease)
+        grace_ms = 0 if is_mine else GRACE_MS
+        if known is None or known.stamp != stamp:
+            latest_ns = state.now_ns + (lease.ttl_ms + grace_ms) * NS_PER_MS if lease.ttl_ms else NEVER_NS
+            known = Deadline(stamp, latest_ns, is_exact=not lease.expires_ms)
+        if known.is_exact or not (is_confirmed or is_mine):
+            return known
+        dated_ns = state.now_ns + (lease.expires_ms + grace_ms - state.wall_ms) * NS_PER_MS
+        return Deadline(stamp, min(known.at_ns, dated_ns), is_exact=True)
+
+    def _is_mine(self, lease: Lease) -> bool:
+        return (lease.holder, lease.started_ms) == (self._state.id, self._state.settings.started_ms)
+
+    def _has_lost_holder(self, lease: Lease) -> bool:
+        stack = self._state.stacks.get(lease.pool)
+        holder = stack.table.member(lease.holder) if stack is not None and not self._is_mine(lease) else None
+        if stack is None or holder is None:
+            return False
+        is_later = holder.started_ms > lease.started_ms
+        return holder.status in ("failed", "left") or is_later or stack.table.has_restarted(holder.id, lease.started_ms)
+
+    def _defend(self, full: FullKey, mine: Mine) -> None:
+        """Write a key again if it was taken for over, or if this node is in another pool now: that one watches it."""
+        state, store = self._state, self._replication.store
+        last, own_pool = store.state(full), state.own_pool()
+        is_held = isinstance(last, Last) and last.lease is not None and last.lease.holder == state.id
+        if not isinstance(last, Last) or not (last.has_lapsed() or is_held):
+            del self._mine[full]  # someone else wrote or removed it
+            return
+        if own_pool is None or mine.not_before_ns > state.now_ns:
+            return
+        if last.lease is not None and last.lease.pool == own_pool.pool:
+            return
+        wait_ns = min(mine.wait_ns * 2, AGAIN_NS_MAX)
+        lease = structs.replace(mine.lease, pool=own_pool.pool)
+        try:
+            change = store.put(full, mine.value, lease=lease, wall_ms=self._state.wall_ms)
+            self._replication.tell(full, change, own_pool)
+        except MpregError as error:
+            self._state.count("mpreg_state_refused_total", code=error.code)
+        self._mine[full] = Mine(mine.value, lease, wait_ns, self._state.now_ns + wait_ns)

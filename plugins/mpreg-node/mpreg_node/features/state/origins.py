@@ -1,0 +1,32 @@
+"""Which engine made a decision: the id of each proposal ends with the `Horizon.origin` of its engine.
+
+Only that engine can tell that the key was removed since. To any other, such as that of a pool that was founded apart,
+the key is unknown. The mark is in the id because members of older versions store an id unchanged.
+"""
+
+from mpreg_core.contracts.consensus import Horizon
+from mpreg_node.crdt.clock import stamp_ms
+from mpreg_node.crdt.registers import Decision
+from mpreg_node.crdt.version import Version
+from mpreg_node.kernel.pool_stack import PoolStack
+
+
+def horizon_of(stack: PoolStack | None) -> Horizon | None:
+    """The horizon of a pool's engine, if that runs at this node and compacts."""
+    if stack is None or stack.consensus.stopped or not hasattr(stack.consensus.machine, "horizon"):
+        return None
+    horizon: Horizon = stack.consensus.machine.horizon()
+    return horizon
+
+
+def marked(proposal: str, horizon: Horizon | None) -> str:
+    """The id of a proposal to the engine with this horizon."""
+    return f"{proposal}.{horizon.origin:x}" if horizon is not None and horizon.origin else proposal
+
+
+def is_decided_by(version: Version, horizon: Horizon) -> bool:
+    """True if the engine with this horizon decided a version. A restore bypasses the engine."""
+    decision = version.state
+    if not isinstance(decision, Decision) or decision.newest < max(horizon.oldest, stamp_ms(version.epoch) + 1):
+        return False
+    return decision.proposal.rpartition("-")[2].partition(".")[2] == (f"{horizon.origin:x}" if horizon.origin else "")

@@ -1,0 +1,286 @@
+"""Replicated state at a node: the store and its journal, its items in the pools, and the relays between them.
+
+A key lives in a domain: one pool, one region, or the federation. A hub that sits in two pools of a domain relays each
+change from one to the other; merging is idempotent, so relays need no memory of their own.
+"""
+
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from functools import partial
+from itertools import islice
+from zlib import crc32
+
+from mpreg_core import limits
+from mpreg_core.api.messages import Json
+from mpreg_core.api.state import PolicyName, Scope, StateChange, StateEntry
+from mpreg_core.contracts.events import StateChanged
+from mpreg_core.contracts.gossip import NORMAL, Item
+from mpreg_core.contracts.merge import MergeFunction
+from mpreg_core.errors import MpregError, NotFoundError, PayloadTooLargeError, UnavailableError
+from mpreg_core.ids import NodeId
+from mpreg_node.crdt.clock import Stamp
+from mpreg_node.crdt.history import Change
+from mpreg_node.crdt.keys import SCOPES, FullKey, check_key, full_key, read_path
+from mpreg_node.crdt.order import FIRST, Place
+from mpreg_node.crdt.policies import entry_of
+from mpreg_node.crdt.registers import Decision, Lease
+from mpreg_node.crdt.store import StateStore
+from mpreg_node.crdt.version import encode
+from mpreg_node.features.journaled_store import STATE_JOURNAL, Keeping
+from mpreg_node.features.registry.failover import PREFIX, Failover, check_failover, read_failover
+from mpreg_node.features.state.scopes import Scopes
+from mpreg_node.kernel.feature import Feature, Usage
+from mpreg_node.kernel.item_store import make_item
+from mpreg_node.kernel.pool_stack import PoolStack
+from mpreg_node.kernel.state import NodeState
+from mpreg_node.kernel.topics import Topic
+
+STATE = "s"
+"""The topic of replicated keys. An item's key is `s/<first letter of the scope>/<domain>/<key>`."""
+
+REVISIONS_APART = 1 << 24
+"""A process that continues from a journal leaves out at least so many revisions."""
+
+_SCOPES: dict[str, Scope] = {scope[0]: scope for scope in SCOPES}
+
+
+def item_key(full: FullKey) -> str:
+    """The key of the item that carries a replicated key."""
+    return f"{STATE}/{full.scope[0]}/{full.path}"
+
+
+def state_item(full: FullKey, payload: bytes, origin: NodeId, born_ms: int) -> Item:
+    """A version of a replicated key as an item."""
+    return make_item(item_key(full), payload, origin, born_ms, NORMAL)
+
+
+def _read(key: str) -> FullKey:
+    """The replicated key that an item's key names. Raises `ValueError` if it names none."""
+    _, letter, path = key.split("/", 2)
+    if letter not in _SCOPES:
+        raise ValueError(f"{key!r:.80} is of no known scope")
+    return read_path(_SCOPES[letter], path)
+
+
+class Replication(Feature):
+    """The node's replicated keys. `first_revision` is the store's revision when this process began to serve."""
+
+    def __init__(self, state: NodeState) -> None:
+        self._state = state
+        self.scopes = Scopes(state)
+        merges = {name: self._counted(name, merge) for name, merge in state.settings.merges.items()}
+        self.store = StateStore(state.id, state.settings.started_ms, merges)
+        # A revision of another node that started at the same time must not pass for one of this node.
+        self.store.history.skip_to(self.store.revision + crc32(state.id.encode()) * 64)
+        self.first_revision = self.store.revision
+        self.refusals = 0  # of other nodes' versions
+        without_it = "this node then has the keys from its pools alone"
+        self.keeping = Keeping(state, self.store, STATE_JOURNAL, without_it, self.store.known_keys)
+        self.on_merged: Callable[[FullKey], None] = lambda full: None  # another replica's version changed a key
+        self.at_end = self.keeping.write
+        self.items = {STATE: Topic(self.on_remote, self._is_news)}
+
+    def start(self) -> None:
+        """Take in the keys of an earlier life. Raises `StorageError`."""
+        self.keeping.restore(partial(self.store.restore, wall_ms=self._state.wall_ms))
+        self.store.clock.set_back(self._state.wall_ms)
+        if self.store.revision > self.first_revision:  # the disk may be an old copy, and the clock may have gone back
+            self.store.history.skip_to(self.store.revision + REVISIONS_APART + self._state.settings.started_ms % 2**24)
+            self.first_revision = self.store.revision
+
+    def _counted(self, name: str, merge: MergeFunction) -> MergeFunction:
+        """A plugin's function that counts its errors: a reader only sees that values conflict."""
+
+        def counted(one: Json, other: Json) -> Json:
+            try:
+                return merge(one, other)
+            except Exception:
+                self._state.count("mpreg_plugin_errors_total", pool="", plugin=f"custom:{name}")
+                raise
+
+        return counted
+
+    # what users ask
+
+    def put(
+        self,
+        key: str,
+        value: Json,
+        scope: Scope,
+        policy: PolicyName | None,
+        if_version: str | None,
+        lease: Lease | None = None,
+    ) -> StateEntry:
+        """Write here and tell the domain's pools. Raises as `StateStore.put`; `InvalidInputError` for a bad policy."""
+        check_key(key)
+        check_failover(key, value, scope)
+        full = self.scopes.full(scope, key)
+        change = self.store.put(full, value, policy, if_version, lease, wall_ms=self._state.wall_ms)
+        self.tell(full, change, self._state.own_pool())
+        return self.store.get(full)
+
+    def delete(self, key: str, scope: Scope, if_version: str | None) -> int:
+        """Remove here and tell the domain's pools; gives the revision. Raises as `StateStore.delete`."""
+        full = self.scopes.full(scope, key)
+        self.get(key, scope)  # if there is no such key, its error says more
+        self.tell(full, self.store.delete(full, if_version, wall_ms=self._state.wall_ms), self._state.own_pool())
+        return self.store.revision
+
+    def get(self, key: str, scope: Scope) -> StateEntry:
+        """The entry as it is here. Raises `NotFoundError`, which says where this node knows a key of that name."""
+        try:
+            return self.store.get(self.scopes.full(scope, key))
+        except NotFoundError as error:
+            others = " and ".join(self.places(key))
+            error.message += f"; it exists in {others}" if others else "; this node knows it in no other scope"
+            raise
+
+    def places(self, key: str) -> Sequence[str]:
+        """Where this node knows a key of that name: `scope pool (local:hub-1)`, in each of its domains."""
+        found = [full for full in self.scopes.everywhere(key) if self.store.entry(full) is not None]
+        return [f"scope {full.scope} ({full.pool})" for full in found]
+
+    def failover(self, service: str) -> Failover | None:
+        """The failover policy of a service, if there is one that can be read."""
+        entry = self.store.entry(full_key("federation", "", f"{PREFIX}{service}"))
+        try:
+            return read_failover(entry.value, service) if entry is not None else None
+        except MpregError:
+            return None
+
+    def entries(self, prefix: str, scope: Scope | None, after: Place = FIRST) -> Iterator[StateEntry]:
+        """The entries here of the domains this node is in, by key and scope, from the one after a place on."""
+        return self.store.entries(prefix, self._within(prefix, scope), after)
+
+    def list(self, prefix: str, scope: Scope | None) -> Sequence[StateEntry]:
+        """All of them at once."""
+        return [*self.entries(prefix, scope)]
+
+    def changes(
+        self, since: int, prefix: str, scope: Scope | None, most: int | None = None
+    ) -> tuple[Sequence[StateChange], int]:
+        """What changed after a revision in the domains this node is in, oldest first, and the revision that it led to.
+
+        At most so many changes are looked at. Raises `CompactedError`.
+        """
+        beginnings, policies = self._within(prefix, scope), self.store.policies
+        found, revision = [], since
+        for change in islice(self.store.history.since(since), most):
+            full, revision = change.full, change.revision
+            if full.is_within(beginnings):
+                entry = None if change.deleted else entry_of(full, change.payload, revision, policies)
+                found.append(StateChange(revision, full.key, full.scope, entry, full.pool))
+        return found, revision
+
+    def _within(self, prefix: str, scope: Scope | None) -> dict[Scope, str]:
+        """How paths begin in one scope, or in each that this node can reach; none before it has joined a pool.
+
+        Raises `InvalidInputError` if the one scope means nothing here.
+        """
+        found: dict[Scope, str] = {}
+        for each in (scope,) if scope else SCOPES:
+            try:
+                found[each] = self.scopes.full(each, prefix).path
+            except MpregError as error:
+                if scope and not isinstance(error, UnavailableError):
+                    raise
+        return found
+
+    # what arrives
+
+    def decide(self, stack: PoolStack, full: FullKey, decision: Decision, epoch: Stamp = 0) -> bool:
+        """A decision of the pool's engine about a key: the store takes it, the other pools of the domain hear of it.
+
+        False if the store has no room for it.
+        """
+        try:
+            change = self.store.decide(full, decision, epoch, wall_ms=self._state.wall_ms)
+        except MpregError as error:
+            self._state.count("mpreg_state_refused_total", code=error.code)
+            self._on_refused(error)
+            return False
+        if change is not None or not decision.renewed:  # that a holder lives concerns nobody outside of this pool
+            # All members of this pool hear of it by the engine. That it is held is for those who come later.
+            stack.items.put(item := self._item(full))
+            self.tell(full, change, stack, item)
+        return True
+
+    def _is_news(self, _: PoolStack, item: Item) -> bool:
+        return self.store.is_news(_read(item.key), item.payload, wall_ms=self._state.wall_ms, refused=self._on_refused)
+
+    def _on_refused(self, error: MpregError) -> None:
+        """The store does not take what another node wrote. If a bound is the reason, the replicas stay different."""
+        self.refusals += 1
+        if isinstance(error, PayloadTooLargeError):
+            self._state.exceeded("ITEM_BYTES_MAX")
+        elif isinstance(error, UnavailableError):
+            self._state.exceeded(
+                "STATE_KEYS_MAX" if self.store.keys_used >= limits.STATE_KEYS_MAX else "STATE_BYTES_MAX"
+            )
+
+    def on_remote(self, stack: PoolStack, item: Item) -> None:
+        """A version came in by a pool's gossip. One of a domain that this pool is not part of is not taken."""
+        full = _read(item.key)
+        if not self.scopes.belongs(stack, full):
+            raise ValueError(f"{item.key} does not belong into {stack.pool}")
+        before = self.store.payload(full)
+        try:
+            change = self.store.merge(full, item.payload, wall_ms=self._state.wall_ms)
+        except MpregError as error:
+            self._state.count("mpreg_state_refused_total", code=error.code)
+            self._on_refused(error)
+            return
+        after = self.store.payload(full)
+        if after == item.payload:
+            stack.items.put(item)
+        if after != before:
+            self.on_merged(full)
+            self.tell(full, change, stack)
+
+    def merge(self, origin: NodeId, versions: Sequence[tuple[FullKey, bytes]]) -> Sequence[tuple[FullKey, bytes]]:
+        """Take in versions of another node, as if gossip had brought them. Gives the tombstones of the stale ones."""
+        for full, payload in versions:
+            stack = next((each for each in self._state.lowest_first() if self.scopes.belongs(each, full)), None)
+            if stack is not None:
+                self.on_remote(stack, state_item(full, payload, origin, self._state.wall_ms))
+        return [(full, encode(self.store.refuted[full])) for full, _ in versions if full in self.store.refuted]
+
+    def on_pool(self, stack: PoolStack) -> None:
+        """What this node holds for a pool that it entered is there to be found by the pool's anti-entropy."""
+        for full in self.store.held_keys():
+            if self.scopes.belongs(stack, full):
+                stack.items.put(self._item(full))
+
+    def usage(self) -> Sequence[Usage]:
+        """Both bounds of the store."""
+        name, advice = "the store of replicated keys", "remove keys, for a full store refuses new ones"
+        return (
+            Usage(name, self.store.bytes, limits.STATE_BYTES_MAX, "bytes", advice, limits.ITEM_BYTES_MAX),
+            Usage(name, self.store.keys_used, limits.STATE_KEYS_MAX, "keys", advice),
+        )
+
+    def clean(self) -> None:
+        """Forget removals that are a day old."""
+        self.forget(self.store.collect(self._state.wall_ms))
+
+    def forget(self, keys: Iterable[FullKey]) -> None:
+        """The store has forgotten these keys: they leave the pools' items."""
+        for full in keys:
+            for stack in self._state.stacks.values():
+                stack.items.remove(item_key(full))
+
+    def tell(self, full: FullKey, change: Change | None, pool: PoolStack | None, item: Item | None = None) -> None:
+        """A key changed here, or by way of `pool`: tell watchers, and the pools that lack it. `pool` has the `item`."""
+        dropped, self.store.dropped = self.store.dropped, []
+        for each in dropped if change is None else (*dropped, change):
+            self._state.emit(pool, StateChanged(each.full.key, each.full.scope, each.revision, each.deleted))
+        if dropped:
+            self.forget(each.full for each in dropped)
+        has_it = pool if item is not None else None
+        for stack in self._state.lowest_first():
+            if stack is not has_it and self.scopes.belongs(stack, full):
+                held = stack.items.get(item_key(full))
+                if held is None or held.payload != self.store.payload(full):
+                    stack.publish(item := item or self._item(full))
+
+    def _item(self, full: FullKey) -> Item:
+        return state_item(full, self.store.payload(full), self._state.id, self._state.wall_ms)

@@ -1,0 +1,108 @@
+"""What a key's scope means at this node: which keys are meant, which pool decides about them, and how to reach it.
+
+A key of scope `pool` belongs to the pool that this node leads, else to the pool that it is in. A key of scope `region`
+belongs to the node's region; a global hub is in no region's pool and cannot reach such a key. A key of scope
+`federation` belongs to all nodes.
+"""
+
+from mpreg_core.api.state import Scope
+from mpreg_core.errors import InvalidInputError, UnavailableError
+from mpreg_core.ids import TIERS, PoolTier, Tier
+from mpreg_node.crdt.keys import SCOPES, FullKey, full_key
+from mpreg_node.kernel.pool_stack import PoolStack
+from mpreg_node.kernel.state import NodeState
+
+
+class Scopes:
+    """Answers from the node's place in the tree. A key's domain is a pool, a region, or empty for the federation."""
+
+    def __init__(self, state: NodeState) -> None:
+        self._state = state
+
+    def domain(self, scope: Scope) -> str:
+        """The domain that a scope means here.
+
+        Raises `InvalidInputError` if this node can never reach it, `UnavailableError` before it has joined a pool.
+        """
+        if scope == "federation":
+            return ""
+        settings = self._state.settings
+        if scope == "region":
+            if settings.tier == "global":
+                raise InvalidInputError(
+                    f"the global hub {settings.id} is in no region's pool, so it has no keys of scope region; "
+                    "ask a node of the region, or use scope federation",
+                    where="scope",
+                )
+            return settings.region
+        if scope != "pool":
+            raise InvalidInputError(f"expected a scope of {', '.join(SCOPES)}, got {scope!r:.80}", where="scope")
+        own_pool = self._state.own_pool()
+        if own_pool is None:
+            raise UnavailableError("this node has not joined a pool yet", where=settings.id)
+        return own_pool.pool
+
+    def full(self, scope: Scope, key: str = "") -> FullKey:
+        """A key that a user of this node names. Raises as `domain`."""
+        return full_key(scope, self.domain(scope), key)
+
+    def everywhere(self, key: str) -> list[FullKey]:
+        """A key in each domain whose keys this node holds."""
+        found = [full_key("pool", stack.pool, key) for stack in self._state.lowest_first()]
+        if self._state.settings.tier != "global":
+            found.append(full_key("region", self._state.settings.region, key))
+        return [*found, full_key("federation", "", key)]
+
+    def above(self, scope: Scope) -> PoolTier | None:
+        """The tier of the pool to ask for a decision in a scope; None if this node is in that pool.
+
+        Raises as `domain`; also `InvalidInputError` if this node has no hub above it at all, and `UnavailableError`
+        while it is a guest in another region, whose hubs would answer for their own.
+        """
+        state = self._state
+        if (scope == "pool" and state.stacks) or self.full(scope).pool in state.stacks:
+            return None
+        if state.parent is None and state.home_address is None and not state.settings.seeds:
+            raise InvalidInputError(
+                f"this node has no hub above it, so nobody can decide in scope {scope}; set node.parent_hub, or use "
+                "scope pool",
+                where="scope",
+            )
+        parent = state.member(state.parent) if state.parent is not None else None
+        if scope == "region" and parent is not None and parent.region != state.settings.region:
+            raise UnavailableError(
+                f"this node of region {state.settings.region} has its hub {parent.id} in region {parent.region}, so it "
+                "cannot reach its own region's pool now",
+                where=state.id,
+            )
+        return "regional" if scope == "region" else "global"
+
+    def cut_off(self, scope: Scope) -> str:
+        """For people: the pool that a scope means is out of reach. Empty if nothing is known to be in the way up."""
+        full, settings = self.full(scope), self._state.settings
+        top: Tier = "regional" if scope == "region" else "global"
+        if scope == "pool" or TIERS.index(settings.tier) <= TIERS.index(top):
+            return ""
+        why = f"{full.pool} is out of reach now: this node exchanges keys with it again when it is back"
+        name, hubs = self._state.parent, self._state.summaries()
+        if name is None:
+            has_hub = self._state.home_address is not None or bool(settings.seeds)
+            return why if has_hub else ""
+        for _ in TIERS:  # parents may be in a circle for a moment, while hubs move
+            hub = (self._state.member(name) or hubs.get(name)) if name is not None else None
+            if hub is None:
+                return ""
+            if hub.status in ("failed", "left"):
+                return why
+            if hub.tier == top:
+                return why if scope == "region" and hub.region != full.domain else ""
+            name = hub.parent
+        return ""
+
+    def belongs(self, stack: PoolStack, full: FullKey) -> bool:
+        """True if a key is held in a pool."""
+        if full.scope == "federation":
+            return True
+        if full.scope == "pool" or stack.tier == "regional":
+            return stack.pool == full.pool
+        return stack.tier == "local" and self._state.settings.region == full.domain

@@ -1,0 +1,1 @@
+"""Changes a strategy of a pool while the pool serves."""

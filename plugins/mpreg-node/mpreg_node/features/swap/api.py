@@ -1,0 +1,144 @@
+"""The outer part: `node.feature("swap")`, which the HTTP API uses."""
+
+import logging
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import Any
+
+import anyio
+
+from mpreg_core import Family, MpregError, NodeId, PoolId, ns
+from mpreg_node import FeatureAccess
+from mpreg_node.api.rpc import answering
+from mpreg_node.features.swap.comparison import CompareCall, Compared
+from mpreg_node.features.swap.feature import Swaps
+from mpreg_node.features.swap.outcomes import AtWork, Swapped, refusal
+from mpreg_node.features.swap.reachability import PATIENCE_S, Tried, TryCall
+from mpreg_node.features.swap.record import Pick
+from mpreg_node.features.swap.tickets import Tickets
+from mpreg_node.features.swap.transport_swap import Carrying
+
+COMPARE = "mpreg.swap.compare"
+"""The service by which members tell each other what a strategy in the shadow would do."""
+
+TRY = "mpreg.swap.try"
+"""The service by which members say whether they reach what decides for an engine."""
+
+logger = logging.getLogger("mpreg.swap")
+
+
+class SwapApi:
+    """One running node."""
+
+    def __init__(self, swaps: Swaps, access: FeatureAccess) -> None:
+        self._swaps = swaps
+        self._access = access
+        self._tickets = Tickets(access)
+        self._carrying = Carrying(swaps, access, self._tickets)
+        swaps.on_change = logger.info
+        access.serve(COMPARE, answering(CompareCall, self._compare))
+        access.serve(TRY, answering(TryCall, self._tried))
+        for each in self.all():
+            if each.strategy != each.configured:
+                text = "%s runs %s as its %s, as the pool has decided; the configuration of this node names %s"
+                told = each.pool, each.strategy, each.family, each.configured
+                logger.warning(text, *told, extra={"event": "ConfigDoubted"})
+
+    def all(self) -> Sequence[AtWork]:
+        """What the pools of this node run, the lowest pool first."""
+        plan, pools = self._access.in_force()[0], {pool.id: pool for pool in self._access.node.status().pools}
+        transports = [
+            AtWork(
+                pool.id, "transport", pool.strategies["transport"], "",
+                plan.resolved.pools[pool.tier]["transport"].spec.name, self._swaps.strategies(pool.id).epoch,
+            )
+            for pool in pools.values()
+        ]  # fmt: skip
+        return sorted([*self._swaps.at_work(), *transports], key=lambda each: [*pools].index(each.pool))
+
+    async def swap(
+        self,
+        pool: PoolId,
+        family: Family,
+        strategy: str,
+        options: Mapping[str, Any] | None = None,
+        *,
+        dry_run: bool = False,
+        timeout: float = 30.0,
+        shadow: float = 0.0,
+    ) -> Swapped:
+        """Change a strategy of a pool of this node, and wait until it leads here.
+
+        `dry_run`: only ask all members whether they could run it. If the members did not all run it after `timeout`,
+        the old one goes on. `shadow`: for so many seconds, the new strategy only works beside the old one,
+        and `compare` shows what it would do. The next swap in the pool ends a shadow, and `end_shadow` does so, too.
+
+        Raises `ConflictError`, `InvalidInputError`, `NotFoundError`, `UnavailableError`.
+        """
+        pick = Pick(strategy, dict(options or {}))
+        within_ns = ns(shadow or timeout)
+
+        def begin(_: object, answer: Any, *, dry_run: bool = dry_run) -> None:
+            self._swaps.swap(answer, pool, family, pick, within_ns=within_ns, dry_run=dry_run, shadow=shadow > 0)
+
+        await self._access.perform(partial(begin, dry_run=True))
+        with self._tickets.ticket() as ticket:
+            if family == "transport":
+                await self._carrying.check(pool, pick, ticket, timeout)
+            else:
+                await self._try(pool, family, pick, ticket)
+        outcome: Swapped = await self._access.perform(begin)
+        return outcome
+
+    async def _try(self, pool: PoolId, family: Family, pick: Pick, ticket: str) -> None:
+        """Have all members load a strategy. Raise an error if one cannot reach what decides for an engine."""
+        call, lacks = TryCall(pool, pick.use, pick.options, ticket, family), dict[NodeId, Tried]()
+
+        async def ask(member: NodeId) -> None:
+            try:
+                found = await self._access.ask(member, TRY, call, Tried, timeout_s=2 * PATIENCE_S, idempotent=True)
+            except MpregError as error:
+                found = Tried(error.message, error.retryable)
+            if found.problem and trial is not None and trial.counts:
+                lacks[member] = found
+
+        trial = self._swaps.trial(pool, family, pick)
+        if trial is not None:
+            async with anyio.create_task_group() as tasks:
+                for member in self._swaps.members(pool):
+                    tasks.start_soon(ask, member)
+        if lacks:
+            why = {member: lacks[member].problem for member in sorted(lacks)}
+            raise refusal(pool, why, may_pass=all(each.may_pass for each in lacks.values()))
+
+    async def _tried(self, call: TryCall) -> Tried:
+        await self._tickets.check(call.ticket)
+        trial = self._swaps.trial(call.pool, call.family, Pick(call.use, call.options))
+        return Tried() if trial is None else await trial.run()
+
+    async def compare(self, pool: PoolId) -> Sequence[Compared]:
+        """What a strategy that works in the shadow of another one would do, at each member of a pool of this node."""
+        members = self._swaps.members(pool)
+        found = {member: Compared(member) for member in members}
+
+        async def ask(member: NodeId) -> None:
+            with suppress(MpregError):
+                call = CompareCall(pool)
+                found[member] = await self._access.ask(member, COMPARE, call, Compared, timeout_s=2.0, idempotent=True)
+
+        async with anyio.create_task_group() as tasks:
+            for member in members:
+                tasks.start_soon(ask, member)
+        return list(found.values())
+
+    async def end_shadow(self, pool: PoolId, shadow: str) -> bool:
+        """End a shadow before its time, by the id that `swap` gave. False: it had ended already.
+
+        Raises `NotFoundError`, `UnavailableError`.
+        """
+        ended: bool = await self._access.perform(lambda _, answer: self._swaps.end_shadow(answer, pool, shadow))
+        return ended
+
+    async def _compare(self, call: CompareCall) -> Compared:
+        return self._swaps.compare(call.pool)

@@ -1,0 +1,70 @@
+"""What a strategy that works beside another one would do differently, as one member sees it."""
+
+from collections.abc import Iterator
+
+from msgspec import Struct
+
+from mpreg_core import NodeId, PoolId, Route, Target, seconds
+from mpreg_node.features.swap.reconciler import Run
+from mpreg_node.features.swap.record import Change
+from mpreg_node.kernel.pool_stack import PoolStack
+from mpreg_node.kernel.strategy_runner import Hosted
+
+
+class CompareCall(Struct, frozen=True):
+    """Ask a member about the shadow in a pool."""
+
+    pool: PoolId
+
+
+class Compared(Struct, frozen=True):
+    """`sent_bytes` is what the strategy that leads has sent, and `shadow_bytes` what the other one has, in `seconds`.
+
+    `differences` are for people. `seconds` is 0 if the member does not run the new strategy.
+    """
+
+    node: NodeId
+    seconds: float = 0.0
+    sent_bytes: int = 0
+    shadow_bytes: int = 0
+    differences: tuple[str, ...] = ()
+
+
+def compare(me: NodeId, now_ns: int, stack: PoolStack, change: Change, run: Run) -> Compared:
+    """The two strategies at this node."""
+    leading = stack.leading(change.family)
+    if run.beside != change.to or leading.beside is None:
+        return Compared(me)
+    sent, shadow_sent = leading.sent_bytes - run.sent_bytes, leading.beside.sent_bytes
+    told: tuple[str, ...] = ()
+    if change.family == "failure_detector":
+        told = tuple(_verdicts(stack, run))
+    elif change.family == "routing":
+        told = tuple(_routes(stack, leading, leading.beside))
+    return Compared(me, seconds(now_ns - run.since_ns), sent, shadow_sent, told)
+
+
+def _verdicts(stack: PoolStack, run: Run) -> Iterator[str]:
+    for entry in sorted(stack.table, key=lambda entry: entry.member.id):
+        node, is_gone = entry.member.id, entry.member.status in ("suspect", "failed")
+        accused_ns = run.accused.get(node)
+        if accused_ns is not None and not is_gone and entry.member.status != "left":
+            yield f"it would doubt {node}, which is alive"
+        elif accused_ns is None and is_gone and entry.since_ns > run.since_ns:
+            yield f"it does not notice that {node} is gone"
+        elif accused_ns is not None and is_gone:
+            late_s = seconds(accused_ns - entry.since_ns)
+            yield f"it noticed {abs(late_s):.1f} s {'later' if late_s > 0 else 'earlier'} that {node} is gone"
+
+
+def _routes(stack: PoolStack, leading: Hosted, beside: Hosted) -> Iterator[str]:
+    for member in stack.table.present():
+        ways = [_way(hosted, member.id) for hosted in (leading, beside)]
+        if ways[0] != ways[1]:
+            yield f"requests for {member.id} would go {ways[1]}, and not {ways[0]}"
+
+
+def _way(hosted: Hosted, to: NodeId) -> str:
+    route: Route = hosted.machine.route(Target(node=to), frozenset(), "optimal")
+    next_hop = getattr(route, "next_hop", None)
+    return f"by {next_hop}" if next_hop is not None else type(route).__name__.lower()

@@ -1,0 +1,394 @@
+"""The inner part: one node asks for a swap, and all members follow what the pool decides.
+
+1. The node asks each member whether it could run the new strategy. If one cannot, nothing changes.
+2. The pool decides that the swap is prepared. Each member runs the new strategy beside the old one, and its record
+   names both protocols.
+3. As soon as all present members name the new protocol, the node proposes that the new strategy leads.
+4. If this takes too long, or the node has failed, any member proposes that the old strategy goes on alone.
+
+A member that was away asks others what is in force, and follows.
+"""
+
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from functools import partial
+
+from msgspec import MsgspecError, msgpack, structs
+
+from mpreg_core import (
+    NS_PER_MS,
+    NS_PER_S,
+    PLANES,
+    ChannelRefused,
+    Closed,
+    ConflictError,
+    Family,
+    InvalidInputError,
+    MemberChanged,
+    MpregError,
+    NodeId,
+    NotFoundError,
+    PoolId,
+    PoolLeft,
+    PoolTier,
+    ReadDone,
+    StateChanged,
+    UnavailableError,
+)
+from mpreg_core.errors import in_words
+from mpreg_node import Feature, FeatureContext
+from mpreg_node.features.state.decisions import DecisionMade
+from mpreg_node.features.swap.comparison import Compared, compare
+from mpreg_node.features.swap.engine_swap import Engines, why_not
+from mpreg_node.features.swap.known_decisions import Belief
+from mpreg_node.features.swap.messages import CanYou, Decreed, ICan, Knock, Known
+from mpreg_node.features.swap.outcomes import (
+    SILENT,
+    Answer,
+    AtWork,
+    Swapped,
+    not_begun,
+    refusal,
+    shadow_ended,
+    undecided,
+)
+from mpreg_node.features.swap.preflight import Asking
+from mpreg_node.features.swap.reachability import Trial, context_for
+from mpreg_node.features.swap.reconciler import WARM_NS, Following
+from mpreg_node.features.swap.record import CONFIGURED, FAMILIES, KEY, Change, Pick, Strategies, as_decided, write
+from mpreg_node.features.swap.retries import Again
+from mpreg_node.features.swap.stragglers import Strays
+from mpreg_node.features.swap.transports import OwnTransports
+from mpreg_node.kernel.feature import Channel
+from mpreg_node.kernel.pool_stack import PoolStack
+from mpreg_node.kernel.timers import Round
+from mpreg_node.wire.channels import SWAP_CHANNEL
+
+BUSY_NS = 100 * NS_PER_MS
+IDLE_NS = 5 * NS_PER_S
+DECIDE_NS = 5 * NS_PER_S
+LATE_MS = 1_000
+"""The node that asked for a swap is the first to end it. Others wait so much longer, and each a little more."""
+
+_saved = msgpack.Decoder(dict[PoolId, Strategies])
+
+
+class Swaps(Feature):
+    """`on_change` is told in words what leads from now on."""
+
+    def __init__(self, context: FeatureContext) -> None:
+        self._state = context.state
+        self._decisions = context.decisions
+        self.following = Following(context)
+        self.engines = Engines(
+            context, lambda tier, pick: self.following.part(tier, "consensus", pick), lambda text: self.on_change(text)
+        )
+        self.transports = OwnTransports(self._state, self.following)
+        self._asking = Asking(context, self.following)
+        self._proposing: set[PoolId] = set()
+        self._waiting: dict[str, tuple[Change, PoolId, Answer]] = {}  # by the id of the swap
+        self._again: list[Again] = []
+        self._strays = Strays(context)
+        self._strays_ns = 0
+        self._journal = self._state.journal("swap")
+        self._saved: dict[PoolId, Strategies] = {}
+        self._round = Round(self._state, self._rest_ns, self._look)
+        self._belief = Belief(context, self._round.hurry)
+        self.strategies = self._belief.strategies
+        self.on_change: Callable[[str], object] = lambda text: None
+        self.timed = (self._round,)
+        self.events = {
+            StateChanged: lambda stack, event: self._take_turn(stack) if event.key == KEY else None,
+            MemberChanged: lambda _, event: self._round.hurry() if self.following.is_busy() else None,
+            ChannelRefused: lambda stack, event: self._strays.tell_known(stack, event.peer),
+            Closed: self._on_closed,
+            ReadDone: lambda _, event: self._belief.on_read(event),
+            PoolLeft: lambda stack, _: self._leave(stack.pool),
+        }
+        self.datagrams = (Known,)
+        self.frames = {
+            Channel(SWAP_CHANNEL, PLANES): {
+                CanYou: lambda _, asker, question: self._asking.on_question(asker, question),
+                ICan: lambda source, _, answer: self._asking.on_answer(source, answer),
+                Known: lambda source, _, known: self._strays.on_known(source, known),
+                Decreed: lambda source, _, decreed: self._strays.on_decreed(source, decreed),
+                Knock: lambda source, _, knock: self.transports.on_knock(source, knock),
+            },
+        }
+
+    def start(self) -> None:
+        """Begin with what was in force when the node stopped, also if its configuration says otherwise."""
+        for record in self._journal.take()[-1:]:
+            with suppress(MsgspecError):  # a damaged one is ignored: the pool tells the node
+                self._saved = _saved.decode(record)
+        self._belief.known = dict(self._saved)
+        for pool, strategies in self._saved.items():
+            self.transports.follow(self.following.begin_with(strategies, pool), strategies.pick("transport"))
+        state = self._state
+        pools: dict[PoolTier, tuple[PoolId, ...]] = {
+            "global": ("global",),
+            "regional": (f"regional:{state.settings.region}",),
+            "local": (f"local:{state.home_hub}", f"local:{state.id}"),
+        }
+        for tier, names in pools.items():
+            for pool in names:
+                self.engines.begin_with(tier, pool)
+
+    def _save(self) -> None:
+        """An engine writes down its own decisions, but the node needs these before it has an engine."""
+        pools = [stack.pool for stack in self._state.lowest_first()]
+        known = {pool: each for pool in pools if (each := self.strategies(pool)).runs}
+        if known != self._saved and self._state.settings.durable:
+            self._saved = known
+            self._journal.append(msgpack.encode(known), checkpoint=True)
+
+    def on_pool(self, stack: PoolStack) -> None:
+        self.following.enter(stack)
+        self._round.hurry()
+
+    def _leave(self, pool: PoolId) -> None:
+        self.following.leave(pool)
+        self._belief.forget(pool)
+
+    def at_work(self) -> list[AtWork]:
+        """What this node runs, by pool and family."""
+        return [
+            AtWork(
+                stack.pool, part.family, leading.part.strategy,
+                leading.beside.part.strategy if leading.beside is not None else "",
+                part.strategy, self.strategies(stack.pool).epoch,
+            )
+            for stack in self._state.lowest_first()
+            for part in self._state.parts_of(stack.tier)
+            for leading in (stack.leading(part.family),)
+        ]  # fmt: skip
+
+    # a swap
+
+    def swap(
+        self,
+        answer: Answer,
+        pool: PoolId,
+        family: Family,
+        pick: Pick,
+        *,
+        within_ns: int,
+        dry_run: bool = False,
+        shadow: bool = False,
+    ) -> None:
+        """Change a strategy of a pool. `answer` gets `Swapped` or an error. Raises an `MpregError` if it is wrong.
+
+        If all members run it already, with the same options, nothing changes, and the swap is done.
+        `shadow`: the new strategy only works beside the old one, for `within_ns`, or until the next swap begins.
+        """
+        stack = self._stack(pool)
+        if family not in (*FAMILIES, "consensus", "transport"):
+            raise InvalidInputError(f"expected one of {', '.join(FAMILIES)}, consensus, transport, got {family!r:.80}")
+        if family == "consensus" and (why := why_not(stack)):
+            raise ConflictError(f"{self._state.id}: {why}")
+        if family in ("consensus", "transport") and shadow:
+            raise InvalidInputError(f"two of the family {family} cannot work side by side: swap it without a shadow")
+        self._check_free(pool)
+        try:
+            pick = as_decided(pick)
+        except Exception as error:  # not all that Python has can be JSON
+            raise InvalidInputError(f"{family} {pick}: {in_words(error)}") from error
+        self.following.refuse_secrets(stack.tier, family, pick)
+
+        def asked(lacks: Mapping[NodeId, str], is_new: bool) -> None:
+            decided = self.strategies(pool).pick(family)  # the members may all be unable to run it
+            is_new = decided != pick and (is_new or decided != CONFIGURED)
+            if lacks:
+                answer(refusal(pool, lacks, may_pass={*lacks.values()} == {SILENT}))
+            elif shadow and not is_new:
+                answer(ConflictError(f"{pool} runs {pick} with these options already: there is nothing to compare"))
+            elif dry_run or not is_new:
+                answer(self._outcome(stack, family, pick, done=not dry_run))
+            else:
+                try:
+                    self._check_free(pool)
+                    self._prepare(answer, stack, family, pick, within_ns, shadow=shadow)
+                except MpregError as error:
+                    answer(error)
+
+        if self.strategies(pool).pick(family) == pick:
+            asked({}, False)
+            return
+        try:
+            self._asking.ask(stack, family, pick, asked)
+        except MpregError:
+            raise
+        except Exception as error:
+            raise InvalidInputError(f"{family} {pick}: {in_words(error)}") from error
+        self._round.hurry()
+
+    def _check_free(self, pool: PoolId) -> None:
+        known = self.strategies(pool)
+        if known.swap is not None and not known.swap.shadow:
+            changing = f"its {known.swap.family} to {known.swap.to}"
+            raise UnavailableError(f"{pool} is changing {changing}: wait until it is done")
+
+    def _outcome(self, stack: PoolStack, family: Family, pick: Pick, *, done: bool) -> Swapped:
+        members, epoch = len(stack.table.present()), self.strategies(stack.pool).epoch
+        away = sorted(entry.member.id for entry in stack.table if entry.member.status == "failed")
+        return Swapped(stack.pool, family, f"{pick}", epoch, members, done, tuple(away))
+
+    def _prepare(
+        self, answer: Answer, stack: PoolStack, family: Family, pick: Pick, within_ns: int, *, shadow: bool
+    ) -> None:
+        state = self._state
+        until_ms = state.wall_ms + within_ns // NS_PER_MS
+        change = Change(state.new_id(), family, pick, state.id, until_ms, self.engines.number(stack.pool), shadow)
+
+        def decided(outcome: object) -> None:
+            if isinstance(outcome, MpregError):
+                answer(outcome)
+            elif isinstance(outcome, DecisionMade) and outcome.applied and shadow:
+                answer(structs.replace(self._outcome(stack, family, pick, done=False), shadow=change.id))
+            elif isinstance(outcome, DecisionMade) and outcome.applied:
+                self._waiting[change.id] = change, stack.pool, answer
+                self._round.hurry()
+            elif isinstance(outcome, DecisionMade) and outcome.decided.status == "timeout":
+                answer(not_begun(stack.pool))
+            elif self.strategies(stack.pool).aim(family) == pick and not shadow:
+                begin = partial(self.swap, answer, stack.pool, family, pick, within_ns=within_ns)
+                self._again.append(Again(stack.pool, family, until_ms, answer, begin))
+            else:
+                answer(UnavailableError(f"{stack.pool} has decided something else meanwhile: try again"))
+
+        value = self.strategies(stack.pool).prepared(change)
+        if family == "transport":  # all members have tried it
+            value = value.committed()
+        self._propose(stack, value, decided, min(DECIDE_NS, within_ns))
+
+    def _propose(self, stack: PoolStack, value: Strategies, decided: Answer, within_ns: int = DECIDE_NS) -> None:
+        def ended(outcome: object) -> None:
+            self._proposing.discard(stack.pool)
+            decided(outcome)
+
+        self._proposing.add(stack.pool)
+        try:
+            self._decisions.propose(
+                ended, "pool", KEY, write(value), within_ns, exactly_next=True, pool=stack.pool, own=True
+            )
+        except MpregError:
+            self._proposing.discard(stack.pool)
+            raise
+
+    # each member
+
+    def _take_turn(self, stack: PoolStack) -> None:
+        self._round.hurry(self.following.turn_ns(self.strategies(stack.pool)))
+
+    def _rest_ns(self) -> int:
+        is_busy = (
+            self.following.is_busy() or self.engines.is_busy() or self._asking.open or self._waiting or self._again
+        )
+        return BUSY_NS if is_busy else IDLE_NS
+
+    def _look(self) -> None:
+        self._asking.look()
+        for stack in self._state.lowest_first():
+            known = self.strategies(stack.pool)
+            for family, pick in self.following.follow(stack, known):
+                self.on_change(f"{stack.pool} runs {pick} as its {family} from now on (epoch {known.epoch})")
+            self.engines.follow(stack, known)
+            self.transports.follow(stack.tier, known.pick("transport"))
+            if known.swap is not None and stack.pool not in self._proposing:
+                self._conclude(stack, known, known.swap)
+            self._answer(stack, known)
+            for again in list(self._again):
+                if again.is_over(stack.pool, known, self._state.wall_ms):
+                    self._again.remove(again)
+        self._save()
+        if self._state.now_ns - self._strays_ns >= IDLE_NS:
+            self._strays_ns = self._state.now_ns
+            self._strays.seek()
+        if self._rest_ns() == BUSY_NS:
+            self._round.hurry(self._state.now_ns + BUSY_NS)
+
+    def _conclude(self, stack: PoolStack, known: Strategies, swap: Change) -> None:
+        """Propose how a swap ends, if it is for this node to do so."""
+        is_mine = swap.by == self._state.id
+        late_ms = self._state.wall_ms - swap.until_ms
+        is_engine = swap.family == "consensus"
+        if is_engine and not self.engines.has(stack.pool, swap.id):
+            return  # the old engine ends, and nothing can be decided here
+        missing = [] if is_engine else self._missing(stack, swap)
+        if is_engine and (is_mine or late_ms >= LATE_MS):
+            value = known.committed(self.engines.at[stack.pool])
+        elif is_engine:
+            return
+        elif is_mine and late_ms < 0 and not missing and not swap.shadow:
+            value = known.committed()
+        elif late_ms >= (0 if is_mine else LATE_MS + self._state.rng.randrange(LATE_MS)):
+            late = f"{', '.join(missing)} did not follow in time" if missing else "the pool did not decide in time"
+            value = known.without_shadow() if swap.shadow else known.rolled_back(late)
+        else:
+            return
+        with suppress(MpregError):  # the pool cannot decide now: look again later
+            self._propose(stack, value, lambda outcome: None)
+
+    def _missing(self, stack: PoolStack, swap: Change) -> list[NodeId]:
+        """The present members that do not run the new strategy yet, as far as this node knows."""
+        run = self.following.runs[stack.pool, swap.family]
+        if run.beside != swap.to or self._state.now_ns - run.since_ns < WARM_NS:
+            return [self._state.id]
+        leading = stack.leading(swap.family)
+        protocol = (leading.beside or leading).part.protocol
+        return [
+            member.id for member in stack.table.present()
+            if (swap.family, protocol) not in {(each.family, each.strategy) for each in member.speaks}
+        ]  # fmt: skip
+
+    def members(self, pool: PoolId) -> list[NodeId]:
+        """The present members of a pool of this node. Raises `NotFoundError`."""
+        return [member.id for member in self._stack(pool).table.present()]
+
+    def trial(self, pool: PoolId, family: Family, pick: Pick) -> Trial | None:
+        """A strategy to try. None if it runs already. Raises `NotFoundError`, and what the strategy raises."""
+        stack = self._stack(pool)
+        if self.strategies(pool).pick(family) == pick:
+            return None
+        return Trial(self.following.part(stack.tier, family, pick), context_for(self._state, stack, family))
+
+    def compare(self, pool: PoolId) -> Compared:
+        """What the strategy in the shadow would do here. Raises `NotFoundError`."""
+        stack, known = self._stack(pool), self.strategies(pool)
+        if known.swap is None or not known.swap.shadow:
+            return Compared(self._state.id)
+        run = self.following.runs[pool, known.swap.family]
+        return compare(self._state.id, self._state.now_ns, stack, known.swap, run)
+
+    def end_shadow(self, answer: Answer, pool: PoolId, shadow: str) -> None:
+        """End a shadow before its time. `answer` gets False if it had ended already. Raises an `MpregError`."""
+        stack, known = self._stack(pool), self.strategies(pool)
+        if known.swap is None or not known.swap.shadow or known.swap.id != shadow:
+            answer(False)
+        else:
+            self._propose(stack, known.without_shadow(), lambda outcome: answer(shadow_ended(pool, outcome)))
+
+    def _stack(self, pool: PoolId) -> PoolStack:
+        stack = self._state.stacks.get(pool)
+        if stack is None:
+            pools = ", ".join(self._state.stacks)
+            raise NotFoundError(f"this node is not in {pool}, but in {pools}: ask a member of {pool}")
+        return stack
+
+    def _answer(self, stack: PoolStack, known: Strategies) -> None:
+        """Tell the one who asked how the swap ended, as soon as it is known here."""
+        for change, pool, answer in list(self._waiting.values()):
+            is_open = known.swap is not None and known.swap.id == change.id
+            if pool != stack.pool or (is_open and self._state.wall_ms < change.until_ms + LATE_MS):
+                continue
+            del self._waiting[change.id]
+            if is_open:
+                answer(undecided(pool, change.family))
+            elif known.done == change.id:
+                answer(self._outcome(stack, change.family, change.to, done=True))
+            else:
+                answer(UnavailableError(f"rolled back: {known.undone}; {pool} runs what it ran", definite=True))
+
+    def _on_closed(self, stack: PoolStack, closed: Closed) -> None:
+        self.engines.on_closed(stack, closed)
+        self._round.hurry()

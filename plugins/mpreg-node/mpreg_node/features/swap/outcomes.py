@@ -1,0 +1,88 @@
+"""What the one who asked for a swap hears."""
+
+from collections.abc import Callable, Mapping
+from typing import Any
+
+from msgspec import Struct
+
+from mpreg_core import (
+    ConflictError,
+    Family,
+    InvalidInputError,
+    MpregError,
+    NodeId,
+    NoQuorumError,
+    PoolId,
+    PoolTier,
+    UnavailableError,
+)
+from mpreg_node.features.state.decisions import DecisionMade
+
+Answer = Callable[[Any], None]
+"""Gets the outcome of a swap, or an error."""
+
+SILENT = "did not answer: if it runs, unblock its plugin swap; if not, try again as soon as it is back"
+
+
+class Swapped(Struct, frozen=True):
+    """The outcome of a swap, or of a look whether it is possible. `epoch` counts the swaps of the pool.
+
+    `members` is how many are present. `away` have failed, and follow when they return. `shadow` is the id of the shadow
+    that begins.
+    """
+
+    pool: PoolId
+    family: Family
+    strategy: str
+    epoch: int
+    members: int
+    done: bool
+    away: tuple[NodeId, ...] = ()
+    shadow: str = ""
+
+
+class AtWork(Struct, frozen=True):
+    """What leads in a family of a pool at this node, and what the node has `configured`. `beside` works, too."""
+
+    pool: PoolId
+    family: Family
+    strategy: str
+    beside: str
+    configured: str
+    epoch: int
+
+
+def not_for_all(tier: PoolTier, family: Family, use: str) -> InvalidInputError:
+    """The options have a secret, and every viewer may read what a pool decides."""
+    way = "name a file on each member instead, if the strategy has an option for that"
+    if family == "transport":
+        way = (
+            f"write the options into tiers.{tier}.transport of each member, run `mpreg reload` there, and swap without"
+        )
+    return InvalidInputError(f"the options of {use} have a secret, and viewers can read what a pool decides: {way}")
+
+
+def not_begun(pool: PoolId) -> NoQuorumError:
+    """The pool did not decide in time to begin a swap. It may still do so, if voters have heard of it."""
+    return NoQuorumError(f"undecided: {pool} has no majority now; repeat the swap as soon as it has one")
+
+
+def shadow_ended(pool: PoolId, outcome: DecisionMade | MpregError) -> bool | MpregError:
+    """Whether the pool has decided to end a shadow. False: something else had ended it already."""
+    if isinstance(outcome, MpregError):
+        return outcome
+    if outcome.decided.status == "timeout":
+        return NoQuorumError(f"undecided: {pool} has no majority now; the shadow ends when its time is over")
+    return outcome.applied
+
+
+def undecided(pool: PoolId, family: Family) -> NoQuorumError:
+    """The time is over, and the pool could neither go on nor back."""
+    then = "goes on" if family == "consensus" else "ends one way or the other"
+    return NoQuorumError(f"undecided: {pool} has no majority now; the swap {then} as soon as it has one")
+
+
+def refusal(pool: PoolId, lacks: Mapping[NodeId, str], *, may_pass: bool) -> MpregError:
+    """The error for the one who asked: who lacks what. If all of that may pass by itself, a retry helps."""
+    text = "; ".join(f"{node}: {why}" for node, why in lacks.items())
+    return (UnavailableError if may_pass else ConflictError)(f"not all members of {pool} can run it: {text}")

@@ -1,0 +1,31 @@
+"""The entry point of the built-in feature `swap`."""
+
+from typing import TYPE_CHECKING
+
+from mpreg_core import hookimpl
+from mpreg_node import FeatureAccess, FeatureContext, FeatureSpec
+
+if TYPE_CHECKING:
+    from mpreg_node.features.swap.api import SwapApi
+    from mpreg_node.features.swap.feature import Swaps
+
+
+def create(context: FeatureContext) -> "Swaps":
+    """Build the inner part of one node."""
+    from mpreg_node.features.swap.feature import Swaps  # imported by nodes
+
+    return Swaps(context)
+
+
+def api(swaps: "Swaps", access: FeatureAccess) -> "SwapApi":
+    """Build the outer part."""
+    from mpreg_node.features.swap.api import SwapApi
+
+    return SwapApi(swaps, access)
+
+
+@hookimpl
+def mpreg_features() -> "list[FeatureSpec[Swaps]]":
+    """The feature `swap`."""
+    summary = "Changes the strategies of a pool while it serves."
+    return [FeatureSpec(name="swap", summary=summary, create=create, api=api)]

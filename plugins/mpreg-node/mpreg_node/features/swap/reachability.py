@@ -1,0 +1,127 @@
+"""Whether an engine can reach what decides for it, such as a database.
+
+Each member also loads here what a strategy imports, so requests need not wait for this when the pool changes.
+
+A pool that has left its old engine cannot go back. So each member runs the new one for a moment first. That one has no
+proposals, so it only reads.
+"""
+
+import time
+from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import suppress
+from functools import partial
+from math import inf
+from typing import Any
+
+import anyio
+from anyio.streams.memory import MemoryObjectReceiveStream
+from msgspec import Struct
+
+from mpreg_core import (
+    Ask,
+    CompanionContext,
+    ConsensusContext,
+    Effect,
+    Family,
+    GossipContext,
+    PoolId,
+    StrategyContext,
+    seconds,
+)
+from mpreg_core.errors import in_words
+from mpreg_node.features.swap.preload import pause, unhurried
+from mpreg_node.kernel.bindings import Part
+from mpreg_node.kernel.pool_stack import PoolStack
+from mpreg_node.kernel.state import NodeState
+
+PATIENCE_S = 3.0
+
+Tell = Callable[[Struct], None]
+
+
+class TryCall(Struct, frozen=True):
+    """Load this strategy. Can you reach what decides for it? `options` are those of the strategy."""
+
+    pool: PoolId
+    use: str
+    options: dict[str, Any]
+    ticket: str = ""
+    family: Family = "consensus"
+
+
+class Tried(Struct, frozen=True):
+    """`problem` says why not. Empty: it can be reached. `may_pass`: a server is down, and may come back."""
+
+    problem: str = ""
+    may_pass: bool = False
+
+
+def context_for(state: NodeState, stack: PoolStack, family: Family) -> StrategyContext:
+    """That of a machine which is only tried."""
+    place = state.own_record(stack.tier), stack.pool, stack.tier, state.stream("trial", stack.pool), state.now_ns
+    if family == "consensus":
+        return ConsensusContext(*place, (), bytes, federation=state.settings.federation)
+    if family == "gossip":
+        return GossipContext(*place, stack.items, federation=state.settings.federation)
+    return StrategyContext(*place, federation=state.settings.federation)
+
+
+class Trial:
+    """One strategy. It `counts` only for an engine with a companion, which runs for at most `PATIENCE_S`."""
+
+    def __init__(self, part: Part, context: StrategyContext) -> None:
+        self._part = part
+        self._context = context
+        self._machine: Any = None
+        self.counts = part.companion is not None
+        self._failure = ""
+
+    async def run(self) -> Tried:
+        """Load the strategy. If it is an engine with a companion, say whether it can decide."""
+        await pause()
+        with suppress(Exception):  # if it cannot be made, the swap itself says so
+            await anyio.to_thread.run_sync(unhurried, partial(self._part.create, self._context))
+        if not self.counts:
+            return Tried()
+        self._machine = self._part.create(self._context)
+        asking, questions = anyio.create_memory_object_stream[Struct](inf)
+        answering, answers = anyio.create_memory_object_stream[Struct](inf)
+        with asking, questions, answering, answers, anyio.move_on_after(PATIENCE_S) as waiting:
+            async with anyio.create_task_group() as tasks:
+                tasks.start_soon(self._speak, questions, answering.send_nowait)
+                await self._converse(asking.send_nowait, answers)
+                tasks.cancel_scope.cancel()
+        if not waiting.cancelled_caught:
+            return Tried()
+        if self._failure:
+            return Tried(self._failure)
+        return Tried(self._machine.health() or "nothing answers", may_pass=True)
+
+    async def _speak(self, questions: AsyncIterator[Struct], answer: Tell) -> None:
+        context = self._context
+        place = context.me.id, context.federation, context.pool
+        assert self._part.companion is not None
+        try:
+            await self._part.companion(CompanionContext(*place, questions, answer))
+        except Exception as error:
+            self._failure = in_words(error)
+
+    async def _converse(self, ask: Tell, answers: MemoryObjectReceiveStream[Struct]) -> None:
+        """Hand questions and answers on, until an answer leaves the engine without trouble."""
+        machine = self._machine
+        while True:
+            now_ns, due_ns = time.monotonic_ns(), machine.next_deadline()
+            if due_ns is not None and due_ns <= now_ns:
+                _carry_out(machine.on_deadline(now_ns), ask)
+                continue
+            with anyio.move_on_after(PATIENCE_S if due_ns is None else seconds(due_ns - now_ns)):
+                answer = await answers.receive()
+                _carry_out(machine.on_answer(time.monotonic_ns(), answer), ask)
+                if not machine.health():
+                    return
+
+
+def _carry_out(effects: Sequence[Effect], ask: Tell) -> None:
+    for effect in effects:
+        if isinstance(effect, Ask):
+            ask(effect.question)

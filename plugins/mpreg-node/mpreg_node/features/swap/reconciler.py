@@ -1,0 +1,179 @@
+"""Has this node run what each of its pools has decided.
+
+While a swap is prepared, the new strategy works beside the old one. If it is committed, the new one leads, and the old
+one goes on for `LINGER_NS`: its last frames are on their way, and others may hear of the decision later.
+"""
+
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from typing import Any, cast
+
+import msgspec
+
+from mpreg_core import NS_PER_MS, NS_PER_S, Event, Family, NodeId, PoolId, PoolTier, StrategyFailed, Verdict
+from mpreg_node import FeatureContext
+from mpreg_node.assembly import part_of
+from mpreg_node.config.redact import secrets_in
+from mpreg_node.config.resolve import Chosen
+from mpreg_node.features.swap.outcomes import not_for_all
+from mpreg_node.features.swap.record import CONFIGURED, FAMILIES, Pick, Strategies
+from mpreg_node.kernel.bindings import Part
+from mpreg_node.kernel.pool_stack import PoolStack
+
+LINGER_NS = 5 * NS_PER_S
+
+WARM_NS = 200 * NS_PER_MS
+"""A strategy leads after this time at the earliest. By then a router has had a view."""
+
+TURNS_NS = 100 * NS_PER_MS
+"""All members have the same work to do. A request passes several of them, so each one begins at its own moment."""
+
+
+@dataclass(slots=True)
+class Run:
+    """A family in a pool of this node. `beside` does not lead: it is the new one, or the old one if `is_old`.
+
+    `accused` are the members that the detector beside would have called dead, and since when. `broken` cannot run here.
+    `sent_bytes` is what the leading strategy had sent when the other one began.
+    """
+
+    leads: Pick
+    beside: Pick | None = None
+    is_old: bool = False
+    since_ns: int = 0
+    accused: dict[NodeId, int] = field(default_factory=dict)
+    broken: Pick | None = None
+    sent_bytes: int = 0
+
+    def hear(self, now_ns: int, event: Event) -> None:
+        """A detector or router said this, and does not lead."""
+        if isinstance(event, Verdict) and event.status == "alive":
+            self.accused.pop(event.peer, None)
+        elif isinstance(event, Verdict):
+            self.accused.setdefault(event.peer, now_ns)
+
+
+class Following:
+    """`runs` has what is at work, by pool and family."""
+
+    def __init__(self, context: FeatureContext) -> None:
+        self._state = context.state
+        self._beside = context.beside
+        self._find = context.find_strategy
+        self._leads: dict[tuple[PoolTier, Family], Pick] = {}  # by tier: a node has one pool of each
+        self.runs: dict[tuple[PoolId, Family], Run] = {}
+
+    def part(self, tier: PoolTier, family: Family, pick: Pick) -> Part:
+        """A strategy with its options. Raises `PluginError`, `ValidationError`, and what the strategy raises."""
+        if pick == CONFIGURED:
+            return next(part for part in self._state.parts_of(tier) if part.family == family)
+        return part_of(self.chosen(family, pick))
+
+    def chosen(self, family: Family, pick: Pick) -> Chosen:
+        """A strategy with its options, if it was picked by name. Raises what `part` raises."""
+        found = self._find(family, pick.use)
+        return Chosen(found.spec, msgspec.convert(pick.options, found.spec.options), found.found.source)
+
+    def has_secret(self, family: Family, pick: Pick) -> bool:
+        """True if the options have a secret that is none of the defaults. False, too, if they are wrong."""
+        try:
+            options: Any = self.chosen(family, pick).options
+            return not {*secrets_in(options)} <= {*secrets_in(type(options)())}
+        except Exception:  # of a plugin, too: who asks for the strategy next hears of it
+            return False
+
+    def refuse_secrets(self, tier: PoolTier, family: Family, pick: Pick) -> None:
+        """Raise `InvalidInputError` if the options have a secret."""
+        if self.has_secret(family, pick):
+            raise not_for_all(tier, family, pick.use)
+
+    def does_run(self, stack: PoolStack, part: Part) -> bool:
+        """True if this strategy leads here, with the same options."""
+        if part.family == "transport":
+            uses_sockets = self._find("transport", part.strategy).spec.proves_source
+            return self._state.settings.relays.get(stack.tier, "") == ("" if uses_sockets else part.strategy)
+        leads = stack.leading(part.family).part
+        return (leads.strategy, leads.options) == (part.strategy, part.options)
+
+    def begin_with(self, strategies: Strategies, pool: PoolId) -> PoolTier:
+        """Before the node enters a pool: have it run this there from the beginning. Gives the pool's tier."""
+        tier = cast("PoolTier", pool.partition(":")[0])
+        for family, pick in strategies.runs.items():
+            try:
+                self._state.swapped[tier, family] = (self.part(tier, family, pick),)
+                self._leads[tier, family] = pick
+            except Exception as error:
+                self._state.core_errors.add(f"making the {family} {pick}", error)
+        return tier
+
+    def enter(self, stack: PoolStack) -> None:
+        """The node is in a pool, which may not be the one that it was in before."""
+        for family in FAMILIES:
+            tier = stack.tier, family
+            if tier in self._state.swapped:
+                self._state.swapped[tier] = self._state.swapped[tier][:1]
+            self.runs[stack.pool, family] = Run(self._leads.get(tier, CONFIGURED))
+
+    def leave(self, pool: PoolId) -> None:
+        for family in FAMILIES:
+            self.runs.pop((pool, family), None)
+
+    def turn_ns(self, strategies: Strategies) -> int:
+        """When this node does what a pool has just decided. It closes an engine at once, because writes wait for it."""
+        is_engine = strategies.swap is not None and strategies.swap.family == "consensus"
+        return self._state.now_ns + (0 if is_engine else self._state.rng.randrange(TURNS_NS))
+
+    def is_busy(self) -> bool:
+        """True while two strategies are at work anywhere."""
+        return any(run.beside is not None for run in self.runs.values())
+
+    def follow(self, stack: PoolStack, strategies: Strategies) -> Iterator[tuple[Family, Pick]]:
+        """Do the next step to what the pool has decided. Gives the strategies that lead from now on."""
+        swap = strategies.swap
+        for family in FAMILIES:
+            run, wanted = self.runs[stack.pool, family], strategies.pick(family)
+            if run.leads != wanted:
+                self._prepare(stack, family, run, wanted)
+                if run.beside == wanted and self._state.now_ns - run.since_ns >= WARM_NS:
+                    self._lead(stack, family, run, wanted)
+                    yield family, wanted
+            elif swap is not None and swap.family == family:
+                self._prepare(stack, family, run, swap.to)
+                run.is_old = False
+            elif run.beside is not None and (not run.is_old or self._state.now_ns - run.since_ns >= LINGER_NS):
+                self._end(stack, family, run)
+
+    def _prepare(self, stack: PoolStack, family: Family, run: Run, pick: Pick) -> None:
+        if pick in (run.beside, run.broken):
+            return
+        self._end(stack, family, run)
+        try:
+            part = self.part(stack.tier, family, pick)
+            if part.protocol != stack.leading(family).part.protocol:
+                self._beside.begin(stack, part, lambda event: run.hear(self._state.now_ns, event))
+        except Exception as error:
+            run.broken = pick
+            self._state.emit(stack, StrategyFailed(family, pick.use, f"{error}", True))
+            return
+        run.beside, run.is_old, run.since_ns = pick, False, self._state.now_ns
+        run.accused.clear()
+        run.sent_bytes = stack.leading(family).sent_bytes
+
+    def _lead(self, stack: PoolStack, family: Family, run: Run, pick: Pick) -> None:
+        old = run.leads
+        if stack.leading(family).beside is None:  # they speak the same protocol
+            self._beside.replace(stack, self.part(stack.tier, family, pick))
+            run.beside = None
+        else:
+            self._beside.lead(stack, family)
+            run.beside = old
+            if run.accused:  # it judged members that did not speak its protocol yet
+                stack.leading(family).renew()
+                run.accused.clear()
+        run.leads = self._leads[stack.tier, family] = pick
+        run.is_old, run.since_ns = True, self._state.now_ns
+
+    def _end(self, stack: PoolStack, family: Family, run: Run) -> None:
+        if run.beside is not None and stack.leading(family).beside is not None:
+            self._beside.end(stack, family)
+        run.beside = None

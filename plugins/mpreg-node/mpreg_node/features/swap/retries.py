@@ -1,0 +1,35 @@
+"""Swaps that begin once more, because the pool was busy with an earlier one that has the same aim.
+
+Two people may ask for the same at once. Or the pool had no majority, and a vote for the earlier swap counted later.
+"""
+
+from collections.abc import Callable
+
+from msgspec import Struct
+
+from mpreg_core import Family, MpregError, PoolId
+from mpreg_node.features.swap.outcomes import Answer, undecided
+from mpreg_node.features.swap.record import Strategies
+
+
+class Again(Struct, frozen=True):
+    """`begin` is called as soon as the pool is free. If it is not free at `until_ms`, `answer` gets an error."""
+
+    pool: PoolId
+    family: Family
+    until_ms: int
+    answer: Answer
+    begin: Callable[[], None]
+
+    def is_over(self, pool: PoolId, known: Strategies, wall_ms: int) -> bool:
+        """Look whether it can begin now. True if there is nothing more to wait for."""
+        if pool != self.pool or (known.swap is not None and wall_ms < self.until_ms):
+            return False
+        if known.swap is not None:
+            self.answer(undecided(pool, self.family))
+            return True
+        try:
+            self.begin()
+        except MpregError as error:
+            self.answer(error)
+        return True

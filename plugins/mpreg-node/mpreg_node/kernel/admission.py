@@ -1,0 +1,151 @@
+"""The other side of joining: whom this node welcomes into its pools, and what it answers."""
+
+from msgspec import msgpack
+
+from mpreg_core.contracts.members import Member
+from mpreg_core.frames.codec import FrameError
+from mpreg_core.ids import LOWER_POOL, UPPER_POOL
+from mpreg_core.limits import FRAME_BYTES_MAX, MEMBERS_PER_POOL_MAX, WELCOME_MEMBERS_MAX, WIRE_VERSION
+from mpreg_core.units import NS_PER_S
+from mpreg_node.kernel.events import MemberDoubted
+from mpreg_node.kernel.frames import Hello, NodeHere, Refused, Welcome
+from mpreg_node.kernel.known_hubs import HubBook
+from mpreg_node.kernel.member_table import is_credible, listens_at
+from mpreg_node.kernel.overcommit import ChildLimit
+from mpreg_node.kernel.pool_stack import PoolStack
+from mpreg_node.kernel.state import NodeState
+from mpreg_node.kernel.uplink import Uplink
+
+PAGE_BYTES_MAX = FRAME_BYTES_MAX * 7 // 8
+"""Of the members in a `Welcome`. The rest of the frame is for its other fields."""
+
+ASK_OTHERS = ("tier", "full", "draining", "bootstrap")
+"""These refusals name other hubs. For other reasons, those hubs would refuse the node as well."""
+
+
+class Admission:
+    """Answers `Hello`. Idempotent: a member that asks again is welcomed again."""
+
+    def __init__(self, state: NodeState, uplink: Uplink, book: HubBook) -> None:
+        self._state = state
+        self._uplink = uplink
+        self._book = book
+        self._limit = ChildLimit(state, book.in_pools)
+
+    def on_hello(self, hello: Hello) -> None:
+        """Welcome the node into the pool it wants, or say why not and whom to ask.
+
+        Raises `FrameError` if the certificate is that of another node or tier. The node is told, too.
+        """
+        state, member = self._state, hello.member
+        if not is_credible(member) or member.id == state.id:
+            state.count("mpreg_frames_dropped_total", plane="membership", reason="bad_hello")
+            return
+        try:
+            state.check_owner(member.id, member)
+        except FrameError as error:
+            self._refuse(hello, "certificate", error.detail, "correct node.id, node.hub_tier or security.cert_file")
+            raise
+        if state.life == "starting" or (hello.has_hub and not self._uplink.is_settled()):
+            return  # this node is in no pool yet, or the other is better off where it is; it asks again
+        stack = state.stack_of(hello.wants)
+        refusal = self._refusal(hello, stack)
+        if refusal is not None:
+            self._refuse(hello, *refusal)
+            return
+        assert stack is not None
+        held = stack.table.member(member.id)
+        self._take(stack, member)
+        if stack.table.get(member.id) is None and len(stack.table) >= MEMBERS_PER_POOL_MAX:
+            reason = f"pool {stack.pool} is full: it has {MEMBERS_PER_POOL_MAX} members, the most that a pool can have"
+            self._refuse(hello, "full", reason, "join another hub")
+            return
+        hubs, page = self._book.named_to(member), _fitting(_page(stack, held))
+        gone_s = tuple(stack.table.gone_ns(state.now_ns, each.id) // NS_PER_S for each in page)
+        scope = state.chosen_scope()
+        welcome = Welcome(stack.pool, page, hubs, stack.keys, token=hello.token, gone_s=gone_s, default_scope=scope)
+        state.tell((member.address,), welcome)
+
+    def take_back(self, stack: PoolStack, here: NodeHere) -> None:
+        """A node says that it is a member already, but this one has forgotten it. A `Hello` must be as good."""
+        hello = Hello(here.federation, here.member, stack.tier, WIRE_VERSION)
+        if is_credible(here.member) and self._refusal(hello, stack) is None:
+            self._take(stack, here.member)
+
+    def _take(self, stack: PoolStack, member: Member) -> None:
+        if stack.tier == self._state.settings.tier:
+            self._limit.admit(member, children_of(stack))
+        stack.take(member, "hello")
+
+    def _refuse(self, hello: Hello, code: str, reason: str, hint: str) -> None:
+        self._state.count("mpreg_joins_refused_total", code=code)
+        hubs = self._book.named_to(hello.member) if code in ASK_OTHERS else ()
+        refused = Refused(hello.wants, code, reason, hint, hubs, hello.token)
+        self._state.tell((hello.member.address,), refused)
+
+    def _refusal(self, hello: Hello, stack: PoolStack | None) -> tuple[str, str, str] | None:
+        """The code, the reason and a hint, if the node cannot be taken in."""
+        settings, member, wants = self._state.settings, hello.member, hello.wants
+        if hello.federation != settings.federation:
+            reason = f"expected federation {settings.federation!r}, got {hello.federation!r}"
+            return "federation", reason, "set federation.name"
+        if hello.wire != WIRE_VERSION:
+            return "wire", f"expected wire version {WIRE_VERSION}, got {hello.wire}", "upgrade"
+        if stack is None or wants not in (UPPER_POOL[member.tier], LOWER_POOL[member.tier]):
+            reason = (
+                f"{settings.id} is of tier {settings.tier} and has no {wants} pool for a node of tier {member.tier}"
+            )
+            is_top = member.tier == "global"
+            hint = "name a global hub in federation.seeds" if is_top else "name a hub one tier above as parent"
+            return "tier", reason, hint
+        if member.stands_by_for is not None and wants == "regional" and member.region != settings.region:
+            reason = f"{member.id} of region {member.region} cannot stand by in region {settings.region}"
+            return "region", reason, "correct node.region or node.stands_by_for"
+        held = stack.table.member(member.id)
+        if held is not None and held.status in ("alive", "suspect"):
+            if held.address == member.address:
+                return None
+            if (held.id, "failure_detector") in stack.refused:
+                self._state.emit(stack, MemberDoubted(held))
+            reason = f"{member.id} is {held.status} at {listens_at(held.address)}"
+            return "id_in_use", reason, "give this node another id, or wait until the other is known to be gone"
+        if stack.tier != settings.tier or self._state.stands_by or member.tier == settings.tier:
+            return None  # it becomes no child of this node
+        if awaited := stack.awaited():  # the node would vote, and could found the pool's engine without this hub
+            reason = f"{settings.id} waits for {awaited} more of the global hubs of federation.bootstrap_expect"
+            return "bootstrap", reason, "start the other global hubs"
+        if self._state.draining:
+            return "draining", f"{settings.id} is draining", ""
+        if reason := self._limit.refusal(member, children_of(stack)):
+            return "full", reason, "join another hub, or raise the limit of that one in its section `hubs`"
+        return None
+
+
+def _page(stack: PoolStack, held: Member | None) -> list[Member]:
+    """The joiner's own old record first, so that it can raise its incarnation above it; then the pool's hubs."""
+    first = [held] if held is not None else []
+    others = (entry.member for entry in stack.table if held is None or entry.member.id != held.id)
+    return first + sorted(others, key=lambda each: (each.status != "alive", not each.leads(stack.tier), each.id))
+
+
+def _fitting(members: list[Member]) -> tuple[Member, ...]:
+    """The first records, as many as fit into a `Welcome`. Tags can make them large."""
+    page = members[:WELCOME_MEMBERS_MAX]
+    while len(msgpack.encode(page)) > PAGE_BYTES_MAX:
+        page = page[: len(page) * 3 // 4]
+    return tuple(page)
+
+
+def children(state: NodeState) -> list[Member]:
+    """The present members below this node, if it is a hub and does not stand by."""
+    lead = [stack for stack in state.stacks.values() if stack.tier == state.settings.tier and not state.stands_by]
+    return [member for stack in lead for member in children_of(stack)]
+
+
+def children_of(stack: PoolStack) -> list[Member]:
+    """The present members of a pool below this hub, by id. Hubs that stand by for it are among them.
+
+    Several hubs may lead the global pool. Each member says which one is its parent, once it has one.
+    """
+    below = [member for member in stack.table.present() if not member.leads(stack.tier)]
+    return [member for member in below if stack.tier != "global" or member.parent in (None, stack.state.id)]

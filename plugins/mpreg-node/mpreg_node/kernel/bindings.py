@@ -1,0 +1,134 @@
+"""What a node is made from: its settings, and its strategies with their options. `assembly.py` makes both."""
+
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Any, NamedTuple
+
+from msgspec import MsgspecError, Raw, Struct, msgpack, structs
+
+from mpreg_core.api.clusters import Coordinates
+from mpreg_core.api.state import Scope
+from mpreg_core.contracts.access import Authenticator
+from mpreg_core.contracts.members import Address, Member
+from mpreg_core.contracts.merge import MergeFunction
+from mpreg_core.contracts.outside import CompanionContext, Outside
+from mpreg_core.ids import Family, NodeId, PoolId, PoolTier, Region, Tier
+from mpreg_core.limits import PROPOSALS_MAX
+from mpreg_core.units import NS_PER_S
+from mpreg_node.wire.hub_summary import HubSummary
+
+
+@dataclass(frozen=True, slots=True)
+class Part:
+    """A strategy chosen for a family of a pool. `create` takes the family's context and returns its machine."""
+
+    family: Family
+    strategy: str
+    protocol: str
+    wire: tuple[int, int]
+    messages: tuple[type[Struct], ...]
+    create: Callable[[Any], Any]
+    companion: Callable[[CompanionContext], Awaitable[None]] | None = None
+    outside: Callable[[], Outside] | None = None
+    options: Struct | None = None  # those that `create` uses, if they are known
+
+
+class PoolParts(NamedTuple):
+    """The four strategies of a pool. Detector first: a pool is watched before anything else runs in it."""
+
+    failure_detector: Part
+    gossip: Part
+    consensus: Part
+    routing: Part
+
+
+class FailedMember(Struct, frozen=True, array_like=True):
+    """A member that failed in a pool, and when, by the wall clock."""
+
+    pool: PoolId
+    since_s: int
+    member: Member
+
+
+class Remembered(Struct, frozen=True, array_like=True):
+    """What a node keeps over a restart beside its engines' journals. `keys` seal the datagrams of its pools.
+
+    `failed` are the members that failed in its pools. Without them, a pool that starts anew would miss nobody.
+
+    `data_scope` is the default scope of the earlier release that wrote this journal, and `hub_scope` the one that the
+    node's hub named last. Each is None if there is none.
+    """
+
+    incarnation: int = 0
+    hubs: tuple[HubSummary, ...] = ()
+    keys: dict[PoolId, tuple[bytes, ...]] = {}
+    failed: tuple[FailedMember, ...] = ()
+    has_peers: bool = False
+    data_scope: Scope | None = None
+    hub_scope: Scope | None = None
+
+
+_remembered = msgpack.Decoder(Remembered)
+_fields = msgpack.Decoder(list[Raw])
+
+_SCOPE_OF_RELEASE: dict[int, Scope] = {2: "pool", 5: "federation"}
+"""Number of fields in the `Remembered` of a release without `data_scope` -> the default scope of that release."""
+
+
+def decode_remembered(records: Sequence[bytes]) -> Remembered:
+    """What the node's own journal says. A damaged record is ignored: the pool knows the rest."""
+    if not records:
+        return Remembered()
+    try:
+        remembered = _remembered.decode(records[-1])
+    except MsgspecError:
+        return Remembered()
+    implied = _SCOPE_OF_RELEASE.get(len(_fields.decode(records[-1])))
+    return structs.replace(remembered, data_scope=implied) if implied else remembered
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class NodeSettings:
+    """A node's own place in the federation."""
+
+    id: NodeId
+    federation: str
+    tier: Tier
+    region: Region
+    address: Address
+    started_ms: int  # the wall clock when the process started
+    seed: int  # of all random streams
+    home_hub: NodeId | None = None  # the configured hub above this node
+    home_address: Address | None = None  # where the home hub listens
+    goes_home: bool = True  # the node goes back to its home hub when that one returns
+    stands_by_for: NodeId | None = None  # this node leads the pool of that hub while that hub is gone
+    primary_address: Address | None = None  # where that hub listens
+    seeds: tuple[Address, ...] = ()  # other members of the pool above
+    coordinates: Coordinates | None = None
+    capacity: int = 0  # how many children a hub takes; 0: any number
+    clusters_max: int = 0  # how many clusters may register with a regional or global hub; 0: any number
+    version: str = ""
+    tags: dict[str, str] = field(default_factory=dict)
+    records: Mapping[str, tuple[bytes, ...]] = field(default_factory=dict)  # the journals that were found, by name
+    durable: bool = True  # there is a place for journals
+    is_new: bool = False  # nobody can have known the node before: the system has just chosen its ports
+    secured: bool = False  # the transport says who is at the other end of a connection
+    authenticator: Authenticator | None = None  # says who has a client's token
+    open_to_all: bool = False  # without an authenticator, take clients of other hosts, too
+    check_commands: bool = False  # a cluster may be checked by a command on this host
+    relays: Mapping[PoolTier, str] = field(
+        default_factory=dict
+    )  # the pools with a transport of their own, and its name
+    merges: Mapping[str, MergeFunction] = field(default_factory=dict)  # the functions of `custom` policies, by name
+    cleanup_ns: int = 300 * NS_PER_S  # how often the node forgets what is long gone
+    proposals_max: int = PROPOSALS_MAX  # how many proposals of this node may be open at once
+    bootstrap_expect: int = 0  # how many global hubs must meet before the global pool first decides; 0: not set
+    ip_versions: tuple[int, ...] = ()  # if the node chooses its address itself: the versions on which it listens
+    address_doubt: str = ""  # why other machines may be unable to use the address that the node chose
+    default_scope: Scope | None = None  # as configured
+
+
+PartsOf = Callable[[PoolTier], PoolParts]
+"""The strategies for a pool of a tier."""
+
+NODE_JOURNAL = "node"

@@ -1,0 +1,99 @@
+"""The host names of a node's seeds and home hub, and the addresses that they had when they were last resolved.
+
+A name may stand for several nodes, as that of a headless service in Kubernetes does. So a node asks at each address.
+"""
+
+from collections.abc import Iterable
+from functools import lru_cache
+from ipaddress import IPv4Address, IPv6Address, ip_address
+
+from msgspec import structs
+
+from mpreg_core.contracts.members import Address
+from mpreg_core.limits import ADDRESSES_PER_NAME_MAX
+from mpreg_core.names import Endpoint
+from mpreg_core.units import NS_PER_S
+from mpreg_node.kernel.actions import Resolve
+from mpreg_node.kernel.context import NodeWithoutPools
+
+RESOLVE_NS = NS_PER_S
+"""A node resolves the names again each time it asks for a place, but no more often than this."""
+
+
+@lru_cache(maxsize=1024)
+def _parsed(host: str) -> IPv4Address | IPv6Address | None:
+    try:
+        return ip_address(host)
+    except ValueError:
+        return None
+
+
+def is_address(host: str) -> bool:
+    """True for an IP address, false for a name."""
+    return _parsed(host) is not None
+
+
+def is_loopback(host: str) -> bool:
+    """True if a host means another machine on each machine."""
+    address = _parsed(host)
+    return host == "localhost" if address is None else address.is_loopback
+
+
+class Names:
+    """If a name stops resolving, its last addresses stay: the name server may be down, and the hubs may run."""
+
+    def __init__(self, state: NodeWithoutPools) -> None:
+        self._state = state
+        self._addresses: dict[str, tuple[str, ...]] = {}
+        self._errors: dict[str, str] = {}
+        self._due_ns = 0
+
+    def refresh(self, configured: Iterable[Address]) -> None:
+        """Have the driver resolve these hosts."""
+        state, hosts = self._state, tuple(dict.fromkeys(each.host for each in configured))
+        if hosts and self._due_ns <= state.now_ns:
+            self._due_ns = state.now_ns + RESOLVE_NS
+            self._addresses = {host: found for host, found in self._addresses.items() if host in hosts}
+            self._errors = {host: error for host, error in self._errors.items() if host in hosts}
+            state.actions.append(Resolve(hosts))
+
+    def on_resolved(self, host: str, addresses: tuple[str, ...], error: str) -> bool:
+        """The driver's answer. True if the name has a new address."""
+        self._errors[host] = error
+        if not addresses:
+            return False
+        if len(addresses) > ADDRESSES_PER_NAME_MAX:  # sorted, so that all nodes ask the same ones
+            addresses = tuple(sorted(addresses)[:ADDRESSES_PER_NAME_MAX])
+        before, self._addresses[host] = self._addresses.get(host, ()), addresses
+        return not {*addresses} <= {*before}
+
+    def hosts_of(self, host: str) -> tuple[str, ...]:
+        """A host as it is configured, and its addresses."""
+        return (host, *self._addresses.get(host, ()))
+
+    def expand(self, configured: Iterable[Address]) -> tuple[Address, ...]:
+        """Where to ask, without this node itself.
+
+        If the node chooses its own address, it first needs the route to the other end. So it waits for names to
+        resolve, and never gives a loopback address to another machine. A broker knows nodes by their names.
+        """
+        settings, found = self._state.settings, dict[Endpoint, Address]()
+        own = settings.address
+        for address in configured:
+            name, *hosts = self.hosts_of(address.host)
+            if settings.relays or not (hosts or settings.ip_versions) or is_address(name):
+                hosts.append(name)
+            if settings.ip_versions and is_loopback(own.host):
+                hosts = [host for host in hosts if is_loopback(host)]
+            found |= {Endpoint(host, address.membership): structs.replace(address, host=host) for host in hosts}
+        found.pop(Endpoint(own.host, own.membership), None)
+        return tuple(found.values())
+
+    def trouble(self, address: Address) -> str:
+        """Why an address was not reached when that was last tried. Empty if that is not known."""
+        hosts = self.hosts_of(address.host)
+        troubles = (self._state.troubles.get(Endpoint(host, address.membership)) for host in reversed(hosts))
+        error = self._errors.get(address.host, "")
+        if error and len(hosts) == 1:
+            return f"cannot connect: {error}"
+        return next(filter(None, troubles), "")

@@ -1,0 +1,450 @@
+"""How a node joins the pool above, and finds another hub if its own one is gone.
+
+A node asks with `Hello`, by stream, at the membership port of its home hub and of the seeds. If these do not answer, or
+the home hub is known to be gone, it also asks the hubs in its `HubBook`, one at a time: first those of the parent's
+tier, then hubs of higher tiers, which cannot take it in but name others. Attempts back off with jitter. Each attempt
+resolves the names again, and goes to all their addresses.
+
+If the hub fails or drains, a hub that stands by in the pool is given a moment to take over before the node asks
+elsewhere. `Homing` decides when the node goes back to its home hub.
+"""
+
+from collections.abc import Callable, Sequence
+
+from msgspec import structs
+
+from mpreg_core.contracts.events import JoinRefused, MemberChanged
+from mpreg_core.contracts.members import Address
+from mpreg_core.ids import NodeId, PoolId, is_pool_id
+from mpreg_core.limits import WIRE_VERSION
+from mpreg_core.names import Endpoint
+from mpreg_core.units import NEVER_NS, NS_PER_MS, NS_PER_S
+from mpreg_node.kernel.frames import Goodbye, Hello, NodeHere, Refused, Welcome, WhoIsThere
+from mpreg_node.kernel.host_names import Names, is_loopback
+from mpreg_node.kernel.known_hubs import HubBook
+from mpreg_node.kernel.member_table import listens_at, supersedes
+from mpreg_node.kernel.overcommit import placement
+from mpreg_node.kernel.pool_stack import PoolStack
+from mpreg_node.kernel.pools import Pools
+from mpreg_node.kernel.state import NodeState
+from mpreg_node.kernel.uplink import MOVING_NS, Uplink, serves
+from mpreg_node.wire.hub_summary import HubSummary
+
+FIRST_WAIT_NS = 250 * NS_PER_MS
+WAIT_MAX_NS = 5 * NS_PER_S
+FEW = 32
+FEW_WAIT_NS = 1500 * NS_PER_MS
+"""If a pool of so few members has lost its hub, they ask it more often: a hub that has forgotten them must hear of one
+within `ALONE_NS`."""
+
+CHECK_NS = 2 * NS_PER_S
+"""How often a node looks whether its hub still serves it. It also looks as soon as the hub's record changes."""
+
+GUIDES_ASKED = 3
+"""How many hubs are asked at once that cannot take the node in, but may know who can."""
+
+HOME_GUIDE_NS = 30 * NS_PER_S
+"""How often a node asks for what can wait: where its home hub is now, or whether another global hub is back."""
+
+HOME_TRIES = 3
+REFUSED_LOG_NS = 30 * NS_PER_S
+
+PLAN_MAX = 3
+"""How many addresses a message to people names."""
+
+STAND_IN_NS = 3 * NS_PER_S
+"""How long a node waits for a hub that stands by to take over, before it asks those of other pools."""
+
+UNREACHED_NS = 6 * NS_PER_S
+"""A hub answers `WhoIsThere` on the connection that asked, and `Hello` at the address that the node advertises. If for
+so long it answers only the first, it cannot use that address. Its transport tries again within 5 s."""
+
+
+class Joining:
+    """Whom to ask for a place, when, and what the answers mean.
+
+    `attached` is told of the pool of each new hub. `refusal` says to people why nobody takes this node in.
+    """
+
+    def __init__(self, state: NodeState, pools: Pools, uplink: Uplink, attached: Callable[[PoolStack], None]) -> None:
+        self._state = state
+        self._pools = pools
+        self._uplink = uplink
+        self._attached = attached
+        self.book = HubBook(state)
+        self._names = Names(state)
+        self._welcomed_by: NodeId = ""
+        self._here_ns: int | None = None  # since when a hub answers `WhoIsThere`, and not `Hello`
+        self.refusal = ""
+        self.due_ns = NEVER_NS
+        self._attempts = 0
+        self._turn = 0  # how many times others than the home hub and the seeds were asked
+        self._asked_ns = 0
+        self._token = state.stream("hello").getrandbits(63)  # whoever repeats it was asked
+        self._guides: frozenset[NodeId] = frozenset()  # the ones that were asked last
+        self._guide_ns = self._seeds_ns = 0
+        self._said = ("", 0)  # the reason that was told last, and when
+
+    @property
+    def needed(self) -> bool:
+        """False only for a global hub that has no seeds and never heard of another global hub."""
+        return self._state.parent_tier is not None or bool(self._state.settings.seeds or self.book)
+
+    def start(self) -> None:
+        """Begin to ask at once, if there is anybody to ask."""
+        self._state.set_life("joining" if self.needed else "ready")
+        if self.needed:
+            self.on_deadline()
+
+    def start_anew(self) -> None:
+        """The node's place in the tree has changed: look for a hub there."""
+        self._attempts = 0
+        self._uplink.start_anew()
+        if self._state.parent_tier is None:
+            self._settle()
+        self.hurry()
+
+    # when to ask
+
+    def hurry(self) -> None:
+        """Look at once."""
+        self.due_ns = self._state.now_ns
+
+    def on_member(self, stack: PoolStack, event: MemberChanged) -> None:
+        """Something happened to the hub, or another one may serve a node that has none, or the lost one is back."""
+        member, uplink = event.member, self._uplink
+        is_parent = member.id == self._state.parent and event.change in ("failed", "left", "updated")
+        if is_parent or (member.tier == stack.tier and (uplink.lost_ns is not None or not uplink.attached())):
+            self.hurry()
+
+    def on_deadline(self) -> None:
+        """Ask again, look for another hub, or check that all is well."""
+        state, uplink = self._state, self._uplink
+        if state.life == "stopped":
+            self.due_ns = NEVER_NS
+            return
+        if state.parent_tier is None:
+            wait_ns = self._look_for_peers()
+        elif uplink.attached() or self._follow():
+            self._attempts = self._turn = 0
+            uplink.mark_back()
+            wait_ns = CHECK_NS
+        else:
+            if uplink.mark_lost():
+                uplink.tell(None, f"it {uplink.why_lost()}; {self._plan()}")
+            if self._attempts >= HOME_TRIES:
+                self._say_alone()
+            self._hello(self._first(), self._others())
+            wait_ns = self._backoff()
+        self.due_ns = state.now_ns + round(wait_ns * state.rng.uniform(0.8, 1.2))
+
+    def _follow(self) -> bool:
+        """If another hub leads this node's pool now, be served by it."""
+        upper = self._state.upper_stack()
+        if upper is None:
+            return False
+        for member in upper.table.present():
+            if serves(member, upper.tier):
+                self.attach(upper, member.id)
+                return self._uplink.attached()
+        return False
+
+    def _look_for_peers(self) -> int:
+        """A global hub that is alone in its pool asks its seeds; when none answers it leads the pool, and asks on.
+
+        Once it is not alone it asks only the seeds and global hubs that its pool lacks, so that two halves meet.
+        """
+        state = self._state
+        upper = state.upper_stack()
+        if upper is not None and len(upper.table) > 1:
+            self._attempts = 0
+            self._settle("others have joined it")
+            missing = [hub for hub in self.book.to_join() if upper.table.get(hub.hub) is None]
+            seeds: tuple[Address, ...] = ()
+            if self._seeds_ns <= state.now_ns:
+                self._seeds_ns, seeds = state.now_ns + HOME_GUIDE_NS, self._unmet(upper)
+                self._names.refresh(state.settings.seeds)
+            if not missing and not seeds:
+                return CHECK_NS
+            first = self._turn * GUIDES_ASKED % len(missing) if missing else 0  # some may be gone for good
+            self._hello(seeds, missing[first : first + GUIDES_ASKED])
+            return HOME_GUIDE_NS if missing else CHECK_NS
+        if self._attempts >= HOME_TRIES:
+            self._say_alone()
+            self._settle("no seed answers: it leads the pool alone")
+        self._hello(state.settings.seeds, self._others())
+        return self._backoff()
+
+    def _unmet(self, upper: PoolStack) -> tuple[Address, ...]:
+        """The seeds at which no member of the pool listens."""
+        met = {(member.address.host, member.address.membership) for member in upper.table.present()}
+        me = self._state.settings.address
+        met.discard((me.host, me.membership))  # a name may stand for this node and for others
+        named = (seed for seed in self._state.settings.seeds if (seed.host, seed.membership) not in met)
+        return tuple(seed for seed in self._names.expand(named) if (seed.host, seed.membership) not in met)
+
+    def _backoff(self) -> int:
+        upper = self._state.upper_stack()
+        are_few = upper is not None and 1 < len(upper.table) <= FEW
+        doubled: int = FIRST_WAIT_NS << min(self._attempts, 6)
+        return min(doubled, FEW_WAIT_NS if are_few else WAIT_MAX_NS)
+
+    # whom to ask
+
+    def _hello(self, addresses: tuple[Address, ...], others: Sequence[HubSummary]) -> None:
+        state = self._state
+        self._attempts += 1
+        self._asked_ns = state.now_ns
+        self._turn += bool(others)
+        self._guides = frozenset(hub.hub for hub in others if hub.tier != (state.parent_tier or "global"))
+        has_hub = state.parent_tier is not None and self._uplink.attached()
+        me, federation = state.own_record(state.upper), state.settings.federation
+        hello = Hello(federation, me, state.upper, WIRE_VERSION, has_hub, self._token)
+        self._names.refresh(filter(None, (state.home_address, *state.settings.seeds)))
+        addresses = self._expanded(addresses)
+        state.tell(addresses + tuple(hub.address for hub in others), hello)
+        if self._attempts > HOME_TRIES and not has_hub:
+            state.tell(addresses, WhoIsThere(self._token))
+
+    def _expanded(self, addresses: tuple[Address, ...]) -> tuple[Address, ...]:
+        """A hub's record may have another name than the configured ones: the transport resolves that one."""
+        configured = {each.host for each in (self._state.home_address, *self._state.settings.seeds) if each}
+        others = tuple(each for each in addresses if each.host not in configured)
+        return self._names.expand(each for each in addresses if each.host in configured) + others
+
+    def on_resolved(self, host: str, addresses: tuple[str, ...], error: str) -> None:
+        """If a name has a new address, ask there at once."""
+        if self._names.on_resolved(host, addresses, error) and self.due_ns < NEVER_NS:
+            self._attempts, self._seeds_ns = min(self._attempts, HOME_TRIES - 1), 0
+            self.hurry()
+
+    def ask_home(self) -> None:
+        """Ask the home hub for a place, and now and then others where it is now."""
+        guides = self.book.guides() if self._guide_ns <= self._state.now_ns else []
+        if guides:
+            self._guide_ns = self._state.now_ns + HOME_GUIDE_NS
+        self._hello(self._home(), guides[:GUIDES_ASKED])
+
+    def _home(self) -> tuple[Address, ...]:
+        return self.book.addresses_of(self._state.home_hub, self._state.home_address)
+
+    def _first(self) -> tuple[Address, ...]:
+        return self._home() + self._state.settings.seeds
+
+    def _others(self) -> list[HubSummary]:
+        """Whom to ask beside the home hub and the seeds: first nobody, then hubs that may take it in, then others.
+
+        The home hub is given some time to answer, unless it is known to be gone.
+        """
+        state, home_hub, lost_ns = self._state, self._state.home_hub, self._uplink.lost_ns
+        home, upper = state.member(home_hub) if home_hub else None, state.upper_stack()
+        is_home_lost = home is not None and (home.status in ("failed", "left") or home.draining)
+        if self._attempts < HOME_TRIES and not is_home_lost and self._first():
+            return []
+        if upper is not None:
+            is_stood_in_for = any(member.stands_by_for is not None for member in upper.table.present())
+            if state.stands_by or (lost_ns is not None and state.now_ns - lost_ns < STAND_IN_NS and is_stood_in_for):
+                return []
+        fitting = self._spread([hub for hub in self.book.to_join() if hub.hub != home_hub])
+        usable = sum(hub.is_usable for hub in fitting)
+        asked = [fitting[self._turn % len(fitting)]] if fitting else []
+        guides = self.book.guides() if self._turn >= usable else []
+        first = (self._turn - usable) * GUIDES_ASKED % len(guides) if guides else 0
+        return [*asked, *guides[first : first + GUIDES_ASKED]]
+
+    def _spread(self, hubs: list[HubSummary]) -> list[HubSummary]:
+        """The hubs to ask. If this node's pool has lost its hub, the one for this node's rank in the pool is first.
+
+        Members that have just left for another hub keep their ranks. A hub may refuse because it has not heard of the
+        loss yet, so the second choices differ, too: the hubs as near as the first one follow it in a circle.
+        """
+        state, upper, lost_ns = self._state, self._state.upper_stack(), self._uplink.lost_ns
+        if upper is None or lost_ns is None:
+            return hubs
+        rank = sum(
+            entry.member.id < state.id and not entry.member.leads(upper.tier)
+            for entry in upper.table
+            if entry.member.status in ("alive", "suspect")
+            or (entry.member.status == "left" and entry.since_ns > lost_ns - MOVING_NS)
+        )
+        usable = [hub for hub in hubs if hub.is_usable and hub.hub != state.parent]
+        region = state.settings.region
+        first = placement(usable, rank, region)
+        if first is None:
+            return hubs
+        circle = [hub for hub in usable if (hub.region == region) == (first.region == region)]
+        at = circle.index(first)
+        return circle[at:] + circle[:at] + [hub for hub in hubs if hub not in circle]
+
+    # the answers
+
+    def on_welcome(self, source: NodeId, sender: Endpoint, welcome: Welcome) -> None:
+        """A pool takes this node in, if the node has asked. `sender` is the other end of the connection.
+
+        Raises `FrameError` if the sender says that it is of another tier than its certificate.
+        """
+        state, tier = self._state, self._state.upper
+        if state.life == "stopped":
+            return
+        for member in welcome.members:
+            if member.id == source:
+                state.check_owner(source, member)
+        self._hear(welcome)
+        if welcome.token == self._token:
+            if not self._welcomed_by:  # a move to another hub must not hide the keys of programs that run
+                state.inherit_scope(welcome.default_scope)
+            self._welcomed_by = source
+        stack = state.stacks.get(welcome.pool)
+        if stack is None:
+            is_answer = welcome.joins and welcome.token == self._token
+            if not is_answer or not is_pool_id(welcome.pool, tier):
+                return
+            if self._uplink.attached() and (self._uplink.at_home() or not self._leads_home(welcome)):
+                self._decline(sender, welcome.pool)
+                return
+            stack = self._pools.enter(welcome.pool, tier, via=source, keys=welcome.keys)
+        else:
+            stack.learn_keys(welcome.keys)
+        stack.take_page(welcome)
+        mine = stack.table.member(state.id)
+        if mine is not None and any(each.id == state.id and supersedes(mine, each) for each in welcome.members):
+            stack.tell_of_itself(mine, sender)  # who thinks that this node has left takes no gossip from it
+        if stack.tier == tier and state.parent_tier is None:
+            self._settle()
+        elif stack.tier == tier:
+            self.attach(stack, source)
+            if sum(other.tier == tier for other in state.stacks.values()) > 1:
+                self._pools.leave(stack, "no hub leads it")
+
+    def _leads_home(self, welcome: Welcome) -> bool:
+        """True if the configured hub leads the pool that takes this node in, and does not drain."""
+        home = self._state.home_hub
+        return any(each.id == home and each.status == "alive" and not each.draining for each in welcome.members)
+
+    def _decline(self, sender: Endpoint, pool: PoolId) -> None:
+        """Another hub has taken this node in meanwhile: the pool must not count on it.
+
+        The answer takes the connection of the welcome, because the addresses in a welcome may be false.
+        """
+        gone = structs.replace(self._state.own_record(self._state.upper), status="left")
+        self._state.tell((sender,), Goodbye(pool, gone))
+
+    def attach(self, stack: PoolStack, to: NodeId) -> None:
+        """Be served by a hub, or by the hub that leads its pool. Leave other pools of this tier."""
+        state, uplink = self._state, self._uplink
+        hub = stack.table.member(to)
+        if hub is None or not hub.leads(stack.tier):
+            hub = next((member for member in stack.table.present() if member.leads(stack.tier)), None)
+        is_new = hub is not None and state.parent != hub.id
+        if hub is None or (is_new and uplink.attached() and uplink.at_home()):
+            return
+        uplink.move(hub.id, "joined")
+        self._attempts, self.refusal = 0, ""
+        for other in [other for other in state.stacks.values() if other.tier == stack.tier and other is not stack]:
+            self._pools.leave(other, f"attached to {hub.id}")
+        if is_new:
+            state.announce()
+            self._attached(stack)
+        self._settle()
+
+    def _settle(self, reason: str = "") -> None:
+        """This node has found its place."""
+        if self._state.life == "joining":
+            self._state.set_life("ready", reason)
+
+    def on_refused(self, by: str, refused: Refused) -> None:
+        """A hub said no: keep its hint for people, and ask those that it names next."""
+        is_news = self._hear(refused)
+        if by not in self._guides or refused.code != "tier":  # a guide is asked for the way only
+            self._say(by, f"{refused.code}: {refused.reason}", refused.hint)
+        if is_news and self.due_ns < NEVER_NS:
+            self._turn = 0
+            self.due_ns = min(self.due_ns, max(self._state.now_ns, self._asked_ns + FIRST_WAIT_NS))
+
+    def on_here(self, answer: NodeHere) -> None:
+        """A node answers on the connection that asked. If no answer comes to this node's own address, say so."""
+        state, hub = self._state, answer.member.id
+        if answer.token != self._token or hub == state.id or self._attempts <= HOME_TRIES:
+            return
+        if self._here_ns is None:
+            self._here_ns = state.now_ns
+        is_loopback_only = is_loopback(state.settings.address.host) and not is_loopback(answer.member.address.host)
+        if state.now_ns - self._here_ns < UNREACHED_NS and not is_loopback_only:
+            self.due_ns = min(self.due_ns, self._here_ns + UNREACHED_NS)
+        else:
+            reason = f"unreachable: {hub} answers, but does not reach this node at {listens_at(state.settings.address)}"
+            self._say(hub, reason, "set network.advertise_host to an address that it can use, or open the port")
+
+    def _hear(self, answer: Welcome | Refused) -> bool:
+        """Write the hubs that an answer names into the book, if this node has asked. True if one of them is news."""
+        if answer.token == self._token:
+            self._here_ns = None
+        return answer.token == self._token and self.book.hear(answer.hubs)
+
+    # for people
+
+    def trouble(self) -> list[str]:
+        """Why this node has no hub, and what it tries next. Empty if it has one, or needs none."""
+        uplink = self._uplink
+        if uplink.attached() and self._state.life != "joining":
+            return []
+        lost = f"{self._state.parent} {uplink.why_lost()}" if uplink.lost_ns is not None else ""
+        return [each for each in (lost, self.refusal, self._plan()) if each]
+
+    def alone(self) -> str:
+        """For a global hub with seeds: that it has met none of them, and no other global hub. Else empty."""
+        state, upper = self._state, self._state.upper_stack()
+        seeds = state.settings.seeds
+        if upper is None or not seeds or state.parent_tier is not None or state.settings.bootstrap_expect == 1:
+            return ""
+        own, wanted = (
+            state.settings.address,
+            {(host, s.membership) for s in seeds for host in self._names.hosts_of(s.host)},
+        )
+        if all(each.host == own.host and each.membership == own.membership for each in seeds):
+            return ""
+        for member in (entry.member for entry in upper.table if entry.member.status != "left"):
+            is_seed = member.id == self._welcomed_by or (member.address.host, member.address.membership) in wanted
+            if member.id != state.id and (is_seed or member.tier == "global"):
+                return ""
+        why = self.refusal or f"no other hub answers at {', '.join(map(self._place, seeds))}"
+        return f"this hub has seeds, and leads the global pool alone: {why}"
+
+    def _say(self, by: str, reason: str, hint: str) -> None:
+        """Tell why this node has no hub. Repeat the same reason only now and then."""
+        self.refusal = f"{reason} ({hint})" if hint else reason
+        last, said_ns = self._said
+        if last != reason or self._state.now_ns - said_ns >= REFUSED_LOG_NS:
+            self._said = (reason, self._state.now_ns)
+            next_step = "" if self._uplink.attached() else self._plan()
+            self._state.emit(None, JoinRefused(by, reason, "; ".join(filter(None, (hint, next_step)))))
+
+    def _say_alone(self) -> None:
+        """Say that nobody answers, unless somebody has just refused."""
+        last, said_ns = self._said
+        if last and self._state.now_ns - said_ns < REFUSED_LOG_NS:
+            return
+        places = ", ".join(map(self._place, self._first()))
+        if places:
+            hint = "start it, compare the keys, or correct node.parent_hub, federation.peers or federation.seeds"
+            self._say(self._state.home_hub or places, f"no_answer: no hub answers at {places}", hint)
+        elif not len(self.book):
+            reason = f"no_hub: this node of tier {self._state.settings.tier} knows no hub to join"
+            self._say("nobody", reason, "set node.parent_hub or federation.seeds")
+        else:
+            self._say("nobody", "no_answer: none of the hubs that this node has heard of answers", "start one of them")
+
+    def _place(self, address: Address) -> str:
+        """An address, and why the transport does not reach it."""
+        trouble = self._names.trouble(address)
+        return f"{listens_at(address)} ({trouble})" if trouble else listens_at(address)
+
+    def _plan(self) -> str:
+        """Whom this node asks next."""
+        asked = [f"{hub.hub} at {listens_at(hub.address)}" for hub in self._others()]
+        asked += [f"{self._state.home_hub} at {listens_at(address)}" for address in self._home()]
+        asked += map(listens_at, self._state.settings.seeds)
+        if not asked:
+            return "it knows nobody to ask"
+        more = f" and {len(asked) - PLAN_MAX} more" if len(asked) > PLAN_MAX else ""
+        return f"next it asks {', '.join(asked[:PLAN_MAX])}{more}"

@@ -1,0 +1,374 @@
+"""The kernel of a node as one pure machine: its pools, its place in the tree, and the strategies that run in them.
+
+A driver (the anyio runtime or the simulator) tells it what happened and when, and carries out the actions it returns.
+`next_deadline` says when it wants to be called at the latest. Nothing here knows a clock, a socket or a disk.
+
+The kernel knows no feature by name. `features/core.py` adds them.
+"""
+
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import replace
+
+from msgspec import Struct, msgpack, structs
+
+from mpreg_core.api.identity import Identity
+from mpreg_core.contracts.events import (
+    Delivered,
+    Event,
+    LeaderChanged,
+    MemberChanged,
+    NodeStateChanged,
+    PoolJoined,
+    RoundTrip,
+    Verdict,
+)
+from mpreg_core.contracts.failure_detector import Trouble
+from mpreg_core.frames.codec import FrameError, decode_frame
+from mpreg_core.ids import Lane, Plane, PoolId
+from mpreg_core.limits import EVENTS_PER_STEP_MAX, WIRING_ROUNDS_MAX
+from mpreg_core.names import Endpoint, pool_id
+from mpreg_core.units import NEVER_NS, NS_PER_S
+from mpreg_node.kernel.actions import Action
+from mpreg_node.kernel.admission import Admission
+from mpreg_node.kernel.bindings import NODE_JOURNAL, Remembered
+from mpreg_node.kernel.context import IMPOSTOR
+from mpreg_node.kernel.events import KernelEvent, VotersDue
+from mpreg_node.kernel.feature import CONTROL, Feature, OnEvent, OnFrame
+from mpreg_node.kernel.frames import Goodbye, Hello, PoolKeys, Refused, Welcome
+from mpreg_node.kernel.ingress import Intake
+from mpreg_node.kernel.join import Joining
+from mpreg_node.kernel.pool_keys import Sealing
+from mpreg_node.kernel.pool_stack import MEMBER, PoolStack
+from mpreg_node.kernel.pools import Pools
+from mpreg_node.kernel.state import NodeState
+from mpreg_node.kernel.timers import Round, Timers
+from mpreg_node.kernel.topics import Topic, Topics
+from mpreg_node.kernel.uplink import Uplink
+
+STILL_NS = 3 * NS_PER_S // 2  # a node that runs has a step each second
+REMEMBER_NS = 10 * NS_PER_S
+FAILED_NS = NS_PER_S
+"""If a member fails, this is written down so soon. Many may fail together."""
+
+
+class Kernel:
+    """A node without features. A method that takes `now_ns` is one step: it returns the step's actions, in order.
+
+    `was_refused` is true if the last frames were all dropped: then no deadline has changed.
+    """
+
+    def __init__(self, state: NodeState) -> None:
+        self.state = state
+        self.topics = Topics(state)
+        self.pools = Pools(state, self.topics, self._entered, self._drain_events)
+        self.uplink = Uplink(state)
+        self.joining = Joining(state, self.pools, self.uplink, self._attached)
+        self.admission = Admission(state, self.uplink, self.joining.book)
+        self.sealing = Sealing(state)
+        self._remembering = Round(state, lambda: REMEMBER_NS, self._remember)
+        self._voting = Round(state, lambda: NEVER_NS, self._set_voters)
+        self._timers = Timers(state)
+        self._timers.add((self.joining, self._remembering, self._voting))
+        self._timers.add((Round(state, lambda: state.settings.cleanup_ns, self._clean),))
+        self._features: list[Feature] = []
+        self._at_end: list[Callable[[], object]] = []
+        self._events: defaultdict[type[Event], list[OnEvent]] = defaultdict(list)
+        self._intake = Intake(state, self.pools, self.sealing)
+        self._remembered = state.remembered
+        self.was_refused = False
+        self._wire(self._own_events().items())
+        self._intake.add({CONTROL: self._own_frames()})
+        self.topics.add({MEMBER: Topic(PoolStack.take_item, PoolStack.would_take)})
+
+    def add(self, feature: Feature) -> None:
+        """Have a feature take part. Features hear of an event in the order in which they were added."""
+        self._features.append(feature)
+        self._wire(feature.events.items())
+        self._intake.add(feature.frames, feature.datagrams)
+        self.topics.add(feature.items)
+        self._timers.add(feature.timed)
+        if feature.at_end is not None:
+            self._at_end.append(feature.at_end)
+
+    def _wire(self, events: Iterable[tuple[type[Event], OnEvent]]) -> None:
+        for kind, hears in events:
+            self._events[kind].append(hears)
+
+    def _own_events(self) -> Mapping[type[Event], OnEvent]:
+        """Which part hears which event. Features have such tables, too."""
+        return {
+            Verdict: PoolStack.on_verdict,
+            RoundTrip: PoolStack.on_round_trip,
+            Delivered: self.topics.on_delivered,
+            MemberChanged: self._on_member,
+            PoolJoined: lambda stack, _: self.pools.recall(stack),
+            LeaderChanged: PoolStack.on_leader,
+            NodeStateChanged: lambda _, event: self._remembering.hurry(),
+            VotersDue: lambda _, event: self._voting.hurry(event.due_ns),
+        }
+
+    def _on_member(self, stack: PoolStack, event: MemberChanged) -> None:
+        self.joining.on_member(stack, event)
+        if not self._remembered.has_peers:
+            self._remembering.hurry()
+        if event.change == "failed":
+            self._remembering.hurry(self.state.now_ns + FAILED_NS)
+
+    def _own_frames(self) -> Mapping[type[Struct], OnFrame]:
+        """Who takes which of core's own messages."""
+        return {
+            Hello: lambda source, endpoint, hello: self.admission.on_hello(hello),
+            Welcome: lambda source, endpoint, welcome: self.joining.on_welcome(source, endpoint, welcome),
+            Refused: lambda source, endpoint, refused: self.joining.on_refused(source, refused),
+            Goodbye: lambda source, endpoint, goodbye: self.state.on_goodbye(source, goodbye),
+            PoolKeys: lambda source, endpoint, told: self.sealing.on_keys(source, endpoint, told),
+        }
+
+    # life
+
+    def start(self, now_ns: int, wall_offset_ns: int) -> list[Action]:
+        """Begin: lead the pool below, join the one above. `wall_offset_ns` added to `now_ns` is the wall clock."""
+        state = self.step(now_ns)
+        state.wall_offset_ns = state.system_offset_ns = wall_offset_ns
+        self._start_features()
+        state.incarnation += 1
+        settings = state.settings
+        lower = state.lower
+        if lower is not None:
+            self.pools.enter(pool_id(lower, settings.region if lower == "regional" else settings.id), lower)
+        if settings.tier == "global" and not state.stands_by:
+            self.pools.enter("global", "global")
+        self.joining.start()
+        self._remember()
+        return self.finish()
+
+    def _start_features(self) -> None:
+        for feature in self._features:
+            feature.start()
+
+    def drain(self, now_ns: int) -> list[Action]:
+        """Take no new requests, and tell the pools so that others send none."""
+        state = self.step(now_ns)
+        if not state.draining:
+            state.set_life("draining")
+            state.announce()
+        return self.finish()
+
+    def resume(self, now_ns: int) -> list[Action]:
+        """Undo a drain."""
+        state = self.step(now_ns)
+        if state.life == "draining":
+            state.set_life("ready" if self.uplink.attached() or not self.joining.needed else "joining")
+            state.announce()
+        return self.finish()
+
+    def leave(self, now_ns: int) -> list[Action]:
+        """Announce the departure to every pool. Afterwards the node only waits until it `may_stop`."""
+        state = self.step(now_ns)
+        state.set_life("stopped")
+        for stack in state.lowest_first():
+            stack.say_goodbye()
+            self._drain_events()
+            stack.vote_only()
+        return self.finish()
+
+    def may_stop(self) -> bool:
+        """After `leave`: false while the other voters of an engine still need this node's vote."""
+        return all(stack.may_leave() for stack in self.state.lowest_first())
+
+    # what happens
+
+    def on_frames(
+        self,
+        now_ns: int,
+        plane: Plane,
+        source: Endpoint,
+        frames: Sequence[bytes],
+        lane: Lane = "stream",
+        identity: Identity | None = None,
+    ) -> list[Action]:
+        """Frames came in on a plane's port. `identity` is the owner of the certificate that came with them."""
+        state = self.step(now_ns)
+        state.shown, state.sender, state.sender_plane = identity, source, plane if lane == "stream" else None
+        refused: dict[tuple[str, str], int] = {}  # why -> how many
+        take = self._intake.datagram if lane == "datagram" else self._intake.streamed
+        for frame in frames:
+            try:
+                take(plane, source, frame)
+            except FrameError as error:
+                why = error.code, error.detail if error.code == IMPOSTOR else ""
+                refused[why] = refused.get(why, 0) + 1
+            except Exception as error:
+                self.state.core_errors.add(f"a frame on the {plane} port", error, f"sent from {source}")
+            if self.state.events:
+                self._drain_events()
+        for (reason, detail), count in refused.items():
+            self.state.drop(plane, reason, source, count, detail)
+        self.was_refused = sum(refused.values()) == len(frames)
+        state.sender = None
+        return self.finish()
+
+    def on_closed(self, now_ns: int, source: Endpoint, plane: Plane = "routing") -> list[Action]:
+        """A connection to a plane is gone. Only those of the routing plane have clients."""
+        self.step(now_ns)
+        if plane == "routing":
+            self._tell("the end of a connection", lambda feature: feature.on_closed(source))
+        return self.finish()
+
+    def on_dropped(
+        self, now_ns: int, plane: Plane, reason: str, source: Endpoint, count: int, detail: str = ""
+    ) -> list[Action]:
+        """The transport dropped frames before they came here."""
+        self.step(now_ns)
+        self.state.drop(plane, reason, source, count, detail)
+        return self.finish()
+
+    def on_evidence(self, now_ns: int, endpoint: Endpoint, evidence: Trouble) -> list[Action]:
+        """The network said something of an endpoint: tell the detectors of the pools its node is in."""
+        state = self.step(now_ns)
+        for stack, member in state.members_at(endpoint):
+            stack.detector.call("on_evidence", member.id, evidence)
+        self._tell("a peer that cannot be reached", lambda feature: feature.on_unreachable(endpoint))
+        return self.finish()
+
+    def on_unsent(self, now_ns: int, to: Endpoint, frame: bytes, why: str = "") -> list[Action]:
+        """A frame of this node was dropped: its endpoint cannot be reached, as `why` says, or too much waits for it."""
+        self.step(now_ns)
+        envelope = decode_frame(frame)  # this node made it
+        self._tell("a frame without room", lambda feature: feature.on_unsent(to, envelope, why))
+        return self.finish()
+
+    def on_deadline(self, now_ns: int) -> list[Action]:
+        """Time passed."""
+        self.step(now_ns)
+        self._timers.on_deadline()
+        return self.finish()
+
+    def next_deadline(self) -> int:
+        """When to call `on_deadline` at the latest."""
+        return self._timers.next_deadline()
+
+    def on_persisted(self, now_ns: int, journal: str, token: int) -> list[Action]:
+        """A record is durable."""
+        state = self.step(now_ns)
+        state.persisted.append((journal, token))
+        state.writes.on_durable(state.now_ns, journal, token)
+        return self.finish()
+
+    def on_refused(self, now_ns: int, journal: str) -> list[Action]:
+        """A journal refuses all records until it gets a checkpoint. An engine makes its checkpoints itself."""
+        self.step(now_ns).journal(journal).wants_all = True
+        return self.finish()
+
+    def on_answer(self, now_ns: int, pool: PoolId, answer: Struct) -> list[Action]:
+        """The companion of a pool's engine answers."""
+        stack = self.step(now_ns).stacks.get(pool)
+        if stack is not None and stack.consensus.part.companion is not None:
+            stack.consensus.call("on_answer", answer)
+        return self.finish()
+
+    def on_resolved(self, now_ns: int, host: str, addresses: Sequence[str], error: str = "") -> list[Action]:
+        """A name has these IP addresses now. If it has none, `error` says why."""
+        self.step(now_ns)
+        self.joining.on_resolved(host, tuple(addresses), error)
+        return self.finish()
+
+    def on_address(self, now_ns: int, host: str, doubt: str = "") -> list[Action]:
+        """The node is to advertise another host. `doubt` says why other machines may be unable to use it."""
+        state = self.step(now_ns)
+        before = state.settings.address
+        state.settings = replace(state.settings, address=structs.replace(before, host=host), address_doubt=doubt)
+        if host != before.host and state.life != "stopped":
+            state.announce()
+            state.review_by(now_ns)
+            self.joining.hurry()
+        return self.finish()
+
+    # a step
+
+    def step(self, now_ns: int) -> NodeState:
+        """Begin a step. For a command: call a feature, then `finish`."""
+        state = self.state
+        if now_ns > state.now_ns:
+            if now_ns > state.now_ns + STILL_NS:
+                state.woke_ns = now_ns
+            state.now_ns = now_ns
+        return state
+
+    def finish(self) -> list[Action]:
+        """The actions of the step, in order."""
+        state = self.state
+        if state.events:
+            self._drain_events()
+        while state.persisted:
+            journal, token = state.persisted.popleft()
+            for act in state.journal(journal).persisted(token):
+                state.core_errors.attempt("records that are on the disk", act)
+            self._drain_events()
+        for act in self._at_end:
+            try:
+                act()
+            except Exception as error:
+                state.core_errors.add("the end of a step", error)
+        actions, state.actions = state.actions, []
+        return actions
+
+    def _drain_events(self) -> None:
+        """Tell the events of this step, round by round. Machines that answer each other for ever are cut off."""
+        events, handled = self.state.events, 0
+        for _ in range(WIRING_ROUNDS_MAX):
+            for _ in range(min(len(events), EVENTS_PER_STEP_MAX - handled)):
+                if not events:  # whoever heard the last one has left a pool, which tells all others first
+                    break
+                self._on_event(*events.popleft())
+                handled += 1
+            if not events:
+                return
+        self.state.count("mpreg_events_cut_off_total", len(events))
+        self.state.exceeded(
+            "EVENTS_PER_STEP_MAX" if handled >= EVENTS_PER_STEP_MAX else "WIRING_ROUNDS_MAX", len(events)
+        )
+        events.clear()
+
+    def _on_event(self, stack: PoolStack | None, event: Event) -> None:
+        if not isinstance(event, KernelEvent):
+            self.state.notify(stack.pool if stack is not None else "", event)
+        for hears in self._events.get(type(event), ()):
+            try:
+                hears(stack, event)
+            except Exception as error:  # the others must hear of it all the same
+                self.state.core_errors.add(f"the event {type(event).__name__}", error)
+
+    def _tell(self, work: str, tell: Callable[[Feature], None]) -> None:
+        """Tell each feature, also if another one raises."""
+        for feature in self._features:
+            self.state.core_errors.attempt(work, tell, feature)
+
+    def _entered(self, stack: PoolStack) -> None:
+        self._tell("a new pool", lambda feature: feature.on_pool(stack))
+
+    def _attached(self, stack: PoolStack) -> None:
+        self._tell("a new hub", lambda feature: feature.on_hub(stack))
+
+    def _set_voters(self) -> None:
+        for stack in self.state.lowest_first():
+            stack.set_voters()
+
+    # bounds
+
+    def _clean(self) -> None:
+        """Forget what is long gone."""
+        self.pools.reap()
+        self._tell("cleaning up", lambda feature: feature.clean())
+
+    def _remember(self) -> None:
+        """Write down what a restart needs, if that has changed."""
+        keys = {stack.pool: stack.keys for stack in self.state.lowest_first()}
+        hubs, failed = self.joining.book.remember(), self.pools.failed()
+        scopes = self.state.remembered.data_scope, self.state.hub_scope
+        known = Remembered(self.state.incarnation, hubs, keys, failed, self.state.has_peers(), *scopes)
+        if known != self._remembered:
+            self._remembered = known
+            record = msgpack.encode(known)
+            self.state.journal(NODE_JOURNAL).append(record, checkpoint=True)

@@ -1,0 +1,365 @@
+"""The members of a pool as this node knows them, and which of two records of a member wins.
+
+The table merges records and verdicts by incarnation and gravity, refutes false records of this node itself, and says
+what has changed. It does not decide when to probe, or whom to tell.
+"""
+
+from collections import Counter
+from collections.abc import Callable, Container, Iterator
+from functools import lru_cache
+from itertools import islice
+from sys import intern as _intern
+from sys import version_info
+from typing import TypeVar
+
+from msgspec import Struct, field, structs
+
+from mpreg_core.api.members import Status
+from mpreg_core.contracts.events import MemberChange, MemberChanged, NameConflict, Verdict
+from mpreg_core.contracts.members import GRAVITY, Address, Member, incarnation_limit
+from mpreg_core.ids import NodeId
+from mpreg_core.limits import (
+    INCARNATION_MAX,
+    MEMBERS_PER_POOL_MAX,
+    MEMBERS_TOLD_MAX,
+    REAP_AFTER_NS,
+    TAG_BYTES_MAX,
+    TAGS_MAX,
+    WORD_CHARACTERS_MAX,
+)
+from mpreg_core.names import Endpoint, is_id
+from mpreg_node.kernel.record_trust import PROOF_BYTES, Lock, as_believed
+
+LATE_MAX = 64
+"""How many of the latest members are looked at to make room for a node that says hello."""
+
+
+def version(member: Member) -> tuple[int, int]:
+    """The order of a member's records: incarnation, then gravity."""
+    return member.incarnation, GRAVITY[member.status]
+
+
+def supersedes(new: Member, held: Member | None) -> bool:
+    """True if `new` replaces `held`."""
+    return held is None or version(new) > version(held)
+
+
+def listens_at(address: Address) -> str:
+    """As people write it: the host, and the port of the membership plane."""
+    return str(Endpoint(address.host, address.membership))
+
+
+def is_credible(member: Member) -> bool:
+    """True if a record from the network has a usable id, address and size."""
+    return (
+        is_id(member.id)
+        and is_id(member.region)
+        and 0 <= member.incarnation < INCARNATION_MAX
+        and 0 < len(member.address.host) <= 255
+        and all(0 <= port <= 65_535 for port in (member.address.gossip, member.address.membership))
+        and len(member.tags) <= TAGS_MAX
+        and all(len(key) + len(value) <= TAG_BYTES_MAX for key, value in member.tags.items())
+        and len(member.speaks) <= 8
+        and all(len(speaks.strategy) <= WORD_CHARACTERS_MAX for speaks in member.speaks)
+        and len(member.version) <= WORD_CHARACTERS_MAX
+        and all(hub is None or is_id(hub) for hub in (member.parent, member.home, member.stands_by_for))
+        and len(member.proof) <= PROOF_BYTES
+    )
+
+
+ValueT = TypeVar("ValueT")
+_NO_TAGS: dict[str, str] = {}
+intern = str if (3, 12) <= version_info < (3, 12, 7) else _intern  # these never free an interned text
+
+
+@lru_cache(maxsize=1024, typed=True)
+def _shared(value: ValueT) -> ValueT:
+    return value
+
+
+def compact(member: Member) -> Member:
+    """The same record, made of values that other records have, too: most members of a pool differ in little.
+
+    It saves a third of the memory, for each node of the process.
+    """
+    return structs.replace(
+        member,
+        id=intern(member.id),
+        region=intern(member.region),
+        address=Address(intern(member.address.host), *map(_shared, structs.astuple(member.address)[1:])),
+        coordinates=_shared(member.coordinates),
+        parent=None if member.parent is None else intern(member.parent),
+        speaks=_shared(member.speaks),
+        version=intern(member.version),
+        tags=member.tags or _NO_TAGS,
+        network=_shared(member.network),
+    )
+
+
+class Entry(Struct, gc=False):
+    """A member with what this node keeps beside the record: last change and last frame (monotonic ns), the last two
+    round trips, and what proves that the member leaves. `teller` is the connection that told of a member, until the
+    member itself sends something. `former_ms` is `started_ms` of the member's previous process, if one was seen."""
+
+    member: Member
+    since_ns: int
+    lock: Lock = field(default_factory=Lock)
+    rtt_ns: int | None = None
+    rtt_before_ns: int | None = None
+    heard_ns: int = -(1 << 62)
+    teller: Endpoint | None = None
+    former_ms: int | None = None
+
+
+class Outcome(Struct, frozen=True):
+    """What a merge did.
+
+    `refute` asks the node to raise its incarnation above the given one. `twin` is a record that gives this node's id to
+    an older process at another address: the node is to ask there, and to refute the record if it is false. `moved` is a
+    record that gives a member that is here another place: the node is to ask the member. `forgotten` made room for the
+    new member.
+    """
+
+    change: MemberChanged | None = None
+    conflict: NameConflict | None = None
+    refute: int | None = None
+    twin: Member | None = None
+    forgotten: Member | None = None
+    moved: Member | None = None
+
+
+UNCHANGED = Outcome()
+_GONE: frozenset[Status] = frozenset(("failed", "left"))
+
+
+class PoolTable:
+    """The members of a pool, this node included.
+
+    If the table is full, the member that is gone for longest makes room for one that is not. If all are there, a node
+    that says hello takes the place of a late one of which this node has only heard. One connection may tell of
+    `limits.MEMBERS_TOLD_MAX` members that this node never heard itself. So one that lies fills no pool.
+
+    `understands` says whether this node speaks a protocol of a member in each family.
+    `rejected` counts records that were not credible, over the bound, or ahead of the wall clock, which `wall_ms` gives.
+    `forgets` is true once `reap` has removed a member. Until then, old records count: a new node must know all voters.
+    """
+
+    def __init__(self, me: NodeId, wall_ms: Callable[[], int] = lambda: 0) -> None:
+        self._me = me
+        self._wall_ms = wall_ms
+        self.understands: Callable[[Member], bool] = lambda member: False
+        self._entries: dict[NodeId, Entry] = {}
+        self.get = self._entries.get  # it is asked for each frame
+        self._gone: dict[NodeId, None] = {}  # failed or left, the oldest first
+        self._told: dict[Endpoint, dict[NodeId, None]] = {}  # teller -> members, the oldest first
+        self.rejected = 0
+        self.forgets = False
+
+    def __len__(self) -> int:
+        return len(self._entries)
+
+    def __iter__(self) -> Iterator[Entry]:
+        return iter(self._entries.values())
+
+    def member(self, node: NodeId) -> Member | None:
+        entry = self._entries.get(node)
+        return entry.member if entry is not None else None
+
+    def present(self) -> list[Member]:
+        """Alive and suspect members, by id."""
+        return sorted((e.member for e in self if e.member.status not in _GONE), key=lambda member: member.id)
+
+    def has_restarted(self, node: NodeId, started_ms: int) -> bool:
+        """True if another process has replaced this one of a member. Start times do not tell: clocks may go back."""
+        entry = self._entries.get(node)
+        if entry is None or entry.member.started_ms == started_ms:
+            return False
+        return node == self._me or entry.former_ms == started_ms
+
+    def gone_ns(self, now_ns: int, node: NodeId) -> int:
+        """How long ago a member failed or left. It is 0 for the others."""
+        return max(0, now_ns - self._entries[node].since_ns) if node in self._gone else 0
+
+    def counts(self) -> Counter[Status]:
+        """How many members have each status."""
+        return Counter(entry.member.status for entry in self)
+
+    def set_own(self, now_ns: int, me: Member) -> None:
+        """This node's own record, as it publishes it."""
+        held = self._entries.get(me.id)
+        since_ns = held.since_ns if held and held.member.status == me.status else now_ns
+        self._entries[me.id] = Entry(me, since_ns, Lock(now_ns, me.proof))
+
+    def hear(self, now_ns: int, entry: Entry) -> None:
+        """A member sent something."""
+        entry.heard_ns = now_ns
+        self._forget_teller(entry)
+
+    def is_news(self, now_ns: int, member: Member, teller: Endpoint | None = None) -> bool:
+        """True if merging the record would change anything or call for an answer."""
+        if not self._is_possible(member.incarnation):
+            return False
+        entry = self._entries.get(member.id)
+        if entry is None:
+            return not self._has_told_enough(teller)
+        if member.id == self._me:
+            return version(member) >= version(entry.member) and member != entry.member
+        believed = self._believed(now_ns, entry, member)
+        return believed is None or supersedes(believed, entry.member)
+
+    def merge(
+        self, now_ns: int, member: Member, cause: str, *, is_proven: bool = False, teller: Endpoint | None = None
+    ) -> Outcome:
+        """Take over a record from the network if it wins. `is_proven`: the member was asked."""
+        held = self.member(member.id)
+        if not is_credible(member) or not self._is_possible(member.incarnation):
+            self.rejected += 1
+            return UNCHANGED
+        if member.id == self._me and held is not None:
+            return self._about_myself(held, member)
+        if not supersedes(member, held):
+            return UNCHANGED
+        forgotten = None
+        told = self._told_by(teller)
+        if held is None and (len(self._entries) >= MEMBERS_PER_POOL_MAX or len(told) >= MEMBERS_TOLD_MAX):
+            forgotten = self._least_useful(cause, teller) if member.status not in _GONE else None
+            if forgotten is None:
+                self.rejected += 1
+                return UNCHANGED
+            self._remove(forgotten.id)
+        conflict = _conflict(held, member) if held is not None else None
+        if held is not None and not is_proven:
+            believed = self._believed(now_ns, self._entries[member.id], member)
+            if believed is None:
+                return Outcome(conflict=conflict, moved=member)
+            if not supersedes(believed, held):
+                return UNCHANGED
+            member = believed
+        change = self._put(now_ns, held, member, cause)
+        if held is None and teller is not None:
+            self._entries[member.id].teller = teller
+            self._told.setdefault(teller, {})[member.id] = None
+        return Outcome(change=change, conflict=conflict, forgotten=forgotten)
+
+    def _told_by(self, teller: Endpoint | None) -> dict[NodeId, None]:
+        return self._told.get(teller, {}) if teller is not None else {}
+
+    def _has_told_enough(self, teller: Endpoint | None) -> bool:
+        """True if none of the members of which a connection told makes room for another one."""
+        told = self._told_by(teller)
+        return len(told) >= MEMBERS_TOLD_MAX and next(iter(told)) not in self._gone
+
+    def _forget_teller(self, entry: Entry) -> None:
+        if entry.teller is not None:
+            told = self._told[entry.teller]
+            del told[entry.member.id]
+            if not told:
+                del self._told[entry.teller]
+            entry.teller = None
+
+    def _least_useful(self, cause: str, teller: Endpoint | None) -> Member | None:
+        told = self._told_by(teller)
+        if len(told) >= MEMBERS_TOLD_MAX:
+            return None if self._has_told_enough(teller) else self.member(next(iter(told)))
+        for node in self._gone:
+            return self.member(node)
+        if cause == "hello":
+            for entry in islice(reversed(self._entries.values()), LATE_MAX):
+                if entry.heard_ns < 0 and entry.member.id != self._me:
+                    return entry.member
+        return None
+
+    def _remove(self, node: NodeId) -> None:
+        self._forget_teller(self._entries.pop(node))
+        self._gone.pop(node, None)
+
+    def conclude(self, now_ns: int, verdict: Verdict) -> Outcome:
+        """Take over a detector's verdict about the incarnation that the table knows.
+
+        If the verdict is about a higher incarnation, the record of that incarnation must come first: it says what else
+        has changed. `alive` changes nothing here: only the member itself can refute an accusation.
+        `PoolStack.on_verdict` tells the member that it is accused.
+        """
+        held = self.member(verdict.peer)
+        if held is None or held.status == "left":
+            return UNCHANGED
+        if verdict.peer == self._me:
+            accused = verdict.status != "alive" and verdict.incarnation >= held.incarnation
+            is_refuted = accused and self._is_possible(verdict.incarnation)
+            return Outcome(refute=verdict.incarnation) if is_refuted else UNCHANGED
+        if verdict.incarnation != held.incarnation:
+            return UNCHANGED
+        if GRAVITY[verdict.status] <= GRAVITY[held.status]:
+            return UNCHANGED
+        member = structs.replace(held, status=verdict.status)
+        return Outcome(change=self._put(now_ns, held, member, verdict.cause, verdict.by))
+
+    def reap(self, now_ns: int, kept: Container[NodeId] = ()) -> list[NodeId]:
+        """Forget members that have been failed or left for `REAP_AFTER_NS`, unless they are to be `kept`."""
+        old = [node for node in self._gone if node not in kept and self.gone_ns(now_ns, node) >= REAP_AFTER_NS]
+        for node in old:
+            self._remove(node)
+        self.forgets = not kept and (self.forgets or bool(old))
+        return sorted(old)
+
+    def _about_myself(self, mine: Member, member: Member) -> Outcome:
+        """A record of this node that came from elsewhere: an accusation, an older self, or another process."""
+        if mine.status == "left" or version(member) < version(mine) or member == mine:
+            return UNCHANGED
+        conflict = _conflict(mine, member)
+        if conflict is not None and conflict.kept == listens_at(member.address):
+            return Outcome(twin=member)
+        return Outcome(refute=member.incarnation, conflict=conflict)
+
+    def _believed(self, now_ns: int, entry: Entry, member: Member) -> Member | None:
+        """What counts of others' record of a member. None if the member has to be asked."""
+        if entry.member.status in _GONE or not supersedes(member, entry.member):
+            return member
+        held = entry.member
+        if member.speaks != held.speaks and self.understands(member):  # a pool may change its strategies
+            held = structs.replace(held, speaks=member.speaks)
+        return as_believed(now_ns, member, held, entry.since_ns, entry.lock)
+
+    def _is_possible(self, incarnation: int) -> bool:
+        return incarnation <= incarnation_limit(self._wall_ms())
+
+    def _put(self, now_ns: int, held: Member | None, member: Member, cause: str, by: NodeId = "") -> MemberChanged:
+        member = compact(member)
+        entry = self._entries.get(member.id)
+        changed = held is None or held.status != member.status
+        if changed:
+            self._gone.pop(member.id, None)
+            if member.status in _GONE:
+                self._gone[member.id] = None
+        if entry is None:
+            self._entries[member.id] = Entry(member, now_ns, Lock(now_ns, member.proof))
+        else:
+            if entry.member.status in _GONE:  # it has started anew, and may leave at once
+                entry.lock = Lock()
+            entry.lock.show(now_ns, member.proof)
+            if entry.member.started_ms != member.started_ms:
+                entry.former_ms = entry.member.started_ms
+            entry.member = member
+            entry.since_ns = now_ns if changed else entry.since_ns
+        return MemberChanged(_name_of(held, member), member, held.status if held else None, cause, by)
+
+
+def _name_of(held: Member | None, member: Member) -> MemberChange:
+    if held is None:
+        return "joined"
+    if held.status == member.status:
+        return "updated"
+    if member.status == "alive":
+        names: dict[Status, MemberChange] = {"failed": "recovered", "suspect": "refuted", "left": "joined"}
+        return names[held.status]
+    return member.status
+
+
+def _conflict(held: Member, new: Member) -> NameConflict | None:
+    """Two live processes with one id: the one that started later steps aside (ties: the higher address)."""
+    if held.address == new.address or held.started_ms == new.started_ms or held.status != "alive":
+        return None
+    if new.status != "alive":
+        return None
+    older, younger = sorted((held, new), key=lambda member: (member.started_ms, listens_at(member.address)))
+    return NameConflict(held.id, listens_at(older.address), listens_at(younger.address), ours=False)

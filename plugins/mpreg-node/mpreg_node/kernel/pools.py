@@ -1,0 +1,108 @@
+"""The pools that a node is in: entering and leaving them, and forgetting what is long gone.
+
+A node remembers the members that failed, also while it is in another pool, and over a restart. When it is back, it
+tells the pool of those that nobody there knows any more.
+"""
+
+from collections.abc import Callable, Iterator
+
+from mpreg_core.contracts.events import PoolJoined, PoolLeft
+from mpreg_core.ids import NodeId, PoolId, PoolTier
+from mpreg_core.limits import FAILED_REMEMBERED_MAX, POOLS_MAX, REAP_AFTER_NS
+from mpreg_core.units import NS_PER_S
+from mpreg_node.kernel.bindings import FailedMember
+from mpreg_node.kernel.pool_stack import PoolStack
+from mpreg_node.kernel.state import NodeState
+from mpreg_node.kernel.strategy_runner import Hosted
+from mpreg_node.kernel.topics import Topics
+from mpreg_node.wire.seal import KEY_BYTES
+
+
+class Pools:
+    """`channels` are the machines of all pools by the channel of their frames. `_failed` are the members that failed in
+    pools that this node is to come back to.
+
+    `entered` is told of each new pool. `drain` tells the events of this step at once: a pool must hear the last ones
+    before the node leaves it.
+    """
+
+    def __init__(
+        self, state: NodeState, topics: Topics, entered: Callable[[PoolStack], None], drain: Callable[[], None]
+    ) -> None:
+        self._state = state
+        self._topics = topics
+        self._entered = entered
+        self._drain = drain
+        self.channels: dict[int, tuple[PoolStack, Hosted]] = {}
+        self._failed = list(state.remembered.failed)
+
+    def enter(self, pool: PoolId, tier: PoolTier, via: NodeId = "", keys: tuple[bytes, ...] = ()) -> PoolStack:
+        """Be in a pool from now on. `keys` are those of its datagrams: a pool that this node begins gets one."""
+        state = self._state
+        assert len(state.stacks) < POOLS_MAX
+        new_key = state.stream("key", pool, str(state.settings.started_ms)).randbytes(KEY_BYTES)
+        keys = keys or state.remembered.keys.get(pool) or (new_key,)
+        stack = PoolStack(state, pool, tier, keys, self._topics.is_news)
+        state.set_stacks((*state.stacks.values(), stack))
+        self.channels.update((hosted.channel, (stack, hosted)) for hosted in stack.hosted)
+        stack.introduce()
+        self._entered(stack)
+        state.emit(stack, PoolJoined(via, len(stack.table)))
+        return stack
+
+    def leave(self, stack: PoolStack, reason: str) -> None:
+        """Say good-bye to a pool, and be in it no more."""
+        stack.say_goodbye()
+        self._drain()
+        self.withdraw(stack, reason)
+
+    def withdraw(self, stack: PoolStack, reason: str) -> None:
+        """Leave a pool without a good-bye: another node may be in it under this node's id."""
+        self._failed += self._failed_in(stack)
+        for hosted in stack.hosted:
+            del self.channels[hosted.channel]
+            hosted.stop()
+        stack.is_left = True
+        left = ("pool", stack.pool)  # a node may see many pools in its life
+        self._state.counters = {key: count for key, count in self._state.counters.items() if left not in key[1]}
+        self._state.former = {entry.member.id: entry.member.address for entry in stack.table}
+        self._state.set_stacks([other for other in self._state.stacks.values() if other is not stack])
+        self._state.emit(stack, PoolLeft(reason))
+
+    def failed(self) -> tuple[FailedMember, ...]:
+        """The members that failed in the pools of this node and in those that it was in before, the latest first."""
+        found = [each for each in self._failed if self._age_ns(each) < REAP_AFTER_NS]
+        for stack in self._state.lowest_first():
+            found += self._failed_in(stack)
+        return tuple(sorted(found, key=lambda each: (-each.since_s, each.pool, each.member.id))[:FAILED_REMEMBERED_MAX])
+
+    def _failed_in(self, stack: PoolStack) -> Iterator[FailedMember]:
+        offset_ns = self._state.wall_offset_ns
+        for entry in stack.table:
+            if entry.member.status == "failed":
+                yield FailedMember(stack.pool, (entry.since_ns + offset_ns) // NS_PER_S, entry.member)
+
+    def _age_ns(self, failed: FailedMember) -> int:
+        return self._state.now_ns + self._state.wall_offset_ns - failed.since_s * NS_PER_S
+
+    def recall(self, stack: PoolStack) -> None:
+        """This node is in a pool now, and has heard of its members: add those that failed and that nobody named."""
+        here = [each for each in self._failed if each.pool == stack.pool]
+        self._failed = [each for each in self._failed if each.pool != stack.pool]
+        for each in here:
+            if stack.table.get(each.member.id) is None:
+                stack.take(each.member, "remembered", age_ns=self._age_ns(each))
+
+    def reap(self) -> None:
+        """Forget members that are long gone. They vote no more.
+
+        Without a majority, no voter is forgotten: the others may live behind a partition, and decide.
+        """
+        for stack in self._state.lowest_first():
+            voters = stack.counted() or stack.voters.ids
+            has_majority = 2 * len({each.id for each in stack.table.present()}.intersection(voters)) > len(voters)
+            old = stack.table.reap(self._state.now_ns, () if has_majority else {*voters, *stack.voters.ids})
+            for node in old:
+                stack.forget(node)
+            if old:
+                stack.set_voters()

@@ -1,0 +1,313 @@
+"""A strategy's machine at work: the node calls it, does what it asks for, and replaces it if it breaks."""
+
+from collections.abc import Callable, Iterable, Sequence
+from functools import partial
+from typing import Any
+
+from msgspec import Raw, structs
+
+from mpreg_core.contracts.effects import Ask, Effect, Effects, Emit, Persist, Send
+from mpreg_core.contracts.events import Closed, Decided, Event, StrategyFailed
+from mpreg_core.contracts.gossip import Item
+from mpreg_core.contracts.members import Member
+from mpreg_core.contracts.strategy import ConsensusContext, GossipContext, StrategyContext
+from mpreg_core.errors import in_words, place_of
+from mpreg_core.frames.codec import FrameEncoder, FrameError, MessageDecoder, encode_body
+from mpreg_core.ids import PLANE_OF, Family, NodeId, PoolId, PoolTier
+from mpreg_core.limits import DATAGRAM_BYTES_MAX, REAP_AFTER_NS, SEAL_BYTES_MAX
+from mpreg_core.names import Endpoint
+from mpreg_core.units import NEVER_NS, NS_PER_MS, NS_PER_S
+from mpreg_node.kernel.actions import AskOutside, Transmit
+from mpreg_node.kernel.bindings import Part
+from mpreg_node.kernel.context import NodeWithoutPools
+from mpreg_node.kernel.item_store import ItemStore
+from mpreg_node.kernel.member_table import PoolTable
+from mpreg_node.wire.channels import channel_id
+from mpreg_node.wire.seal import Sealer
+
+REBUILDS_MAX = 3
+REBUILD_WINDOW_NS = 60 * NS_PER_S
+
+SHARED = frozenset(("on_members", "on_voters", "on_publish", "on_round_trip", "on_evidence", "on_view", "on_outcome"))
+"""What a machine beside another one is told, too."""
+
+
+class PoolWithoutMachines:
+    """What the machines of a pool share.
+
+    `keys` seal its datagrams. `refused` says who speaks another protocol of a family, and which.
+    `capture` gives the state that a checkpoint of its engine covers. `view_dirty` asks for a new view for its router.
+    """
+
+    def __init__(
+        self, state: NodeWithoutPools, pool: PoolId, tier: PoolTier, keys: tuple[bytes, ...], items: ItemStore
+    ) -> None:
+        self.state = state
+        self.pool = pool
+        self.tier = tier
+        self.keys = keys
+        self.items = items
+        self.table = PoolTable(state.id, lambda: state.wall_ms)
+        self.table.set_own(state.now_ns, state.own_record(tier))
+        self.hosted: tuple[Hosted, ...] = ()
+        self.refused: dict[tuple[NodeId, Family], str] = {}
+        self.capture: Callable[[], bytes] = bytes
+        self.view_dirty = True
+        self.is_left = False
+
+    def has_forgotten(self, item: Item) -> bool:
+        """True for an old record of a node that is no member. Others still have it if they clean up later."""
+        return self.age_ns(item) >= REAP_AFTER_NS and self.table.get(item.key.partition("/")[2]) is None
+
+    def age_ns(self, item: Item) -> int:
+        """How long ago an item was written."""
+        return max(0, self.state.wall_ms - item.born_ms) * NS_PER_MS
+
+    def strange(self, member: Member) -> dict[Family, tuple[str, str]]:
+        """The families in which a member and this node have no protocol in common: what each of the two speaks."""
+        common, strange = set[Family](), dict[Family, tuple[str, str]]()
+        for theirs in member.speaks:
+            for part in (hosted.part for hosted in self.hosted):
+                if part.family == theirs.family:
+                    low, high = max(part.wire[0], theirs.wire_min), min(part.wire[1], theirs.wire_max)
+                    if theirs.strategy == part.protocol and low <= high:
+                        common.add(part.family)
+                    else:
+                        ours_text = f"{part.protocol}/{part.wire[0]}-{part.wire[1]}"
+                        theirs_text = f"{theirs.strategy}/{theirs.wire_min}-{theirs.wire_max}"
+                        strange.setdefault(part.family, (ours_text, theirs_text))
+        return {family: words for family, words in strange.items() if family not in common}
+
+    def as_told_to(self, family: Family, members: Sequence[Member]) -> Sequence[Member]:
+        """Tell detector and gossip that a member has left if it speaks another protocol: it cannot answer them.
+
+        An engine hears of all members. Otherwise two groups with different engines could both have a majority.
+        """
+        if not self.refused or family == "consensus":
+            return members
+        return [
+            structs.replace(member, status="left") if (member.id, family) in self.refused else member
+            for member in members
+        ]
+
+
+def _due_ns(machine: Any) -> int:
+    due_ns: int | None = machine.next_deadline()
+    return NEVER_NS if due_ns is None else due_ns
+
+
+class Hosted:
+    """The machine of one family in a pool.
+
+    `sealer` makes its datagrams, `streamed` its frames on streams. `due_ns` is when it wants to be called,
+    `heard_ns` when a message for it last came in.
+
+    If a machine raises, it has a bug. Its state is unknown then, so the node goes on with a new machine. But it stops a
+    consensus engine, and a machine that breaks more than `REBUILDS_MAX` times a minute. If an engine `follows` another,
+    it has frames and records of its own: some members may still close the one before.
+
+    `beside` is a second machine of the family (`node/beside.py`). If `muted` is set, it gets the events of this one.
+    """
+
+    __slots__ = (
+        "_breaks", "_state", "beside", "channel", "decoder", "due_ns", "follows", "heard_ns", "journal", "machine",
+        "muted", "part", "plane", "sealer", "sent_bytes", "stack", "stopped", "streamed",
+    )  # fmt: skip
+
+    def __init__(
+        self,
+        stack: PoolWithoutMachines,
+        part: Part,
+        follows: Closed | None = None,
+        decided: Sequence[Decided] | None = None,
+    ) -> None:
+        state, place = stack.state, "" if follows is None else f"/{follows.number}"
+        self.stack = stack
+        self._state = state
+        self.part = part
+        self.plane = PLANE_OF[part.family]
+        self.follows = follows
+        self.channel = channel_id(state.settings.federation, stack.pool, part.family, part.protocol + place)
+        self.journal = state.journal(f"{stack.pool}/consensus{place}")
+        self.decoder = MessageDecoder(part.messages)
+        self.sealer = Sealer(self.channel, state.id, stack.keys)
+        self.streamed = FrameEncoder(self.channel, state.id)
+        self.stopped = False
+        self.heard_ns = self.sent_bytes = 0
+        self.beside: Hosted | None = None
+        self.muted: Callable[[Event], object] | None = None
+        self._breaks: list[int] = []
+        self.build(decided)
+
+    def build(self, decided: Sequence[Decided] | None = None) -> None:
+        """Have a new machine."""
+        stack, state, part = self.stack, self._state, self.part
+        me = stack.table.member(state.id)
+        assert me is not None
+        rng = state.stream(stack.pool, part.family, part.strategy)
+        place, federation = (me, stack.pool, stack.tier, rng, state.now_ns), state.settings.federation
+        context: StrategyContext | GossipContext | ConsensusContext
+        if part.family == "gossip":
+            context = GossipContext(*place, stack.items, federation=federation)
+        elif part.family == "consensus":
+            given = self.journal.records(), lambda: stack.capture(), self.follows, decided
+            context = ConsensusContext(*place, *given, federation=federation)
+        else:
+            context = StrategyContext(*place, federation=federation)
+        self.machine: Any = part.create(context)
+        self.due_ns = _due_ns(self.machine)
+
+    def stop(self) -> None:
+        """Never call the machine again."""
+        self.stopped, self.due_ns = True, NEVER_NS
+        if self.part.companion is not None:
+            self._state.actions.append(AskOutside(self.stack.pool, None))
+
+    # calls
+
+    def call(self, name: str, *arguments: object) -> None:
+        """Call the machine with `now_ns` first, and carry out its effects."""
+        if self.beside is not None and name in SHARED:
+            self.beside.call(name, *arguments)
+        if self.stopped:
+            return
+        machine = self.machine
+        try:
+            effects = getattr(machine, name)(self._state.now_ns, *arguments)
+            self.due_ns = _due_ns(machine)
+        except Exception as error:
+            self.raised(name, error)
+            return
+        if effects:
+            self.apply(effects)
+
+    def receive(self, source: NodeId, body: Raw) -> None:
+        """A frame's body came in on the channel of the machine. Raises `FrameError` if it does not decode."""
+        if (source, self.part.family) in self.stack.refused:
+            raise FrameError("channel_refused", f"{source} speaks another version of {self.part.family}")
+        message = self.decoder.decode(body)
+        self.heard_ns = self._state.now_ns
+        self.call("on_message", source, message)
+
+    def on_deadline(self) -> None:
+        """Call the machine if its time has come."""
+        now_ns = self._state.now_ns
+        if self.due_ns <= now_ns:
+            self.call("on_deadline")
+            if self.due_ns <= now_ns:
+                self._broke(f"next_deadline is not later than now after on_deadline ({self.due_ns})")
+
+    # effects
+
+    def apply(self, effects: Effects) -> None:
+        """Carry out effects in order; those behind a `Persist` wait for the disk."""
+        for index, effect in enumerate(effects):
+            kind = type(effect)
+            if kind is Send:
+                self._send(effect)  # type: ignore[arg-type]
+            elif kind is Emit:
+                if self.muted is None:
+                    self._state.events.append((self.stack, effect.event))  # type: ignore[union-attr]
+                else:
+                    self.muted(effect.event)  # type: ignore[union-attr]
+            elif isinstance(effect, Persist) and self.part.family == "consensus":
+                go_on = partial(self._go_on, effect, effects[index + 1 :])
+                self.journal.append(effect.record, go_on, checkpoint=effect.checkpoint)
+                return
+            elif isinstance(effect, Ask) and self.part.companion is not None:
+                self._state.actions.append(AskOutside(self.stack.pool, effect.question))
+            else:
+                self._broke(f"expected Send, Emit or (consensus only) Persist, got {effect!r:.80}")
+                return
+
+    def _go_on(self, persist: Persist, rest: Sequence[Effect]) -> None:
+        """A record of the engine is durable: carry out what waited for it, and tell the engine."""
+        if not self.stack.is_left:
+            self.apply(rest)
+            self.call("on_persisted", persist.token)
+
+    def _send(self, send: Send) -> None:
+        endpoints = self._reachable(send.to)
+        if not endpoints:
+            return
+        try:
+            body = encode_body(send.message)
+            lane = send.lane
+            if lane != "datagram" or len(frame := self.sealer.frame(body)) > DATAGRAM_BYTES_MAX - SEAL_BYTES_MAX:
+                lane, frame = "stream", self.streamed.frame(body)
+            self.sent_bytes += len(frame) * len(endpoints)
+            if lane == "datagram":
+                endpoints = self._by_datagram(send.to, endpoints, body)
+            if endpoints:
+                self._state.actions.append(Transmit(endpoints, self.plane, lane, frame))
+        except (FrameError, TypeError, ValueError, OverflowError) as error:
+            self._broke(f"message cannot be sent: {error}")
+
+    def _by_datagram(self, to: Iterable[NodeId], endpoints: tuple[Endpoint, ...], body: bytes) -> tuple[Endpoint, ...]:
+        """The endpoints that datagrams reach. The others get the message by stream."""
+        state, paths = self._state, self._state.paths
+        for node in to:
+            paths.sent.setdefault((node, self.plane), state.now_ns)
+        if paths.by_stream.isdisjoint(endpoints):
+            return endpoints
+        blocked = tuple(each for each in endpoints if each in paths.by_stream)
+        state.actions.append(Transmit(blocked, self.plane, "stream", self.streamed.frame(body)))
+        return tuple(each for each in endpoints if each not in paths.by_stream)
+
+    def _reachable(self, to: Iterable[NodeId]) -> tuple[Endpoint, ...]:
+        stack, family, plane = self.stack, self.part.family, self.plane
+        found: list[Endpoint] = []
+        for node in to:
+            entry = stack.table.get(node)
+            is_gone = entry is None or (entry.member.status == "left" and family != "consensus")  # it may still vote
+            if entry is None or is_gone or node == self._state.id:
+                self._state.count("mpreg_sends_skipped_total", pool=stack.pool, plane=plane)
+            elif not stack.refused or (node, family) not in stack.refused:
+                address = entry.member.address
+                found.append(Endpoint(address.host, address.port(plane)))
+        return tuple(found)
+
+    # breaches
+
+    def raised(self, name: str, error: Exception) -> None:
+        """The machine raised in a call."""
+        self._broke(f"{type(error).__name__} in {name}: {error} ({place_of(error)})")
+
+    def _broke(self, error: str) -> None:
+        """The machine broke its contract. Go on with a new one, unless this happens too often."""
+        now_ns, part, stack = self._state.now_ns, self.part, self.stack
+        self._breaks = [at for at in self._breaks if now_ns - at < REBUILD_WINDOW_NS][-REBUILDS_MAX:]
+        self._breaks.append(now_ns)
+        if part.family == "consensus" or len(self._breaks) > REBUILDS_MAX:
+            self.stop()
+        self._state.count("mpreg_plugin_errors_total", pool=stack.pool, plugin=part.strategy)
+        self._state.emit(stack, StrategyFailed(part.family, part.strategy, error, self.stopped))
+        if not self.stopped:
+            self.renew()
+
+    def change(self, part: Part) -> None:
+        """Go on with other options, or another strategy of the same protocol. Not for engines: they made promises."""
+        assert part.family != "consensus", "an engine keeps its options until the node starts again"
+        self.part = part
+        if not self.stopped:
+            self.renew()
+
+    def renew(self) -> None:
+        """Go on with a new machine, and tell it of the members of the pool."""
+        stack, part = self.stack, self.part
+        try:
+            self.build()
+        except Exception as error:  # it cannot even be built: stop it rather than the node
+            self.stop()
+            text = f"cannot be rebuilt: {in_words(error)} ({place_of(error)})"
+            self._state.emit(stack, StrategyFailed(part.family, part.strategy, text, True))
+            return
+        self.introduce()
+
+    def introduce(self) -> None:
+        """Tell a new machine of the members of the pool."""
+        stack, family = self.stack, self.part.family
+        if family == "routing":
+            stack.view_dirty = True
+        else:
+            self.call("on_members", stack.as_told_to(family, [entry.member for entry in stack.table]))

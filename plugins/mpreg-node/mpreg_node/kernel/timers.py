@@ -1,0 +1,102 @@
+"""When the parts of a node want to be called, and calling them. A part that raises rests, and the others go on."""
+
+from collections.abc import Callable, Sequence
+from typing import Protocol
+
+from mpreg_core.units import NEVER_NS, NS_PER_S
+from mpreg_node.kernel.pool_stack import PoolStack
+from mpreg_node.kernel.state import NodeState
+from mpreg_node.kernel.strategy_runner import Hosted
+
+REST_NS = NS_PER_S
+"""If a part raises, it is not called for so long. Otherwise the driver would call it again at once, for ever."""
+
+
+class Timed(Protocol):
+    """A part with a deadline. Each step of the node reads it, so it is an attribute wherever that is possible."""
+
+    @property
+    def due_ns(self) -> int:
+        """When to call `on_deadline`; `NEVER_NS` for never."""
+
+    def on_deadline(self) -> object:
+        """The time has come."""
+
+
+class Round:
+    """Work that comes round after each `period_ns`, or sooner in a hurry."""
+
+    def __init__(self, state: NodeState, period_ns: Callable[[], int], work: Callable[[], None]) -> None:
+        self._state = state
+        self._period_ns = period_ns
+        self._work = work
+        self.due_ns = 0
+
+    def on_deadline(self) -> None:
+        self.due_ns = self._state.now_ns + self._period_ns()
+        self._work()
+
+    def hurry(self, by_ns: int | None = None) -> None:
+        """Do it by then at the latest; without a time, now."""
+        self.due_ns = min(self.due_ns, self._state.now_ns if by_ns is None else by_ns)
+
+
+class Timers:
+    """The machines of the pools, then the parts in the order in which they were added."""
+
+    def __init__(self, state: NodeState) -> None:
+        self._state = state
+        self._parts: list[Timed] = []
+        self._rests: dict[Timed, int] = {}  # until when
+
+    def add(self, parts: Sequence[Timed]) -> None:
+        self._parts.extend(parts)
+
+    def next_deadline(self) -> int:
+        """When to call `on_deadline` at the latest."""
+        try:
+            due = [part.due_ns for part in self._parts]
+        except Exception:
+            due = [self._due_ns(part) for part in self._parts]
+        if self._rests:
+            due = [max(due_ns, self._rests.get(part, 0)) for due_ns, part in zip(due, self._parts, strict=True)]
+        for stack in self._state.lowest_first():
+            due += [hosted.due_ns for hosted in self._awake(stack)]
+        return min(due, default=NEVER_NS)
+
+    def _awake(self, stack: PoolStack) -> Sequence[Hosted]:
+        """The pool's machines. If its transport reaches nobody, the failure detector rests: silence proves nothing."""
+        if stack.tier not in self._state.cut_off:
+            return stack.hosted
+        return [hosted for hosted in stack.hosted if hosted.part.family != "failure_detector"]
+
+    def on_deadline(self) -> None:
+        """Call all whose time has come."""
+        now_ns, errors = self._state.now_ns, self._state.core_errors
+        for stack in self._state.lowest_first():
+            for hosted in self._awake(stack):
+                if hosted.due_ns <= now_ns:
+                    errors.attempt("a strategy's timer", hosted.on_deadline)
+        for part in self._parts:
+            try:  # this runs at each deadline, and a call would take most of the time
+                due_ns = part.due_ns
+            except Exception:
+                due_ns = self._due_ns(part)
+            if due_ns <= now_ns and self._rests.get(part, 0) <= now_ns:
+                self._rests.pop(part, None)
+                if not errors.attempt(f"the timer {type(part).__name__}", self._call, part, due_ns):
+                    self._rests[part] = now_ns + REST_NS
+
+    def _call(self, part: Timed, due_ns: int) -> None:
+        """Call a part. Raises if the driver would do so again at once, for ever."""
+        part.on_deadline()
+        if part.due_ns == due_ns < self._state.now_ns:  # else it hurries
+            raise RuntimeError(f"due_ns is still {due_ns} after on_deadline: set it to the next time, or to NEVER_NS")
+
+    def _due_ns(self, part: Timed) -> int:
+        """The deadline of a part. One that cannot say it has none."""
+        try:
+            return part.due_ns
+        except Exception as error:
+            self._state.core_errors.add(f"the deadline of {type(part).__name__}", error)
+            return NEVER_NS

@@ -1,0 +1,111 @@
+"""Which hub serves this node, since when, and whether the node is on its way to another hub.
+
+A node is attached while a live hub of the parent tier leads its upper pool.
+"""
+
+from mpreg_core.contracts.events import ParentChanged
+from mpreg_core.contracts.members import Member
+from mpreg_core.ids import NodeId, PoolTier
+from mpreg_core.units import NS_PER_S
+from mpreg_node.kernel.events import HomeLost
+from mpreg_node.kernel.state import NodeState
+
+MOVING_NS = 10 * NS_PER_S
+"""If a node has lost its hub, it counts as on its way to another for so long."""
+
+MOVED_NS = NS_PER_S
+"""How long a new pool needs to tell the node what it knows."""
+
+
+class Uplink:
+    """`lost_ns` is when this node lost its hub. It is None while the node has one, and before it had its first."""
+
+    def __init__(self, state: NodeState) -> None:
+        self._state = state
+        self._told: NodeId | None = None  # the hub that was stated last
+        self._attached_ns = state.now_ns
+        self._moving_until_ns = 0
+        self.lost_ns: int | None = None
+
+    @property
+    def hub(self) -> NodeId | None:
+        """The hub that serves this node now, if one does."""
+        return self._state.parent if self.attached() else None
+
+    def attached(self) -> bool:
+        """True while a live, serving hub leads the pool above (or this node leads it itself)."""
+        if self._state.parent_tier is None:
+            return True
+        parent = self._parent()
+        return parent is not None and serves(parent, self._state.upper)
+
+    def at_home(self) -> bool:
+        """True if the parent is the configured one."""
+        home = self._state.home_hub
+        return home is None or home == self._state.parent
+
+    def is_moving(self) -> bool:
+        """True between the loss of a hub and a moment after the next has taken this node in."""
+        return self._state.now_ns < self._moving_until_ns
+
+    def is_settled(self) -> bool:
+        """True if this node has had its hub for a while: it knows what the federation serves."""
+        return self.attached() and self._state.now_ns - self._attached_ns >= MOVED_NS
+
+    def is_stranded(self) -> bool:
+        """True if nobody reaches this node: it leads no pool, and has had no hub for a while."""
+        return self._state.lower is None and not self.attached() and not self.is_moving()
+
+    def move(self, parent: NodeId | None, reason: str) -> None:
+        """Another hub serves this node, or none."""
+        state, previous = self._state, self._state.parent
+        if parent == previous:
+            return
+        if previous is not None:
+            self._moving_until_ns = state.now_ns + MOVED_NS
+            if previous == state.home_hub:
+                state.emit(None, HomeLost(state.now_ns - self._attached_ns))
+        state.parent = parent
+        self._attached_ns = state.now_ns
+        self.tell(parent, reason)
+
+    def start_anew(self) -> None:
+        """This node has no hub yet, and is on its way to one."""
+        self.lost_ns = None
+        self._moving_until_ns = self._state.now_ns + MOVING_NS
+
+    def mark_lost(self) -> bool:
+        """The hub no longer serves this node. True if that is news."""
+        if is_news := self.lost_ns is None and self._state.parent is not None:
+            self.lost_ns, self._moving_until_ns = self._state.now_ns, self._state.now_ns + MOVING_NS
+        return is_news
+
+    def mark_back(self) -> None:
+        """The hub serves this node. If it was lost, it is back."""
+        if self.lost_ns is not None:
+            self.lost_ns, self._moving_until_ns = None, self._state.now_ns + MOVED_NS
+            self.tell(self._state.parent, "it is back")
+
+    def tell(self, hub: NodeId | None, reason: str) -> None:
+        """State which hub serves this node, if that is news."""
+        if hub != self._told:
+            previous, self._told = self._told, hub
+            self._state.emit(None, ParentChanged(hub, previous, reason))
+
+    def why_lost(self) -> str:
+        """For people: what happened to the hub."""
+        parent = self._parent()
+        if parent is None:
+            return "is in no pool of this node any more"
+        if parent.status in ("failed", "left"):
+            return parent.status
+        return "drains" if parent.draining else "does not lead the pool any more"
+
+    def _parent(self) -> Member | None:
+        upper = self._state.upper_stack()
+        return upper.table.member(self._state.parent) if upper is not None and self._state.parent else None
+
+
+def serves(hub: Member, tier: PoolTier) -> bool:
+    """True if a member of a pool of a tier leads it now, and goes on doing so."""
+    return hub.leads(tier) and hub.status in ("alive", "suspect") and not hub.draining

@@ -1,0 +1,299 @@
+"""From what a node knows of itself to its health: pure, so that each rule is a row in a test.
+
+`degraded` still serves what its consistency allows (DESIGN 7: a partition is the normal case); `unhealthy` should get
+no traffic, and `/health` answers 503. Draining overrides both.
+"""
+
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field
+from types import MappingProxyType
+from typing import NamedTuple, TypeAlias
+
+from mpreg_core.api.messages import Json
+from mpreg_core.api.node import AddedCheck, Check, Health, HealthReport, PoolStatus, Status
+from mpreg_core.errors import in_words, place_of
+from mpreg_core.ids import Family, PoolId, PoolTier
+from mpreg_core.limits import OUTBOX_BYTES_MAX
+from mpreg_node.kernel.feature import Usage
+
+SILENCE_S = 120.0
+"""A pool with other live members that sends nothing for this long is worth a look: at rest, gossip is rare."""
+
+OUTBOX_FULL_SHARE = 0.8
+STORE_WARNING_SHARE = 0.8
+
+STRANGERS_NAMED = 5
+"""Of the members that speak another protocol; of the others there is only the number."""
+
+ONE_STRATEGY = "select one strategy for the whole pool"
+STOPPED = "stopped after errors; restart the node, or give the pool another strategy"
+
+LOCKED_OUT_S = 10.0
+"""If others have the same keys, some datagram can be opened in this time."""
+
+CERTIFICATE_DAYS_MIN = 14
+"""A node whose certificate ends sooner is degraded."""
+
+MIB = 1 << 20
+ROOM_BYTES_MIN = 1024 * MIB
+ROOM_SHARE_MIN = 0.05
+"""A disk is nearly full if it has less than both of these left."""
+
+DAY_S = 86_400.0
+
+_GRAVITY: tuple[Health, ...] = ("healthy", "degraded", "unhealthy")
+
+
+class Quorum(NamedTuple):
+    """A pool's consensus: yes votes `needed`, and voters `reachable` now."""
+
+    needed: int
+    reachable: int
+
+
+class Certificate(NamedTuple):
+    """This node's own: valid for `age_s` already and `left_s` more. `refused`: why newer files are not used."""
+
+    age_s: float
+    left_s: float
+    refused: str = ""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Observed:
+    """What the checks look at. What is not known may be left out: its check then goes by the rest.
+
+    `gossip_age_s` and `heard_age_s` are seconds since a pool's gossip, and since any frame at all, last came in;
+    `undecided` says why a pool does not decide, as its engine tells; `storage_error` is the journal's last failure,
+    empty once it writes again; `room` is how many bytes the disk has left, and how many it has; `outbox_bytes` waits
+    for the fullest peer; `strangers` names the members that speak another protocol of a family, with both protocols.
+    `is_stranded` says that nobody reaches the node, for it leads no pool and has had no hub for a while. `stopped`
+    names the strategies that broke too often, with their pools. `certificate` is None without TLS. `locked_out_s` says
+    for how long datagrams have come of which none could be opened. `cut_off` says, by tier, why a pool's transport
+    reaches nobody. `alone` says that a global hub has met none of its seeds. `address_doubt` says why other machines
+    may be unable to use the node's address. `clock_ahead_s` is the error of the system clock, and `clock_reference`
+    the node that shows it; without
+    `has_majority_time`, that node may be the wrong one. The probes tell of gossip that does not arrive (`unspread`),
+    of paths that do not work (`unreachable`) and of a disk that is late (`disk_delay`).
+    """
+
+    status: Status
+    gossip_age_s: Mapping[PoolId, float] = field(default_factory=dict)
+    heard_age_s: Mapping[PoolId, float] = field(default_factory=dict)
+    quorums: Mapping[PoolId, Quorum] = field(default_factory=dict)
+    undecided: Mapping[PoolId, str] = field(default_factory=dict)
+    storage_error: str = ""
+    room: tuple[int, int] | None = None
+    usage: Sequence[Usage] = ()
+    outbox_bytes: float = 0.0
+    strangers: Mapping[Family, Sequence[str]] = field(default_factory=dict)
+    is_stranded: bool = False
+    stopped: Mapping[Family, Sequence[str]] = field(default_factory=dict)
+    certificate: Certificate | None = None
+    locked_out_s: float = 0.0
+    cut_off: Mapping[PoolTier, str] = field(default_factory=dict)
+    alone: str = ""
+    address_doubt: str = ""
+    clock_ahead_s: float = 0.0
+    clock_reference: str = ""
+    has_majority_time: bool = True
+    unspread: Mapping[PoolId, str] = field(default_factory=dict)
+    unreachable: Sequence[str] = ()
+    disk_delay: str = ""
+
+
+Finding: TypeAlias = tuple[Health, str]
+"""How bad it is, and the reason for people."""
+
+Seen: TypeAlias = tuple[dict[str, Json], list[Finding]]
+"""The details that a check always tells, and what it found wrong."""
+
+
+def assess(observed: Observed, added: Mapping[str, AddedCheck] = MappingProxyType({})) -> HealthReport:
+    """The report of `GET /health`: all checks, and the worst of them unless the node drains."""
+    checks = {name: _check(observed, name) for name in _CHECKS}
+    checks |= {name: _added(check, checks) for name, check in added.items()}
+    state = observed.status.node.state
+    worst = max((check.status for check in checks.values()), key=_GRAVITY.index)
+    return HealthReport("draining" if state in ("draining", "stopped") else worst, checks)
+
+
+def _added(check: AddedCheck, checks: Mapping[str, Check]) -> Check:
+    try:
+        return check(checks)
+    except Exception as error:  # the program's, and the report must come all the same
+        return Check("unhealthy", {"reasons": [f"the check failed: {in_words(error)} ({place_of(error)})"]})
+
+
+def _check(observed: Observed, name: str) -> Check:
+    """One check: as bad as the worst that it found. The strategy that it is about may have stopped, or be alone."""
+    details, found = _CHECKS[name](observed)
+    if name in _STRATEGIES:
+        family, effect = _STRATEGIES[name]
+        stopped, strangers = observed.stopped.get(family, ()), observed.strangers.get(family, ())
+        found = [
+            *(("unhealthy", f"{text} {STOPPED}") for text in stopped),
+            *found,
+            *(("degraded", f"{words}: {effect}; {ONE_STRATEGY}") for words in strangers[:STRANGERS_NAMED]),
+        ]
+        if len(strangers) > STRANGERS_NAMED:
+            found.append(("degraded", f"and {len(strangers) - STRANGERS_NAMED} more"))
+    if found:
+        details["reasons"] = [reason for _, reason in found]
+    return Check(max((status for status, _ in found), key=_GRAVITY.index, default="healthy"), details)
+
+
+def _peers(pool: PoolStatus) -> int:
+    """Live members of the pool beside this node."""
+    return max(pool.alive - 1, 0)
+
+
+def _silence(observed: Observed, ages: Mapping[PoolId, float], what: str) -> list[Finding]:
+    return [
+        ("degraded", f"{pool.id}: no {what} for {ages[pool.id]:.0f} s from {_peers(pool)} live peers")
+        for pool in observed.status.pools
+        if _peers(pool) and ages.get(pool.id, 0.0) > SILENCE_S
+    ]
+
+
+def _gossip(observed: Observed) -> Seen:
+    details: dict[str, Json] = {pool.id: {"alive": pool.alive} for pool in observed.status.pools}
+    found = _silence(observed, observed.gossip_age_s, "gossip")
+    return details, found + [("degraded", f"{pool}: {why}") for pool, why in observed.unspread.items()]
+
+
+def _membership(observed: Observed) -> Seen:
+    """Degraded where fewer than half of those that did not leave are alive: the wrong side of a partition."""
+    pools = observed.status.pools
+    details: dict[str, Json] = {
+        pool.id: {"alive": pool.alive, "suspect": pool.suspect, "failed": pool.failed} for pool in pools
+    }
+    return details, [
+        ("degraded", f"{pool.id}: only {pool.alive} of {total} members are alive")
+        for pool in pools
+        if 2 * pool.alive < (total := pool.alive + pool.suspect + pool.failed)
+    ]
+
+
+def _consensus(observed: Observed) -> Seen:
+    quorums = sorted(observed.quorums.items())
+    why = {pool: f"{pool}: {text}" for pool, text in observed.undecided.items()}
+    why |= {pool: lacking(pool, each.reachable, each.needed) for pool, each in quorums if each.reachable < each.needed}
+    return {pool: each._asdict() for pool, each in quorums}, [("degraded", why[pool]) for pool in sorted(why)]
+
+
+def lacking(pool: PoolId, reachable: int, needed: int) -> str:
+    """The reason if a pool has too few voters."""
+    return f"{pool}: {reachable} voters are reachable, {needed} are needed"
+
+
+def _transport(observed: Observed) -> Seen:
+    found = _silence(observed, observed.heard_age_s, "frame")
+    if observed.outbox_bytes > OUTBOX_FULL_SHARE * OUTBOX_BYTES_MAX:
+        reason = f"{observed.outbox_bytes:.0f} bytes wait for one peer; the bound is {OUTBOX_BYTES_MAX}"
+        found.append(("degraded", reason))
+    if observed.locked_out_s > LOCKED_OUT_S:
+        reason = "no datagram of other nodes can be opened: compare security.gossip_keys by `mpreg keys list`"
+        found.append(("degraded", reason))
+    found += [("degraded", f"nobody in the {tier} pool is reached: {why}") for tier, why in observed.cut_off.items()]
+    if observed.address_doubt:
+        found.append(("degraded", observed.address_doubt))
+    return {"outbox_bytes": observed.outbox_bytes}, found
+
+
+def _reachability(observed: Observed) -> Seen:
+    return {}, [("degraded", why) for why in observed.unreachable]
+
+
+def _storage(observed: Observed) -> Seen:
+    found: list[Finding] = [("degraded", why) for usage in observed.usage if (why := _shortage(usage))]
+    if observed.storage_error:
+        return {}, [("unhealthy", f"the journal cannot be written: {observed.storage_error}"), *found]
+    if observed.disk_delay:
+        found.append(("degraded", observed.disk_delay))
+    left, size = observed.room or (ROOM_BYTES_MIN, 0)
+    if left < min(ROOM_BYTES_MIN, ROOM_SHARE_MIN * size):
+        found.append(("degraded", f"the disk of node.data_dir is nearly full: {left / MIB:.0f} MiB are left"))
+    return {}, found
+
+
+def _shortage(usage: Usage) -> str:
+    if usage.used < STORE_WARNING_SHARE * usage.limit:
+        return ""
+    state = "full" if usage.used + usage.largest > usage.limit else f"{100 * usage.used // usage.limit} % full"
+    return f"{usage.store} is {state}: {usage.used} of {usage.limit} {usage.unit}; {usage.advice}"
+
+
+def _clock(observed: Observed) -> Seen:
+    ahead_s, node = observed.clock_ahead_s, observed.clock_reference
+    if not ahead_s:
+        return {}, []
+    if node:
+        reason = f"is {abs(ahead_s):.0f} s {'ahead of' if ahead_s > 0 else 'behind'} that of {node}, whose time is used"
+        if not observed.has_majority_time:
+            reason += "; no majority says which is right, so check both"
+    else:
+        reason = f"was set {'forward' if ahead_s > 0 else 'back'} by {abs(ahead_s):.0f} s; the time before is used"
+    return {"ahead_s": round(ahead_s, 1)}, [("degraded", f"the system clock {reason}")]
+
+
+def _certificates(observed: Observed) -> Seen:
+    own = observed.certificate
+    if own is None:
+        return {}, []
+    found = [finding] if (finding := judge(own)) else []
+    if own.refused:
+        found.append(("degraded", f"the files have changed and are not used: {own.refused}"))
+    return {"days_left": round(own.left_s / DAY_S, 1) + 0.0}, found  # never -0.0
+
+
+def judge(own: Certificate) -> Finding | None:
+    """What is wrong about the time of a node's certificate."""
+    days = own.left_s / DAY_S
+    span = f"{abs(days):.1f} days" if abs(days) >= 1 else f"{24 * abs(days):.1f} hours"
+    if days <= 0:
+        return "unhealthy", f"this node's certificate expired {span} ago, and other nodes refuse it: renew it"
+    if own.age_s < 0:
+        return "unhealthy", "this node's certificate is not valid yet: compare the clock of this machine with others"
+    if days < CERTIFICATE_DAYS_MIN:
+        return "degraded", f"this node's certificate expires in {span}: renew it"
+    return None
+
+
+def _hub(observed: Observed) -> Seen:
+    status = observed.status
+    node, parent = status.node, status.parent_hub
+    found: list[Finding] = []
+    if node.state in ("starting", "joining"):
+        found = [("unhealthy", f"the node is {node.state}")]
+    elif parent is None and node.hub_tier != "global":
+        others = max((_peers(pool) for pool in status.pools if pool.tier != node.hub_tier), default=0)
+        who = {0: "nobody else", 1: "one other member"}.get(others, f"{others} other members")
+        left = f"{who} of the pool above {'are' if others > 1 else 'is'} alive"
+        found = [("unhealthy" if observed.is_stranded else "degraded", f"no hub; as far as this node knows, {left}")]
+    if found:
+        found += [(found[0][0], why) for why in status.hub_trouble]
+    elif observed.alone:
+        found = [("degraded", observed.alone)]
+    return {"parent": parent, "children": len(status.children), "state": node.state}, found
+
+
+_STRATEGIES: dict[str, tuple[Family, str]] = {
+    "gossip_protocol": ("gossip", "the two do not exchange news"),
+    "membership_protocol": ("failure_detector", "this node cannot tell whether it is alive"),
+    "consensus_manager": ("consensus", "the two do not count each other's votes"),
+    "hub": ("routing", "requests may take a longer way"),
+}
+"""Check -> the family that it is about, and what follows if a member speaks another protocol of that family."""
+
+_CHECKS: dict[str, Callable[[Observed], Seen]] = {
+    "gossip_protocol": _gossip,
+    "membership_protocol": _membership,
+    "consensus_manager": _consensus,
+    "transport": _transport,
+    "storage": _storage,
+    "certificates": _certificates,
+    "hub": _hub,
+    "clock": _clock,
+    "reachability": _reachability,
+}

@@ -1,0 +1,134 @@
+"""Spans around requests, exported by OTLP as `monitoring.tracing` says. It needs the extra `otel`.
+
+Each request is one trace: a span from the question to its answer at the node that asks, below the program's own span.
+In it is one for each node that handed the request on, and one around the handler. The `traceparent` of W3C Trace
+Context goes along with the request. Names follow OpenTelemetry's conventions for RPC spans (`rpc.system.name`,
+`rpc.method`).
+"""
+
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from functools import partial
+from threading import Thread
+from typing import TYPE_CHECKING
+from urllib.parse import urlsplit
+
+from anyio import to_thread
+from opentelemetry.context import Context
+from opentelemetry.trace import SpanKind, Status, StatusCode, TracerProvider
+from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
+
+from mpreg_core import __version__
+from mpreg_core.api.messages import Handler, Payload, Request
+from mpreg_core.contracts.events import RequestPassed
+from mpreg_core.errors import MpregError
+from mpreg_core.ids import NodeId
+
+if TYPE_CHECKING:
+    from opentelemetry.sdk.trace import TracerProvider as Exporting
+
+    from mpreg_node.config.model import NodeConfig
+
+CLOSE_S = 2.0
+"""How long a node that stops waits until its last spans are exported."""
+
+_TRACE_PARENT = "traceparent"
+_propagator = TraceContextTextMapPropagator()
+
+
+class Traces:
+    """The spans of one node."""
+
+    def __init__(self, node: NodeId, provider: TracerProvider) -> None:
+        self._node = node
+        self._tracer = provider.get_tracer("mpreg", __version__)
+
+    @contextmanager
+    def asking(self, service: str, parent: str = "") -> Iterator[str]:
+        """The time until the answer to a request. Gives the `traceparent` that goes along with the request.
+
+        `parent` is the caller's `traceparent`, if the caller is not this program.
+        """
+        with self._span(service, SpanKind.CLIENT, _context(parent) if parent else None):
+            carrier: dict[str, str] = {}
+            _propagator.inject(carrier)
+            yield carrier.get(_TRACE_PARENT, "")
+
+    def handler(self, handler: Handler) -> Handler:
+        """The same handler, with a span around each call."""
+
+        async def traced(request: Request) -> Payload:
+            with self._span(request.service, SpanKind.SERVER, _context(request.trace)):
+                return await handler(request)
+
+        return traced
+
+    def passed(self, event: RequestPassed) -> None:
+        """This node handed a request on, and the answer has just come back."""
+        end_ns = time.time_ns()
+        span = self._tracer.start_span(
+            f"mpreg {event.service}",
+            _context(event.trace),
+            SpanKind.INTERNAL,
+            self._about(event.service),
+            start_time=end_ns - event.duration_ns,
+        )
+        if event.outcome != "ok":
+            span.set_attribute("error.type", event.outcome)
+            span.set_status(Status(StatusCode.ERROR))
+        span.end(end_ns)
+
+    def _about(self, service: str) -> dict[str, str]:
+        return {"rpc.system.name": "mpreg", "rpc.method": service, "mpreg.node": self._node}
+
+    @contextmanager
+    def _span(self, service: str, kind: SpanKind, context: Context | None) -> Iterator[None]:
+        with self._tracer.start_as_current_span(
+            f"mpreg {service}",
+            context,
+            kind,
+            self._about(service),
+            record_exception=False,
+            set_status_on_exception=False,
+        ) as span:
+            try:
+                yield
+            except MpregError as error:
+                span.set_attribute("error.type", error.code)
+                span.set_status(Status(StatusCode.ERROR, error.message))
+                raise
+            except Exception as error:
+                span.set_attribute("error.type", type(error).__name__)
+                span.set_status(Status(StatusCode.ERROR))
+                raise
+
+
+def _context(trace: str) -> Context:
+    return _propagator.extract({_TRACE_PARENT: trace})
+
+
+def exporting(config: "NodeConfig") -> "Exporting":
+    """Where spans go, as configured."""
+    from opentelemetry.exporter.otlp.proto.http.trace_exporter import OTLPSpanExporter
+    from opentelemetry.sdk.resources import Resource
+    from opentelemetry.sdk.trace import TracerProvider as Exporting
+    from opentelemetry.sdk.trace.export import BatchSpanProcessor
+    from opentelemetry.sdk.trace.sampling import ParentBasedTraceIdRatio
+
+    tracing = config.monitoring.tracing
+    endpoint = tracing.endpoint
+    if endpoint is not None and urlsplit(endpoint).path in ("", "/"):
+        endpoint = endpoint.rstrip("/") + "/v1/traces"  # as OTEL_EXPORTER_OTLP_ENDPOINT has it
+    about = {"service.name": "mpreg", "service.version": __version__, "service.instance.id": config.node.id}
+    sampler = ParentBasedTraceIdRatio(tracing.sample_ratio)
+    provider = Exporting(sampler=sampler, resource=Resource.create(about), shutdown_on_exit=False)
+    provider.add_span_processor(BatchSpanProcessor(OTLPSpanExporter(endpoint=endpoint)))
+    return provider
+
+
+async def close(provider: "Exporting") -> None:
+    """Export the last spans, but do not wait for long for a collector that does not answer."""
+    ending = Thread(target=provider.shutdown, daemon=True)
+    ending.start()
+    await to_thread.run_sync(partial(ending.join, CLOSE_S))

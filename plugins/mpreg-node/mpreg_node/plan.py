@@ -1,0 +1,232 @@
+"""What a node is going to run, and whether it can: `mpreg run` and `mpreg validate` both ask here."""
+
+import socket
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from functools import partial
+from ipaddress import ip_address
+from itertools import pairwise
+from pathlib import Path
+from typing import TypeVar, cast
+
+import msgspec
+
+from mpreg_core.api.messages import Json
+from mpreg_core.contracts.service import ServicePlan
+from mpreg_core.errors import ConfigError
+from mpreg_core.ids import LOWER_POOL, UPPER_POOL, PoolTier, Tier
+from mpreg_core.names import Endpoint
+from mpreg_core.sockets import reason_of
+from mpreg_node.config.load import POOL_TIERS
+from mpreg_node.config.model import NodeConfig, SecuritySection
+from mpreg_node.config.problems import ConfigProblems, Problem, problem_at
+from mpreg_node.config.resolve import Chosen, Resolved, resolve, resolve_sockets
+from mpreg_node.observe.health import judge
+from mpreg_node.plugins.registry import Plugins
+from mpreg_node.runtime import clock
+from mpreg_node.runtime.addresses import is_assigned, loopback
+from mpreg_node.security.certificates import Certificates, certificates_of, own_certificate
+from mpreg_node.security.tokens import FileAuthenticator, tokens_of
+from mpreg_node.storage.journal import Journal
+
+ResultT = TypeVar("ResultT")
+
+LOOPBACK_ONLY = "no authentication is configured: the HTTP API listens on loopback only"
+NO_KEYS = (
+    "no keys are configured: this node talks only to nodes and programs on its own machine; for others, run "
+    "`mpreg keys generate` and paste what it prints into the configuration of every node"
+)
+NO_HTTP = (
+    "nothing serves the HTTP API, which `mpreg members` and most other commands need: install mpreg-admin-http, "
+    "or do not block it"
+)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Plan:
+    """All that is decided before a node binds a port or writes a file. `warnings` keep nothing from running.
+
+    `host` is where the node listens for other nodes and for clients. `transport` is the one over sockets, and `relays`
+    are the others, which pools have as their own. `at_next_start` is the plan of the whole file, if a part of it waits.
+    `dual_stack`: the host `0.0.0.0` stands for the IPv6 addresses, too.
+    """
+
+    config: NodeConfig
+    host: str
+    resolved: Resolved
+    transport: Chosen
+    relays: Mapping[PoolTier, Chosen]
+    tls: Certificates | None
+    authenticator: FileAuthenticator | None
+    services: ServicePlan
+    journal: Journal
+    warnings: tuple[Problem, ...]
+    at_next_start: "Plan | None" = None
+    dual_stack: bool = False
+
+
+def plan_of(
+    config: NodeConfig,
+    plugins: Plugins,
+    specs: tuple[str, ...] = (),
+    *,
+    backend: str = "asyncio",
+    services: bool = True,
+) -> Plan:
+    """Decide what the node runs. `specs` are `--plugins` flags, `backend` is asyncio or trio.
+
+    Raises `ConfigProblems` with all that is wrong; `StorageError` if the data directory cannot be used.
+    """
+    problems: list[Problem] = []
+    tried = partial(_tried, config, problems)
+    tls = tried(lambda: certificates_of(config))
+    authenticator = tried(lambda: tokens_of(config))
+    service_plan = _service_plan(config, backend)
+    tried(lambda: _check_host(config))
+    if config.monitoring.tracing.enabled:
+        tried(_need_exporter)
+    tiers = tiers_of(config.node.hub_tier)
+    resolved = tried(lambda: resolve(config, plugins, specs, tiers))
+    transport, relays = None, dict[PoolTier, Chosen]()
+    if resolved is not None:
+        chosen = {tier: pool["transport"] for tier, pool in resolved.pools.items()}
+        relays = {tier: each for tier, each in chosen.items() if not each.spec.proves_source}
+        transport = tried(lambda: _transport(resolved, tiers, config, plugins))
+        tried(lambda: check_relays(relays, config.security, backend))
+        for name, spec in plugins.services.items():
+            if services and spec.check is not None:
+                tried(partial(spec.check, service_plan, resolved.services[name]))
+    if problems or resolved is None or transport is None:
+        raise ConfigProblems(problems)
+    journal = Journal(Path(config.node.data_dir) / config.node.id if config.node.data_dir else None)
+    journal.check()
+    own = own_certificate(tls, clock.wall_ms()) if tls is not None else None
+    late = judge(own) if own is not None else None
+    http = NO_HTTP if not plugins.services else "" if _is_open(config) else LOOPBACK_ONLY
+    is_local = not _has_host(config) and not _may_meet_others(config)
+    return Plan(
+        config=config,
+        host=loopback() if is_local else config.network.listen_host,
+        dual_stack=not _has_host(config) and is_assigned("::"),
+        resolved=resolved,
+        transport=transport,
+        relays=relays,
+        tls=tls,
+        authenticator=authenticator,
+        services=service_plan,
+        journal=journal,
+        warnings=(
+            *config.warnings,
+            *resolved.warnings,
+            *([problem_at(("security", "cert_file"), late[1], config.origins)] if late else ()),
+            *([Problem("", 0, "", NO_KEYS)] if is_local else ()),
+            *([Problem("", 0, "", http)] if services and http else ()),
+        ),
+    )
+
+
+def _tried(config: NodeConfig, problems: list[Problem], step: Callable[[], ResultT]) -> ResultT | None:
+    """What the step gives. If it refuses, None, and `problems` tell why and in which line."""
+    try:
+        return step()
+    except ConfigProblems as error:
+        problems += error.problems
+    except ConfigError as error:
+        problems.append(problem_at(tuple(error.where.split(".")), error.message, config.origins))
+    return None
+
+
+def _need_exporter() -> None:
+    try:
+        import opentelemetry.exporter.otlp.proto.http
+        import opentelemetry.sdk.trace  # noqa: F401 - only whether they are there
+    except ImportError:
+        message = "traces need the extra `otel`: pip install 'mpreg-node[otel]', or set this to false"
+        raise ConfigError(message, where="monitoring.tracing.enabled") from None
+
+
+def tiers_of(tier: Tier) -> tuple[PoolTier, ...]:
+    """The tiers of the pools that a node of a tier is in, from the lowest up."""
+    lower, upper = LOWER_POOL[tier], UPPER_POOL[tier]
+    return (lower, upper) if lower is not None else (upper,)
+
+
+def _transport(resolved: Resolved, tiers: tuple[PoolTier, ...], config: NodeConfig, plugins: Plugins) -> Chosen:
+    """The node's one transport over sockets. A hub's two pools share ports and connections, so both need the same."""
+    chosen = {tier: pool["transport"] for tier, pool in {**resolved.elsewhere, **resolved.pools}.items()}
+    sockets = {tier: each for tier, each in chosen.items() if each.spec.proves_source}
+    for lower, upper in pairwise(POOL_TIERS):
+        if lower not in sockets or upper not in sockets:
+            continue
+        first, last = sockets[lower], sockets[upper]
+        if (first.spec.name, first.options) != (last.spec.name, last.options):
+            raise ConfigError(
+                f"a hub has one transport over sockets for all its pools, got {first.spec.name} for {lower} and "
+                f"{last.spec.name} for {upper} pools, or other options; choose the same",
+                where="tiers",
+            )
+    own = next((sockets[tier] for tier in reversed(tiers) if tier in sockets), None) or resolve_sockets(config, plugins)
+    security = config.security
+    if (security.tls_enabled or security.gossip_keys) and not own.spec.encrypts:
+        why = f"the transport {own.spec.name} does not encrypt; choose another one, or remove this key"
+        raise ConfigError(why, where=f"security.{'tls_enabled' if security.tls_enabled else 'gossip_keys'}")
+    return own
+
+
+def check_relays(relays: Mapping[PoolTier, Chosen], security: SecuritySection, backend: str) -> None:
+    """Raise `ConfigError` if a pool's own transport cannot run, or if the node could not tell nodes from strangers."""
+    for tier, chosen in relays.items():
+        name, where = chosen.spec.name, f"tiers.{tier}.transport"
+        if backend not in chosen.spec.backends:
+            raise ConfigError(f"{name} runs on {' or '.join(chosen.spec.backends)} only, not on {backend}", where=where)
+        if security.tls_enabled:
+            raise ConfigError(
+                f"{name} shows no certificates: use security.gossip_keys without tls_enabled", where=where
+            )
+        if security.gossip_keys_optional or not (security.gossip_keys or security.strangers_are_nodes):
+            why = f"{name} needs security.gossip_keys, which must not be optional: whoever reaches it would be a node"
+            raise ConfigError(why, where=where)
+
+
+def _check_host(config: NodeConfig) -> None:
+    """Raise `ConfigError` if the node cannot or may not listen on the configured host. It may ask a name server."""
+    host = config.network.listen_host
+    try:
+        found = socket.getaddrinfo(host or None, 0, type=socket.SOCK_STREAM)
+    except (OSError, ValueError) as error:  # ValueError: no host can have this name
+        message = f"expected a host name or address of this machine, got {host!r}: {reason_of(error)}"
+        raise ConfigError(message, where="network.listen_host") from None
+    is_loopback = all(ip_address(str(address[0]).partition("%")[0]).is_loopback for *_, address in found)
+    if _has_host(config) and not is_loopback and not _may_meet_others(config):
+        raise ConfigError(
+            f"expected a loopback address, because no keys are configured, got {host}: whoever reaches the ports would "
+            "count as a node; paste what `mpreg keys generate` prints into the configuration of every node",
+            where="network.listen_host",
+        )
+
+
+def _has_host(config: NodeConfig) -> bool:
+    return ("network", "listen_host") in config.origins
+
+
+def _may_meet_others(config: NodeConfig) -> bool:
+    """True if the node may listen for other machines: it can tell nodes from strangers, or is not to care."""
+    security = config.security
+    return bool(security.gossip_keys) or security.tls_enabled or security.strangers_are_nodes
+
+
+def _service_plan(config: NodeConfig, backend: str) -> ServicePlan:
+    authentication = config.security.authentication
+    host, monitoring = config.network.listen_host if _is_open(config) else loopback(), config.monitoring
+    return ServicePlan(
+        http=Endpoint(host, config.network.listen_port),
+        metrics=Endpoint(host, monitoring.metrics_port) if monitoring.metrics_enabled else None,
+        config=cast("Mapping[str, Json]", msgspec.to_builtins(config.redacted())),
+        authenticated=authentication is not None and authentication.method == "jwt",  # also if its key is still missing
+        backend=backend,
+    )
+
+
+def _is_open(config: NodeConfig) -> bool:
+    """True if services listen as configured. If no host was given and nobody has to show a token, it is loopback."""
+    return _has_host(config) or config.security.authentication is not None

@@ -1,0 +1,16 @@
+"""The hook that the node adds to those of `mpreg_core.hookspecs`."""
+
+from collections.abc import Sequence
+
+from mpreg_core.hookspecs import hookspec
+from mpreg_node.features.spec import AnyFeatureSpec
+
+
+@hookspec
+def mpreg_features() -> Sequence[AnyFeatureSpec]:
+    """Provide features: what each node does beside its strategies. Called once at load.
+
+    A feature runs inside the node, so it imports from `mpreg_node`. The objects that it gets may change with each minor
+    version of mpreg: require `mpreg-node~=0.2.0`.
+    """
+    raise AssertionError

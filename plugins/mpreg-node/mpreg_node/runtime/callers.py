@@ -1,0 +1,79 @@
+"""Speaks to registered applications through plugins: each address belongs to the plugin that knows its scheme."""
+
+from collections.abc import Iterable, Sequence
+
+import anyio
+
+from mpreg_client.runtime.calls import Ran
+from mpreg_client.runtime.handler_call import sendable
+from mpreg_client.wire.payload import BYTES_TYPE, from_content, to_content
+from mpreg_core.contracts.caller import Call, Caller, CallerSpec
+from mpreg_core.errors import HandlerError, InvalidInputError, MpregError, OverloadedError, UnavailableError, in_words
+from mpreg_node.kernel.actions import Invoke
+
+CHECKS_MAX = 100
+"""Checks at once. Others wait."""
+
+
+class Callers:
+    """The callers of this node, by the schemes of their addresses. Each is made at its first use, for `networks`."""
+
+    def __init__(self, specs: Iterable[CallerSpec] = (), networks: Sequence[str] = ()) -> None:
+        self._networks = networks
+        self._specs = {scheme: spec for spec in specs for scheme in spec.schemes}
+        self._made: dict[str, Caller] = {}
+        self._checks = anyio.CapacityLimiter(CHECKS_MAX)
+
+    def need(self, addresses: Iterable[str]) -> None:
+        """Raise `InvalidInputError` if no plugin speaks to one of the addresses."""
+        for address in addresses:
+            if address.partition(":")[0] not in self._specs:
+                raise InvalidInputError(self._nobody(address))
+
+    def _caller(self, address: str) -> Caller:
+        spec = self._specs.get(address.partition(":")[0])
+        if spec is None:  # the application was registered before the plugin was removed
+            raise UnavailableError(self._nobody(address))
+        if spec.name not in self._made:
+            self._made[spec.name] = spec.create(self._networks)
+        return self._made[spec.name]
+
+    async def post(self, invoke: Invoke) -> Ran:
+        """Post a request to its endpoint. Whatever happens there, the request ends in words."""
+        media_type, content = to_content(invoke.payload)
+        call = Call(invoke.endpoint, invoke.service, invoke.call, media_type, content, invoke.trace, invoke.idempotent)
+        try:
+            answered, content = await self._caller(invoke.endpoint).post(call)
+        except MpregError as error:
+            return error.code, b"", sendable(error.message), not isinstance(error, UnavailableError | OverloadedError)
+        except Exception as error:
+            return "handler_failed", b"", sendable(f"{invoke.endpoint}: {in_words(error)}"), True
+        try:
+            return "", from_content(answered, content), "", True
+        except HandlerError:
+            why = f"{invoke.endpoint} answered {answered or 'without a type'}: expected JSON, or bytes as {BYTES_TYPE}"
+            return "handler_failed", b"", sendable(why), True
+
+    async def check(self, address: str, timeout_s: float) -> str:
+        """Ask an application how it is; gives what is wrong, or an empty text."""
+        with anyio.move_on_after(timeout_s):
+            try:
+                async with self._checks:
+                    return await self._caller(address).check(address)
+            except (MpregError, OSError) as error:
+                return str(error) or type(error).__name__
+            except Exception as error:  # whatever is at the other end, a check ends in words
+                return in_words(error)
+        return f"no answer within {timeout_s:g} s"
+
+    async def close(self) -> None:
+        """Close all connections to applications."""
+        for caller in self._made.values():
+            await caller.close()
+
+    def _nobody(self, address: str) -> str:
+        known = ", ".join(sorted(self._specs)) or "none"
+        return (
+            f"no plugin on this hub speaks to {address} (known: {known}): `pip install mpreg-applications` there, or "
+            "register with another hub"
+        )

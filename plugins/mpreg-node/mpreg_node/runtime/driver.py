@@ -1,0 +1,416 @@
+"""The driver: tells a `NodeCore` what happens and carries out what it asks for.
+
+All calls into the core are made from the event loop, one after another. Frames go straight from the transport into the
+core and its answers straight out again: no queue lies between.
+"""
+
+import logging
+import warnings
+from collections import deque
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import AsyncExitStack
+from functools import partial
+from typing import TYPE_CHECKING, Any, TypeAlias
+
+import anyio
+from anyio.abc import TaskGroup, TaskStatus
+
+from mpreg_client.runtime.timers import Alarm, OneShot, one_shots
+from mpreg_client.wire.outcomes import NODE_STOPPED, error_at
+from mpreg_core.api.identity import Identity
+from mpreg_core.contracts.events import Occurrence, StorageFailed
+from mpreg_core.contracts.failure_detector import Trouble
+from mpreg_core.contracts.transport import Datagram, Transport
+from mpreg_core.errors import MpregError, UnavailableError
+from mpreg_core.ids import UPPER_POOL, Lane, Plane, PoolTier
+from mpreg_core.names import Endpoint
+from mpreg_core.sockets import end_of_turn
+from mpreg_core.units import NS_PER_MS, ns, seconds
+from mpreg_node.features.node_core import NodeCore
+from mpreg_node.kernel.actions import (
+    Abandon,
+    Action,
+    AskOutside,
+    CheckHealth,
+    Invoke,
+    Resolve,
+    Transmit,
+    WriteRecord,
+)
+from mpreg_node.runtime import clock
+from mpreg_node.runtime.callers import Callers
+from mpreg_node.runtime.companions import Companions
+from mpreg_node.runtime.handlers import Handlers
+from mpreg_node.runtime.outbox import Outbox
+from mpreg_node.runtime.resolver import Resolver
+from mpreg_node.runtime.traffic import Traffic
+from mpreg_node.storage.journal import Journal
+
+if TYPE_CHECKING:  # most nodes have no keys, and need no cryptography
+    from mpreg_node.security.datagram_cipher import Seals
+
+Waiter: TypeAlias = OneShot[Any]
+"""The outcome of one command."""
+
+Answer: TypeAlias = Callable[[Any], None]
+"""Takes the outcome of one command. If it is an `MpregError`, the command failed."""
+
+AnswerBy: TypeAlias = Callable[[Endpoint, Plane, bytes], None]
+
+logger = logging.getLogger("mpreg.node")
+
+LAG_EVERY_S, FROZEN_S = 1.0, 3.0
+BURST = 16
+"""Of the frames that came together, so many are dealt with before what they cause is written: then the nodes and
+clients along a way work side by side, not one after the other."""
+
+
+class Step:
+    """At the end of a command, what the node asks for is carried out, also if the command raises."""
+
+    __slots__ = ("_driver",)
+
+    def __init__(self, driver: "Driver") -> None:
+        self._driver = driver
+
+    def __enter__(self) -> NodeCore:
+        core = self._driver.core
+        core.step(clock.now_ns())
+        return core
+
+    def __exit__(self, *error: object) -> None:
+        self._driver.carry_out(self._driver.core.finish())
+
+
+class Driver:
+    """One node in this process.
+
+    `make_core` is called once the endpoints are bound. `on_occurrence` is shown every event; it must be quick.
+    """
+
+    def __init__(
+        self,
+        make_core: Callable[[Mapping[Plane, Endpoint]], NodeCore],
+        transport: Transport,
+        journal: Journal,
+        on_occurrence: Callable[[Occurrence], None],
+        seals: "Seals | None" = None,
+        callers: Callers | None = None,
+    ) -> None:
+        self._make_core = make_core
+        self.core: NodeCore  # the node; it is there once `run` has started
+        self._has_core = False
+        self.transport = transport
+        self.journal = journal
+        self.seals = seals
+        self.opened_ns = self.refused_ns = clock.now_ns()  # when the last sealed datagram was opened, or none could be
+        self._callers = callers
+        self.lag_s = 0.0
+        self.cut_off: dict[PoolTier, str] = {}  # why the transport reaches nobody in the pool of a tier
+        self._on_occurrence = on_occurrence
+        self._waiters: set[Waiter] = set()
+        self._work: deque[Action] = deque()
+        self._said: deque[Transmit] = deque()  # by engines in this turn of the event loop
+        self._occurrences: deque[Occurrence] = deque()
+        self._carrying = self._in_turn = self._will_look = self._is_over = False
+        self._is_answered = False  # a program of this node, which is to go on first
+        self._sleeping_until = 0
+        self._one_shot: Callable[[], Waiter]
+        self._alarm: Alarm
+        self.traffic, self._step = Traffic(), Step(self)
+        self.outbox: Outbox  # this one and the handlers are there once `run` has started
+        self.handlers: Handlers
+        self.resolver: Resolver
+        self._ways: dict[type, Callable[[Any], object]]  # how each kind of action is carried out
+
+    async def run(self, listen: Mapping[Plane, Endpoint], *, task_status: TaskStatus[Mapping[Plane, Endpoint]]) -> None:
+        """Listen, start the node and drive it until cancelled. `started` gets the endpoints as bound."""
+        async with AsyncExitStack() as stack:
+            stack.push_async_callback(self._close)
+            tasks = await stack.enter_async_context(anyio.create_task_group())
+            self._prepare(tasks)
+            bound = await tasks.start(self.transport.serve, listen, self)
+            self.core, self._has_core = self._make_core(bound), True
+            self.core.state.cut_off, self.core.state.troubles = self.cut_off, self.outbox.troubles
+            await tasks.start(self.journal.run, self._told("on_persisted"), self._on_storage_failed, self._on_refused)
+            self.carry_out(self.core.start(clock.now_ns(), clock.wall_offset_ns()))
+            tasks.start_soon(self._keep_time)
+            tasks.start_soon(self._measure_lag)
+            task_status.started(bound)
+            try:
+                await anyio.sleep_forever()
+            finally:  # nothing is carried out any more
+                self._is_over, self.core.state.life = True, "stopped"
+                self._end_turn()
+
+    def _prepare(self, tasks: TaskGroup) -> None:
+        self._one_shot, self._alarm, self._later = one_shots(), Alarm(), end_of_turn(tasks)
+        self.outbox = Outbox(self.transport, tasks, self._on_outbox_dropped, self._told("on_unsent"))
+        self.handlers = Handlers(tasks, self._on_handled, self._told("on_checked"), self._callers)
+        companions = Companions(tasks, self._told("on_answer"))
+        self.resolver = Resolver(tasks, lambda: self.core.itself.state, self._told("on_resolved"), self._on_address)
+        self._ways = {
+            Resolve: self.resolver.start,
+            Transmit: lambda action: (self._said.append if action.plane == "consensus" else self._transmit)(action),
+            Occurrence: self._occurrences.append,
+            Invoke: self.handlers.start,
+            Abandon: lambda action: self.handlers.abandon(action.call),
+            CheckHealth: self.handlers.check,
+            WriteRecord: self.journal.append,
+            AskOutside: lambda action: companions.ask(self.core, action),
+        }
+        tasks.start_soon(self.handlers.run)
+
+    async def _close(self) -> None:
+        with anyio.CancelScope(shield=True):
+            await self.transport.close()
+            await self.journal.close()
+            await self.handlers.close()
+        for waiter in self._waiters:
+            self._settle(waiter, error_at(NODE_STOPPED, self.core.state.id))
+
+    @property
+    def under_way(self) -> int:
+        """How many requests this node runs, passes on or waits for, or else how many commands wait for their end."""
+        return max(len(self.core.requests), len(self._waiters))
+
+    # what happens
+
+    def on_frames(
+        self,
+        plane: Plane,
+        source: Endpoint,
+        frames: Sequence[bytes],
+        lane: Lane = "stream",
+        identity: Identity | None = None,
+    ) -> None:
+        """From the transport."""
+        if not self._has_core:
+            return
+        if self.seals is not None and lane == "datagram":
+            frames = self.opened(plane, source, frames)
+        received = self.traffic.received[plane]
+        received.frames += len(frames)
+        received.bytes += len(frames[0]) if len(frames) == 1 else sum(map(len, frames))
+        for begin in range(0, len(frames), BURST):
+            burst = frames if len(frames) <= BURST else frames[begin : begin + BURST]
+            actions = self.core.on_frames(clock.now_ns(), plane, source, burst, lane, identity)
+            if actions or not self.core.was_refused:  # a flood of forged frames must cost little
+                self.carry_out(actions)
+
+    def on_identified(self, source: Endpoint, identity: Identity | None) -> None:
+        """From a transport with a context, whose report does not count. `IdentifyingSink` serves the others."""
+        warnings.warn("on_identified has no effect here: pass identity to on_frames", DeprecationWarning, stacklevel=2)
+
+    def screen(self, plane: Plane, datagrams: Sequence[Datagram]) -> Sequence[Datagram]:
+        """From the transport."""
+        if self.seals is not None:
+            return self.seals.screen(plane, datagrams)
+        return () if not self._has_core else self.core.sealing.screen(clock.now_ns(), plane, datagrams)
+
+    def opened(
+        self, plane: Plane, source: Endpoint, sealed: Sequence[bytes], answer_by: AnswerBy | None = None
+    ) -> Sequence[bytes]:
+        """What is in sealed frames, without those that are not to be believed. Without keys, these are plain frames.
+
+        Answers to the sender go by datagram, or as `answer_by` does it.
+        """
+        if self.seals is None:
+            return sealed
+        opened = self.seals.open(plane, sealed)
+        if opened.frames:
+            self.opened_ns = clock.now_ns()
+        elif opened.dropped:
+            self.refused_ns = clock.now_ns()
+        for answer in opened.answers:
+            (answer_by or self.transport.cast)(source, plane, answer)
+        for reason, count in opened.dropped.items():
+            self.on_dropped(plane, reason, source, count)
+        return opened.frames
+
+    def on_evidence(self, peer: Endpoint, evidence: Trouble) -> None:
+        """From the transport. If it has just failed to send, the node hears first which requests never left."""
+        if self._has_core and not self._is_over:
+            self._later(partial(self._told("on_evidence"), peer, evidence))
+
+    def on_closed(self, source: Endpoint, plane: Plane = "routing") -> None:
+        """From the transport."""
+        if self._has_core:
+            self.carry_out(self.core.on_closed(clock.now_ns(), source, plane))
+
+    def on_dropped(self, plane: Plane, reason: str, source: Endpoint, count: int, detail: str = "") -> None:
+        """From the transport."""
+        if self._has_core and (actions := self.core.on_dropped(clock.now_ns(), plane, reason, source, count, detail)):
+            self.carry_out(actions)
+
+    def on_link(self, up: bool, reason: str = "", tiers: Iterable[PoolTier] = frozenset(UPPER_POOL.values())) -> None:
+        """From the transport of the pools of these tiers."""
+        for tier in tiers:
+            if up and self.cut_off.pop(tier, None) is not None:
+                text = "the transport of the %s pool reaches others again"
+                logger.info(text, tier, extra={"event": "TransportChanged"})
+            elif not up and self.cut_off.get(tier) != reason:
+                text = "the transport of the %s pool reaches nobody: %s"
+                logger.warning(text, tier, reason, extra={"event": "TransportChanged"})
+                self.cut_off[tier] = reason
+        if self._has_core:
+            self.carry_out([])  # other timers count now
+
+    def _told(self, name: str) -> Callable[..., None]:
+        """What tells the node, by the method of that name, that something happened."""
+        return lambda *what: self.carry_out(getattr(self.core, name)(clock.now_ns(), *what))
+
+    def _on_address(self, host: str, doubt: str) -> None:
+        before = self.core.itself.state.settings.address.host
+        if host != before:
+            logger.info("this node advertises %s instead of %s", host, before, extra={"event": "AddressChanged"})
+        self.carry_out(self.core.on_address(clock.now_ns(), host, doubt))
+
+    def _on_storage_failed(self, error: str) -> None:
+        self.core.step(clock.now_ns()).emit(None, StorageFailed(error))
+        self.carry_out(self.core.finish())
+
+    def _on_refused(self, journal: str) -> None:
+        self._on_storage_failed(self.journal.failure_of(journal))
+        self.carry_out(self.core.on_refused(clock.now_ns(), journal))
+
+    def _on_handled(self, call: str, code: str, payload: bytes, message: str, delivered: bool) -> None:
+        self.carry_out(self.core.on_handled(clock.now_ns(), call, code, payload, message, delivered=delivered))
+
+    def _on_outbox_dropped(self, plane: Plane, reason: str, count: int) -> None:
+        self.core.state.count("mpreg_frames_out_dropped_total", count, plane=plane, reason=reason)
+
+    # commands
+
+    def step(self) -> "Step":
+        """The node, for a command: `with driver.step() as core`."""
+        return self._step
+
+    def check_running(self) -> None:
+        """Raise `UnavailableError` if the node has stopped."""
+        if self.core.state.life == "stopped":
+            raise UnavailableError("the node is stopping", where=self.core.state.id)
+
+    async def perform(self, command: Callable[[NodeCore, Answer], object]) -> Any:
+        """Run a command, which gets the node and a function for the outcome; then wait for the outcome.
+
+        Raises what the command raises, the `MpregError` that it ended with, or `UnavailableError` if the node stops.
+        """
+        with self.step() as core:
+            self.check_running()
+            waiter: Waiter = self._one_shot()
+            command(core, partial(self._settle, waiter))
+        self._waiters.add(waiter)
+        try:
+            if waiter.done():  # a program that asks again at once must leave others their turn
+                await anyio.lowlevel.checkpoint()
+            result = await waiter
+        finally:
+            self._waiters.discard(waiter)
+        if isinstance(result, MpregError):
+            raise result
+        return result
+
+    def _settle(self, waiter: Waiter, result: object) -> None:
+        if not waiter.done():
+            self._is_answered = True
+            waiter.set_result(result)
+
+    # actions
+
+    def carry_out(self, actions: list[Action]) -> None:
+        """Do what the core asked for, in order. What an engine says and what happened may wait for the end of the turn.
+
+        If an action or an observer raises, the others go on: most of what they are about was said by others.
+        """
+        if self._is_over:
+            return
+        self._work.extend(actions)
+        if self._carrying:
+            return
+        self._carrying = True
+        try:
+            while self._work:
+                action = self._work.popleft()
+                try:
+                    self._ways[type(action)](action)
+                except Exception as error:
+                    self.core.state.core_errors.add(f"the action {type(action).__name__}", error)
+        finally:
+            self._carrying = False
+        self.outbox.write()
+        if self._is_answered and not self._in_turn:
+            self._in_turn = True
+            self._later(self._end_turn)
+        elif not self._in_turn:
+            self._end_turn()
+
+    def _end_turn(self) -> None:
+        """Whoever asked for a decision has the answer. Now the other members hear of it, and then those who watch."""
+        self._in_turn = self._is_answered = False
+        while self._said:
+            self.core.state.core_errors.attempt("sending what an engine says", self._transmit, self._said.popleft())
+        self.outbox.write()
+        while self._occurrences:
+            shown = self._occurrences.popleft()
+            try:  # there are many, and `attempt` takes longer
+                self._on_occurrence(shown)
+            except Exception as error:
+                self.core.state.core_errors.add(f"showing {type(shown.event).__name__}", error)
+        if self._sleeping_until and not (self._will_look or self._is_over):
+            self._will_look = True
+            self._later(self._look_at_deadline)
+
+    def _transmit(self, action: Transmit) -> None:
+        sent, count = self.traffic.sent[action.plane], len(action.to)
+        sent.frames += count
+        sent.bytes += count * len(action.frame)
+        if action.lane == "datagram":
+            for endpoint in action.to:
+                self._cast(endpoint, action.plane, action.frame)
+        else:
+            for endpoint in action.to:
+                self.outbox.put(endpoint, action.plane, action.frame)
+
+    def _cast(self, to: Endpoint, plane: Plane, frame: bytes) -> None:
+        if self.seals is not None:
+            self.transport.cast(to, plane, self.seals.seal(plane, frame))
+        if self.seals is None or self.seals.optional:
+            self.transport.cast(to, plane, frame)
+
+    # time
+
+    def _look_at_deadline(self) -> None:
+        """The steps of a turn may have set an earlier deadline. To ask for it takes time, so this is done once."""
+        self._will_look = False
+        if self._sleeping_until and not self._is_over:
+            deadline, now_ns = self.core.next_deadline(), clock.now_ns()
+            if deadline <= now_ns:
+                self.carry_out(self.core.on_deadline(now_ns))
+            elif deadline < self._sleeping_until:
+                self._sleeping_until = 0
+                self._alarm.wake()
+
+    async def _keep_time(self) -> None:
+        while True:
+            now_ns = clock.now_ns()
+            deadline = self.core.next_deadline()
+            if deadline <= now_ns:
+                self.carry_out(self.core.on_deadline(now_ns))
+                await anyio.lowlevel.checkpoint()
+                continue
+            self._sleeping_until = deadline
+            await self._alarm.sleep(seconds(deadline - now_ns))
+            self._sleeping_until = 0
+
+    async def _measure_lag(self) -> None:
+        while True:
+            before = clock.now_ns()
+            await anyio.sleep(LAG_EVERY_S)
+            self.lag_s = max(0.0, seconds(clock.now_ns() - before) - LAG_EVERY_S)
+            if self.lag_s > FROZEN_S:
+                text = "this node stood still for %.0f s: the others may have taken it for dead"
+                logger.warning(text, self.lag_s, extra={"event": "StoodStill"})
+            for name, value in (("lag_ns", ns(self.lag_s)), ("system_offset_ns", clock.wall_offset_ns())):
+                if abs(value - getattr(self.core.itself.state, name)) >= NS_PER_MS:  # the recorder keeps each change
+                    setattr(self.core.state, name, value)

@@ -1,0 +1,68 @@
+"""Handlers of services: user code, run beside the node, whose outcome goes back into it."""
+
+from collections.abc import Callable
+from functools import partial
+
+from anyio.abc import TaskGroup
+
+from mpreg_client.runtime.calls import Calls, Ended, Run
+from mpreg_client.runtime.handler_call import Served
+from mpreg_client.wire.outcomes import NOT_SERVED
+from mpreg_core.api.messages import Handler
+from mpreg_core.errors import UnavailableError
+from mpreg_core.units import seconds
+from mpreg_node.features.spec import missing_service
+from mpreg_node.kernel.actions import CheckHealth, Invoke
+from mpreg_node.runtime import clock
+from mpreg_node.runtime.callers import Callers
+
+Checked = Callable[[str, str], None]
+"""Told what a check found: cluster, what is wrong or empty."""
+
+
+class Handlers:
+    """The services of this node by name. `run` must run meanwhile; `abandon` ends the handler of a call if it runs.
+
+    `callers` speak to registered applications.
+    """
+
+    def __init__(self, tasks: TaskGroup, handled: Ended, checked: Checked, callers: Callers | None = None) -> None:
+        self._tasks = tasks
+        self._handled = handled
+        self._by_name: dict[str, Served] = {}
+        self._checked = checked
+        self._calls = Calls(tasks)
+        self.run, self.abandon = self._calls.run, self._calls.call_off
+        self.callers = callers or Callers()
+        self.close = self.callers.close
+
+    def add(self, service: str, handler: Handler) -> None:
+        """Serve from now on; a later handler of the same name takes over."""
+        self._by_name[service] = Served(handler)
+
+    def start(self, invoke: Invoke) -> None:
+        """Run the handler, or post the request to the cluster's endpoint."""
+        served = self._by_name.get(invoke.service)
+        run: Run
+        if invoke.endpoint:
+            run = partial(self.callers.post, invoke)
+        elif served is not None:
+            run = partial(
+                served.run, invoke.call, invoke.service, invoke.payload, invoke.path, invoke.client, invoke.trace
+            )
+        elif not self._by_name:  # every node serves something as soon as it has started
+            message = "the node has just started, and serves nothing yet; ask again"
+            self._handled(invoke.call, UnavailableError.code, b"", message, False)
+            return
+        else:
+            message = missing_service(invoke.service)
+            self._handled(invoke.call, NOT_SERVED.code, b"", message, NOT_SERVED.delivered)
+            return
+        self._calls.start(invoke.call, run, seconds(invoke.deadline_ns - clock.now_ns()), self._handled)
+
+    def check(self, action: CheckHealth) -> None:
+        """Ask a cluster how it is, in a task of its own."""
+        self._tasks.start_soon(self._check, action)
+
+    async def _check(self, action: CheckHealth) -> None:
+        self._checked(action.cluster, await self.callers.check(action.check, seconds(action.timeout_ns)))

@@ -1,0 +1,65 @@
+"""Runs services beside a node: each on its own, restarted with a growing delay as long as it fails soon."""
+
+import logging
+from collections.abc import Awaitable, Callable, Mapping
+
+import anyio
+from anyio.abc import TaskStatus
+
+from mpreg_client.runtime.handler_call import stops_task
+from mpreg_core.errors import MpregError, in_words, place_of
+from mpreg_core.names import Endpoint
+
+logger = logging.getLogger("mpreg.services")
+
+FIRST_DELAY_S = 0.5
+DELAY_MAX_S = 30.0
+
+Run = Callable[[TaskStatus[Mapping[str, Endpoint]]], Awaitable[None]]
+"""A service's own coroutine, which reports its endpoints once it serves."""
+
+
+class _Started:
+    """Passes on the first `started` of a service and forgets those of its restarts."""
+
+    def __init__(self, status: TaskStatus[Mapping[str, Endpoint]]) -> None:
+        self._status = status
+        self.done = False
+
+    def started(self, value: Mapping[str, Endpoint] | None = None) -> None:
+        """From the service."""
+        if not self.done:
+            self.done = True
+            self._status.started(value or {})
+
+
+async def supervise(
+    name: str, run: Run, must_start: bool = True, *, task_status: TaskStatus[Mapping[str, Endpoint]]
+) -> None:
+    """Run a service until cancelled. If it fails, it starts again: at first soon, then more and more seldom.
+
+    After it has run for more than `DELAY_MAX_S`, the delay begins anew.
+
+    If it `must_start`, what it raises before its first start comes through.
+    """
+    started = _Started(task_status)
+    delay_s = FIRST_DELAY_S
+    while True:
+        begun_s = anyio.current_time()
+        try:
+            await run(started)
+        except BaseException as error:
+            if (must_start and not started.done) or stops_task(error):
+                raise
+            text = str(error) if isinstance(error, MpregError) else f"{in_words(error)} ({place_of(error)})"
+            level, what = logging.ERROR, f"failed: {text}"
+        else:
+            if not started.done:
+                started.started()
+            level, what = logging.WARNING, "ended"
+        if anyio.current_time() - begun_s > DELAY_MAX_S:
+            delay_s = FIRST_DELAY_S
+        text = "service %s %s; it restarts in %.1f s"
+        logger.log(level, text, name, what, delay_s, extra={"event": "ServiceRestarts"})
+        await anyio.sleep(delay_s)
+        delay_s = min(2 * delay_s, DELAY_MAX_S)

@@ -1,0 +1,74 @@
+"""A node's certificates, from its files or from the keys of the federation."""
+
+import logging
+
+from mpreg_client.files import Version, version_of
+from mpreg_core.errors import ConfigError
+from mpreg_core.units import MS_PER_S
+from mpreg_node.config.model import NodeConfig
+from mpreg_node.observe.health import Certificate
+from mpreg_node.security.pem_certificates import Certificates as Certificates
+from mpreg_node.security.pem_certificates import check_own
+
+logger = logging.getLogger("mpreg.node")
+
+
+def certificates_of(config: NodeConfig) -> Certificates | None:
+    """As configured; None if the node has neither a certificate nor a key. Raises `ConfigError`."""
+    security, federation, node = config.security, config.federation.name, config.node.id
+    version = _version_of(config)  # before the files are read: they may change meanwhile
+    if security.tls_enabled:
+        files = {key: getattr(security, key) for key in ("cert_file", "key_file", "ca_file")}
+        for key, file in files.items():
+            if file is None:
+                raise ConfigError("expected a path, because tls_enabled is true", where=f"security.{key}")
+        made = Certificates(**files, federation=federation, crl_file=security.crl_file)
+        check_own(made, config.node.id, config.node.hub_tier, str(security.cert_file))
+    elif security.gossip_keys:
+        from mpreg_node.security.derived_certificates import (
+            certificate_file,  # it loads cryptography, which takes a while
+        )
+
+        with certificate_file(security.keys()[0], federation, node) as file:
+            made = Certificates(file, file, security.ca_file, federation, security.crl_file)
+    else:
+        return None
+    if security.gossip_keys and (security.tls_optional or not security.tls_enabled):
+        from mpreg_node.security.derived_certificates import authorities_pem
+
+        made.trust(authorities_pem(security.keys()))
+    made.version, made.optional = version, security.takes_plain
+    made.plain_clients = security.tls_optional or not security.tls_enabled
+    return made
+
+
+def renew(tls: Certificates, config: NodeConfig) -> None:
+    """If the files have changed, use them for new connections. If they are no good, nothing changes but the log."""
+    security = config.security
+    version = _version_of(config)
+    if version == tls.version:
+        return
+    tls.version = version
+    try:
+        newer = certificates_of(config)
+        assert newer is not None, "TLS stays on while a node runs"
+        tls.become(newer)
+    except ConfigError as error:
+        tls.refused = str(error)
+        text = "the certificate files have changed and are not used: %s"
+        logger.error(text, error, extra={"event": "CertificateRefused"})
+    else:
+        text = "new connections use the certificate in %s from now on"
+        logger.info(text, security.cert_file or security.ca_file, extra={"event": "CertificateChanged"})
+
+
+def _version_of(config: NodeConfig) -> Version:
+    security = config.security
+    return version_of(security.cert_file, security.key_file, security.ca_file, security.crl_file)
+
+
+def own_certificate(tls: Certificates, now_ms: int) -> Certificate | None:
+    """The node's own one, as its health checks look at it. None if it follows from a key: it never ends."""
+    if not tls.ends_ms:
+        return None
+    return Certificate((now_ms - tls.begins_ms) / MS_PER_S, (tls.ends_ms - now_ms) / MS_PER_S, tls.refused)

@@ -1,0 +1,123 @@
+"""TLS from PEM files: the node's own certificate, whom others' certificates name, and which were revoked."""
+
+import re
+import ssl
+from collections.abc import Mapping
+from pathlib import Path
+
+from mpreg_client.files import Version
+from mpreg_client.tls import context_of, reason_of
+from mpreg_core.api.identity import Identity, identify
+from mpreg_core.errors import ConfigError, ForbiddenError
+from mpreg_core.names import Plane, Tier
+
+
+class Certificates:
+    """Implements `Tls` from PEM files. Raises `ConfigError`, naming the file that is no good.
+
+    `begins_ms` and `ends_ms` say when the node's own certificate is valid, in Unix milliseconds. Both are 0 if it
+    follows from a key. `version` tells other files with the same names from those that were read. `refused` says why
+    the newest ones are not used.
+    """
+
+    optional = False
+    plain_clients = False
+
+    def __init__(
+        self, cert_file: str, key_file: str, ca_file: str | None, federation: str, crl_file: str | None = None
+    ) -> None:
+        self.begins_ms = self.ends_ms = 0
+        self.refused = ""
+        self.version: Version = ()
+        self._federation = federation
+        self._revoked = _revoked_in(crl_file, ca_file) if crl_file and ca_file else frozenset[int]()
+        self._incoming = context_of(ssl.PROTOCOL_TLS_SERVER, cert_file, key_file, ca_file)
+        self._from_clients = context_of(ssl.PROTOCOL_TLS_SERVER, cert_file, key_file, ca_file)
+        self._from_clients.verify_mode = ssl.CERT_OPTIONAL
+        self._outgoing = context_of(ssl.PROTOCOL_TLS_CLIENT, cert_file, key_file, ca_file)
+        for context in (self._incoming, self._from_clients):
+            context.num_tickets = 0  # with a ticket, a client would come back without its chain of certificates
+        self._authorities = frozenset(self._outgoing.get_ca_certs(binary_form=True))
+
+    def trust(self, authorities: str) -> None:
+        """Also accept what these authorities have signed. `authorities` is PEM."""
+        for context in (self._incoming, self._from_clients, self._outgoing):
+            context.load_verify_locations(cadata=authorities)
+        self._authorities = frozenset(self._outgoing.get_ca_certs(binary_form=True))
+
+    def incoming(self, plane: Plane) -> ssl.SSLContext:
+        """See `Tls`."""
+        return self._from_clients if plane == "routing" else self._incoming
+
+    def outgoing(self) -> ssl.SSLContext:
+        """See `Tls`."""
+        return self._outgoing
+
+    def identify(self, certificate: Mapping[str, object] | None) -> Identity | None:
+        """See `Tls`."""
+        if certificate and self._revoked and int(str(certificate["serialNumber"]), 16) in self._revoked:
+            raise ForbiddenError("its certificate was revoked")
+        authority = certificate.get("authority") if certificate else None
+        if authority is not None and authority not in self._authorities:
+            raise ForbiddenError("the authority of its certificate is not trusted any more")
+        return identify(certificate, self._federation)
+
+    def become(self, other: "Certificates") -> None:
+        """Use another one's certificates for new connections. Transports end those whose certificate was revoked."""
+        vars(self).update(vars(other))
+
+
+def _revoked_in(crl_file: str, ca_file: str) -> frozenset[int]:
+    """The serial numbers in a file with a CRL (RFC 5280) of each authority. Raises `ConfigError`.
+
+    OpenSSL could check them, too, but only for new connections. A thief keeps the old ones open.
+    """
+    from cryptography import x509  # takes long to import
+
+    try:
+        authorities = x509.load_pem_x509_certificates(Path(ca_file).read_bytes())
+        parts = re.findall(
+            rb"-----BEGIN X509 CRL-----.+?-----END X509 CRL-----", Path(crl_file).read_bytes(), re.DOTALL
+        )
+        lists = [x509.load_pem_x509_crl(part) for part in parts]
+        if not lists:
+            raise ValueError("it has none")
+        for each in lists:
+            signers = [ca.public_key() for ca in authorities if ca.subject == each.issuer]
+            if not any(each.is_signature_valid(key) for key in signers):  # type: ignore[arg-type]
+                raise ValueError(f"no authority in {ca_file} has signed it")
+    except (OSError, ValueError) as error:
+        why = f"cannot take {crl_file} as a list of revoked certificates: {reason_of(error)}"
+        raise ConfigError(why, where="security.crl_file") from None
+    return frozenset(entry.serial_number for each in lists for entry in each)
+
+
+def check_own(tls: Certificates, node: str, tier: Tier, cert_file: str) -> None:
+    """Raise `ConfigError` if other nodes would refuse this node's certificate: the node shows it to itself.
+
+    So it also finds out when the certificate is valid.
+    """
+    to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
+    server = tls.incoming("membership").wrap_bio(to_server, to_client, server_side=True)
+    client = tls.outgoing().wrap_bio(to_client, to_server)
+    try:
+        for end in (client, server, client, server):
+            try:
+                end.do_handshake()
+            except ssl.SSLWantReadError:
+                pass
+        certificate = server.getpeercert()
+        shown = tls.identify(certificate)
+    except (ssl.SSLError, ForbiddenError) as error:
+        reason = error.verify_message if isinstance(error, ssl.SSLCertVerificationError) else reason_of(error)
+        raise ConfigError(f"other nodes would refuse {cert_file}: {reason}", where="security.cert_file") from None
+    if shown is None or not shown.is_node or shown.subject != f"node {node}":
+        whose = shown.subject if shown else "nobody"
+        why = f"expected the certificate of node {node}, got that of {whose} in {cert_file}"
+        raise ConfigError(why, where="security.cert_file")
+    if shown.tier not in ("", tier):
+        why = f"expected a certificate for the tier {tier}, got one for {shown.tier} in {cert_file}"
+        raise ConfigError(why, where="security.cert_file")
+    assert certificate, "it named its owner"
+    tls.begins_ms = int(ssl.cert_time_to_seconds(str(certificate["notBefore"])) * 1000)
+    tls.ends_ms = shown.expires_ms

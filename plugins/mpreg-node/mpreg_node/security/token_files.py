@@ -1,0 +1,148 @@
+"""Files that a node reads again if they change: who may sign tokens, and which tokens are revoked."""
+
+import json
+import re
+import unicodedata
+import warnings
+
+from joserfc.errors import JoseError, SecurityWarning
+from joserfc.jwk import KeySet
+
+from mpreg_core.errors import ConfigError
+
+LINES_NAMED = 5
+"""Of the lines that cannot be understood, an error names so many, and counts the others."""
+
+_INVISIBLE = dict.fromkeys(map(ord, "\0\ufeff\u200b\u200e\u200f\u2060"))
+"""Left by copying from a web page, by joining files, or by appending UTF-16."""
+
+_APPENDED = re.compile(rb"(?i)(?:jti|sub)[ \t:=]")
+"""A line in UTF-8, as `echo` appends it to a file in UTF-16."""
+
+_NOT_DECODED = "\ufffd"
+_COMMENT_LINE = ("#", ";", "//")
+_ENTRY = re.compile(r"(?:-\s+)?(?P<kind>jti|sub)(?:\s*[:=]\s*|\s+)(?P<rest>\S.*)", re.IGNORECASE)
+_QUOTED = re.compile(r"""["'\u201c\u2018](?P<name>(?:(?!["'][,;\s]+["']).)+?)["'\u201d\u2019][,;]?\s*(?:(?:#|//).*)?""")
+_COMMENT = re.compile(r"\s+(?:#|//|;)|#\s|(?<=\S)#(?=[^#\s]+\s+[^#/;\s]|[a-z]+$)")
+_DOUBTFUL = re.compile(
+    r"""
+      ^[^=]*[,;] | \t | \s(?:\(.*\)$|-+\s)  # a list, which `CN=Ann, O=Corp` is not, or a remark
+    | \S(?:jti|sub)\s | \s(?:jti|sub)[\s:=]  # two lines in one: `echo >>` to a file without a last line break
+    | ^[$<`\[{*=] | ^(?:null|None|undefined)$  # what a script or an example left
+    """,
+    re.VERBOSE,
+)
+"""A name without quotes that is allowed, but most likely not what its author meant."""
+
+_WHOLE_TOKEN = re.compile(r"eyJ[\w-]+\.[\w-]+\.[\w-]*")
+
+
+class DoubtfulNameError(ConfigError):
+    """A line counts as it is written, and probably revokes nobody."""
+
+
+def public_keys(file: str | None) -> KeySet:
+    """The public keys in a JSON Web Key Set (RFC 7517). Raises `ConfigError`."""
+    if file is None:
+        return KeySet([])
+    where = "security.authentication.keys_file"
+    try:
+        with warnings.catch_warnings():
+            warnings.simplefilter("error", SecurityWarning)  # such as an RSA key that is too short
+            keys = KeySet.import_key_set(json.loads(_read(file, where)))
+    except (JoseError, SecurityWarning, ValueError, KeyError, TypeError) as error:
+        raise ConfigError(f"expected a JSON Web Key Set in {file}: {error}", where=where) from None
+    for key in keys:
+        if key.key_type == "oct" or key.is_private:
+            raise ConfigError(f"expected public keys only in {file}, got a secret one: {key.kid!r:.80}", where=where)
+    return keys
+
+
+def revocations(file: str | None) -> frozenset[tuple[str, str]]:
+    """What is revoked: `jti ID` ends one token, `sub NAME` all tokens and certificates of a client. One a line.
+
+    Raises `ConfigError`, but not for a `DoubtfulNameError`.
+    """
+    found, errors = read_revocations(file)
+    for error in errors:
+        if not isinstance(error, DoubtfulNameError):
+            raise error
+    return found
+
+
+def read_revocations(file: str | None) -> tuple[frozenset[tuple[str, str]], list[ConfigError]]:
+    """The revocations of all lines that can be understood, and the errors about the others and doubtful ones."""
+    if file is None:
+        return frozenset(), []
+    where = "security.authentication.revoked_file"
+    try:
+        text = _read(file, where)
+    except ConfigError as error:
+        return frozenset(), [error]
+    found: set[tuple[str, str]] = set()
+    wrong: list[int] = []
+    doubtful: list[int] = []
+    for number, raw in enumerate(text.translate(_INVISIBLE).splitlines(), 1):
+        line = raw.strip().lstrip(_NOT_DECODED)
+        if line and not line.startswith(_COMMENT_LINE):
+            entries, is_doubtful = _entries(line)
+            found |= entries
+            if not entries:
+                wrong.append(number)
+            elif is_doubtful:
+                doubtful.append(number)
+    errors: list[ConfigError] = []
+    if wrong:
+        message = f"expected `jti ID` or `sub NAME` in line {_listed(wrong)} of {file}; write one a line, in UTF-8"
+        errors.append(ConfigError(message, where=where))
+    if doubtful:
+        message = (
+            f"expected one name in line {_listed(doubtful)} of {file}, got what looks like a list, a remark or a "
+            "placeholder; write one a line and remarks after ` #`, or put the name in quotes if it is right"
+        )
+        errors.append(DoubtfulNameError(message, where=where))
+    return frozenset(found), errors
+
+
+def _listed(numbers: list[int]) -> str:
+    more = f" and {len(numbers) - LINES_NAMED} more" if len(numbers) > LINES_NAMED else ""
+    return ", ".join(map(str, numbers[:LINES_NAMED])) + more
+
+
+def _entries(line: str) -> tuple[set[tuple[str, str]], bool]:
+    """What a line revokes, nothing if it cannot be understood; and whether its name is doubtful.
+
+    A name may contain spaces and `#`. So `sub agent #3` has two readings, and both are revoked. Quotes leave only one.
+    """
+    entry = _ENTRY.fullmatch(line)
+    if entry is None:
+        return set(), False
+    kind, rest = entry["kind"].lower(), entry["rest"]
+    if quoted := _QUOTED.fullmatch(rest):
+        names = [quoted["name"]]
+    else:
+        names = [*(rest[: comment.start()] for comment in _COMMENT.finditer(rest)), rest]
+        names.append(names[0].rstrip(",;"))
+        if names[0].strip("\"'#") == "" or names[0][0] in "\"'" or (kind == "jti" and len(names[0].split()) > 1):
+            return set(), False
+    is_doubtful = not quoted and _DOUBTFUL.search(names[-1]) is not None
+    if kind == "jti" and not quoted:  # an id hardly has a `#`
+        names.append(rest.partition("#")[0].strip())
+    if _NOT_DECODED in names[0] or _WHOLE_TOKEN.fullmatch(names[0]):
+        return set(), False
+    composed = [unicodedata.normalize(form, name) for name in names for form in ("NFC", "NFD")]
+    return {(kind, name) for name in (*names, *composed) if name}, is_doubtful
+
+
+def _read(file: str, where: str) -> str:
+    """The text of a file in UTF-8, UTF-16 or UTF-32, with or without a byte order mark."""
+    try:
+        with open(file, "rb") as opened:
+            raw = opened.read()
+    except OSError as error:
+        raise ConfigError(f"cannot read {file}: {error.strerror or error}", where=where) from None
+    encoding = json.detect_encoding(raw)
+    if encoding.startswith("utf-16") and (appended := _APPENDED.search(raw)):
+        cut = appended.start()
+        return raw[:cut].decode(encoding, errors="replace") + "\n" + raw[cut:].decode(errors="replace")
+    return raw.decode(encoding, errors="replace")

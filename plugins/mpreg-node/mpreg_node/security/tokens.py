@@ -1,0 +1,53 @@
+"""Builds the authenticator of bearer tokens from the configuration."""
+
+from typing import TYPE_CHECKING, Protocol
+
+from mpreg_core.api.identity import ROLES, Role
+from mpreg_core.api.node import Check
+from mpreg_core.contracts.access import Authenticator
+from mpreg_core.errors import ConfigError
+from mpreg_node.config.model import NodeConfig
+
+if TYPE_CHECKING:
+    from mpreg_node.security.jwt import Tokens
+
+
+class FileAuthenticator(Authenticator, Protocol):
+    """An authenticator that reads files again while the node runs."""
+
+    def problems(self, wall_ms: int) -> list[str]:
+        """The errors in these files."""
+
+
+def tokens_of(config: NodeConfig) -> "Tokens | None":
+    """Checks and issues tokens, as configured. None if callers need no token. Raises `ConfigError`."""
+    settings, authorization = config.security.authentication, config.security.authorization
+    if settings is None or settings.method != "jwt" or not (settings.secret_key or settings.keys_file):
+        return None
+    roles: dict[str, Role] | None = {}
+    if authorization is not None and authorization.rbac_enabled:
+        names = authorization.viewer_roles, authorization.operator_roles, authorization.admin_roles
+        roles = {name: role for role, each in zip(ROLES, names, strict=True) for name in each}
+    elif authorization is not None:
+        roles = None
+    try:
+        from mpreg_node.security.jwt import Tokens
+    except ImportError:
+        message = "tokens need the extra `jwt`: pip install 'mpreg-node[jwt]'"
+        raise ConfigError(message, where="security.authentication.method") from None
+    return Tokens(
+        config.federation.name,
+        roles,
+        issuer=settings.issuer,
+        secret=settings.secret_key,
+        keys_file=settings.keys_file,
+        audience=settings.audience,
+        revoked_file=settings.revoked_file,
+        listed_roles_only=authorization is not None and authorization.listed_roles_only,
+    )
+
+
+def check_of_files(tokens: FileAuthenticator | None, wall_ms: int) -> Check:
+    """The health check `tokens`: degraded if `keys_file` or `revoked_file` has an error."""
+    problems = tokens.problems(wall_ms) if tokens is not None else []
+    return Check("degraded", {"reasons": [*problems]}) if problems else Check("healthy", {})

@@ -1,0 +1,86 @@
+"""Threads for a node's disk: to hand a write over to `anyio.to_thread` takes longer than the write itself."""
+
+from collections.abc import Callable
+from contextlib import suppress
+from errno import EAGAIN
+from queue import SimpleQueue
+from threading import Thread
+from typing import Self, TypeAlias
+
+import anyio
+from anyio.abc import TaskGroup
+
+from mpreg_core.sockets import from_any_thread
+
+Then: TypeAlias = "Callable[[Exception | None], object]"
+Call: TypeAlias = "tuple[Then, Callable[..., object], tuple[object, ...]]"
+
+
+class Threads:
+    """Calls functions that block. Each call has a thread that is idle, or a new one.
+
+    No task waits for a call, since a task takes longer than a short write. If what follows a call raises, `tasks` end.
+    """
+
+    def __init__(self, tasks: TaskGroup) -> None:
+        self.tasks = tasks
+        self._soon = from_any_thread()
+        self._idle: list[SimpleQueue[Call | None]] = []
+        self._busy = 0
+        self._rest = anyio.Event()  # set when no thread is busy any more
+
+    def call(self, then: Then, function: Callable[..., object], *arguments: object) -> None:
+        """Call a function. Then call `then` in this event loop, with what the function raised, or None.
+
+        If the system allows no more threads, the function is not called, and `then` gets an `OSError` with `EAGAIN`.
+        """
+        try:
+            calls = self._idle.pop() if self._idle else self._begin()
+        except RuntimeError as error:
+            then(OSError(EAGAIN, str(error)))
+            return
+        self._busy += 1
+        calls.put((then, function, arguments))
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        """Wait for the calls under way. This cannot be cancelled."""
+        with anyio.CancelScope(shield=True):
+            while self._busy:
+                self._rest = anyio.Event()
+                await self._rest.wait()
+        while self._idle:
+            self._idle.pop().put(None)
+
+    def _begin(self) -> "SimpleQueue[Call | None]":
+        calls: SimpleQueue[Call | None] = SimpleQueue()
+        Thread(target=self._work, args=(calls,), name="mpreg disk", daemon=True).start()
+        return calls
+
+    def _work(self, calls: "SimpleQueue[Call | None]") -> None:
+        while (call := calls.get()) is not None:
+            then, function, arguments = call
+            error: Exception | None = None
+            try:
+                function(*arguments)
+            except Exception as raised:
+                error = raised
+            with suppress(RuntimeError):  # the event loop has ended
+                self._soon(self._ended, calls, then, error)
+            del call, then, function, arguments, error  # the next call may be far away
+
+    def _ended(self, calls: "SimpleQueue[Call | None]", then: Then, error: Exception | None) -> None:
+        self._idle.append(calls)
+        self._busy -= 1
+        try:
+            then(error)
+        except Exception as raised:
+            self.tasks.start_soon(_raise, raised)
+        if not self._busy:
+            self._rest.set()
+
+
+async def _raise(error: Exception) -> None:
+    raise error

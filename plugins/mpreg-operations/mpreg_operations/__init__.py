@@ -1,3 +1,0 @@
-"""What operators see of a federation: what is wrong anywhere, all pools, and where the time of a request went."""
-
-__version__ = "0.1.0"

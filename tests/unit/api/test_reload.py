@@ -1,0 +1,197 @@
+"""A node reads its configuration again: what can change does, and the answer names the rest."""
+
+import json
+import logging
+
+import pytest
+from free_ports import free_ports
+from msgspec import structs
+from real_nodes import until
+
+from mpreg_core import InvalidInputError
+from mpreg_node import ConfigProblems, Node, load_config
+from mpreg_node.api.reload import FIXED
+from mpreg_node.config.model import SECTIONS, NodeConfig, Peer
+
+pytestmark = pytest.mark.anyio
+
+
+class File:
+    """What a node reads: its own configuration, with other keys laid over it."""
+
+    def __init__(self, node, *place, **how):
+        self.sections = {}
+        self.runner = node(*place, read=self.read, **how)
+        self.first = self.runner._config
+
+    def read(self):
+        config = self.first
+        for section, keys in self.sections.items():
+            config = structs.replace(config, **{section: structs.replace(getattr(config, section), **keys)})
+        return config
+
+
+@pytest.fixture(autouse=True)
+def log():
+    """The log of this process stays that of the tests."""
+    root = logging.getLogger()
+    handlers, level = root.handlers[:], root.level
+    yield
+    root.handlers[:] = handlers
+    root.setLevel(level)
+
+
+async def test_what_can_change_takes_effect_and_the_answer_names_the_rest(node):
+    file = File(node, "g", "global", "us")
+    async with file.runner as g:
+        file.sections = {
+            "node": {"region": "eu", "tags": {"zone": "a"}, "drain_timeout": 7.0},
+            "hubs": {"max_regional_hubs": 3},
+            "consensus": {"options": {"threshold": 0.9, "retry_interval": 0.05}},
+            "gossip": {"options": {"fanout": 7}},
+            "logging": {"level": "WARNING"},
+        }
+        done = await g.reload()
+        assert sorted(done.changed) == [
+            "gossip.fanout", "hubs.max_regional_hubs", "logging.level", "node.drain_timeout", "node.tags.zone",
+        ]  # fmt: skip
+        assert done.waiting == {
+            "node.region": "other nodes know this node by it",
+            "consensus.threshold": "the engine must keep what it has promised to the other voters",
+        }
+        (me,) = g.members()
+        assert (me.member.region, me.member.tags) == ("us", {"zone": "a"})
+        assert file.runner.grace_s == 7.0
+        assert logging.getLogger().level == logging.WARNING
+        waits = {each.key: each.value for each in g.settings() if each.waits}
+        assert waits == {"node.region": "us", "consensus.threshold": 0.6}
+
+        file.sections = {}
+        assert (await g.reload()).waiting == {}
+        assert not any(each.waits for each in g.settings())
+
+
+async def test_the_health_of_a_node_says_that_its_new_configuration_is_wrong(node):
+    file = File(node, "g", "global", "us")
+    async with file.runner as g:
+        assert "configuration" not in g.health().checks
+        file.sections = {"gossip": {"options": {"fanout": 0}}}
+        with pytest.raises(ConfigProblems) as wrong:
+            await g.reload()
+        check = g.health().checks["configuration"]
+        assert (g.health().status, check.status) == ("degraded", "degraded")
+        assert check.details["reasons"] == [f"the new configuration is wrong, and is not used: {wrong.value}"]
+        assert [each.kind for each in g.findings()] == ["configuration"]
+        file.sections = {}
+        await g.reload()
+        assert g.health().status == "healthy"
+
+
+async def test_after_a_reload_the_log_still_names_the_node(node, capsys):
+    file = File(node, "g", "global", "us")
+    async with file.runner as g:
+        file.sections = {"logging": {"format": "json"}}
+        await g.reload()
+        logging.getLogger("shop").warning("sold out")
+        (line,) = [line for line in capsys.readouterr().err.splitlines() if "sold out" in line]
+        assert json.loads(line)["node"] == "g"
+
+
+@pytest.mark.parametrize(
+    "wrong", [{"gossip": {"options": {"fanout": 0}}}, {"security": {"tls_enabled": True}}], ids=["bound", "no files"]
+)
+async def test_a_wrong_configuration_changes_nothing(node, wrong, caplog):
+    file = File(node, "g", "global", "us")
+    async with file.runner as g:
+        before = g.settings()
+        file.sections = {"memory": {"cleanup_interval": 1.0}, **wrong}
+        with pytest.raises(ConfigProblems):
+            await g.reload()
+        assert g.settings() == before
+        assert g._driver.core.state.settings.cleanup_ns == 300e9
+    assert "is not used" in caplog.text
+
+
+async def test_what_stays_and_what_changes_must_go_together(node):
+    """The file gives the metrics the port that the gossip has until the next start."""
+    (port,) = free_ports(1)
+    file = File(node, "g", "global", "us", network={"gossip_port": port})
+    async with file.runner as g:
+        file.sections = {"network": {"gossip_port": 0}, "monitoring": {"metrics_port": port}}
+        with pytest.raises(
+            ConfigProblems, match=rf"expected an unused port, got {port}, which network\.gossip_port has"
+        ):
+            await g.reload()
+
+
+async def test_a_node_with_another_parent_hub_moves_there(node):
+    top = node("g", "global", "us")
+    async with top:
+        above = node("r", "regional", "us", top)
+        async with above:
+            await move_to_another_hub(node, above)
+
+
+async def move_to_another_hub(node, above):
+    one, other = (node(name, "local", "us", above) for name in ("one", "other"))
+    async with one as first, other as second:
+        file = File(node, "c", "cluster", "us", one)
+        async with file.runner as c:
+            await until(lambda: first.status().children == ["c"] and c.ready())
+            ports = {f"{plane}_port": endpoint.port for plane, endpoint in other.endpoints.items()}
+            file.sections = {
+                "node": {"parent_hub": "other"},
+                "federation": {"peers": {"other": Peer(host="127.0.0.1", **ports)}},
+            }
+            assert (await c.reload()).waiting == {}
+            await until(lambda: second.status().children == ["c"] and first.status().children == [])
+            assert c.ready()
+
+
+async def test_the_settings_say_where_each_value_comes_from(node, tmp_path):
+    text = """
+node: {id: g, hub_tier: global, tags: {zone: a}}
+network: {listen_host: 127.0.0.1, gossip_port: 0, membership_port: 0, consensus_port: 0, routing_port: 0}
+memory: {max_gossip_messages: 500}
+security: {authentication: {method: jwt, secret_key: "${SECRET}"}}
+tiers:
+  global:
+    gossip: {fanout: 5}
+"""
+    file = tmp_path / "hub.yaml"
+    file.write_text(text)
+    env = {"SECRET": "s" * 32, "MPREG_REGION": "eu"}
+    config = load_config(file, sets=["membership.probe_interval=2", 'node.tags={"rack": "7"}'], env=env)
+    async with Node(config, specs=("global:graph",)) as g:
+        told = {each.key: (each.value, each.source.replace(str(file), "file")) for each in g.settings()}
+    expected = {
+        "node.id": ("g", "file:2"),
+        "node.region": ("eu", "environment variable MPREG_REGION"),
+        "node.tags.rack": ("7", "--set"),
+        "node.goes_home": (True, "default"),
+        "routing.strategy": ("graph", "--plugins"),
+        "gossip.fanout": (5, "file:8"),
+        "gossip.max_gossip_messages": (500, "file:4"),
+        "membership.probe_interval": (2.0, "--set"),
+        "membership.strategy": ("swim", "default"),
+        "security.authentication.secret_key": ("***", "file:5"),
+        "security.authentication.issuer": ("mpreg-federation", "default"),
+    }
+    assert {key: told.get(key) for key in expected} == expected
+
+
+async def test_a_program_decides_about_the_configuration_of_its_node(node):
+    runner = node("g", "global", "us")
+    async with runner as g:
+        with pytest.raises(InvalidInputError, match=r"Node\.change"):
+            await g.reload()
+        logs = structs.replace(runner._config.logging, level="ERROR")
+        with pytest.raises(ConfigProblems, match="the program in which this node runs decides about the log"):
+            runner.change(structs.replace(runner._config, logging=logs))
+
+
+def test_each_fixed_key_is_one_of_the_configuration():
+    config = NodeConfig()
+    sections = {name: getattr(config, name) for name in SECTIONS if name != "tiers"}
+    known = {f"{name}.{key}" for name, section in sections.items() for key in section.__struct_fields__}
+    assert FIXED.keys() - known == set()
