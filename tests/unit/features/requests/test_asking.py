@@ -3,8 +3,10 @@
 import pytest
 from msgspec.structs import replace
 
+from mpreg_core import Endpoint
 from mpreg_core.contracts.events import Occurrence, RequestDone
 from mpreg_core.contracts.router import Forward, Refuse
+from mpreg_core.frames.codec import FrameEncoder
 from mpreg_core.limits import HOPS_MAX
 from mpreg_core.names import Endpoint
 from mpreg_core.units import NEVER_NS, NS_PER_MS, NS_PER_S
@@ -12,6 +14,7 @@ from mpreg_node.features.requests import admission as room
 from mpreg_node.features.requests.dispatcher import HEDGE_HUBS
 from mpreg_node.features.requests.frames import CancelFrame, ReplyFrame, RequestFrame
 from mpreg_node.features.requests.requests import HOP_RESERVE_NS
+from mpreg_node.wire.channels import REQUEST_CHANNEL
 
 HEDGE_MS = 50
 
@@ -267,9 +270,17 @@ def test_a_full_node_says_after_how_long_its_requests_have_made_room(desk, monke
     assert (reply.code, reply.retry_after_ms) == ("overloaded", pytest.approx(700, abs=5))
 
 
-def test_an_answer_for_a_node_that_is_known_no_more_is_counted(desk):
-    desk.is_asked("stranger", arriving(service="mpreg.echo"))
-    assert desk.does(lambda requests: requests.on_handled("x", "", b"2", "")) == []
+def test_a_node_that_is_in_no_pool_of_this_one_yet_gets_its_reply_on_the_connection_of_its_request(desk):
+    desk.is_asked("newcomer", arriving(service="mpreg.echo"), host="192.0.2.7")
+    ((to, reply),) = desk.does(lambda requests: requests.on_handled("x", "", b"2", ""))
+    assert (to, reply.payload) == ("192.0.2.7", b"2")
+
+
+def test_a_reply_that_cannot_be_delivered_is_counted(desk):
+    frame = FrameEncoder(REQUEST_CHANNEL, "l-us-1").encode(
+        ReplyFrame(id="x", code="", payload=b"2", where="a", path=())
+    )
+    desk.core.on_unsent(desk.now_ns, Endpoint("192.0.2.7", 9), frame, "connection refused")
     assert counted(desk, "mpreg_replies_lost_total") == 1
 
 

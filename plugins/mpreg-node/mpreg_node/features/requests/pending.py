@@ -20,6 +20,7 @@ from msgspec import Struct
 from mpreg_client.wire.outcomes import Ending
 from mpreg_core.ids import NodeId, PoolId
 from mpreg_core.limits import ERROR_CHARACTERS_MAX
+from mpreg_core.names import Endpoint
 from mpreg_node.features.requests.breakers import Backend
 from mpreg_node.features.requests.frames import ReplyFrame, RequestFrame
 
@@ -51,7 +52,8 @@ class Way(Struct, frozen=True, gc=False):
 class Pending(Struct):
     """A request of which this node knows. `previous` is who waits for the reply, or `answer` a caller here.
 
-    `host` is where it came from, empty if this node's own program asks.
+    `host` is where it came from, empty if this node's own program asks. `endpoint` is the other end of the connection on
+    which `previous` sent it.
 
     If there is no answer `hedge_ms` after it was sent, that is at `hedge_ns`, it goes a second way as well; 0 = never.
     While it is held, `why` says why there is no way; `holds` counts; `is_known` says that it is known where to. `doubt`
@@ -66,6 +68,7 @@ class Pending(Struct):
     previous: NodeId | None
     answer: Callable[["Outcome"], None] | None
     host: str = ""
+    endpoint: Endpoint | None = None
     ways: tuple[Way, ...] = ()
     tried: frozenset[NodeId] = frozenset()
     doubt: str = ""

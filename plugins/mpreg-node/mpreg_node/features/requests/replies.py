@@ -4,6 +4,7 @@ from mpreg_client.wire.outcomes import ERRORS, HANDLER_FAILED, NO_ROOM
 from mpreg_client.wire.services import UNCOUNTED
 from mpreg_core.contracts.events import RequestDone
 from mpreg_core.ids import NodeId
+from mpreg_core.names import Endpoint
 from mpreg_node.features.requests.frames import ReplyFrame
 from mpreg_node.features.requests.pending import Outcome, Pending, refusal
 from mpreg_node.kernel.state import NodeState
@@ -16,7 +17,7 @@ OVERHEAD_BYTES = 600
 def give(state: NodeState, pending: Pending, reply: ReplyFrame) -> None:
     """A request has its answer. Those of this node's own callers are counted."""
     if pending.previous is not None:
-        send_back(state, pending.previous, reply)
+        send_back(state, pending.previous, pending.endpoint, reply)
     elif pending.answer is not None:
         duration_ns = state.now_ns - pending.started_ns
         outcome, frame = reply.code or "ok", pending.frame
@@ -28,12 +29,14 @@ def give(state: NodeState, pending: Pending, reply: ReplyFrame) -> None:
         pending.answer(Outcome(reply, duration_ns))
 
 
-def send_back(state: NodeState, to: NodeId, reply: ReplyFrame) -> None:
-    """Send an answer to the node that a request came from."""
-    address = state.address_of(to)
-    if address is None:
-        state.count("mpreg_replies_lost_total")
-    else:
+def send_back(state: NodeState, to: NodeId, endpoint: Endpoint | None, reply: ReplyFrame) -> None:
+    """Send a reply to the node that the request came from: to its address, or else on the request's connection.
+
+    A pool routes to a new member before that one has its `Welcome`, and for a moment after it has declined it. So the
+    sender may be in none of this node's pools.
+    """
+    address = state.address_of(to) or endpoint
+    if address is not None:
         state.send((address,), REQUEST_CHANNEL, "routing", reply)
 
 

@@ -159,15 +159,15 @@ class Requests(Feature):
         state = self._state
         answered = self.answered.get(state.now_ns, frame.id)
         if answered is not None:
-            send_back(self._state, source, answered)
+            send_back(self._state, source, endpoint, answered)
             return
         known = self._room.get(frame.id)
         if known is not None and self._is_repeated(known, source, frame):
-            known.previous = source
+            known.previous, known.endpoint = source, endpoint
             return
         here = structs.replace(frame, path=(*frame.path, state.id), hops_left=min(frame.hops_left, HOPS_MAX) - 1)
         budget_ns = min(frame.budget_ms * NS_PER_MS, BUDGET_NS_MAX) - HOP_RESERVE_NS
-        pending = Pending(here, state.now_ns + budget_ns, state.now_ns, source, None, endpoint.host)
+        pending = Pending(here, state.now_ns + budget_ns, state.now_ns, source, None, endpoint.host, endpoint)
         if known is not None or state.id in frame.path:
             refused = endings.NO_WAY, "the request has been here before"
         elif frame.hops_left <= 0:
@@ -278,6 +278,8 @@ class Requests(Feature):
         if isinstance(message, ReplyFrame):
             if message.payload and not why:  # a short refusal may find room
                 self._state.send((to,), REQUEST_CHANNEL, "routing", no_room(message.id, self._state.id))
+            elif why:
+                self._state.count("mpreg_replies_lost_total")
         elif isinstance(message, RequestFrame) and (pending := self._room.get(message.id)) is not None:
             for way in pending.ways:
                 if self._state.is_routed_at(way.to, to):
