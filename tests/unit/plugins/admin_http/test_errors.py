@@ -173,7 +173,8 @@ def test_every_error_a_node_can_raise_has_a_status():
         for _, error in inspect.getmembers(mpreg_core.errors, inspect.isclass)
         if issubclass(error, MpregError) and not issubclass(error, PluginError)
     }
-    assert codes <= set(STATUS_OF)
+    of_clients = {"federation", "lease_lost", "wire"}  # of the client protocol and of leases: no route raises them
+    assert codes - of_clients <= set(STATUS_OF)
 
 
 def test_a_bug_is_500_without_its_cause_and_logged(node, client, caplog):
