@@ -14,7 +14,7 @@ from mpreg_node.kernel.strategy_runner import Hosted
 from mpreg_queues import feature
 from mpreg_queues.consensus import ConsensusClient
 from mpreg_queues.options import QueueOptions
-from mpreg_queues.pending import SlotChange
+from mpreg_queues.waiters import SlotChange
 
 HUBS = ["r-us", "l-us-1", "l-us-2"]
 

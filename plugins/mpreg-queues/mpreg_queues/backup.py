@@ -12,8 +12,8 @@ from itertools import groupby
 from mpreg_client.wire.jobs import CopiedJob, JobId, Kept, NewJob, Put
 from mpreg_core import Decided, MpregError, NoQuorumError
 from mpreg_queues.broker import QueueBroker
-from mpreg_queues.pending import Reply
 from mpreg_queues.records import HISTORY_ID_KEY, Page
+from mpreg_queues.waiters import Reply
 
 PART_BYTES = 256 * 1024
 

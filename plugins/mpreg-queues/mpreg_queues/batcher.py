@@ -8,9 +8,9 @@ from mpreg_node.kernel.state import NodeState
 from mpreg_queues.consensus import ConsensusClient
 from mpreg_queues.job_index import JobIndex, QueueIndex
 from mpreg_queues.options import QueueOptions
-from mpreg_queues.pending import Consumer, OpenProposal, PendingReply, SlotChange
 from mpreg_queues.records import PAGE_PREFIX, UNDELIVERED, DeliveryState, Job, Page, encode
 from mpreg_queues.slot import PageSlot
+from mpreg_queues.waiters import Consumer, OpenProposal, PendingReply, SlotChange
 
 PAGE_BYTES_MAX = 192 * 1024
 BATCH_FULL = JOBS_MAX // 2

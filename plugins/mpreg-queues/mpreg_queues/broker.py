@@ -27,7 +27,6 @@ from mpreg_queues.consensus import DECISION_TIMEOUT_NS, ConsensusClient
 from mpreg_queues.dead_letters import DEAD_LETTER_SUFFIX, dead_letter_consumer
 from mpreg_queues.job_index import JobIndex, QueueIndex
 from mpreg_queues.options import QueueOptions
-from mpreg_queues.pending import Consumer, OpenProposal, PendingReply, Reply, SlotChange
 from mpreg_queues.recent_deliveries import RecentDeliveries
 from mpreg_queues.records import (
     DELIVERIES_PREFIX,
@@ -42,6 +41,7 @@ from mpreg_queues.records import (
     page_decoder,
 )
 from mpreg_queues.slot import PageSlot
+from mpreg_queues.waiters import Consumer, OpenProposal, PendingReply, Reply, SlotChange
 
 HEAD_START_NS = 20 * NS_PER_MS
 """The hub that proposed a change may deliver its jobs first. The others wait this long, to avoid conflicts."""

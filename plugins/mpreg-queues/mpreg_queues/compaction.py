@@ -4,9 +4,9 @@ from mpreg_core import NS_PER_S
 from mpreg_node.kernel.state import NodeState
 from mpreg_queues.consensus import ConsensusClient
 from mpreg_queues.job_index import JobIndex
-from mpreg_queues.pending import OpenProposal, SlotChange
 from mpreg_queues.records import PAGE_PREFIX, encode
 from mpreg_queues.slot import PageSlot
+from mpreg_queues.waiters import OpenProposal, SlotChange
 
 LARGE_BYTES, SMALL_BYTES = 64 * 1024, 1024
 """The hub that finishes a large page compacts it at once, and a smaller one when the queues are quiet: a busy pool soon

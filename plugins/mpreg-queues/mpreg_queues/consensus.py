@@ -5,8 +5,8 @@ from collections.abc import Callable, Iterator
 from mpreg_core import NS_PER_S, Proposal, ReadDone
 from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_node.kernel.state import NodeState
-from mpreg_queues.pending import OpenProposal
 from mpreg_queues.slot import PageSlot
+from mpreg_queues.waiters import OpenProposal
 
 DECISION_TIMEOUT_NS = 5 * NS_PER_S
 """Time limit of a proposal or a read barrier."""

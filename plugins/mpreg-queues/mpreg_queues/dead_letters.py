@@ -8,8 +8,8 @@ from typing import Protocol
 
 from mpreg_client.wire.jobs import Answer, End, Given, Kept, NewJob, Put, Settle, Take
 from mpreg_core import MpregError
-from mpreg_queues.pending import Consumer, Reply
 from mpreg_queues.records import dead_letter_id
+from mpreg_queues.waiters import Consumer, Reply
 
 MOVE_TIMEOUT_MS = 30_000
 DEAD_LETTER_SUFFIX = ".dead"

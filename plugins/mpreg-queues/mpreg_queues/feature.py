@@ -34,8 +34,8 @@ from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_queues.backup import QueueBackup
 from mpreg_queues.broker import NEVER_NS, QueueBroker
 from mpreg_queues.options import QueueOptions
-from mpreg_queues.pending import Consumer, Reply
 from mpreg_queues.records import DELIVERIES_PREFIX, HISTORY_ID_KEY, PAGE_PREFIX
+from mpreg_queues.waiters import Consumer, Reply
 
 PARENT_TIMEOUT_NS = 8 * NS_PER_S
 """Time limit of a forwarded call, in addition to the time that a worker wants to wait."""
