@@ -16,7 +16,7 @@ from bad_days import HUBS, Connection, Day
 from seeds import seeds
 
 from mpreg_client import leases
-from mpreg_client.recipes import Federation
+from mpreg_client.federation import Federation
 from mpreg_client.wire.jobs import End, Given, Kept, NewJob, Put, Settle, Take
 from mpreg_core.errors import MpregError
 from mpreg_node.api.watch_catchup import CatchUp

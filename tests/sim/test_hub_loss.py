@@ -6,7 +6,7 @@ import pytest
 
 from mpreg_core.contracts.events import MemberChanged, ParentChanged
 from mpreg_core.units import NS_PER_S
-from mpreg_node.api.reads import Reads
+from mpreg_node.api.views import NodeViews
 from mpreg_node.features import failback as homing
 from mpreg_node.observe.health import Observed, assess
 from mpreg_testkit import Fleet, installed_parts
@@ -122,7 +122,7 @@ def test_a_node_without_a_hub_says_so_and_what_it_tries_next():
     fleet = formed(1, 1, 1)
     (child,) = children_of(fleet, "us-east-1")
     node = fleet.world.nodes[child]
-    status = Reads(node.core, "tcp").status
+    status = NodeViews(node.core, "tcp").status
     assert (status().parent_hub, status().hub_trouble) == ("us-east-1", [])
     fleet.world.crash("us-east-1")
     fleet.world.run(20)

@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from mpreg_consensus_raft.election import Election
-from mpreg_node.api.reads import Reads
+from mpreg_node.api.views import NodeViews
 from mpreg_node.api.vitals import health
 from mpreg_node.kernel.events import Examined
 from mpreg_node.runtime import clock
@@ -30,7 +30,7 @@ def found(fleet: Fleet, nodes: list[str]) -> set[tuple[str, str, str, bool]]:
 
     def look(core: Any) -> None:
         driver: Any = SimpleNamespace(core=core, journal=journal, outbox=outbox, opened_ns=0, refused_ns=0)
-        core.state.emit(None, Examined(health(driver, None, Reads(core, "tcp").status(), {})))
+        core.state.emit(None, Examined(health(driver, None, NodeViews(core, "tcp").status(), {})))
 
     for _ in range(2):
         for node in nodes:

@@ -10,7 +10,7 @@ from programs_in_time import Keepers, Loop, SimKeys
 from seeds import seeds
 
 from mpreg_client import barriers, leases
-from mpreg_client.recipes import Federation
+from mpreg_client.federation import Federation
 from mpreg_core.errors import MpregError
 from mpreg_core.units import NEVER_NS
 from mpreg_node.features.locks.leases import Leases

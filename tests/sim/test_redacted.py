@@ -4,7 +4,7 @@ import msgspec
 import pytest
 from recorded import record
 
-from mpreg_node.api.reads import Reads
+from mpreg_node.api.views import NodeViews
 from mpreg_recorder.event_search import EventSearch
 from mpreg_recorder.incident import seek
 from mpreg_recorder.recording import Recording, head_of
@@ -40,7 +40,7 @@ def explained(recording):
     replay = Replay(recording.frozen)
     search = EventSearch("c-us-1-1 failed")
     rest = seek(replay, recording.segments, search, lambda step: None)
-    ways = [msgspec.to_builtins(Reads(replay.core, "").route(name)) for name in ("c-us-1-2", "g", "mpreg.echo")]
+    ways = [msgspec.to_builtins(NodeViews(replay.core, "").route(name)) for name in ("c-us-1-2", "g", "mpreg.echo")]
     for _ in rest:
         continue
     assert (search.is_found, replay.differs_ns) == (True, None)

@@ -8,7 +8,7 @@ from functools import partial
 from random import Random
 
 from mpreg_core.units import ns, seconds
-from mpreg_node.api.reads import Reads
+from mpreg_node.api.views import NodeViews
 from mpreg_node.api.vitals import observed_in
 from mpreg_node.features.state.decisions import ReadReady
 from mpreg_node.kernel.events import Examined
@@ -69,7 +69,7 @@ def words(text):
 def health_of(world, name):
     """The report of `GET /health` at a simulated node."""
     node = world.nodes[name]
-    observed = observed_in(node.core, Reads(node.core, "tcp").status(), node.core.state.now_ns)
+    observed = observed_in(node.core, NodeViews(node.core, "tcp").status(), node.core.state.now_ns)
     return assess(replace(observed, storage_error=node.disk.error if node.unwritten else ""))
 
 

@@ -6,11 +6,11 @@ from mpreg_client.bodies.caller import request_body as request_body
 from mpreg_client.bodies.replies import ReplyBody as ReplyBody
 from mpreg_client.bodies.server import serving_body as serving_body
 from mpreg_client.client import Client as Client
+from mpreg_client.federation import Counter as Counter
+from mpreg_client.federation import Federation as Federation
 from mpreg_client.leases import Lease as Lease
 from mpreg_client.queues import Job as Job
 from mpreg_client.queues import Queue as Queue
-from mpreg_client.recipes import Counter as Counter
-from mpreg_client.recipes import Federation as Federation
 from mpreg_client.signals import until_stopped as until_stopped
 from mpreg_client.tls import tls_context as tls_context
 from mpreg_client.watch import Watch as Watch

@@ -9,17 +9,19 @@ import os
 import random
 import sys
 import time
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
 from functools import partial
 from ssl import SSLContext
-from typing import Any, Never, TypeVar
+from typing import Any, Never, get_args
 from weakref import WeakSet
 
 import anyio
+import msgspec
 from msgspec import Struct
 
 from mpreg_client.arguments import (
+    check_choice,
     check_handler,
     check_pattern,
     check_texts,
@@ -28,34 +30,47 @@ from mpreg_client.arguments import (
     request_payload,
 )
 from mpreg_client.attachment import Attachment
-from mpreg_client.hub_calls import HubCalls
+from mpreg_client.cluster_checks import check_cluster, place
+from mpreg_client.federation import Federation
+from mpreg_client.hub_keys import ANSWER_S, HubKeys
 from mpreg_client.hub_selection import Finder
-from mpreg_client.recipes import Federation
 from mpreg_client.registrations import Registered
-from mpreg_client.runtime.background import despite_cancel
+from mpreg_client.runtime.background import despite_cancel, start_alone
 from mpreg_client.runtime.teardown import Leaving
 from mpreg_client.services import Serving
 from mpreg_client.slow_consumer import report_drops
 from mpreg_client.subscriptions import Reading, Subscriptions
 from mpreg_client.traces import current_trace
 from mpreg_client.typed import read_reply
+from mpreg_client.watch import WAIT_S, Events
+from mpreg_client.wire import services as calls
+from mpreg_client.wire.catalog import SERVICES_LISTED, CatalogCall, fetch
 from mpreg_client.wire.frames import Answer, Ask, Done, Forget, Offer, Publish, Subscribe
 from mpreg_client.wire.outcomes import NO_ANSWER, NOT_SENT, error_at, error_in
 from mpreg_client.wire.payload import decode_payload, encode_payload
 from mpreg_client.wire.services import WORK
-from mpreg_core.api.messages import Handler, Message, Payload, Reply, typed_request
-from mpreg_core.api.state import Scope
+from mpreg_core.api.catalog import Catalog, InstanceStatus
+from mpreg_core.api.clusters import Candidate, Cluster, Coordinates
+from mpreg_core.api.members import MemberSeen
+from mpreg_core.api.messages import Handler, Json, Message, Payload, Reply, T, Value, typed_request
+from mpreg_core.api.state import (
+    DEFAULT_SCOPE,
+    Consistency,
+    Decision,
+    Scope,
+    ended,
+)
 from mpreg_core.errors import (
     ConfigError,
     InvalidInputError,
     MpregError,
+    NotFoundError,
     PayloadTooLargeError,
     UnavailableError,
+    WrongVersionError,
     did_you_mean,
 )
 from mpreg_core.limits import MESSAGE_BYTES_MAX, REQUEST_TIMEOUT_S_MAX
-
-T = TypeVar("T")
 
 GIVE_BACK_S = 1.0
 """How long a client that closes tries to give back the jobs that no loop has seen."""
@@ -63,9 +78,14 @@ GIVE_BACK_S = 1.0
 SPARE_S = 0.25
 """How much longer than its hub a client waits for an answer, which then is the hub's own."""
 
+CALL_SPARE_S = 1.0
+"""The same for a call of an internal service."""
+
+_CHOICES = {"scope": get_args(Scope), "consistency": get_args(Consistency)}
+
 
 @explains_wrong_calls
-class Client(HubCalls, Federation):
+class Client(Federation):
     """A program's connection to a federation. It uses the nearest healthy hub.
 
     - `hubs`: their addresses, `host:routing_port`.
@@ -317,6 +337,141 @@ class Client(HubCalls, Federation):
         self._serving.remove(service)
         await self._done(lambda number: Offer(number, service, False), timeout, again=False)
 
+    # calls of the hub's internal services (`wire/services.py`); those that change nothing fail over to the next hub
+
+    async def _ask(
+        self, service: str, call: msgspec.Struct, kind: type[T], timeout: float = 5.0, *, idempotent: bool = False
+    ) -> T:
+        check_timeout(timeout)
+        if getattr(call, "scope", None) is DEFAULT_SCOPE:
+            call.scope = self._default_scope  # type: ignore[attr-defined]
+        longest = min(timeout + CALL_SPARE_S, REQUEST_TIMEOUT_S_MAX)
+        reply = await self.request(service, _checked(call), timeout=longest, idempotent=idempotent)
+        answer: T = msgspec.convert(reply.payload, kind)
+        return answer
+
+    @property
+    def state(self) -> HubKeys:
+        """The replicated keys, as the hub knows them."""
+        return HubKeys(self._ask, lambda: self._default_scope)
+
+    async def propose(self, key: str, value: Value, *, scope: Scope = DEFAULT_SCOPE, timeout: float = 10.0) -> Decision:
+        """Have the pool of a scope decide on a value. The answer's `status` is `committed` or `rejected`.
+
+        Raises `NoQuorumError` if too few voters answer in time.
+        """
+        value = calls.to_json(value, from_program=True)
+        call = calls.ProposeCall(key, value, scope, timeout)
+        return ended(await self._ask(calls.PROPOSE, call, Decision, timeout))
+
+    async def discover(self, service: str, *, near: Coordinates | None = None, limit: int = 10) -> Sequence[Candidate]:
+        """The places that serve a service, in the order in which requests try them; with `near`, from that place."""
+        call = calls.DiscoverCall(service, near, limit)
+        return await self._ask(calls.DISCOVER, call, list[Candidate], idempotent=True)
+
+    async def catalog(
+        self,
+        name: str = "",
+        *,
+        tags: Sequence[str] = (),
+        region: str = "",
+        status: InstanceStatus | None = None,
+        after: str = "",
+        limit: int = SERVICES_LISTED,
+    ) -> Catalog:
+        async def ask(service: str, call: msgspec.Struct) -> object:
+            return (
+                await self.request(service, _checked(call), timeout=ANSWER_S + CALL_SPARE_S, idempotent=True)
+            ).payload
+
+        call = CatalogCall(name, (tags,) if isinstance(tags, str) else tuple(tags), region, status, after, limit)
+        try:
+            return await fetch(ask, calls.CATALOG, call, Catalog)
+        except NotFoundError as error:
+            if repr(calls.CATALOG) in error.message and name != calls.CATALOG:
+                raise WrongVersionError("the hub has no catalog yet: update it", where=error.where) from None
+            error.definite = True
+            raise
+
+    async def register(self, cluster: Cluster) -> Cluster:
+        """Register an application that takes requests over HTTP, or change it. Raises `InvalidInputError`.
+
+        If the hub dies, another hub of its region takes the application over. If none does, the client registers it
+        at its next hub. If the call is cancelled, an application that this client had not registered yet is removed.
+        """
+        check_cluster(cluster)
+        registered, call = self._registered, calls.ClustersCall("register", cluster)
+        registered.under_way.append(cluster.id)
+        try:
+            kept = await self._ask(calls.CLUSTERS, call, Cluster, idempotent=True)
+        except anyio.get_cancelled_exc_class():
+            if self.hub is not None:  # else no hub has heard of it
+                start_alone(partial(self._undo_register, cluster))
+            raise
+        finally:
+            registered.under_way.remove(cluster.id)
+        registered.clusters[cluster.id] = cluster
+        return kept
+
+    async def deregister(self, cluster: str) -> None:
+        """Remove a registered cluster. Raises `NotFoundError`."""
+        self._registered.clusters.pop(cluster, None)
+        try:
+            await self._remove(cluster)
+        except anyio.get_cancelled_exc_class():
+            start_alone(partial(self._remove_unwanted, cluster))
+            raise
+
+    async def _remove(self, cluster: str) -> None:
+        await self._ask(calls.CLUSTERS, calls.ClustersCall("deregister", id=cluster), type(None))
+
+    async def _undo_register(self, cluster: Cluster) -> None:
+        """The hub may have refused the call, because another application has this id. That one stays."""
+        if cluster.id not in self._registered.clusters:
+            call = calls.ClustersCall("heartbeat", id=cluster.id)
+            if place(await self._ask(calls.CLUSTERS, call, Cluster, idempotent=True)) == place(cluster):
+                await self._remove_unwanted(cluster.id)
+
+    async def _remove_unwanted(self, cluster: str) -> None:
+        """Remove a cluster after a call was cancelled, unless the program has registered it, or does so now."""
+        if cluster not in self._registered.clusters and cluster not in self._registered.under_way:
+            await self._remove(cluster)
+
+    async def heartbeat(self, cluster: str, *, load: float | None = None, status: str | None = None) -> Cluster:
+        """Say that a registered cluster is alive. If the hub does not know it, the client registers it there.
+
+        Raises `NotFoundError` if another program registered it.
+        """
+        call = calls.ClustersCall("heartbeat", id=cluster, load=load, status=status)
+        try:
+            return await self._ask(calls.CLUSTERS, call, Cluster, idempotent=True)
+        except NotFoundError:
+            if cluster not in self._registered.clusters:
+                raise
+        await self.register(self._registered.clusters[cluster])
+        return await self._ask(calls.CLUSTERS, call, Cluster, idempotent=True)
+
+    async def members(self) -> Sequence[MemberSeen]:
+        """The members of the pools of the hub, by pool and id."""
+        found: list[MemberSeen] = []
+        call = calls.MembersCall()
+        while more := await self._ask(calls.MEMBERS, call, list[MemberSeen], idempotent=True):
+            found += more
+            call.after = more[-1].pool, more[-1].id
+        return found
+
+    async def fetch_members(self) -> Sequence[MemberSeen]:
+        return await self.members()
+
+    @asynccontextmanager
+    async def events(self) -> AsyncIterator[Events]:
+        """What happens at the hub from now on. If the hub fails, those of the next hub follow."""
+        begun = await self._happened(calls.EventsCall())
+        yield Events(self._happened, calls.EventsCall(begun.last, begun.at, WAIT_S))
+
+    async def _happened(self, call: calls.EventsCall) -> calls.EventsAnswer:
+        return await self._ask(calls.EVENTS, call, calls.EventsAnswer, call.wait + ANSWER_S, idempotent=True)
+
     # numbered messages and their answers
 
     async def _done(self, make: Callable[[int], Struct], timeout_s: float, *, again: bool) -> Done:
@@ -357,6 +512,20 @@ class Client(HubCalls, Federation):
             return waiting.answer
         error.definite = error.definite and not waiting.lost
         raise error
+
+
+def _checked(call: msgspec.Struct) -> Json:
+    """A call as JSON. Raises `InvalidInputError` for an argument that is wrong, before anything is sent."""
+    for name, known in _CHOICES.items():
+        given = getattr(call, name, None)
+        if given is not None:
+            check_choice(name, given, known)
+    made = calls.to_json(call)
+    try:
+        msgspec.convert(made, type(call))
+    except msgspec.ValidationError as error:
+        raise InvalidInputError(str(error)) from None
+    return made
 
 
 def _not_connected() -> UnavailableError:

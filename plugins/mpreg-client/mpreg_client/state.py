@@ -1,5 +1,6 @@
 """The part of the key-value API that clients and nodes implement alike: typed reads and watches."""
 
+from collections.abc import Sequence
 from typing import TYPE_CHECKING, Protocol
 
 from mpreg_client.prefix_watch import PrefixWatch
@@ -26,6 +27,15 @@ class KeyValueBase(KeysApi, Protocol):
         timeout: float = 5.0,
     ) -> StateEntry[T]:
         return typed_entry(await self.find(key, scope, consistency, timeout), kind)
+
+    async def scan(
+        self, prefix: str = "", kind: TypeForm[T] = ANYTHING, *, scope: Scope | None = None
+    ) -> Sequence[StateEntry[T]]:
+        """Return the entries whose keys begin with `prefix`, by key and scope: `list`, alike at a client and a node.
+
+        Raises `InvalidInputError` if a value is not of the type `kind`.
+        """
+        raise NotImplementedError
 
     def watch(
         self, key: str, kind: TypeForm[T] = ANYTHING, *, default: "D" = NOTHING, scope: Scope = DEFAULT_SCOPE

@@ -11,12 +11,12 @@ from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Self, Ty
 
 from mpreg_client.arguments import check_plain_handler, explains_wrong_calls
 from mpreg_client.client import Client as AsyncClient
-from mpreg_client.hub_calls import HubKeys
+from mpreg_client.federation import LEADERS, LOCKS, once
+from mpreg_client.hub_keys import HubKeys
 from mpreg_client.leases import Lease as AsyncLease
 from mpreg_client.prefix_watch import PrefixWatch as AsyncPrefixWatch
 from mpreg_client.queues import Job as AsyncJob
 from mpreg_client.queues import Jobs as AsyncJobs
-from mpreg_client.recipes import LEADERS, LOCKS, once
 from mpreg_client.runtime.thread import ClientThread, in_worker, is_exiting
 from mpreg_client.semaphores import SEMAPHORES
 from mpreg_client.typed import taken_by
@@ -123,6 +123,7 @@ class Client(_Blocking):
     deregister = _blocking(AsyncClient.deregister)
     heartbeat = _blocking(AsyncClient.heartbeat)
     members = _blocking(AsyncClient.members)
+    fetch_members = _blocking(AsyncClient.fetch_members)
 
     def serve(self, service: str, handler: Callable[[Any], Payload], *, timeout: float = 5.0) -> None:
         """Offer a service from now on. The handler is a plain function. Each of its calls has a thread of its own."""
@@ -381,6 +382,7 @@ class Keys(_Blocking):
     get = _blocking(HubKeys.get, attrgetter("state"))
     delete = _blocking(HubKeys.delete, attrgetter("state"))
     list = _blocking(HubKeys.list, attrgetter("state"))
+    scan = _blocking(HubKeys.scan, attrgetter("state"))
     renew = _blocking(HubKeys.renew, attrgetter("state"))
 
     @property

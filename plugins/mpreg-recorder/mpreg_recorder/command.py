@@ -331,10 +331,10 @@ def _route(replay: "Replay", target: str) -> dict[str, Any]:
     from msgspec import to_builtins
 
     from mpreg_core import MpregError
-    from mpreg_node.api.reads import Reads
+    from mpreg_node.api.views import NodeViews
 
     try:
-        view: dict[str, Any] = to_builtins(Reads(replay.core, "").route(target))  # type: ignore[abstract]
+        view: dict[str, Any] = to_builtins(NodeViews(replay.core, "").route(target))
     except MpregError as error:
         return {"to": target, "reason": error.message}
     return view

@@ -478,7 +478,7 @@ async def test_a_strategy_that_raises_when_it_is_created_is_named_with_the_line(
         raise KeyError("boom")
 
     monkeypatch.setattr("mpreg_detector_phi.machine.Phi", broken)
-    named = r"plugin phi \(mpreg-detector-phi .*: KeyError: 'boom' \(embed/test_node.py:\d+\)"
+    named = r"plugin phi \(mpreg-detector-phi .*: KeyError: 'boom' \(api/test_node.py:\d+\)"
     with pytest.raises(PluginLoadError, match=named):
         async with node("g", "global", "us", specs=("phi",)):
             pass

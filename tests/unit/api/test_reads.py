@@ -8,7 +8,7 @@ from mpreg_core.contracts.consensus import Proposal, ProposalView
 from mpreg_core.errors import NoRouteError
 from mpreg_core.units import NS_PER_S
 from mpreg_node.api.discovery import named
-from mpreg_node.api.reads import Reads
+from mpreg_node.api.views import NodeViews
 
 
 @pytest.fixture
@@ -23,7 +23,7 @@ def fed(federation):
 
 
 def reads(fed, at):
-    return Reads(fed.world.nodes[at].core, "tcp")
+    return NodeViews(fed.world.nodes[at].core, "tcp")
 
 
 STRATEGIES = {

@@ -6,7 +6,7 @@ import pytest
 
 from mpreg_admin_http.tree import topology
 from mpreg_core.units import NS_PER_S
-from mpreg_node.api.reads import Reads
+from mpreg_node.api.views import NodeViews
 from mpreg_node.api.vitals import _quorum, _strangers, counters, health
 from mpreg_node.features.operations.census import count_known as _nodes
 from mpreg_node.features.operations.plugin import mpreg_features
@@ -61,7 +61,7 @@ def test_the_global_hub_counts_the_dead_that_only_other_hubs_know(federation, be
     fed.world.crash(below.replace("l", "c", 1) + "-1")
     fed.world.run(30)
     assert _nodes(top) == (8, 6)
-    places = {node["id"]: node for node in topology(Reads(fed.world.nodes["g"].core, "sim"))["nodes"]}
+    places = {node["id"]: node for node in topology(NodeViews(fed.world.nodes["g"].core, "sim"))["nodes"]}
     assert places["r-us"]["failed"] == [below.replace("l", "c", 1) + "-1", "l-us-1"]
     fed.world.leave("c-us-1-2")  # it lives below the other hub since, so it is no loss
     fed.world.run(5)
@@ -77,7 +77,7 @@ def test_a_node_that_found_a_hub_in_another_region_did_not_fail_below_the_old_on
     fed.world.run(10)
     assert fed.world.nodes["c-us-1-1"].core.state.parent == "l-eu-1"
     for name in ("g", "r-eu"):
-        places = {node["id"]: node for node in topology(Reads(fed.world.nodes[name].core, "sim"))["nodes"]}
+        places = {node["id"]: node for node in topology(NodeViews(fed.world.nodes[name].core, "sim"))["nodes"]}
         assert places["r-us"]["failed"] == ["l-us-1"]
 
 
@@ -92,7 +92,7 @@ def test_a_pool_is_silent_only_if_no_strategy_hears_anything(federation, monkeyp
     driver = SimpleNamespace(core=hub, journal=journal, outbox=outbox, opened_ns=0, refused_ns=0)
 
     def ill():
-        checks = health(driver, None, Reads(hub, "tcp").status(), {}).checks
+        checks = health(driver, None, NodeViews(hub, "tcp").status(), {}).checks
         return {name for name, check in checks.items() if check.status != "healthy"}
 
     assert {"gossip_protocol", "transport"} <= ill()

@@ -5,7 +5,7 @@ import pytest
 from mpreg_admin_http.tree import registry_status, topology
 from mpreg_core.errors import NoRouteError
 from mpreg_core.units import NS_PER_S
-from mpreg_node.api.reads import Reads
+from mpreg_node.api.views import NodeViews
 from mpreg_node.kernel import member_table as table
 from mpreg_node.kernel import strategy_runner as hosted
 from mpreg_testkit import Fleet, installed_parts
@@ -30,7 +30,7 @@ def formed(*shape):
 
 
 def reads(fleet, at):
-    return Reads(fleet.world.nodes[at].core, "tcp")
+    return NodeViews(fleet.world.nodes[at].core, "tcp")
 
 
 def said(fleet, at):

@@ -8,8 +8,9 @@ import pytest
 from cancelling import by_a_scope, by_its_task, each_run
 from real_nodes import port_of, until
 
-from mpreg_client import Client, Cluster, RequestTimeoutError, recipes, reply_body, request_body, serving_body
-from mpreg_client.hub_calls import HubKeys
+from mpreg_client import Client, Cluster, RequestTimeoutError, reply_body, request_body, serving_body
+from mpreg_client import federation as recipes
+from mpreg_client.hub_keys import HubKeys
 
 pytestmark = [
     pytest.mark.anyio,
@@ -174,7 +175,7 @@ async def held(hub, client):
 
 @pytest.mark.parametrize("program", PROGRAMS)
 async def test_nothing_stays_held(node, monkeypatch, program, cancelled, is_late):
-    for patience in ("leases.GIVE_UP_S", "client.GIVE_BACK_S", "bodies.asking.STOP_S", "bodies.serving.STOP_S"):
+    for patience in ("leases.GIVE_UP_S", "client.GIVE_BACK_S", "bodies.caller.STOP_S", "bodies.server.STOP_S"):
         monkeypatch.setattr(f"mpreg_client.{patience}", 10.0)  # the machine may be busy
     runner = node("hub", "global", "us")
     async with runner as hub, Client(port_of(runner)) as client, serving_body(hub, "body", read_all, drain_timeout=0):
@@ -192,5 +193,6 @@ async def test_nothing_stays_held(node, monkeypatch, program, cancelled, is_late
 def test_each_operation_is_in_a_program(anyio_backend, cancelled, is_late):
     source = "".join(map(inspect.getsource, PROGRAMS))
     parts = {"look", "find", "take"}  # of `watch`, `get` and `lock`
+    parts |= {"fetch_members", "scan"}  # other names of `members` and `list`
     names = {name for kind in (Client, HubKeys) for name, _ in inspect.getmembers(kind, inspect.isfunction)}
     assert [name for name in names - parts if not name.startswith("_") and f".{name}(" not in source] == []

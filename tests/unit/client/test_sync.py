@@ -14,7 +14,7 @@ from real_nodes import port_of
 
 from mpreg.sync import Client
 from mpreg_client import Client as AsyncClient
-from mpreg_client.hub_calls import HubKeys
+from mpreg_client.hub_keys import HubKeys
 from mpreg_client.runtime.portal import Task
 from mpreg_client.sync import Keys
 from mpreg_core.errors import ConfigError, InvalidInputError, LeaseLostError, NotFoundError, UnavailableError

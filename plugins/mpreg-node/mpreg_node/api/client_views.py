@@ -1,15 +1,14 @@
 """What a node tells its clients of itself, in answers that are not too large: keys, members and events."""
 
 import anyio
-from msgspec import structs
 
 from mpreg_client.wire.services import EventsAnswer, EventsCall, ListCall, MembersCall
 from mpreg_core.api.members import MemberSeen
 from mpreg_core.api.state import StateEntry
 from mpreg_core.units import MS_PER_S
-from mpreg_node.api.reads import members_seen
 from mpreg_node.api.rpc import fitting
 from mpreg_node.api.running_node import RunningNode
+from mpreg_node.api.views import all_members
 from mpreg_node.kernel.state import NodeState
 from mpreg_node.runtime import clock
 
@@ -24,9 +23,7 @@ def entries(node: RunningNode, call: ListCall) -> list[StateEntry]:
 
 def members(state: NodeState, call: MembersCall) -> list[MemberSeen]:
     """The next members of the node's pools, by pool and id."""
-    pools = sorted(state.stacks.items())
-    found = (structs.replace(member, pool=pool) for pool, stack in pools for member in members_seen(state, stack))
-    return list(fitting(member for member in found if (member.pool, member.id) > call.after))
+    return list(fitting(member for member in all_members(state) if (member.pool, member.id) > call.after))
 
 
 async def events(node: RunningNode, call: EventsCall) -> EventsAnswer:

@@ -5,11 +5,11 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequenc
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, asynccontextmanager, nullcontext
 from typing import TYPE_CHECKING, Any
 
+import anyio
 import msgspec
 
-from mpreg_client.arguments import check_handler, check_texts, explains_wrong_calls
-from mpreg_client.catalog_reader import Browsing
-from mpreg_client.recipes import Federation
+from mpreg_client.arguments import check_handler, check_texts, check_timeout, explains_wrong_calls
+from mpreg_client.federation import Federation
 from mpreg_client.subscriptions import Subscriptions
 from mpreg_client.traces import current_trace
 from mpreg_client.typed import read_reply, taking_requests
@@ -24,16 +24,21 @@ from mpreg_client.wire.services import (
 )
 from mpreg_core.api.catalog import Catalog, InstanceStatus
 from mpreg_core.api.clusters import Candidate, Cluster, Coordinates
-from mpreg_core.api.members import PoolSeen
+from mpreg_core.api.members import MemberSeen, PoolSeen
 from mpreg_core.api.messages import Body, Handler, Message, Payload, Value, typed_request
 from mpreg_core.api.node import (
     AddedCheck,
     FindingView,
     HealthReport,
     HubView,
+    MemberView,
+    NodeApi,
     OperationsApi,
     Reloaded,
+    Remaining,
+    RouteView,
     Setting,
+    Status,
 )
 from mpreg_core.api.state import DEFAULT_SCOPE, Decision, Scope, ended
 from mpreg_core.api.traces import TraceView
@@ -46,7 +51,9 @@ from mpreg_core.contracts.events import (
     RequestPassed,
     StateChanged,
 )
+from mpreg_core.contracts.router import Policy
 from mpreg_core.errors import (
+    InvalidInputError,
     MpregError,
     NotFoundError,
 )
@@ -58,10 +65,10 @@ from mpreg_node.api.discovery import caller_of, discover_here
 from mpreg_node.api.event_ring import MEASUREMENTS, EventRing
 from mpreg_node.api.event_streams import Broadcast
 from mpreg_node.api.instance_fetch import GatherCall, Gathered, Gathering
-from mpreg_node.api.operator import Operated
-from mpreg_node.api.reads import read_decree
 from mpreg_node.api.registration import Registrations
+from mpreg_node.api.shutdown import remaining
 from mpreg_node.api.state import Keys
+from mpreg_node.api.views import NodeViews, all_members, read_decree
 from mpreg_node.api.vitals import counters, health
 from mpreg_node.features.messages.unclaimed import Taken
 from mpreg_node.features.node_core import NodeCore
@@ -82,8 +89,11 @@ HUB_TIMEOUT_S = 1.0
 
 
 @explains_wrong_calls
-class RunningNode(Federation, Browsing, Operated):
-    """Implements `NodeApi`."""
+class RunningNode(Federation, NodeApi):
+    """Implements `NodeApi` and `Federation`, which document the methods.
+
+    `plan` is in force. `waits` has the configuration keys that change at the next start, and why.
+    """
 
     def __init__(
         self,
@@ -93,7 +103,14 @@ class RunningNode(Federation, Browsing, Operated):
         traces: "Traces | None",
         reload: Callable[[], Awaitable[Reloaded]],
     ) -> None:
-        super().__init__(driver, plan, reload)
+        self.plan = plan
+        self.waits: Mapping[str, str] = {}
+        self.stopping = anyio.Event()
+        self._driver = driver
+        self._reload = reload
+        self._core = driver.core.itself
+        self._state = self._core.state
+        self._views = NodeViews(driver.core, plan.transport.spec.name)
         self.name = driver.core.state.id
         engines = [pool["consensus"].options for pool in plan.resolved.pools.values()]
         self._proposal_timeout_s = max(getattr(options, "proposal_timeout", 10.0) for options in engines)
@@ -113,6 +130,57 @@ class RunningNode(Federation, Browsing, Operated):
     @property
     def state(self) -> Keys:
         return self.keys
+
+    # snapshots
+
+    def status(self) -> Status:
+        return self._views.status()
+
+    def ready(self) -> bool:
+        return self._views.ready()
+
+    def members(self) -> Sequence[MemberView]:
+        return self._views.members()
+
+    async def fetch_members(self) -> Sequence[MemberSeen]:
+        return list(all_members(self._state))
+
+    def hubs(self) -> Sequence[HubView]:
+        return self._views.hubs()
+
+    def gossip_stats(self) -> dict[str, Any]:
+        return self._views.gossip_stats()
+
+    def consensus_status(self) -> dict[str, Any]:
+        return self._views.consensus_status()
+
+    def proposals(self) -> list[Decision]:
+        return self._views.proposals()
+
+    def clusters(self) -> Sequence[Cluster]:
+        return self._views.clusters()
+
+    def route(self, to: str, policy: Policy = "optimal") -> RouteView:
+        return self._views.route(to, policy)
+
+    # operations
+
+    async def reload(self) -> Reloaded:
+        return await self._reload()
+
+    async def drain(self) -> None:
+        self._driver.carry_out(self._driver.core.drain(clock.now_ns()))
+
+    def remaining(self) -> Remaining:
+        return remaining(self._driver)
+
+    async def resume(self) -> None:
+        self._driver.carry_out(self._driver.core.resume(clock.now_ns()))
+
+    async def shutdown(self) -> None:
+        """See `NodeApi`: whoever runs the node waits on `stopping`."""
+        await self.drain()
+        self.stopping.set()
 
     def health(self) -> HealthReport:
         return health(self._driver, self._tls, self.status(), self._added_checks)
@@ -195,7 +263,8 @@ class RunningNode(Federation, Browsing, Operated):
             check_texts(trace=trace)
         return nullcontext(trace or current_trace()) if self._traces is None else self._traces.asking(service, trace)
 
-    async def serve(self, service: str, handler: Handler) -> None:
+    async def serve(self, service: str, handler: Handler, *, timeout: float = 5.0) -> None:
+        check_timeout(timeout)
         check_texts(service=service)
         check_handler(handler)
         with self._driver.step() as core:
@@ -207,13 +276,19 @@ class RunningNode(Federation, Browsing, Operated):
         handler = taking_requests(handler)
         self._driver.handlers.add(service, handler if self._traces is None else self._traces.handler(handler))
 
-    async def stop_serving(self, service: str) -> None:
+    async def stop_serving(self, service: str, *, timeout: float = 5.0) -> None:
         check_texts(service=service)
         with self._driver.step() as core:
             core.registry.unserve(service)
 
     async def publish(
-        self, topic: str, payload: Payload, *, at_least_once: bool = False, allow_no_receivers: bool = False
+        self,
+        topic: str,
+        payload: Payload,
+        *,
+        at_least_once: bool = False,
+        allow_no_receivers: bool = False,
+        timeout: float = 5.0,
     ) -> Message:
         check_texts(topic=topic)
         encoded = encode_payload(payload)
@@ -222,14 +297,21 @@ class RunningNode(Federation, Browsing, Operated):
                 self._driver.check_running()
                 return Message(topic, payload, core.state.id, core.messages.publish(topic, encoded))
 
+        check_timeout(timeout)
+
         def publish(core: NodeCore, answer: Answer) -> None:
-            core.messages.publish_to_receivers(topic, encoded, answer, allow_no_receivers=allow_no_receivers)
+            core.messages.publish_to_receivers(
+                topic, encoded, answer, allow_no_receivers=allow_no_receivers, wait_ns=ns(timeout)
+            )
 
         taken: Taken = await self.commands.durable(self._driver.perform(publish))
         return Message(topic, payload, self._state.id, taken.id, taken.receivers)
 
     @asynccontextmanager
-    async def subscribe(self, pattern: str, *, queue: str = "") -> AsyncIterator[AsyncIterator[Message]]:
+    async def subscribe(
+        self, pattern: str, *, queue: str = "", timeout: float = 5.0
+    ) -> AsyncIterator[AsyncIterator[Message]]:
+        check_timeout(timeout)
         check_texts(pattern=pattern, queue=queue)
         with self._driver.step() as core:
             token = core.messages.subscribe(pattern, queue)
@@ -286,26 +368,26 @@ class RunningNode(Federation, Browsing, Operated):
             call = to_json(ProposeCall(key, value, scope, timeout_s))
             answer = await self.commands.ask_above(above, PROPOSE, call, timeout_s)
             decision = msgspec.convert(answer, Decision)
-            self._decided_above.append(decision)
+            self._views.decided_above.append(decision)
             return ended(decision)
         if not wait:
             with self._driver.step() as core:
                 name = core.decisions.propose(lambda outcome: None, scope, key, value, ns(timeout_s))
-            return self._proposal(name)
+            return self._views.proposal(name)
         created_ms = clock.wall_ms()
         made = await self.commands.decide(key, value, scope, timeout_s)
         try:
-            return ended(self._proposal(made.decided.proposal))
+            return ended(self._views.proposal(made.decided.proposal))
         except NotFoundError:  # so many ended at once that the engine does not list this one any more
             end = made.decided
             proposal = Proposal(end.proposal, end.key, end.value, end.proposer, created_ms, ns(timeout_s))
             view = ProposalView(proposal, end.status, end.votes, 0, len(end.votes), clock.now_ns())
-            return ended(self._decision(view, self.keys.pool(scope), read_decree(end.value)[0]))
+            return ended(self._views.decision(view, self.keys.pool(scope), read_decree(end.value)[0]))
 
     async def vote(self, proposal: str, yes: bool) -> Decision:
         with self._driver.step() as core:
             core.decisions.vote(proposal, yes)
-        return self._proposal(proposal)
+        return self._views.proposal(proposal)
 
     # registry
 
@@ -320,6 +402,8 @@ class RunningNode(Federation, Browsing, Operated):
 
     async def discover(self, service: str, *, near: Coordinates | None = None, limit: int = 10) -> Sequence[Candidate]:
         check_texts(service=service)
+        if not isinstance(limit, int):
+            raise InvalidInputError(f"expected a whole number, got {limit!r:.80}", where="limit")
         found = await self.gathering.gather(GatherCall(service[:NAME_CHARACTERS_MAX])) if service else Gathered()
         return discover_here(self._core, service, near, limit, once_each(found.instances))
 

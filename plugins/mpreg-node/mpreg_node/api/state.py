@@ -6,11 +6,11 @@ this node is not in that pool, it asks further up the tree. Whatever has a condi
 
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
-from typing import Any
+from typing import Any, get_args
 
 import msgspec
 
-from mpreg_client.arguments import explains_wrong_calls
+from mpreg_client.arguments import check_choice, explains_wrong_calls
 from mpreg_client.state import KeyValueBase
 from mpreg_client.typed import typed_entry
 from mpreg_client.wire.services import WatchAnswer, WatchCall, to_json
@@ -74,7 +74,7 @@ class Keys(KeyValueBase, StateApi):
     ) -> StateEntry:
         if scope is DEFAULT_SCOPE:
             scope = self._core.state.default_scope
-        _check_condition(if_version, if_absent=if_absent)
+        _check_condition(if_version, consistency, if_absent=if_absent)
         plain = to_json(value, from_program=True)
 
         def put(core: NodeCore) -> StateEntry:
@@ -114,6 +114,7 @@ class Keys(KeyValueBase, StateApi):
             scope = self._core.state.default_scope
         if consistency == "eventual":
             return self._here(key, scope)
+        check_choice("consistency", consistency, get_args(Consistency))
         return msgspec.convert(await self.decided.act(StateCall("get", key, scope, timeout)), StateEntry)
 
     def _here(self, key: str, scope: Scope) -> StateEntry:
@@ -135,7 +136,7 @@ class Keys(KeyValueBase, StateApi):
     ) -> int:
         if scope is DEFAULT_SCOPE:
             scope = self._core.state.default_scope
-        _check_condition(if_version)
+        _check_condition(if_version, consistency)
         is_eventual = consistency == "eventual" and if_version is None
         if is_eventual and self._here(key, scope).policy != "consensus":
             return await self._commands.write(
@@ -165,6 +166,11 @@ class Keys(KeyValueBase, StateApi):
         found, revision = self.iterate(prefix, scope=scope)
         return [typed_entry(entry, kind) for entry in found], revision
 
+    async def scan(
+        self, prefix: str = "", kind: TypeForm[T] = ANYTHING, *, scope: Scope | None = None
+    ) -> Sequence[StateEntry[T]]:
+        return self.list(prefix, kind, scope=scope)[0]
+
     def iterate(
         self, prefix: str = "", *, scope: Scope | None = None, after: tuple[str, str] = ("", "")
     ) -> tuple[Iterator[StateEntry], int]:
@@ -189,7 +195,9 @@ class Keys(KeyValueBase, StateApi):
         return self._core.replication.scopes.full(scope).pool
 
 
-def _check_condition(if_version: str | None, *, if_absent: bool = False) -> None:
+def _check_condition(if_version: str | None, consistency: Consistency, *, if_absent: bool = False) -> None:
+    if consistency != "eventual":
+        check_choice("consistency", consistency, get_args(Consistency))
     if if_version == "":
         message = "expected the version of an answer, got an empty one; to create a key if there is none: if_absent"
         raise InvalidInputError(message, where="if_version")

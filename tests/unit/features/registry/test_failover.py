@@ -5,7 +5,7 @@ from collections import Counter
 import pytest
 
 from mpreg_core.errors import InvalidInputError, NoRouteError
-from mpreg_node.api.reads import Reads
+from mpreg_node.api.views import NodeViews
 
 KEY = "mpreg.failover/pay"
 
@@ -99,7 +99,7 @@ def test_a_cluster_below_a_hub_of_another_region_still_serves_its_own(federation
 
 def test_the_way_that_is_shown_is_the_one_that_a_request_takes(fed):
     def way(at):
-        return Reads(fed.world.nodes[at].core, "tcp").route("pay", "optimal")
+        return NodeViews(fed.world.nodes[at].core, "tcp").route("pay", "optimal")
 
     assert way("r-eu").next_hop == "l-eu-1"
     set_policy(fed, {"us": 1})
@@ -108,7 +108,7 @@ def test_the_way_that_is_shown_is_the_one_that_a_request_takes(fed):
     set_policy(fed, {"sa": 1})
     with pytest.raises(NoRouteError, match="failover policy"):
         way("r-eu")
-    assert not Reads(fed.world.nodes["l-eu-1"].core, "tcp").route("nonsense", "optimal").is_known
+    assert not NodeViews(fed.world.nodes["l-eu-1"].core, "tcp").route("nonsense", "optimal").is_known
 
 
 def test_a_refusal_names_the_policy_if_the_policy_is_the_reason(fed):

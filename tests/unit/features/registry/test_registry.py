@@ -7,7 +7,7 @@ from mpreg_core.api.clusters import Cluster
 from mpreg_core.contracts.events import ClusterChanged
 from mpreg_core.errors import ConflictError, InvalidInputError, NotFoundError
 from mpreg_core.units import NEVER_NS
-from mpreg_node.api.reads import Reads
+from mpreg_node.api.views import NodeViews
 from mpreg_node.features.registry import registry as registry_module
 from mpreg_node.features.registry.instances import Local
 from mpreg_node.features.registry.registry import ClusterRecord, cluster_item, read_cluster
@@ -175,7 +175,7 @@ def test_a_name_is_located_at_the_node_that_serves_it_or_below_its_hub(fed):
     fed.world.run(3)
 
     def way(at, to):
-        route = Reads(fed.world.nodes[at].core, "tcp").route(to)
+        route = NodeViews(fed.world.nodes[at].core, "tcp").route(to)
         return route.next_hop, route.is_known
 
     assert way(HUB, "shop") == (None, True)

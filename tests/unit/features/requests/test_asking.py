@@ -3,7 +3,6 @@
 import pytest
 from msgspec.structs import replace
 
-from mpreg_core import Endpoint
 from mpreg_core.contracts.events import Occurrence, RequestDone
 from mpreg_core.contracts.router import Forward, Refuse
 from mpreg_core.frames.codec import FrameEncoder

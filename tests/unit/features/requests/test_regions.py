@@ -5,7 +5,7 @@ from collections import Counter
 import pytest
 
 from mpreg_core.errors import NoRouteError
-from mpreg_node.api.reads import Reads
+from mpreg_node.api.views import NodeViews
 from tests.support.services import discovered
 
 
@@ -79,7 +79,7 @@ def test_a_node_without_a_hub_says_so_and_still_reaches_its_own_pool(fed):
     refusal = fed.request("c-b-1", "pay").reply.message
     assert refusal.startswith("no way to a cluster that serves 'pay': "), refusal
     with pytest.raises(NoRouteError, match="nobody in the local pool leads there"):
-        Reads(fed.world.nodes["c-b-1"].core, "tcp").route("pay", "optimal")
+        NodeViews(fed.world.nodes["c-b-1"].core, "tcp").route("pay", "optimal")
 
 
 def test_a_policy_reaches_each_of_many_regions(federation):

@@ -19,7 +19,7 @@ from mpreg_admin_http.guard import Guard
 from mpreg_admin_http.options import AdminHttpOptions
 from mpreg_admin_http.plugin import SPEC
 from mpreg_admin_http.routes import ROUTES
-from mpreg_client.catalog_reader import Browsing
+from mpreg_client import Federation
 from mpreg_client.wire.catalog import CatalogCall
 from mpreg_client.wire.jobs import QueueSeen
 from mpreg_core import (
@@ -192,8 +192,10 @@ class FakeState:
         return found, self.revision
 
 
-class FakeNode(Browsing):
+class FakeNode:
     """One local hub `a` in region `eu`."""
+
+    services, watch_services = Federation.services, Federation.watch_services
 
     def __init__(self) -> None:
         self.state = FakeState(self)

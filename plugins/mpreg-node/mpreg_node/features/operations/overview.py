@@ -14,7 +14,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from mpreg_core import Member, MpregError, NodeId, PoolId, PoolSeen
-from mpreg_node.api.reads import members_seen
+from mpreg_node.api.views import members_seen
 from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_node.kernel.state import NodeState
 

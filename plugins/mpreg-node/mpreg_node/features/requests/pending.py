@@ -52,7 +52,7 @@ class Way(Struct, frozen=True, gc=False):
 class Pending(Struct):
     """A request of which this node knows. `previous` is who waits for the reply, or `answer` a caller here.
 
-    `host` is where it came from, empty if this node's own program asks. `endpoint` is the other end of the connection on
+    `host` is where it came from, empty if this node's own program asks. `endpoint` is the far end of the connection on
     which `previous` sent it.
 
     If there is no answer `hedge_ms` after it was sent, that is at `hedge_ns`, it goes a second way as well; 0 = never.

@@ -1,10 +1,10 @@
-"""What clients and programs that run a node have alike: locks, leaders and counters, made of keys; and queues."""
+"""`Federation`: the protocol that `Client` and `Node` share. Locks, counters and the catalog are built on it here."""
 
 import os
 from abc import ABC, abstractmethod
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager
-from functools import cached_property
+from functools import cached_property, partial
 from typing import TYPE_CHECKING
 
 import anyio
@@ -12,9 +12,14 @@ import anyio
 from mpreg_client.arguments import check_texts, explains_wrong_calls
 from mpreg_client.leases import Lease, held
 from mpreg_client.semaphores import SEMAPHORES, place
+from mpreg_client.service_watch import ServiceWatch
 from mpreg_client.state import KeyValueBase
-from mpreg_core.api.messages import MessagesApi, T, TypeForm
-from mpreg_core.api.state import ANYTHING, DEFAULT_SCOPE, Scope
+from mpreg_client.wire.catalog import SERVICES_LISTED
+from mpreg_core.api.catalog import Catalog, InstanceStatus, Service
+from mpreg_core.api.clusters import Candidate, Cluster, Coordinates
+from mpreg_core.api.members import MemberSeen
+from mpreg_core.api.messages import MessagesApi, T, TypeForm, Value
+from mpreg_core.api.state import ANYTHING, DEFAULT_SCOPE, Decision, Scope
 from mpreg_core.errors import InvalidInputError, NotFoundError
 
 if TYPE_CHECKING:
@@ -57,7 +62,8 @@ class Federation(MessagesApi, ABC):
         async def nightly(federation: Federation) -> None:
             async with federation.lock("nightly"): ...
 
-    It also has the methods of `MessagesApi`. `name` is what others see as the holder of a lock.
+    Both take the same arguments, give the same results and raise the same errors. It also has the methods of
+    `MessagesApi`. `name` is what others see as the holder of a lock.
     """
 
     name: str
@@ -66,6 +72,84 @@ class Federation(MessagesApi, ABC):
     @abstractmethod
     def state(self) -> KeyValueBase:
         """The replicated keys."""
+
+    # Subclasses of release 0.1.0 lack the methods that raise `NotImplementedError`, so those are not abstract.
+
+    async def propose(self, key: str, value: Value, *, scope: Scope = DEFAULT_SCOPE, timeout: float = 10.0) -> Decision:
+        """Have the pool of a scope decide on a value. The result's `status` is `committed` or `rejected`.
+
+        Raises `NoQuorumError` if too few voters answer in time.
+        """
+        raise NotImplementedError
+
+    async def fetch_members(self) -> Sequence[MemberSeen]:
+        """Return the members of the node's pools, by pool and id. A client asks its hub."""
+        raise NotImplementedError
+
+    # services
+
+    async def discover(self, service: str, *, near: Coordinates | None = None, limit: int = 10) -> Sequence[Candidate]:
+        """Return the instances of a service in the order in which requests try them; with `near`, from that place."""
+        raise NotImplementedError
+
+    async def register(self, cluster: Cluster) -> Cluster:
+        """Register an application that takes requests over HTTP, or change it. Raises `InvalidInputError`."""
+        raise NotImplementedError
+
+    async def deregister(self, cluster: str) -> None:
+        """Remove a registered cluster. Raises `NotFoundError`."""
+        raise NotImplementedError
+
+    async def heartbeat(self, cluster: str, *, load: float | None = None, status: str | None = None) -> Cluster:
+        """Report that a registered cluster is alive. Raises `NotFoundError`."""
+        raise NotImplementedError
+
+    async def catalog(
+        self,
+        name: str = "",
+        *,
+        tags: Sequence[str] = (),
+        region: str = "",
+        status: InstanceStatus | None = None,
+        after: str = "",
+        limit: int = SERVICES_LISTED,
+    ) -> Catalog:
+        """One page of the catalog: `limit` services after the name `after`, and the nodes that did not answer.
+
+        The other arguments and the errors are those of `services`.
+        """
+        raise NotImplementedError
+
+    async def services(
+        self, name: str = "", *, tags: Sequence[str] = (), region: str = "", status: InstanceStatus | None = None
+    ) -> Sequence[Service]:
+        """The services of the whole federation, each with its instances, the nearest available one first.
+
+        `name` is that of one service, or the id of one instance. Only instances are listed that have all `tags`, each
+        given as `name` or `name=value`, and the `region` and the `status`. Raises `NotFoundError` for a name, a tag or
+        a region that is unknown.
+        """
+        found: list[Service] = []
+        after = ""
+        while True:
+            page = await self.catalog(name, tags=tags, region=region, status=status, after=after)
+            found += page.services
+            if not page.next:
+                return found
+            after = page.next
+
+    @asynccontextmanager
+    async def watch_services(
+        self, name: str = "", *, tags: Sequence[str] = (), region: str = "", status: InstanceStatus | None = None
+    ) -> AsyncIterator[AsyncIterator[Sequence[Service]]]:
+        """What `services` gives: first as it is, then after each change. With a `name`, that takes about a second.
+
+        A change of traffic, load or round trip alone is none. While the name, a tag or the region is unknown, the list
+        is empty. If the hub cannot be asked for a while, the watch waits.
+        """
+        yield ServiceWatch(partial(self.services, name, tags=tags, region=region, status=status), is_one=bool(name))
+
+    # locks, counters and queues
 
     def lock(
         self, name: str, *, ttl: float = 15.0, scope: Scope = "federation", timeout: float | None = None

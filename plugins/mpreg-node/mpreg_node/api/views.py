@@ -1,7 +1,7 @@
-"""What may be read of a running node, as the api's Structs. Snapshots: nothing here waits or changes anything."""
+"""Read-only snapshots of a node, as the API's Structs. Nothing here waits or changes anything."""
 
 from collections import deque
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from typing import Any
 
 import msgspec
@@ -10,7 +10,7 @@ from msgspec import structs
 from mpreg_core.api.clusters import Cluster
 from mpreg_core.api.members import MemberSeen
 from mpreg_core.api.messages import Json
-from mpreg_core.api.node import HubView, MemberView, NodeApi, NodeStatus, PoolStatus, RouteView, Status
+from mpreg_core.api.node import HubView, MemberView, NodeStatus, PoolStatus, RouteView, Status
 from mpreg_core.api.state import Decision
 from mpreg_core.contracts.consensus import ProposalView
 from mpreg_core.contracts.members import Member
@@ -37,10 +37,10 @@ DECIDED_ABOVE_MAX = 100
 _decrees = msgspec.msgpack.Decoder(Decree)
 
 
-class Reads(NodeApi):
-    """The part of `NodeApi` that only reads. `Operated` and `RunningNode` have the rest.
+class NodeViews:
+    """Builds the API's snapshots from a `NodeCore`: of a running node, a simulated one or a replayed one.
 
-    All take their docstrings from `NodeApi`. `transport` is the name of the transport over sockets.
+    `NodeApi` documents the methods. `transport` is the name of the transport over sockets.
     """
 
     def __init__(self, core: NodeCore, transport: str) -> None:
@@ -48,7 +48,7 @@ class Reads(NodeApi):
         self._state = core.itself.state
         self._transport = transport
         self._started_ns = clock.now_ns()
-        self._decided_above: deque[Decision] = deque(maxlen=DECIDED_ABOVE_MAX)
+        self.decided_above: deque[Decision] = deque(maxlen=DECIDED_ABOVE_MAX)
 
     def status(self) -> Status:
         state, settings = self._state, self._state.settings
@@ -147,20 +147,20 @@ class Reads(NodeApi):
         That the holder of an ephemeral key lives is decided every few seconds, and left out.
         """
         here = [
-            self._decision(view, stack.pool, value)
+            self.decision(view, stack.pool, value)
             for stack in self._state.lowest_first()
             for view in self._core.decisions.views(stack)
             for value, is_renewal in (read_decree(view.proposal.value),)
             if not is_renewal and "/" in view.proposal.key  # else it is a feature's own
         ]
-        return [*self._decided_above, *here]
+        return [*self.decided_above, *here]
 
-    def _proposal(self, proposal: str) -> Decision:
+    def proposal(self, proposal: str) -> Decision:
         """A proposal in one of this node's pools. Raises `NotFoundError`."""
         stack, view = self._core.decisions.find(proposal)
-        return self._decision(view, stack.pool, read_decree(view.proposal.value)[0])
+        return self.decision(view, stack.pool, read_decree(view.proposal.value)[0])
 
-    def _decision(self, view: ProposalView, pool: PoolId, value: Json) -> Decision:
+    def decision(self, view: ProposalView, pool: PoolId, value: Json) -> Decision:
         """A proposal as users see it."""
         proposal = view.proposal
         return Decision(
@@ -219,6 +219,12 @@ class Reads(NodeApi):
         """What the pools say of a node that does not run there any more; it may still be found elsewhere."""
         member = self._state.member(to)
         return f"{to} {member.status}; " if member is not None and member.status in ("failed", "left") else ""
+
+
+def all_members(state: NodeState) -> Iterator[MemberSeen]:
+    """Yield the members of all pools of the node, by pool and id."""
+    for pool, stack in sorted(state.stacks.items()):
+        yield from (structs.replace(member, pool=pool) for member in members_seen(state, stack))
 
 
 def members_seen(state: NodeState, stack: PoolStack) -> list[MemberSeen]:

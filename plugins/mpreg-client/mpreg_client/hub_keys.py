@@ -1,0 +1,106 @@
+"""`client.state`: the replicated keys, through the hub's internal services."""
+
+from collections.abc import Callable, Sequence
+from typing import Protocol
+
+import msgspec
+
+from mpreg_client.arguments import explains_wrong_calls
+from mpreg_client.state import KeyValueBase
+from mpreg_client.typed import typed_entry
+from mpreg_client.wire import services as calls
+from mpreg_core.api.messages import Json, T, TypeForm, Value
+from mpreg_core.api.state import (
+    ANYTHING,
+    DEFAULT_SCOPE,
+    Consistency,
+    PolicyName,
+    Scope,
+    StateEntry,
+)
+
+ANSWER_S = 5.0
+"""How long an answer may take after the time that a question waits for news."""
+
+
+class CallHub(Protocol):
+    """Calls an internal service of the hub, and converts the response to `kind`."""
+
+    async def __call__(
+        self, service: str, call: msgspec.Struct, kind: type[T], timeout: float = 5.0, *, idempotent: bool = False
+    ) -> T: ...
+
+
+@explains_wrong_calls
+class HubKeys(KeyValueBase):
+    """The replicated keys, by way of a client. The docstrings are those of `KeysApi`."""
+
+    def __init__(self, call: CallHub, default_scope: Callable[[], Scope]) -> None:
+        self._ask = call
+        self._default_scope = default_scope
+
+    @property
+    def default_scope(self) -> Scope:
+        return self._default_scope()
+
+    async def put(
+        self,
+        key: str,
+        value: Value,
+        *,
+        scope: Scope = DEFAULT_SCOPE,
+        policy: PolicyName | None = None,
+        if_version: str | None = None,
+        if_absent: bool = False,
+        consistency: Consistency = "eventual",
+        timeout: float = 5.0,
+        ttl: float | None = None,
+        ephemeral: bool = False,
+    ) -> StateEntry:
+        value = calls.to_json(value, from_program=True)
+        call = calls.PutCall(key, value, scope, policy, if_version, if_absent, consistency, timeout, ttl, ephemeral)
+        return await self._ask(calls.PUT, call, StateEntry, timeout)
+
+    async def take(self, key: str, value: Json, *, ttl: float, wait: float, scope: Scope = DEFAULT_SCOPE) -> StateEntry:
+        call = calls.TakeCall(key, value, ttl, wait, scope)
+        return await self._ask(calls.TAKE, call, StateEntry, wait + ANSWER_S, idempotent=True)
+
+    async def find(self, key: str, scope: Scope, consistency: Consistency, timeout: float) -> StateEntry:
+        call = calls.GetCall(key, scope, consistency, timeout)
+        return await self._ask(calls.GET, call, StateEntry, timeout, idempotent=True)
+
+    async def delete(
+        self,
+        key: str,
+        *,
+        scope: Scope = DEFAULT_SCOPE,
+        if_version: str | None = None,
+        consistency: Consistency = "eventual",
+    ) -> int:
+        return await self._ask(calls.DELETE, calls.DeleteCall(key, scope, if_version, consistency), int)
+
+    async def list(
+        self, prefix: str = "", kind: TypeForm[T] = ANYTHING, *, scope: Scope | None = None
+    ) -> Sequence[StateEntry[T]]:
+        """The entries whose keys begin with `prefix`, by key and scope.
+
+        Raises `InvalidInputError` if a value is not of the type `kind`.
+        """
+        found: list[StateEntry] = []
+        call = calls.ListCall(prefix, scope)
+        while more := await self._ask(calls.LIST, call, list[StateEntry], idempotent=True):
+            found += more
+            call.after = more[-1].key, more[-1].scope
+        return [typed_entry(entry, kind) for entry in found]
+
+    async def scan(
+        self, prefix: str = "", kind: TypeForm[T] = ANYTHING, *, scope: Scope | None = None
+    ) -> Sequence[StateEntry[T]]:
+        return await self.list(prefix, kind, scope=scope)
+
+    async def renew(self, key: str, index: int, *, scope: Scope = DEFAULT_SCOPE, timeout: float = 3.0) -> None:
+        call = calls.RenewCall(key, index, scope, timeout)
+        await self._ask(calls.RENEW, call, type(None), timeout, idempotent=True)
+
+    async def look(self, call: calls.WatchCall) -> calls.WatchAnswer:
+        return await self._ask(calls.WATCH, call, calls.WatchAnswer, call.wait + ANSWER_S, idempotent=True)
