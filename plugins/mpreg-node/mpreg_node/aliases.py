@@ -106,7 +106,7 @@ ALIASES = {
     "mpreg_core.inside:Plugins": "mpreg_node.plugins.registry:Plugins",
     "mpreg_core.inside:PoolStack": "mpreg_node:PoolStack",
     "mpreg_core.inside:PoolStrategies": "mpreg_node.config.resolve:PoolStrategies",
-    "mpreg_core.inside:Reads": "mpreg_node.api.views:NodeViews",
+    "mpreg_core.inside:Reads": "mpreg_node.api.legacy_reads:Reads",
     "mpreg_core.inside:Relay": "mpreg_node.runtime.transports:Relay",
     "mpreg_core.inside:ReplyFrame": "mpreg_node.features.requests.frames:ReplyFrame",
     "mpreg_core.inside:Requests": "mpreg_node.features.requests.requests:Requests",

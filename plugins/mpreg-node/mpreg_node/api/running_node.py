@@ -362,6 +362,8 @@ class RunningNode(Federation, NodeApi):
     ) -> Decision:
         if scope is DEFAULT_SCOPE:
             scope = self._core.state.default_scope
+        if timeout and not (isinstance(timeout, int | float) and timeout > 0):
+            check_timeout(timeout)
         value = to_json(value, from_program=True)
         above, timeout_s = self._core.replication.scopes.above(scope), timeout or self._proposal_timeout_s
         if above is not None:

@@ -10,7 +10,7 @@ from typing import Any, get_args
 
 import msgspec
 
-from mpreg_client.arguments import check_choice, explains_wrong_calls
+from mpreg_client.arguments import check_choice, check_timeout, explains_wrong_calls
 from mpreg_client.state import KeyValueBase
 from mpreg_client.typed import typed_entry
 from mpreg_client.wire.services import WatchAnswer, WatchCall, to_json
@@ -36,6 +36,8 @@ from mpreg_node.features.journaled_store import STATE_JOURNAL
 from mpreg_node.features.node_core import NodeCore
 from mpreg_node.features.spec import LOCKS
 from mpreg_node.runtime.driver import Driver
+
+_NUMBERS = (int, float)
 
 DELETE_S = 5.0
 """How long a removal may take."""
@@ -75,6 +77,8 @@ class Keys(KeyValueBase, StateApi):
         if scope is DEFAULT_SCOPE:
             scope = self._core.state.default_scope
         _check_condition(if_version, consistency, if_absent=if_absent)
+        if not isinstance(timeout, _NUMBERS):
+            check_timeout(timeout)
         plain = to_json(value, from_program=True)
 
         def put(core: NodeCore) -> StateEntry:
