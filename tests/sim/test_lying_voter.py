@@ -9,13 +9,13 @@ from mpreg_consensus_quorum.messages import (
     VOTERS_KEY,
     Accept,
     Ballot,
-    Cluster,
+    ClusterId,
     Commit,
+    ConfigId,
     Decision,
     Prepare,
-    Roll,
-    Seats,
-    Stamp,
+    VoterConfig,
+    VoterStatus,
 )
 from mpreg_core.contracts.consensus import Proposal
 
@@ -25,16 +25,16 @@ class Voter(Liar):
 
     def __init__(self, fed):
         super().__init__(fed)
-        seat = self.stack.consensus.machine._desk.ledger.seat
-        self.stamp, self.voters = Stamp(seat.epoch, seat.cluster), seat.ids
+        config = self.stack.consensus.machine._state.ledger.config
+        self.stamp, self.voters = ConfigId(config.epoch, config.cluster), config.ids
         self.rounds = 0
 
     def vote(self, message):
         self.say(self.stack.consensus, message)
 
     def proposal(self, *ids, boot=0):
-        roll = Roll(ids, (boot,) * len(ids), self.voters)
-        return Proposal("false", VOTERS_KEY, msgspec.msgpack.encode(roll), LIAR, 0, 1)
+        voter_config = VoterConfig(ids, (boot,) * len(ids), self.voters)
+        return Proposal("false", VOTERS_KEY, msgspec.msgpack.encode(voter_config), LIAR, 0, 1)
 
     def decide(self, proposal, instance):
         self.vote(Commit(self.stamp.cluster, Decision(instance, proposal, self.stamp.epoch, self.voters, ()), 0))
@@ -69,9 +69,9 @@ LIES = {
     "it wants to vote alone": has_others_vote(LIAR),
     "it wants ghosts to vote": has_others_vote(*EVERYBODY, *GHOSTS),
     "it wants all to have forgotten": has_others_vote(*EVERYBODY, boot=1),
-    "it founded an older cluster": lambda liar: liar.vote(Seats(Stamp(1, Cluster(1, LIAR)), 1)),
+    "it founded an older cluster": lambda liar: liar.vote(VoterStatus(ConfigId(1, ClusterId(1, LIAR)), 1)),
     "it decided in an older cluster": lambda liar: liar.vote(
-        Commit(Cluster(1, LIAR), Decision(1, liar.proposal(LIAR), 1, (LIAR,), ()), 0)
+        Commit(ClusterId(1, LIAR), Decision(1, liar.proposal(LIAR), 1, (LIAR,), ()), 0)
     ),
 }
 

@@ -58,7 +58,7 @@ def node(plugins, tmp_path, monkeypatch):
     from mpreg_node.api.node import Node
     from mpreg_node.config.load import read_config
 
-    for pace in ("founding.ASK_NS", "seating.CHANGE_NS"):
+    for pace in ("bootstrap.QUERY_INTERVAL_NS", "reconfiguration.CHANGE_DELAY_NS"):
         monkeypatch.setattr(f"mpreg_consensus_quorum.{pace}", 25 * NS_PER_MS)
 
     installed = plugins

@@ -1,10 +1,10 @@
-"""A node's memory of every key: what was decided, and as a voter what it promised, voted for and refused.
+"""The durable state of each key: its decisions, and this acceptor's promises, accepted values and refusals.
 
-Each key has its own sequence of instances, which begins above the floor of the last compaction. Only the one after the
-last that is known as decided is open here. A voter's rules are those of single-decree Paxos (Lamport, "Paxos Made
-Simple", 2001, section 2.2): no answer to a ballot below the highest promised one; a vote is kept until the instance is
-decided. All changes go through `apply`, with a record that the caller makes durable before anyone hears of it; the
-journal read back goes the same way.
+Each key has its own sequence of Paxos instances, which begins above the floor of the last compaction. Only the instance
+after the last known decision is open. The acceptor follows single-decree Paxos (Lamport, "Paxos Made Simple", 2001,
+section 2.2): it accepts no ballot below the promised one, and keeps its accepted value until the instance is decided.
+
+Changes go through `apply`, also when the journal is replayed. The caller makes the record durable before it responds.
 """
 
 from bisect import bisect_right
@@ -14,70 +14,76 @@ from hashlib import blake2b
 
 from mpreg_consensus_quorum.messages import (
     INVENTORY_MAX,
-    LEGACY_BYTES_MAX,
     NO_BALLOT,
-    NOTHING,
+    NOOP,
+    TRANSFER_BYTES_MAX,
     VOTERS_KEY,
     Accept,
     Accepted,
     Ballot,
     Decision,
-    Entry,
-    Open,
+    InventoryEntry,
+    TransferEntry,
+    is_internal,
     is_key,
-    is_own,
 )
 from mpreg_consensus_quorum.records import (
-    NOBODY,
+    NO_CONFIG,
     Checkpoint,
+    ConfigRecord,
+    ManualVote,
     Promised,
     Rebased,
     Record,
+    RecordBatch,
     Refused,
-    Seated,
     SlotRecord,
-    Stance,
-    Together,
     Voted,
 )
 from mpreg_core import Horizon, Proposal
 from mpreg_core.toolbox import COMPACTION_KEY, ENGINE_BYTES_MAX, ENGINE_KEYS_MAX
 
 HELD_BYTES_MAX = ENGINE_BYTES_MAX
-"""Keys and values held for all keys together; a voter that holds more votes for nothing that would add to it.
+"""Limit on the size of all keys and values. Above it, the acceptor accepts nothing that adds to it.
 
-Votes for removals, and for values no larger than those that they replace, are held beside them: a full pool can shrink.
+Deletions, and values no larger than those that they replace, are still accepted, so that a full pool can shrink.
 """
 
 RECENT_BYTES_MAX = 4 * 1024 * 1024
 """Values of the recent decisions, which are kept beside the last one of each key."""
 
-NOES_MAX = 64
-"""Proposals that a voter refuses in one instance; it leaves further ones without an answer."""
+REFUSALS_MAX = 64
+"""Limit on refused proposals per instance. Further ones get no response."""
 
 CHECKPOINT_BYTES_MIN = 256 * 1024
-"""Journal growth that is worth no checkpoint."""
+"""The journal grows by at least this much between two checkpoints."""
 
 _SLOT_BYTES = 128
 _LOG_STALE_MAX = 1_024
 
 
 class Slot:
-    """One key. `round` is the highest round of the open instance heard of, `held` a vote left to the operator.
+    """One key: its last decision, and the acceptor's state for the open instance, `known + 1`.
 
-    The key's first instance is the one after `base`.
+    A decision resets all fields of the open instance.
     """
 
-    __slots__ = ("accepted", "base", "decided", "held", "noes", "promised", "round")
+    __slots__ = ("accepted", "base", "decided", "held", "promised", "refusals", "round")
 
     def __init__(self, base: int = 0) -> None:
         self.base = base
+        """The key's first instance is `base + 1`."""
         self.decided: Decision | None = None
         self.promised: Ballot = NO_BALLOT
+        """The highest ballot promised or accepted. Durable. It never decreases within the instance."""
         self.accepted: Accepted | None = None
-        self.noes: list[str] = []
+        """The value accepted last. Durable. Its ballot is at most `promised`."""
+        self.refusals: list[str] = []
+        """Ids of the proposals refused in this instance. Durable."""
         self.held: Accept | None = None
+        """An `Accept` whose vote is deferred, for the operator or until this node knows more. Volatile."""
         self.round = 0
+        """The highest round used here or seen in a `Nack`. The next local ballot is higher. Volatile."""
 
     @property
     def known(self) -> int:
@@ -86,8 +92,8 @@ class Slot:
 
     @property
     def may_be_chosen(self) -> bool:
-        """True if this voter's last vote was for a proposal, and not for nothing."""
-        return self.accepted is not None and self.accepted.proposal.id != NOTHING
+        """True if the last accepted value is a proposal, and not the no-op."""
+        return self.accepted is not None and self.accepted.proposal.id != NOOP
 
     def value_bytes(self) -> int:
         """Bytes of the values held."""
@@ -96,14 +102,15 @@ class Slot:
 
 
 class Ledger:
-    """All slots, the recent decisions, and the order in which keys changed in this life of the node.
+    """All slots, the recent decisions, and a log of the keys that changed in this process run.
 
-    `generation` counts the compactions that took effect here. `tombstones` has the index of each removed key.
-    `digest` stands for the last decisions of all keys but the engine's own.
+    `config` is the durable configuration. `generation` counts the compactions applied here. `tombstones` maps each
+    deleted key to the index of its deletion. `digest` is the XOR of a hash of the last decided instance of each
+    non-internal key.
     """
 
     def __init__(self, recent_max: int, records: Iterable[Record]) -> None:
-        self.stances: OrderedDict[str, bool] = OrderedDict()
+        self.manual_votes: OrderedDict[str, bool] = OrderedDict()
         self._recent_max = recent_max
         self._sequence = 0
         self._clear()
@@ -113,7 +120,7 @@ class Ledger:
     def _clear(self) -> None:
         self.slots: dict[str, Slot] = {}
         self.recent: OrderedDict[tuple[str, int], Decision] = OrderedDict()
-        self.seat = NOBODY
+        self.config = NO_CONFIG
         self.held_bytes = 0
         self._recent_bytes = 0
         self._changes: list[tuple[int, str]] = []
@@ -126,8 +133,8 @@ class Ledger:
 
     @property
     def boot(self) -> int:
-        """The number of this node's life; it only grows."""
-        return self.seat.boot
+        """The number of this process run. It only grows."""
+        return self.config.boot
 
     # reading
 
@@ -137,7 +144,7 @@ class Ledger:
         return slot.known if slot else self._base(key)
 
     def _base(self, key: str) -> int:
-        return 0 if not self.horizon.floor or is_own(key) else self.horizon.floor
+        return 0 if not self.horizon.floor or is_internal(key) else self.horizon.floor
 
     def newest(self, key: str) -> int:
         """The index of the last decision of a key that is known here, 0 for none."""
@@ -153,7 +160,7 @@ class Ledger:
     def has_bytes(self, slot: Slot, proposal: Proposal) -> bool:
         """True if there is room for a proposal's value, or if it makes nothing larger."""
         size, decided = len(proposal.value), len(slot.decided.proposal.value) if slot.decided else 0
-        return size <= decided or self.held_bytes + size <= HELD_BYTES_MAX or proposal.gone or is_own(proposal.key)
+        return size <= decided or self.held_bytes + size <= HELD_BYTES_MAX or proposal.gone or is_internal(proposal.key)
 
     def holds(self, key: str) -> bool:
         """True if a key has a decision here, or was exempt from the last compaction."""
@@ -164,7 +171,7 @@ class Ledger:
         """`digest`, as if these keys had no decision."""
         digest = self.digest
         for key in dict.fromkeys(keys):
-            if (slot := self.slots.get(key)) is not None and slot.decided is not None and not is_own(key):
+            if (slot := self.slots.get(key)) is not None and slot.decided is not None and not is_internal(key):
                 digest ^= _digest(slot.decided)
         return digest
 
@@ -183,12 +190,12 @@ class Ledger:
         return [*old, *self.recent.values()]
 
     def open_keys(self) -> list[str]:
-        """The keys for which this voter has voted and knows no decision, but for that of the voters."""
+        """Return the keys with an accepted but undecided proposal, except `VOTERS_KEY`."""
         return [key for key, slot in self.slots.items() if slot.may_be_chosen and key != VOTERS_KEY]
 
-    def inventory(self, since: int) -> tuple[tuple[Entry, ...], int, bool]:
-        """The keys that changed after `since`: a bounded number of entries, up to where, and whether more follow."""
-        entries: list[Entry] = []
+    def inventory(self, since: int) -> tuple[tuple[InventoryEntry, ...], int, bool]:
+        """Return a page of the keys changed after `since`: entries, the new cursor, and whether more follow."""
+        entries: list[InventoryEntry] = []
         start = bisect_right(self._changes, (since, "\U0010ffff"))
         for at in range(start, len(self._changes)):
             sequence, key = self._changes[at]
@@ -197,13 +204,15 @@ class Ledger:
             if self._changed[key] == sequence:
                 slot = self.slots[key]
                 entries.append(
-                    Entry(key, slot.known, slot.accepted.epoch if slot.accepted and slot.may_be_chosen else None)
+                    InventoryEntry(
+                        key, slot.known, slot.accepted.epoch if slot.accepted and slot.may_be_chosen else None
+                    )
                 )
         return tuple(entries), self._sequence, False
 
-    def legacy(self, since: int) -> tuple[tuple[Open, ...], int, bool]:
-        """As `inventory`, with the votes themselves and a bounded size."""
-        entries: list[Open] = []
+    def transfer_page(self, since: int) -> tuple[tuple[TransferEntry, ...], int, bool]:
+        """Return a page like `inventory`, but with the accepted values and a limit in bytes."""
+        entries: list[TransferEntry] = []
         value_bytes = 0
         start = bisect_right(self._changes, (since, "\U0010ffff"))
         for at in range(start, len(self._changes)):
@@ -212,9 +221,9 @@ class Ledger:
                 continue
             slot = self.slots[key]
             value_bytes += len(slot.accepted.proposal.value) if slot.accepted else 0
-            if len(entries) == INVENTORY_MAX or (entries and value_bytes > LEGACY_BYTES_MAX):
+            if len(entries) == INVENTORY_MAX or (entries and value_bytes > TRANSFER_BYTES_MAX):
                 return tuple(entries), sequence - 1, True
-            entries.append(Open(key, slot.known, slot.accepted))
+            entries.append(TransferEntry(key, slot.known, slot.accepted))
         return tuple(entries), self._sequence, False
 
     # changing
@@ -226,12 +235,12 @@ class Ledger:
             assert is_key(key)
             slot = self.slots[key] = Slot(self._base(key))
             self.held_bytes += _SLOT_BYTES + len(key)
-            if is_own(key):
+            if is_internal(key):
                 self.own.append(slot)
         return slot
 
     def apply(self, record: Record) -> None:
-        """Take a record in. One that speaks of an instance which is no longer open changes nothing."""
+        """Apply a record. One about an instance that is no longer open changes nothing."""
         match record:
             case Promised(key, instance, ballot):
                 slot = self.slot(key)
@@ -243,42 +252,43 @@ class Ledger:
                     before = slot.value_bytes()
                     slot.promised = max(slot.promised, ballot)
                     slot.accepted = Accepted(ballot, proposal, epoch)
-                    slot.noes = [each for each in slot.noes if each != proposal.id]  # it took over others' vote
+                    # a state transfer overrides a refusal
+                    slot.refusals = [each for each in slot.refusals if each != proposal.id]
                     self._touch(proposal.key, slot.value_bytes() - before)
             case Refused(key, instance, proposal_id):
                 slot = self.slot(key)
-                if instance == slot.known + 1 and proposal_id not in slot.noes:
-                    slot.noes.append(proposal_id)
+                if instance == slot.known + 1 and proposal_id not in slot.refusals:
+                    slot.refusals.append(proposal_id)
             case Decision():
                 self._decide(record)
-            case Stance(proposal_id, yes):
-                self.stances[proposal_id] = yes
-                if len(self.stances) > self._recent_max:
-                    self.stances.popitem(last=False)
-            case Seated():
-                self.seat = record
+            case ManualVote(proposal_id, yes):
+                self.manual_votes[proposal_id] = yes
+                if len(self.manual_votes) > self._recent_max:
+                    self.manual_votes.popitem(last=False)
+            case ConfigRecord():
+                self.config = record
             case Rebased():
                 self._rebase(record)
             case Checkpoint():
                 self._restore(record)
-            case Together(records):
+            case RecordBatch(records):
                 for each in records:
                     self.apply(each)
 
-    def start_over(self, seat: Seated) -> None:
-        """Forget all but the operator's words, and take this seat."""
+    def reset(self, config: ConfigRecord) -> None:
+        """Discard everything but the manual votes, and adopt this configuration."""
         self._clear()
-        self.apply(seat)
+        self.apply(config)
 
     def checkpoint(self) -> Checkpoint:
-        """A record of all there is."""
+        """Return one record with the whole state."""
         slots = (
-            SlotRecord(key, slot.decided, slot.promised, slot.accepted, tuple(slot.noes), slot.base)
+            SlotRecord(key, slot.decided, slot.promised, slot.accepted, tuple(slot.refusals), slot.base)
             for key, slot in self.slots.items()
         )
-        stances = (Stance(proposal, yes) for proposal, yes in self.stances.items())
+        manual_votes = (ManualVote(proposal, yes) for proposal, yes in self.manual_votes.items())
         recent = tuple(self.recent.values())
-        return Checkpoint(self.seat, tuple(slots), recent, tuple(stances), self.generation, self.horizon)
+        return Checkpoint(self.config, tuple(slots), recent, tuple(manual_votes), self.generation, self.horizon)
 
     def _decide(self, decision: Decision) -> None:
         key = decision.proposal.key
@@ -288,13 +298,13 @@ class Ledger:
         before = slot.value_bytes()
         self._set_last(key, slot, decision)
         slot.promised, slot.accepted = NO_BALLOT, None
-        slot.noes, slot.held, slot.round = [], None, 0
-        if key not in (VOTERS_KEY, COMPACTION_KEY):  # each of their decisions stands for itself
+        slot.refusals, slot.held, slot.round = [], None, 0
+        if key not in (VOTERS_KEY, COMPACTION_KEY):  # only their last decision matters
             self._remember(decision)
         self._touch(key, slot.value_bytes() - before)
 
     def _set_last(self, key: str, slot: Slot, decision: Decision | None) -> None:
-        if not is_own(key):
+        if not is_internal(key):
             self.digest ^= _digest(slot.decided) ^ _digest(decision)
             if decision is not None and decision.proposal.gone:
                 self.tombstones[key] = decision.index
@@ -331,12 +341,12 @@ class Ledger:
             self._changes = [change for change in self._changes if self._changed[change[1]] == change[0]]
 
     def _restore(self, record: Checkpoint) -> None:
-        self.seat, self.generation, self.horizon = record.seat, record.generation, record.horizon
+        self.config, self.generation, self.horizon = record.config, record.generation, record.horizon
         for saved in record.slots:
             slot = self.slot(saved.key)
             self._set_last(saved.key, slot, saved.decided)
             slot.base, slot.promised, slot.accepted = saved.base, saved.promised, saved.accepted
-            slot.noes = list(saved.noes)
+            slot.refusals = list(saved.refusals)
             if slot.accepted or self.holds(saved.key):
                 self._touch(saved.key, slot.value_bytes())
         for decision in record.recent:
@@ -344,8 +354,8 @@ class Ledger:
             # one object for one decision, so that it is not counted twice
             kept = slot.decided if slot.known == decision.instance and slot.decided is not None else decision
             self._remember(kept)
-        for stance in record.stances:
-            self.stances[stance.proposal] = stance.yes
+        for manual_vote in record.manual_votes:
+            self.manual_votes[manual_vote.proposal] = manual_vote.yes
 
 
 def _digest(decision: Decision | None) -> int:

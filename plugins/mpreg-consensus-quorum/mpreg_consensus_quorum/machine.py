@@ -4,31 +4,31 @@ A key may be decided again and again: its decisions are its numbered instances, 
 `Decided.index` grows with them (`messages.Decision.index`). Inside an instance runs Paxos (Lamport, "Paxos Made
 Simple", 2001, section 2):
 
-    proposer                       voter
+    proposer                       acceptor
     Prepare(ballot)            ->  promises to ignore lower ballots, durably
-                               <-  Promise: what it voted for last
+                               <-  Promise: the value that it accepted last
     with `needed` promises: the proposal that may have been chosen, else its own
     Accept(ballot, proposal)   ->  votes, durably: yes for the ballot, or no to the proposal for good
                                <-  Vote
-    with `needed` yes: decided -> Commit to all voters; whoever asks later is told as well
+    with `needed` yes: decided -> Commit to all voters; a node that asks later gets it too
 
-`needed` is above one half, so two quorums share a voter and its memory carries a choice over. What ends a proposal:
+`needed` is above one half, so two quorums share an acceptor, which reports a chosen value. A proposal ends as:
 
 - committed: for ever.
 - rejected: more voters refused it, durably, than can be spared, so that it can never be decided; or another proposal
-  took the only place that it was for; or this node has no room for it.
+  broke its compare-and-swap condition; or this node has no room for it.
 - timeout: undecided. What a few voted for may still be chosen, by a late vote or because the next proposer for the key
   finds it and finishes it; a `committed` then follows the `timeout`, on this member as on all.
 
 A proposal that loses an instance to another goes on to the next one until its time is up: rivals are ordered, not
 lost. A proposal's id is decided at most once.
 
-The voters of an epoch are decided by those of the epoch before, towards whom the node wants to vote (`on_voters`);
-messages name the epoch, and no vote is cast across two of them. See `seating`. Removed keys are forgotten by
+Each configuration (epoch) is decided by the voters of the one before, towards the desired voters (`on_voters`);
+messages name the epoch, and no vote is cast across two of them. See `reconfiguration`. Tombstones are dropped by
 `compaction`.
 
-The roles `voter`, `proposer`, `reader` and `seating` share a `desk`; `records` has what of the `ledger` is durable.
-Voters are trusted to follow the protocol; all else, and what comes from strangers, is dropped and counted.
+The `acceptor`, `proposer`, `reader` and `reconfiguration` share one `PaxosState`. `records` make the `ledger` durable.
+Voters are trusted to follow the protocol; invalid messages and those of non-members are dropped and counted.
 """
 
 from collections import deque
@@ -37,22 +37,21 @@ from typing import Any
 
 from msgspec import Struct
 
-from mpreg_consensus_quorum.closing import Closing
+from mpreg_consensus_quorum.acceptor import ANSWER_BYTES_MAX, Acceptor, Validator, commits_after, is_plausible_decision
+from mpreg_consensus_quorum.closure import Closure
 from mpreg_consensus_quorum.compaction import Compaction
-from mpreg_consensus_quorum.desk import AHEAD_MS_MAX, Desk
-from mpreg_consensus_quorum.following import has_begun, records_of
+from mpreg_consensus_quorum.initial_state import inherits_decisions, records_of
 from mpreg_consensus_quorum.ledger import Ledger
 from mpreg_consensus_quorum.messages import (
     FETCH_MAX,
     VOTERS_KEY,
     Accept,
     Commit,
+    ConfigId,
     Decision,
     Fetch,
-    Handover,
-    Inquire,
     Inventory,
-    Legacy,
+    InventoryRequest,
     Nack,
     Prepare,
     Promise,
@@ -60,18 +59,19 @@ from mpreg_consensus_quorum.messages import (
     Reject,
     Scan,
     ScanPage,
-    Seats,
-    Stamp,
+    StateTransferPage,
+    StateTransferRequest,
     Vote,
-    is_own,
+    VoterStatus,
+    is_internal,
 )
 from mpreg_consensus_quorum.options import QuorumOptions
-from mpreg_consensus_quorum.out import Out
+from mpreg_consensus_quorum.outbox import Outbox
 from mpreg_consensus_quorum.proposer import Proposer
 from mpreg_consensus_quorum.reader import Reader
-from mpreg_consensus_quorum.seating import Seating
+from mpreg_consensus_quorum.reconfiguration import Reconfiguration
 from mpreg_consensus_quorum.snapshot import QuorumSnapshot, snapshot_of
-from mpreg_consensus_quorum.voter import ANSWER_BYTES_MAX, Validator, Voter, commits_after, is_plausible_decision
+from mpreg_consensus_quorum.state import AHEAD_MS_MAX, PaxosState
 from mpreg_core import (
     MEMBERS_PER_POOL_MAX,
     NOTHING,
@@ -89,12 +89,12 @@ from mpreg_core import (
 )
 
 REPLAY_MAX = 1_000
-"""Decisions told again in one step after a restart."""
+"""Decisions from the journal that one step reports after a restart."""
 
-VOTES = (Promise, Vote, Nack, Reject, Inventory)
-"""What means nothing to a node that may not vote yet."""
+RESPONSES = (Promise, Vote, Nack, Reject, Inventory)
+"""Messages that a node drops until it is active in its configuration."""
 
-OF_ONE_CLUSTER = (Commit, Fetch, Scan, ScanPage)
+CLUSTER_SCOPED = (Commit, Fetch, Scan, ScanPage)
 
 
 class Quorum:
@@ -103,332 +103,340 @@ class Quorum:
     def __init__(
         self, context: ConsensusContext, options: QuorumOptions, validate: Validator = lambda proposal: True
     ) -> None:
-        """Rebuild what the journal's records say. Raises `StorageError` for a record that is not the engine's."""
+        """Restore the state from the journal. Raises `StorageError` for a record of another engine."""
         self._me = context.me.id
         ledger = Ledger(options.max_proposals, records_of(context))
         boot = max(ledger.boot + 1, context.me.started_ms)
-        out = Out(self._me, ledger, sum(map(len, context.records)))
-        self._desk = Desk(self._me, boot, context.rng, options, ledger, out)
+        out = Outbox(self._me, ledger, sum(map(len, context.records)))
+        self._state = PaxosState(self._me, boot, context.rng, options, ledger, out)
         self._wall_ms = context.me.started_ms - context.now_ns // NS_PER_MS  # when `now_ns` was 0
-        self._voter = Voter(self._desk, votes_alone=options.voting == "auto", validate=validate)
+        self._acceptor = Acceptor(self._state, is_auto_voting=options.voting == "auto", validate=validate)
         self._proposer = Proposer(
-            self._desk, learn=self._learn, found_empty=lambda now_ns, key: self._reader.on_empty(now_ns, key)
+            self._state, learn=self._learn, found_empty=lambda now_ns, key: self._reader.on_empty(now_ns, key)
         )
-        self._reader = Reader(self._desk, self._proposer)
-        self._seating = Seating(
-            self._desk, self._proposer, self._reader, context, ready=self._on_ready, learn=self._learn
+        self._reader = Reader(self._state, self._proposer)
+        self._reconfiguration = Reconfiguration(
+            self._state, self._proposer, self._reader, context, ready=self._on_ready, learn=self._learn
         )
-        self._closing = Closing(self._desk, self._proposer, self._reader, context, self._learn)
-        self._compaction = Compaction(self._desk, self._proposer, self._reader, self._on_rebased)
+        self._closure = Closure(self._state, self._proposer, self._reader, context, self._learn)
+        self._compaction = Compaction(self._state, self._proposer, self._reader, self._on_rebased)
         self._members: set[NodeId] = set()
         self._has_begun = False
         self._replay: deque[Decision] = deque()
-        self._is_unknown = has_begun(context)  # the others do not know yet that this node runs the engine
-        if self._is_unknown:
-            out.start_over()
+        self._is_unannounced = inherits_decisions(context)  # the others do not know yet that this node runs the engine
+        if self._is_unannounced:
+            out.reset()
         else:
-            self._replay.extend(each for each in ledger.all_decisions() if not is_own(each.proposal.key))
+            self._replay.extend(each for each in ledger.all_decisions() if not is_internal(each.proposal.key))
         self._conflicts = 0
         self._handlers: dict[type[Struct], Callable[[int, NodeId, Any], None]] = {
             Prepare: self._on_prepare,
             Promise: self._proposer.on_promise,
-            Accept: self._voter.on_accept,
+            Accept: self._acceptor.on_accept,
             Vote: self._proposer.on_vote,
             Nack: self._proposer.on_nack,
             Commit: self._on_commit,
             Reject: self._on_reject,
             Fetch: self._on_fetch,
-            Inquire: lambda now_ns, sender, message: self._reader.on_inquire(sender, message),
+            InventoryRequest: lambda now_ns, sender, message: self._reader.on_inventory_request(sender, message),
             Inventory: self._reader.on_inventory,
-            Seats: self._on_seats,
-            Handover: lambda now_ns, sender, message: self._seating.on_handover(sender, message),
-            Legacy: self._seating.on_legacy,
+            VoterStatus: self._on_voter_status,
+            StateTransferRequest: lambda now_ns, sender, message: self._reconfiguration.on_transfer_request(
+                sender, message
+            ),
+            StateTransferPage: self._reconfiguration.on_transfer_page,
             Scan: lambda now_ns, sender, message: self._compaction.on_scan(sender, message),
             ScanPage: self._compaction.on_page,
         }
 
-    # what the node tells
+    # inputs
 
     def on_members(self, now_ns: int, members: Sequence[Member]) -> Effects:
-        """Whom to listen to beside the voters."""
+        """Update the membership. Messages are accepted from members and voters."""
         for member in members:
             if member.status == "left":
                 self._members.discard(member.id)
             elif len(self._members) < MEMBERS_PER_POOL_MAX:
                 self._members.add(member.id)
-        self._seating.on_members(members)
+        self._reconfiguration.on_members(members)
         self._reader.on_change(now_ns)
         return NOTHING
 
     def on_voters(self, now_ns: int, voters: Voters) -> Effects:
-        """These are to vote: the voters there are decide it, or this member founds the first list."""
+        """Set the desired voters. This starts a reconfiguration, or the bootstrap."""
         if not self._has_begun:
             self._has_begun = True
-            self._seating.begin()
-            self._tell_again(now_ns)
-        self._seating.on_wanted(now_ns, voters.ids)
-        self._voter.look_again(now_ns)
+            self._reconfiguration.begin()
+            self._replay_decisions(now_ns)
+        self._reconfiguration.on_desired(now_ns, voters.ids)
+        self._acceptor.reconsider_held(now_ns)
         return self._finish(now_ns)
 
     def on_proposal(self, now_ns: int, proposal: Proposal) -> Effects:
         """Propose for this node."""
-        if is_own(proposal.key):
-            self._desk.drop("refused_proposal")
-            self._desk.end(now_ns, proposal, "rejected", {})
+        if is_internal(proposal.key):
+            self._state.drop("refused_proposal")
+            self._state.end(now_ns, proposal, "rejected", {})
         else:
             self._proposer.propose(now_ns, proposal)
         return self._finish(now_ns)
 
     def on_vote(self, now_ns: int, proposal: str, yes: bool) -> Effects:
-        """The operator's word. It may come before the proposal does."""
-        self._voter.on_operator(now_ns, proposal, yes)
+        """Record the operator's manual vote. It may arrive before the proposal."""
+        self._acceptor.on_operator(now_ns, proposal, yes)
         return self._finish(now_ns)
 
     def on_read(self, now_ns: int, read: str, timeout_ns: int) -> Effects:
-        """Answer with `ReadDone` when all that was committed before is applied here, or after `timeout_ns`."""
+        """Start a linearizable read: emit `ReadDone` when all earlier commits are applied here, or on timeout."""
         self._reader.on_read(now_ns, read, timeout_ns)
         return self._finish(now_ns)
 
     def on_persisted(self, now_ns: int, token: int) -> Effects:
-        """A record is durable: this node's own answers count, and after the first one the engine takes part."""
-        self._desk.out.durable(token)
-        self._seating.on_durable(now_ns, token)
+        """Handle a durable record: count this node's own responses, and activate a new configuration."""
+        self._state.out.on_durable(token)
+        self._reconfiguration.on_durable(now_ns, token)
         return self._finish(now_ns)
 
     def on_message(self, now_ns: int, sender: NodeId, message: QuorumMessage) -> Effects:
-        """A message of another member."""
-        desk = self._desk
-        desk.number_max = self._wall_ms + now_ns // NS_PER_MS + AHEAD_MS_MAX
-        if not (sender in desk.electorate.ids or sender in self._members or sender in desk.ledger.seat.before):
-            desk.drop("stranger")
+        """Validate and dispatch a message of another member."""
+        state = self._state
+        state.number_max = self._wall_ms + now_ns // NS_PER_MS + AHEAD_MS_MAX
+        if not (sender in state.voter_set.ids or sender in self._members or sender in state.ledger.config.before):
+            state.drop("stranger")
         elif sender == self._me:
-            desk.drop("own_name")
-        elif desk.out.is_stalled:
-            desk.drop("disk_stalled")
-        elif not self._has_begun or not (desk.electorate.ready or not isinstance(message, VOTES)):
-            desk.drop("not_ready")
+            state.drop("own_name")
+        elif state.out.is_stalled:
+            state.drop("disk_stalled")
+        elif not self._has_begun or not (state.voter_set.ready or not isinstance(message, RESPONSES)):
+            state.drop("not_ready")
         else:
-            self._seating.witnesses.hear(sender, message)
-            if isinstance(message, OF_ONE_CLUSTER) and message.cluster != desk.electorate.stamp.cluster:
-                desk.drop("other_cluster")
-                self._seating.compare(sender, Stamp(0, message.cluster))
+            self._reconfiguration.reports.observe(sender, message)
+            if isinstance(message, CLUSTER_SCOPED) and message.cluster != state.voter_set.config_id.cluster:
+                state.drop("other_cluster")
+                self._reconfiguration.reconcile(sender, ConfigId(0, message.cluster))
             else:
                 self._handlers[type(message)](now_ns, sender, message)
         return self._finish(now_ns)
 
     def on_deadline(self, now_ns: int) -> Effects:
-        """Retries, time-outs and catching up."""
-        while (due := self._desk.timers.pop(now_ns)) is not None:
+        """Fire the timers that are due."""
+        while (due := self._state.timers.pop(now_ns)) is not None:
             kind, name = due
             match kind:
                 case "proposal":
-                    self._proposer.on_time_out(now_ns, name)
+                    self._proposer.on_timeout(now_ns, name)
                 case "campaign":
                     self._proposer.on_timer(now_ns, name)
                 case "read":
-                    self._reader.on_read_time_out(name)
+                    self._reader.on_read_timeout(name)
                 case "round":
                     self._reader.on_timer(now_ns)
                 case "sync":
                     self._reader.on_sync(now_ns)
-                    self._seating.on_sync()
+                    self._reconfiguration.on_sync()
                 case "fetch":
                     self._reader.fetch_again()
                 case "replay":
-                    self._tell_again(now_ns)
-                case "found":
-                    self._seating.on_found(now_ns)
+                    self._replay_decisions(now_ns)
+                case "bootstrap":
+                    self._reconfiguration.on_bootstrap_timer(now_ns)
                 case "change":
-                    self._seating.on_change(now_ns)
-                case "seat":
-                    self._seating.on_seat(now_ns)
-                    self._seating.take_part(now_ns)
-                case "stay":
-                    self._seating.on_stay()
+                    self._reconfiguration.on_change(now_ns)
+                case "activate":
+                    self._reconfiguration.on_activation_timer(now_ns)
+                    self._reconfiguration.try_activate(now_ns)
+                case "linger":
+                    self._reconfiguration.on_linger_timeout()
                 case "end":
-                    self._closing.go_on(now_ns)
-                    self._voter.look_again(now_ns)
+                    self._closure.advance(now_ns)
+                    self._acceptor.reconsider_held(now_ns)
                 case "compaction":
                     self._compaction.on_timer(now_ns)
-                    self._voter.look_again(now_ns)
+                    self._acceptor.reconsider_held(now_ns)
                 case "write":
-                    self._desk.out.write()
+                    self._state.out.flush()
         return self._finish(now_ns)
 
     def next_deadline(self) -> int | None:
         """The earliest timer."""
-        return self._desk.timers.next()
+        return self._state.timers.next()
 
     def on_leave(self, now_ns: int) -> Effects:
-        """Nothing to hand over: the voters let this one go, with its own vote (`may_leave`)."""
-        self._desk.out.write()
+        """Write pending decisions. A reconfiguration removes this voter (`may_leave`)."""
+        self._state.out.flush()
         return self._finish(now_ns)
 
     def voters(self) -> Sequence[NodeId]:
-        """The list that counts."""
-        return sorted(self._desk.electorate.ids)
+        """Return the voters of the current configuration."""
+        return sorted(self._state.voter_set.ids)
 
     def forgetful(self) -> Sequence[NodeId]:
-        """Those that said so, and this node if it is one of them."""
-        return sorted(self._desk.forgetful)
+        """Return the voters known to have lost their state."""
+        return sorted(self._state.forgetful)
 
     def may_leave(self) -> bool:
-        """False while this node is a voter of others, or has to tell the next ones what it did."""
-        return self._seating.may_leave
+        """False while this node awaits its removal, or the next voters may need its state transfer."""
+        return self._reconfiguration.may_leave
 
     def on_recover(self, now_ns: int) -> Effects:
-        """Vote alone, and let the others come."""
+        """Recover from the loss of a quorum: become the only voter of a cluster that the others will join."""
         self._compaction.force(now_ns, self._wall_ms + now_ns // NS_PER_MS)
-        self._seating.recover(now_ns)
+        self._reconfiguration.recover(now_ns)
         return self._finish(now_ns)
 
     def on_close(self, now_ns: int) -> Effects:
-        """Decide nothing new, and find out all that was decided."""
-        self._closing.begin(now_ns)
-        self._seating.review(now_ns)
-        self._voter.look_again(now_ns)
+        """Close the engine, because the pool changes to another one."""
+        self._closure.begin(now_ns)
+        self._reconfiguration.review(now_ns)
+        self._acceptor.reconsider_held(now_ns)
         return self._finish(now_ns)
 
-    # what the node reads
+    # queries
 
     def decided(self) -> Sequence[Decided]:
         """The last decision of each key, for the engine that follows."""
-        return self._closing.decided()
+        return self._closure.decided()
 
     def horizon(self) -> Horizon:
-        """In which range of indexes tombstones are forgotten."""
+        """Return the range of indexes whose tombstones were compacted."""
         return self._compaction.horizon
 
     def holds(self, key: str) -> bool:
         """True if the ledger has a decision of the key, or may lack one within the horizon."""
-        return self._desk.ledger.holds(key)
+        return self._state.ledger.holds(key)
 
     def proposals(self) -> Sequence[ProposalView]:
         """Proposals that this member knows, ended ones first."""
-        return self._desk.tracker.views()
+        return self._state.tracker.views()
 
     def snapshot(self) -> QuorumSnapshot:
         """Counters and sizes."""
-        return snapshot_of(self._desk, self._proposer, self._reader, self._conflicts)
+        return snapshot_of(self._state, self._proposer, self._reader, self._conflicts)
 
     # decisions
 
     def _learn(self, now_ns: int, decision: Decision) -> None:
-        """A decision is known here from now on: in the memory, at the node, for what waits for it."""
-        desk, proposal = self._desk, decision.proposal
-        known_before, wanted = desk.ledger.known(proposal.key), proposal.gone and desk.wants_compaction
+        """Paxos learner: apply a decision, report it to the node, and notify the other roles."""
+        state, proposal = self._state, decision.proposal
+        known_before, wanted = state.ledger.known(proposal.key), proposal.gone and state.wants_compaction
         assert decision.instance > known_before
-        desk.ledger.apply(decision)
-        desk.note(now_ns, decision)
-        self._tell(now_ns, decision)
+        state.ledger.apply(decision)
+        state.persist_lazily(now_ns, decision)
+        self._report(now_ns, decision)
         if proposal.key == VOTERS_KEY:
-            self._seating.on_decided(now_ns, decision)
+            self._reconfiguration.on_decided(now_ns, decision)
         self._proposer.on_decided(now_ns, decision, known_before)
         self._reader.on_decided(now_ns, proposal.key, decision.instance)
         self._compaction.on_change(now_ns)
-        self._seating.take_part(now_ns)
-        if desk.is_paused:
-            self._voter.look_again(now_ns)
-        elif proposal.gone and not wanted and desk.wants_compaction:
-            self._seating.review(now_ns)
-        if desk.ledger.seat.closes:
-            desk.timers.set(("end", ""), now_ns + 1)
+        self._reconfiguration.try_activate(now_ns)
+        if state.is_paused:
+            self._acceptor.reconsider_held(now_ns)
+        elif proposal.gone and not wanted and state.wants_compaction:
+            self._reconfiguration.review(now_ns)
+        if state.ledger.config.closes:
+            state.timers.set(("end", ""), now_ns + 1)
 
-    def _tell(self, now_ns: int, decision: Decision) -> None:
-        if is_own(decision.proposal.key):
+    def _report(self, now_ns: int, decision: Decision) -> None:
+        if is_internal(decision.proposal.key):
             return
         votes = {**dict.fromkeys(decision.no, False), **dict.fromkeys(decision.yes, True)}
-        self._desk.end(now_ns, decision.proposal, "committed", votes, decision.index)
+        self._state.end(now_ns, decision.proposal, "committed", votes, decision.index)
 
     def _on_prepare(self, now_ns: int, sender: NodeId, message: Prepare) -> None:
-        self._voter.on_prepare(sender, message)
+        self._acceptor.on_prepare(sender, message)
         if message.key == VOTERS_KEY and sender != self._me:
-            self._seating.on_rival(now_ns)
+            self._reconfiguration.on_competing_change(now_ns)
 
-    def _on_seats(self, now_ns: int, sender: NodeId, message: Seats) -> None:
-        if self._seating.on_seats(now_ns, sender, message):
-            self._voter.look_again(now_ns)
-        if message.votes and message.stamp == self._desk.electorate.stamp:
-            self._proposer.greet(sender)
+    def _on_voter_status(self, now_ns: int, sender: NodeId, message: VoterStatus) -> None:
+        if self._reconfiguration.on_voter_status(now_ns, sender, message):
+            self._acceptor.reconsider_held(now_ns)
+        if message.votes and message.config_id == self._state.voter_set.config_id:
+            self._proposer.resend_all(sender)
 
     def _on_commit(self, now_ns: int, sender: NodeId, message: Commit) -> None:
-        desk, decision = self._desk, message.decision
-        if not is_plausible_decision(decision, desk.number_max) or not desk.electorate.certifies(decision):
-            desk.drop("malformed")
+        state, decision = self._state, message.decision
+        if not is_plausible_decision(decision, state.number_max) or not state.voter_set.certifies(decision):
+            state.drop("malformed")
             return
         key, instance = decision.proposal.key, decision.instance
-        known = desk.ledger.known(key)
+        known = state.ledger.known(key)
         if instance <= known:
-            ours = next(iter(desk.ledger.decisions_after(key, instance - 1)), None)
+            ours = next(iter(state.ledger.decisions_after(key, instance - 1)), None)
             if ours is not None and ours.instance == instance and ours.proposal.id != decision.proposal.id:
                 self._conflicts += 1
         elif key == VOTERS_KEY:
-            self._seating.on_list(now_ns, sender, decision)
+            self._reconfiguration.on_config_commit(now_ns, sender, decision)
         elif message.previous > known:
             self._reader.on_gap(key, instance, sender)
-        elif key not in desk.ledger.slots and not desk.ledger.has_room(key, 0):
-            desk.drop("full")
+        elif key not in state.ledger.slots and not state.ledger.has_room(key, 0):
+            state.drop("full")
         else:
             self._learn(now_ns, decision)
 
     def _on_reject(self, now_ns: int, sender: NodeId, message: Reject) -> None:
-        tracked = self._desk.tracker.get(message.proposal)
+        tracked = self._state.tracker.get(message.proposal)
         if tracked is None or tracked.status != "pending" or tracked.proposal.proposer != sender:
-            self._desk.drop("unknown_proposal")
+            self._state.drop("unknown_proposal")
             return
-        noes = sorted(self._desk.electorate.ids.intersection(message.no))
-        self._desk.end(now_ns, tracked.proposal, "rejected", dict.fromkeys(noes, False))
+        refusals = sorted(self._state.voter_set.ids.intersection(message.no))
+        self._state.end(now_ns, tracked.proposal, "rejected", dict.fromkeys(refusals, False))
 
     def _on_fetch(self, now_ns: int, sender: NodeId, message: Fetch) -> None:
         left = ANSWER_BYTES_MAX
         for key, after in message.wants[:FETCH_MAX]:
-            for commit in commits_after(self._desk, key, after):
+            for commit in commits_after(self._state, key, after):
                 left -= len(commit.decision.proposal.value)
                 if left < 0:
                     return
-                self._desk.out.answer(sender, commit)
+                self._state.out.send_to(sender, commit)
             self._proposer.resend(sender, key)
 
     # steps
 
-    def _tell_again(self, now_ns: int) -> None:
-        """After a restart the node has lost what was applied: tell it all decisions held, before anything new."""
+    def _replay_decisions(self, now_ns: int) -> None:
+        """Report the journal's decisions to the node after a restart, before any new one."""
         for _ in range(min(REPLAY_MAX, len(self._replay))):
-            self._tell(now_ns, self._replay.popleft())
+            self._report(now_ns, self._replay.popleft())
         if self._replay:
-            self._desk.timers.set(("replay", ""), now_ns + 1)
+            self._state.timers.set(("replay", ""), now_ns + 1)
         else:
-            self._desk.is_held = False
-            if floor := self._desk.ledger.horizon.floor:
-                self._desk.out.emit(Compacted(floor))
+            self._state.is_replaying = False
+            if floor := self._state.ledger.horizon.floor:
+                self._state.out.emit(Compacted(floor))
             self._compaction.on_change(now_ns)
-            self._seating.take_part(now_ns)
+            self._reconfiguration.try_activate(now_ns)
 
     def _on_rebased(self, now_ns: int) -> None:
-        if self._desk.electorate.ready:
+        if self._state.voter_set.ready:
             self._on_ready(now_ns)
-            self._seating.review(now_ns)
+            self._reconfiguration.review(now_ns)
         else:
-            self._seating.take_part(now_ns)
+            self._reconfiguration.try_activate(now_ns)
 
     def _on_ready(self, now_ns: int) -> None:
-        desk = self._desk
+        state = self._state
         self._proposer.on_ready(now_ns)
         self._reader.on_ready(now_ns)
-        self._closing.go_on(now_ns)
+        self._closure.advance(now_ns)
         self._compaction.on_change(now_ns)
-        if self._is_unknown or desk.ledger.seat.closes or desk.ledger.seat.generation:  # others may have asked early
-            self._is_unknown = False
-            desk.out.send(desk.electorate.others, Seats(desk.electorate.stamp, desk.boot, votes=desk.is_voter))
+        if (
+            self._is_unannounced or state.ledger.config.closes or state.ledger.config.generation
+        ):  # others may have asked early
+            self._is_unannounced = False
+            state.out.send(
+                state.voter_set.others, VoterStatus(state.voter_set.config_id, state.boot, votes=state.is_voter)
+            )
 
     def _finish(self, now_ns: int) -> Effects:
-        """Handle what this node said to itself, then hand out the step's effects."""
-        inbox = self._desk.out.inbox
+        """Handle the messages that this node sent to itself, then return the step's effects."""
+        inbox = self._state.out.inbox
         while inbox:
             message = inbox.popleft()
-            if not self._desk.electorate.ready and isinstance(message, VOTES):  # of the last epoch, durable only now
-                self._desk.drop("not_ready")
+            if not self._state.voter_set.ready and isinstance(
+                message, RESPONSES
+            ):  # of the last epoch, durable only now
+                self._state.drop("not_ready")
                 continue
             self._handlers[type(message)](now_ns, self._me, message)
         self._reader.set_fetch(now_ns)
-        return self._desk.out.take()
+        return self._state.out.take_effects()

@@ -1,8 +1,7 @@
-"""What the nodes say to each other, by stream: proposer to voters, voter to proposer, and who lags to who knows.
+"""Wire messages of `quorum`. They are positional; fields may only be appended, with defaults.
 
-Every message about an undecided instance names its ballot. Messages that count voters or tell of decisions also
-name whose decisions these are, and which voters the sender counts: a node that counts others helps on whoever is
-behind, and does nothing else.
+Every message about an undecided instance names its ballot. Requests name the sender's configuration or cluster. If that
+differs from the receiver's, the receiver only helps the lagging side to catch up.
 """
 
 from typing import TypeAlias
@@ -14,11 +13,12 @@ from mpreg_core import ITEM_BYTES_MAX, KEY_BYTES_MAX, Horizon, NodeId, Proposal
 from mpreg_core.toolbox import COMPACTION_KEY
 
 WIRE = 4
-"""Members with version 1 refuse ballots of round 0. Up to version 2, they take a no to a list of voters for final. Up
-to version 3, they do not compact."""
+"""Version 1 refuses ballots of round 0. Up to version 2, the refusal of a configuration is final. Up to version 3,
+members do not compact.
+"""
 
 NUMBER_MAX = 1 << 53
-"""Rounds, instances and times above this are nonsense."""
+"""Upper bound of valid rounds, instances and times."""
 
 FETCH_MAX = 100
 """Keys in one `Fetch`."""
@@ -26,14 +26,14 @@ FETCH_MAX = 100
 INVENTORY_MAX = 1_000
 """Entries in one `Inventory`: at most half a frame."""
 
-LEGACY_BYTES_MAX = 384 * 1024
-"""Values in one `Legacy`, but for the first."""
+TRANSFER_BYTES_MAX = 384 * 1024
+"""Limit on the values in one `StateTransferPage`. The first value may exceed it."""
 
 _ID_CHARACTERS_MAX = 256
 
 
 class Ballot(Struct, frozen=True, array_like=True, order=True):
-    """The name of one attempt, in order of strength. `boot` counts the proposer's lives: no ballot is ever reused."""
+    """A Paxos ballot, ordered by its fields. `boot` is the proposer's process run, so no ballot is ever reused."""
 
     round: int
     proposer: NodeId
@@ -43,52 +43,53 @@ class Ballot(Struct, frozen=True, array_like=True, order=True):
 NO_BALLOT = Ballot(0, "", 0)
 
 
-class Cluster(Struct, frozen=True, array_like=True, order=True):
-    """Whose decisions these are: those of the voters that `founder` founded. Of two, the older one lives on."""
+class ClusterId(Struct, frozen=True, array_like=True, order=True):
+    """Identity of a cluster, set at its bootstrap. If two clusters meet, the one with the lower id wins."""
 
     founded_ms: int
     founder: NodeId
 
 
-NO_CLUSTER = Cluster(0, "")
+NO_CLUSTER = ClusterId(0, "")
 
 
-class Stamp(Struct, frozen=True, array_like=True):
-    """The voters that a node counts: they follow from the cluster and the number of its list, its epoch."""
+class ConfigId(Struct, frozen=True, array_like=True):
+    """Identity of a configuration: its cluster, and its number within the cluster (epoch)."""
 
     epoch: int
-    cluster: Cluster
+    cluster: ClusterId
 
 
-NO_STAMP = Stamp(0, NO_CLUSTER)
+NO_CONFIG_ID = ConfigId(0, NO_CLUSTER)
 
 VOTERS_KEY = "\0voters"
-"""The engine's own key: its n-th decision is the cluster's list n + 1 of voters. The first is the founder alone."""
+"""Internal key whose n-th decision is configuration n + 1. Configuration 1 is the founder alone."""
 
 
 END_KEY = "\0end"
-"""With a number behind it: the engine's own keys for what the last voters decide (`closing`)."""
+"""Prefix of the numbered internal keys that hold the closing record (`closure`)."""
 
 
-def is_own(key: str) -> bool:
+def is_internal(key: str) -> bool:
     """True if a key belongs to the engine itself."""
     return key in (VOTERS_KEY, COMPACTION_KEY) or key.startswith(END_KEY)
 
 
-NOTHING = "nothing"
-"""The id of a vote for nothing: once enough voters gave it, no earlier proposal is decided. Other ids have a hyphen."""
+NOOP = "nothing"
+"""Id of the no-op. Once a quorum accepts it, no value of a lower ballot is decided. Other ids have a hyphen."""
 
 
-def nothing(key: str, proposer: NodeId) -> Proposal:
-    """What is voted for after a refusal. It is never decided."""
-    return Proposal(NOTHING, key, b"", proposer, 0, 1)
+def noop(key: str, proposer: NodeId) -> Proposal:
+    """Return the no-op that is proposed after a refusal. It is never decided."""
+    return Proposal(NOOP, key, b"", proposer, 0, 1)
 
 
-class Roll(Struct, frozen=True, array_like=True):
-    """The value of `VOTERS_KEY`: who votes from now on, in which of its lives each was made a voter, who did before.
+class VoterConfig(Struct, frozen=True, array_like=True):
+    """A configuration: the value of `VOTERS_KEY`.
 
-    `closes`: they vote about the end, and about nothing else. `generation`: how many compactions come before they vote
-    about keys (`compaction`).
+    `ids` are the voters, `boots` the process run in which each became one, and `before` the previous voters. With
+    `closes`, they vote only on the closing record. `generation` is the number of compactions that must be applied
+    before they vote on keys (`compaction`).
     """
 
     ids: tuple[NodeId, ...]
@@ -99,7 +100,7 @@ class Roll(Struct, frozen=True, array_like=True):
 
 
 class Accepted(Struct, frozen=True, array_like=True):
-    """The last proposal that a voter voted for in an instance, in which ballot, and in which epoch it first did."""
+    """The value that an acceptor accepted last in an instance, its ballot, and the epoch of its first acceptance."""
 
     ballot: Ballot
     proposal: Proposal
@@ -107,7 +108,7 @@ class Accepted(Struct, frozen=True, array_like=True):
 
 
 class Decision(Struct, frozen=True, array_like=True, tag=1):
-    """What was decided for the proposal's key as its `instance`-th decision, with the votes that its finder counted."""
+    """The value chosen in one instance of the proposal's key, with the votes that the proposer counted."""
 
     instance: int
     proposal: Proposal
@@ -117,21 +118,21 @@ class Decision(Struct, frozen=True, array_like=True, tag=1):
 
     @property
     def index(self) -> int:
-        """`Decided.index`. Whoever proposed it saw to it that it is above that of the decision before."""
+        """`Decided.index`. The proposer ensures that it is above the index of the previous decision."""
         return max(self.instance, self.proposal.above + 1)
 
 
 class Prepare(Struct, frozen=True, array_like=True, tag=1):
-    """Phase 1: promise to take part in no lower ballot, and say what you voted for."""
+    """Phase 1a: asks an acceptor to promise this ballot and report its accepted value."""
 
-    stamp: Stamp
+    config_id: ConfigId
     key: str
     instance: int
     ballot: Ballot
 
 
 class Promise(Struct, frozen=True, array_like=True, tag=2):
-    """The answer to `Prepare`."""
+    """Phase 1b: the acceptor will accept no lower ballot."""
 
     key: str
     instance: int
@@ -140,9 +141,9 @@ class Promise(Struct, frozen=True, array_like=True, tag=2):
 
 
 class Accept(Struct, frozen=True, array_like=True, tag=3):
-    """Phase 2: vote on this proposal."""
+    """Phase 2a: asks an acceptor to accept this proposal."""
 
-    stamp: Stamp
+    config_id: ConfigId
     key: str
     instance: int
     ballot: Ballot
@@ -150,7 +151,7 @@ class Accept(Struct, frozen=True, array_like=True, tag=3):
 
 
 class Vote(Struct, frozen=True, array_like=True, tag=4):
-    """The answer to `Accept`. A no is for good: the voter never votes for that proposal in this instance."""
+    """Phase 2b. A no refuses the proposal in this instance, whatever the ballot (see `acceptor`)."""
 
     key: str
     instance: int
@@ -159,9 +160,9 @@ class Vote(Struct, frozen=True, array_like=True, tag=4):
 
 
 class Nack(Struct, frozen=True, array_like=True, tag=5):
-    """Not that ballot: `promised` is higher, or the voters named are not those of `stamp`."""
+    """Rejects a ballot, because the acceptor has promised the higher ballot `promised`."""
 
-    stamp: Stamp
+    config_id: ConfigId
     key: str
     instance: int
     ballot: Ballot
@@ -169,38 +170,38 @@ class Nack(Struct, frozen=True, array_like=True, tag=5):
 
 
 class Commit(Struct, frozen=True, array_like=True, tag=6):
-    """A decision. The sender has none between `previous` and it, so whoever knows `previous` may take it."""
+    """A decision. The sender holds none between `previous` and it, so a node that knows `previous` may apply it."""
 
-    cluster: Cluster
+    cluster: ClusterId
     decision: Decision
     previous: int
 
 
 class Reject(Struct, frozen=True, array_like=True, tag=7):
-    """By the proposer: so many voters said no that its proposal can never be decided."""
+    """The proposer's notice that so many acceptors refused its proposal that it can never be decided."""
 
     proposal: str
     no: tuple[NodeId, ...]
 
 
 class Fetch(Struct, frozen=True, array_like=True, tag=8):
-    """Send the decisions of these keys that come after these instances."""
+    """Requests the decisions after each (key, instance)."""
 
-    cluster: Cluster
+    cluster: ClusterId
     wants: tuple[tuple[str, int], ...]
 
 
-class Inquire(Struct, frozen=True, array_like=True, tag=9):
-    """Which keys changed at you after `since`, counted in your life `boot`? `nonce` comes back; 0 = no read waits."""
+class InventoryRequest(Struct, frozen=True, array_like=True, tag=9):
+    """Requests the keys changed after the cursor (`boot`, `since`). `nonce` is echoed; it is 0 outside a read."""
 
-    stamp: Stamp
+    config_id: ConfigId
     nonce: int
     boot: int
     since: int
 
 
-class Entry(Struct, frozen=True, array_like=True):
-    """A key's last decided instance, and in which epoch the voter first voted for its proposal in the one after it."""
+class InventoryEntry(Struct, frozen=True, array_like=True):
+    """A key's last decided instance. `open_epoch` is `Accepted.epoch` of an undecided proposal, if any."""
 
     key: str
     decided: int
@@ -208,28 +209,27 @@ class Entry(Struct, frozen=True, array_like=True):
 
 
 class Inventory(Struct, frozen=True, array_like=True, tag=10):
-    """The keys that changed at a voter after `since` and up to `upto`; `more` follow when asked for."""
+    """The keys that changed at a voter after `since` and up to `upto`. If `more`, another page can be requested."""
 
     nonce: int
     boot: int
     since: int
     upto: int
     more: bool
-    entries: tuple[Entry, ...]
+    entries: tuple[InventoryEntry, ...]
 
 
-_decode_roll = msgspec.msgpack.Decoder(Roll).decode
+_decode_config = msgspec.msgpack.Decoder(VoterConfig).decode
 
 
-class Seats(Struct, frozen=True, array_like=True, tag=11):
-    """Which voters the sender counts; epoch 0 = it knows of none. With `asks` the other is to say what it counts.
+class VoterStatus(Struct, frozen=True, array_like=True, tag=11):
+    """The sender's configuration (epoch 0 if it has none) and process run.
 
-    `boot` is the number of the sender's life. `forgot`: it has a vote in this epoch and no memory of what it did with
-    it, so it will not use it. `votes`: it votes now, and needs nothing more from the voters before. `leaves`: it gives
-    up its vote.
+    `asks`: the receiver should reply with its own status. `forgot`: the sender is a voter of this epoch but lost its
+    state, so it will not vote. `votes`: it is active, and needs no more state transfer. `leaves`: it gives up its vote.
     """
 
-    stamp: Stamp
+    config_id: ConfigId
     boot: int
     asks: bool = False
     forgot: bool = False
@@ -237,53 +237,53 @@ class Seats(Struct, frozen=True, array_like=True, tag=11):
     leaves: bool = False
 
 
-class Handover(Struct, frozen=True, array_like=True, tag=12):
-    """By a voter of the list `stamp`, to one of the list before: cast no vote in that any more, and say what you did.
+class StateTransferRequest(Struct, frozen=True, array_like=True, tag=12):
+    """Sent by a voter of `config_id` to a previous voter, which responds once it has sealed its old epoch.
 
-    What changed at you after `since`, counted in your life `boot`?
+    Requests the keys changed after the cursor (`boot`, `since`).
     """
 
-    stamp: Stamp
+    config_id: ConfigId
     boot: int
     since: int
 
 
-class Open(Struct, frozen=True, array_like=True):
-    """A key's last decided instance, and what the voter voted for in the one after it."""
+class TransferEntry(Struct, frozen=True, array_like=True):
+    """A key's last decided instance, and the value accepted in the next one."""
 
     key: str
     decided: int
     accepted: Accepted | None
 
 
-class Legacy(Struct, frozen=True, array_like=True, tag=13):
-    """The answer to `Handover`: the keys that changed after `since` and up to `upto`; `more` follow when asked for.
+class StateTransferPage(Struct, frozen=True, array_like=True, tag=13):
+    """The keys changed after `since` and up to `upto`. If `more`, another page can be requested.
 
-    `is_active`: the sender has taken over for the list `stamp`, so it holds all that may have been chosen before.
+    `is_active`: the sender has completed its own transfer for `config_id`, so it holds all that may have been chosen.
     """
 
-    stamp: Stamp
+    config_id: ConfigId
     boot: int
     since: int
     upto: int
     more: bool
-    entries: tuple[Open, ...]
+    entries: tuple[TransferEntry, ...]
     is_active: bool = False
 
 
 class Scan(Struct, frozen=True, array_like=True, tag=14):
-    """By a member that missed a compaction: which keys do you hold, if your generation is later than this one?
+    """Sent by a member that missed a compaction: requests the keys changed after the cursor (`boot`, `since`).
 
-    It asks for those that changed after `since`, counted in the receiver's life `boot`.
+    Only a receiver with a later `generation` responds.
     """
 
-    cluster: Cluster
+    cluster: ClusterId
     generation: int
     boot: int
     since: int
 
 
-class Held(Struct, frozen=True, array_like=True):
+class ScanEntry(Struct, frozen=True, array_like=True):
     """A key's last instance. Without `is_decided` the key has no decision, and its first instance is the next one."""
 
     key: str
@@ -292,33 +292,33 @@ class Held(Struct, frozen=True, array_like=True):
 
 
 class ScanPage(Struct, frozen=True, array_like=True, tag=15):
-    """The answer to `Scan`: the keys that changed after `since` and up to `upto`; `more` follow when asked for."""
+    """Response to `Scan`: the keys changed after `since` and up to `upto`. If `more`, another page follows."""
 
-    cluster: Cluster
+    cluster: ClusterId
     generation: int
     horizon: Horizon
     boot: int
     since: int
     upto: int
     more: bool
-    entries: tuple[Held, ...]
+    entries: tuple[ScanEntry, ...]
 
 
 QuorumMessage: TypeAlias = (
-    Prepare | Promise | Accept | Vote | Nack | Commit | Reject | Fetch | Inquire | Inventory | Seats | Handover | Legacy
-    | Scan | ScanPage
+    Prepare | Promise | Accept | Vote | Nack | Commit | Reject | Fetch | InventoryRequest | Inventory | VoterStatus
+    | StateTransferRequest | StateTransferPage | Scan | ScanPage
 )  # fmt: skip
 
 
-def roll_of(proposal: Proposal) -> Roll | None:
-    """The list of voters that a proposal of `VOTERS_KEY` proposes; None for another key, or for what is no list."""
+def voter_config_of(proposal: Proposal) -> VoterConfig | None:
+    """Decode the configuration in a proposal; None for another key or an invalid value."""
     if proposal.key != VOTERS_KEY:
         return None
     try:
-        roll = _decode_roll(proposal.value)
+        voter_config = _decode_config(proposal.value)
     except msgspec.MsgspecError:
         return None
-    return roll if roll.ids and len(roll.ids) == len(roll.boots) else None
+    return voter_config if voter_config.ids and len(voter_config.ids) == len(voter_config.boots) else None
 
 
 def is_key(key: str) -> bool:

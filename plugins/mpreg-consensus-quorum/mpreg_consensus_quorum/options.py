@@ -1,4 +1,4 @@
-"""The options of `quorum`: the guide's keys and the timing of retries. Times are seconds."""
+"""The options of `quorum`. Times are seconds."""
 
 from fractions import Fraction
 from typing import Annotated, Literal

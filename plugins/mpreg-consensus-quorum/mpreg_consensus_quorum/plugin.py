@@ -1,4 +1,4 @@
-"""What the entry point names: the spec of `quorum`."""
+"""Entry point: the spec of `quorum`."""
 
 from collections.abc import Sequence
 
@@ -7,10 +7,8 @@ from mpreg_consensus_quorum.messages import (
     Accept,
     Commit,
     Fetch,
-    Handover,
-    Inquire,
     Inventory,
-    Legacy,
+    InventoryRequest,
     Nack,
     Prepare,
     Promise,
@@ -18,8 +16,10 @@ from mpreg_consensus_quorum.messages import (
     Reject,
     Scan,
     ScanPage,
-    Seats,
+    StateTransferPage,
+    StateTransferRequest,
     Vote,
+    VoterStatus,
 )
 from mpreg_consensus_quorum.options import QuorumOptions
 from mpreg_core import ConsensusContext, ConsensusEngine, ConsensusSpec, hookimpl
@@ -45,11 +45,11 @@ SPEC: ConsensusSpec[QuorumOptions, QuorumMessage] = ConsensusSpec(
         Commit,
         Reject,
         Fetch,
-        Inquire,
+        InventoryRequest,
         Inventory,
-        Seats,
-        Handover,
-        Legacy,
+        VoterStatus,
+        StateTransferRequest,
+        StateTransferPage,
         Scan,
         ScanPage,
     ),

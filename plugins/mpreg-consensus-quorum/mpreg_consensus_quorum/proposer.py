@@ -1,14 +1,13 @@
-"""The proposer: brings this node's proposals, one a key at a time, through the two phases until they are decided.
+"""Paxos proposer: runs prepare and accept for this node's proposals, one proposal per key at a time.
 
-A proposal competes for the next undecided instance of its key. When another one wins that, it goes on to the instance
-after, until its time is up: so rivals are decided one after the other, in one order everywhere, and none is lost. Only
-a proposal that names the decision it must follow (`Proposal.after`) ends there.
+A proposal competes for the next undecided instance of its key. If another wins, it moves on to the following instance
+until it times out. So competing proposals are decided in one order, and none is lost. Only a proposal with a
+compare-and-swap condition (`Proposal.after`) is rejected instead.
 
-Phase 1 is there to find votes of lower ballots, and to keep further ones from being cast. The lowest ballots of an
-instance, those of round 0, belong to the node whose proposal was decided last, for one proposal. Nothing is below them,
-so this node goes to phase 2 at once. If it fails there, it goes on with higher rounds, as all others do. So a key that
-one node writes again and again needs one round trip for each decision. This is the idea of Multi-Paxos (Lamport 2001,
-section 3), for each key.
+Phase 1 finds the values accepted in lower ballots, and prevents further ones. Round 0 of an instance belongs to the
+node whose proposal was decided last, for one proposal. No ballot is lower, so that node skips phase 1. If it fails, it
+uses higher rounds like any other. So repeated writes of a key by one node take one round trip each. This is the idea of
+Multi-Paxos (Lamport 2001, section 3), applied per key.
 """
 
 from collections import OrderedDict, deque
@@ -16,10 +15,10 @@ from collections.abc import Callable, Iterable
 
 from msgspec import structs
 
+from mpreg_consensus_quorum.acceptor import is_plausible_vote
 from mpreg_consensus_quorum.campaign import Campaign, is_out_of_reach, possibly_chosen
-from mpreg_consensus_quorum.desk import Desk
 from mpreg_consensus_quorum.messages import (
-    NOTHING,
+    NOOP,
     VOTERS_KEY,
     Accept,
     Ballot,
@@ -30,36 +29,36 @@ from mpreg_consensus_quorum.messages import (
     Promise,
     Reject,
     Vote,
-    is_own,
+    is_internal,
     is_well_formed,
-    nothing,
-    roll_of,
+    noop,
+    voter_config_of,
 )
-from mpreg_consensus_quorum.voter import is_plausible_vote
+from mpreg_consensus_quorum.state import PaxosState
 from mpreg_core import NodeId, Proposal
 from mpreg_core.toolbox import overtaken_at
 
-MINE_MAX = 10_000
-"""Keys of which a node remembers that the next decision may be quick."""
+FAST_PATH_KEYS_MAX = 10_000
+"""Limit on the keys for which this node remembers that it owns round 0."""
 
 _BACKOFF_SHARE = 16
-"""The first wait after a lost race is this part of the retry interval: a few round trips."""
+"""Divides the retry interval to give the first backoff after a lost ballot: a few round trips."""
 
 
 class Proposer:
-    """All campaigns of this node. `learn(now_ns, decision)` is called with what it finds decided."""
+    """This node's campaigns. `learn(now_ns, decision)` is called for each value that it finds chosen."""
 
     def __init__(
-        self, desk: Desk, *, learn: Callable[[int, Decision], None], found_empty: Callable[[int, str], None]
+        self, state: PaxosState, *, learn: Callable[[int, Decision], None], found_empty: Callable[[int, str], None]
     ) -> None:
-        self._desk = desk
+        self._state = state
         self._learn = learn
         self._found_empty = found_empty
         self._campaigns: dict[str, Campaign] = {}
         self._queues: dict[str, deque[Proposal]] = {}
         self._parked: OrderedDict[str, None] = OrderedDict()
-        self._next_is_mine: dict[str, int] = {}  # key -> the instance whose lowest ballot this node has not used yet
-        self._in_doubt = desk.ledger.open_keys()  # those whose last decision an earlier life may not have written down
+        self._fast_path: dict[str, int] = {}  # key -> the instance whose round 0 this node owns, unused
+        self._in_doubt = state.ledger.open_keys()  # keys whose last decision an earlier run may not have written
         self.open: dict[str, Proposal] = {}  # of this node, by id
 
     @property
@@ -74,73 +73,76 @@ class Proposer:
 
     # inputs
 
-    def doubt(self, keys: Iterable[str]) -> None:
-        """Have the open votes for these keys settled, as soon as this node takes part again."""
+    def mark_in_doubt(self, keys: Iterable[str]) -> None:
+        """Recover the open instances of these keys when this node is next active."""
         self._in_doubt += keys
 
     def propose(self, now_ns: int, proposal: Proposal) -> None:
         """A new proposal of this node. The same id again changes nothing."""
-        desk = self._desk
-        if desk.tracker.get(proposal.id) is not None:
-            desk.drop("known_proposal")
+        state = self._state
+        if state.tracker.get(proposal.id) is not None:
+            state.drop("known_proposal")
             return
-        has_room = is_well_formed(proposal) and desk.ledger.has_room(proposal.key, len(proposal.value))
-        if not has_room or len(self.open) >= desk.open_max or desk.out.is_stalled:
-            desk.drop("refused_proposal")
-            desk.end(now_ns, proposal, "rejected", {})
+        has_room = is_well_formed(proposal) and state.ledger.has_room(proposal.key, len(proposal.value))
+        if not has_room or len(self.open) >= state.open_max or state.out.is_stalled:
+            state.drop("refused_proposal")
+            state.end(now_ns, proposal, "rejected", {})
             return
-        desk.tracker.add(proposal, desk.electorate.needed, len(desk.electorate.ids))
+        state.tracker.add(proposal, state.voter_set.needed, len(state.voter_set.ids))
         self.open[proposal.id] = proposal
-        desk.timers.set(("proposal", proposal.id), now_ns + proposal.timeout_ns)
+        state.timers.set(("proposal", proposal.id), now_ns + proposal.timeout_ns)
         self._queues.setdefault(proposal.key, deque()).append(proposal)
         self._start_next(now_ns, proposal.key)
 
     def decide(self, now_ns: int, proposal: Proposal) -> None:
-        """Have a proposal of the engine itself decided; no use while one for its key is being decided."""
+        """Propose a value for an internal key. Does nothing while another local proposal for it is under way."""
         key = proposal.key
         if not self.is_deciding(key):
-            self._begin(now_ns, Campaign(key, self._desk.ledger.known(key) + 1, proposal, now_ns + proposal.timeout_ns))
+            self._prepare(
+                now_ns, Campaign(key, self._state.ledger.known(key) + 1, proposal, now_ns + proposal.timeout_ns)
+            )
 
     def recover(self, now_ns: int, key: str) -> None:
-        """Find out what was chosen in the key's open instance, and finish it; no use where a campaign does so."""
+        """Complete whatever may have been chosen in the key's open instance, unless a campaign runs for it."""
         campaign = self._campaigns.get(key)
-        can_begin = self._desk.ledger.has_room(key, 0) and not self._desk.is_over(key)
+        can_begin = self._state.ledger.has_room(key, 0) and not self._state.is_frozen(key)
         if (campaign is None or campaign.parked) and can_begin:
-            give_up_ns = now_ns + self._desk.recovery_ns
-            self._begin(now_ns, Campaign(key, self._desk.ledger.known(key) + 1, None, give_up_ns))
+            give_up_ns = now_ns + self._state.recovery_ns
+            self._prepare(now_ns, Campaign(key, self._state.ledger.known(key) + 1, None, give_up_ns))
 
     def on_ready(self, now_ns: int) -> None:
-        """The voters are others, or this node may take part from now on: all ballots start anew."""
+        """Restart all ballots, because this node has become active in a configuration."""
         for key in sorted(self._parked):
             del self._campaigns[key]
         self._parked.clear()
         for key in sorted(self._campaigns):
-            if self._desk.is_over(key):
+            if self._state.is_frozen(key):
                 self._campaigns[key].stop()
-                self._desk.timers.cancel(("campaign", key))
+                self._state.timers.cancel(("campaign", key))
             else:
-                self._begin(now_ns, self._campaigns[key])
+                self._prepare(now_ns, self._campaigns[key])
         for key in sorted(self._queues):
             self._start_next(now_ns, key)
-        while self._in_doubt and not self._desk.is_paused:
+        while self._in_doubt and not self._state.is_paused:
             self.recover(now_ns, self._in_doubt.pop())
 
     def close(self, now_ns: int) -> None:
-        """Nothing is decided here any more. What is open, and can still be decided, is for the next engine."""
-        desk = self._desk
+        """Stop. Pending proposals whose condition still holds go to the next engine."""
+        state = self._state
         for proposal in list(self.open.values()):
-            if index := overtaken_at(proposal, desk.ledger.newest(proposal.key), desk.ledger.horizon):
+            if index := overtaken_at(proposal, state.ledger.newest(proposal.key), state.ledger.horizon):
                 del self.open[proposal.id]
-                desk.end(now_ns, proposal, "rejected", {}, index)
-            desk.timers.cancel(("proposal", proposal.id))
-        desk.tracker.keep(self.open.values(), desk.electorate.needed, len(desk.electorate.ids))
+                state.end(now_ns, proposal, "rejected", {}, index)
+            state.timers.cancel(("proposal", proposal.id))
+        state.tracker.keep(self.open.values(), state.voter_set.needed, len(state.voter_set.ids))
 
     def on_rebased(self, now_ns: int, *, knows_all: bool) -> None:
-        """A compaction took effect here. A campaign for an instance that it skipped begins anew.
+        """Restart the campaigns for instances that a compaction skipped.
 
-        Unless this node `knows_all` that was decided before, its proposal may have been decided, and forgotten since.
+        Unless this node `knows_all` earlier decisions, a proposal may have been decided and compacted; it then times
+        out.
         """
-        ledger = self._desk.ledger
+        ledger = self._state.ledger
         for key, campaign in sorted(self._campaigns.items()):
             if campaign.instance > ledger.known(key):
                 continue
@@ -148,107 +150,107 @@ class Proposer:
             own = campaign.proposal
             if own is None or own.id not in self.open:
                 continue
-            if knows_all or own.id not in campaign.asked or own.above >= ledger.horizon.floor:
+            if knows_all or own.id not in campaign.proposed or own.above >= ledger.horizon.floor:
                 self._queues.setdefault(key, deque()).appendleft(own)
             else:
                 del self.open[own.id]
-                self._desk.end(now_ns, own, "timeout", {})
-        self._next_is_mine = {key: at for key, at in self._next_is_mine.items() if at > ledger.known(key)}
+                self._state.end(now_ns, own, "timeout", {})
+        self._fast_path = {key: at for key, at in self._fast_path.items() if at > ledger.known(key)}
 
-    def start_over(self) -> None:
-        """Nothing that was asked for counts any more: the open proposals wait for their turn again."""
+    def reset(self) -> None:
+        """Drop all campaigns and requeue their proposals, because this node joined another cluster."""
         for key, campaign in sorted(self._campaigns.items()):
-            self._desk.timers.cancel(("campaign", key))
+            self._state.timers.cancel(("campaign", key))
             if campaign.proposal is not None and campaign.proposal.id in self.open:
                 self._queues.setdefault(key, deque()).appendleft(campaign.proposal)
         self._campaigns.clear()
         self._parked.clear()
         self._in_doubt.clear()
-        self._next_is_mine.clear()
+        self._fast_path.clear()
 
     def on_promise(self, now_ns: int, sender: NodeId, message: Promise) -> None:
-        """Phase 2a: with a quorum of promises, ask for votes on what may have been chosen, else on one's own."""
+        """Phase 2a: on a quorum of promises, send `Accept` for a possibly chosen value, else for its own."""
         campaign = self._current(sender, message)
         if campaign is None or campaign.phase != "prepare" or campaign.parked:
             return
-        desk, accepted = self._desk, message.accepted
-        if sender != desk.me and not is_plausible_vote(campaign.key, accepted, desk.number_max):
-            self._desk.drop("malformed")
+        state, accepted = self._state, message.accepted
+        if sender != state.me and not is_plausible_vote(campaign.key, accepted, state.number_max):
+            self._state.drop("malformed")
             return
         campaign.promises[sender] = accepted
-        electorate = self._desk.electorate
-        if not electorate.is_enough(campaign.promises.keys(), campaign.key):
+        voter_set = self._state.voter_set
+        if not voter_set.is_quorum(campaign.promises.keys(), campaign.key):
             return
-        is_list = campaign.key == VOTERS_KEY  # a no to it is not for ever: see `voter`
-        for_good = {} if is_list else campaign.noes
-        value = possibly_chosen(campaign.promises, for_good, electorate.ids, electorate.needed, electorate.epoch)
-        refusers = campaign.noes.get(value.id, set()) if is_list and value is not None else set()
-        if refusers - campaign.promises.keys() - electorate.forgot:
+        is_config = campaign.key == VOTERS_KEY  # its refusal is not final: see `acceptor`
+        final_refusals = {} if is_config else campaign.refusals
+        value = possibly_chosen(campaign.promises, final_refusals, voter_set.ids, voter_set.needed, voter_set.epoch)
+        refusers = campaign.refusals.get(value.id, set()) if is_config and value is not None else set()
+        if refusers - campaign.promises.keys() - voter_set.forgot:
             return  # only their promises show that they have not voted for the list since
-        value = value or (nothing(campaign.key, desk.me) if campaign.refusers else campaign.proposal)
+        value = value or (noop(campaign.key, state.me) if campaign.refusers else campaign.proposal)
         if value is None:
             self._remove(campaign)
             self._found_empty(now_ns, campaign.key)
             return
-        campaign.ask(value)
-        self._ask(now_ns, campaign)
+        campaign.begin_accept(value)
+        self._broadcast(now_ns, campaign)
 
     def on_vote(self, now_ns: int, sender: NodeId, message: Vote) -> None:
-        """Count a vote: `needed` yes decide; more no than can be spared end the proposal."""
+        """Count a phase 2b response. A quorum chooses the value; enough refusals block it."""
         campaign = self._current(sender, message)
         if campaign is None or campaign.phase != "accept" or campaign.value is None:
             return
         if sender in campaign.yes or sender in campaign.no:
-            self._desk.drop("double_vote")
+            self._state.drop("double_vote")
             return
-        value, electorate = campaign.value, self._desk.electorate
-        self._desk.tracker.vote(value.id, sender, message.yes)
+        value, voter_set = campaign.value, self._state.voter_set
+        self._state.tracker.vote(value.id, sender, message.yes)
         if message.yes:
             campaign.yes.add(sender)
-            if electorate.is_enough(campaign.yes, campaign.key):
-                self._decided(now_ns, campaign, value)
+            if voter_set.is_quorum(campaign.yes, campaign.key):
+                self._on_chosen(now_ns, campaign, value)
             return
         campaign.no.add(sender)
-        noes = campaign.noes.setdefault(value.id, set())
-        noes.add(sender)
-        is_older = value.id in campaign.asked_before
-        if is_out_of_reach(len(noes & electorate.ids), len(electorate.ids), electorate.needed, is_older=is_older):
-            self._refused(now_ns, campaign, value)
+        refusals = campaign.refusals.setdefault(value.id, set())
+        refusals.add(sender)
+        is_older = value.id in campaign.proposed_in_older_epoch
+        if is_out_of_reach(len(refusals & voter_set.ids), len(voter_set.ids), voter_set.needed, is_older=is_older):
+            self._on_refused(now_ns, campaign, value)
 
     def on_nack(self, now_ns: int, sender: NodeId, message: Nack) -> None:
-        """A higher ballot is about: when too many voters follow it, wait for a while and run a higher one still."""
-        desk = self._desk
+        """Note a higher ballot. Once no quorum is left for this one, back off and retry higher."""
+        state = self._state
         campaign = self._current(sender, message)
         if campaign is None:
             return
-        slot = desk.ledger.slot(campaign.key)
-        if not campaign.ballot < message.promised or message.promised.round > desk.number_max:
-            desk.drop("malformed")
+        slot = state.ledger.slot(campaign.key)
+        if not campaign.ballot < message.promised or message.promised.round > state.number_max:
+            state.drop("malformed")
             return
         slot.round = max(slot.round, message.promised.round)
         campaign.nacked.add(sender)
-        if len(campaign.nacked) > desk.electorate.spare and campaign.phase != "idle":
+        if len(campaign.nacked) > state.voter_set.spare and campaign.phase != "idle":
             self._back_off(now_ns, campaign)
 
     def on_timer(self, now_ns: int, key: str) -> None:
-        """Ask again whoever has not answered, or start a new ballot when this one is beaten."""
+        """Resend to the acceptors that have not responded, or start a new ballot if this one was preempted."""
         campaign = self._campaigns[key]
         assert not campaign.parked
-        if (campaign.proposal is None or is_own(key)) and now_ns >= campaign.give_up_ns:
+        if (campaign.proposal is None or is_internal(key)) and now_ns >= campaign.give_up_ns:
             self._remove(campaign)
         elif campaign.phase == "idle" or campaign.nacked or not campaign.ballot.round:
-            self._begin(now_ns, campaign)
+            self._prepare(now_ns, campaign)
         else:
             campaign.attempts += 1
-            self._ask(now_ns, campaign)
+            self._broadcast(now_ns, campaign)
 
-    def on_time_out(self, now_ns: int, proposal: str) -> None:
-        """A proposal's time is up: undecided. Late votes still count, for what is chosen is chosen."""
-        tracked = self._desk.tracker.get(proposal)
+    def on_timeout(self, now_ns: int, proposal: str) -> None:
+        """Report a proposal as timed out, with an unknown outcome. Late votes may still choose it."""
+        tracked = self._state.tracker.get(proposal)
         ended = self.open.pop(proposal, None) or (tracked.proposal if tracked else None)
         if ended is None or (tracked is not None and tracked.status != "pending"):
             return
-        self._desk.end(now_ns, ended, "timeout", {})
+        self._state.end(now_ns, ended, "timeout", {})
         key = ended.key
         campaign = self._campaigns.get(key)
         if campaign is not None and campaign.proposal is not None and campaign.proposal.id == proposal:
@@ -256,11 +258,11 @@ class Proposer:
         self._start_next(now_ns, key)
 
     def on_decided(self, now_ns: int, decision: Decision, known_before: int) -> None:
-        """An instance is settled: the campaign for it ends, its proposal goes on to the next one if it lost."""
+        """End the campaign for a decided instance. If its proposal lost, requeue it for the next one."""
         key = decision.proposal.key
-        self._next_is_mine.pop(key, None)
-        if self.open.pop(decision.proposal.id, None) is not None and len(self._next_is_mine) < MINE_MAX:
-            self._next_is_mine[key] = decision.instance + 1
+        self._fast_path.pop(key, None)
+        if self.open.pop(decision.proposal.id, None) is not None and len(self._fast_path) < FAST_PATH_KEYS_MAX:
+            self._fast_path[key] = decision.instance + 1
         campaign = self._campaigns.get(key)
         if campaign is not None and campaign.instance <= decision.instance:
             self._remove(campaign)
@@ -270,158 +272,159 @@ class Proposer:
             elif own is not None and own.id in self.open:
                 if decision.instance == known_before + 1:
                     self._queues.setdefault(key, deque()).appendleft(own)
-                else:  # what became of it in the instances that nobody remembers is not known: never try it twice
+                else:  # it may have won one of the skipped instances, so it must not be retried
                     self.open.pop(own.id, None)
-                    self._desk.end(now_ns, own, "timeout", {})
+                    self._state.end(now_ns, own, "timeout", {})
         self._start_next(now_ns, key)
 
-    def greet(self, to: NodeId) -> None:
-        """A voter is there from now on: repeat what was asked before."""
+    def resend_all(self, to: NodeId) -> None:
+        """Resend all outstanding requests to a voter that has become active."""
         for key in sorted(self._campaigns):
             self.resend(to, key)
 
     def resend(self, to: NodeId, key: str) -> None:
-        """A voter lagged and catches up now: repeat what it could not answer."""
+        """Resend the outstanding request for a key to a voter that is catching up."""
         campaign = self._campaigns.get(key)
         if campaign is None or campaign.parked or campaign.phase == "idle":
             return
-        if to in self._desk.electorate.ids and to not in campaign.answered():
-            self._desk.out.answer(to, self._question(campaign))
+        if to in self._state.voter_set.ids and to not in campaign.responders():
+            self._state.out.send_to(to, self._request(campaign))
 
     # steps
 
     def _start_next(self, now_ns: int, key: str) -> None:
-        """Give the key to the next proposal that waits, unless one is under way. A recovery makes place."""
-        electorate = self._desk.electorate
-        if not electorate.ready or self._desk.is_closing or self._desk.is_over(key):
+        """Start the key's next queued proposal, unless one is under way. It replaces a recovery."""
+        voter_set = self._state.voter_set
+        if not voter_set.ready or self._state.is_closing or self._state.is_frozen(key):
             return
         campaign = self._campaigns.get(key)
         if campaign is not None and campaign.proposal is not None and not campaign.parked:
             return
         queue = self._queues.get(key)
-        known, newest = self._desk.ledger.known(key), self._desk.ledger.newest(key)
+        known, newest = self._state.ledger.known(key), self._state.ledger.newest(key)
         while queue:
             proposal = queue.popleft()
             if proposal.id not in self.open:
                 continue
-            index = overtaken_at(proposal, newest, self._desk.ledger.horizon)
+            index = overtaken_at(proposal, newest, self._state.ledger.horizon)
             if not index:
                 if newest > max(known, proposal.above):
                     proposal = structs.replace(proposal, above=newest)
                 campaign = Campaign(key, known + 1, proposal, now_ns + proposal.timeout_ns)
-                is_mine = self._next_is_mine.pop(key, 0) == known + 1 and key not in self._campaigns
-                if is_mine and not electorate.has_older:
-                    self._begin_with_votes(now_ns, campaign, proposal)
+                is_fast = self._fast_path.pop(key, 0) == known + 1 and key not in self._campaigns
+                if is_fast and not voter_set.has_older:
+                    self._accept_round_zero(now_ns, campaign, proposal)
                 else:
-                    self._begin(now_ns, campaign)
+                    self._prepare(now_ns, campaign)
                 break
-            self.open.pop(proposal.id, None)  # another one took the place that it was for
-            self._desk.end(now_ns, proposal, "rejected", {}, index)
+            self.open.pop(proposal.id, None)  # its compare-and-swap condition failed
+            self._state.end(now_ns, proposal, "rejected", {}, index)
         if not queue:
             self._queues.pop(key, None)
 
-    def _begin(self, now_ns: int, campaign: Campaign) -> None:
-        """Phase 1a. The round is above all that were heard of or used here, so no ballot serves two proposals."""
-        desk, key = self._desk, campaign.key
+    def _prepare(self, now_ns: int, campaign: Campaign) -> None:
+        """Phase 1a. The round is above all rounds seen or used here, so no ballot carries two values."""
+        state, key = self._state, campaign.key
         self._campaigns[key] = campaign
         self._parked.pop(key, None)
-        slot = desk.ledger.slot(key)
+        slot = state.ledger.slot(key)
         slot.round = max(slot.round, slot.promised.round) + 1
-        campaign.begin(Ballot(slot.round, desk.me, desk.ledger.boot), desk.electorate.epoch)
-        self._ask(now_ns, campaign)
+        campaign.begin_prepare(Ballot(slot.round, state.me, state.ledger.boot), state.voter_set.epoch)
+        self._broadcast(now_ns, campaign)
 
-    def _begin_with_votes(self, now_ns: int, campaign: Campaign, proposal: Proposal) -> None:
-        """Phase 2a of the lowest ballot, which nobody else has and this node uses once."""
-        desk = self._desk
+    def _accept_round_zero(self, now_ns: int, campaign: Campaign, proposal: Proposal) -> None:
+        """Phase 2a without phase 1, in round 0, which only this node owns and uses once."""
+        state = self._state
         self._campaigns[campaign.key] = campaign
-        campaign.begin(Ballot(0, desk.me, desk.ledger.boot), desk.electorate.epoch)
-        campaign.ask(proposal)
-        self._ask(now_ns, campaign)
+        campaign.begin_prepare(Ballot(0, state.me, state.ledger.boot), state.voter_set.epoch)
+        campaign.begin_accept(proposal)
+        self._broadcast(now_ns, campaign)
 
-    def _ask(self, now_ns: int, campaign: Campaign) -> None:
-        """Send the phase's question to all that have not answered it, and set the time of the next try."""
-        desk = self._desk
-        wait_ns = desk.wait_ns(desk.retry_ns, campaign.attempts)
-        desk.timers.set(("campaign", campaign.key), now_ns + wait_ns)
-        answered = campaign.answered()
-        question = self._question(campaign)
-        desk.out.send((node for node in desk.electorate.others if node not in answered), question)
-        if desk.is_voter and desk.me not in answered and campaign.asked_self != (campaign.ballot, campaign.phase):
-            campaign.asked_self = (campaign.ballot, campaign.phase)
-            desk.out.to_self(question)
+    def _broadcast(self, now_ns: int, campaign: Campaign) -> None:
+        """Send the phase's request to the acceptors that have not responded, and arm the retry timer."""
+        state = self._state
+        delay_ns = state.backoff_ns(state.retry_ns, campaign.attempts)
+        state.timers.set(("campaign", campaign.key), now_ns + delay_ns)
+        responders = campaign.responders()
+        request = self._request(campaign)
+        state.out.send((node for node in state.voter_set.others if node not in responders), request)
+        if state.is_voter and state.me not in responders and campaign.sent_to_self != (campaign.ballot, campaign.phase):
+            campaign.sent_to_self = (campaign.ballot, campaign.phase)
+            state.out.to_self(request)
 
-    def _question(self, campaign: Campaign) -> Prepare | Accept:
-        stamp = self._desk.electorate.stamp
+    def _request(self, campaign: Campaign) -> Prepare | Accept:
+        config_id = self._state.voter_set.config_id
         if campaign.phase == "accept":
             assert campaign.value is not None
-            return Accept(stamp, campaign.key, campaign.instance, campaign.ballot, campaign.value)
-        return Prepare(stamp, campaign.key, campaign.instance, campaign.ballot)
+            return Accept(config_id, campaign.key, campaign.instance, campaign.ballot, campaign.value)
+        return Prepare(config_id, campaign.key, campaign.instance, campaign.ballot)
 
-    def _decided(self, now_ns: int, campaign: Campaign, value: Proposal) -> None:
-        desk = self._desk
-        if value.id == NOTHING:
+    def _on_chosen(self, now_ns: int, campaign: Campaign, value: Proposal) -> None:
+        state = self._state
+        if value.id == NOOP:
             self._remove(campaign)
             self._reject(now_ns, campaign)
             self._start_next(now_ns, campaign.key)
             return
-        no = tuple(sorted(campaign.noes.get(value.id, ())))
-        decision = Decision(campaign.instance, value, desk.electorate.epoch, tuple(sorted(campaign.yes)), no)
-        roll = roll_of(value)
-        to = sorted({*desk.electorate.others, value.proposer, *(roll.ids if roll else ())})
-        desk.out.send(to, Commit(desk.electorate.stamp.cluster, decision, campaign.instance - 1))
+        no = tuple(sorted(campaign.refusals.get(value.id, ())))
+        decision = Decision(campaign.instance, value, state.voter_set.epoch, tuple(sorted(campaign.yes)), no)
+        voter_config = voter_config_of(value)
+        to = sorted({*state.voter_set.others, value.proposer, *(voter_config.ids if voter_config else ())})
+        state.out.send(to, Commit(state.voter_set.config_id.cluster, decision, campaign.instance - 1))
         self._learn(now_ns, decision)
 
-    def _refused(self, now_ns: int, campaign: Campaign, value: Proposal) -> None:
-        """A proposal is out of reach in this instance: one's own is over, another's no longer stands in the way.
+    def _on_refused(self, now_ns: int, campaign: Campaign, value: Proposal) -> None:
+        """Handle a value that can no longer be chosen in this instance.
 
-        The next voters may not know who refused it. So the present ones vote for nothing before it ends.
+        The next configuration may not know the refusals. So a local proposal is rejected only after a quorum has
+        accepted the no-op. Another node's value is skipped by the next ballot.
         """
         own = campaign.proposal
         if own is None or value.id != own.id or campaign.refusers:
             self._back_off(now_ns, campaign)
         elif own.id in self.open:
-            campaign.refusers = tuple(sorted(campaign.noes[own.id]))
-            self._begin(now_ns, campaign)
+            campaign.refusers = tuple(sorted(campaign.refusals[own.id]))
+            self._prepare(now_ns, campaign)
         else:
             self._remove(campaign)
             self._start_next(now_ns, campaign.key)
 
     def _reject(self, now_ns: int, campaign: Campaign) -> None:
-        """Nobody will ever decide the proposal of a campaign."""
-        own, desk = campaign.proposal, self._desk
+        """Report that a campaign's proposal can never be decided."""
+        own, state = campaign.proposal, self._state
         if own is not None and self.open.pop(own.id, None) is not None:
-            desk.out.send(desk.electorate.others, Reject(own.id, campaign.refusers))
-            desk.end(now_ns, own, "rejected", dict.fromkeys(campaign.refusers, False))
+            state.out.send(state.voter_set.others, Reject(own.id, campaign.refusers))
+            state.end(now_ns, own, "rejected", dict.fromkeys(campaign.refusers, False))
 
     def _back_off(self, now_ns: int, campaign: Campaign) -> None:
         """Let others finish, then run a higher ballot."""
         if campaign.parked:
             return
         campaign.phase = "idle"
-        wait_ns = self._desk.wait_ns(self._desk.retry_ns // _BACKOFF_SHARE, campaign.attempts)
+        delay_ns = self._state.backoff_ns(self._state.retry_ns // _BACKOFF_SHARE, campaign.attempts)
         campaign.attempts += 1
-        self._desk.timers.set(("campaign", campaign.key), now_ns + wait_ns)
+        self._state.timers.set(("campaign", campaign.key), now_ns + delay_ns)
 
     def _park(self, campaign: Campaign) -> None:
         campaign.parked = True
-        self._desk.timers.cancel(("campaign", campaign.key))
+        self._state.timers.cancel(("campaign", campaign.key))
         self._parked[campaign.key] = None
-        if len(self._parked) > self._desk.open_max:
+        if len(self._parked) > self._state.open_max:
             oldest, _ = self._parked.popitem(last=False)
             del self._campaigns[oldest]
 
     def _remove(self, campaign: Campaign) -> None:
-        self._desk.timers.cancel(("campaign", campaign.key))
+        self._state.timers.cancel(("campaign", campaign.key))
         self._parked.pop(campaign.key, None)
         self._campaigns.pop(campaign.key, None)
 
     def _current(self, sender: NodeId, message: Promise | Vote | Nack) -> Campaign | None:
-        """The campaign that an answer belongs to, if the sender has a say in it."""
+        """Return the campaign that a response belongs to; None if it is stale or not from a voter."""
         campaign = self._campaigns.get(message.key)
-        if sender not in self._desk.electorate.ids:
-            self._desk.drop("not_a_voter")
+        if sender not in self._state.voter_set.ids:
+            self._state.drop("not_a_voter")
         elif campaign is None or (message.instance, message.ballot) != (campaign.instance, campaign.ballot):
-            self._desk.drop("stale")
+            self._state.drop("stale")
         else:
             return campaign
         return None

@@ -1,4 +1,4 @@
-"""What the journal holds. A record is applied in the same way when it is written and when it is read back."""
+"""Journal records. A record is applied in the same way when it is written and when it is replayed."""
 
 from collections.abc import Iterable
 from typing import TypeAlias
@@ -6,21 +6,22 @@ from typing import TypeAlias
 import msgspec
 from msgspec import Struct, structs
 
-from mpreg_consensus_quorum.messages import NO_CLUSTER, Accepted, Ballot, Cluster, Decision, Roll
+from mpreg_consensus_quorum.messages import NO_CLUSTER, Accepted, Ballot, ClusterId, Decision, VoterConfig
 from mpreg_core import Horizon, NodeId, Proposal, StorageError
 
 
-class Seated(Struct, frozen=True, array_like=True, tag=8):
-    """A life of this node began, or it counts other voters from now on.
+class ConfigRecord(Struct, frozen=True, array_like=True, tag=8):
+    """This node's durable configuration. Written at each start, reconfiguration and activation.
 
-    `epoch` is the number of their list in their cluster, `before` the list before it, `boots` the life in which each
-    was made a voter. `active` is the last epoch in which this node may vote: it knows what the voters before may have
-    chosen. `since` is the life of this node in which its memory of the cluster begins. `closes` and `generation` are
-    those of the list.
+    - `boot`: the number of this process run.
+    - `epoch`: the number of the configuration within `cluster`; 0 if there is none.
+    - `ids`, `boots`, `before`, `closes`, `generation`: as in `VoterConfig`.
+    - `active`: the last epoch whose state transfer this node completed. It votes only if this equals `epoch`.
+    - `since`: the process run since which this node's state of the cluster is unbroken.
     """
 
     boot: int
-    cluster: Cluster = NO_CLUSTER
+    cluster: ClusterId = NO_CLUSTER
     epoch: int = 0
     ids: tuple[NodeId, ...] = ()
     before: tuple[NodeId, ...] = ()
@@ -30,33 +31,33 @@ class Seated(Struct, frozen=True, array_like=True, tag=8):
     closes: bool = False
     generation: int = 0
 
-    def after(self, instance: int, roll: Roll) -> "Seated":
-        """The same with the next list of voters."""
-        lives, closes = roll.boots, roll.closes or self.closes
+    def after(self, instance: int, voter_config: VoterConfig) -> "ConfigRecord":
+        """Return this record with the configuration that was decided in `instance`."""
+        boots, closes = voter_config.boots, voter_config.closes or self.closes
         return structs.replace(
             self,
             epoch=instance + 1,
-            ids=roll.ids,
-            before=roll.before,
-            boots=lives,
+            ids=voter_config.ids,
+            before=voter_config.before,
+            boots=boots,
             closes=closes,
-            generation=roll.generation,
+            generation=voter_config.generation,
         )
 
-    def lives(self) -> dict[NodeId, int]:
-        """Voter -> the life in which it was made one."""
+    def boot_by_voter(self) -> dict[NodeId, int]:
+        """Return the process run in which each voter became one."""
         return dict(zip(self.ids, self.boots, strict=False))
 
     def is_forgetful(self, me: NodeId) -> bool:
-        """True for a voter that was made one in a life of which its memory knows nothing: it may have used the vote."""
-        return self.lives().get(me, self.since) < self.since
+        """True if `me` became a voter in a run whose state it has lost, so that it may have voted."""
+        return self.boot_by_voter().get(me, self.since) < self.since
 
 
-NOBODY = Seated(0)
+NO_CONFIG = ConfigRecord(0)
 
 
 class Promised(Struct, frozen=True, array_like=True, tag=3):
-    """No ballot below this one is answered any more."""
+    """A promise to accept no lower ballot in this instance."""
 
     key: str
     instance: int
@@ -64,7 +65,7 @@ class Promised(Struct, frozen=True, array_like=True, tag=3):
 
 
 class Voted(Struct, frozen=True, array_like=True, tag=4):
-    """A yes. `epoch` is that of the voter's first yes to this proposal in this instance."""
+    """An accepted value. `epoch` is that of the first acceptance of this proposal in this instance."""
 
     instance: int
     ballot: Ballot
@@ -73,15 +74,15 @@ class Voted(Struct, frozen=True, array_like=True, tag=4):
 
 
 class Refused(Struct, frozen=True, array_like=True, tag=5):
-    """A no."""
+    """A refusal of a proposal in this instance."""
 
     key: str
     instance: int
     proposal: str
 
 
-class Stance(Struct, frozen=True, array_like=True, tag=6):
-    """What the operator said of a proposal."""
+class ManualVote(Struct, frozen=True, array_like=True, tag=6):
+    """The operator's vote on a proposal."""
 
     proposal: str
     yes: bool
@@ -97,37 +98,37 @@ class Rebased(Struct, frozen=True, array_like=True, tag=11):
 
 
 class SlotRecord(Struct, frozen=True, array_like=True):
-    """All that is held of one key."""
+    """The durable fields of one `Slot`."""
 
     key: str
     decided: Decision | None
     promised: Ballot
     accepted: Accepted | None
-    noes: tuple[str, ...]
+    refusals: tuple[str, ...]
     base: int = 0
 
 
 class Checkpoint(Struct, frozen=True, array_like=True, tag=9):
-    """Everything: it replaces all records before it."""
+    """The whole state. It replaces all earlier records."""
 
-    seat: Seated
+    config: ConfigRecord
     slots: tuple[SlotRecord, ...]
     recent: tuple[Decision, ...]
-    stances: tuple[Stance, ...]
+    manual_votes: tuple[ManualVote, ...]
     generation: int = 0
     horizon: Horizon = Horizon()
 
 
-SingleRecord: TypeAlias = Decision | Seated | Promised | Voted | Refused | Stance | Rebased
+SingleRecord: TypeAlias = Decision | ConfigRecord | Promised | Voted | Refused | ManualVote | Rebased
 
 
-class Together(Struct, frozen=True, array_like=True, tag=10):
-    """What one step did, in order."""
+class RecordBatch(Struct, frozen=True, array_like=True, tag=10):
+    """The records of one step, in order."""
 
     records: tuple[SingleRecord, ...]
 
 
-Record: TypeAlias = SingleRecord | Checkpoint | Together
+Record: TypeAlias = SingleRecord | Checkpoint | RecordBatch
 
 encode = msgspec.msgpack.Encoder().encode
 _decoder: msgspec.msgpack.Decoder[Record] = msgspec.msgpack.Decoder(Record)

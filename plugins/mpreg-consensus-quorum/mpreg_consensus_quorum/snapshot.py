@@ -1,15 +1,15 @@
-"""What people see of the engine."""
+"""The engine's status for operators."""
 
 from msgspec import Struct
 
-from mpreg_consensus_quorum.desk import Desk
-from mpreg_consensus_quorum.messages import is_own
+from mpreg_consensus_quorum.messages import is_internal
 from mpreg_consensus_quorum.proposer import Proposer
 from mpreg_consensus_quorum.reader import Reader
+from mpreg_consensus_quorum.state import PaxosState
 
 
 class QuorumSnapshot(Struct, frozen=True):
-    """The engine's picture. `drops` by reason; `conflicts` are decisions that contradict one known here: always 0."""
+    """Counters and sizes. `drops` is by reason. `conflicts` counts contradictory decisions and must be 0."""
 
     ready: bool
     boot: int
@@ -28,23 +28,23 @@ class QuorumSnapshot(Struct, frozen=True):
     drops: dict[str, int]
 
 
-def snapshot_of(desk: Desk, proposer: Proposer, reader: Reader, conflicts: int) -> QuorumSnapshot:
+def snapshot_of(state: PaxosState, proposer: Proposer, reader: Reader, conflicts: int) -> QuorumSnapshot:
     """Counters and sizes."""
-    ledger, electorate = desk.ledger, desk.electorate
+    ledger, voter_set = state.ledger, state.voter_set
     return QuorumSnapshot(
-        ready=electorate.ready,
+        ready=voter_set.ready,
         boot=ledger.boot,
-        epoch=electorate.epoch,
-        active=ledger.seat.active,
-        voters=len(electorate.ids),
-        needed=electorate.needed,
-        keys=sum(not is_own(key) for key in ledger.slots),
+        epoch=voter_set.epoch,
+        active=ledger.config.active,
+        voters=len(voter_set.ids),
+        needed=voter_set.needed,
+        keys=sum(not is_internal(key) for key in ledger.slots),
         held_bytes=ledger.held_bytes,
-        journal_bytes=desk.out.journal_bytes,
+        journal_bytes=state.out.journal_bytes,
         campaigns=proposer.campaign_count,
-        proposals_open=desk.tracker.open_count,
+        proposals_open=state.tracker.open_count,
         reads=reader.waiting_count,
         behind=reader.behind_count,
         conflicts=conflicts,
-        drops=dict(sorted(desk.drops.items())),
+        drops=dict(sorted(state.drops.items())),
     )

@@ -1,4 +1,4 @@
-"""Open and recently ended proposals as this node sees them, for people; what was decided does not depend on it."""
+"""Pending and recently finished proposals, for operators."""
 
 from collections import OrderedDict
 from collections.abc import Iterable, Mapping, Sequence
@@ -10,7 +10,7 @@ Status = Literal["pending", "committed", "rejected", "timeout"]
 
 
 class Tracked:
-    """One proposal. `needed` and `voters` are those of the time when it was heard of, or ended."""
+    """One proposal. `needed` and `voters` are from the time when it was first seen, or when it finished."""
 
     __slots__ = ("ended_ns", "needed", "proposal", "status", "voters", "votes")
 
@@ -24,7 +24,7 @@ class Tracked:
 
 
 class Tracker:
-    """At most `size` proposals: the oldest ended one makes place; when all are open a new one is not tracked."""
+    """Holds up to `size` proposals. The oldest finished one is evicted; if all are pending, no more are added."""
 
     def __init__(self, size: int, threshold: float) -> None:
         self._size = size
@@ -50,13 +50,13 @@ class Tracker:
         return True
 
     def vote(self, proposal: str, voter: NodeId, yes: bool) -> None:
-        """A vote was heard of; a yes is not taken back by a lost one."""
+        """Record a vote on a pending proposal."""
         tracked = self._open.get(proposal)
         if tracked is not None:
             tracked.votes[voter] = yes
 
     def end(self, now_ns: int, proposal: Proposal, status: Status, votes: Mapping[NodeId, bool]) -> Tracked:
-        """The proposal has ended; one that was not tracked is from now on."""
+        """Record the outcome of a proposal, even of one that was not tracked."""
         tracked = self._open.pop(proposal.id, None) or self._ended.pop(proposal.id, None) or Tracked(proposal, 0, 0)
         tracked.status = status
         tracked.votes.update(votes)
@@ -66,7 +66,7 @@ class Tracker:
         return tracked
 
     def keep(self, proposals: Iterable[Proposal], needed: int, voters: int) -> None:
-        """Of the open ones, only these are pending from now on."""
+        """Replace the pending proposals with these."""
         self._open = OrderedDict((each.id, Tracked(each, needed, voters)) for each in proposals)
 
     def views(self) -> Sequence[ProposalView]:

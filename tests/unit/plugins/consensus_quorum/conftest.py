@@ -16,12 +16,12 @@ from typing import Any
 import msgspec
 import pytest
 
-from mpreg_consensus_quorum.desk import WRITE_NS
 from mpreg_consensus_quorum.machine import Quorum
-from mpreg_consensus_quorum.messages import Inquire, Inventory
+from mpreg_consensus_quorum.messages import Inventory, InventoryRequest
 from mpreg_consensus_quorum.options import QuorumOptions
 from mpreg_consensus_quorum.plugin import SPEC
-from mpreg_consensus_quorum.records import Record, Together
+from mpreg_consensus_quorum.records import Record, RecordBatch
+from mpreg_consensus_quorum.state import WRITE_NS
 from mpreg_core import (
     ConsensusContext,
     Decided,
@@ -202,8 +202,8 @@ class Pool:
 
     def left(self, record: Record) -> Record | None:
         """What a disk has left of a record."""
-        if self.keeps is not None and isinstance(record, Together):
-            return Together(tuple(filter(self.keeps, record.records)))
+        if self.keeps is not None and isinstance(record, RecordBatch):
+            return RecordBatch(tuple(filter(self.keeps, record.records)))
         return record if self.keeps is None or self.keeps(record) else None
 
     def crash(self, name: str) -> None:
@@ -309,7 +309,7 @@ class Pool:
     def send(self, process: Process, send: Send) -> None:
         frame = encode(send.message)
         assert type(send.message) in SPEC.messages
-        is_sync = isinstance(send.message, (Inquire, Inventory)) and not send.message.nonce
+        is_sync = isinstance(send.message, (InventoryRequest, Inventory)) and not send.message.nonce
         assert send.lane == ("datagram" if is_sync else "stream")
         for to in send.to:
             assert to != process.id
@@ -403,9 +403,9 @@ class Solo:
         self.call("on_deadline")
 
     @property
-    def stamp(self) -> Any:
+    def config_id(self) -> Any:
         """What messages must name as the voters."""
-        return self.engine._desk.electorate.stamp
+        return self.engine._state.voter_set.config_id
 
     def drops(self) -> dict[str, int]:
         return self.engine.snapshot().drops

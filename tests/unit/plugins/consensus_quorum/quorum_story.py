@@ -5,24 +5,33 @@ from typing import Any
 
 import msgspec
 
-from mpreg_consensus_quorum.messages import VOTERS_KEY, Accepted, Ballot, Cluster, Decision, Promise, Roll, Vote
-from mpreg_consensus_quorum.records import Seated
+from mpreg_consensus_quorum.messages import (
+    VOTERS_KEY,
+    Accepted,
+    Ballot,
+    ClusterId,
+    Decision,
+    Promise,
+    Vote,
+    VoterConfig,
+)
+from mpreg_consensus_quorum.records import ConfigRecord
 from mpreg_core import Address, Decided, Emit, Member, Proposal, Send
 
 S = 1_000_000_000
 OTHERS = ("a", "b", "c", "d")
 
 
-CLUSTER = Cluster(0, "n0")
+CLUSTER = ClusterId(0, "n0")
 
 
 def seated(ids: Iterable[str]) -> list[bytes]:
     """The journal of a member of a cluster whose second list of voters these are."""
     names = tuple(sorted(ids))
-    roll = Roll(names, (0,) * len(names), (CLUSTER.founder,))
-    proposal = Proposal("formed", VOTERS_KEY, msgspec.msgpack.encode(roll), CLUSTER.founder, 0, 1)
-    seat = Seated(0, CLUSTER, 2, names, roll.before, 2, roll.boots)
-    return [msgspec.msgpack.encode(Decision(1, proposal, 1, roll.before, ())), msgspec.msgpack.encode(seat)]
+    voter_config = VoterConfig(names, (0,) * len(names), (CLUSTER.founder,))
+    proposal = Proposal("formed", VOTERS_KEY, msgspec.msgpack.encode(voter_config), CLUSTER.founder, 0, 1)
+    config = ConfigRecord(0, CLUSTER, 2, names, voter_config.before, 2, voter_config.boots)
+    return [msgspec.msgpack.encode(Decision(1, proposal, 1, voter_config.before, ())), msgspec.msgpack.encode(config)]
 
 
 def member(name: str, status: str = "alive") -> Member:

@@ -130,7 +130,7 @@ def wreck(pool, clients):
 
 
 def generations(pool):
-    return {process.machine._desk.ledger.generation for process in pool.nodes.values()}
+    return {process.machine._state.ledger.generation for process in pool.nodes.values()}
 
 
 @pytest.mark.parametrize("block", seeds(1, 10))

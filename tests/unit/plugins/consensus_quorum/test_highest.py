@@ -6,18 +6,18 @@ import pytest
 from msgspec.msgpack import encode
 from quorum_story import Story
 
-from mpreg_consensus_quorum.desk import AHEAD_MS_MAX
 from mpreg_consensus_quorum.messages import (
     VOTERS_KEY,
     Accept,
     Accepted,
     Ballot,
     Commit,
+    ConfigId,
     Decision,
     Nack,
     Prepare,
-    Stamp,
 )
+from mpreg_consensus_quorum.state import AHEAD_MS_MAX
 from mpreg_core import Proposal
 
 LIAR = "n4"
@@ -29,20 +29,20 @@ def false(key: str, above: int = 0) -> Proposal:
     return Proposal("false", key, b"", LIAR, 0, 1, above=above)
 
 
-def prepare(stamp: Stamp, key: str, instance: int, highest: int) -> Prepare:
-    return Prepare(stamp, key, instance, Ballot(highest, LIAR, 1))
+def prepare(config_id: ConfigId, key: str, instance: int, highest: int) -> Prepare:
+    return Prepare(config_id, key, instance, Ballot(highest, LIAR, 1))
 
 
-def accept(stamp: Stamp, key: str, instance: int, highest: int) -> Accept:
-    return Accept(stamp, key, instance, Ballot(1, LIAR, 1), false(key, highest))
+def accept(config_id: ConfigId, key: str, instance: int, highest: int) -> Accept:
+    return Accept(config_id, key, instance, Ballot(1, LIAR, 1), false(key, highest))
 
 
-def commit(stamp: Stamp, key: str, instance: int, highest: int) -> Commit:
-    return Commit(stamp.cluster, Decision(highest, false(key), 1, (), ()), instance - 1)
+def commit(config_id: ConfigId, key: str, instance: int, highest: int) -> Commit:
+    return Commit(config_id.cluster, Decision(highest, false(key), 1, (), ()), instance - 1)
 
 
-def commit_above(stamp: Stamp, key: str, instance: int, highest: int) -> Commit:
-    return Commit(stamp.cluster, Decision(instance, false(key, highest), 1, (), ()), instance - 1)
+def commit_above(config_id: ConfigId, key: str, instance: int, highest: int) -> Commit:
+    return Commit(config_id.cluster, Decision(instance, false(key, highest), 1, (), ()), instance - 1)
 
 
 @pytest.mark.parametrize("highest", [END, BELIEVED])
@@ -50,9 +50,9 @@ def commit_above(stamp: Stamp, key: str, instance: int, highest: int) -> Commit:
 def test_the_highest_number_blocks_no_key(make_pool: Any, lie: Any, highest: int) -> None:
     pool = make_pool(5)
     pool.run(0.5)
-    stamp = pool.nodes["n0"].machine._desk.electorate.stamp
+    config_id = pool.nodes["n0"].machine._state.voter_set.config_id
     for name in ("n0", "n1", "n2", "n3"):
-        pool.deliver(LIAR, name, encode(lie(stamp, "k", 1, highest)))
+        pool.deliver(LIAR, name, encode(lie(config_id, "k", 1, highest)))
     pool.crash(LIAR)
     for name in ("n0", "n1"):
         proposal = pool.propose(name, value=name.encode())
@@ -63,10 +63,10 @@ def test_the_highest_number_blocks_no_key(make_pool: Any, lie: Any, highest: int
 def test_the_highest_ballot_does_not_keep_the_voters_from_changing(make_pool: Any, highest: int) -> None:
     pool = make_pool(5)
     pool.run(0.5)
-    stamp = pool.nodes["n0"].machine._desk.electorate.stamp
+    config_id = pool.nodes["n0"].machine._state.voter_set.config_id
     others = ["n0", "n1", "n2", "n3"]
     for name in others:
-        pool.deliver(LIAR, name, encode(prepare(stamp, VOTERS_KEY, 2, highest)))
+        pool.deliver(LIAR, name, encode(prepare(config_id, VOTERS_KEY, 2, highest)))
     pool.crash(LIAR)
     pool.set_voters(others, 2, others)
     assert pool.run(10, lambda: all(list(pool.nodes[name].machine.voters()) == others for name in others))
@@ -74,7 +74,7 @@ def test_the_highest_ballot_does_not_keep_the_voters_from_changing(make_pool: An
 
 def test_an_answer_with_the_highest_number_does_not_count(me: Story) -> None:
     me.propose("p")
-    me.hear("a", Nack(me.solo.stamp, "k", 1, me.ballot(), Ballot(END, "a", 1)))
+    me.hear("a", Nack(me.solo.config_id, "k", 1, me.ballot(), Ballot(END, "a", 1)))
     me.promise("a", accepted=Accepted(Ballot(END, "a", 1), false("k"), 2))
     me.promise("b", accepted=Accepted(Ballot(1, "a", 1), false("k", END), 2))
     assert me.solo.drops() == {"malformed": 3}

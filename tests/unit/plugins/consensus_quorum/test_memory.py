@@ -54,7 +54,7 @@ def test_a_reader_that_asks_page_by_page_what_changed_knows_all(steps: list[tupl
                 known |= {entry.key: (entry.decided, entry.open_epoch) for entry in entries}
             more = True
             while more:
-                opens, told_upto, more = ledger.legacy(told_upto)
+                opens, told_upto, more = ledger.transfer_page(told_upto)
                 sizes = [len(each.accepted.proposal.value) if each.accepted else 0 for each in opens]
                 assert len(opens) <= 2
                 assert len(opens) <= 1 or sum(sizes) <= 10
@@ -62,7 +62,7 @@ def test_a_reader_that_asks_page_by_page_what_changed_knows_all(steps: list[tupl
             told = {key: slot for key, slot in ledger.slots.items() if slot.decided or slot.accepted}
             assert votes == {key: (slot.known, slot.accepted) for key, slot in told.items()}
             assert known == {key: (slot.known, slot.accepted and slot.accepted.epoch) for key, slot in told.items()}
-            assert ledger.inventory(read_upto) == ledger.legacy(told_upto) == ((), read_upto, False)
+            assert ledger.inventory(read_upto) == ledger.transfer_page(told_upto) == ((), read_upto, False)
             assert len(ledger._changes) <= 2 * len(told) + 1
 
 

@@ -145,7 +145,7 @@ def test_without_a_quorum_a_proposal_times_out_undecided(make_pool: Any) -> None
 
 def voted(pool: Any, key: str) -> list[str]:
     """The nodes that hold a vote of theirs in the key's open instance."""
-    slots = {name: process.machine._desk.ledger.slots.get(key) for name, process in pool.nodes.items()}
+    slots = {name: process.machine._state.ledger.slots.get(key) for name, process in pool.nodes.items()}
     return [name for name, slot in slots.items() if slot is not None and slot.accepted is not None]
 
 
@@ -157,7 +157,7 @@ def test_what_timed_out_may_be_committed_by_a_late_vote(make_pool: Any) -> None:
     pool.cut = {("n2", "n0")}
     pool.run(5)
     assert pool.status(name, "n0") == ["timeout"]
-    ballot = pool.nodes["n2"].machine._desk.ledger.slots["k"].accepted.ballot
+    ballot = pool.nodes["n2"].machine._state.ledger.slots["k"].accepted.ballot
     pool.step(pool.nodes["n0"], lambda m: m.on_message(pool.now_ns, "n2", Vote("k", 1, ballot, True)))
     assert pool.status(name, "n0") == ["timeout", "committed"]
     pool.run(1)

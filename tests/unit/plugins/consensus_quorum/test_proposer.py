@@ -23,7 +23,7 @@ from mpreg_consensus_quorum.messages import (
     Prepare,
     Promise,
     Reject,
-    Roll,
+    VoterConfig,
 )
 from mpreg_consensus_quorum.options import QuorumOptions
 from mpreg_consensus_quorum.plugin import SPEC
@@ -68,9 +68,9 @@ def test_after_a_lost_race_a_higher_ballot_follows_soon_and_the_next_one_later(m
     for round_, expected in ((5, 1 / 32), (9, 1 / 16), (12, 1 / 8)):
         ours, theirs = me.ballot(), Ballot(round_, "d", 1)
         for voter in ("a", "b"):
-            me.hear(voter, Nack(me.solo.stamp, "k", 1, ours, theirs))
+            me.hear(voter, Nack(me.solo.config_id, "k", 1, ours, theirs))
         assert me.wait(1 / 32).sent(Prepare) == [], "three of five are left, and they are enough"
-        me.hear("c", Nack(me.solo.stamp, "k", 1, ours, theirs))
+        me.hear("c", Nack(me.solo.config_id, "k", 1, ours, theirs))
         seconds, prepare = me.next_sent(Prepare)
         assert is_about(seconds, expected)
         assert prepare.ballot.round == round_ + 1
@@ -79,14 +79,14 @@ def test_after_a_lost_race_a_higher_ballot_follows_soon_and_the_next_one_later(m
 def test_a_ballot_that_a_few_refuse_is_won_by_the_others(me: Story) -> None:
     me.propose("p")
     for voter in ("a", "b"):
-        me.hear(voter, Nack(me.solo.stamp, "k", 1, me.ballot(), Ballot(5, "d", 1)))
+        me.hear(voter, Nack(me.solo.config_id, "k", 1, me.ballot(), Ballot(5, "d", 1)))
     assert me.promise("c", "d").vote("c", "d").ends() == [("p", "committed")]
 
 
 def test_a_voter_that_names_the_highest_ballot_stops_one_decision_of_a_key_and_not_the_next(me: Story) -> None:
     me.propose("p")
-    me.hear("a", Nack(me.solo.stamp, "k", 1, me.ballot(), Ballot(NUMBER_MAX - 1, "a", 1)))
-    me.hear("b", Commit(me.solo.stamp.cluster, Decision(1, x(), 2, ("b", "c", "d"), ()), 0))
+    me.hear("a", Nack(me.solo.config_id, "k", 1, me.ballot(), Ballot(NUMBER_MAX - 1, "a", 1)))
+    me.hear("b", Commit(me.solo.config_id.cluster, Decision(1, x(), 2, ("b", "c", "d"), ()), 0))
     me.promise("a", "b", instance=2).vote("a", "b", instance=2)
     assert me.ends() == [("x", "committed"), ("p", "committed")]
 
@@ -146,15 +146,15 @@ def test_a_foreign_proposal_that_was_refused_does_not_stand_in_the_way(me: Story
 def test_a_refused_list_of_voters_is_given_up_only_by_the_promises_of_those_who_refused_it(
     me: Story,
 ) -> None:
-    def roll(name: str, *ids: str) -> Proposal:
-        return Proposal(name, VOTERS_KEY, encode(Roll(ids, (0,) * len(ids), (*OTHERS, "me"))), "a", 0, 60 * S)
+    def voter_config(name: str, *ids: str) -> Proposal:
+        return Proposal(name, VOTERS_KEY, encode(VoterConfig(ids, (0,) * len(ids), (*OTHERS, "me"))), "a", 0, 60 * S)
 
     def asked() -> list[str]:
         return [message.proposal.id for _, message in me.sent(Accept)]
 
     at: dict[str, Any] = {"key": VOTERS_KEY, "instance": 2}
-    vote = Accepted(Ballot(1, "a", 1), roll("foreign", "a", "b"), 2)
-    me.solo.engine._proposer.decide(me.solo.now_ns, roll("own", *OTHERS))
+    vote = Accepted(Ballot(1, "a", 1), voter_config("foreign", "a", "b"), 2)
+    me.solo.engine._proposer.decide(me.solo.now_ns, voter_config("own", *OTHERS))
     me.do("on_deadline").promise("a", accepted=vote, **at).promise("b", **at)
     assert asked() == ["foreign"]
     me.vote("b", "c", "d", yes=False, **at).next_sent(Prepare)
@@ -170,7 +170,7 @@ def test_two_of_five_stop_what_needs_four_but_not_what_an_earlier_list_may_have_
 ) -> None:
     me = Story(make_solo(QuorumOptions(threshold=0.8)))
     vote = Accepted(Ballot(1, "a", 1), x(), epoch)
-    me.hear("a", Accept(me.solo.stamp, "k", 1, vote.ballot, x())).propose("p", seconds=60)
+    me.hear("a", Accept(me.solo.config_id, "k", 1, vote.ballot, x())).propose("p", seconds=60)
     for voter in ("a", "b"):
         me.hear(voter, Promise("k", 1, me.ballot(), vote))
     ballot = me.promise("c").ballot()
@@ -182,8 +182,8 @@ def test_two_of_five_stop_what_needs_four_but_not_what_an_earlier_list_may_have_
 
 
 def test_a_voter_that_lagged_is_asked_again_as_soon_as_it_catches_up(me: Story) -> None:
-    me.hear("b", Commit(me.solo.stamp.cluster, Decision(1, x(), 2, ("a", "b", "c"), ()), 0)).propose("p").sent()
-    lagging = Fetch(me.solo.stamp.cluster, (("k", 0),))
+    me.hear("b", Commit(me.solo.config_id.cluster, Decision(1, x(), 2, ("a", "b", "c"), ()), 0)).propose("p").sent()
+    lagging = Fetch(me.solo.config_id.cluster, (("k", 0),))
     assert [type(message) for _, message in me.hear("a", lagging).sent()] == [Commit, Prepare]
     me.promise("a", instance=2)
     assert [type(message) for _, message in me.hear("a", lagging).sent()] == [Commit]
@@ -191,7 +191,7 @@ def test_a_voter_that_lagged_is_asked_again_as_soon_as_it_catches_up(me: Story) 
 
 def test_what_became_of_a_proposal_in_forgotten_decisions_is_not_known(make_solo: Any) -> None:
     me = Story(make_solo(QuorumOptions(max_proposals=1))).propose("p").promise("a", "b")
-    me.hear("b", Commit(me.solo.stamp.cluster, Decision(3, x(), 2, ("a", "b", "c"), ()), 0))
+    me.hear("b", Commit(me.solo.config_id.cluster, Decision(3, x(), 2, ("a", "b", "c"), ()), 0))
     assert me.ends() == [("x", "committed"), ("p", "timeout")]
     assert me.wait(20).ends() == []
     assert me.sent(Accept)[1:] == []
@@ -201,14 +201,14 @@ def test_what_became_of_a_proposal_in_forgotten_decisions_is_not_known(make_solo
 def test_a_proposal_times_out_also_while_many_of_others_are_open(make_solo: Any) -> None:
     me = Story(make_solo(QuorumOptions(max_proposals=2)))
     for key in ("k1", "k2"):
-        me.hear("a", Accept(me.solo.stamp, key, 1, Ballot(1, "a", 1), x(f"of {key}", key)))
+        me.hear("a", Accept(me.solo.config_id, key, 1, Ballot(1, "a", 1), x(f"of {key}", key)))
     assert me.propose("p", seconds=0.5).wait(0.5).ends() == [("p", "timeout")]
     assert me.propose("q").propose("r").ends() == [], "it made room"
 
 
 def test_proposals_that_came_too_late_for_their_place_take_no_room(make_solo: Any) -> None:
     me = Story(make_solo(QuorumOptions(max_proposals=2)))
-    me.hear("b", Commit(me.solo.stamp.cluster, Decision(1, x(), 2, ("a", "b", "c"), ()), 0))
+    me.hear("b", Commit(me.solo.config_id.cluster, Decision(1, x(), 2, ("a", "b", "c"), ()), 0))
     for number in range(3):
         me.propose(f"late{number}", after=0)
     assert me.ends() == [("x", "committed"), *((f"late{number}", "rejected") for number in range(3))]
@@ -234,7 +234,7 @@ def test_the_lowest_ballot_is_used_once_and_then_others_follow(me: Story) -> Non
 def test_whoever_lost_the_last_decision_promises_first(me: Story) -> None:
     me.propose("p").promise("a", "b").vote("a", "b").sent()
     theirs = Decision(2, x("theirs"), 1, ("a", "b", "c"), ())
-    me.hear("a", Commit(me.solo.engine._desk.electorate.stamp.cluster, theirs, 1)).sent()
+    me.hear("a", Commit(me.solo.engine._state.voter_set.config_id.cluster, theirs, 1)).sent()
     ((_, prepare),) = me.propose("q").sent(Prepare, Accept)
     assert (type(prepare), prepare.instance) == (Prepare, 3)
 

@@ -11,10 +11,10 @@ from mpreg_consensus_quorum.messages import (
     Ballot,
     Commit,
     Decision,
-    Entry,
     Fetch,
-    Inquire,
     Inventory,
+    InventoryEntry,
+    InventoryRequest,
     Prepare,
     Promise,
 )
@@ -26,23 +26,25 @@ def done(me: Story) -> list[str]:
     return [each.read for each in me.events(ReadDone) if each.ok]
 
 
-def asked(me: Story) -> list[tuple[str, Inquire]]:
-    return [(to, message) for (to,), message in me.sent(Inquire)]
+def asked(me: Story) -> list[tuple[str, InventoryRequest]]:
+    return [(to, message) for (to,), message in me.sent(InventoryRequest)]
 
 
-def report(me: Story, voter: str, question: Inquire, *entries: Entry, boot: int = 1, more: bool = False) -> Story:
+def report(
+    me: Story, voter: str, question: InventoryRequest, *entries: InventoryEntry, boot: int = 1, more: bool = False
+) -> Story:
     """All that changed at a voter since it was asked last."""
     upto = question.since + len(entries)
     return me.hear(voter, Inventory(question.nonce, boot, question.since, upto, more, entries))
 
 
-def missing(*keys: str) -> tuple[Entry, ...]:
-    return tuple(Entry(key, 1, None) for key in keys)
+def missing(*keys: str) -> tuple[InventoryEntry, ...]:
+    return tuple(InventoryEntry(key, 1, None) for key in keys)
 
 
 def commit(me: Story, *keys: str) -> Story:
     for key in keys:
-        me.hear("a", Commit(me.solo.stamp.cluster, Decision(1, x(f"of {key}", key), 2, ("a", "b", "c"), ()), 0))
+        me.hear("a", Commit(me.solo.config_id.cluster, Decision(1, x(f"of {key}", key), 2, ("a", "b", "c"), ()), 0))
     return me
 
 
@@ -74,7 +76,7 @@ def test_voters_that_are_silent_are_asked_again_until_the_reads_time_is_up(me: S
     questions = dict(asked(me.do("on_read", "r", 5 * S)))
     report(me, "a", questions["a"])
     for expected in (0.5, 1, 2):
-        seconds, _ = me.next_sent(Inquire)
+        seconds, _ = me.next_sent(InventoryRequest)
         assert is_about(seconds, expected)
     asked(me)
     me.do("on_read", "longer", 9 * S).wait(4)
@@ -100,7 +102,7 @@ def test_a_long_report_comes_in_pages_and_counts_when_it_is_whole(me: Story) -> 
 
 def test_a_voter_that_restarted_is_asked_for_all_and_its_former_votes_do_not_count(me: Story) -> None:
     questions = dict(asked(me.do("on_read", "r", 5 * S)))
-    report(me, "a", questions["a"], Entry("k", 0, 2))
+    report(me, "a", questions["a"], InventoryEntry("k", 0, 2))
     report(me, "b", questions["b"])
     assert done(me) == [], "what a voted for may have been chosen"
     report(me, "a", questions["a"], boot=2)
@@ -110,14 +112,14 @@ def test_a_voter_that_restarted_is_asked_for_all_and_its_former_votes_do_not_cou
 def test_a_voter_that_restarted_takes_back_no_vote_of_another_one(me: Story) -> None:
     questions = dict(asked(me.do("on_read", "r", 5 * S)))
     for voter in ("a", "b"):
-        report(me, voter, questions[voter], Entry("k", 0, 2))
+        report(me, voter, questions[voter], InventoryEntry("k", 0, 2))
     report(me, "a", questions["a"], boot=2)
     assert done(me) == [], "b, c and d may have chosen something"
 
 
 def test_a_read_settles_so_many_keys_at_once_and_no_more(me: Story) -> None:
     questions = dict(asked(me.do("on_read", "r", 5 * S)))
-    report(me, "a", questions["a"], *(Entry(f"k{number}", 0, 2) for number in range(20)))
+    report(me, "a", questions["a"], *(InventoryEntry(f"k{number}", 0, 2) for number in range(20)))
     report(me, "b", questions["b"]).next_sent(Prepare)
     assert me.solo.engine.snapshot().campaigns == 16
 
@@ -132,14 +134,14 @@ def test_a_report_with_a_gap_before_it_does_not_count(me: Story) -> None:
 
 def test_a_vote_that_was_replaced_by_a_decision_is_not_in_the_way(me: Story) -> None:
     questions = dict(asked(me.do("on_read", "r1", 5 * S)))
-    report(me, "a", questions["a"], Entry("k", 0, 2))
+    report(me, "a", questions["a"], InventoryEntry("k", 0, 2))
     report(me, "b", questions["b"])
     assert done(commit(me, "k")) == ["r1"]
     questions = dict(asked(me.do("on_read", "r2", 5 * S)))
-    report(me, "a", questions["a"], Entry("k", 1, 2))
+    report(me, "a", questions["a"], InventoryEntry("k", 1, 2))
     report(me, "b", questions["b"])
     assert done(me) == []
-    report(me, "a", questions["a"], Entry("k", 1, None))
+    report(me, "a", questions["a"], InventoryEntry("k", 1, None))
     assert done(me) == ["r2"]
 
 
@@ -156,9 +158,9 @@ def test_what_was_missed_is_fetched_in_batches(me: Story) -> None:
 
 
 def test_a_key_is_missed_until_its_last_decision_is_there(me: Story) -> None:
-    me.hear("a", Inventory(0, 1, 0, 1, False, (Entry("k", 2, None),)))
+    me.hear("a", Inventory(0, 1, 0, 1, False, (InventoryEntry("k", 2, None),)))
     assert commit(me, "k").solo.engine.snapshot().behind == 1
-    me.hear("a", Commit(me.solo.stamp.cluster, Decision(2, x("second"), 2, ("a", "b", "c"), ()), 1))
+    me.hear("a", Commit(me.solo.config_id.cluster, Decision(2, x("second"), 2, ("a", "b", "c"), ()), 1))
     assert me.solo.engine.snapshot().behind == 0
 
 
@@ -184,25 +186,25 @@ def test_a_voter_says_what_changed_since_it_was_asked_last_in_this_life(me: Stor
     commit(me, "k1")
 
     def told(boot: int, since: int) -> list[str]:
-        ((to, found),) = me.hear("a", Inquire(me.solo.stamp, 7, boot, since)).sent(Inventory)
+        ((to, found),) = me.hear("a", InventoryRequest(me.solo.config_id, 7, boot, since)).sent(Inventory)
         assert (to, found.nonce) == (("a",), 7)
         return [entry.key for entry in found.entries if entry.key.startswith("k")]
 
-    me.hear("a", Inquire(me.solo.stamp, 7, 0, 0))
+    me.hear("a", InventoryRequest(me.solo.config_id, 7, 0, 0))
     ((_, first),) = me.sent(Inventory)
     commit(me, "k2")
     assert told(first.boot, first.upto) == ["k2"]
     assert told(first.boot + 1, first.upto) == ["k1", "k2"]
     me.solo.held = True
     me.solo.start()
-    assert me.hear("a", Inquire(me.solo.stamp, 7, 0, 0)).sent(Inventory) == [], "it is not voting yet"
+    assert me.hear("a", InventoryRequest(me.solo.config_id, 7, 0, 0)).sent(Inventory) == [], "it is not voting yet"
 
 
 def read(me: Story) -> None:
     """Two voters report; one of them voted for something that may have been chosen with the votes of c and d."""
     me.do("on_read", "r", 60 * S)
-    (_, question), *_ = me.sent(Inquire)
-    me.hear("a", Inventory(question.nonce, 1, 0, 1, False, (Entry("k", 0, 2),)))
+    (_, question), *_ = me.sent(InventoryRequest)
+    me.hear("a", Inventory(question.nonce, 1, 0, 1, False, (InventoryEntry("k", 0, 2),)))
     assert me.events(ReadDone) == []
     me.hear("b", Inventory(question.nonce, 1, 0, 0, False, ()))
     assert me.events(ReadDone) == []
@@ -238,21 +240,21 @@ def test_one_vote_of_five_decides_nothing_but_one_of_an_earlier_list_may_stand_f
     me: Story, epoch: int, is_done: bool
 ) -> None:
     questions = dict(asked(me.do("on_read", "r", 5 * S)))
-    report(me, "a", questions["a"], Entry("k", 0, epoch))
+    report(me, "a", questions["a"], InventoryEntry("k", 0, epoch))
     for voter in ("b", "c", "d"):
         report(me, voter, questions[voter])
     assert bool(done(me)) is is_done
 
 
 def test_a_readers_own_vote_may_stand_for_a_decision_too(me: Story) -> None:
-    me.hear("a", Accept(me.solo.stamp, "k", 1, Ballot(1, "a", 1), x()))
+    me.hear("a", Accept(me.solo.config_id, "k", 1, Ballot(1, "a", 1), x()))
     questions = dict(asked(me.do("on_read", "r", 5 * S)))
     for voter, is_done in (("a", False), ("b", False), ("c", True)):
         assert bool(done(report(me, voter, questions[voter]))) is is_done
 
 
 def test_a_foreign_proposal_may_time_out_while_a_read_settles_its_key(me: Story) -> None:
-    me.hear("a", Accept(me.solo.stamp, "k", 1, Ballot(1, "a", 1), x())).sent()
+    me.hear("a", Accept(me.solo.config_id, "k", 1, Ballot(1, "a", 1), x())).sent()
     read(me)
     me.wait(2)
     assert me.ends() == [("x", "timeout")]

@@ -3,7 +3,7 @@
 from itertools import pairwise
 from typing import Any
 
-from mpreg_consensus_quorum.messages import Commit, Inquire
+from mpreg_consensus_quorum.messages import Commit, InventoryRequest
 from mpreg_core import Send
 
 
@@ -116,7 +116,7 @@ def test_a_member_at_rest_asks_ever_more_seldom_what_it_missed_and_soon_after_a_
         while (due_ns := solo.engine.next_deadline()) <= end_ns:
             solo.now_ns = due_ns
             sent = [effect for effect in solo.call("on_deadline") if isinstance(effect, Send)]
-            lanes = [effect.lane for effect in sent if isinstance(effect.message, Inquire)]
+            lanes = [effect.lane for effect in sent if isinstance(effect.message, InventoryRequest)]
             times += [(due_ns - begun_ns) / 1e9 for _ in lanes]
             assert set(lanes) <= {"datagram"}, "that is not worth a connection"
         solo.now_ns = end_ns

@@ -39,7 +39,7 @@ async def test_locks_and_queues_work(mpreg_client):
 @pytest.fixture
 def slow_to_found(monkeypatch):
     """A usual hub waits for other members before its first decision: here for longer than the test."""
-    monkeypatch.setattr("mpreg_consensus_quorum.founding.ASK_NS", 60 * 10**9)
+    monkeypatch.setattr("mpreg_consensus_quorum.bootstrap.QUERY_INTERVAL_NS", 60 * 10**9)
 
 
 async def test_the_first_lock_does_not_wait_for_other_hubs(slow_to_found, mpreg_client):

@@ -2,7 +2,7 @@
 
 import pytest
 
-from mpreg_consensus_quorum import closing
+from mpreg_consensus_quorum import closure
 from mpreg_consensus_quorum.messages import Commit, Vote
 from mpreg_core import Closed, Decided
 
@@ -30,9 +30,9 @@ def ended(pool, size, within=5):
     return decided[0]
 
 
-@pytest.mark.parametrize("piece_bytes", [0, closing.PIECE_BYTES], ids=["many pieces", "one piece"])
+@pytest.mark.parametrize("piece_bytes", [0, closure.PIECE_BYTES], ids=["many pieces", "one piece"])
 def test_what_was_voted_for_is_decided_by_the_end(make_pool, monkeypatch, piece_bytes):
-    monkeypatch.setattr(closing, "PIECE_BYTES", piece_bytes)
+    monkeypatch.setattr(closure, "PIECE_BYTES", piece_bytes)
     pool = make_pool(5)
     pool.run(1)
     pool.lost = (Vote, Commit)

@@ -18,28 +18,28 @@ from mpreg_consensus_quorum.messages import (
     Accept,
     Accepted,
     Ballot,
-    Cluster,
+    ClusterId,
     Commit,
+    ConfigId,
     Decision,
-    Entry,
     Fetch,
-    Inquire,
     Inventory,
+    InventoryEntry,
+    InventoryRequest,
     Nack,
     Prepare,
     Promise,
     Reject,
-    Roll,
-    Seats,
-    Stamp,
     Vote,
+    VoterConfig,
+    VoterStatus,
 )
 from mpreg_consensus_quorum.options import QuorumOptions
-from mpreg_consensus_quorum.records import Promised, Refused, Stance, Together, Voted, decode_all
+from mpreg_consensus_quorum.records import ManualVote, Promised, RecordBatch, Refused, Voted, decode_all
 from mpreg_core import Decided, Emit, Proposal, Send, Speaks, StorageError, Voters
 
-CLUSTER = Cluster(0, "n0")
-STAMP = Stamp(2, CLUSTER)
+CLUSTER = ClusterId(0, "n0")
+STAMP = ConfigId(2, CLUSTER)
 X = Proposal("x", "k", b"0.8", "a", 0, 10**9)
 Y = Proposal("y", "k", b"0.9", "b", 0, 10**9)
 
@@ -49,15 +49,15 @@ def ballot(round: int, proposer: str = "a") -> Ballot:
 
 
 def committed(solo: Any, proposal: Proposal = X, instance: int = 1) -> Commit:
-    return Commit(CLUSTER, Decision(instance, proposal, solo.stamp.epoch, ("a", "b", "c"), ()), instance - 1)
+    return Commit(CLUSTER, Decision(instance, proposal, solo.config_id.epoch, ("a", "b", "c"), ()), instance - 1)
 
 
 def test_a_promise_and_a_vote_leave_when_they_are_durable(make_solo: Any) -> None:
     solo = make_solo()
     solo.held = True
-    assert solo.hear("a", Prepare(solo.stamp, "k", 1, ballot(1))) == []
+    assert solo.hear("a", Prepare(solo.config_id, "k", 1, ballot(1))) == []
     assert [e.message for e in solo.sync() if isinstance(e, Send)] == [Promise("k", 1, ballot(1), None)]
-    assert solo.hear("a", Accept(solo.stamp, "k", 1, ballot(1), X)) == []
+    assert solo.hear("a", Accept(solo.config_id, "k", 1, ballot(1), X)) == []
     assert [e.message for e in solo.sync() if isinstance(e, Send)] == [Vote("k", 1, ballot(1), True)]
 
 
@@ -66,9 +66,9 @@ def test_a_decision_is_written_with_the_next_record_or_after_a_moment(make_solo:
     before = len(solo.records)
     solo.hear("a", committed(solo))
     assert len(solo.records) == before, "the disk has nothing to do"
-    solo.hear("a", Prepare(solo.stamp, "other", 1, ballot(1)))
+    solo.hear("a", Prepare(solo.config_id, "other", 1, ballot(1)))
     found = decode_all(solo.records[before:])
-    assert found == [Together((committed(solo).decision, Promised("other", 1, ballot(1))))]
+    assert found == [RecordBatch((committed(solo).decision, Promised("other", 1, ballot(1))))]
     later = structs.replace(X, id="later")
     solo.hear("a", committed(solo, later, 2))
     solo.rest()
@@ -77,29 +77,29 @@ def test_a_decision_is_written_with_the_next_record_or_after_a_moment(make_solo:
 
 def test_promises_and_votes_outlive_a_restart(make_solo: Any) -> None:
     solo = make_solo()
-    solo.hear("a", Prepare(solo.stamp, "k", 1, ballot(5)))
+    solo.hear("a", Prepare(solo.config_id, "k", 1, ballot(5)))
     solo.start()
-    assert solo.hear("b", Prepare(solo.stamp, "k", 1, ballot(4, "b"))) == [
-        Nack(solo.stamp, "k", 1, ballot(4, "b"), ballot(5))
+    assert solo.hear("b", Prepare(solo.config_id, "k", 1, ballot(4, "b"))) == [
+        Nack(solo.config_id, "k", 1, ballot(4, "b"), ballot(5))
     ]
-    assert solo.hear("b", Accept(solo.stamp, "k", 1, ballot(4, "b"), Y)) == [
-        Nack(solo.stamp, "k", 1, ballot(4, "b"), ballot(5))
+    assert solo.hear("b", Accept(solo.config_id, "k", 1, ballot(4, "b"), Y)) == [
+        Nack(solo.config_id, "k", 1, ballot(4, "b"), ballot(5))
     ]
-    solo.hear("a", Accept(solo.stamp, "k", 1, ballot(5), X))
+    solo.hear("a", Accept(solo.config_id, "k", 1, ballot(5), X))
     asked = [effect.message for effect in solo.start() if isinstance(effect, Send)]
-    assert Prepare(solo.stamp, "k", 1, Ballot(6, "me", solo.engine.snapshot().boot)) in asked, "what became of it?"
-    assert solo.hear("b", Prepare(solo.stamp, "k", 1, ballot(7, "b"))) == [
+    assert Prepare(solo.config_id, "k", 1, Ballot(6, "me", solo.engine.snapshot().boot)) in asked, "what became of it?"
+    assert solo.hear("b", Prepare(solo.config_id, "k", 1, ballot(7, "b"))) == [
         Promise("k", 1, ballot(7, "b"), Accepted(ballot(5), X, 2))
     ]
 
 
 def test_a_vote_for_a_later_ballot_replaces_the_earlier_one(make_solo: Any) -> None:
     solo = make_solo()
-    solo.hear("a", Accept(solo.stamp, "k", 1, ballot(1), X))
-    assert solo.hear("b", Accept(solo.stamp, "k", 1, ballot(2, "b"), Y)) == [Vote("k", 1, ballot(2, "b"), True)]
-    refusal = Nack(solo.stamp, "k", 1, ballot(1), ballot(2, "b"))
-    assert solo.hear("a", Accept(solo.stamp, "k", 1, ballot(1), X)) == [refusal], "a vote is a promise, too"
-    assert solo.hear("c", Prepare(solo.stamp, "k", 1, ballot(3, "c"))) == [
+    solo.hear("a", Accept(solo.config_id, "k", 1, ballot(1), X))
+    assert solo.hear("b", Accept(solo.config_id, "k", 1, ballot(2, "b"), Y)) == [Vote("k", 1, ballot(2, "b"), True)]
+    refusal = Nack(solo.config_id, "k", 1, ballot(1), ballot(2, "b"))
+    assert solo.hear("a", Accept(solo.config_id, "k", 1, ballot(1), X)) == [refusal], "a vote is a promise, too"
+    assert solo.hear("c", Prepare(solo.config_id, "k", 1, ballot(3, "c"))) == [
         Promise("k", 1, ballot(3, "c"), Accepted(ballot(2, "b"), Y, 2))
     ]
 
@@ -108,18 +108,18 @@ def test_who_asks_about_a_decided_instance_is_told_the_decision(make_solo: Any) 
     solo = make_solo()
     solo.hear("a", committed(solo))
     expected = committed(solo)
-    assert solo.hear("b", Prepare(solo.stamp, "k", 1, ballot(9, "b"))) == [expected]
+    assert solo.hear("b", Prepare(solo.config_id, "k", 1, ballot(9, "b"))) == [expected]
     assert solo.hear("b", Fetch(CLUSTER, (("k", 0), ("other", 0)))) == [expected]
     assert solo.hear("b", Fetch(CLUSTER, (("k", 1),))) == []
     solo.rest()
     solo.start()
-    assert solo.hear("b", Accept(solo.stamp, "k", 1, ballot(9, "b"), Y)) == [expected]
+    assert solo.hear("b", Accept(solo.config_id, "k", 1, ballot(9, "b"), Y)) == [expected]
 
 
 def test_a_voter_that_lags_asks_before_it_votes(make_solo: Any) -> None:
     solo = make_solo()
     for instance in (2, 3):
-        assert solo.hear("a", Prepare(solo.stamp, "k", instance, ballot(1))) == [Fetch(CLUSTER, (("k", 0),))]
+        assert solo.hear("a", Prepare(solo.config_id, "k", instance, ballot(1))) == [Fetch(CLUSTER, (("k", 0),))]
 
 
 def test_a_commit_with_a_gap_before_it_is_not_applied(make_solo: Any) -> None:
@@ -142,11 +142,11 @@ def test_nothing_is_answered_before_this_life_is_durable(make_solo: Any) -> None
     solo = make_solo()
     solo.held = True
     solo.start()
-    assert solo.hear("a", Prepare(solo.stamp, "k", 1, ballot(1))) == []
+    assert solo.hear("a", Prepare(solo.config_id, "k", 1, ballot(1))) == []
     assert solo.drops() == {"not_voting": 1}
     assert solo.call("on_proposal", Y) == []
     effects = solo.sync()
-    assert {type(e.message) for e in effects if isinstance(e, Send)} == {Prepare, Seats}
+    assert {type(e.message) for e in effects if isinstance(e, Send)} == {Prepare, VoterStatus}
 
 
 def test_no_ballot_is_used_in_two_lives(make_solo: Any) -> None:
@@ -181,9 +181,9 @@ def test_no_ballot_is_used_in_two_lives(make_solo: Any) -> None:
         ("e", Vote("k", 1, ballot(1), True), "not_a_voter"),
         ("e", Inventory(0, 1, 0, 0, False, ()), "not_a_voter"),
         ("a", Inventory(0, 1, 5, 9, False, ()), "stale"),
-        ("a", Inventory(0, 1, 0, 9, False, (Entry("", 1, None),)), "stale"),
+        ("a", Inventory(0, 1, 0, 9, False, (InventoryEntry("", 1, None),)), "stale"),
         ("a", Reject("unknown", ("a", "b", "c")), "unknown_proposal"),
-        ("a", Inquire(Stamp(7, CLUSTER), 1, 0, 0), "other_voters"),
+        ("a", InventoryRequest(ConfigId(7, CLUSTER), 1, 0, 0), "other_voters"),
     ],
 )
 def test_what_makes_no_sense_is_dropped_and_counted(make_solo: Any, sender: str, message: Any, reason: str) -> None:
@@ -216,7 +216,7 @@ def test_an_impossible_ballot_in_an_answer_changes_nothing(make_solo: Any) -> No
     used = next(e.message.ballot for e in effects if isinstance(e, Send))
     for promised in (used, ballot(0), ballot(1 << 53)):
         for voter in ("a", "b", "c", "d"):
-            solo.hear(voter, Nack(solo.stamp, "k", 1, used, promised))
+            solo.hear(voter, Nack(solo.config_id, "k", 1, used, promised))
     assert solo.drops() == {"malformed": 12}
     for voter in ("a", "b"):
         solo.hear(voter, Promise("k", 1, used, None))
@@ -227,7 +227,7 @@ def test_an_impossible_ballot_in_an_answer_changes_nothing(make_solo: Any) -> No
 
 def test_only_the_proposer_can_withdraw_a_proposal(make_solo: Any) -> None:
     solo = make_solo()
-    solo.hear("a", Accept(solo.stamp, "k", 1, ballot(1), X))
+    solo.hear("a", Accept(solo.config_id, "k", 1, ballot(1), X))
     solo.hear("b", Reject("x", ("a", "b", "c")))
     assert solo.engine.proposals()[0].status == "pending"
     solo.hear("a", Reject("x", ("b", "c", "d")))
@@ -250,7 +250,7 @@ def test_open_proposals_are_bounded(make_solo: Any) -> None:
         solo.call("on_proposal", Proposal(f"p{number}", f"k{number}", b"", "me", 0, 10**9))
     for number in range(30):
         proposal = Proposal(f"q{number}", f"k{number}", b"", "a", 0, 10**9)
-        solo.hear("a", Accept(solo.stamp, f"k{number}", 1, ballot(9), proposal))
+        solo.hear("a", Accept(solo.config_id, f"k{number}", 1, ballot(9), proposal))
     assert len(solo.engine.proposals()) <= 11
     assert solo.engine.snapshot().campaigns == 10
     assert solo.drops()["refused_proposal"] == 20
@@ -260,7 +260,7 @@ def test_a_full_disk_queue_refuses_work(make_solo: Any) -> None:
     solo = make_solo()
     solo.held = True
     for number in range(2_000):
-        solo.hear("a", Prepare(solo.stamp, f"k{number}", 1, ballot(1)))
+        solo.hear("a", Prepare(solo.config_id, f"k{number}", 1, ballot(1)))
     assert len(solo.writing) == 1_000
     assert solo.drops() == {"disk_stalled": 1_000}
     effects = solo.call("on_proposal", Y)
@@ -272,7 +272,7 @@ def test_a_voter_without_room_keeps_silent(make_solo: Any, monkeypatch: pytest.M
     solo = make_solo()
     for number in range(80):
         proposal = Proposal(f"p{number}", f"k{number}", b"x" * 262_144, "a", 0, 10**9)
-        solo.hear("a", Accept(solo.stamp, f"k{number}", 1, ballot(1), proposal))
+        solo.hear("a", Accept(solo.config_id, f"k{number}", 1, ballot(1), proposal))
     assert solo.engine.snapshot().held_bytes <= 16 * 1024 * 1024
     assert solo.drops() == {"full": 17}
 
@@ -281,7 +281,7 @@ def test_noes_in_one_instance_are_bounded(make_solo: Any) -> None:
     solo = make_solo(validate=lambda proposal: False)
     for number in range(100):
         proposal = Proposal(f"p{number}", "k", b"", "a", 0, 10**9)
-        solo.hear("a", Accept(solo.stamp, "k", 1, ballot(number + 1), proposal))
+        solo.hear("a", Accept(solo.config_id, "k", 1, ballot(number + 1), proposal))
     assert solo.drops() == {"full": 36}
 
 
@@ -289,7 +289,7 @@ def test_a_voter_refuses_anew_in_each_instance_however_many_it_refused_before(ma
     solo = make_solo(validate=lambda proposal: False)
     for instance in range(1, 100):
         refused = Proposal(f"r{instance}", "k", b"", "a", 0, 10**9)
-        answers = solo.hear("a", Accept(solo.stamp, "k", instance, ballot(1), refused))
+        answers = solo.hear("a", Accept(solo.config_id, "k", instance, ballot(1), refused))
         assert answers == [Vote("k", instance, ballot(1), False)]
         solo.hear("b", committed(solo, Proposal(f"d{instance}", "k", b"", "b", 0, 10**9), instance))
 
@@ -300,7 +300,7 @@ def test_a_full_voter_still_votes_for_what_takes_no_more_than_before(make_solo: 
     monkeypatch.setattr(module, "HELD_BYTES_MAX", solo.engine.snapshot().held_bytes)
     for round, (value, votes) in enumerate([(b"long", 0), (b"new", 1), (b"", 1)], start=1):
         proposal = Proposal(f"p{round}", "k", value, "a", 0, 10**9)
-        assert len(solo.hear("a", Accept(solo.stamp, "k", 2, ballot(round), proposal))) == votes
+        assert len(solo.hear("a", Accept(solo.config_id, "k", 2, ballot(round), proposal))) == votes
     assert solo.drops() == {"full": 1}
 
 
@@ -350,9 +350,9 @@ def test_one_answer_brings_two_megabytes_at_most(me: Story) -> None:
 
 
 def test_whoever_is_of_another_cluster_is_told_which_voters_count_here(me: Story) -> None:
-    other = Cluster(9, "z")
+    other = ClusterId(9, "z")
     for message in (Fetch(other, (("k", 0),)), Commit(other, Decision(1, X, 2, ("a", "b", "c"), ()), 0)):
-        assert me.hear("a", message).sent() == [(("a",), Seats(STAMP, 1))]
+        assert me.hear("a", message).sent() == [(("a",), VoterStatus(STAMP, 1))]
     assert me.solo.drops() == {"other_cluster": 2}
 
 
@@ -360,7 +360,7 @@ def test_members_are_bounded_and_one_that_leaves_makes_room(me: Story, monkeypat
     monkeypatch.setattr("mpreg_consensus_quorum.machine.MEMBERS_PER_POOL_MAX", len(me.solo.engine._members) + 1)
     for members, heard in (([("f", "alive"), ("g", "alive")], ["f"]), ([("f", "left"), ("g", "alive")], ["g"])):
         me.do("on_members", [member(name, status) for name, status in members])
-        assert [name for name in "fg" if me.hear(name, Seats(STAMP, 1, asks=True)).sent(Seats)] == heard
+        assert [name for name in "fg" if me.hear(name, VoterStatus(STAMP, 1, asks=True)).sent(VoterStatus)] == heard
 
 
 def test_a_member_that_left_is_a_stranger_but_a_voter_is_heard_whatever_is_said_of_it(me: Story) -> None:
@@ -383,7 +383,7 @@ def test_a_full_member_takes_no_decision_of_a_key_that_it_does_not_hold(me: Stor
 
 def test_the_epoch_of_a_vote_is_that_of_the_first_one_for_the_proposal(me: Story) -> None:
     me.hear("a", Accept(STAMP, "k", 1, ballot(1), X))
-    me.solo.engine._desk.electorate.stamp = later = Stamp(3, CLUSTER)
+    me.solo.engine._state.voter_set.config_id = later = ConfigId(3, CLUSTER)
     for number, (proposal, epoch) in enumerate([(X, 2), (Y, 3), (Y, 3)], 2):
         me.hear("a", Accept(later, "k", 1, ballot(number), proposal)).sent()
         ((_, promise),) = me.hear("a", Prepare(later, "k", 1, ballot(number))).sent(Promise)
@@ -400,8 +400,8 @@ def test_a_no_is_said_again_whatever_the_policy_says_later(make_solo: Any) -> No
 def test_a_policy_has_no_say_in_who_votes_and_its_own_no_is_shown(make_solo: Any) -> None:
     me = Story(make_solo(validate=lambda proposal: False))
     five = ("a", "b", "c", "d", "me")
-    roll = msgspec.msgpack.encode(Roll(five, (0,) * 5, five))
-    for key, instance, value, yes in ((VOTERS_KEY, 2, roll, True), ("k", 1, b"", False)):
+    voter_config = msgspec.msgpack.encode(VoterConfig(five, (0,) * 5, five))
+    for key, instance, value, yes in ((VOTERS_KEY, 2, voter_config, True), ("k", 1, b"", False)):
         proposal = Proposal("p", key, value, "a", 0, 10**9)
         me.hear("a", Accept(STAMP, key, instance, ballot(1), proposal))
         assert me.sent(Vote) == [(("a",), Vote(key, instance, ballot(1), yes))]
@@ -429,7 +429,7 @@ RECORDS = (
     st.builds(Voted, INSTANCES, st.builds(ballot, st.integers(1, 3)), PROPOSALS, st.just(2))
     | st.builds(Promised, KEYS, INSTANCES, st.builds(ballot, st.integers(1, 3)))
     | st.builds(Refused, KEYS, INSTANCES, st.sampled_from("xyz"))
-    | st.builds(Stance, st.sampled_from("uvwxyz"), st.booleans())
+    | st.builds(ManualVote, st.sampled_from("uvwxyz"), st.booleans())
     | st.builds(Decision, INSTANCES, PROPOSALS, st.just(2), st.just(("a", "b", "me")), st.just(()))
 )
 
@@ -451,7 +451,7 @@ def test_a_ledger_counts_the_bytes_that_it_holds_and_forgets_the_oldest_decision
                 held = sum(128 + len(key) + slot.value_bytes() for key, slot in each.slots.items())
                 assert each.held_bytes == held
                 assert each.checkpoint() == ledger.checkpoint()
-            assert len(ledger.stances) <= 4
+            assert len(ledger.manual_votes) <= 4
 
 
 def test_a_checkpoint_keeps_the_journal_short_and_loses_nothing(make_solo: Any) -> None:
@@ -459,16 +459,16 @@ def test_a_checkpoint_keeps_the_journal_short_and_loses_nothing(make_solo: Any) 
     for number in range(1_000):
         proposal = Proposal(f"p{number}", f"k{number % 7}", b"x" * 1_000, "a", 0, 10**9)
         solo.hear("a", committed(solo, proposal, instance=number // 7 + 1))
-    solo.hear("a", Accept(solo.stamp, "open", 1, ballot(3), Proposal("o", "open", b"", "a", 0, 10**9)))
+    solo.hear("a", Accept(solo.config_id, "open", 1, ballot(3), Proposal("o", "open", b"", "a", 0, 10**9)))
     solo.call("on_vote", "announced", False)
-    before = solo.engine._desk.ledger.checkpoint()
+    before = solo.engine._state.ledger.checkpoint()
     assert sum(map(len, solo.records)) < 600_000
     assert Ledger(100, decode_all(solo.records)).checkpoint() == before
     solo.start()
-    slot_bytes = solo.engine._desk.ledger.slots[VOTERS_KEY].value_bytes()
+    slot_bytes = solo.engine._state.ledger.slots[VOTERS_KEY].value_bytes()
     assert len(solo.engine.proposals()) == 100
     own_bytes = 128 + len(VOTERS_KEY) + slot_bytes
-    assert solo.engine._desk.ledger.held_bytes == own_bytes + 7 * (1_000 + 128 + 2) + 128 + 4
+    assert solo.engine._state.ledger.held_bytes == own_bytes + 7 * (1_000 + 128 + 2) + 128 + 4
 
 
 def test_decisions_are_told_again_in_bounded_steps(make_solo: Any) -> None:
@@ -495,9 +495,9 @@ def test_a_journal_stays_short_however_often_its_node_restarts(make_solo: Any) -
 def test_the_lowest_ballot_belongs_to_whoever_proposed_the_last_decision(make_solo: Any) -> None:
     solo = make_solo()
     solo.hear("a", committed(solo))
-    assert solo.hear("b", Accept(solo.stamp, "k", 2, ballot(0, "b"), Y)) == []
+    assert solo.hear("b", Accept(solo.config_id, "k", 2, ballot(0, "b"), Y)) == []
     assert solo.engine.snapshot().drops == {"malformed": 1}
-    assert solo.hear("a", Accept(solo.stamp, "k", 2, ballot(0), Y)) == [Vote("k", 2, ballot(0), True)]
+    assert solo.hear("a", Accept(solo.config_id, "k", 2, ballot(0), Y)) == [Vote("k", 2, ballot(0), True)]
 
 
 ALL = ("a", "b", "c", "d", "me")
@@ -505,9 +505,9 @@ ALL = ("a", "b", "c", "d", "me")
 
 def votes_on_list(solo: Any, round: int, ids: tuple[str, ...], life_of_d: int = 0) -> list[bool]:
     """What `me` says if `a` asks twice about a list of voters. The first no is a silence."""
-    roll = Roll(ids, tuple(life_of_d * (node == "d") for node in ids), ALL)
+    voter_config = VoterConfig(ids, tuple(life_of_d * (node == "d") for node in ids), ALL)
     accept = Accept(
-        STAMP, VOTERS_KEY, 2, ballot(round), Proposal("l", VOTERS_KEY, msgspec.msgpack.encode(roll), "a", 0, 1)
+        STAMP, VOTERS_KEY, 2, ballot(round), Proposal("l", VOTERS_KEY, msgspec.msgpack.encode(voter_config), "a", 0, 1)
     )
     return [each.yes for _ in range(2) for each in solo.hear("a", accept) if isinstance(each, Vote)]
 
@@ -524,12 +524,12 @@ def test_a_refused_list_is_finished_once_a_voter_lost_its_memory_unless_an_older
     )
     assert votes_on_list(solo, 1, ids, life_of_d=5) == [False]
     assert votes_on_list(solo, 2, ids, life_of_d=5) == [False, False]
-    solo.hear("d", Seats(STAMP, 9, forgot=True))
+    solo.hear("d", VoterStatus(STAMP, 9, forgot=True))
     assert votes_on_list(solo, 50, ids, life_of_d=5) == [yes, yes]
 
 
 def test_a_list_with_an_old_life_of_a_newcomer_gets_no_yes(make_solo: Any) -> None:
     solo = make_solo()
     solo.call("on_voters", Voters(2, (*ALL, "e")))
-    solo.hear("e", Seats(STAMP, 9))
+    solo.hear("e", VoterStatus(STAMP, 9))
     assert votes_on_list(solo, 50, ("a", "b", "c", "d", "e", "me")) == [False]

@@ -8,30 +8,30 @@ import pytest
 from seeds import seeds
 
 from mpreg_consensus_quorum import ledger
-from mpreg_consensus_quorum.legacies import Legacies
 from mpreg_consensus_quorum.messages import (
     VOTERS_KEY,
     Ballot,
-    Cluster,
+    ClusterId,
     Commit,
+    ConfigId,
     Decision,
     Fetch,
-    Handover,
-    Legacy,
     Prepare,
-    Roll,
-    Stamp,
+    StateTransferPage,
+    StateTransferRequest,
+    VoterConfig,
 )
 from mpreg_consensus_quorum.options import QuorumOptions
 from mpreg_consensus_quorum.records import Promised, Voted
+from mpreg_consensus_quorum.state_transfer import StateTransfer
 from mpreg_core import Address, Member, Proposal, Send, Voters
 
 KEYS = ("a", "b")
-CLUSTER = Cluster(0, "n0")
+CLUSTER = ClusterId(0, "n0")
 
 
 def voters(pool: Any, name: str) -> list[str]:
-    return sorted(pool.nodes[name].machine._desk.electorate.ids)
+    return sorted(pool.nodes[name].machine._state.voter_set.ids)
 
 
 def counts(pool: Any, ids: list[str], nodes: Any = None) -> bool:
@@ -191,7 +191,7 @@ def test_what_was_voted_for_before_a_change_is_chosen_after_it(make_pool: Any) -
     pool = make_pool(6, voters=3)
     pool.run(0.1)
     name = pool.propose("n0", value=b"first")
-    held = [pool.nodes[each].machine._desk.ledger for each in ("n0", "n1", "n2")]
+    held = [pool.nodes[each].machine._state.ledger for each in ("n0", "n1", "n2")]
     assert pool.run(1, lambda: all(led.slots.get("k") is not None and led.slots["k"].accepted for led in held))
     pool.crash("n0")
     pool.set_voters(["n3", "n4", "n5"], 2, ["n1", "n2", "n3", "n4", "n5"])
@@ -387,19 +387,19 @@ def test_voters_that_forget_are_caught(make_pool: Any) -> None:
 
 @pytest.mark.planted
 def test_voters_that_do_not_wait_for_those_before_are_caught(make_pool: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(Legacies, "are_enough", lambda self: True)
+    monkeypatch.setattr(StateTransfer, "is_complete", lambda self: True)
     assert any(churned(make_pool, seed).checker.complaints for seed in range(200))
 
 
 def test_a_voter_tells_the_next_ones_only_once_it_votes_no_more_in_its_own_list(make_solo: Any) -> None:
     solo = make_solo()
-    heir = Handover(Stamp(3, CLUSTER), 0, 0)
+    heir = StateTransferRequest(ConfigId(3, CLUSTER), 0, 0)
     assert [type(answer) for answer in solo.hear("a", heir)] == [Fetch]
-    roll = Roll(("a", "b", "c"), (0, 0, 0), ("a", "b", "c", "d", "me"))
-    proposal = Proposal("next", VOTERS_KEY, msgspec.msgpack.encode(roll), "a", 0, 1)
+    voter_config = VoterConfig(("a", "b", "c"), (0, 0, 0), ("a", "b", "c", "d", "me"))
+    proposal = Proposal("next", VOTERS_KEY, msgspec.msgpack.encode(voter_config), "a", 0, 1)
     solo.held = True
     commit = Commit(CLUSTER, Decision(2, proposal, 2, ("a", "b", "c"), ()), 1)
-    assert not any(isinstance(answer, Legacy) for voter in "ab" for answer in solo.hear(voter, commit))
-    assert [type(each.message) for each in solo.sync() if isinstance(each, Send)] == [Legacy]
-    prepare = Prepare(Stamp(2, CLUSTER), "k", 1, Ballot(1, "b", 1))
+    assert not any(isinstance(answer, StateTransferPage) for voter in "ab" for answer in solo.hear(voter, commit))
+    assert [type(each.message) for each in solo.sync() if isinstance(each, Send)] == [StateTransferPage]
+    prepare = Prepare(ConfigId(2, CLUSTER), "k", 1, Ballot(1, "b", 1))
     assert [type(answer) for answer in solo.hear("b", prepare)] == [Commit]

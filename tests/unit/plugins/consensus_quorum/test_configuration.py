@@ -9,39 +9,41 @@ from quorum_story import S, Story, is_about, member, seated, x
 
 from mpreg_consensus_quorum.messages import (
     NO_CLUSTER,
-    NO_STAMP,
+    NO_CONFIG_ID,
     VOTERS_KEY,
     Accept,
     Accepted,
     Ballot,
-    Cluster,
+    ClusterId,
     Commit,
+    ConfigId,
     Decision,
-    Entry,
     Fetch,
-    Handover,
-    Inquire,
     Inventory,
-    Legacy,
-    Open,
+    InventoryEntry,
+    InventoryRequest,
     Prepare,
     Promise,
-    Roll,
-    Seats,
-    Stamp,
-    roll_of,
+    StateTransferPage,
+    StateTransferRequest,
+    TransferEntry,
+    VoterConfig,
+    VoterStatus,
+    voter_config_of,
 )
 from mpreg_consensus_quorum.options import QuorumOptions
 from mpreg_core import Proposal, Voters
 
-CLUSTER = Cluster(0, "n0")
+CLUSTER = ClusterId(0, "n0")
 FIVE = ("a", "b", "c", "d", "me")
 
 
-def list_of(epoch: int, *ids: str, cluster: Cluster = CLUSTER, before: tuple[str, ...] = FIVE, boot: int = 0) -> Commit:
+def list_of(
+    epoch: int, *ids: str, cluster: ClusterId = CLUSTER, before: tuple[str, ...] = FIVE, boot: int = 0
+) -> Commit:
     """The decision of a list of voters."""
-    roll = Roll(ids, (boot,) * len(ids), before)
-    proposal = Proposal(f"list {epoch}", VOTERS_KEY, msgspec.msgpack.encode(roll), "a", 0, S)
+    voter_config = VoterConfig(ids, (boot,) * len(ids), before)
+    proposal = Proposal(f"list {epoch}", VOTERS_KEY, msgspec.msgpack.encode(voter_config), "a", 0, S)
     return Commit(cluster, Decision(epoch - 1, proposal, epoch - 1, before[:3], ()), epoch - 2)
 
 
@@ -58,9 +60,9 @@ def tell(me: Story, *wanted: str, **statuses: Any) -> Story:
     return me.do("on_members", records).do("on_voters", Voters(2, wanted))
 
 
-def asked_for(me: Story) -> list[Roll | None]:
+def asked_for(me: Story) -> list[VoterConfig | None]:
     """The lists that votes are asked for."""
-    return [roll_of(message.proposal) for _, message in me.sent(Accept)]
+    return [voter_config_of(message.proposal) for _, message in me.sent(Accept)]
 
 
 def to_whom(found: Iterable[tuple[tuple[str, ...], Any]]) -> list[str]:
@@ -80,7 +82,7 @@ def test_a_list_that_was_refused_has_another_name_the_next_time(me: Story) -> No
     """Those who said no to a name do so for ever, also if they know more now."""
     names = []
     for boot in (8, 9):
-        me.hear("d", Seats(me.solo.stamp, boot, forgot=True)).wait(1)
+        me.hear("d", VoterStatus(me.solo.config_id, boot, forgot=True)).wait(1)
         names.append(me.solo.engine._proposer._campaigns[VOTERS_KEY].proposal.id)
         me.promise("a", "b", key=VOTERS_KEY, instance=2)
         me.vote("a", "b", "c", yes=False, key=VOTERS_KEY, instance=2)
@@ -93,29 +95,32 @@ def test_a_list_that_was_refused_has_another_name_the_next_time(me: Story) -> No
 @pytest.mark.parametrize(
     ("theirs", "answers"),
     [
-        (Stamp(2, CLUSTER), []),
-        (Stamp(1, CLUSTER), [Commit]),
-        (Stamp(0, CLUSTER), [Commit]),
-        (Stamp(3, CLUSTER), [Fetch]),
-        (Stamp(9, Cluster(1, "a")), [Seats]),
-        (NO_STAMP, [Seats]),
-        (Stamp(2, NO_CLUSTER), []),
-        (Stamp(-1, CLUSTER), []),
-        (Stamp(1 << 53, CLUSTER), []),
+        (ConfigId(2, CLUSTER), []),
+        (ConfigId(1, CLUSTER), [Commit]),
+        (ConfigId(0, CLUSTER), [Commit]),
+        (ConfigId(3, CLUSTER), [Fetch]),
+        (ConfigId(9, ClusterId(1, "a")), [VoterStatus]),
+        (NO_CONFIG_ID, [VoterStatus]),
+        (ConfigId(2, NO_CLUSTER), []),
+        (ConfigId(-1, CLUSTER), []),
+        (ConfigId(1 << 53, CLUSTER), []),
     ],
 )
-def test_whoever_is_behind_is_helped_on(me: Story, theirs: Stamp, answers: list[type]) -> None:
-    assert [type(message) for _, message in me.hear("a", Seats(theirs, 1)).sent()] == answers
-    assert me.hear("a", Seats(theirs, 1, asks=True)).sent(Seats)[0] == (("a",), Seats(me.solo.stamp, 1))
+def test_whoever_is_behind_is_helped_on(me: Story, theirs: ConfigId, answers: list[type]) -> None:
+    assert [type(message) for _, message in me.hear("a", VoterStatus(theirs, 1)).sent()] == answers
+    assert me.hear("a", VoterStatus(theirs, 1, asks=True)).sent(VoterStatus)[0] == (
+        ("a",),
+        VoterStatus(me.solo.config_id, 1),
+    )
 
 
 def test_in_an_older_cluster_all_begins_anew_but_what_waits_is_asked_for_there(me: Story) -> None:
     me.hear("a", Commit(CLUSTER, Decision(1, x("old"), 2, ("a", "b", "c"), ()), 0))
-    me.hear("a", Inventory(0, 1, 0, 1, False, (Entry("missed", 1, None),)))
+    me.hear("a", Inventory(0, 1, 0, 1, False, (InventoryEntry("missed", 1, None),)))
     me.propose("p").promise("a", instance=2).do("on_read", "r", 5 * S).sent()
-    older = Cluster(0, "a")
-    me.hear("a", Seats(Stamp(1, older), 1)).hear("b", Seats(Stamp(1, older), 1))
-    assert (("a",), Seats(Stamp(1, older), 1, asks=True)) in me.sent(Seats, Prepare)
+    older = ClusterId(0, "a")
+    me.hear("a", VoterStatus(ConfigId(1, older), 1)).hear("b", VoterStatus(ConfigId(1, older), 1))
+    assert (("a",), VoterStatus(ConfigId(1, older), 1, asks=True)) in me.sent(VoterStatus, Prepare)
     picture = me.solo.engine.snapshot()
     assert (picture.epoch, picture.voters, picture.keys, picture.behind, picture.campaigns) == (1, 1, 1, 0, 1)
     assert picture.drops == {"cluster_given_up": 1}
@@ -123,7 +128,7 @@ def test_in_an_older_cluster_all_begins_anew_but_what_waits_is_asked_for_there(m
     me.wait(1)
     assert [message.instance for _, message in me.sent(Prepare)] == [1]
     assert me.promise("a").vote("a").ends()[-1] == ("p", "committed")
-    assert to_whom(me.sent(Inquire, Fetch)) == []
+    assert to_whom(me.sent(InventoryRequest, Fetch)) == []
 
 
 # the next list
@@ -131,29 +136,31 @@ def test_in_an_older_cluster_all_begins_anew_but_what_waits_is_asked_for_there(m
 
 def test_a_voter_of_the_next_list_votes_when_it_knows_what_the_last_one_may_have_chosen(me: Story) -> None:
     decide(me, list_of(3, "a", "c", "me"))
-    stamp = Stamp(3, CLUSTER)
-    assert [to for to, _ in me.sent(Handover)] == [("a",), ("b",), ("c",), ("d",)]
+    config_id = ConfigId(3, CLUSTER)
+    assert [to for to, _ in me.sent(StateTransferRequest)] == [("a",), ("b",), ("c",), ("d",)]
     low, high = (Accepted(Ballot(round_, "a", 1), x(name), 2) for round_, name in ((4, "low"), (5, "high")))
     gone = Accepted(Ballot(4, "a", 1), x("gone", "gone"), 2)
-    me.hear("a", Legacy(stamp, 1, 0, 2, True, (Open("k", 0, high), Open("gone", 0, gone))))
-    assert me.sent(Handover) == [(("a",), Handover(stamp, 1, 2))], "there is more"
-    me.hear("b", Legacy(stamp, 1, 0, 1, False, (Open("k", 0, low),)))
+    me.hear(
+        "a", StateTransferPage(config_id, 1, 0, 2, True, (TransferEntry("k", 0, high), TransferEntry("gone", 0, gone)))
+    )
+    assert me.sent(StateTransferRequest) == [(("a",), StateTransferRequest(config_id, 1, 2))], "there is more"
+    me.hear("b", StateTransferPage(config_id, 1, 0, 1, False, (TransferEntry("k", 0, low),)))
     assert not me.solo.engine.snapshot().ready
     me.wait(0.7)
-    assert to_whom(me.sent(Handover)) == ["a", "c", "d"], "who told all is not asked again"
-    me.hear("a", Legacy(stamp, 1, 2, 3, False, (Open("gone", 0, None),)))
+    assert to_whom(me.sent(StateTransferRequest)) == ["a", "c", "d"], "who told all is not asked again"
+    me.hear("a", StateTransferPage(config_id, 1, 2, 3, False, (TransferEntry("gone", 0, None),)))
     assert me.solo.engine.snapshot().ready
-    assert to_whom(message for message in me.sent(Seats) if message[1].votes) == ["b", "d"], "they may leave now"
+    assert to_whom(message for message in me.sent(VoterStatus) if message[1].votes) == ["b", "d"], "they may leave now"
     for key, accepted in (("k", high), ("gone", None)):
         ballot = Ballot(9, "c", 1)
-        ((_, promise),) = me.hear("c", Prepare(stamp, key, 1, ballot)).sent(Promise)
+        ((_, promise),) = me.hear("c", Prepare(config_id, key, 1, ballot)).sent(Promise)
         assert promise.accepted == accepted
 
 
 def test_a_voter_of_the_next_list_first_fetches_what_the_last_one_decided(me: Story) -> None:
     decide(me, list_of(3, *FIVE)).sent()
     for voter in ("a", "b"):
-        me.hear(voter, Legacy(Stamp(3, CLUSTER), 1, 0, 1, False, (Open("k", 1, None),)))
+        me.hear(voter, StateTransferPage(ConfigId(3, CLUSTER), 1, 0, 1, False, (TransferEntry("k", 1, None),)))
     assert me.sent(Fetch) == [(("a",), Fetch(CLUSTER, (("k", 0),)))]
     assert not me.solo.engine.snapshot().ready
     me.hear("a", Commit(CLUSTER, Decision(1, x(), 2, ("a", "b", "c"), ()), 0))
@@ -161,50 +168,63 @@ def test_a_voter_of_the_next_list_first_fetches_what_the_last_one_decided(me: St
 
 
 def test_a_voter_that_was_let_go_and_comes_back_is_asked_for_all_that_it_knows(me: Story) -> None:
-    me.hear("a", Inventory(0, 1, 0, 7, False, (Entry("k", 0, 2),)))
-    assert {to: message.since for (to,), message in me.do("on_read", "r1", S).sent(Inquire)}["a"] == 7
+    me.hear("a", Inventory(0, 1, 0, 7, False, (InventoryEntry("k", 0, 2),)))
+    assert {to: message.since for (to,), message in me.do("on_read", "r1", S).sent(InventoryRequest)}["a"] == 7
     before = FIVE
     for epoch, ids in ((3, ("b", "c", "me")), (4, ("a", "b", "c", "me"))):
         decide(me, list_of(epoch, *ids, before=before), "bc")
         for voter in ("b", "c"):
-            me.hear(voter, Legacy(Stamp(epoch, CLUSTER), 1, 0, 0, False, ()))
+            me.hear(voter, StateTransferPage(ConfigId(epoch, CLUSTER), 1, 0, 0, False, ()))
         before = ids
     assert me.solo.engine.snapshot().ready
     me.wait(1).sent()
-    assert {to: message.since for (to,), message in me.do("on_read", "r2", S).sent(Inquire)}["a"] == 0
+    assert {to: message.since for (to,), message in me.do("on_read", "r2", S).sent(InventoryRequest)}["a"] == 0
 
 
 def test_no_voter_leaves_a_list_of_its_own_to_the_next_ones(me: Story) -> None:
     decide(me, list_of(3, *FIVE))
     false = Accepted(Ballot(9, "a", 1), list_of(4, "a").decision.proposal, 2)
     for voter in ("a", "b"):
-        me.hear(voter, Legacy(Stamp(3, CLUSTER), 1, 0, 1, False, (Open(VOTERS_KEY, 2, false),)))
+        me.hear(voter, StateTransferPage(ConfigId(3, CLUSTER), 1, 0, 1, False, (TransferEntry(VOTERS_KEY, 2, false),)))
     me.sent()
-    ((_, promise),) = me.hear("c", Prepare(Stamp(3, CLUSTER), VOTERS_KEY, 3, Ballot(10, "c", 1))).sent(Promise)
+    ((_, promise),) = me.hear("c", Prepare(ConfigId(3, CLUSTER), VOTERS_KEY, 3, Ballot(10, "c", 1))).sent(Promise)
     assert promise.accepted is None
 
 
 @pytest.mark.parametrize(
-    "legacy",
+    "transfer_page",
     [
-        Legacy(Stamp(2, CLUSTER), 1, 0, 1, False, ()),
-        Legacy(Stamp(3, CLUSTER), 1, 1, 2, False, ()),
-        Legacy(Stamp(3, CLUSTER), 1, 0, 1, False, (Open("", 0, None),)),
-        Legacy(Stamp(3, CLUSTER), 1, 0, 1, False, (Open("k", -1, None),)),
-        Legacy(Stamp(3, CLUSTER), 1, 0, 1, False, (Open("other", 0, Accepted(Ballot(1, "a", 1), x(), 2)),)),
-        Legacy(Stamp(3, CLUSTER), 1, 0, 1, False, (Open("k", 0, Accepted(Ballot(1, "a", 1), x(""), 2)),)),
-        Legacy(Stamp(3, CLUSTER), 1, 0, 1, False, (Open("k", 0, Accepted(Ballot(1 << 52, "a", 1), x(key="k"), 2)),)),
+        StateTransferPage(ConfigId(2, CLUSTER), 1, 0, 1, False, ()),
+        StateTransferPage(ConfigId(3, CLUSTER), 1, 1, 2, False, ()),
+        StateTransferPage(ConfigId(3, CLUSTER), 1, 0, 1, False, (TransferEntry("", 0, None),)),
+        StateTransferPage(ConfigId(3, CLUSTER), 1, 0, 1, False, (TransferEntry("k", -1, None),)),
+        StateTransferPage(
+            ConfigId(3, CLUSTER), 1, 0, 1, False, (TransferEntry("other", 0, Accepted(Ballot(1, "a", 1), x(), 2)),)
+        ),
+        StateTransferPage(
+            ConfigId(3, CLUSTER), 1, 0, 1, False, (TransferEntry("k", 0, Accepted(Ballot(1, "a", 1), x(""), 2)),)
+        ),
+        StateTransferPage(
+            ConfigId(3, CLUSTER),
+            1,
+            0,
+            1,
+            False,
+            (TransferEntry("k", 0, Accepted(Ballot(1 << 52, "a", 1), x(key="k"), 2)),),
+        ),
     ],
 )
-def test_a_legacy_that_makes_no_sense_does_not_count(me: Story, legacy: Legacy) -> None:
-    decide(me, list_of(3, *FIVE)).hear("a", legacy).hear("b", legacy)
+def test_a_legacy_that_makes_no_sense_does_not_count(me: Story, transfer_page: StateTransferPage) -> None:
+    decide(me, list_of(3, *FIVE)).hear("a", transfer_page).hear("b", transfer_page)
     assert me.solo.drops() == {"stale": 2}
     assert not me.solo.engine.snapshot().ready
 
 
 def test_a_voter_that_votes_already_needs_no_legacy(me: Story) -> None:
     vote = Accepted(Ballot(9, "a", 1), x(), 1)
-    me.hear("n0", Legacy(me.solo.stamp, 1, 0, 1, False, (Open("k", 0, vote),)))  # a voter of the list before
+    me.hear(
+        "n0", StateTransferPage(me.solo.config_id, 1, 0, 1, False, (TransferEntry("k", 0, vote),))
+    )  # a voter of the list before
     assert (me.solo.drops(), me.solo.engine.snapshot().keys) == ({"stale": 1}, 0)
 
 
@@ -216,7 +236,7 @@ def test_a_voter_that_was_let_go_stays_until_all_next_ones_vote_but_not_for_long
         decide(me, list_of(3, "a", "b"))
         for voter in ("a", "b"):
             assert not me.solo.engine.may_leave()
-            me.hear(voter, Seats(Stamp(3, CLUSTER), 1, votes=others_vote))
+            me.hear(voter, VoterStatus(ConfigId(3, CLUSTER), 1, votes=others_vote))
         assert me.solo.engine.may_leave() is others_vote
         assert me.wait(1).solo.engine.may_leave()
 
@@ -237,33 +257,33 @@ def test_who_has_no_vote_or_is_the_only_voter_may_leave_at_any_time(make_solo: A
 
 def test_newcomers_that_answer_become_voters_and_keep_the_number_of_their_life(me: Story) -> None:
     tell(me, *FIVE, "e", e="alive")
-    assert me.sent() == [(("e",), Seats(me.solo.stamp, 1, asks=True))]
-    me.hear("e", Seats(NO_STAMP, 7)).sent()
+    assert me.sent() == [(("e",), VoterStatus(me.solo.config_id, 1, asks=True))]
+    me.hear("e", VoterStatus(NO_CONFIG_ID, 7)).sent()
     seconds, prepare = me.next_sent(Prepare)
     assert prepare.key == VOTERS_KEY
     assert 0.375 + 0.2 <= seconds <= 0.625 + 0.2, "half a second, and this is the fifth voter by name"
     me.promise("a", "b", key=VOTERS_KEY, instance=2)
-    assert asked_for(me) == [Roll(("a", "b", "c", "d", "e", "me"), (0, 0, 0, 0, 7, 0), FIVE)]
+    assert asked_for(me) == [VoterConfig(("a", "b", "c", "d", "e", "me"), (0, 0, 0, 0, 7, 0), FIVE)]
 
 
 def test_a_newcomer_is_asked_again_until_it_answers_and_is_a_voter_then(me: Story) -> None:
     tell(me, *FIVE, "e", e="alive").sent()
-    me.next_sent(Seats)
+    me.next_sent(VoterStatus)
     for expected in (1, 2):
-        seconds, _ = me.next_sent(Seats)
+        seconds, _ = me.next_sent(VoterStatus)
         assert is_about(seconds, expected)
     tell(me, *FIVE, "e", "f", f="alive").sent()
     asked_at = []
     for _ in range(2):
-        while to_whom(me.wait(0.05).sent(Seats)) != ["e", "f"]:
+        while to_whom(me.wait(0.05).sent(VoterStatus)) != ["e", "f"]:
             pass
         asked_at.append(me.solo.now_ns / S)
     assert asked_at[1] - asked_at[0] < 1.3, "another newcomer does not wait longer for the first one's sake"
-    me.hear("e", Seats(NO_STAMP, 7)).next_sent(Prepare)
+    me.hear("e", VoterStatus(NO_CONFIG_ID, 7)).next_sent(Prepare)
 
 
 def test_a_newcomer_that_is_gone_before_it_votes_leaves_nothing_to_do(me: Story) -> None:
-    tell(me, *FIVE, "e", e="alive").hear("e", Seats(NO_STAMP, 7))
+    tell(me, *FIVE, "e", e="alive").hear("e", VoterStatus(NO_CONFIG_ID, 7))
     tell(me, *FIVE, e="left").wait(1)
     assert me.solo.engine.next_deadline() > 3.7 * S, "until it is time to ask what it missed"
 
@@ -273,44 +293,44 @@ def test_a_voter_that_left_is_let_go_soon_and_a_rival_that_has_that_decided_is_w
     seconds, _ = me.next_sent(Prepare)
     assert 0.037 + 0.15 <= seconds <= 0.063 + 0.15
     me.promise("a", "b", key=VOTERS_KEY, instance=2)
-    assert asked_for(me) == [Roll(("a", "b", "c", "me"), (0,) * 4, FIVE)]
+    assert asked_for(me) == [VoterConfig(("a", "b", "c", "me"), (0,) * 4, FIVE)]
 
 
 def test_of_several_that_want_another_list_one_has_it_decided(me: Story) -> None:
     tell(me, "a", "b", "c", "me", d="left")
-    me.hear("a", Prepare(me.solo.stamp, VOTERS_KEY, 2, Ballot(1, "a", 1))).sent()
+    me.hear("a", Prepare(me.solo.config_id, VOTERS_KEY, 2, Ballot(1, "a", 1))).sent()
     seconds, _ = me.next_sent(Prepare)
     assert is_about(seconds, 1)
 
 
 def test_a_voter_that_restarts_with_its_memory_changes_nothing(me: Story) -> None:
-    me.hear("b", Seats(me.solo.stamp, 9)).hear("e", Seats(me.solo.stamp, 9, forgot=True))
+    me.hear("b", VoterStatus(me.solo.config_id, 9)).hear("e", VoterStatus(me.solo.config_id, 9, forgot=True))
     assert me.wait(3).sent(Prepare) == []
 
 
 def test_a_voter_that_lost_its_memory_is_made_one_again_without_its_vote(me: Story) -> None:
-    me.hear("b", Seats(me.solo.stamp, 9, forgot=True)).next_sent(Prepare)
+    me.hear("b", VoterStatus(me.solo.config_id, 9, forgot=True)).next_sent(Prepare)
     me.promise("a", "c", key=VOTERS_KEY, instance=2)
-    assert asked_for(me) == [Roll(FIVE, (0, 9, 0, 0, 0), FIVE)]
+    assert asked_for(me) == [VoterConfig(FIVE, (0, 9, 0, 0, 0), FIVE)]
 
 
 def test_a_member_that_lost_its_memory_says_so_and_does_not_vote(make_solo: Any) -> None:
     me = new_member(make_solo, *FIVE)
-    me.hear("a", Seats(Stamp(2, CLUSTER), 1)).hear("b", Seats(Stamp(2, CLUSTER), 1))
+    me.hear("a", VoterStatus(ConfigId(2, CLUSTER), 1)).hear("b", VoterStatus(ConfigId(2, CLUSTER), 1))
     decide(me, list_of(2, *FIVE, before=("n0",))).sent()
-    me.hear("a", Prepare(Stamp(2, CLUSTER), "k", 1, Ballot(1, "a", 1)))
+    me.hear("a", Prepare(ConfigId(2, CLUSTER), "k", 1, Ballot(1, "a", 1)))
     assert me.sent(Promise) == []
-    assert [message.forgot for _, message in me.wait(0.7).sent(Seats, Handover)] == [True] * 4
+    assert [message.forgot for _, message in me.wait(0.7).sent(VoterStatus, StateTransferRequest)] == [True] * 4
     decide(me, list_of(3, *FIVE, boot=1)).sent()
     for voter in ("a", "b", "c"):
-        me.hear(voter, Legacy(Stamp(3, CLUSTER), 1, 0, 0, False, ()))
+        me.hear(voter, StateTransferPage(ConfigId(3, CLUSTER), 1, 0, 0, False, ()))
     assert me.solo.engine.snapshot().ready
 
 
 def test_voters_ask_from_time_to_time_if_a_member_without_a_vote_counts_others(make_solo: Any) -> None:
     me = Story(make_solo(QuorumOptions(voters_max=5)))
-    tell(me, *FIVE, "e", e="alive").hear("e", Seats(me.solo.stamp, 7)).sent()
-    assert me.wait(7).sent(Seats) == [(("e",), Seats(me.solo.stamp, 1, asks=True))]
+    tell(me, *FIVE, "e", e="alive").hear("e", VoterStatus(me.solo.config_id, 7)).sent()
+    assert me.wait(7).sent(VoterStatus) == [(("e",), VoterStatus(me.solo.config_id, 1, asks=True))]
 
 
 # the first list
@@ -320,13 +340,13 @@ def test_the_first_by_name_founds_when_no_other_knows_of_voters(make_solo: Any) 
     me = new_member(make_solo, "me", "n", "o")
     tell(me, "me", "n", "o", n="alive", o="alive")
     assert me.wait(0.49).sent() == []
-    assert me.wait(0.01).sent() == [(("n", "o"), Seats(NO_STAMP, 1, asks=True))]
-    me.hear("n", Seats(NO_STAMP, 3)).wait(0.5)
+    assert me.wait(0.01).sent() == [(("n", "o"), VoterStatus(NO_CONFIG_ID, 1, asks=True))]
+    me.hear("n", VoterStatus(NO_CONFIG_ID, 3)).wait(0.5)
     assert me.solo.engine.voters() == []
-    me.hear("o", Seats(NO_STAMP, 4)).sent()
+    me.hear("o", VoterStatus(NO_CONFIG_ID, 4)).sent()
     me.wait(0.5)
-    stamp = Stamp(2, Cluster(1 + 1_500, "me"))
-    assert (("n", "o"), Seats(stamp, 1)) in me.sent(Seats)
+    config_id = ConfigId(2, ClusterId(1 + 1_500, "me"))
+    assert (("n", "o"), VoterStatus(config_id, 1)) in me.sent(VoterStatus)
     assert me.solo.engine.voters() == ["me", "n", "o"]
 
 
@@ -337,11 +357,13 @@ def test_a_member_alone_is_the_first_list(make_solo: Any) -> None:
 
 def test_a_member_that_does_not_answer_is_waited_for_and_then_most_found(make_solo: Any) -> None:
     me = new_member(make_solo, "me", "n", "o")
-    tell(me, "me", "n", "o", n="alive", o="alive").hear("n", Seats(NO_STAMP, 3))
+    tell(me, "me", "n", "o", n="alive", o="alive").hear("n", VoterStatus(NO_CONFIG_ID, 3))
     assert me.wait(2).solo.engine.voters() == []
     tell(me, "me", "n", "o", n="alive", o="alive")  # this does not begin the wait anew
     assert me.wait(1.9).solo.engine.voters() == []
     assert me.wait(0.2).solo.engine.voters() == ["me", "n"]
     me = new_member(make_solo, "l", "me", "n")
-    tell(me, "l", "me", "n", l="alive", n="alive").hear("n", Seats(NO_STAMP, 3)).hear("l", Seats(NO_STAMP, 3))
+    tell(me, "l", "me", "n", l="alive", n="alive").hear("n", VoterStatus(NO_CONFIG_ID, 3)).hear(
+        "l", VoterStatus(NO_CONFIG_ID, 3)
+    )
     assert me.wait(60).solo.engine.voters() == [], "that is for l to do"

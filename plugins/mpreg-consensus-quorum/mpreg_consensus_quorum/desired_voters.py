@@ -1,0 +1,137 @@
+"""The configuration that this node wants: the pool's own members that have not left. It accepts no other."""
+
+from collections.abc import Sequence
+
+from mpreg_consensus_quorum.messages import WIRE, VoterConfig, VoterStatus
+from mpreg_consensus_quorum.state import PaxosState
+from mpreg_core import NS_PER_S, Member, NodeId
+
+PROMOTION_DELAY_NS = 60 * NS_PER_S
+"""How long a new member waits to vote, in a formed pool with at least `SMALL_CONFIG` voters.
+
+So many short-lived members cannot take the quorum with them.
+"""
+
+SMALL_CONFIG = 3
+
+
+class DesiredVoters:
+    """Computes the next configuration, and checks those that other members propose."""
+
+    def __init__(self, state: PaxosState, started_ns: int) -> None:
+        self._state = state
+        self.ids: tuple[NodeId, ...] = ()
+        """The members that the node wants as voters, sorted."""
+        self.gone: set[NodeId] = set()
+        """Members that failed or left."""
+        self.boots: dict[NodeId, int] = {}
+        """Member -> the process run in its last `VoterStatus`. Only such a member can be promoted."""
+        self.leavers: set[NodeId] = set()
+        """Members that announced that they give up their vote."""
+        self._seen: set[NodeId] = set()
+        self._due_ns: dict[NodeId, int] = {}
+        self._unseen_until_ns = started_ns + PROMOTION_DELAY_NS
+
+    def on_members(self, members: Sequence[Member]) -> None:
+        """Track the status and wire version of members."""
+        older, cannot_compact = self._state.voter_set.older, self._state.voter_set.cannot_compact
+        for member in members:
+            self._seen.add(member.id)
+            (self.gone.add if member.status in ("failed", "left") else self.gone.discard)(member.id)
+            ours = (each for each in member.speaks if (each.family, each.strategy) == ("consensus", "quorum"))
+            wire = min((each.wire_max for each in ours), default=WIRE)
+            (older.add if wire < 3 else older.discard)(member.id)
+            (cannot_compact.add if wire < 4 else cannot_compact.discard)(member.id)
+
+    def change(self, ids: Sequence[NodeId], due_ns: int) -> None:
+        """Set the desired voters. New ones can be promoted from `due_ns` on."""
+        self.ids = tuple(sorted(set(ids)))
+        concerned = {*ids, *self._state.voter_set.ids}
+        self._seen -= self.gone - concerned
+        self._state.voter_set.older -= self.gone - concerned
+        self._state.voter_set.cannot_compact -= self.gone - {*ids}
+        self.gone &= concerned
+        self.leavers &= concerned
+        self.boots = {node: boot for node, boot in self.boots.items() if node in concerned}
+        self._due_ns = {node: self._due_ns.get(node, due_ns) for node in self.ids}
+
+    def on_status(self, member: NodeId, status: VoterStatus) -> bool:
+        """Record a member's status. True if it changed."""
+        if status.leaves:  # if it is to vote all the same, it is asked again
+            is_new = member not in self.leavers
+            self.leavers.add(member)
+            self.boots.pop(member, None)
+        else:
+            is_new = self.boots.get(member) != status.boot
+            self.leavers.discard(member)
+            self.boots[member] = status.boot
+        return is_new
+
+    def present(self) -> list[NodeId]:
+        """Return the desired voters that have not failed or left."""
+        return [node for node in self.ids if node not in self.gone]
+
+    def promotable(self, now_ns: int) -> list[NodeId]:
+        """Members that are to be made voters now."""
+        ids = self._state.voter_set.ids
+        return [
+            node
+            for node in self.present()
+            if node not in ids and (len(ids) < SMALL_CONFIG or self._due_ns[node] <= now_ns)
+        ]
+
+    def target(self, now_ns: int) -> VoterConfig | None:
+        """Return the next configuration: remaining voters plus confirmed new ones. None if no change is due."""
+        state, ids = self._state, self._state.voter_set.ids
+        kept = self._kept(now_ns)
+        new = [node for node in self.promotable(now_ns) if node in self.boots or node == state.me]
+        target = tuple(sorted(kept + new[: max(0, state.voters_max - len(kept))]))
+        is_last = state.ledger.config.closes or not state.is_closing
+        is_same = set(target) == ids and not state.voter_set.forgot & ids and is_last and not state.wants_compaction
+        return None if is_same or not target else self.voter_config(target)
+
+    def disputed(self, now_ns: int, voter_config: VoterConfig) -> list[NodeId]:
+        """Return the members that a configuration removes or lists with another run, against this node's view.
+
+        A configuration may predate the restart of a voter that lost its state. That voter may have helped to choose it,
+        so the others must be able to complete it. The following configuration reinstates the voter.
+        """
+        forgot = self._state.voter_set.forgot
+        boots = zip(voter_config.ids, voter_config.boots, self.voter_config(voter_config.ids).boots, strict=True)
+        others = {node for node, theirs, known in boots if theirs > known or (theirs < known and node not in forgot)}
+        return sorted(others | ({*self._kept(now_ns)} - {*voter_config.ids} - forgot))
+
+    def accepts_config(self, now_ns: int, voter_config: VoterConfig, sender: NodeId) -> bool:
+        """True if a configuration adds only confirmed members, and removes no remaining voter but its sender."""
+        ids = self._state.voter_set.ids
+        closes, generation = self._state.ledger.config.closes, self._state.ledger.config.generation
+        return (
+            voter_config.generation in (generation, generation + 1)
+            and voter_config.closes in (closes, closes or self._state.is_closing)
+            and set(voter_config.ids) - ids - {self._state.me} <= self.boots.keys() & set(self.ids)
+            and voter_config.before == tuple(sorted(ids))
+            and not set(self.disputed(now_ns, voter_config)) - {self._state.me, sender}
+        )
+
+    def next_ns(self, now_ns: int) -> int | None:
+        """Return when the target may next change through the passing of time alone."""
+        ids = self._state.voter_set.ids
+        kept = ids & (self._seen | set(self.ids))
+        later_ns = [self._due_ns.get(node, self._unseen_until_ns) for node in {*self.ids, *ids} - kept]
+        return min(later_ns) if later_ns and min(later_ns) > now_ns else None
+
+    def _kept(self, now_ns: int) -> list[NodeId]:
+        """Return the voters that remain. Shortly after a start, those not seen yet are kept too."""
+        ids = self._state.voter_set.ids - self.leavers
+        return [node for node in ids if node in self.ids or (node not in self._seen and now_ns < self._unseen_until_ns)]
+
+    def voter_config(self, ids: tuple[NodeId, ...]) -> VoterConfig:
+        """Build a configuration of these voters. Members with the same information build the same one."""
+        state, voter_set = self._state, self._state.voter_set
+        boots = dict.fromkeys(ids, 0) | self.boots | {state.me: state.boot}
+        boots |= {
+            node: boot for node, boot in state.ledger.config.boot_by_voter().items() if node not in voter_set.forgot
+        }
+        closes = state.is_closing or state.ledger.config.closes
+        generation = state.ledger.config.generation + state.wants_compaction
+        return VoterConfig(ids, tuple(boots[node] for node in ids), tuple(sorted(voter_set.ids)), closes, generation)

@@ -1,0 +1,115 @@
+"""The effects of one step: messages that need no disk write, then one record, then the responses that wait for it.
+
+All writes of a step become one journal record, and so cost one fsync. A decision is written lazily with the next
+record, because the votes for it are already durable.
+"""
+
+from collections import deque
+from collections.abc import Iterable
+
+from mpreg_consensus_quorum.ledger import Ledger, checkpoint_due
+from mpreg_consensus_quorum.messages import Decision, QuorumMessage
+from mpreg_consensus_quorum.records import RecordBatch, SingleRecord, encode
+from mpreg_core import Effect, Effects, Emit, Event, Lane, NodeId, Persist, Send
+
+IN_FLIGHT_MAX = 1_000
+"""Limit on journal records being written. At the limit, messages and proposals are refused."""
+
+_RECORD_BYTES = 32
+
+
+class Outbox:
+    """Collects the effects of one step. Messages to this node itself go to `inbox`.
+
+    A response that depends on a record is sent, or put into `inbox`, only when the record is durable.
+    """
+
+    def __init__(self, me: NodeId, ledger: Ledger, journal_bytes: int) -> None:
+        self.inbox: deque[QuorumMessage] = deque()
+        self.journal_bytes = journal_bytes
+        self._me = me
+        self._ledger = ledger
+        self._checkpoint_bytes = 0
+        self._effects: list[Effect] = []
+        self._records: list[SingleRecord] = []  # applied to the ledger, and not written yet
+        self._is_awaited = False  # they must be written in this step
+        self._is_reset = False
+        self._responses: list[Send] = []
+        self._own_responses: list[QuorumMessage] = []
+        self._in_flight: dict[int, list[QuorumMessage]] = {}
+        self._token = 0
+
+    @property
+    def is_stalled(self) -> bool:
+        """True if the disk does not keep up, or failed."""
+        return len(self._in_flight) >= IN_FLIGHT_MAX
+
+    def send(self, to: Iterable[NodeId], message: QuorumMessage) -> None:
+        """Send a message to each of these nodes except this one."""
+        others = tuple(node for node in to if node != self._me)
+        if others:
+            self._effects.append(Send(others, message, "stream"))
+
+    def to_self(self, message: QuorumMessage) -> None:
+        """Let this node handle a message of its own in this step."""
+        self.inbox.append(message)
+
+    def send_to(self, to: NodeId, message: QuorumMessage, lane: Lane = "stream") -> None:
+        """Send a message to one node, which may be this one, without waiting for the disk."""
+        if to == self._me:
+            self.inbox.append(message)
+        else:
+            self._effects.append(Send((to,), message, lane))
+
+    def emit(self, event: Event) -> None:
+        """Emit an event."""
+        self._effects.append(Emit(event))
+
+    def persist(self, record: SingleRecord, to: NodeId = "", response: QuorumMessage | None = None) -> int:
+        """Write a record that was applied to the ledger, then send the response. Return the record's token."""
+        self._records.append(record)
+        self._is_awaited = True
+        if response is not None and to == self._me:
+            self._own_responses.append(response)
+        elif response is not None:
+            self._responses.append(Send((to,), response, "stream"))
+        return self._token + 1
+
+    def persist_lazily(self, decision: Decision) -> None:
+        """Queue an applied decision, to be written with the next record or by `flush`."""
+        self._records.append(decision)
+
+    def flush(self) -> None:
+        """Write the queued decisions in this step."""
+        self._is_awaited |= bool(self._records)
+
+    def reset(self) -> None:
+        """Replace the journal with a checkpoint of the ledger in this step."""
+        self._is_awaited = self._is_reset = True
+
+    def on_durable(self, token: int) -> None:
+        """Deliver this node's own responses that waited for a record."""
+        self.inbox.extend(self._in_flight.pop(token, ()))
+
+    def take_effects(self) -> Effects:
+        """End the step and return its effects."""
+        effects = self._effects
+        if self._is_awaited:
+            effects += [self._record(), *self._responses]
+            self._responses.clear()
+        self._effects = []
+        return effects
+
+    def _record(self) -> Persist:
+        """Encode all unwritten records as one, or a checkpoint if the journal has grown long."""
+        records, self._records = self._records, []
+        data = encode(records[0] if len(records) == 1 else RecordBatch(tuple(records)))
+        self.journal_bytes += len(data) + _RECORD_BYTES
+        is_checkpoint = self._is_reset or checkpoint_due(self.journal_bytes, self._checkpoint_bytes)
+        if is_checkpoint:
+            data = encode(self._ledger.checkpoint())
+            self._checkpoint_bytes, self.journal_bytes = len(data), 0
+        self._is_awaited = self._is_reset = False
+        self._token += 1
+        self._in_flight[self._token], self._own_responses = self._own_responses, []
+        return Persist(self._token, data, is_checkpoint)
