@@ -14,6 +14,9 @@ from unittest.mock import patch
 from mpreg_core.contracts.events import MemberChanged
 from mpreg_core.toolbox import PauseGuard
 from mpreg_detector_swim import awareness, machine, opinions, prober, suspicion, witness
+from mpreg_detector_swim import awareness, machine, prober, suspicion
+from mpreg_detector_swim import member_states as member_states
+from mpreg_detector_swim import watch_connections as watch_connections
 from mpreg_testkit import Fleet, installed_parts
 from mpreg_testkit.sim.network import Link
 
@@ -49,13 +52,13 @@ def delays(fleet: Fleet, slow: list[str]) -> None:
 def plain() -> Iterator[None]:
     """SWIM as of 2002."""
     changes: tuple[tuple[type, str, object], ...] = (
-        (awareness.Awareness, "worse", lambda self, by=1: None),
+        (awareness.Awareness, "record_failure", lambda self, by=1: None),
         (PauseGuard, "pause_ended", lambda self, now_ns, due_ns: False),
-        (suspicion.SuspicionTime, "after", lambda self, confirmations: round(self.longest_ns / 3)),
-        (opinions.Opinions, "piggyback", _without_buddies(opinions.Opinions.piggyback)),
-        (prober.Prober, "second_opinion", lambda self, now_ns, target, asker: None),
+        (suspicion.SuspicionTimeout, "after", lambda self, confirmations: round(self.longest_ns / 3)),
+        (member_states.MemberStates, "piggyback", _without_buddies(member_states.MemberStates.piggyback)),
+        (prober.Prober, "confirm_suspicion", lambda self, now_ns, target, asker: None),
         (prober.Prober, "sweep_if_many", lambda self, now_ns: None),
-        (witness.Witness, "on_change", lambda self, now_ns: None),
+        (watch_connections.WatchConnections, "on_change", lambda self, now_ns: None),
         (machine.Swim, "on_evidence", lambda self, now_ns, peer, evidence: ()),
     )
     with ExitStack() as stack:

@@ -2,14 +2,14 @@
 
 from dataclasses import replace
 
-from mpreg_consensus_etcd.asks import News, Page
 from mpreg_consensus_etcd.machine import Etcd
+from mpreg_consensus_etcd.messages import Changes, Page
 from mpreg_consensus_etcd.plugin import SPEC
 
 
 class TellsOldNews(Etcd):
     def on_answer(self, now_ns, answer):
-        is_old = isinstance(answer, News) and answer.revision <= self._revision
+        is_old = isinstance(answer, Changes) and answer.revision <= self._revision
         records = [entry.record for entry in answer.entries if entry.record is not None] if is_old else []
         again = [self._end(now_ns, record.proposal, "committed", record.index) for record in records]
         return [*super().on_answer(now_ns, answer), *again]

@@ -20,6 +20,13 @@ from mpreg_node.features.state.decisions import DecisionMade, Decree, ReadReady
 from mpreg_node.features.state.origins import marked
 from mpreg_node.features.state.replication import item_key
 from mpreg_node.features.swap.record import Pick
+from mpreg_client import limits
+from mpreg_consensus_etcd import takeover
+from mpreg_core import NS_PER_S, Proposal, UnavailableError, Voters
+from mpreg_core.features.state.decisions import DecisionMade, Decree, ReadReady
+from mpreg_core.features.state.origins import marked
+from mpreg_core.features.state.replication import item_key
+from mpreg_swap.record import Pick
 from mpreg_testkit import Fleet, installed_parts
 
 ENGINES = ("quorum", "raft", "etcd")
@@ -209,7 +216,7 @@ def test_the_next_engine_takes_over_the_horizon_and_the_tombstones(first, second
 
 
 def test_no_key_is_taken_for_removed_while_etcd_gets_the_keys_of_the_engine_before(monkeypatch):
-    monkeypatch.setattr(beginning, "BATCH", 4)
+    monkeypatch.setattr(takeover, "BATCH", 4)
     shop, keys = Shop(), [f"kept/{n}" for n in range(12)]
     for key in keys:
         shop.decide(key, 1)

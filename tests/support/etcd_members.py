@@ -6,9 +6,9 @@ from itertools import count
 
 import anyio
 
-from mpreg_consensus_etcd.asks import Follow, Load, Page, Reached, Record
 from mpreg_consensus_etcd.companion import Companion
 from mpreg_consensus_etcd.gateway import Gateway
+from mpreg_consensus_etcd.messages import Load, Page, Progress, Record, Watch
 from mpreg_consensus_etcd.model import Model
 from mpreg_consensus_etcd.options import EtcdOptions
 from mpreg_core import CompanionContext, Proposal
@@ -52,12 +52,12 @@ class Members:
         """Have all news told from now on, as an engine does."""
         self.ask(member, Load())
         page = await self.next(member, Page)
-        return await self.reached(member, Follow(page.revision, 1))
+        return await self.reached(member, Watch(page.revision, 1))
 
     async def reached(self, member, follow):
         """Ask how far etcd is."""
         self.ask(member, follow)
-        while (answer := await self.next(member, Reached)).round != follow.round:
+        while (answer := await self.next(member, Progress)).round != follow.round:
             pass
         return answer
 

@@ -3,24 +3,24 @@
 from collections.abc import Mapping
 from itertools import islice
 
-from mpreg_consensus_etcd.asks import Delete, Entry, Record, Write
+from mpreg_consensus_etcd.messages import Delete, Entry, Record, Write
 from mpreg_core import Ask, Effect, Horizon, NodeId, Proposal, ns
 from mpreg_core.toolbox import COMPACTION_KEY, encode_horizon, is_compaction_due, next_horizon, read_horizon
 
 NO_HORIZON = Horizon(oldest=1 << 62)
-"""That of an engine that knows no key yet: every index is from before its memory."""
+"""The horizon of an engine that knows no key yet: every index predates its history."""
 
 BATCH = 500
-"""So many deletes are on their way at a time."""
+"""Limit on the deletes in flight."""
 
-TURN_NS = ns(2.0)
-"""The first member by name begins at once. Each other one waits so much longer, and helps if nothing happens."""
+STAGGER_NS = ns(2.0)
+"""The first voter starts at once, and each next one this much later if nothing has happened."""
 
 
 class Compaction:
-    """What is known of the pool's keys in etcd. `revision` is that of the horizon; 0 before the first compaction.
+    """Tracks the horizon and the tombstones. `revision` is the horizon's; 0 before the first compaction.
 
-    `_tombstones` has the index of each removed key, `_deletable` those below the floor.
+    `_tombstones` maps deleted keys at or above the floor to their indexes, and `_deletable` holds those below it.
     """
 
     def __init__(self, me: NodeId) -> None:
@@ -56,16 +56,16 @@ class Compaction:
         elif record.proposal.gone:
             self._tombstones[key] = record.index
 
-    def go_on(self, now_ns: int, turn: int, known: Mapping[str, tuple[int, int]]) -> list[Effect]:
-        """Ask for the next step if it is this member's turn, or again for one that did not happen."""
+    def advance(self, now_ns: int, rank: int, known: Mapping[str, tuple[int, int]]) -> list[Effect]:
+        """Request or retry the next step, if it is this member's turn."""
         if not self._deletable and not is_compaction_due(len(self._tombstones), len(known)):
             self._due_ns = None
             return []
         if self._due_ns is None:
-            self._due_ns = now_ns + turn * TURN_NS
+            self._due_ns = now_ns + rank * STAGGER_NS
         if now_ns < self._due_ns:
             return []
-        self._due_ns = now_ns + TURN_NS
+        self._due_ns = now_ns + STAGGER_NS
         if self._deletable:
             keys = list(islice(self._deletable, BATCH))
             self._sent = set(keys)

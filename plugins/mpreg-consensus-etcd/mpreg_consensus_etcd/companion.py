@@ -1,7 +1,7 @@
-"""Does what the engine asks, at a real etcd.
+"""Runs the engine's requests against a real etcd.
 
-All writes that wait go into one transaction. In it, each write has a condition of its own, so one that comes too late
-does not stop the others. Each transaction also writes the key `last`: it says when the pool was written last.
+Pending writes are batched into one transaction. Each has its own condition, so one that fails does not stop the others.
+Every transaction also writes the key `last`, whose revision says when the pool was last written.
 """
 
 from collections.abc import Sequence
@@ -13,52 +13,54 @@ import anyio
 import msgspec
 from anyio.abc import TaskGroup
 
-from mpreg_consensus_etcd.asks import (
+from mpreg_consensus_etcd.gateway import EtcdError, Event, Gateway, KeyValue, RangeResponse, TxnResponse
+from mpreg_consensus_etcd.messages import (
     END,
-    Answer,
+    Changes,
     Delete,
     Entry,
-    Follow,
+    Failure,
+    HistoryCompacted,
+    KeyMissing,
     Load,
-    Lost,
-    Missing,
-    News,
     Page,
-    Question,
-    Reached,
+    Progress,
     Record,
-    Trouble,
+    Request,
+    Response,
+    Watch,
     Write,
 )
-from mpreg_consensus_etcd.gateway import Done, EtcdError, Event, Found, Gateway, Key
 from mpreg_consensus_etcd.options import EtcdOptions
 from mpreg_core import CompanionContext
 from mpreg_core.toolbox import COMPACTION_KEY
 
 WRITERS = 2
-"""So many transactions at once: while etcd's disk writes one, the next is on its way."""
+"""Concurrent transactions: while etcd syncs one, the next is in transit."""
 
 BATCH_MAX = 100
 BATCH_BYTES_MAX = 1 << 20
 """etcd takes 128 operations and 1.5 MiB in one request, unless it is set up otherwise."""
 
-ALONE = 5
-"""After so many writes of this node in a row, it stops to watch: the answers to its own writes tell everything. This
-saves a third of the time for a write."""
+SOLE_WRITER_AFTER = 5
+"""After this many consecutive writes by this node, the watch pauses: the responses carry every change.
+
+This saves a third of the time of a write.
+"""
 
 PAUSE_S = 0.25
 """If this node writes nothing for so long, it watches again."""
 
 PAGE_KEYS = 200
-NEWS_MAX = 1_000
+CHANGES_MAX = 1_000
 DELAY_S, DELAY_S_MAX = 0.1, 5.0
-"""After an error, the next try is so late at first, and at last."""
+"""Initial and maximum backoff after an error."""
 
 
 class Companion:
-    """`told`: the engine has all news up to this revision. None while nobody watches.
+    """Executes the requests of one engine. A queued request is replaced by a later one for the same key or kind.
 
-    A question waits until a task has time for it. A later question about the same replaces it.
+    `_delivered` is the revision up to which the engine has all changes; None while there is no watch.
     """
 
     def __init__(self, context: CompanionContext, etcd: Gateway, prefix: str, page_keys: int = PAGE_KEYS) -> None:
@@ -71,45 +73,45 @@ class Companion:
         self._last = f"{pool}last".encode()
         self._keys = f"{pool}keys/"
         self._writes: dict[str, Write | Delete | None] = {}
-        self._looks: dict[type, Follow | Load] = {}
+        self._queries: dict[type, Watch | Load] = {}
         self._writers = 0
         self._delays_s: dict[bool, float] = {}
-        self._is_looking = False
-        self._told: int | None = None
+        self._is_querying = False
+        self._delivered: int | None = None
         self._watch = anyio.CancelScope()
         self._watched_at = 0
-        self._wrote = self._alone = 0  # the revision of this node's last write, and how many were in a row
+        self._wrote = self._own_writes = 0  # the revision of this node's last write, and how many were in a row
 
     async def run(self) -> None:
         """Until cancelled."""
         async with anyio.create_task_group() as tasks:
-            tasks.start_soon(self._follow)
-            async for question in self._context.questions:
-                self._take(tasks, question)  # type: ignore[arg-type]
+            tasks.start_soon(self._run_watch)
+            async for request in self._context.questions:
+                self._dispatch(tasks, request)  # type: ignore[arg-type]
 
-    def _take(self, tasks: TaskGroup, question: Question) -> None:
-        if isinstance(question, Follow | Load):
-            self._looks[type(question)] = question
-            if not self._is_looking:
-                self._is_looking = True
-                tasks.start_soon(self._look)
+    def _dispatch(self, tasks: TaskGroup, request: Request) -> None:
+        if isinstance(request, Watch | Load):
+            self._queries[type(request)] = request
+            if not self._is_querying:
+                self._is_querying = True
+                tasks.start_soon(self._query)
             return
-        if isinstance(question, Write):
-            self._writes[question.record.proposal.key] = question
-        elif isinstance(question, Delete):
-            self._writes.setdefault(question.key, question)
+        if isinstance(request, Write):
+            self._writes[request.record.proposal.key] = request
+        elif isinstance(request, Delete):
+            self._writes.setdefault(request.key, request)
         else:
             self._writes.setdefault("", None)
         if self._writers < WRITERS:
             self._writers += 1
             tasks.start_soon(self._write)
 
-    def _answer(self, answer: Answer) -> None:
+    def _answer(self, answer: Response) -> None:
         self._context.answer(answer)
 
     async def _back_off(self, error: EtcdError, *, writing: bool = False) -> None:
-        """Tell the engine, which asks again. Wait: after each error for longer, until something works."""
-        self._answer(Trouble(str(error), writing))
+        """Report the failure to the engine, which retries, then sleep with exponential backoff."""
+        self._answer(Failure(str(error), writing))
         delay_s = self._delays_s.get(writing, DELAY_S)
         self._delays_s[writing] = min(2 * delay_s, DELAY_S_MAX)
         await anyio.sleep(delay_s * (0.5 + random()))  # many nodes were refused together
@@ -139,11 +141,11 @@ class Companion:
     async def _commit(self, writes: Sequence[Write | Delete]) -> None:
         last = {"request_put": {"key": self._last, "prev_kv": True}}
         if len(writes) == 1:
-            done = await self._etcd.call("/v3/kv/txn", self._condition(writes[0], last), Done)
+            done = await self._etcd.call("/v3/kv/txn", self._condition(writes[0], last), TxnResponse)
             outcomes = [done]
         else:
             parts = [{"request_txn": self._condition(write)} for write in writes]
-            done = await self._etcd.call("/v3/kv/txn", {"success": [last, *parts]}, Done)
+            done = await self._etcd.call("/v3/kv/txn", {"success": [last, *parts]}, TxnResponse)
             outcomes = [part.response_txn or done for part in done.responses[1:]]
         entries, revision = list[Entry](), done.header.revision
         for write, outcome in zip(writes, outcomes, strict=True):
@@ -154,25 +156,25 @@ class Companion:
             if outcome.succeeded:
                 entries.append(Entry(name, revision, write.record))
             elif found is not None and not found.kvs:
-                self._answer(Missing(name, write.before))
+                self._answer(KeyMissing(name, write.before))
         last_before = done.responses[0].response_put
         assert last_before is not None
         before = last_before.prev_kv.mod_revision
-        if self._told is not None and before <= self._told < revision:
-            self._news(revision, entries)  # nobody else wrote since the last news: no need to wait for the watch
-        is_all_told = (self._told or 0) >= revision
-        self._count(self._alone + 1 if before == self._wrote and is_all_told else 0)
+        if self._delivered is not None and before <= self._delivered < revision:
+            self._send_changes(revision, entries)  # no other writer since the last delivery, so the watch is not needed
+        is_delivered = (self._delivered or 0) >= revision
+        self._set_own_writes(self._own_writes + 1 if before == self._wrote and is_delivered else 0)
         self._wrote = revision
 
-    def _count(self, alone: int) -> None:
-        """So many writes in a row were this node's. Begin or end a pause of the watch."""
-        changes = (alone >= ALONE) != (self._alone >= ALONE)
-        self._alone = alone
+    def _set_own_writes(self, own_writes: int) -> None:
+        """Set the count of consecutive local writes, and pause or resume the watch."""
+        changes = (own_writes >= SOLE_WRITER_AFTER) != (self._own_writes >= SOLE_WRITER_AFTER)
+        self._own_writes = own_writes
         if changes:
             self._watch.cancel()
 
     def _condition(self, write: Write | Delete, *first: object) -> object:
-        """A transaction that writes if the key is unchanged, and else looks at it."""
+        """Return a transaction that writes if the key is unchanged, and otherwise reads it."""
         key = (self._keys + (write.key if isinstance(write, Delete) else write.record.proposal.key)).encode()
         not_over = {"key": (self._keys + END).encode(), "target": "CREATE", "result": "EQUAL", "create_revision": 0}
         conditions = [_unchanged(key, write.before), not_over]
@@ -189,78 +191,78 @@ class Companion:
 
     # reading
 
-    async def _look(self) -> None:
-        while self._looks:
-            _, question = self._looks.popitem()
+    async def _query(self) -> None:
+        while self._queries:
+            _, request = self._queries.popitem()
             try:
-                await (self._load(question) if isinstance(question, Load) else self._reach(question))
+                await (self._load(request) if isinstance(request, Load) else self._report_progress(request))
                 self._delays_s.pop(False, None)
             except EtcdError as error:
                 await self._back_off(error)
-        self._is_looking = False
+        self._is_querying = False
 
-    async def _load(self, question: Load) -> None:
-        begin = (self._keys + question.cursor).encode() + (b"\0" if question.cursor else b"")
+    async def _load(self, request: Load) -> None:
+        begin = (self._keys + request.cursor).encode() + (b"\0" if request.cursor else b"")
         end = (self._keys[:-1] + "0").encode()
         body = {"key": begin, "range_end": end, "limit": self._page_keys}
-        found = await self._etcd.call("/v3/kv/range", body, Found)
+        found = await self._etcd.call("/v3/kv/range", body, RangeResponse)
         entries = tuple(map(self._entry, found.kvs))
-        self._answer(Page(question.cursor, found.header.revision, entries, entries[-1].key if found.more else ""))
+        self._answer(Page(request.cursor, found.header.revision, entries, entries[-1].key if found.more else ""))
 
-    async def _reach(self, question: Follow) -> None:
-        """Say how far etcd is, and see to it that somebody watches, at an endpoint that answers."""
-        found = await self._etcd.call("/v3/kv/range", {"key": self._last}, Found)
+    async def _report_progress(self, request: Watch) -> None:
+        """Send `Progress`, and make sure that a watch runs at a working endpoint."""
+        found = await self._etcd.call("/v3/kv/range", {"key": self._last}, RangeResponse)
         revision = _revision(found)
-        if self._told is None or question.again:
-            self._told = question.after
+        if self._delivered is None or request.again:
+            self._delivered = request.after
             self._watch.cancel()
         elif self._watched_at != self._etcd.at:
             self._watch.cancel()
-        elif self._told < revision:
-            self._count(0)
+        elif self._delivered < revision:
+            self._set_own_writes(0)
         else:  # nothing was written since
-            self._told = max(self._told, found.header.revision)
-        self._answer(Reached(question.round, revision, found.header.revision))
+            self._delivered = max(self._delivered, found.header.revision)
+        self._answer(Progress(request.round, revision, found.header.revision))
 
-    async def _follow(self) -> None:
+    async def _run_watch(self) -> None:
         while True:
             with anyio.CancelScope() as self._watch:
-                while self._told is None:
-                    await anyio.sleep_forever()  # until `_reach` has us begin
-                while (alone := self._alone) >= ALONE:
+                while self._delivered is None:
+                    await anyio.sleep_forever()  # until `_report_progress` has us begin
+                while (own_writes := self._own_writes) >= SOLE_WRITER_AFTER:
                     await anyio.sleep(PAUSE_S)
-                    if self._alone == alone:
-                        self._alone = 0
+                    if self._own_writes == own_writes:
+                        self._own_writes = 0
                 self._watched_at = self._etcd.at
                 try:
-                    async with aclosing(self._etcd.watch(*self._all, self._told + 1)) as watch:
+                    async with aclosing(self._etcd.watch(*self._all, self._delivered + 1)) as watch:
                         async for seen in watch:
-                            if seen.compact_revision and self._told is not None:
-                                self._answer(Lost(self._told))
-                                self._told = None
+                            if seen.compact_revision and self._delivered is not None:
+                                self._answer(HistoryCompacted(self._delivered))
+                                self._delivered = None
                                 self._watch.cancel()
-                            self._tell(seen.events)
+                            self._deliver(seen.events)
                 except EtcdError as error:
                     await self._back_off(error)
 
-    def _tell(self, events: Sequence[Event]) -> None:
-        """Tell what a watch has seen, and was not told yet. What was written in one transaction stays together."""
-        events = [event for event in events if event.kv.mod_revision > (self._told or 0)]
+    def _deliver(self, events: Sequence[Event]) -> None:
+        """Deliver the new events of the watch. The events of one transaction stay together."""
+        events = [event for event in events if event.kv.mod_revision > (self._delivered or 0)]
         entries: list[Entry] = []
         for index, event in enumerate(events):
             revision = event.kv.mod_revision
             if event.kv.key != self._last:
                 entries.append(self._entry(event.kv))
             is_last = index + 1 == len(events)
-            if is_last or (len(entries) >= NEWS_MAX and events[index + 1].kv.mod_revision != revision):
-                self._news(revision, entries)
+            if is_last or (len(entries) >= CHANGES_MAX and events[index + 1].kv.mod_revision != revision):
+                self._send_changes(revision, entries)
                 entries = []
 
-    def _news(self, revision: int, entries: Sequence[Entry]) -> None:
-        after, self._told = self._told or 0, revision
-        self._answer(News(after, revision, tuple(entries)))
+    def _send_changes(self, revision: int, entries: Sequence[Entry]) -> None:
+        after, self._delivered = self._delivered or 0, revision
+        self._answer(Changes(after, revision, tuple(entries)))
 
-    def _entry(self, found: Key) -> Entry:
+    def _entry(self, found: KeyValue) -> Entry:
         name = found.key.decode(errors="replace").removeprefix(self._keys)
         try:
             record = msgspec.msgpack.decode(found.value, type=Record) if found.value else None
@@ -273,12 +275,12 @@ def _unchanged(key: bytes, revision: int) -> dict[str, object]:
     return {"key": key, "target": "MOD", "result": "EQUAL", "mod_revision": revision}
 
 
-def _revision(found: Found) -> int:
+def _revision(found: RangeResponse) -> int:
     """When a key was written last; 0 if it is not there."""
     return found.kvs[0].mod_revision if found.kvs else 0
 
 
-async def speak(context: CompanionContext, options: EtcdOptions) -> None:
-    """Do what the engine of one pool asks, until cancelled."""
+async def run_companion(context: CompanionContext, options: EtcdOptions) -> None:
+    """Serve the engine of one pool until cancelled."""
     async with Gateway(options) as etcd:
         await Companion(context, etcd, options.prefix).run()

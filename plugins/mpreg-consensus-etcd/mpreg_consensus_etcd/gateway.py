@@ -1,7 +1,7 @@
-"""Speaks to etcd over its JSON gateway: the paths below `/v3` on the ports of clients.
+"""Client of etcd's JSON gateway: the paths below `/v3` on the client ports.
 
-msgspec turns bytes into base64, and numbers in quotes into numbers, as the gateway has them. httpcore2 is what httpx2
-is made of. It takes a third less time for a request.
+msgspec encodes bytes as base64 and decodes quoted numbers, as the gateway requires. httpcore2, the layer below httpx2,
+takes a third less time for a request.
 """
 
 import ssl
@@ -28,10 +28,10 @@ MEANINGS = {
     "authentication failed": "it does not know this user with this password",
     "too many requests": "it has too much to do",
 }
-"""What etcd answers -> what that means, and what to do."""
+"""Text of an etcd error -> its cause and remedy."""
 
 FAILURES = httpcore2.TimeoutException, httpcore2.NetworkError, httpcore2.ProtocolError
-"""What httpcore2 raises if a server or the way to it fails."""
+"""Exceptions of httpcore2 for a failed server or network."""
 
 UNAVAILABLE, UNAUTHENTICATED = 14, 16
 """Codes of gRPC: ask another endpoint, and ask for another token."""
@@ -41,7 +41,7 @@ class EtcdError(Exception):
     """etcd refused, or does not answer."""
 
 
-class Key(Struct, frozen=True):
+class KeyValue(Struct, frozen=True):
     """A key of etcd. Without a value if it was removed."""
 
     key: bytes
@@ -49,49 +49,49 @@ class Key(Struct, frozen=True):
     value: bytes = b""
 
 
-class Header(Struct, frozen=True):
-    """How far the whole store is."""
+class ResponseHeader(Struct, frozen=True):
+    """The revision of the store."""
 
     revision: int = 0
 
 
-class Found(Struct, frozen=True):
-    """The answer to a range."""
+class RangeResponse(Struct, frozen=True):
+    """Response to a range request."""
 
-    header: Header
-    kvs: tuple[Key, ...] = ()
+    header: ResponseHeader
+    kvs: tuple[KeyValue, ...] = ()
     more: bool = False
 
 
-class Put(Struct, frozen=True):
-    """The answer to a write: the key as it was before, if that was asked."""
+class PutResponse(Struct, frozen=True):
+    """Response to a put, with the previous key-value if it was requested."""
 
-    prev_kv: Key = Key(b"")
-
-
-class Part(Struct, frozen=True):
-    """One answer of a transaction."""
-
-    response_put: Put | None = None
-    response_txn: "Done | None" = None
-    response_range: Found | None = None
+    prev_kv: KeyValue = KeyValue(b"")
 
 
-class Done(Struct, frozen=True):
-    """The answer to a transaction."""
+class ResponseOp(Struct, frozen=True):
+    """The response to one operation of a transaction."""
 
-    header: Header = Header()
+    response_put: PutResponse | None = None
+    response_txn: "TxnResponse | None" = None
+    response_range: RangeResponse | None = None
+
+
+class TxnResponse(Struct, frozen=True):
+    """Response to a transaction."""
+
+    header: ResponseHeader = ResponseHeader()
     succeeded: bool = False
-    responses: tuple[Part, ...] = ()
+    responses: tuple[ResponseOp, ...] = ()
 
 
 class Event(Struct, frozen=True):
     """A key was written or removed."""
 
-    kv: Key
+    kv: KeyValue
 
 
-class Watched(Struct, frozen=True):
+class WatchResponse(Struct, frozen=True):
     """A message of a watch."""
 
     events: tuple[Event, ...] = ()
@@ -100,7 +100,7 @@ class Watched(Struct, frozen=True):
     cancel_reason: str = ""
 
 
-class Refusal(Struct, frozen=True):
+class ErrorResponse(Struct, frozen=True):
     """An error. Its text has another name in etcd 3.4 than in later versions."""
 
     code: int = 0
@@ -108,21 +108,21 @@ class Refusal(Struct, frozen=True):
     error: str = ""
 
 
-class Line(Struct, frozen=True):
+class StreamLine(Struct, frozen=True):
     """A line of a stream."""
 
-    result: Watched | None = None
+    result: WatchResponse | None = None
     error: Any = None
 
 
-class Token(Struct, frozen=True):
-    """The answer to a log-in."""
+class AuthResponse(Struct, frozen=True):
+    """Response to an authentication request."""
 
     token: str
 
 
 class Gateway:
-    """`at` is the endpoint that is asked. If it does not answer, the next one is."""
+    """HTTP client with failover. `at` is the index of the current endpoint."""
 
     def __init__(self, options: EtcdOptions) -> None:
         self.at = 0
@@ -145,15 +145,15 @@ class Gateway:
         await self._connections.__aexit__(*error)
 
     async def call(self, path: str, body: Any, kind: type[T]) -> T:
-        """Ask, at each endpoint if need be. So ask only what may be done twice. Raises `EtcdError`."""
+        """Send a request, trying each endpoint if needed. It must be idempotent. Raises `EtcdError`."""
         why = ""
         for _ in self._endpoints:
             at = self.at
             try:
                 return await self._post(path, body, kind)
             except FAILURES as error:
-                why = self._words(error)
-            except _ElsewhereError as error:
+                why = self._describe(error)
+            except _FailoverError as error:
                 why = str(error)
             if self.at == at:  # nobody else has moved on meanwhile
                 self.at = (at + 1) % len(self._endpoints)
@@ -161,14 +161,14 @@ class Gateway:
 
     async def _post(self, path: str, body: Any, kind: type[T]) -> T:
         for is_last in (False, True):
-            if self._options.username and not self._token and kind is not Token:
+            if self._options.username and not self._token and kind is not AuthResponse:
                 await self._log_in()
             response = await self._connections.request("POST", **self._request(path, body, self._time))
             if response.status == OK:
-                return _answer(response.content, kind)
-            refusal = _refusal(response.content)
-            if refusal.code != UNAUTHENTICATED or is_last or not self._token:
-                raise _error(refusal, response.status)
+                return _decode_response(response.content, kind)
+            failure = _decode_error(response.content)
+            if failure.code != UNAUTHENTICATED or is_last or not self._token:
+                raise _error(failure, response.status)
             self._token = ""  # it is too old
         raise AssertionError
 
@@ -183,10 +183,10 @@ class Gateway:
     async def _log_in(self) -> None:
         password = Path(self._options.password_file).read_text(encoding="utf-8-sig").strip()
         body = {"name": self._options.username, "password": password}
-        self._token = (await self._post("/v3/auth/authenticate", body, Token)).token
+        self._token = (await self._post("/v3/auth/authenticate", body, AuthResponse)).token
 
-    async def watch(self, begin: bytes, end: bytes, revision: int) -> AsyncGenerator[Watched, None]:
-        """All that happens to the keys from `begin` to `end`, from a revision on. Raises `EtcdError`."""
+    async def watch(self, begin: bytes, end: bytes, revision: int) -> AsyncGenerator[WatchResponse, None]:
+        """Yield the changes of the keys from `begin` to `end`, from a revision on. Raises `EtcdError`."""
         create = {"key": begin, "range_end": end, "start_revision": revision}
         request = self._request("/v3/watch", {"create_request": create}, self._time | {"read": None})
         rest = b""
@@ -197,28 +197,28 @@ class Gateway:
                     for line in lines:
                         yield _watched(line)
         except FAILURES as error:
-            raise EtcdError(self._words(error)) from error
-        raise EtcdError(str(_error(_refusal(rest), response.status)) if rest else "it ended a watch")
+            raise EtcdError(self._describe(error)) from error
+        raise EtcdError(str(_error(_decode_error(rest), response.status)) if rest else "it ended a watch")
 
-    def _words(self, error: Exception) -> str:
+    def _describe(self, error: Exception) -> str:
         if isinstance(error, httpcore2.TimeoutException):
             return f"it does not answer within {self._options.timeout:g} s"
         return f"it cannot be reached: {str(error) or type(error).__name__}"
 
 
-class _ElsewhereError(EtcdError):
-    """Another endpoint may know better."""
+class _FailoverError(EtcdError):
+    """A failure that another endpoint may not have."""
 
 
-def _answer(content: bytes, kind: type[T]) -> T:
+def _decode_response(content: bytes, kind: type[T]) -> T:
     try:
         return msgspec.json.decode(content, type=kind, strict=False)
     except msgspec.MsgspecError as error:
-        raise _ElsewhereError(f"this is no etcd, or one older than 3.4: {error}") from error
+        raise _FailoverError(f"this is no etcd, or one older than 3.4: {error}") from error
 
 
-def _watched(line: bytes) -> Watched:
-    seen = msgspec.json.decode(line, type=Line, strict=False)
+def _watched(line: bytes) -> WatchResponse:
+    seen = msgspec.json.decode(line, type=StreamLine, strict=False)
     if seen.result is None:
         raise EtcdError(f"it refused a watch: {seen.error}")
     if seen.result.canceled and not seen.result.compact_revision:
@@ -226,16 +226,16 @@ def _watched(line: bytes) -> Watched:
     return seen.result
 
 
-def _refusal(content: bytes) -> Refusal:
+def _decode_error(content: bytes) -> ErrorResponse:
     try:
-        return msgspec.json.decode(content, type=Refusal)
+        return msgspec.json.decode(content, type=ErrorResponse)
     except msgspec.MsgspecError:
-        return Refusal(message=content[:200].decode(errors="replace"))
+        return ErrorResponse(message=content[:200].decode(errors="replace"))
 
 
-def _error(refusal: Refusal, status: int) -> EtcdError:
-    text = _meaning(refusal.message or refusal.error or f"it answered {status}")
-    return _ElsewhereError(text) if refusal.code == UNAVAILABLE else EtcdError(text)
+def _error(failure: ErrorResponse, status: int) -> EtcdError:
+    text = _meaning(failure.message or failure.error or f"it answered {status}")
+    return _FailoverError(text) if failure.code == UNAVAILABLE else EtcdError(text)
 
 
 def _meaning(text: str) -> str:

@@ -1,19 +1,18 @@
-"""The engine `etcd`: pure. It asks etcd to write decisions, and tells what etcd's log says.
+"""The `etcd` engine: a pure machine that requests writes from etcd and reports what etcd's history shows.
 
-**A write is conditional**: it names the last revision of the key that this node knows. etcd takes it only if that is
-still the last one. So a write may be sent twice, and a late copy does no harm.
+**Writes are compare-and-swap** on the key's last revision known here. So a write may be sent twice, and a late copy
+does no harm.
 
-**The news decide.** Nothing is decided until it comes in the stream of all that was written in the pool, in etcd's
-order. This is the same stream at every member. If somebody else wrote the key first, the news say so, and the write is
-sent again behind that one.
+**The watch decides.** A proposal is decided only when it appears in the stream of the pool's changes, which is the same
+at every member. If another write came first, the proposal is sent again on top of that one.
 
-**A read** asks how far etcd is, and waits until the news have come so far.
+**A linearizable read** gets the pool's current revision, and waits until the stream has reached it.
 
-**A pool changes to this engine node by node.** As long as most members use another one, they may decide without etcd.
-So this one waits.
+**A pool changes to this engine node by node.** While most members use another engine, they may decide without etcd. So
+this one waits.
 
-If etcd was compacted before this node heard all news, it loads the last decisions of all keys. Then it cannot know any
-more whether an open write of its own was taken and overwritten since. Such a proposal ends as `timeout`.
+If etcd compacts changes that this node has not seen, the node loads the last decisions of all keys. It then cannot know
+whether a pending write of its own succeeded and was overwritten. Such a proposal ends as `timeout`.
 """
 
 from collections import deque
@@ -21,27 +20,27 @@ from collections.abc import Sequence
 
 from msgspec import Struct
 
-from mpreg_consensus_etcd.asks import (
+from mpreg_consensus_etcd.closure import Closure
+from mpreg_consensus_etcd.compaction import NO_HORIZON, Compaction
+from mpreg_consensus_etcd.messages import (
     BEGIN,
     END,
-    Answer,
+    Changes,
     Entry,
-    Follow,
+    Failure,
+    KeyMissing,
     Load,
-    Missing,
-    News,
     Page,
-    Reached,
+    Progress,
     Record,
-    Touch,
-    Trouble,
+    Response,
+    Watch,
     Write,
+    WriteProbe,
 )
-from mpreg_consensus_etcd.beginning import Beginning
-from mpreg_consensus_etcd.closing import Closing
-from mpreg_consensus_etcd.compaction import NO_HORIZON, Compaction
 from mpreg_consensus_etcd.options import EtcdOptions
-from mpreg_consensus_etcd.waiting import Open, Reads
+from mpreg_consensus_etcd.pending import PendingProposal, PendingReads
+from mpreg_consensus_etcd.takeover import Takeover
 from mpreg_core import (
     NOTHING,
     Ask,
@@ -65,20 +64,19 @@ from mpreg_core.toolbox import COMPACTION_KEY, ENGINE_KEYS_MAX, overtaken_at
 
 LATE_NS = ns(0.01)
 KEYS_MAX = ENGINE_KEYS_MAX
-NEVER_NS = 1 << 63
 RECENT = 100
 RETRY_NS = ns(0.5)
-"""Every question may be lost: it is asked again after this time."""
+"""Retry interval: any request may be lost."""
 
-LOOK_NS = ns(2.0)
-"""How often an idle engine asks whether etcd is there."""
+IDLE_POLL_NS = ns(2.0)
+"""Interval at which an idle engine checks that etcd responds."""
 
 ABSENT = 0, 0
 """The revision and the index of a key that is not there."""
 
 
 class Snapshot(Struct, frozen=True):
-    """`revision`: all that etcd wrote up to it is known here."""
+    """Status for operators. All writes up to `revision` are known here."""
 
     revision: int
     keys: int
@@ -89,37 +87,39 @@ class Snapshot(Struct, frozen=True):
 
 
 class Etcd:
-    """`_known` has the last revision and index of each key. While keys are loaded, `_loaded` has those so far.
+    """One pool's engine on one node. `_known` maps each key to its last revision and decision index.
 
-    `_compaction` belongs to `_known`, and `_reloaded` to `_loaded`.
+    During a load, `_loaded` collects its replacement; otherwise it is None. `_compaction` belongs to `_known`, and
+    `_reloaded` to `_loaded`.
     """
 
     def __init__(self, context: ConsensusContext, options: EtcdOptions) -> None:
         self._options = options
         self._silence_ns = ns(options.timeout)
-        self._revision = self._heard_of = 0  # `_heard_of`: news that came before those between
+        self._revision = self._highest_seen = 0  # `_highest_seen`: of changes that came after a gap
         self._known: dict[str, tuple[int, int]] = {}
         self._loaded: dict[str, tuple[int, int]] | None = {}
         self._me = context.me.id
         self._compaction, self._reloaded = Compaction(self._me), Compaction(self._me)
         self._cursor = ""
-        self._open: dict[str, Open] = {}
-        self._waiting: dict[str, dict[str, Open]] = {}  # by key: the first one is being written
-        self._reads = Reads()
+        self._open: dict[str, PendingProposal] = {}
+        self._waiting: dict[str, dict[str, PendingProposal]] = {}  # by key: the first one is being written
+        self._reads = PendingReads()
         self._ended: deque[ProposalView] = deque(maxlen=RECENT)
         self._voters: tuple[NodeId, ...] = ()
-        self._mine = _engine(context.me)
-        self._strange: dict[NodeId, bool] = {}  # whether a member uses another engine
+        self._engine_name = _engine(context.me)
+        self._uses_other_engine: dict[NodeId, bool] = {}
+
         self._is_early = False
         self._is_first = context.follows is None
-        self._beginning = Beginning(context)
+        self._takeover = Takeover(context)
         self._has_memory = bool(context.records)
-        self._closing = Closing(context)
-        self._heard_ns = context.now_ns
-        self._silent = self._troubled = self._refused = ""
+        self._closure = Closure(context)
+        self._last_response_ns = context.now_ns
+        self._silent = self._read_error = self._write_error = ""
         self._due_ns = context.now_ns
 
-    # what this node wants
+    # local requests
 
     def on_proposal(self, now_ns: int, proposal: Proposal) -> Effects:
         if proposal.id in self._open:
@@ -127,30 +127,30 @@ class Etcd:
         is_new = proposal.key not in self._known
         if len(self._open) >= self._options.max_proposals or (is_new and len(self._known) >= KEYS_MAX):
             return [self._end(now_ns, proposal, "rejected", 0)]
-        made = self._open[proposal.id] = Open(proposal, now_ns + proposal.timeout_ns)
+        pending = self._open[proposal.id] = PendingProposal(proposal, now_ns + proposal.timeout_ns)
         queue = self._waiting.setdefault(proposal.key, {})
-        queue[proposal.id] = made
+        queue[proposal.id] = pending
         self._wake(now_ns + min(RETRY_NS, proposal.timeout_ns))
         return self._write(now_ns, proposal.key) if len(queue) == 1 else NOTHING
 
     def on_read(self, now_ns: int, read: str, timeout_ns: int) -> Effects:
-        if len(self._reads) >= self._options.max_proposals or self._closing.is_over:
+        if len(self._reads) >= self._options.max_proposals or self._closure.is_over:
             return [Emit(ReadDone(read, False, "the pool has another engine, or too many reads wait"))]
         self._wake(now_ns + min(RETRY_NS, timeout_ns))
-        return self._follow() if self._reads.add(read, now_ns + timeout_ns) else NOTHING
+        return self._watch() if self._reads.add(read, now_ns + timeout_ns) else NOTHING
 
     def _write(self, now_ns: int, key: str) -> list[Effect]:
-        """Have the first proposal for a key written that still can be. Reject those before it."""
+        """Write the key's first queued proposal whose condition holds, and reject those before it."""
         effects: list[Effect] = []
-        can_write = self._loaded is None and self._is_open and not self._closing.is_due
+        can_write = self._loaded is None and self._is_active and not self._closure.is_due
         while can_write and (queue := self._waiting.get(key)):
-            made, (revision, index) = next(iter(queue.values())), self._known.get(key, ABSENT)
-            proposal = made.proposal
+            pending, (revision, index) = next(iter(queue.values())), self._known.get(key, ABSENT)
+            proposal = pending.proposal
             horizon, compacted = self._compaction.horizon, None if revision else self._compaction.revision
             overtaken = overtaken_at(proposal, index, horizon)
             if not overtaken:
-                if (made.before, made.compacted) != (revision, compacted) or now_ns - made.asked_ns >= RETRY_NS:
-                    made.before, made.compacted, made.asked_ns = revision, compacted, now_ns
+                if (pending.before, pending.compacted) != (revision, compacted) or now_ns - pending.sent_ns >= RETRY_NS:
+                    pending.before, pending.compacted, pending.sent_ns = revision, compacted, now_ns
                     record = Record(max(index or horizon.floor, proposal.above) + 1, proposal)
                     effects.append(Ask(Write(revision, record, compacted)))
                 break
@@ -158,35 +158,35 @@ class Etcd:
             effects.append(self._end(now_ns, proposal, "rejected", overtaken))
         return effects
 
-    def _follow(self, *, again: bool = False) -> list[Effect]:
-        """Ask for news, and how far etcd is. If nothing is known yet, load everything first."""
+    def _watch(self, *, again: bool = False) -> list[Effect]:
+        """Request changes and progress, or the next page if a load is under way."""
         if self._loaded is not None:
             return [Ask(Load(self._cursor))]
-        return [Ask(Follow(self._revision, self._reads.begin(), again))]
+        return [Ask(Watch(self._revision, self._reads.begin(), again))]
 
     def on_close(self, now_ns: int) -> Effects:
-        self._closing.is_due = True
+        self._closure.is_due = True
         self._wake(now_ns + RETRY_NS)
-        return self._close(now_ns) or [Ask(self._closing.write(now_ns, self._voters))]
+        return self._close(now_ns) or [Ask(self._closure.write(now_ns, self._voters))]
 
     def decided(self) -> Sequence[Decided]:
-        return self._closing.decided()
+        return self._closure.decided()
 
     @property
-    def _is_open(self) -> bool:
-        """True if this engine may decide: not the one before it, nor the next one."""
-        return not (self._is_early or self._beginning.is_open or self._closing.is_known)
+    def _is_active(self) -> bool:
+        """True if this engine may decide: the previous one has handed over, and it is not closed."""
+        return not (self._is_early or self._takeover.is_pending or self._closure.is_known)
 
     def _close(self, now_ns: int) -> list[Effect]:
-        """Say that this engine has ended, if all that was decided is known here."""
-        closing = self._closing
-        if not closing.is_due or not closing.is_known or self._loaded is not None:
+        """Emit `Closed` once all decisions are known here."""
+        closure = self._closure
+        if not closure.is_due or not closure.is_known or self._loaded is not None:
             return []
-        if not closing.has_all:
-            closing.has_all = True
+        if not closure.has_all:
+            closure.has_all = True
             return self._load()
         effects = list[Effect]()
-        for proposal in [made.proposal for made in self._open.values()]:
+        for proposal in [pending.proposal for pending in self._open.values()]:
             index, is_queued = (
                 self._known.get(proposal.key, ABSENT)[1],
                 proposal.id in self._waiting.get(proposal.key, {}),
@@ -198,50 +198,50 @@ class Etcd:
             else:
                 continue
             self._drop(proposal)
-        return [*effects, Emit(self._closing.told(self._reads.overdue(NEVER_NS)))]
+        return [*effects, Emit(self._closure.finish(self._reads.take_all()))]
 
-    # what etcd says
+    # responses
 
-    def on_answer(self, now_ns: int, answer: Answer) -> Effects:
-        if isinstance(answer, Trouble):
+    def on_answer(self, now_ns: int, answer: Response) -> Effects:
+        if isinstance(answer, Failure):
             if answer.writing:
-                self._refused = answer.why
+                self._write_error = answer.why
             else:
-                self._troubled = answer.why
+                self._read_error = answer.why
             return NOTHING
-        self._heard_ns, self._silent, self._troubled = now_ns, "", ""
+        self._last_response_ns, self._silent, self._read_error = now_ns, "", ""
         if isinstance(answer, Page):
             return self._on_page(now_ns, answer)
         if self._loaded is not None:
             return NOTHING
-        if isinstance(answer, News):
-            return self._on_news(now_ns, answer)
-        if isinstance(answer, Reached):
-            return self._on_reached(answer)
-        if isinstance(answer, Missing):
+        if isinstance(answer, Changes):
+            return self._on_changes(now_ns, answer)
+        if isinstance(answer, Progress):
+            return self._on_progress(answer)
+        if isinstance(answer, KeyMissing):
             if self._known.get(answer.key, ABSENT)[0] == answer.before:
                 self._known.pop(answer.key, None)
                 self._compaction.learn(Entry(answer.key, 0, None))
             return self._write(now_ns, answer.key)
-        if answer.after != self._revision:  # it was about an earlier question
+        if answer.after != self._revision:  # it belongs to an earlier watch
             return NOTHING
         return self._load()
 
     def _load(self) -> list[Effect]:
         self._loaded, self._reloaded, self._cursor = {}, Compaction(self._me), ""
-        return self._follow()
+        return self._watch()
 
-    def _on_news(self, now_ns: int, news: News) -> Effects:
-        if news.after > self._revision:  # some were lost, or are late
-            self._heard_of = max(self._heard_of, news.revision)
+    def _on_changes(self, now_ns: int, changes: Changes) -> Effects:
+        if changes.after > self._revision:  # some were lost, or are late
+            self._highest_seen = max(self._highest_seen, changes.revision)
             self._wake(now_ns + LATE_NS)
             return NOTHING
-        if news.revision <= self._revision:
+        if changes.revision <= self._revision:
             return NOTHING
-        self._revision, self._refused = news.revision, ""
+        self._revision, self._write_error = changes.revision, ""
         horizon = self.horizon()
-        effects = self._learn(now_ns, self._known, news.entries)
-        keys = dict.fromkeys(entry.key for entry in news.entries)
+        effects = self._learn(now_ns, self._known, changes.entries)
+        keys = dict.fromkeys(entry.key for entry in changes.entries)
         if self.horizon().floor != horizon.floor:
             effects.append(Emit(Compacted(self.horizon().floor)))
         for key in list(self._waiting) if COMPACTION_KEY in keys else keys:
@@ -249,34 +249,34 @@ class Etcd:
         return [*effects, *self._compact(now_ns), *self._done_reads(), *self._close(now_ns)]
 
     def _compact(self, now_ns: int) -> list[Effect]:
-        if self._loaded is not None or not self._is_open or self._closing.is_due:
+        if self._loaded is not None or not self._is_active or self._closure.is_due:
             return []
-        turn = self._voters.index(self._me) if self._me in self._voters else len(self._voters)
-        return self._compaction.go_on(now_ns, turn, self._known)
+        rank = self._voters.index(self._me) if self._me in self._voters else len(self._voters)
+        return self._compaction.advance(now_ns, rank, self._known)
 
     def _learn(self, now_ns: int, known: dict[str, tuple[int, int]], entries: Sequence[Entry]) -> list[Effect]:
-        """These keys were written, or loaded."""
-        beginning, was_open = self._beginning, self._beginning.is_open
-        self._closing.learn(entries)
+        """Apply entries that were watched or loaded."""
+        takeover, was_pending = self._takeover, self._takeover.is_pending
+        self._closure.learn(entries)
         effects: list[Effect] = []
         for entry in entries:
-            beginning.learn(entry.key)
-            effects += self._take(now_ns, known, entry)
-        if was_open and self._loaded is None:
-            for key in () if beginning.is_open else list(self._waiting):
+            takeover.learn(entry.key)
+            effects += self._apply_entry(now_ns, known, entry)
+        if was_pending and self._loaded is None:
+            for key in () if takeover.is_pending else list(self._waiting):
                 effects += self._write(now_ns, key)
-            effects += beginning.go_on(now_ns)
+            effects += takeover.advance(now_ns)
         return effects
 
-    def _on_reached(self, reached: Reached) -> Effects:
-        again = self._reads.reached(reached.round, reached.revision)
+    def _on_progress(self, progress: Progress) -> Effects:
+        again = self._reads.reached(progress.round, progress.revision)
         effects = self._done_reads()
-        if self._revision >= reached.revision:  # what was written since belongs to others
-            self._revision = max(self._revision, reached.store)
-        return [*effects, *self._follow()] if again else effects
+        if self._revision >= progress.revision:  # what was written since belongs to others
+            self._revision = max(self._revision, progress.store)
+        return [*effects, *self._watch()] if again else effects
 
-    def _take(self, now_ns: int, known: dict[str, tuple[int, int]], entry: Entry) -> list[Effect]:
-        """A key was written. Tell the decision, unless it was told before."""
+    def _apply_entry(self, now_ns: int, known: dict[str, tuple[int, int]], entry: Entry) -> list[Effect]:
+        """Record a write, and report its decision unless that was done before."""
         if entry.key in (BEGIN, END):
             return []
         if entry.revision <= known.get(entry.key, ABSENT)[0]:  # a page was newer
@@ -285,74 +285,74 @@ class Etcd:
         if entry.record is None:
             known.pop(entry.key, None)
             return []
-        told = self._known.get(entry.key, ABSENT)[0]
+        reported = self._known.get(entry.key, ABSENT)[0]
         known[entry.key] = entry.revision, entry.record.index
-        if entry.revision <= told or entry.key == COMPACTION_KEY:
+        if entry.revision <= reported or entry.key == COMPACTION_KEY:
             return []
         self._drop(entry.record.proposal)
         return [self._end(now_ns, entry.record.proposal, "committed", entry.record.index)]
 
     def _on_page(self, now_ns: int, page: Page) -> Effects:
-        if self._loaded is None or page.cursor != self._cursor or page.revision < self._closing.revision:
+        if self._loaded is None or page.cursor != self._cursor or page.revision < self._closure.revision:
             return NOTHING
         if not page.cursor:
-            self._revision = page.revision  # what is written from now on comes again as news
+            self._revision = page.revision  # later writes arrive through the watch
         effects = self._learn(now_ns, self._loaded, page.entries)
         self._cursor = page.next
         if page.next:
-            return [*effects, *self._follow()]
+            return [*effects, *self._watch()]
         self._known, self._loaded, self._compaction = self._loaded, None, self._reloaded
         if floor := self.horizon().floor:
             effects.append(Emit(Compacted(floor)))
         for key, queue in list(self._waiting.items()):
-            made = next(iter(queue.values()))
-            is_compacted = made.compacted not in (None, self._compaction.revision)
-            if is_compacted or made.before not in (-1, self._known.get(key, ABSENT)[0]):
-                self._unqueue(made.proposal)  # nobody knows any more whether it was written: let it time out
+            pending = next(iter(queue.values()))
+            is_compacted = pending.compacted not in (None, self._compaction.revision)
+            if is_compacted or pending.before not in (-1, self._known.get(key, ABSENT)[0]):
+                self._unqueue(pending.proposal)  # nobody knows any more whether it was written: let it time out
             effects += self._write(now_ns, key)
-        return [*effects, *self._beginning.go_on(now_ns), *self._close(now_ns), *self._follow()]
+        return [*effects, *self._takeover.advance(now_ns), *self._close(now_ns), *self._watch()]
 
     # time
 
     def on_deadline(self, now_ns: int) -> Effects:
-        is_behind, self._heard_of = self._heard_of > self._revision, 0
-        is_idle = self._loaded is None and not (self._reads or is_behind) and now_ns - self._heard_ns < RETRY_NS
-        effects = [] if is_idle else self._follow(again=is_behind)
-        if now_ns - self._heard_ns > LOOK_NS + self._silence_ns:
+        is_behind, self._highest_seen = self._highest_seen > self._revision, 0
+        is_idle = self._loaded is None and not (self._reads or is_behind) and now_ns - self._last_response_ns < RETRY_NS
+        effects = [] if is_idle else self._watch(again=is_behind)
+        if now_ns - self._last_response_ns > IDLE_POLL_NS + self._silence_ns:
             self._silent = "it does not answer"
-        if self._refused:
-            effects.append(Ask(Touch()))
+        if self._write_error:
+            effects.append(Ask(WriteProbe()))
         if self._loaded is None:
-            effects += [*self._beginning.go_on(now_ns), *self._compact(now_ns)]
-        if self._closing.is_due:
-            effects.append(Ask(self._closing.write(now_ns, self._voters)))
-        for made in [made for made in self._open.values() if made.until_ns <= now_ns]:
-            self._drop(made.proposal)
-            effects.append(self._end(now_ns, made.proposal, "timeout", 0))
+            effects += [*self._takeover.advance(now_ns), *self._compact(now_ns)]
+        if self._closure.is_due:
+            effects.append(Ask(self._closure.write(now_ns, self._voters)))
+        for pending in [pending for pending in self._open.values() if pending.until_ns <= now_ns]:
+            self._drop(pending.proposal)
+            effects.append(self._end(now_ns, pending.proposal, "timeout", 0))
         for key in list(self._waiting):
             effects += self._write(now_ns, key)
         why = f"etcd did not answer in time: {self.health() or 'it is slow'}"
         effects += [Emit(ReadDone(read, False, why)) for read in self._reads.overdue(now_ns)]
-        ends = [made.until_ns for made in self._open.values()] + self._reads.ends()
-        busy = bool(ends) or self._loaded is not None or self._closing.is_due or self._beginning.is_open
-        self._due_ns = max(now_ns + 1, min([now_ns + (RETRY_NS if busy else LOOK_NS), *ends]))
+        ends = [pending.until_ns for pending in self._open.values()] + self._reads.ends()
+        busy = bool(ends) or self._loaded is not None or self._closure.is_due or self._takeover.is_pending
+        self._due_ns = max(now_ns + 1, min([now_ns + (RETRY_NS if busy else IDLE_POLL_NS), *ends]))
         return effects
 
     def next_deadline(self) -> int | None:
-        return None if self._closing.is_over else self._due_ns
+        return None if self._closure.is_over else self._due_ns
 
     def _wake(self, at_ns: int) -> None:
         self._due_ns = min(self._due_ns, at_ns)
 
-    # what is over
+    # completion
 
     def _done_reads(self) -> list[Effect]:
-        if not self._is_open:  # another engine may have decided more
+        if not self._is_active:  # another engine may have decided more
             return []
         return [Emit(ReadDone(read, True)) for read in self._reads.done(self._revision)]
 
     def _drop(self, proposal: Proposal) -> None:
-        """A proposal is not open any more, if it was."""
+        """Remove a proposal from the pending ones."""
         if self._open.pop(proposal.id, None) is not None:
             self._unqueue(proposal)
 
@@ -363,35 +363,35 @@ class Etcd:
         if not queue:
             self._waiting.pop(proposal.key, None)
 
-    def _end(self, now_ns: int, made: Proposal, status: str, index: int) -> Emit:
-        self._ended.append(ProposalView(made, status, {}, 0, 0, now_ns))
-        return Emit(Decided(made.id, made.key, made.value, made.proposer, status, {}, index))  # type: ignore[arg-type]
+    def _end(self, now_ns: int, proposal: Proposal, status: str, index: int) -> Emit:
+        self._ended.append(ProposalView(proposal, status, {}, 0, 0, now_ns))
+        return Emit(Decided(proposal.id, proposal.key, proposal.value, proposal.proposer, status, {}, index))  # type: ignore[arg-type]
 
-    # what others may know
+    # queries and membership
 
     def health(self) -> str:
         if self._is_early:
             return "most members use another engine: it decides until they have this one, too"
-        why = self._troubled or self._silent or self._refused
+        why = self._read_error or self._silent or self._write_error
         return f"etcd at {', '.join(self._options.endpoints)}: {why}" if why else ""
 
     def horizon(self) -> Horizon:
-        """It covers nothing until etcd has all keys of the engine before: a key that it lacks may be on its way."""
-        return NO_HORIZON if self._beginning.is_open else self._compaction.horizon
+        """Return the horizon. It is empty during the takeover, because an absent key may still arrive."""
+        return NO_HORIZON if self._takeover.is_pending else self._compaction.horizon
 
     def holds(self, key: str) -> bool:
         return key in self._known
 
     def proposals(self) -> Sequence[ProposalView]:
-        pending = (ProposalView(made.proposal, "pending", {}, 0, 0) for made in self._open.values())
-        return [*self._ended, *pending]
+        views = (ProposalView(pending.proposal, "pending", {}, 0, 0) for pending in self._open.values())
+        return [*self._ended, *views]
 
     def snapshot(self) -> Struct:
         is_loading = self._loaded is not None
         return Snapshot(self._revision, len(self._known), len(self._open), len(self._reads), is_loading, self.health())
 
     def voters(self) -> Sequence[NodeId]:
-        """Nobody votes. These members look after the leases of the pool."""
+        """Return the members that manage the pool's leases. This engine has no votes."""
         return self._voters
 
     def forgetful(self) -> Sequence[NodeId]:
@@ -402,7 +402,7 @@ class Etcd:
         if self._has_memory:
             return NOTHING
         self._has_memory = True
-        return [Persist(1, b"here")]  # a later life knows by it that this node keeps its records
+        return [Persist(1, b"here")]  # shows a later process run that this node keeps its journal
 
     def may_leave(self) -> bool:
         return True
@@ -410,14 +410,14 @@ class Etcd:
     def on_members(self, now_ns: int, members: Sequence[Member]) -> Effects:
         for member in members:
             if member.status == "left":
-                self._strange.pop(member.id, None)
+                self._uses_other_engine.pop(member.id, None)
             else:
-                self._strange[member.id] = _engine(member) != self._mine
-        self._is_early = self._is_first and 2 * sum(self._strange.values()) > len(self._strange)
-        self._closing.on_members(members)
+                self._uses_other_engine[member.id] = _engine(member) != self._engine_name
+        self._is_early = self._is_first and 2 * sum(self._uses_other_engine.values()) > len(self._uses_other_engine)
+        self._closure.on_members(members)
         return NOTHING
 
-    # what an engine without votes has no use for
+    # inputs that this engine ignores
 
     def on_vote(self, now_ns: int, proposal: str, yes: bool) -> Effects:
         return NOTHING

@@ -1,6 +1,6 @@
-"""etcd as the simulator knows it: the pool's part of one store, as a pure machine.
+"""A model of etcd for the simulator: one pool's part of the store, as a pure machine.
 
-`tests/unit/plugins/consensus_etcd` asks the model and a real etcd the same, and compares the answers.
+`tests/unit/plugins/consensus_etcd` sends the same requests to the model and a real etcd, and compares the responses.
 """
 
 from collections import deque
@@ -8,20 +8,20 @@ from collections.abc import Sequence
 
 from msgspec import Struct
 
-from mpreg_consensus_etcd.asks import (
+from mpreg_consensus_etcd.messages import (
     END,
-    Answer,
+    Changes,
     Delete,
     Entry,
-    Follow,
+    HistoryCompacted,
+    KeyMissing,
     Load,
-    Lost,
-    Missing,
-    News,
     Page,
-    Reached,
-    Touch,
+    Progress,
+    Response,
+    Watch,
     Write,
+    WriteProbe,
 )
 from mpreg_core import NodeId
 from mpreg_core.toolbox import COMPACTION_KEY
@@ -37,16 +37,16 @@ class Model:
         self._page_keys = page_keys
         self.revision = 1
         self.keys: dict[str, Entry] = {}
-        self.history: deque[News] = deque(maxlen=HISTORY)
+        self.history: deque[Changes] = deque(maxlen=HISTORY)
         self._followers: dict[NodeId, None] = {}
 
-    def on_ask(self, now_ns: int, sender: NodeId, question: Struct) -> Sequence[tuple[NodeId, Answer]]:
-        if isinstance(question, Follow):
+    def on_ask(self, now_ns: int, sender: NodeId, question: Struct) -> Sequence[tuple[NodeId, Response]]:
+        if isinstance(question, Watch):
             self._followers[sender] = None
             return [(sender, answer) for answer in self._since(question)]
         if isinstance(question, Load):
             return [(sender, self._page(question.cursor))]
-        if isinstance(question, Touch):
+        if isinstance(question, WriteProbe):
             return self._written(())
         if isinstance(question, Delete):
             if END in self.keys or question.before != self._revision_of(question.key):
@@ -58,7 +58,7 @@ class Model:
         held = self.keys.get(key)
         is_late = question.compacted not in (None, self._revision_of(COMPACTION_KEY))
         if END in self.keys or is_late or before != self._revision_of(key):
-            missing = [(sender, Missing(key, before))] if held is None else []
+            missing = [(sender, KeyMissing(key, before))] if held is None else []
             return [*missing, *self._written(())]
         self.keys[key] = Entry(key, self.revision + 1, question.record)
         return self._written((self.keys[key],))
@@ -66,20 +66,20 @@ class Model:
     def _revision_of(self, key: str) -> int:
         return self.keys[key].revision if key in self.keys else 0
 
-    def _written(self, entries: tuple[Entry, ...]) -> Sequence[tuple[NodeId, Answer]]:
+    def _written(self, entries: tuple[Entry, ...]) -> Sequence[tuple[NodeId, Response]]:
         self.revision += 1
-        news = News(self.revision - 1, self.revision, entries)
+        news = Changes(self.revision - 1, self.revision, entries)
         self.history.append(news)
         return [(node, news) for node in self._followers]
 
-    def _since(self, question: Follow) -> Sequence[Answer]:
+    def _since(self, question: Watch) -> Sequence[Response]:
         missed = [news for news in self.history if news.revision > question.after]
-        reached = Reached(question.round, self.revision, self.revision)
+        reached = Progress(question.round, self.revision, self.revision)
         first = missed[0].after if missed else self.revision
         if first > question.after:
-            return [reached, Lost(question.after)]
+            return [reached, HistoryCompacted(question.after)]
         entries = tuple(entry for news in missed for entry in news.entries)
-        return [*([News(first, self.revision, entries)] if missed else []), reached]
+        return [*([Changes(first, self.revision, entries)] if missed else []), reached]
 
     def _page(self, cursor: str) -> Page:
         names = sorted(name for name in self.keys if name > cursor)

@@ -9,7 +9,7 @@ END_OF_HEAD = b"\r\n\r\n"
 
 
 class WholeRequests(httpcore2.AnyIOBackend):
-    """Opens connections that do so."""
+    """Network backend whose streams coalesce a request's head and body."""
 
     async def connect_tcp(
         self,

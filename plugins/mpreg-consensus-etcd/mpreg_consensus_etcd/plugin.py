@@ -1,4 +1,4 @@
-"""What the entry point names: the spec of `etcd`."""
+"""Entry point: the spec of `etcd`."""
 
 from collections.abc import Sequence
 from typing import Any
@@ -16,9 +16,9 @@ def create(context: ConsensusContext, options: EtcdOptions) -> AskingEngine[Any]
 
 async def companion(context: CompanionContext, options: EtcdOptions) -> None:
     """Speak to etcd for one pool."""
-    from mpreg_consensus_etcd.companion import speak
+    from mpreg_consensus_etcd.companion import run_companion
 
-    await speak(context, options)
+    await run_companion(context, options)
 
 
 def outside(options: EtcdOptions) -> Outside:

@@ -1,3 +1,3 @@
-"""Notices dead nodes. It learns how fast each node answers, and suspects a node if its silence is too unlikely."""
+"""Phi accrual failure detector: suspects a member whose silence is too unlikely, given its past response times."""
 
 __version__ = "0.2.0"

@@ -1,15 +1,16 @@
-"""The phi accrual machine: ask each member watched once an interval, suspect it when its silence is too unlikely.
+"""The phi accrual detector: heartbeat each watched member once an interval, and suspect it if phi gets too high.
 
-    tick             heartbeat to all that are watched (the next `watchers` on a ring), by datagram, one message
-    + probe_timeout  whoever has not answered is asked again by stream (datagrams may be blocked)
-    phi > threshold  suspect it, tell it so with every heartbeat, tell its other watchers
-    suspicion        it refutes with a higher incarnation, or it is failed: after `suspicion_timeout` without an answer,
-                     after one interval once a second watcher finds it silent too, at once if its port refuses
+    tick             one heartbeat datagram to the watched members (the next `watchers` on a hash ring)
+    + probe_timeout  members that have not acked get it again by stream (datagrams may be blocked)
+    phi > threshold  suspect the member, say so in every heartbeat to it, and notify its other watchers
+    suspicion        it refutes with a higher incarnation, or is declared dead: after `suspicion_timeout` without an
+                     ack, after one interval if a second watcher confirms, or at once if its port refuses
 
-`arrivals` has the theory. In a calm network a crash is suspected within `probe_interval + acceptable_pause +
-deviations * min_deviation` (5.6 deviations at threshold 8), and failed one interval later, or after `suspicion_timeout`
-if there is only one watcher. In a bad network mean and deviation grow, up to what is still recorded as an interval:
-`acceptable_pause + 2 * probe_interval`. A member that dies with all its watchers gets new ones as those are failed.
+`arrivals` has the theory. In a steady network a crash is suspected within `probe_interval + acceptable_pause +
+deviations * min_deviation` (5.6 deviations at threshold 8). It is declared dead one interval later, or after
+`suspicion_timeout` if there is only one watcher. In a bad network the mean and deviation grow, bounded by the longest
+recorded interval, `acceptable_pause + 2 * probe_interval`. A member that dies with all its watchers gets new ones as
+those are declared dead.
 """
 
 from collections.abc import Sequence
@@ -33,8 +34,10 @@ from mpreg_core import (
 from mpreg_core.toolbox import PauseGuard, Timers
 from mpreg_detector_phi.arrivals import Arrivals, Model
 from mpreg_detector_phi.messages import NOT_ACCUSED, Answer, Doubt, Heartbeat, PhiMessage
+from mpreg_detector_phi.arrivals import ArrivalWindow, Parameters
+from mpreg_detector_phi.member_states import MemberStates, Peer
+from mpreg_detector_phi.messages import NOT_ACCUSED, Heartbeat, HeartbeatAck, PhiMessage, Suspect
 from mpreg_detector_phi.options import PhiOptions
-from mpreg_detector_phi.peers import Peer, Peers
 from mpreg_detector_phi.snapshot import Counts, PhiSnapshot
 
 HEAL_INTERVALS = 5
@@ -44,17 +47,17 @@ CONFIRM_AGAIN_NS = 1_100_000_000
 """The transport reports at most one piece of evidence a second for a peer: a question to confirm repeats after that."""
 
 CONFIRM_NS = 3 * NS_PER_S
-"""How long a refusal or reset is waited to be confirmed by a refusal."""
+"""How long a refusal or reset waits for a refusal to confirm it."""
 
 SENT_MAX = 64
 """Heartbeats whose time of sending is remembered; an answer to an older one gives no round trip."""
 
-ACCUSERS_TOLD_MAX = 32
-"""Members that are told at once of a refutation; the others learn it from the pool's gossip."""
+REFUTE_TO_MAX = 32
+"""Limit on the members that get a refutation directly. The others learn it by gossip."""
 
 
 class Phi:
-    """The failure detector `phi`. See the module for the algorithm, `Peers` for who is thought what of."""
+    """The `phi` detector. See the module for the algorithm, and `MemberStates` for the transitions."""
 
     def __init__(self, context: StrategyContext, options: PhiOptions) -> None:
         self._me = context.me.id
@@ -63,17 +66,17 @@ class Phi:
         self._watchers = options.watchers
         self._interval_ns = ns(options.probe_interval)
         self._timeout_ns = ns(options.probe_timeout)
-        self._model = Model(options)
+        self._parameters = Parameters(options)
         self._now_ns = context.now_ns
         self._out: list[Effect] = []
         self._timers = Timers[tuple[str, str | int]]()
         self._guard = PauseGuard(self._interval_ns, context.now_ns)
-        self._peers = Peers(context.me, options, self._timers, self._guard, self._out)
+        self._peers = MemberStates(context.me, options, self._timers, self._guard, self._out)
         self._watched: tuple[Peer, ...] = ()
         self._seq = 0
         self._sent_ns: dict[int, int] = {}  # seq -> when, the last SENT_MAX
         self._ticks = 0
-        self._accusers: list[NodeId] = []  # to be told of the refutation
+        self._refute_to: list[NodeId] = []  # members that suspect this node and await its refutation
         self._counts = Counts()
         # Nodes that start together do not ask together.
         self._timers.set(("tick", ""), context.now_ns + self._rng.randrange(self._interval_ns))
@@ -81,34 +84,34 @@ class Phi:
     # inputs
 
     def on_message(self, now_ns: int, sender: NodeId, message: PhiMessage) -> Effects:
-        """Answer heartbeats, record answers, hear other watchers. Unknown senders are dropped and counted."""
+        """Handle a heartbeat, an ack or a suspicion. Messages of non-members are dropped and counted."""
         self._begin(now_ns)
         peer = self._peers.by_id.get(sender)
         if peer is None:
             self._counts.strangers += 1
         elif isinstance(message, Heartbeat):
             self._on_heartbeat(peer, message)
-        elif isinstance(message, Answer):
-            self._on_answer(peer, message)
+        elif isinstance(message, HeartbeatAck):
+            self._on_ack(peer, message)
         else:
-            self._on_doubt(peer, message)
+            self._on_suspect(peer, message)
         return self._end()
 
     def on_deadline(self, now_ns: int) -> Effects:
-        """Whatever is due: heartbeats, their repetition, doubts, suspicions."""
+        """Fire the timers that are due: heartbeats, retries, phi thresholds and suspicion timers."""
         self._begin(now_ns)
         while (key := self._timers.pop(now_ns)) is not None:
             kind, of = key
             if kind == "tick":
                 self._on_tick()
             elif isinstance(of, int):
-                self._on_no_answer(of)
+                self._on_ack_timeout(of)
             elif kind == "phi":
                 self._on_silence(self._peers.by_id[of])
             elif kind == "confirm":
                 self._on_confirm_again(self._peers.by_id[of])
             else:
-                self._peers.suspicion_is_due(now_ns, self._peers.by_id[of])
+                self._peers.on_suspicion_timeout(now_ns, self._peers.by_id[of])
         return self._end()
 
     def next_deadline(self) -> int | None:
@@ -116,38 +119,38 @@ class Phi:
         return self._timers.next()
 
     def on_members(self, now_ns: int, members: Sequence[Member]) -> Effects:
-        """Take over the table's records; ask those who were accused elsewhere; refute to one's own accusers."""
+        """Adopt the member table's records, probe new suspects, and send this node's refutation."""
         self._begin(now_ns)
         for member in members:
             if member.id != self._me:
                 suspect = self._peers.adopt(now_ns, member)
                 if suspect is not None:
-                    self._second_opinion(suspect)
+                    self._confirm_suspicion(suspect)
             elif member.incarnation > self._incarnation:
                 self._incarnation = member.incarnation
-                if self._accusers:
-                    self._out.append(Send(tuple(self._accusers), Answer(0, self._incarnation)))
-                    self._accusers.clear()
+                if self._refute_to:
+                    self._out.append(Send(tuple(self._refute_to), HeartbeatAck(0, self._incarnation)))
+                    self._refute_to.clear()
         return self._end()
 
     def on_evidence(self, now_ns: int, peer: NodeId, evidence: Evidence) -> Effects:
-        """Confirm at once what the network said.
+        """Confirm evidence from the transport at once.
 
-        `refused` and `reset` ask by both lanes; a refusal before an answer convicts: the host lives and says that the
-        process does not. `unreachable` and `absent` ask by stream. `heard` changes nothing: only answers are counted,
-        as only those come once an interval.
+        `refused` and `reset` send heartbeats on both lanes. A refusal before an ack declares the member dead: the host
+        is up and the process is not. `unreachable` and `absent` send one by stream. `heard` changes nothing: only acks
+        arrive once an interval, so only they are measured.
         """
         self._begin(now_ns)
         known = self._peers.by_id.get(peer)
         if known is not None and known.status != "failed":
             if evidence in ("unreachable", "absent"):
-                self._ask(known, "stream")
+                self._send_heartbeat(known, "stream")
             elif evidence != "heard":
                 self._on_refusal(known, certain=evidence == "refused")
         return self._end()
 
     def on_leave(self, now_ns: int) -> Effects:
-        """Core announces the departure. This machine judges nobody any more, and answers as long as it is asked."""
+        """Stop watching. The node announces the departure, and heartbeats are still acked."""
         for peer in self._watched:
             peer.arrivals = None
         self._watched = ()
@@ -173,123 +176,123 @@ class Phi:
             counts={name: getattr(self._counts, name) for name in Counts.__struct_fields__},
         )
 
-    # asking
+    # sending heartbeats
 
     def _on_tick(self) -> None:
         self._timers.set(("tick", ""), self._now_ns + self._interval_ns)
         self._ticks += 1
-        quiet_ones = tuple(peer.id for peer in self._watched if not peer.accused())
+        healthy = tuple(peer.id for peer in self._watched if not peer.must_refute())
         seq = self._next_seq()
-        if quiet_ones:
-            self._counts.heartbeats += len(quiet_ones)
-            self._out.append(Send(quiet_ones, Heartbeat(seq)))
+        if healthy:
+            self._counts.heartbeats += len(healthy)
+            self._out.append(Send(healthy, Heartbeat(seq)))
             self._timers.set(("repeat", seq), self._now_ns + self._timeout_ns)
         for peer in self._watched:
-            if peer.accused():
-                self._ask(peer, "stream" if self._ticks % 2 else "datagram")
+            if peer.must_refute():
+                self._send_heartbeat(peer, "stream" if self._ticks % 2 else "datagram")
         if self._ticks % HEAL_INTERVALS == 0 and self._peers.failed:
             failed = next(iter(self._peers.failed))
             self._peers.failed.move_to_end(failed)
-            self._ask(self._peers.by_id[failed], "datagram")
+            self._send_heartbeat(self._peers.by_id[failed], "datagram")
 
-    def _on_no_answer(self, seq: int) -> None:
-        """Those who have answered neither this heartbeat nor a later one are asked by stream."""
-        silent = tuple(peer.id for peer in self._watched if peer.answered_seq < seq and not peer.accused())
+    def _on_ack_timeout(self, seq: int) -> None:
+        """Repeat a heartbeat by stream to the members that acked neither it nor a later one."""
+        silent = tuple(peer.id for peer in self._watched if peer.acked_seq < seq and not peer.must_refute())
         if silent:
             self._counts.heartbeats += len(silent)
             self._out.append(Send(silent, Heartbeat(seq, stream=True), "stream"))
 
-    def _ask(self, peer: Peer, lane: Lane) -> None:
-        """A heartbeat out of turn; the receiver learns what it is accused of."""
+    def _send_heartbeat(self, peer: Peer, lane: Lane) -> None:
+        """Send a heartbeat out of turn, with any suspicion of the receiver."""
         self._counts.heartbeats += 1
-        heartbeat = Heartbeat(self._next_seq(), lane == "stream", _accusation(peer))
+        heartbeat = Heartbeat(self._next_seq(), lane == "stream", _suspected_incarnation(peer))
         self._out.append(Send((peer.id,), heartbeat, lane))
 
-    def _second_opinion(self, peer: Peer) -> None:
-        """Others suspect a member. A few of the pool ask it at once: it learns of it and can refute."""
+    def _confirm_suspicion(self, peer: Peer) -> None:
+        """Heartbeat a member that others suspect, so that it can refute. Only a few nodes do."""
         if peer.arrivals is not None or self._rng.random() * len(self._peers.present) < 2 * self._watchers:
-            self._ask(peer, "datagram")
+            self._send_heartbeat(peer, "datagram")
 
-    # answering
+    # receiving heartbeats
 
     def _on_heartbeat(self, peer: Peer, heartbeat: Heartbeat) -> None:
-        self._hear_accusation(peer, heartbeat.accused)
-        answer = Answer(heartbeat.seq, self._incarnation, heartbeat.stream, _accusation(peer))
-        self._out.append(Send((peer.id,), answer, "stream" if heartbeat.stream else "datagram"))
+        self._refute(peer, heartbeat.accused)
+        ack = HeartbeatAck(heartbeat.seq, self._incarnation, heartbeat.stream, _suspected_incarnation(peer))
+        self._out.append(Send((peer.id,), ack, "stream" if heartbeat.stream else "datagram"))
 
-    def _hear_accusation(self, peer: Peer, accused: int) -> None:
-        """Core's table refutes, and `on_members` brings the new incarnation."""
+    def _refute(self, peer: Peer, accused: int) -> None:
+        """Report a suspicion of this node. The member table raises the incarnation, and `on_members` sends it."""
         if accused < self._incarnation:
             return
         self._counts.accusations += 1
         self._out.append(Emit(Verdict(self._me, "suspect", accused, "phi", peer.id)))
-        if peer.id not in self._accusers and len(self._accusers) < ACCUSERS_TOLD_MAX:
-            self._accusers.append(peer.id)
+        if peer.id not in self._refute_to and len(self._refute_to) < REFUTE_TO_MAX:
+            self._refute_to.append(peer.id)
 
-    # judging
+    # suspicion
 
-    def _on_answer(self, peer: Peer, answer: Answer) -> None:
-        self._hear_accusation(peer, answer.accused)
-        if not peer.answered_seq < answer.seq <= self._seq:
-            # Late, doubled, or a refutation that nobody asked for: no interval, and alive no later than known.
+    def _on_ack(self, peer: Peer, ack: HeartbeatAck) -> None:
+        self._refute(peer, ack.accused)
+        if not peer.acked_seq < ack.seq <= self._seq:
+            # Late, duplicate or an unsolicited refutation: it is no sample.
             self._counts.answers_late += 1
-            if answer.incarnation > peer.incarnation:
-                self._peers.answers(self._now_ns, peer, answer.incarnation)
+            if ack.incarnation > peer.incarnation:
+                self._peers.on_ack(self._now_ns, peer, ack.incarnation)
             return
         self._counts.answers += 1
-        self._counts.answers_by_stream += answer.stream
-        peer.answered_seq = answer.seq
-        sent_ns = self._sent_ns.get(answer.seq)
+        self._counts.answers_by_stream += ack.stream
+        peer.acked_seq = ack.seq
+        sent_ns = self._sent_ns.get(ack.seq)
         if sent_ns is not None:
             self._guard.answered(sent_ns)
-            if not answer.stream:
+            if not ack.stream:
                 self._out.append(Emit(RoundTrip(peer.id, max(1, self._now_ns - sent_ns))))
-        if peer.arrivals is not None and peer.heard_ns >= peer.grace_ns:
-            peer.arrivals.add(self._now_ns - peer.heard_ns)
-        self._peers.answers(self._now_ns, peer, answer.incarnation)
+        if peer.arrivals is not None and peer.last_ack_ns >= peer.grace_ns:
+            peer.arrivals.add(self._now_ns - peer.last_ack_ns)
+        self._peers.on_ack(self._now_ns, peer, ack.incarnation)
 
     def _on_silence(self, peer: Peer) -> None:
-        """Phi may have reached the threshold. If an answer came or this node was away since, it will do so later."""
+        """Suspect a member whose phi reached the threshold. An ack or a local pause postpones that."""
         due_ns = self._due_ns(peer)
         if due_ns > self._now_ns:
             self._timers.set(("phi", peer.id), due_ns)
             return
-        self._peers.doubt(self._now_ns, peer, self._me)
+        self._peers.suspect(self._now_ns, peer, self._me)
         others = tuple(w for w in self._peers.present.predecessors(peer.id, self._watchers) if w != self._me)
         if others:
             self._counts.doubts += 1
-            self._out.append(Send(others, Doubt(peer.id, peer.incarnation)))
-        self._ask(peer, "stream")
-        # As long as it is silent and watched: the message to the others may be lost, a refutation may be its last word.
+            self._out.append(Send(others, Suspect(peer.id, peer.incarnation)))
+        self._send_heartbeat(peer, "stream")
+        # Repeat while it is silent: the message may be lost, or the member may die just after it refutes.
         self._timers.set(("phi", peer.id), self._now_ns + self._interval_ns)
 
-    def _on_doubt(self, sender: Peer, doubt: Doubt) -> None:
-        peer = self._peers.by_id.get(doubt.peer)
-        if peer is None or peer is sender or peer.incarnation != doubt.incarnation or peer.status == "failed":
+    def _on_suspect(self, sender: Peer, message: Suspect) -> None:
+        peer = self._peers.by_id.get(message.peer)
+        if peer is None or peer is sender or peer.incarnation != message.incarnation or peer.status == "failed":
             self._peers.stale += 1
             return
         was_alive = peer.status == "alive"
-        self._peers.doubt(self._now_ns, peer, sender.id)
+        self._peers.suspect(self._now_ns, peer, sender.id)
         if was_alive:
-            self._second_opinion(peer)
+            self._confirm_suspicion(peer)
 
     def _on_refusal(self, peer: Peer, *, certain: bool) -> None:
-        """A process that was convicted by refusals and refuted is behind a filter: its refusals prove nothing."""
+        """Confirm a refusal or reset. A process that refuted such a verdict is filtered: it is only probed."""
         self._counts.refusals += 1
         if peer.refusing_process == peer.started_ms:
-            self._ask(peer, "stream")
+            self._send_heartbeat(peer, "stream")
         elif self._now_ns >= peer.confirm_until_ns:
             peer.confirm_until_ns = self._now_ns + CONFIRM_NS
             self._on_confirm_again(peer)
         elif certain and self._now_ns >= self._guard.quiet_until_ns:
             peer.refusing_process, peer.confirm_until_ns = peer.started_ms, 0
-            self._peers.convict(self._now_ns, peer, "refused")
+            self._peers.declare_dead(self._now_ns, peer, "refused")
 
     def _on_confirm_again(self, peer: Peer) -> None:
         """Provoke an answer or a second refusal."""
         if self._now_ns < peer.confirm_until_ns and peer.status != "failed":
-            self._ask(peer, "datagram")
-            self._ask(peer, "stream")
+            self._send_heartbeat(peer, "datagram")
+            self._send_heartbeat(peer, "stream")
             self._timers.set(("confirm", peer.id), self._now_ns + CONFIRM_AGAIN_NS)
 
     # watching
@@ -305,18 +308,18 @@ class Phi:
         self._watched = watched
         for peer in watched:
             if peer.arrivals is None:
-                peer.arrivals = Arrivals(self._model)
+                peer.arrivals = ArrivalWindow(self._parameters)
                 peer.grace_ns = self._now_ns
                 self._timers.set(("phi", peer.id), self._due_ns(peer))
 
     def _due_ns(self, peer: Peer) -> int:
-        """When phi of a watched member reaches the threshold, not before this node may accuse."""
+        """Return when a watched member's phi reaches the threshold, but not within the quiet time after a pause."""
         assert peer.arrivals is not None
-        patience_ns = peer.arrivals.patience_ns() + self._guard.answer_slack_ns
-        return max(self._since_ns(peer) + patience_ns, self._guard.quiet_until_ns)
+        threshold_silence_ns = peer.arrivals.threshold_silence_ns() + self._guard.answer_slack_ns
+        return max(self._since_ns(peer) + threshold_silence_ns, self._guard.quiet_until_ns)
 
     def _since_ns(self, peer: Peer) -> int:
-        return max(peer.heard_ns, peer.grace_ns, self._guard.resumed_ns)
+        return max(peer.last_ack_ns, peer.grace_ns, self._guard.resumed_ns)
 
     # steps
 
@@ -343,5 +346,5 @@ class Phi:
         return self._seq
 
 
-def _accusation(peer: Peer) -> int:
-    return peer.incarnation if peer.accused() else NOT_ACCUSED
+def _suspected_incarnation(peer: Peer) -> int:
+    return peer.incarnation if peer.must_refute() else NOT_ACCUSED

@@ -1,4 +1,4 @@
-"""What members of a `phi` pool say to each other. Fields are only ever appended, with defaults."""
+"""Wire messages of `phi`. They are positional; fields may only be appended, with defaults."""
 
 from typing import Annotated
 
@@ -15,15 +15,15 @@ NOT_ACCUSED = -1
 
 
 class Heartbeat(Struct, frozen=True, array_like=True, tag=1):
-    """Are you alive? `accused` is the incarnation at which the receiver is suspect or failed to the sender, or -1."""
+    """Requests an ack. `accused` is the incarnation that the receiver must refute, or -1."""
 
     seq: Seq
     stream: bool = False
     accused: Accused = NOT_ACCUSED
 
 
-class Answer(Struct, frozen=True, array_like=True, tag=2):
-    """The sender lives at `incarnation`; under `seq` 0 nobody asked. `stream` and `accused` as in the heartbeat."""
+class HeartbeatAck(Struct, frozen=True, array_like=True, tag=2):
+    """The sender is alive at `incarnation`. `seq` 0 is an unsolicited refutation. The rest is as in `Heartbeat`."""
 
     seq: Seq
     incarnation: Incarnation
@@ -31,11 +31,11 @@ class Answer(Struct, frozen=True, array_like=True, tag=2):
     accused: Accused = NOT_ACCUSED
 
 
-class Doubt(Struct, frozen=True, array_like=True, tag=3):
-    """One watcher of `peer` to the others: its phi is over the threshold here."""
+class Suspect(Struct, frozen=True, array_like=True, tag=3):
+    """Sent by one watcher of `peer` to the others when its phi exceeds the threshold."""
 
     peer: Id
     incarnation: Incarnation
 
 
-PhiMessage = Heartbeat | Answer | Doubt
+PhiMessage = Heartbeat | HeartbeatAck | Suspect

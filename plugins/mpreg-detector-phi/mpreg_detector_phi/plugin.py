@@ -1,9 +1,9 @@
-"""What the entry point names: the spec of `phi`."""
+"""Entry point: the spec of `phi`."""
 
 from collections.abc import Sequence
 
 from mpreg_core import FailureDetector, FailureDetectorSpec, StrategyContext, hookimpl
-from mpreg_detector_phi.messages import Answer, Doubt, Heartbeat, PhiMessage
+from mpreg_detector_phi.messages import Heartbeat, HeartbeatAck, PhiMessage, Suspect
 from mpreg_detector_phi.options import PhiOptions
 
 
@@ -18,7 +18,7 @@ SPEC: FailureDetectorSpec[PhiOptions, PhiMessage] = FailureDetectorSpec(
     name="phi",
     summary="Learns how fast each member answers, and suspects it if its silence is too unlikely (phi accrual).",
     options=PhiOptions,
-    messages=(Heartbeat, Answer, Doubt),
+    messages=(Heartbeat, HeartbeatAck, Suspect),
     create=create,
 )
 

@@ -1,10 +1,10 @@
-"""What admin, traces and checkers see of the machine."""
+"""The detector's status for operators, traces and checkers."""
 
 from msgspec import Struct
 
 
 class Counts(Struct):
-    """What happened since the start."""
+    """Counters since the start."""
 
     heartbeats: int = 0
     answers: int = 0
@@ -18,7 +18,7 @@ class Counts(Struct):
 
 
 class PhiSnapshot(Struct, frozen=True):
-    """The machine at a glance. `phi_max` is the highest level among those watched, capped to be a number in JSON."""
+    """Counters and sizes. `phi_max` is the highest phi of a watched member, capped to be finite in JSON."""
 
     present: int
     watched: int

@@ -1,3 +1,3 @@
-"""Notices dead nodes. It probes them, also over other nodes, and lets a suspect defend itself."""
+"""SWIM failure detector with the Lifeguard extensions."""
 
 __version__ = "0.2.0"

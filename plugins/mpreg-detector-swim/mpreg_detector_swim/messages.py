@@ -1,4 +1,4 @@
-"""What members of a `swim` pool say to each other. Fields are only ever appended, with defaults."""
+"""Wire messages of `swim`. They are positional; fields may only be appended, with defaults."""
 
 from typing import Annotated, Literal
 
@@ -9,7 +9,7 @@ from mpreg_core import NodeId
 ALIVE: Literal[0] = 0
 SUSPECT: Literal[1] = 1
 FAILED: Literal[2] = 2
-Opinion = Literal[0, 1, 2]
+Status = Literal[0, 1, 2]
 
 UPDATES_MAX = 16
 """Updates on one message."""
@@ -20,10 +20,10 @@ Incarnation = Annotated[int, Meta(ge=0, le=2**63 - 1)]
 
 
 class Update(Struct, frozen=True, array_like=True):
-    """An opinion on its way through the pool: `peer` is `status` at `incarnation`, says `by`."""
+    """A gossiped membership update: `by` reports that `peer` has `status` at `incarnation`."""
 
     peer: Id
-    status: Opinion
+    status: Status
     incarnation: Incarnation
     by: Id
 
@@ -32,7 +32,7 @@ Updates = Annotated[tuple[Update, ...], Meta(max_length=UPDATES_MAX)]
 
 
 class Ping(Struct, frozen=True, array_like=True, tag=1):
-    """Are you `target`, and alive? `incarnation` is what the sender knows; `stream` asks for the answer by stream."""
+    """Probes `target`, whose `incarnation` the sender knows. With `stream`, the ack is sent by stream too."""
 
     seq: Seq
     target: Id
@@ -42,7 +42,7 @@ class Ping(Struct, frozen=True, array_like=True, tag=1):
 
 
 class Ack(Struct, frozen=True, array_like=True, tag=2):
-    """The pinged member lives at `incarnation`; from itself, or passed on by the helper that pinged it."""
+    """The pinged member is alive at `incarnation`. Sent by that member, or relayed by a helper."""
 
     seq: Seq
     incarnation: Incarnation
@@ -51,7 +51,7 @@ class Ack(Struct, frozen=True, array_like=True, tag=2):
 
 
 class PingRequest(Struct, frozen=True, array_like=True, tag=3):
-    """Ping `target` for me and pass its ack on under `seq`."""
+    """SWIM's ping-req, an indirect probe: the receiver pings `target` and relays its ack under `seq`."""
 
     seq: Seq
     target: Id
@@ -60,19 +60,19 @@ class PingRequest(Struct, frozen=True, array_like=True, tag=3):
 
 
 class Nack(Struct, frozen=True, array_like=True, tag=4):
-    """I got your request, but no ack in time (Lifeguard: the fault is not the asker's)."""
+    """A helper got no ack in time. It shows the requester that its own network works (Lifeguard)."""
 
     seq: Seq
 
 
 class NotMe(Struct, frozen=True, array_like=True, tag=5):
-    """Another process has this address now: whom you pinged under `seq` is not here."""
+    """The target of ping `seq` is gone: another node has its address now."""
 
     seq: Seq
 
 
 class News(Struct, frozen=True, array_like=True, tag=6):
-    """Updates that do not wait for a probe. A suspicion by its sender also asks for a second opinion."""
+    """Updates sent without waiting for a probe. A suspicion by the sender also asks the receiver to confirm it."""
 
     updates: Updates
 

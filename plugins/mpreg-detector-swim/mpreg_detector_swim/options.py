@@ -1,4 +1,4 @@
-"""The options of `swim`: the guide's keys and those of Lifeguard. Times are seconds."""
+"""The options of `swim`, including those of Lifeguard. Times are seconds."""
 
 from typing import Annotated
 

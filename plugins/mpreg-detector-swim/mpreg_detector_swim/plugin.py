@@ -1,4 +1,4 @@
-"""What the entry point names: the spec of `swim`."""
+"""Entry point: the spec of `swim`."""
 
 from collections.abc import Sequence
 

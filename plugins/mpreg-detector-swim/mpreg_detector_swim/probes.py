@@ -1,22 +1,23 @@
-"""What is open: this node's own probes, and those it makes in another's stead; and what was counted."""
+"""The state of open probes and relayed probes, and the counters."""
 
 from msgspec import Struct, field
 
 from mpreg_core import NodeId
 
 PROBES_MAX = 1024
-"""Own probes open at once; beyond it no new one starts. The round-robin comes back to whom it skipped."""
+"""Limit on open probes. A member that is skipped gets its turn in the next round."""
 
 RELAYS_MAX = 256
-"""Probes for others open at once; beyond it a request is answered with a nack."""
+"""Limit on open probes for other members. Further requests get a nack."""
 
 
 class Probe(Struct):
-    """One probe of one member, under one `seq` for all its pings.
+    """One probe of one member. All its pings have the same `seq`.
 
-    `helpers` are those asked to ping in this node's stead, and whether each has sent its nack. `asker` wanted a second
-    opinion. Until `confirm_until_ns` a refusal convicts (0: it would be the first). `heals` goes to a failed member:
-    no answer proves nothing new.
+    - `helpers`: member asked for an indirect probe -> whether it sent a nack.
+    - `requester`: the member that asked this node to confirm a suspicion, if any.
+    - `confirm_until_ns`: until then, a refusal declares the target dead; 0 before the first refusal or reset.
+    - `heals`: the target is already failed, so a timeout changes nothing.
     """
 
     seq: int
@@ -24,21 +25,21 @@ class Probe(Struct):
     sent_ns: int
     pings: int = 0
     helpers: dict[NodeId, bool] = field(default_factory=dict)
-    asker: NodeId = ""
+    requester: NodeId = ""
     confirm_until_ns: int = 0
     heals: bool = False
 
 
 class Relay(Struct, frozen=True):
-    """A ping in another member's stead: who asked, under which `seq` of its own, and about whom."""
+    """An indirect probe that this node runs for `requester`, whose own probe has `requester_seq`."""
 
-    asker: NodeId
-    asker_seq: int
+    requester: NodeId
+    requester_seq: int
     target: NodeId
 
 
 class Counts(Struct):
-    """What happened since the start."""
+    """Counters since the start."""
 
     probes: int = 0
     probes_failed: int = 0

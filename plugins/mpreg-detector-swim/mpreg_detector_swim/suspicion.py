@@ -1,4 +1,4 @@
-"""How long a suspect may defend itself (Lifeguard: Dadgar et al., arXiv 1707.00788, section IV-B)."""
+"""The suspicion timer: independent confirmations shorten it (Lifeguard, arXiv 1707.00788, section IV-B)."""
 
 from math import log, log10
 
@@ -8,12 +8,18 @@ from mpreg_detector_swim.options import SwimOptions
 SHRINKS_TO = 1 / 3
 """The shortest suspicion, as a part of the longest."""
 
-RIPE_AT = SHRINKS_TO / 2
-"""After this part of the longest, others may convict. It is less than the shortest: theirs may have begun earlier."""
+MATURE_AT = SHRINKS_TO / 2
+"""Share of the longest timeout after which a gossiped failure is accepted.
+
+It is below the shortest timeout, because the sender's suspicion may have started earlier.
+"""
 
 
-class SuspicionTime:
-    """The longest time, the shortest, and how many confirmations lie between, in ns; fixed by options and pool."""
+class SuspicionTimeout:
+    """The suspicion timeout as a function of confirmations, for given options and pool size.
+
+    It falls logarithmically from `longest_ns` to `SHRINKS_TO` of that at `confirmations`.
+    """
 
     def __init__(self, options: SwimOptions, members: int) -> None:
         longest = options.suspicion_timeout
@@ -24,36 +30,36 @@ class SuspicionTime:
         self.confirmations = max(0, min(options.suspicion_mult - 2, members - 2))
 
     def after(self, confirmations: int) -> int:
-        """The time from the start, ns, once that many members but the first have confirmed."""
+        """Return the timeout in ns after this many confirmations."""
         if self.confirmations == 0:
             return self.longest_ns
         share = min(1.0, log(confirmations + 1) / log(self.confirmations + 1))
         return round(self.longest_ns * (1 - (1 - SHRINKS_TO) * share))
 
 
-class Suspicion:
-    """A running suspicion: since when, by whom. `accusers` is bounded: only those that still shorten it count."""
+class SuspicionTimer:
+    """A running suspicion. `suspecters` holds its originator and the confirmations that still shorten it."""
 
-    def __init__(self, now_ns: int, time: SuspicionTime, by: NodeId) -> None:
+    def __init__(self, now_ns: int, time: SuspicionTimeout, by: NodeId) -> None:
         self.started_ns = now_ns
         self.time = time
-        self.accusers: list[NodeId] = [by] if by else []
+        self.suspecters: list[NodeId] = [by] if by else []
 
     def confirm(self, by: NodeId) -> bool:
-        """Another member suspects too. True if it is news and shortens the suspicion.
+        """Record that another member suspects too. True if that shortens the timer.
 
-        A suspicion that came by the pool's table names nobody: the first name that follows may be that very accuser,
-        so it opens the list and does not count.
+        A suspicion from the member table has no originator. The first member recorded may be the originator, so it does
+        not count as a confirmation.
         """
-        if by in self.accusers or len(self.accusers) > self.time.confirmations:
+        if by in self.suspecters or len(self.suspecters) > self.time.confirmations:
             return False
-        self.accusers.append(by)
-        return len(self.accusers) > 1
+        self.suspecters.append(by)
+        return len(self.suspecters) > 1
 
-    def is_ripe(self, now_ns: int, answered_ns: int) -> bool:
-        """True if others may convict the member: it has had time to refute, and did not answer this node since."""
-        return answered_ns < self.started_ns and now_ns - self.started_ns >= RIPE_AT * self.time.longest_ns
+    def is_mature(self, now_ns: int, last_ack_ns: int) -> bool:
+        """True if a gossiped failure is accepted: the member had time to refute, and has not acked since."""
+        return last_ack_ns < self.started_ns and now_ns - self.started_ns >= MATURE_AT * self.time.longest_ns
 
     def length_ns(self) -> int:
-        """From its start, or the last sign of life since, to the conviction."""
-        return self.time.after(max(0, len(self.accusers) - 1))
+        """Return the current timeout, counted from the start or the last ack."""
+        return self.time.after(max(0, len(self.suspecters) - 1))

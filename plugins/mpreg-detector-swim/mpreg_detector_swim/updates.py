@@ -1,10 +1,10 @@
-"""The piggyback: updates that ride on messages which are sent anyway (SWIM, section 4.1)."""
+"""The broadcast queue: updates that are piggybacked on probe messages (SWIM, section 4.1)."""
 
 from mpreg_core import DATAGRAM_BYTES_MAX, NodeId
 from mpreg_detector_swim.messages import UPDATES_MAX, Update
 
 QUEUED_MAX = 1024
-"""Updates that wait; beyond it the one that was sent most often gives way."""
+"""Limit on queued updates. At the limit, the most transmitted one is dropped."""
 
 BYTES_MAX = DATAGRAM_BYTES_MAX - 256
 """Bytes of updates on one message. The rest is for envelope, seal and the message's own fields."""
@@ -45,9 +45,9 @@ class UpdateQueue:
             del self._levels[level][peer]
 
     def take(self, sends_max: int, first: Update | None = None) -> tuple[Update, ...]:
-        """What goes on the next message: `first`, then the queue's, within count and bytes.
+        """Return the updates for the next message: `first`, then queued ones, within the size limits.
 
-        An update that has been taken `sends_max` times is forgotten.
+        An update is dropped after `sends_max` transmissions.
         """
         taken = [] if first is None else [first]
         bytes_left = BYTES_MAX - sum(map(size_of, taken))

@@ -8,9 +8,9 @@ import pytest
 from etcd_members import record
 
 from mpreg_consensus_etcd import companion as module
-from mpreg_consensus_etcd.asks import Trouble, Write
 from mpreg_consensus_etcd.companion import BATCH_BYTES_MAX, BATCH_MAX, DELAY_S, DELAY_S_MAX, Companion
-from mpreg_consensus_etcd.gateway import EtcdError, Found, Gateway
+from mpreg_consensus_etcd.gateway import EtcdError, Gateway, RangeResponse
+from mpreg_consensus_etcd.messages import Failure, Write
 from mpreg_consensus_etcd.options import EtcdOptions
 from mpreg_core import CompanionContext
 
@@ -52,7 +52,7 @@ async def test_after_each_error_the_next_try_comes_later(monkeypatch):
         tasks.start_soon(companion._write)
     assert slept[:4] == [DELAY_S, 2 * DELAY_S, 4 * DELAY_S, 8 * DELAY_S]
     assert slept[-1] == DELAY_S_MAX
-    assert set(companion.heard) == {Trouble("it has too much to do", writing=True)}
+    assert set(companion.heard) == {Failure("it has too much to do", writing=True)}
 
 
 class Website(BaseHTTPRequestHandler):
@@ -71,7 +71,7 @@ async def test_an_endpoint_that_is_no_etcd_is_told():
         Thread(target=server.serve_forever, daemon=True).start()
         async with Gateway(EtcdOptions(endpoints=(f"http://127.0.0.1:{server.server_port}",))) as gateway:
             with pytest.raises(EtcdError, match="this is no etcd"):
-                await gateway.call("/v3/kv/range", {}, Found)
+                await gateway.call("/v3/kv/range", {}, RangeResponse)
         server.shutdown()
 
 

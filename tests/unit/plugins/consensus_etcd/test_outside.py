@@ -3,8 +3,19 @@
 import pytest
 from etcd_members import record
 
-from mpreg_consensus_etcd.asks import END, Entry, Follow, Load, Lost, Missing, News, Page, Touch, Write
-from mpreg_consensus_etcd.companion import ALONE
+from mpreg_consensus_etcd.companion import SOLE_WRITER_AFTER
+from mpreg_consensus_etcd.messages import (
+    END,
+    Changes,
+    Entry,
+    HistoryCompacted,
+    KeyMissing,
+    Load,
+    Page,
+    Watch,
+    Write,
+    WriteProbe,
+)
 
 pytestmark = pytest.mark.anyio
 
@@ -15,7 +26,7 @@ async def test_what_is_written_is_told_to_all_who_follow(outside):
             await members.follow(member)
         made = record("k")
         members.ask("a", Write(0, made))
-        first, second = [await members.next(member, News) for member in ("a", "b")]
+        first, second = [await members.next(member, Changes) for member in ("a", "b")]
         assert first.entries == second.entries == (Entry("k", first.revision, made),)
         assert first.after < first.revision
 
@@ -25,12 +36,12 @@ async def test_a_write_counts_only_behind_the_revision_that_it_names(outside):
         await members.follow("a")
         first, rival, second = record("k"), record("k"), record("k")
         members.ask("a", Write(0, first))
-        (held,) = (await members.next("a", News)).entries
+        (held,) = (await members.next("a", Changes)).entries
         for write in (Write(0, rival), Write(0, first), Write(held.revision, second), Write(held.revision, second)):
             members.ask("a", write)
-            news = await members.next("a", News)
+            news = await members.next("a", Changes)
             while write.record is second and not news.entries:
-                news = await members.next("a", News)
+                news = await members.next("a", Changes)
             assert [entry.record for entry in news.entries] == ([second] if write.record is second else [])
             if write.record is second:
                 break
@@ -40,17 +51,17 @@ async def test_a_write_behind_a_key_that_is_gone_is_told_so(outside):
     async with outside() as members:
         await members.follow("a")
         members.ask("a", Write(7, record("k")))
-        assert await members.next("a", Missing) == Missing("k", 7)
+        assert await members.next("a", KeyMissing) == KeyMissing("k", 7)
 
 
 async def test_a_touch_is_news_without_entries(outside):
     async with outside() as members:
         before = await members.follow("a")
-        members.ask("a", Touch())
-        news = await members.next("a", News)
+        members.ask("a", WriteProbe())
+        news = await members.next("a", Changes)
         assert news.entries == ()
         assert news.revision > before.revision
-        after = await members.reached("a", Follow(news.revision, 2))
+        after = await members.reached("a", Watch(news.revision, 2))
         assert (after.revision, after.store) == (news.revision, news.revision)
 
 
@@ -60,11 +71,11 @@ async def test_whoever_comes_later_hears_all_after_the_revision_that_it_names(ou
         revisions = []
         for name in ("k1", "k2", "k3"):
             members.ask("a", Write(0, record(name)))
-            revisions.append((await members.next("a", News)).revision)
-        members.ask("b", Follow(revisions[0], 1))
+            revisions.append((await members.next("a", Changes)).revision)
+        members.ask("b", Watch(revisions[0], 1))
         heard = []
         while len(heard) < 2:
-            heard += (await members.next("b", News)).entries
+            heard += (await members.next("b", Changes)).entries
         assert [(entry.key, entry.revision) for entry in heard] == [("k2", revisions[1]), ("k3", revisions[2])]
 
 
@@ -74,7 +85,7 @@ async def test_keys_are_loaded_in_pages(outside):
         names = ["b/1", "b/2", "c", "d", "e", "é", "ü"]
         for name in reversed(names):
             members.ask("a", Write(0, record(name)))
-            last = await members.next("a", News)
+            last = await members.next("a", Changes)
         pages, cursor = [], ""
         while not pages or cursor:
             members.ask("b", Load(cursor))
@@ -98,25 +109,25 @@ async def test_history_that_was_compacted_is_lost_and_what_came_later_is_not(out
         revisions = []
         for name in ("k1", "k2", "k3"):
             members.ask("a", Write(0, record(name)))
-            revisions.append((await members.next("a", News)).revision)
+            revisions.append((await members.next("a", Changes)).revision)
         members.compact(revisions[2])
-        members.ask("b", Follow(revisions[0], 1))
-        assert await members.next("b", Lost) == Lost(revisions[0])
-        members.ask("c", Follow(revisions[1], 1))
-        assert [entry.key for entry in (await members.next("c", News)).entries] == ["k3"]
+        members.ask("b", Watch(revisions[0], 1))
+        assert await members.next("b", HistoryCompacted) == HistoryCompacted(revisions[0])
+        members.ask("c", Watch(revisions[1], 1))
+        assert [entry.key for entry in (await members.next("c", Changes)).entries] == ["k3"]
 
 
 async def test_a_member_that_has_written_alone_for_a_while_still_hears_of_others(outside):
     async with outside() as members:
         for member in ("a", "b"):
             await members.follow(member)
-        for number in range(2 * ALONE):
+        for number in range(2 * SOLE_WRITER_AFTER):
             members.ask("a", Write(0, record(f"k{number}")))
-            await members.next("a", News)
+            await members.next("a", Changes)
         for name in ("first", "second"):
             made = record(name)
             members.ask("b", Write(0, made))
-            while made not in [entry.record for entry in (await members.next("a", News)).entries]:
+            while made not in [entry.record for entry in (await members.next("a", Changes)).entries]:
                 pass
 
 
@@ -124,12 +135,12 @@ async def test_nothing_is_written_after_the_end(outside):
     async with outside() as members:
         await members.follow("a")
         members.ask("a", Write(0, record("k")))
-        (held,) = (await members.next("a", News)).entries
+        (held,) = (await members.next("a", Changes)).entries
         members.ask("a", Write(0, record(END)))
-        while not (await members.next("a", News)).entries:
+        while not (await members.next("a", Changes)).entries:
             pass
         for write in (Write(held.revision, record("k")), Write(0, record("new")), Write(0, record(END))):
             members.ask("a", write)
-            assert (await members.next("a", News)).entries == ()
+            assert (await members.next("a", Changes)).entries == ()
         members.ask("a", Load())
         assert [entry.key for entry in (await members.next("a", Page)).entries] == [END, "k"]

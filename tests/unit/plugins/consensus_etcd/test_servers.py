@@ -12,6 +12,8 @@ from etcd_servers import Etcd, needs_etcd
 from mpreg_consensus_etcd import companion
 from mpreg_consensus_etcd.asks import Delete, Follow, Load, News, Page, Reached, Touch, Trouble, Write
 from mpreg_core.toolbox import COMPACTION_KEY
+from mpreg_consensus_etcd.messages import Changes, Delete, Failure, Load, Page, Progress, Watch, Write, WriteProbe
+from mpreg_toolbox import COMPACTION_KEY
 
 pytestmark = [pytest.mark.anyio, needs_etcd]
 
@@ -25,7 +27,7 @@ def coded(text):
     return b64encode(text.encode()).decode()
 
 
-async def told(members, kind=Trouble, words=""):
+async def told(members, kind=Failure, words=""):
     """Wait for an answer that has these words."""
     while words not in str(answer := await members.next("a", kind)):
         pass
@@ -43,9 +45,9 @@ async def test_if_a_member_of_etcd_fails_another_one_is_asked(tmp_path):
                 with anyio.fail_after(20):
                     while True:
                         members.ask("a", Write(0, made))
-                        members.ask("a", Follow(0, number))
+                        members.ask("a", Watch(0, number))
                         with anyio.move_on_after(1):
-                            while made not in [entry.record for entry in (await members.next("a", News)).entries]:
+                            while made not in [entry.record for entry in (await members.next("a", Changes)).entries]:
                                 pass
                             break
 
@@ -61,14 +63,14 @@ async def test_an_etcd_without_space_says_what_to_do_and_goes_on_when_it_has_som
             trouble = await told(members)
             assert trouble.writing
             assert trouble.why.startswith("it has no space left: compact and defragment it, then disarm the alarm")
-            await members.reached("a", Follow(0, 2))  # reads go on
+            await members.reached("a", Watch(0, 2))  # reads go on
             end = servers.call("/v3/kv/deleterange", key="/", range_end="0")["header"]["revision"]
             servers.call("/v3/kv/compaction", revision=end, physical=True)
             servers.call("/v3/maintenance/defragment")
             for alarm in servers.call("/v3/maintenance/alarm", action="GET")["alarms"]:
                 servers.call("/v3/maintenance/alarm", action="DEACTIVATE", alarm="NOSPACE", memberID=alarm["memberID"])
-            members.ask("a", Touch())
-            await members.next("a", News)
+            members.ask("a", WriteProbe())
+            await members.next("a", Changes)
 
 
 async def test_users_and_their_rights(tmp_path):
@@ -92,10 +94,10 @@ async def test_users_and_their_rights(tmp_path):
         async with companions(servers, **login) as members:
             members.ask("a", Load())
             await members.next("a", Page)
-            members.ask("a", Follow(0, 1))
-            await members.next("a", Reached)
+            members.ask("a", Watch(0, 1))
+            await members.next("a", Progress)
             members.ask("a", Write(0, record("k")))
-            assert [entry.key for entry in (await members.next("a", News)).entries] == ["k"]
+            assert [entry.key for entry in (await members.next("a", Changes)).entries] == ["k"]
         async with companions(servers, prefix="/other", **login) as members:
             members.ask("a", Load())
             assert "grant it readwrite" in (await told(members)).why
@@ -111,15 +113,15 @@ async def test_tls_with_certificates_on_both_sides(tmp_path, files):  # noqa: F8
     with Etcd(tmp_path, options=flags, scheme="https") as servers:
         mine = dict(zip(("cert_file", "key_file"), files.node("hub"), strict=True))
         async with companions(servers, ca_file=files.ca, **mine) as members:
-            members.ask("a", Follow(0, 1))
+            members.ask("a", Watch(0, 1))
             with anyio.fail_after(20):
                 while True:
                     with anyio.move_on_after(1):
-                        await members.next("a", Reached)
+                        await members.next("a", Progress)
                         break
-                    members.ask("a", Follow(0, 1))
+                    members.ask("a", Watch(0, 1))
             members.ask("a", Write(0, record("k")))
-            assert [entry.key for entry in (await members.next("a", News)).entries] == ["k"]
+            assert [entry.key for entry in (await members.next("a", Changes)).entries] == ["k"]
         async with companions(servers) as members:
             members.ask("a", Load())
             assert "certificate verify failed" in (await told(members)).why
@@ -133,7 +135,7 @@ async def test_a_tombstone_is_deleted_only_if_it_is_unchanged_and_a_new_key_need
 
             async def written(question):
                 members.ask("a", question)
-                return (await members.next("a", News)).entries
+                return (await members.next("a", Changes)).entries
 
             (gone,) = await written(Write(0, record("k", gone=True), compacted=0))
             (horizon,) = await written(Write(0, record(COMPACTION_KEY)))

@@ -12,7 +12,7 @@ import pytest
 from mpreg_core import Effect, Emit, Member, RoundTrip, Send, StrategyContext, Verdict, ns
 from mpreg_core.limits import INCARNATION_STEP_MAX
 from mpreg_detector_phi.machine import Phi
-from mpreg_detector_phi.messages import Answer, Doubt, Heartbeat
+from mpreg_detector_phi.messages import Heartbeat, HeartbeatAck, Suspect
 from mpreg_detector_phi.options import PhiOptions
 from mpreg_detector_phi.plugin import SPEC
 
@@ -53,7 +53,7 @@ class Lone:
         for send in self.sends():
             for to in send.to:
                 if isinstance(send.message, Heartbeat) and to not in self.silent:
-                    effects = effects + self.hears(to, Answer(send.message.seq, 1, send.message.stream))
+                    effects = effects + self.hears(to, HeartbeatAck(send.message.seq, 1, send.message.stream))
         return self.take(effects)
 
     def until(self, found: Callable[[], Any], within_s: float = 60) -> Any:
@@ -85,8 +85,8 @@ def test_a_picture_of_a_new_machine_is_empty(make_machine: Callable[..., Any]) -
 
 
 def test_a_heartbeat_is_answered_on_its_own_lane(lone: Lone) -> None:
-    assert lone.hears("n0", Heartbeat(7)) == [Send(("n0",), Answer(7, 1))]
-    assert lone.hears("n0", Heartbeat(8, stream=True)) == [Send(("n0",), Answer(8, 1, True), "stream")]
+    assert lone.hears("n0", Heartbeat(7)) == [Send(("n0",), HeartbeatAck(7, 1))]
+    assert lone.hears("n0", Heartbeat(8, stream=True)) == [Send(("n0",), HeartbeatAck(8, 1, True), "stream")]
 
 
 def test_a_stranger_gets_no_answer_and_is_counted(lone: Lone) -> None:
@@ -111,10 +111,10 @@ def test_an_answer_gives_a_round_trip_and_one_by_stream_does_not(lone: Lone) -> 
     lone.silent = {"n0", "n1", "n2", "n3"}
     (beat,) = lone.until(lambda: lone.sends(Heartbeat))
     lone.now_ns += ns(0.012)
-    assert lone.hears("n0", Answer(beat.message.seq, 1)) == [Emit(RoundTrip("n0", ns(0.012)))]
-    assert lone.hears("n0", Answer(beat.message.seq, 1)) == []
-    assert lone.hears("n1", Answer(beat.message.seq, 1, stream=True)) == []
-    assert lone.hears("n1", Answer(beat.message.seq + 1, 1)) == []  # never asked
+    assert lone.hears("n0", HeartbeatAck(beat.message.seq, 1)) == [Emit(RoundTrip("n0", ns(0.012)))]
+    assert lone.hears("n0", HeartbeatAck(beat.message.seq, 1)) == []
+    assert lone.hears("n1", HeartbeatAck(beat.message.seq, 1, stream=True)) == []
+    assert lone.hears("n1", HeartbeatAck(beat.message.seq + 1, 1)) == []  # never asked
     counts = lone.machine.snapshot().counts
     assert (counts["answers"], counts["answers_by_stream"], counts["answers_late"]) == (2, 1, 2)
 
@@ -132,12 +132,12 @@ def test_a_silent_member_is_suspected_when_phi_reaches_the_threshold(lone: Lone)
     for _ in range(300):
         lone.due()
     lone.silent = {"n2"}
-    heard_ns = lone.machine._peers.by_id["n2"].heard_ns
+    last_ack_ns = lone.machine._peers.by_id["n2"].last_ack_ns
     (verdict,) = lone.until(lone.verdicts)
     assert verdict == Verdict("n2", "suspect", 1, "phi", "me")
-    assert (lone.now_ns - heard_ns) / 1e9 == pytest.approx(1 + 2 + 5.612 * 0.1, abs=0.02)
-    (doubt,) = lone.sends(Doubt)
-    assert doubt.message == Doubt("n2", 1)
+    assert (lone.now_ns - last_ack_ns) / 1e9 == pytest.approx(1 + 2 + 5.612 * 0.1, abs=0.02)
+    (doubt,) = lone.sends(Suspect)
+    assert doubt.message == Suspect("n2", 1)
     assert sorted(doubt.to) == ["n0", "n1", "n3"]
     (accusation,) = [s for s in lone.sends(Heartbeat) if s.to == ("n2",)]
     assert accusation.message.accused == 1
@@ -151,7 +151,7 @@ def test_a_suspect_is_failed_after_its_time_and_sooner_when_another_watcher_agre
     lone.until(lone.verdicts)
     suspected_ns = lone.now_ns
     if confirmed:
-        lone.hears("n0", Doubt("n2", 1))
+        lone.hears("n0", Suspect("n2", 1))
     (verdict,) = lone.until(lambda: [v for v in lone.verdicts() if v.status == "failed"])
     assert verdict == Verdict("n2", "failed", 1, "phi", "me")
     assert lone.now_ns == suspected_ns + ns(expected_s)
@@ -166,7 +166,7 @@ def test_a_silent_suspect_is_asked_on_both_lanes_and_the_others_hear_of_it_again
         asked = [send for send in lone.sends(Heartbeat) if "n2" in send.to]
         lanes |= {send.lane for send in asked}
         assert all(send.message.accused == 1 for send in asked)
-        doubts += len(lone.sends(Doubt))
+        doubts += len(lone.sends(Suspect))
     assert (lanes, doubts) == ({"datagram", "stream"}, 3)
 
 
@@ -187,9 +187,9 @@ def test_the_highest_level_of_suspicion_is_shown(lone: Lone) -> None:
 def test_what_happens_is_counted(lone: Lone) -> None:
     lone.hears("nobody", Heartbeat(1))
     lone.hears("n0", Heartbeat(1, accused=1))
-    lone.hears("n0", Answer(0, 1))
-    lone.hears("n0", Answer(0, INCARNATION_STEP_MAX + 2))
-    lone.hears("n0", Doubt("n2", 7))
+    lone.hears("n0", HeartbeatAck(0, 1))
+    lone.hears("n0", HeartbeatAck(0, INCARNATION_STEP_MAX + 2))
+    lone.hears("n0", Suspect("n2", 7))
     lone.evidence("n2", "refused")
     lone.evidence("n2", "refused")
     lone.evidence("n3", "unreachable")
@@ -249,16 +249,16 @@ def test_an_answer_takes_back_ones_own_doubt(lone: Lone) -> None:
     lone.silent = {"n2"}
     lone.until(lone.verdicts)
     (question,) = [s for s in lone.sends(Heartbeat) if s.to == ("n2",)]
-    lone.hears("n2", Answer(question.message.seq, 1, stream=True))
+    lone.hears("n2", HeartbeatAck(question.message.seq, 1, stream=True))
     answered_ns = lone.now_ns
-    lone.hears("n0", Doubt("n2", 1))  # the other watcher alone is not enough
+    lone.hears("n0", Suspect("n2", 1))  # the other watcher alone is not enough
     lone.until(lambda: [v for v in lone.verdicts() if v.status == "failed"])
     assert lone.now_ns > answered_ns + ns(3.0)
 
 
 def test_another_watchers_doubt_alone_shortens_nothing_and_the_suspect_is_asked(lone: Lone) -> None:
     lone.until(lambda: lone.now_ns > ns(3))
-    lone.hears("n0", Doubt("n2", 1))
+    lone.hears("n0", Suspect("n2", 1))
     assert lone.verdicts() == [Verdict("n2", "suspect", 1, "phi", "n0")]
     (asked,) = lone.sends(Heartbeat)
     assert (asked.to, asked.message.accused) == (("n2",), 1)
@@ -269,7 +269,7 @@ def test_another_watchers_doubt_alone_shortens_nothing_and_the_suspect_is_asked(
 
 def test_stale_and_absurd_doubts_change_nothing(lone: Lone) -> None:
     lone.members(lone.member("n2", 5))
-    for sender, doubt in (("n0", Doubt("n2", 4)), ("n2", Doubt("n2", 5)), ("n0", Doubt("ghost", 1))):
+    for sender, doubt in (("n0", Suspect("n2", 4)), ("n2", Suspect("n2", 5)), ("n0", Suspect("ghost", 1))):
         assert lone.hears(sender, doubt) == []
     assert lone.machine.snapshot().stale == 3
 
@@ -293,18 +293,18 @@ def test_silence_before_a_refutation_is_no_interval(lone: Lone) -> None:
     arrivals = lone.machine._peers.by_id["n2"].arrivals
     assert arrivals is not None
     before = len(arrivals)
-    lone.now_ns = lone.machine._peers.by_id["n2"].heard_ns + ns(3.9)
-    lone.hears("n2", Answer(lone.machine._seq, 2))
+    lone.now_ns = lone.machine._peers.by_id["n2"].last_ack_ns + ns(3.9)
+    lone.hears("n2", HeartbeatAck(lone.machine._seq, 2))
     assert len(arrivals) == before
 
 
 def test_a_suspect_that_answers_with_a_higher_incarnation_is_alive(lone: Lone) -> None:
     lone.silent = {"n2"}
     lone.until(lone.verdicts)
-    lone.hears("n2", Answer(0, 2))
+    lone.hears("n2", HeartbeatAck(0, 2))
     assert lone.verdicts() == [Verdict("n2", "alive", 2, "heartbeat", "me")]
     assert lone.machine.snapshot().suspects == 0
-    assert lone.hears("n2", Answer(0, 2 + INCARNATION_STEP_MAX + 1)) == []
+    assert lone.hears("n2", HeartbeatAck(0, 2 + INCARNATION_STEP_MAX + 1)) == []
 
 
 def test_an_accused_node_says_so_to_its_table_and_the_refutation_to_its_accuser(lone: Lone) -> None:
@@ -312,9 +312,9 @@ def test_an_accused_node_says_so_to_its_table_and_the_refutation_to_its_accuser(
     assert lone.verdicts() == [Verdict("me", "suspect", 1, "phi", "n0")]
     assert lone.machine.snapshot().counts["accusations"] == 1
     assert lone.members(lone.member("me", 1, load=0.5)) == []  # the table has not refuted yet
-    assert lone.members(lone.member("me", 2)) == [Send(("n0",), Answer(0, 2))]
+    assert lone.members(lone.member("me", 2)) == [Send(("n0",), HeartbeatAck(0, 2))]
     assert lone.members(lone.member("me", 3)) == []  # nobody accused it since
-    assert lone.hears("n0", Heartbeat(8, accused=1)) == [Send(("n0",), Answer(8, 3))]
+    assert lone.hears("n0", Heartbeat(8, accused=1)) == [Send(("n0",), HeartbeatAck(8, 3))]
 
 
 def test_a_few_of_many_accusers_are_told_at_once(make_member: MakeMember) -> None:
@@ -329,8 +329,8 @@ def test_a_few_of_many_accusers_are_told_at_once(make_member: MakeMember) -> Non
 def test_an_answer_accuses_too(lone: Lone) -> None:
     lone.members(lone.member("n2", 1, "failed"))
     lone.hears("n2", Heartbeat(7))
-    assert lone.sends()[-1] == Send(("n2",), Answer(7, 1, accused=1))
-    lone.hears("n2", Answer(0, 1, accused=4))
+    assert lone.sends()[-1] == Send(("n2",), HeartbeatAck(7, 1, accused=1))
+    lone.hears("n2", HeartbeatAck(0, 1, accused=4))
     assert lone.verdicts() == [Verdict("me", "suspect", 4, "phi", "n2")]
 
 
@@ -360,7 +360,7 @@ def test_failed_members_are_asked_at_low_rate_in_turn_and_one_that_answers_is_al
     beat = lone.until(lambda: [s for s in lone.sends(Heartbeat) if s.to == ("n2",)])[0]
     assert beat.message.accused == 4
     for incarnation in (4, 5):
-        lone.hears("n2", Answer(beat.message.seq, incarnation))
+        lone.hears("n2", HeartbeatAck(beat.message.seq, incarnation))
         assert [(v.status, v.incarnation) for v in lone.verdicts()] == [("alive", incarnation)]
     assert lone.machine.snapshot().failed == 2  # until the table follows
     lone.members(lone.member("n2", 5))
@@ -371,7 +371,7 @@ def test_a_refusal_and_a_second_one_convict_and_an_answer_between_clears(lone: L
     lone.evidence("n2", "refused")
     assert [s.lane for s in lone.sends(Heartbeat)] == ["datagram", "stream"]
     seq = lone.sends(Heartbeat)[1].message.seq
-    lone.hears("n2", Answer(seq, 1, True))
+    lone.hears("n2", HeartbeatAck(seq, 1, True))
     lone.evidence("n2", "refused")
     assert lone.verdicts() == []
     lone.evidence("n2", "reset")
@@ -478,7 +478,7 @@ def test_a_node_that_leaves_stops_asking_and_still_answers(lone: Lone) -> None:
     (beat,) = lone.until(lambda: lone.sends(Heartbeat))
     lone.machine.on_leave(lone.now_ns)
     assert lone.hears("n0", Heartbeat(9)) != []
-    lone.hears("n0", Answer(beat.message.seq + 1, 1))
+    lone.hears("n0", HeartbeatAck(beat.message.seq + 1, 1))
     assert lone.machine.next_deadline() is None
 
 
@@ -500,8 +500,8 @@ def test_random_messages_neither_raise_nor_pile_up(lone: Lone) -> None:
         message = rng.choice(
             (
                 Heartbeat(rng.choice(numbers), rng.random() < 0.5, rng.choice((-1, *numbers))),
-                Answer(rng.choice(numbers), rng.choice(numbers), rng.random() < 0.5, rng.choice((-1, *numbers))),
-                Doubt(rng.choice(names), rng.choice(numbers)),
+                HeartbeatAck(rng.choice(numbers), rng.choice(numbers), rng.random() < 0.5, rng.choice((-1, *numbers))),
+                Suspect(rng.choice(names), rng.choice(numbers)),
             )
         )
         assert len(lone.hears(rng.choice(names), message)) <= 10
@@ -515,7 +515,7 @@ def test_random_messages_neither_raise_nor_pile_up(lone: Lone) -> None:
 @pytest.mark.parametrize("junk", [[1, -1], [1, 1, False, -2], [2, 1, 2**63], [3, "x" * 64, 1], [4, 1], []])
 def test_what_is_out_of_bounds_does_not_decode(junk: list[object]) -> None:
     with pytest.raises(msgspec.ValidationError):
-        msgspec.msgpack.decode(msgspec.msgpack.encode(junk), type=Heartbeat | Answer | Doubt)
+        msgspec.msgpack.decode(msgspec.msgpack.encode(junk), type=Heartbeat | HeartbeatAck | Suspect)
 
 
 @pytest.mark.bench
@@ -534,7 +534,7 @@ def test_a_heartbeat_and_an_answer_cost_the_same_in_any_pool(make_member: MakeMe
         return (perf_counter_ns() - started_ns) / 5e6
 
     heartbeat = min(microseconds(lambda at_ns: Heartbeat(1)) for _ in range(3))
-    answer = min(microseconds(lambda at_ns: Answer(at_ns, 1)) for _ in range(3))
+    answer = min(microseconds(lambda at_ns: HeartbeatAck(at_ns, 1)) for _ in range(3))
     assert machine.snapshot().counts["answers"] == 15_000
     print(f"\n{members} members: heartbeat {heartbeat:.1f} µs, answer {answer:.1f} µs")
     assert max(heartbeat, answer) < 100

@@ -9,15 +9,15 @@ import msgspec
 import pytest
 
 from mpreg_core import ns
-from mpreg_detector_phi.arrivals import Arrivals, Model
-from mpreg_detector_phi.circle import Circle
+from mpreg_detector_phi.arrivals import ArrivalWindow, Parameters
 from mpreg_detector_phi.options import PhiOptions
+from mpreg_detector_phi.ring import HashRing
 
 
 @pytest.mark.parametrize("count", [70, 170])
 def test_phi_is_the_formula_of_the_paper_over_the_window(count: int) -> None:
     rng = Random(3)
-    arrivals = Arrivals(Model(PhiOptions(window=50, min_deviation=0.01, acceptable_pause=0)))
+    arrivals = ArrivalWindow(Parameters(PhiOptions(window=50, min_deviation=0.01, acceptable_pause=0)))
     intervals_s = [round(rng.gauss(1.0, 0.1), 6) for _ in range(count)]
     for interval_s in intervals_s:
         arrivals.add(ns(interval_s))
@@ -32,14 +32,14 @@ def test_phi_is_the_formula_of_the_paper_over_the_window(count: int) -> None:
 
 @pytest.mark.parametrize("threshold", [0.5, 1.0, 8.0, 12.0, 100.0])
 def test_patience_ends_where_phi_reaches_the_threshold(threshold: float) -> None:
-    arrivals = Arrivals(Model(PhiOptions(threshold=threshold)))
-    patience_ns = arrivals.patience_ns()
-    assert arrivals.phi(patience_ns) == pytest.approx(threshold, rel=1e-4)
-    assert arrivals.phi(patience_ns - ns(0.01)) < threshold < arrivals.phi(patience_ns + ns(0.01))
+    arrivals = ArrivalWindow(Parameters(PhiOptions(threshold=threshold)))
+    threshold_silence_ns = arrivals.threshold_silence_ns()
+    assert arrivals.phi(threshold_silence_ns) == pytest.approx(threshold, rel=1e-4)
+    assert arrivals.phi(threshold_silence_ns - ns(0.01)) < threshold < arrivals.phi(threshold_silence_ns + ns(0.01))
 
 
 def test_phi_grows_with_silence_and_ends_at_infinity() -> None:
-    arrivals = Arrivals(Model(PhiOptions()))
+    arrivals = ArrivalWindow(Parameters(PhiOptions()))
     levels = [arrivals.phi(ns(s)) for s in range(100)]
     assert levels == sorted(levels)
     assert levels[0] == 0.0
@@ -47,38 +47,38 @@ def test_phi_grows_with_silence_and_ends_at_infinity() -> None:
 
 
 def test_a_steady_network_does_not_make_the_detector_nervous() -> None:
-    arrivals = Arrivals(Model(PhiOptions(min_deviation=0.2, acceptable_pause=1.0)))
+    arrivals = ArrivalWindow(Parameters(PhiOptions(min_deviation=0.2, acceptable_pause=1.0)))
     for _ in range(300):
         arrivals.add(ns(1.0))
-    assert arrivals.patience_ns() == pytest.approx(ns(1 + 1 + 5.612 * 0.2), rel=1e-3)
+    assert arrivals.threshold_silence_ns() == pytest.approx(ns(1 + 1 + 5.612 * 0.2), rel=1e-3)
 
 
 def test_before_anything_was_measured_a_wide_estimate_counts() -> None:
-    arrivals = Arrivals(Model(PhiOptions(first_estimate=2.0)))
-    assert arrivals.patience_ns() == pytest.approx(ns(2 + 2 + 5.612 * 0.5), rel=1e-3)
+    arrivals = ArrivalWindow(Parameters(PhiOptions(first_estimate=2.0)))
+    assert arrivals.threshold_silence_ns() == pytest.approx(ns(2 + 2 + 5.612 * 0.5), rel=1e-3)
 
 
 def test_an_outage_is_no_interval() -> None:
-    arrivals = Arrivals(Model(PhiOptions()))
-    before_ns = arrivals.patience_ns()
+    arrivals = ArrivalWindow(Parameters(PhiOptions()))
+    before_ns = arrivals.threshold_silence_ns()
     arrivals.add(ns(4.001))
     arrivals.add(ns(3600))
-    assert arrivals.patience_ns() == before_ns
+    assert arrivals.threshold_silence_ns() == before_ns
     arrivals.add(ns(4.0))
-    assert arrivals.patience_ns() > before_ns
+    assert arrivals.threshold_silence_ns() > before_ns
 
 
 def test_a_jittery_network_makes_the_detector_patient() -> None:
     rng = Random(1)
-    calm, jittery = (Arrivals(Model(PhiOptions())) for _ in range(2))
+    calm, jittery = (ArrivalWindow(Parameters(PhiOptions())) for _ in range(2))
     for _ in range(200):
         calm.add(ns(1.0))
         jittery.add(ns(rng.uniform(0.2, 1.8)))
-    assert jittery.patience_ns() > calm.patience_ns() + ns(1.0)
+    assert jittery.threshold_silence_ns() > calm.threshold_silence_ns() + ns(1.0)
 
 
-def circle_of(*names: str) -> Circle:
-    circle = Circle()
+def circle_of(*names: str) -> HashRing:
+    circle = HashRing()
     for name in names:
         assert circle.add(name)
     return circle

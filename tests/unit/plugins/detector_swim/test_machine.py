@@ -357,7 +357,7 @@ def test_what_the_table_says_of_a_member_in_doubt_goes_on_messages(
 def test_a_full_pool_takes_nobody_new_and_still_follows_its_members(
     lone: Lone, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("mpreg_detector_swim.opinions.MEMBERS_PER_POOL_MAX", 4)
+    monkeypatch.setattr("mpreg_detector_swim.member_states.MEMBERS_PER_POOL_MAX", 4)
     lone.members(lone.member("n4"), lone.member("n0", 1, "failed"))
     assert (lone.machine.snapshot().present, lone.machine.snapshot().failed) == (3, 1)
     lone.members(lone.member("n0", 1, "left"), lone.member("n4"))
@@ -493,7 +493,7 @@ def test_a_member_that_left_is_forgotten(lone: Lone) -> None:
 def test_another_accuser_shortens_a_suspicion_and_a_made_up_name_does_not(lone: Lone) -> None:
     lone.members(*(lone.member(f"n{i}") for i in range(10)))
     lone.hears("n0", News((Update("n3", SUSPECT, 1, "n0"),)))
-    peer = lone.machine._opinions.peers["n3"]
+    peer = lone.machine._states.peers["n3"]
     assert peer.suspicion is not None
     before_ns = peer.suspicion.length_ns()
     for by in ("ghost", "n3", "me", "", "n0"):

@@ -14,7 +14,7 @@ from mpreg_detector_swim.awareness import Awareness
 from mpreg_detector_swim.messages import ALIVE, FAILED, SUSPECT, UPDATES_MAX, Ping, Update
 from mpreg_detector_swim.options import SwimOptions
 from mpreg_detector_swim.ring import Ring
-from mpreg_detector_swim.suspicion import Suspicion, SuspicionTime
+from mpreg_detector_swim.suspicion import SuspicionTimeout, SuspicionTimer
 from mpreg_detector_swim.updates import QUEUED_MAX, UpdateQueue, size_of
 
 
@@ -158,7 +158,7 @@ def test_a_full_queue_drops_what_was_sent_most() -> None:
     ],
 )
 def test_the_longest_suspicion(options: SwimOptions, members: int, longest_s: float, confirmations: int) -> None:
-    time = SuspicionTime(options, members)
+    time = SuspicionTimeout(options, members)
     assert time.longest_ns == ns(longest_s)
     assert time.confirmations == confirmations
     assert time.after(0) == time.longest_ns
@@ -168,29 +168,29 @@ def test_the_longest_suspicion(options: SwimOptions, members: int, longest_s: fl
 
 
 def test_independent_confirmations_shorten_a_suspicion_and_repeated_ones_do_not() -> None:
-    suspicion = Suspicion(0, SuspicionTime(SwimOptions(suspicion_mult=5), 100), "a")
+    suspicion = SuspicionTimer(0, SuspicionTimeout(SwimOptions(suspicion_mult=5), 100), "a")
     lengths = [suspicion.length_ns()]
     for by, counts in (("a", False), ("b", True), ("b", False), ("c", True), ("d", True), ("e", False)):
         assert suspicion.confirm(by) is counts
         lengths.append(suspicion.length_ns())
     assert lengths == sorted(lengths, reverse=True)
     assert len(set(lengths)) == 4
-    assert suspicion.accusers == ["a", "b", "c", "d"]
+    assert suspicion.suspecters == ["a", "b", "c", "d"]
 
 
 def test_the_first_name_after_a_nameless_accusation_does_not_count() -> None:
-    suspicion = Suspicion(0, SuspicionTime(SwimOptions(), 100), "")
+    suspicion = SuspicionTimer(0, SuspicionTimeout(SwimOptions(), 100), "")
     assert not suspicion.confirm("a")
     assert suspicion.confirm("b")
 
 
 def test_local_health_stays_within_its_bounds() -> None:
     awareness = Awareness(3)
-    awareness.better()
+    awareness.record_success()
     assert awareness.scale(10) == 10
-    awareness.worse(99)
+    awareness.record_failure(99)
     assert awareness.scale(10) == 30
-    awareness.better()
+    awareness.record_success()
     assert awareness.scale(10) == 20
 
 

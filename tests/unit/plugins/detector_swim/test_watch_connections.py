@@ -4,15 +4,17 @@ from mpreg_core import Effect, Send
 from mpreg_core.toolbox import Timers
 from mpreg_detector_swim.messages import News
 from mpreg_detector_swim.witness import REFRESH_NS, SETTLE_NS, WITNESSED, Witness
+from mpreg_detector_swim.watch_connections import REFRESH_NS, SETTLE_NS, WATCHED, WatchConnections
+from mpreg_toolbox import Timers
 
 
 class Watch:
-    """A `Witness` called `m` with its timers."""
+    """A `WatchConnections` called `m` with its timers."""
 
     def __init__(self) -> None:
         self.timers = Timers()
         self.out: list[Effect] = []
-        self.witness = Witness("m", self.timers, self.out)
+        self.witness = WatchConnections("m", self.timers, self.out)
 
     def next(self, present: set[str]) -> tuple[int, tuple[str, ...]]:
         """When it woke, and whom it wrote to."""
@@ -31,7 +33,7 @@ def test_the_next_two_are_watched_around_the_ring() -> None:
         watch = Watch()
         watch.witness.on_change(0)
         assert watch.next(present) == (SETTLE_NS, chosen)
-    assert len(chosen) <= WITNESSED
+    assert len(chosen) <= WATCHED
 
 
 def test_a_storm_of_changes_is_one_and_only_new_ones_are_written_to() -> None:

@@ -1,10 +1,10 @@
-"""What this node thinks of each member: alive, suspect or failed, by incarnation as in the pool's table.
+"""This node's view of each member: alive, suspect or failed, ordered by incarnation.
 
-    alive --doubt--> suspect --time is up, or a refused port--> failed
-      ^                 |                                         |
-      +--- a higher incarnation: only the member itself has one
+    alive --suspect--> suspect --suspicion timer, or a refused port--> failed
+      ^                   |                                              |
+      +--- refutation: a higher incarnation, which only the member itself issues
 
-The table is the truth: `adopt` takes over whatever it says.
+The pool's member table is authoritative: `adopt` takes its records.
 """
 
 from collections import OrderedDict
@@ -17,6 +17,10 @@ from mpreg_core.toolbox import PauseGuard, Timers
 from mpreg_detector_phi.arrivals import Arrivals
 from mpreg_detector_phi.circle import Circle
 from mpreg_detector_phi.options import PhiOptions
+from mpreg_detector_phi.arrivals import ArrivalWindow
+from mpreg_detector_phi.options import PhiOptions
+from mpreg_detector_phi.ring import HashRing
+from mpreg_toolbox import PauseGuard, Timers
 
 Status = Literal["alive", "suspect", "failed"]
 
@@ -24,35 +28,37 @@ _SUSPICION_INTERVALS = 4
 
 
 class Peer(Struct):
-    """A member other than this node. Times are ns.
+    """The state of another member. Times are ns.
 
-    `heard_ns` is its last answer; silence counts from there, or from `grace_ns` (watched since, or refuted) if later.
-    `arrivals` is there while this node watches it. `doubted` tells that this node's own phi crossed the threshold,
-    `doubted_by` another watcher who said so. A refusal until `confirm_until_ns` convicts.
+    - `last_ack_ns`, `grace_ns`: silence counts from its last ack, or from when it was first watched or refuted.
+    - `arrivals`: set while this node watches it.
+    - `is_suspected_here`, `suspected_by`: this node's phi, and another watcher's, exceeded the threshold. Both together
+      shorten the suspicion timer.
+    - `confirm_until_ns`: until then, a refusal declares it dead.
     """
 
     id: NodeId
     incarnation: int
     started_ms: int
-    heard_ns: int = 0
+    last_ack_ns: int = 0
     grace_ns: int = 0
     status: Status = "alive"
     suspected_ns: int = 0
-    arrivals: Arrivals | None = None
-    answered_seq: int = 0
-    doubted: bool = False
-    doubted_by: NodeId = ""
-    forgetful: bool = False  # it answered with an incarnation below the one known
+    arrivals: ArrivalWindow | None = None
+    acked_seq: int = 0
+    is_suspected_here: bool = False
+    suspected_by: NodeId = ""
+    has_stale_incarnation: bool = False  # it acked with an incarnation below the known one
     confirm_until_ns: int = 0
-    refusing_process: int = -1  # started_ms of the process that was convicted by refusal
+    refusing_process: int = -1  # `started_ms` of the run that was declared dead for a refused port
 
-    def accused(self) -> bool:
+    def must_refute(self) -> bool:
         """True if the member has something to refute."""
-        return self.status != "alive" or self.forgetful
+        return self.status != "alive" or self.has_stale_incarnation
 
 
-class Peers:
-    """The members and the suspicions that run. Facts are appended to `out`, which the machine drains each step."""
+class MemberStates:
+    """The members and their suspicion timers. Events are appended to `out`, which the machine drains."""
 
     def __init__(
         self,
@@ -64,7 +70,7 @@ class Peers:
     ) -> None:
         self.me = me.id
         self.by_id: dict[NodeId, Peer] = {}
-        self.present = Circle()  # alive and suspect, and this node
+        self.present = HashRing()  # alive and suspect, and this node
         self.present.add(me.id)
         self.failed: OrderedDict[NodeId, None] = OrderedDict()
         self.changed = False  # the ring changed since the machine last looked
@@ -76,7 +82,7 @@ class Peers:
         self._out = out
 
     def adopt(self, now_ns: int, member: Member) -> Peer | None:
-        """Take over the table's record. Gives the member if it became suspect by it: it may need to be asked."""
+        """Adopt the member table's record. Return the member if that made it a suspect."""
         peer = self.by_id.get(member.id)
         if member.status == "left":
             if peer is not None:
@@ -89,52 +95,52 @@ class Peers:
             self.changed |= self.present.add(peer.id)
         peer.started_ms = member.started_ms
         news = (member.status, member.incarnation) != (peer.status, peer.incarnation)
-        self._think(now_ns, peer, member.status, member.incarnation)
+        self._set_status(now_ns, peer, member.status, member.incarnation)
         return peer if news and member.status == "suspect" else None
 
-    def answers(self, now_ns: int, peer: Peer, incarnation: int) -> None:
-        """A member answered. A suspicion stays until it refutes, as it was told to, but its time runs anew."""
-        peer.heard_ns = now_ns
-        peer.doubted, peer.doubted_by = False, ""
+    def on_ack(self, now_ns: int, peer: Peer, incarnation: int) -> None:
+        """Handle an ack. It restarts a suspicion timer; only a higher incarnation ends the suspicion."""
+        peer.last_ack_ns = now_ns
+        peer.is_suspected_here, peer.suspected_by = False, ""
         peer.confirm_until_ns = 0
-        peer.forgetful = incarnation < peer.incarnation
+        peer.has_stale_incarnation = incarnation < peer.incarnation
         if incarnation > peer.incarnation + INCARNATION_STEP_MAX:
             self.stale += 1
         elif incarnation > peer.incarnation or peer.status == "failed":
-            self._conclude(now_ns, peer, "alive", incarnation, "heartbeat", self.me)
+            self._emit_verdict(now_ns, peer, "alive", incarnation, "heartbeat", self.me)
 
-    def doubt(self, now_ns: int, peer: Peer, by: NodeId) -> None:
-        """A watcher, this node or another, finds a member silent. Two of them shorten its time."""
+    def suspect(self, now_ns: int, peer: Peer, by: NodeId) -> None:
+        """Record that watcher `by` suspects a member. This node and one other together shorten the timer."""
         if peer.status == "alive":
-            self._conclude(now_ns, peer, "suspect", peer.incarnation, "phi", by)
+            self._emit_verdict(now_ns, peer, "suspect", peer.incarnation, "phi", by)
         if by == self.me:
-            peer.doubted = True
+            peer.is_suspected_here = True
         else:
-            peer.doubted_by = by
+            peer.suspected_by = by
         if peer.status == "suspect":
             self._timers.set(("suspicion", peer.id), self._due_ns(peer))
 
-    def convict(self, now_ns: int, peer: Peer, cause: str) -> None:
-        """A member is taken for dead."""
+    def declare_dead(self, now_ns: int, peer: Peer, cause: str) -> None:
+        """Mark a member as failed."""
         if peer.status != "failed":
             self.convictions += 1
-            self._conclude(now_ns, peer, "failed", peer.incarnation, cause, self.me)
+            self._emit_verdict(now_ns, peer, "failed", peer.incarnation, cause, self.me)
 
-    def suspicion_is_due(self, now_ns: int, peer: Peer) -> None:
-        """The time of a suspect is up, unless it answered since or this node was away meanwhile."""
+    def on_suspicion_timeout(self, now_ns: int, peer: Peer) -> None:
+        """Declare a suspect dead. An ack or a pause of this node in the meantime restarts the timer instead."""
         due_ns = self._due_ns(peer)
         if due_ns > now_ns:
             self._timers.set(("suspicion", peer.id), due_ns)
         else:
-            self.convict(now_ns, peer, "phi")
+            self.declare_dead(now_ns, peer, "phi")
 
-    def _conclude(self, now_ns: int, peer: Peer, status: Status, incarnation: int, cause: str, by: NodeId) -> None:
+    def _emit_verdict(self, now_ns: int, peer: Peer, status: Status, incarnation: int, cause: str, by: NodeId) -> None:
         self._out.append(Emit(Verdict(peer.id, status, incarnation, cause, by)))
         if peer.status == "failed" and status == "alive":
-            return  # only the table brings back the dead; until it does, they are told what they have to refute
-        self._think(now_ns, peer, status, incarnation)
+            return  # only the member table revives a member; until then it is asked to refute
+        self._set_status(now_ns, peer, status, incarnation)
 
-    def _think(self, now_ns: int, peer: Peer, status: Status, incarnation: int) -> None:
+    def _set_status(self, now_ns: int, peer: Peer, status: Status, incarnation: int) -> None:
         if (status, incarnation) == (peer.status, peer.incarnation):
             return
         self._end_suspicion(peer, withdrawn=status == "alive")
@@ -144,7 +150,7 @@ class Peers:
         else:
             self.failed.pop(peer.id, None)
             self.changed |= self.present.add(peer.id)
-        peer.status, peer.incarnation, peer.forgetful = status, incarnation, False
+        peer.status, peer.incarnation, peer.has_stale_incarnation = status, incarnation, False
         if status == "alive":
             peer.grace_ns = now_ns
         if status == "suspect":
@@ -154,13 +160,13 @@ class Peers:
             self._timers.set(("suspicion", peer.id), self._due_ns(peer))
 
     def _due_ns(self, peer: Peer) -> int:
-        since_ns = max(peer.suspected_ns, peer.heard_ns, self._guard.resumed_ns)
+        since_ns = max(peer.suspected_ns, peer.last_ack_ns, self._guard.resumed_ns)
         since_ns += self._guard.refutation_slack_ns
-        confirmed = peer.doubted and peer.doubted_by
+        confirmed = peer.is_suspected_here and peer.suspected_by
         return since_ns + (min(self._interval_ns, self._suspicion_ns) if confirmed else self._suspicion_ns)
 
     def _end_suspicion(self, peer: Peer, *, withdrawn: bool) -> None:
-        peer.doubted, peer.doubted_by = False, ""
+        peer.is_suspected_here, peer.suspected_by = False, ""
         if peer.status == "suspect":
             self.suspects -= 1
             self.withdrawn += withdrawn

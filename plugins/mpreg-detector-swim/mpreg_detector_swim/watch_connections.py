@@ -1,7 +1,7 @@
-"""Streams to the next members on a ring of names, kept open for what their end says.
+"""Idle connections to this node's successors in id order, for fast crash detection.
 
-When a process dies its kernel ends its connections, and whoever has one knows within a round trip. A pool at rest talks
-in datagrams and would have none. Nothing else is sent on these.
+When a process dies, its kernel closes its connections, and the peers know within a round trip. An idle pool sends only
+datagrams and would otherwise have no connections.
 """
 
 from bisect import bisect
@@ -11,18 +11,18 @@ from mpreg_core import NS_PER_S, Effect, NodeId, Send
 from mpreg_core.toolbox import Timers
 from mpreg_detector_swim.messages import News
 
-WITNESSED = 2
-"""Members that a node watches so; as many watch it."""
+WATCHED = 2
+"""Number of members that a node watches, and that watch it."""
 
 SETTLE_NS = NS_PER_S
-"""After a change of members, so that a storm of them is one change."""
+"""Delay after a membership change, so that a burst of changes is handled once."""
 
 REFRESH_NS = 100 * NS_PER_S
-"""How often something is sent, so that nobody on the way takes the connection for forgotten."""
+"""Keepalive interval, so that middleboxes do not drop the idle connection."""
 
 
-class Witness:
-    """Chooses whom to watch, and says the empty word that opens or refreshes the connection."""
+class WatchConnections:
+    """Chooses the members to watch, and sends the empty `News` that opens or refreshes each connection."""
 
     def __init__(self, me: NodeId, timers: Timers[tuple[str, str | int]], out: list[Effect]) -> None:
         self._me = me
@@ -33,17 +33,17 @@ class Witness:
         self._is_settling = False
 
     def on_change(self, now_ns: int) -> None:
-        """The members changed."""
+        """Schedule a new choice after a membership change."""
         if not self._is_settling:
             self._is_settling = True
-            self._timers.set(("witness", 0), now_ns + SETTLE_NS)
+            self._timers.set(("watch", 0), now_ns + SETTLE_NS)
 
     def on_due(self, now_ns: int, present: Iterable[NodeId]) -> None:
-        """Watch the next `WITNESSED` of those who are present, of whom this node is none."""
+        """Watch the next `WATCHED` members of `present`, which excludes this node."""
         self._is_settling = False
         ring = sorted(present)
         place = bisect(ring, self._me)
-        chosen = tuple((ring[place:] + ring[:place])[:WITNESSED])
+        chosen = tuple((ring[place:] + ring[:place])[:WATCHED])
         if now_ns >= self._refresh_ns:
             self._refresh_ns = now_ns + REFRESH_NS
             new = chosen
@@ -52,4 +52,4 @@ class Witness:
         self._watched = chosen
         if new:
             self._out.append(Send(new, News(()), "stream"))
-        self._timers.set(("witness", 0), self._refresh_ns)
+        self._timers.set(("watch", 0), self._refresh_ns)

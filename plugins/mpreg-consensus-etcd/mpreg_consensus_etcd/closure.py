@@ -1,19 +1,20 @@
-"""The end of the engine: a key that fences all later writes. It names the members that found the next engine."""
+"""Closes the engine with a key that fences all later writes and names the voters of the next engine."""
 
 from collections.abc import Iterable, Sequence
 
-from mpreg_consensus_etcd.asks import BEGIN, END, Entry, Record, Write
+from mpreg_consensus_etcd.messages import BEGIN, END, Entry, Record, Write
 from mpreg_core import Closed, ConsensusContext, Decided, Member, NodeId, Proposal, ns
 from mpreg_core.toolbox import begun_ms, committed, ending, next_number, read_ending
 
 FOUNDERS = 7
-"""In etcd nobody votes. So many members found an engine with votes: those that have been there for longest."""
+"""Number of voters handed to the next engine: the longest-running members. This engine has no votes."""
 
 
-class Closing:
-    """`is_due`: the node asked for it, and was not told yet. `is_over`: it was told.
+class Closure:
+    """Progress of the close. `is_due`: the node requested it. `is_over`: `Closed` was emitted.
 
-    In the end, all keys are loaded once more, with their values: the next engine gets them. `has_all`: that is done.
+    Before that, all keys are loaded again with their values, for the next engine. `has_all`: that load has been
+    started.
     """
 
     def __init__(self, context: ConsensusContext) -> None:
@@ -26,11 +27,11 @@ class Closing:
 
     @property
     def is_known(self) -> bool:
-        """True if etcd takes no more writes, as far as this member has heard."""
+        """True if this member has seen the fence."""
         return self._ending is not None
 
     def on_members(self, members: Sequence[Member]) -> None:
-        """Who lives."""
+        """Track the start time of each live member."""
         for member in members:
             if member.status == "alive":
                 self._started_ms[member.id] = member.started_ms
@@ -38,7 +39,7 @@ class Closing:
                 self._started_ms.pop(member.id, None)
 
     def learn(self, entries: Iterable[Entry]) -> None:
-        """These keys are there."""
+        """Note the fence, and collect the records for the next engine."""
         for entry in entries:
             if entry.record is not None and entry.key == END:
                 self._ending, self.revision = entry.record.proposal.value, entry.revision
@@ -51,7 +52,7 @@ class Closing:
         return [committed(record.proposal, record.index) for _, record in kept]
 
     def write(self, now_ns: int, voters: Sequence[NodeId]) -> Write:
-        """What to ask of etcd: the first one to write it decides."""
+        """Return the request that writes the fence. The first writer wins."""
         context, started_ms = self._context, self._started_ms
         me, last = context.me, context.follows.number if context.follows is not None else 0
         number = next_number(begun_ms(context), now_ns - context.now_ns, last)
@@ -59,8 +60,8 @@ class Closing:
         value = ending(number, sorted(founders or [me.id]), started_ms)
         return Write(0, Record(1, Proposal(f"end-{me.id}-{me.started_ms:x}", END, value, me.id, 0, ns(1))))
 
-    def told(self, reads: Sequence[str]) -> Closed:
-        """All is known here."""
+    def finish(self, reads: Sequence[str]) -> Closed:
+        """Return the `Closed` event."""
         assert self._ending is not None
         self.is_due, self.is_over = False, True
         me = self._context.me
