@@ -1,3 +1,3 @@
-"""Spreads items by epidemic gossip: pushed on arrival, repaired by anti-entropy. Four ways to choose whom to tell."""
+"""Epidemic gossip: items are pushed on arrival and repaired by anti-entropy, with four kinds of peer selection."""
 
 __version__ = "0.2.0"

@@ -1,16 +1,14 @@
-"""Epidemic gossip: news is pushed on arrival, what a push missed is repaired by comparing (Demers et al. 1987).
+"""Epidemic gossip: rumour mongering by push, and anti-entropy for what a push missed (Demers et al. 1987).
 
-Push: a node that hears of an item for the first time sends it on at once, to `fanout` members, and then never again
-("infect and die"): its retransmit budget is `fanout`, so an item costs a pool `fanout` copies for each member. When
-items come thick, they are collected for a moment and leave together.
+Push: a node forwards a new item once, to `fanout` members ("infect and die"). So an item costs `fanout` copies per
+member. Items that arrive close together are batched.
 
-Repair: each interval a node compares with the next on the ring and with one chosen member; see `kept_repair` and
-`message_repair`. When nothing is new for some rounds, the interval grows, to `REST_NS` at most. An item that
-came by repair is news to others as well, so it is pushed on, unless there are so many that this is a new member
-being filled.
+Anti-entropy: each interval, a node compares digests with its ring successor and one selected member; see `anti_entropy`
+and `message_repair`. After some rounds without changes, the interval backs off up to `IDLE_INTERVAL_NS`. A repaired
+item is pushed on too, unless there are so many that this is a new member's initial sync.
 
-    on_publish, on_message(News) -> Pusher -> News to the targets of the selection
-    exchange (by time)           -> Digest -> the answers named in `messages`
+    on_publish, on_message(News) -> Pusher -> News to the selected targets
+    exchange timer               -> Digest -> the responses listed in `messages`
 """
 
 from collections.abc import Iterable, Sequence
@@ -36,8 +34,8 @@ from mpreg_core import (
     Send,
     ns,
 )
-from mpreg_gossip_epidemic.giving import Asked, Giver
-from mpreg_gossip_epidemic.kept_repair import KeptRepair
+from mpreg_gossip_epidemic.anti_entropy import AntiEntropy
+from mpreg_gossip_epidemic.codec import text_bytes, unpack
 from mpreg_gossip_epidemic.message_repair import MessageRepair
 from mpreg_gossip_epidemic.messages import (
     CARRIED_HOPS_MAX,
@@ -54,10 +52,10 @@ from mpreg_gossip_epidemic.messages import (
     Want,
 )
 from mpreg_gossip_epidemic.options import EpidemicOptions
-from mpreg_gossip_epidemic.packing import text_bytes, unpack
 from mpreg_gossip_epidemic.peers import Peers
-from mpreg_gossip_epidemic.pushing import Pusher
+from mpreg_gossip_epidemic.push import Pusher
 from mpreg_gossip_epidemic.recent import Recent, Seen, version_id
+from mpreg_gossip_epidemic.repair_limits import PendingRequests, RepairSender
 from mpreg_gossip_epidemic.selection import (
     Selection,
     exchange_target,
@@ -66,22 +64,22 @@ from mpreg_gossip_epidemic.selection import (
 )
 
 HOPS_MAX = 64
-"""An item that came so far is not sent on: its way through any pool is shorter, so something is wrong with it."""
+"""An item with this many hops is not forwarded: no path through a pool is that long."""
 
 PUSH_REPAIRED_MAX = 64
-"""Items of one repair message that are pushed on, if it is all that was missing."""
+"""A final repair message with at most this many items has them pushed on."""
 
 BUSY_ROUNDS = 3
-REST_NS = 8 * NS_PER_S
+IDLE_INTERVAL_NS = 8 * NS_PER_S
 QUIET_ROUNDS_MAX = 32
-"""After `BUSY_ROUNDS` rounds without anything new the interval doubles each round, up to `REST_NS`."""
+"""After `BUSY_ROUNDS` rounds without anything new the interval doubles each round, up to `IDLE_INTERVAL_NS`."""
 
 FILL_NS = 20 * NS_PER_MS
-"""A node that finds itself new in a pool makes its first exchange within this time, and the next ones as quickly."""
+"""A new member starts its initial sync, and each further exchange of it, within this time."""
 
 HOLD_INTERVALS = 8
 HOLD_NS_MIN = 10_000 * NS_PER_MS
-"""Messages are held for the greater of the two, and shown to others for half of it."""
+"""Messages are kept for this or `HOLD_INTERVALS`, whichever is longer, and advertised for half of that."""
 
 
 class EpidemicCounters(Struct):
@@ -97,10 +95,10 @@ class EpidemicCounters(Struct):
 
 
 class EpidemicSnapshot(Struct, frozen=True):
-    """What `EpidemicMachine.snapshot` gives.
+    """Status for operators.
 
-    `waiting`, `seen` and `recent` are lengths now, the rest counts: `pushed` items times their targets, `dropped` ones
-    that the queue had no room for, `given` items for repair, `refused` repairs put off for lack of budget.
+    `waiting`, `seen` and `recent` are current sizes. `pushed` counts items times targets, `dropped` items that did not
+    fit the queue, `given` items sent as repairs, and `refused` repairs deferred by the rate limit.
     """
 
     counters: dict[str, int]
@@ -129,11 +127,11 @@ class EpidemicMachine:
         self._pusher = Pusher(context.now_ns, options, selection, self._peers, context.rng)
         self._seen = Seen()
         self._recent = Recent(max(HOLD_INTERVALS * self._interval_ns, HOLD_NS_MIN), options.max_gossip_messages)
-        self._giver = Giver(context.now_ns, options)
-        self._asked = Asked(self._interval_ns // 2)
+        self._repair_sender = RepairSender(context.now_ns, options)
+        self._pending = PendingRequests(self._interval_ns // 2)
         size = options.max_message_size
-        self._kept = KeptRepair(context.replica, self._giver, self._asked, size)
-        self._messages = MessageRepair(self._recent, self._seen, self._giver, self._asked, size)
+        self._anti_entropy = AntiEntropy(context.replica, self._repair_sender, self._pending, size)
+        self._messages = MessageRepair(self._recent, self._seen, self._repair_sender, self._pending, size)
         self._counters = EpidemicCounters()
         self._exchange_ns: int | None = None
         self._fill: tuple[int, NodeId | None] | None = None  # when to make an extra exchange, and with whom
@@ -142,33 +140,33 @@ class EpidemicMachine:
     # the contract
 
     def on_members(self, now_ns: int, members: Sequence[Member]) -> Effects:
-        """A node that finds more new members than old ones is new itself: it compares at once, with anyone."""
+        """Update the peers. If more joined than were known, this node is new and syncs at once."""
         known = len(self._peers.live)
         joined = self._peers.update(members)
         if joined:
-            self._stir(now_ns)
+            self._reset_backoff(now_ns)
             if joined > known and self._fill is None:
                 self._fill = (now_ns + int(self._rng.random() * FILL_NS), None)
         return NOTHING
 
     def on_round_trip(self, now_ns: int, peer: NodeId, rtt_ns: int) -> Effects:
-        """What proximity goes by."""
+        """Record a round-trip time for proximity selection."""
         self._peers.measured(peer, rtt_ns)
         return NOTHING
 
     def on_publish(self, now_ns: int, item: Item) -> Effects:
-        """Push it. What was pushed from here before is not pushed again."""
+        """Push a local item, unless it was seen before."""
         id_ = version_id(item.key, item.stamp)
         if id_ in self._seen:
             return NOTHING
         carried = Carried(item, 1)
         self._remember(now_ns, id_, carried)
         self._pusher.add(carried, None, self._selection.crosses)
-        self._stir(now_ns)
+        self._reset_backoff(now_ns)
         return self._pusher.push(now_ns)
 
     def on_message(self, now_ns: int, sender: NodeId, message: EpidemicMessage) -> Effects:
-        """One branch for each message."""
+        """Dispatch a message."""
         match message:
             case News():
                 return self._on_news(now_ns, sender, message)
@@ -181,20 +179,20 @@ class EpidemicMachine:
                     return NOTHING
                 return self._on_news(now_ns, sender, news)
             case Branches():
-                return self._kept.on_branches(now_ns, sender, message)
+                return self._anti_entropy.on_branches(now_ns, sender, message)
             case Leaves():
-                return self._kept.on_leaves(now_ns, sender, message)
+                return self._anti_entropy.on_leaves(now_ns, sender, message)
             case Stamps():
-                return self._kept.on_stamps(now_ns, sender, message)
+                return self._anti_entropy.on_stamps(now_ns, sender, message)
             case Want():
-                return self._kept.on_want(now_ns, sender, message)
+                return self._anti_entropy.on_want(now_ns, sender, message)
             case Ids():
                 return self._messages.on_ids(now_ns, sender, message)
             case Pull():
                 return self._messages.on_pull(now_ns, sender, message)
 
     def on_deadline(self, now_ns: int) -> Effects:
-        """Push what waits, fill, compare: whatever is due, once."""
+        """Run whichever is due of the push, the initial sync and the periodic exchange."""
         effects: list[Effect] = []
         if self._pusher.due_ns is not None and self._pusher.due_ns <= now_ns:
             effects += self._pusher.flush(now_ns)
@@ -212,7 +210,7 @@ class EpidemicMachine:
         return min(due, default=None)
 
     def on_leave(self, now_ns: int) -> Effects:
-        """Push what waits."""
+        """Flush the push queue."""
         return self._pusher.flush(now_ns)
 
     def snapshot(self) -> EpidemicSnapshot:
@@ -226,8 +224,8 @@ class EpidemicMachine:
             dropped=self._pusher.outgoing.dropped,
             seen=len(self._seen),
             recent=len(self._recent),
-            given=self._giver.items,
-            refused=self._giver.refusals,
+            given=self._repair_sender.items,
+            refused=self._repair_sender.refusals,
             quiet_rounds=self._quiet_rounds,
         )
 
@@ -240,7 +238,7 @@ class EpidemicMachine:
         push = not news.repair or not (news.more or len(news.items) > PUSH_REPAIRED_MAX)
         for carried in news.items:
             item = carried.item
-            if not _is_sound(item):
+            if not _is_valid(item):
                 self._counters.malformed += 1
                 continue
             id_ = version_id(item.key, item.stamp)
@@ -260,7 +258,7 @@ class EpidemicMachine:
                 if push and not seen and carried.hops < HOPS_MAX:
                     self._pusher.add(onward, sender, self._must_cross(sender, news, carried))
         if stale:
-            effects += self._kept.on_stale(now_ns, sender, stale)
+            effects += self._anti_entropy.on_stale(now_ns, sender, stale)
         if taken:
             self._counters.delivered += len(taken)
             self._learned(now_ns, sender, news, len(taken))
@@ -271,12 +269,12 @@ class EpidemicMachine:
         return not news.repair and must_cross(self._selection, self._peers, self._options.fanout, sender, carried.hops)
 
     def _learned(self, now_ns: int, sender: NodeId, news: News, count: int) -> None:
-        """Something was new. Where much was missing, more may be: go on with the same member, or with another."""
-        self._stir(now_ns)
+        """Reset the backoff. After a large repair, continue the sync with the same member or another."""
+        self._reset_backoff(now_ns)
         if not news.repair:
             return
         if news.more:
-            self._asked.clear()
+            self._pending.clear()
             self._fill = (now_ns + 1, sender)
         elif count > PUSH_REPAIRED_MAX and self._fill is None:
             self._fill = (now_ns + int(self._rng.random() * FILL_NS), None)
@@ -290,8 +288,8 @@ class EpidemicMachine:
 
     # exchange
 
-    def _stir(self, now_ns: int) -> None:
-        """Something is new: compare within an interval from now, and for some rounds."""
+    def _reset_backoff(self, now_ns: int) -> None:
+        """Schedule an exchange within one interval, because something changed."""
         self._quiet_rounds = 0
         if self._exchange_ns is None or self._exchange_ns > now_ns + self._interval_ns:
             self._exchange_ns = now_ns + int(self._rng.random() * self._interval_ns)
@@ -299,23 +297,23 @@ class EpidemicMachine:
     def _exchange(self, now_ns: int) -> list[Effect]:
         peers, rng = self._peers, self._rng
         self._recent.expire(now_ns)
-        rest = min(1 << max(0, self._quiet_rounds - BUSY_ROUNDS), max(1, REST_NS // self._interval_ns))
+        backoff = min(1 << max(0, self._quiet_rounds - BUSY_ROUNDS), max(1, IDLE_INTERVAL_NS // self._interval_ns))
         self._quiet_rounds = min(self._quiet_rounds + 1, QUIET_ROUNDS_MAX)
         # At rest the ring takes turns with the chosen member: one small datagram a round.
         targets: list[NodeId | None] = []
-        if rest == 1 or rng.random() < 0.5:
+        if backoff == 1 or rng.random() < 0.5:
             targets.append(ring_target(self._selection, peers))
-        if rest == 1 or not targets:
+        if backoff == 1 or not targets:
             targets.append(exchange_target(self._selection, peers, rng))
-        # Who is taken for dead may only be cut off: as each side asks as many of the other as it misses, a healed
-        # partition is found out in an interval, and one dead member costs the pool one datagram.
+        # A failed member may only be partitioned. Trying one in proportion to their share finds a healed partition
+        # within an interval, while one dead member costs the pool one datagram.
         failed = len(peers.failed)
         if failed and rng.random() * (failed + len(peers.live)) < failed:
             targets.append(rng.choice(peers.failed))
         if not peers.live and not failed:
             self._exchange_ns = None
             return []
-        self._exchange_ns = now_ns + max(1, int(self._interval_ns * rest * (0.75 + 0.5 * rng.random())))
+        self._exchange_ns = now_ns + max(1, int(self._interval_ns * backoff * (0.75 + 0.5 * rng.random())))
         return self._compare(now_ns, targets)
 
     def _compare(self, now_ns: int, targets: Iterable[NodeId | None]) -> list[Effect]:
@@ -326,18 +324,18 @@ class EpidemicMachine:
         return [Send(to, Digest(self._replica.root(), self._recent.slices(now_ns)))]
 
     def _on_digest(self, now_ns: int, sender: NodeId, message: Digest) -> Effects:
-        sends = self._giver.go_on(now_ns, sender)
+        sends = self._repair_sender.send_next(now_ns, sender)
         if not sends:
-            sends = self._kept.on_root(sender, message.root) + self._messages.on_digest(now_ns, sender, message)
+            sends = self._anti_entropy.on_root(sender, message.root) + self._messages.on_digest(now_ns, sender, message)
         if sends:
             self._counters.differing += 1
-            self._stir(now_ns)
+            self._reset_backoff(now_ns)
         else:
             self._counters.in_sync += 1
         return sends
 
 
-def _is_sound(item: Item) -> bool:
+def _is_valid(item: Item) -> bool:
     return (
         URGENT <= item.priority <= BULK
         and 0 <= item.stamp < 1 << 63

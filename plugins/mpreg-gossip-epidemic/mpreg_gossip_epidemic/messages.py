@@ -1,9 +1,9 @@
-"""What members of an epidemic pool say to each other. Fields are only ever appended, with defaults.
+"""Wire messages of epidemic gossip. They are positional; fields may only be appended, with defaults.
 
-Two conversations, both without a session: whoever answers looks at what it holds now.
+The exchanges are stateless: each response depends only on what the responder holds now.
 
-    News                                                     a push: what the sender has just heard
-    Digest -> Branches -> Leaves -> News or Stamps -> News or Want -> News       the kept items, by their digest tree
+    News                                                     a push of new items
+    Digest -> Branches -> Leaves -> News or Stamps -> News or Want -> News       the kept items, by their Merkle tree
     Digest -> Ids -> News or Pull -> News                                        the recent messages, by their ids
 
 `Stamps` and `Ids` without leaves and slices are offers: large items are not pushed but offered.
@@ -27,11 +27,11 @@ MessageIds = Annotated[tuple[Uint63, ...], Meta(max_length=PARTS_MAX)]
 Digests = Annotated[tuple[Uint63, ...], Meta(max_length=DIGEST_FANOUT)]
 
 CARRIED_HOPS_MAX = 1 << 31
-"""Further than this nobody counts."""
+"""The hop count saturates here."""
 
 
 class Carried(Struct, frozen=True, array_like=True):
-    """An item on its way. `hops` counts from its origin; where that is not known, after a repair, it is 1."""
+    """An item and its hop count from the origin. After a repair the count is unknown, and is 1."""
 
     item: Item
     hops: Annotated[int, Meta(ge=1, le=CARRIED_HOPS_MAX)]
@@ -45,7 +45,7 @@ class Slice(Struct, frozen=True, array_like=True):
 
 
 class News(Struct, frozen=True, array_like=True, tag=1):
-    """Items. `repair`: found missing at the receiver; `more`: there is more missing, ask again at once."""
+    """Items that are pushed, or sent as a `repair`. With `more`, the receiver should request the next chunk."""
 
     items: Annotated[tuple[Carried, ...], Meta(max_length=PARTS_MAX)]
     repair: bool = False
@@ -59,7 +59,7 @@ class Packed(Struct, frozen=True, array_like=True, tag=2):
 
 
 class Digest(Struct, frozen=True, array_like=True, tag=3):
-    """What the sender holds: the root of its kept items' tree, and the slices of its recent messages."""
+    """Starts anti-entropy: the Merkle root of the sender's kept items, and the slices of its recent messages."""
 
     root: Uint63
     slices: Annotated[tuple[Slice, ...], Meta(max_length=SLICES_MAX)] = ()
@@ -92,7 +92,7 @@ class Stamps(Struct, frozen=True, array_like=True, tag=6):
 
 
 class Want(Struct, frozen=True, array_like=True, tag=7):
-    """Send me what you hold under these keys."""
+    """Requests the kept items with these keys."""
 
     keys: Annotated[tuple[str, ...], Meta(max_length=PARTS_MAX)]
 
@@ -105,7 +105,7 @@ class Ids(Struct, frozen=True, array_like=True, tag=8):
 
 
 class Pull(Struct, frozen=True, array_like=True, tag=9):
-    """Send me the messages of these ids."""
+    """Requests the messages with these ids."""
 
     ids: MessageIds
 

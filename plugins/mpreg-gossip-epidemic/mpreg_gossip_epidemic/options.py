@@ -1,4 +1,4 @@
-"""The options of the epidemic strategies: the guide's keys. Times are seconds, sizes bytes."""
+"""The options of the epidemic strategies. Times are seconds, sizes bytes."""
 
 from typing import Annotated
 

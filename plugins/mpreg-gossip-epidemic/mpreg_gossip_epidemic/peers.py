@@ -1,7 +1,6 @@
-"""The pool as a gossip strategy needs it: who can be told, their order on the ring, and how far each is.
+"""The pool as gossip sees it: the live members, their order on a hash ring, and their distance.
 
-All of it is kept up to date change by change, so that neither a change nor a choice costs time that grows with the
-pool (but for the shift of a list).
+It is updated incrementally, so neither a change nor a selection scans the pool (apart from shifting a list).
 """
 
 from bisect import bisect_left, insort
@@ -15,11 +14,11 @@ from mpreg_gossip_epidemic.ranks import Ranks
 
 SAME_REGION_NS = 5 * NS_PER_MS
 OTHER_REGION_NS = 100 * NS_PER_MS
-"""What a round trip is taken for when it was never measured and one of the two has no coordinates."""
+"""Assumed round-trip time if it was never measured and one of the two has no coordinates."""
 
 _SORT_ABOVE = 32
 Ranked = tuple[Literal["pool", "region"], ...]
-"""Whom to keep by distance: all live members, those of the own region."""
+"""The distance rankings to maintain: of all live members, and of those in this region."""
 
 _Ring = list[tuple[int, NodeId]]
 
@@ -48,7 +47,7 @@ class Peers:
         self.near_in_region = Ranks(me.id)
 
     def update(self, members: Sequence[Member]) -> int:
-        """Take new and changed records; gives how many members are live now that were not before."""
+        """Apply changed member records, and return the number of members that became live."""
         many = len(members) > _SORT_ABOVE
         joined = 0
         for member in members:
@@ -122,7 +121,7 @@ class Peers:
                 self._rank(member)
 
     def _rank(self, member: Member) -> None:
-        """Put a live member where the measured round trip has it, or where distance or region suggest."""
+        """Rank a live member by its measured round-trip time, or by an estimate."""
         if not self._ranked:
             return
         cost_ns = self._rtts_ns.get(member.id) or self._guess_ns(member)

@@ -1,4 +1,4 @@
-"""What the entry point names: the specs of the four target selections. They speak one protocol and may be mixed."""
+"""Entry point: the specs of the four peer selections. They share one protocol and may be mixed in a pool."""
 
 from collections.abc import Sequence
 

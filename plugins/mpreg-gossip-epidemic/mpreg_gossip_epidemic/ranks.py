@@ -1,4 +1,4 @@
-"""Members by distance, kept in order change by change: choosing a near one is one draw, whatever their number."""
+"""Members sorted by distance and updated incrementally, so that selecting a near one takes one random draw."""
 
 from bisect import bisect_left, insort
 from collections.abc import Collection
@@ -8,7 +8,7 @@ from zlib import crc32
 from mpreg_core import NodeId
 
 NEAREST_OF = 8
-"""A choice is as good as the nearest of so many uniform tries: a member's chance falls with its rank."""
+"""A draw equals the nearest of this many uniform draws, so a member's chance falls with its rank."""
 
 
 class Ranks:

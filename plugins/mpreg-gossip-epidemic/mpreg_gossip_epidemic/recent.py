@@ -1,8 +1,8 @@
-"""What passed through this node lately: which items it has seen, and the recent messages, to give to who missed one.
+"""The ids of seen items, and a buffer of recent messages for repair.
 
-Kept items are in the replica and need no memory here. A message is in no replica: it stays here for a while, filed by
-the second in which it was born (by its origin's clock, so all nodes file it alike). Two nodes compare the XOR of the
-ids in each slice, so an exchange costs some bytes a slice whatever the number of messages.
+Kept items are in the replica and need no buffer. A message is buffered for a while, in a slice for the second of its
+birth (by its origin's clock, so all nodes agree). Two nodes compare the XOR of the ids in each slice, so an exchange
+costs a few bytes per slice, whatever the number of messages.
 """
 
 from collections.abc import Iterable, Sequence
@@ -29,7 +29,7 @@ def hash_of(name: str) -> int:
 
 
 class Seen:
-    """A set of ids that forgets: the last `SEEN_ITEMS_MAX / 2` at least, `SEEN_ITEMS_MAX` at most."""
+    """Bounded set of ids for deduplication. It holds the last `SEEN_ITEMS_MAX / 2` to `SEEN_ITEMS_MAX`."""
 
     def __init__(self) -> None:
         self._new: set[int] = set()
@@ -42,7 +42,7 @@ class Seen:
         return len(self._new) + len(self._old)
 
     def add(self, id_: int) -> None:
-        """Remember."""
+        """Record an id."""
         self._new.add(id_)
         if len(self._new) >= SEEN_ITEMS_MAX // 2:
             self._old, self._new = self._new, set()
@@ -104,7 +104,7 @@ class Recent:
         return self._messages.get(id_)
 
     def slices(self, now_ns: int) -> tuple[Slice, ...]:
-        """What to show to others: the `SLICES_MAX` slices that changed last, if they are young."""
+        """Return the digests to advertise: the `SLICES_MAX` slices that changed last, if they are recent."""
         shown: list[Slice] = []
         for second, slice_ in reversed(self._slices.items()):
             if len(shown) == SLICES_MAX or 2 * (now_ns - slice_.last_ns) > self._hold_ns:

@@ -1,7 +1,7 @@
-"""Whom to tell: the four target selections.
+"""Peer selection of the four strategies.
 
 Every push goes to the two neighbours on a ring and to some chosen members: the ring alone reaches all when nothing is
-lost, the choice makes it fast and finds a way around losses (Voulgaris and van Steen, "Hybrid Dissemination",
+lost, the choice makes it fast and routes around losses (Voulgaris and van Steen, "Hybrid Dissemination",
 Middleware 2007). The selections differ in the ring, in the choice, and in who sends to other regions:
 
     random          ring of the whole pool; choice uniform
@@ -18,7 +18,7 @@ from mpreg_core import NodeId
 from mpreg_gossip_epidemic.peers import Peers, Ranked
 
 UNIFORM_SHARE = 0.25
-"""Of proximity's choices, and of all choices for anti-entropy: what keeps far parts of the pool in touch."""
+"""Share of uniform draws in proximity selection and in anti-entropy. It keeps distant members connected."""
 
 HYBRID_UNIFORM_SHARE = 0.125
 
@@ -30,7 +30,7 @@ Excluded = Collection[NodeId]
 
 @dataclass(frozen=True, slots=True)
 class Selection:
-    """One way of choosing.
+    """A peer selection policy.
 
     `beside` gives the next (1) and the last (-1) on the ring, or this node itself. `pick` gives a live member if there
     is one; it may be an excluded one, or None, for its tries are few. `crosses`: see `must_cross`. `ranks`: which of
@@ -107,7 +107,7 @@ def push_targets(
 
 
 def ring_target(selection: Selection, peers: Peers) -> NodeId | None:
-    """The next member on the ring: as everyone asks the next, everyone is asked."""
+    """Return the ring successor. All nodes compare with theirs, so every member is covered."""
     neighbour = selection.beside(peers, 1)
     return neighbour if neighbour != peers.me else None
 

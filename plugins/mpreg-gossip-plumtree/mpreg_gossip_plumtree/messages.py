@@ -1,8 +1,8 @@
-"""What members say to each other. Fields are only ever appended, with defaults.
+"""Wire messages of `plumtree`. They are positional; fields may only be appended, with defaults.
 
-Link -> Linked | Unlink                       the overlay: links that both ends know
-Gossip, IHave -> Graft -> Gossip, Prune       the tree over it
-Digest -> Differs -> Stamps -> Gossip         comparing, with anyone
+Neighbor -> NeighborResponse | Disconnect       the overlay (HyParView)
+Gossip, IHave -> Graft -> Gossip, Prune         the broadcast tree (Plumtree)
+Digest -> DigestMismatch -> Stamps -> Gossip    anti-entropy with any member
 """
 
 from typing import Annotated
@@ -20,58 +20,58 @@ Branches = Annotated[tuple[Uint63, ...], Meta(max_length=DIGEST_FANOUT)]
 BranchNumbers = Annotated[tuple[Annotated[int, Meta(ge=0, lt=DIGEST_FANOUT)], ...], Meta(max_length=DIGEST_FANOUT)]
 
 
-class Link(Struct, frozen=True, array_like=True, tag=1):
-    """Be my neighbour. `urgent`: the sender has none, so do not refuse."""
+class Neighbor(Struct, frozen=True, array_like=True, tag=1):
+    """Requests a link. If `urgent` (HyParView's high priority), the sender has none and must not be refused."""
 
     urgent: bool
 
 
-class Linked(Struct, frozen=True, array_like=True, tag=2):
-    """The answer: yes or no."""
+class NeighborResponse(Struct, frozen=True, array_like=True, tag=2):
+    """Accepts or refuses a `Neighbor` request."""
 
     yes: bool
 
 
-class Unlink(Struct, frozen=True, array_like=True, tag=3):
-    """We are neighbours no more."""
+class Disconnect(Struct, frozen=True, array_like=True, tag=3):
+    """Removes the link."""
 
 
 CARRIED_HOPS_MAX = 1 << 31
-"""Further than this nobody counts."""
+"""The hop count saturates here."""
 
 
 class Carried(Struct, frozen=True, array_like=True):
-    """An item on its way. `hops` counts from its origin; after a repair, where that is not known, it is 1."""
+    """An item and its hop count from the origin. After a repair the count is unknown, and is 1."""
 
     item: Item
     hops: Annotated[int, Meta(ge=1, le=CARRIED_HOPS_MAX)]
 
 
 class Gossip(Struct, frozen=True, array_like=True, tag=4):
-    """Items, down the tree; or `repair`: asked for, or found missing."""
+    """Eager push of items along the tree; or, with `repair`, items that were requested or found missing."""
 
     items: Annotated[tuple[Carried, ...], Meta(max_length=PARTS_MAX)]
     repair: bool = False
 
 
 class IHave(Struct, frozen=True, array_like=True, tag=5):
-    """Lazy push: what the sender has, should the tree fail to bring it."""
+    """Lazy push: announces items, in case the tree does not deliver them."""
 
     ids: Ids
 
 
 class Graft(Struct, frozen=True, array_like=True, tag=6):
-    """Send me these; and, if we are linked, make the link one of the tree."""
+    """Requests these items, and makes the link eager if the two are neighbours."""
 
     ids: Ids
 
 
 class Prune(Struct, frozen=True, array_like=True, tag=7):
-    """What you sent was here already: only announce, from now on."""
+    """Makes the link lazy, because it delivered only duplicates."""
 
 
 class Digest(Struct, frozen=True, array_like=True, tag=8):
-    """What the sender holds: the root of its kept items, and the XOR of the ids of messages born in a window."""
+    """The Merkle root of the sender's kept items, and the XOR of the ids of its messages born in a window."""
 
     root: Uint63
     since_ms: int
@@ -79,8 +79,8 @@ class Digest(Struct, frozen=True, array_like=True, tag=8):
     messages: Uint63
 
 
-class Differs(Struct, frozen=True, array_like=True, tag=9):
-    """Not the same here: our branches (none if the roots agree), and the ids of our messages in your window."""
+class DigestMismatch(Struct, frozen=True, array_like=True, tag=9):
+    """The sender's branch digests (none if the roots agree), and its message ids in the `Digest`'s window."""
 
     branches: Branches
     ids: Ids
@@ -98,7 +98,9 @@ class Stamps(Struct, frozen=True, array_like=True, tag=10):
     first_leaf: Annotated[int, Meta(ge=0, lt=DIGEST_FANOUT)] = 0
 
 
-PlumtreeMessage = Link | Linked | Unlink | Gossip | IHave | Graft | Prune | Digest | Differs | Stamps
+PlumtreeMessage = (
+    Neighbor | NeighborResponse | Disconnect | Gossip | IHave | Graft | Prune | Digest | DigestMismatch | Stamps
+)
 MESSAGES: tuple[type[PlumtreeMessage], ...] = (
-    Link, Linked, Unlink, Gossip, IHave, Graft, Prune, Digest, Differs, Stamps,
+    Neighbor, NeighborResponse, Disconnect, Gossip, IHave, Graft, Prune, Digest, DigestMismatch, Stamps,
 )  # fmt: skip

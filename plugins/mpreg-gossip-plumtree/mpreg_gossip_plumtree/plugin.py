@@ -1,4 +1,4 @@
-"""What the entry point names: the spec of `plumtree`."""
+"""Entry point: the spec of `plumtree`."""
 
 from collections.abc import Sequence
 

@@ -1,4 +1,4 @@
-"""What passed through this node lately: which ids it saw, and the items themselves, for those who missed one."""
+"""The ids of seen items, and a buffer of recent items for grafts and anti-entropy."""
 
 from collections import OrderedDict
 from zlib import crc32
@@ -70,7 +70,7 @@ class Recent:
         return held and held[1]
 
     def window(self) -> tuple[int, int]:
-        """The births of the messages to compare: from, to (ms of their origins' clocks)."""
+        """Return the range of birth times to compare, in ms of the origins' clocks."""
         since_newest_ms = (self._now_ns - self._newest_ns) // NS_PER_MS
         until_ms = self._newest_ms - YOUNG_MS + min(since_newest_ms, YOUNG_MS + 1)
         return until_ms - WINDOW_MS, until_ms
@@ -85,7 +85,7 @@ class Recent:
 
 
 def digest(ids: list[int]) -> int:
-    """One number for a set of ids."""
+    """Return the XOR of the ids."""
     total = 0
     for id_ in ids:
         total ^= id_

@@ -1,8 +1,8 @@
 """The broadcast tree over the links (Plumtree: Leitao, Pereira, Rodrigues, "Epidemic Broadcast Trees", SRDS 2007).
 
-Every link begins eager: items go over it at once. One that brings what was here already is pruned to lazy: it only
-announces. What is announced and does not come in time is fetched over the announcing link, which becomes eager again:
-so the tree mends itself where a member died (section 3.5).
+Every link starts with eager push. A link that delivers a duplicate is pruned to lazy push, which sends only ids. If an
+announced item does not arrive in time, the announcing link is grafted and becomes eager again. This repairs the tree
+after a member fails (section 3.5).
 """
 
 from collections.abc import Iterable
@@ -15,7 +15,7 @@ ANNOUNCERS_MAX = 8
 
 
 class Tree:
-    """Eager and lazy links, and what was announced but has not come. `grafts` and `prunes` are counts."""
+    """The `eager` and `lazy` peers, which are disjoint, and the announced items that have not arrived."""
 
     def __init__(self, graft_timeout_ns: int) -> None:
         self._timeout_ns = graft_timeout_ns
@@ -45,13 +45,13 @@ class Tree:
                 if not announcers:
                     del self._missing[id_]
 
-    def brought_news(self, peer: NodeId) -> None:
-        """The link is a good one."""
+    def on_new_item(self, peer: NodeId) -> None:
+        """Make a link eager, because it delivered a new item."""
         if peer in self.lazy:
             self.link(peer)
 
-    def brought_nothing_new(self, peer: NodeId) -> list[Effect]:
-        """The link closes a cycle: prune it at both ends."""
+    def on_duplicate(self, peer: NodeId) -> list[Effect]:
+        """Prune a link at both ends, because it closes a cycle."""
         if peer not in self.eager:
             return []
         self.on_prune(peer)
@@ -59,13 +59,13 @@ class Tree:
         return [Send((peer,), Prune(), "stream")]
 
     def on_prune(self, peer: NodeId) -> None:
-        """The other end wants announcements only."""
+        """Make a link lazy."""
         if peer in self.eager:
             del self.eager[peer]
             self.lazy[peer] = None
 
     def arrived(self, id_: int, *, by_tree: bool) -> list[Effect]:
-        """It need not be fetched. If the tree did not bring it, the link that announced it becomes part of the tree."""
+        """Cancel an item's graft timer. If the tree did not deliver it, graft the link that announced it."""
         held = self._missing.pop(id_, None)
         if held is None or by_tree:
             return []
@@ -77,20 +77,20 @@ class Tree:
         return [Send((peer,), Graft(()), "stream")]
 
     def announce(self, id_: int, avoid: NodeId | None) -> None:
-        """Tell the lazy links of an item, together with others, at the next `flush`."""
+        """Queue an id for lazy push at the next `flush`."""
         for peer in self.lazy:
             waiting = self._announce.setdefault(peer, [])
             if peer != avoid and len(waiting) < PARTS_MAX:
                 waiting.append(id_)
 
     def flush(self) -> list[Effect]:
-        """The announcements that wait."""
+        """Return the queued `IHave` messages."""
         sends: list[Effect] = [Send((peer,), IHave(tuple(ids))) for peer, ids in self._announce.items() if ids]
         self._announce.clear()
         return sends
 
     def on_announced(self, now_ns: int, peer: NodeId, ids: Iterable[int]) -> None:
-        """A link has what is not here: give the tree time to bring it."""
+        """Start the graft timer for announced items that are missing."""
         for id_ in ids:
             held = self._missing.get(id_)
             if held is not None:
@@ -100,11 +100,11 @@ class Tree:
                 self._missing[id_] = (now_ns + self._timeout_ns, [peer])
 
     def due_ns(self) -> int | None:
-        """When the first of the announced is to be fetched."""
+        """Return the earliest graft timer."""
         return next(iter(self._missing.values()))[0] if self._missing else None
 
     def fetch(self, now_ns: int) -> list[Effect]:
-        """Graft the links that announced what did not come; each is asked once, then the next one."""
+        """Graft a link for each overdue item, trying its announcers in turn."""
         wanted: dict[NodeId, list[int]] = {}
         for id_, (due_ns, announcers) in list(self._missing.items()):
             if due_ns > now_ns:

@@ -11,20 +11,20 @@ from hypothesis import strategies as st
 
 from mpreg_core import BULK, NORMAL, URGENT, Item
 from mpreg_core.limits import DATAGRAM_BYTES_MAX, SEEN_ITEMS_MAX
-from mpreg_gossip_epidemic import outgoing as module
-from mpreg_gossip_epidemic.giving import ASKED_MAX, Asked
+from mpreg_gossip_epidemic import push_queue as module
+from mpreg_gossip_epidemic.codec import UNPACKED_BYTES_MAX, carried_bytes, pack, split, unpack
 from mpreg_gossip_epidemic.messages import PARTS_MAX, SLICES_MAX, Carried, News, Packed, Slice
 from mpreg_gossip_epidemic.options import EpidemicOptions
-from mpreg_gossip_epidemic.outgoing import BYTES_MAX, ITEMS_MAX, Outgoing, Waiting
-from mpreg_gossip_epidemic.packing import UNPACKED_BYTES_MAX, carried_bytes, pack, split, unpack
 from mpreg_gossip_epidemic.plugin import SPECS, mpreg_gossip_strategies
+from mpreg_gossip_epidemic.push_queue import BYTES_MAX, ITEMS_MAX, PushQueue, QueuedItem
 from mpreg_gossip_epidemic.recent import MESSAGES_MAX, Recent, Seen, version_id
+from mpreg_gossip_epidemic.repair_limits import PENDING_MAX, PendingRequests
 
 S = 10**9
 
 
 def waiting(carried):
-    return Waiting(carried, None, False)
+    return QueuedItem(carried, None, False)
 
 
 # packing
@@ -90,7 +90,7 @@ def test_junk_is_not_unpacked(data):
 
 
 def test_urgent_items_go_first_and_leave_a_share_to_the_others(item):
-    queue = Outgoing()
+    queue = PushQueue()
     for i in range(100):
         queue.add(i, waiting(Carried(item(f"b{i}", size=60, priority=BULK), 1)))
         queue.add(100 + i, waiting(Carried(item(f"n{i}", size=60), 1)))
@@ -106,7 +106,7 @@ def test_urgent_items_go_first_and_leave_a_share_to_the_others(item):
 
 @pytest.mark.parametrize("priority", [NORMAL, BULK])
 def test_the_share_of_the_others_does_not_depend_on_which_they_are(item, priority):
-    queue = Outgoing()
+    queue = PushQueue()
     for i in range(100):
         queue.add(i, waiting(Carried(item(f"o{i}", size=60, priority=priority), 1)))
         queue.add(100 + i, waiting(Carried(item(f"u{i}", size=60, priority=URGENT), 1)))
@@ -115,7 +115,7 @@ def test_the_share_of_the_others_does_not_depend_on_which_they_are(item, priorit
 
 
 def test_urgent_items_take_all_when_nothing_else_waits(item):
-    queue = Outgoing()
+    queue = PushQueue()
     sample = Carried(item("u10", size=60, priority=URGENT), 1)
     for i in range(10, 99):
         queue.add(i, waiting(Carried(item(f"u{i}", size=60, priority=URGENT), 1)))
@@ -124,7 +124,7 @@ def test_urgent_items_take_all_when_nothing_else_waits(item):
 
 
 def test_a_newer_version_takes_the_place_of_the_waiting_one(item):
-    queue = Outgoing()
+    queue = PushQueue()
     for version in (1, 2, 3):
         queue.add(version, waiting(Carried(item("k", version), 1)))
         queue.add(10 + version, waiting(Carried(item("e", version, kept=False), 1)))
@@ -134,7 +134,7 @@ def test_a_newer_version_takes_the_place_of_the_waiting_one(item):
 
 
 def test_a_full_queue_drops_the_least_urgent_and_counts(item):
-    queue = Outgoing()
+    queue = PushQueue()
     for i in range(ITEMS_MAX):
         queue.add(i, waiting(Carried(item(f"n{i}", priority=BULK if i < 10 else NORMAL), 1)))
     for i in range(20):
@@ -146,7 +146,7 @@ def test_a_full_queue_drops_the_least_urgent_and_counts(item):
 
 
 def test_the_queue_is_bounded_in_bytes_and_empty_when_emptied(item):
-    queue = Outgoing()
+    queue = PushQueue()
     for i in range(100):
         queue.add(i, waiting(Carried(item(f"n{i}", size=200_000), 1)))
     assert len(queue) == BYTES_MAX // 200_040
@@ -172,7 +172,7 @@ FULL = [Item("a", 1, bytes(82), "n0", 0, NORMAL, False), Item("b", 1, bytes(82),
 def test_the_queue_holds_what_was_put_in_and_not_replaced_taken_or_dropped(steps):
     """A number stands for bytes to take. At the end one key is published again and again."""
     with patch.object(module, "ITEMS_MAX", 6), patch.object(module, "BYTES_MAX", 250):
-        queue, twin, dropped = Outgoing(), {}, 0
+        queue, twin, dropped = PushQueue(), {}, 0
         for number, step in enumerate([*steps, *[AGAIN] * 10]):
             if isinstance(step, int):
                 for each in queue.take(step):
@@ -281,13 +281,13 @@ def test_a_slice_that_is_full_up_keeps_its_newest(item):
 
 
 def test_nothing_is_asked_twice_within_its_time_and_what_is_remembered_is_bounded():
-    asked = Asked(S)
-    assert asked.may_ask(0, 1)
-    assert not asked.may_ask(S - 1, 1)
-    assert asked.may_ask(S, 1)
-    assert sum(asked.may_ask(S, i) for i in range(2, 3 * ASKED_MAX)) == ASKED_MAX - 1
+    asked = PendingRequests(S)
+    assert asked.may_request(0, 1)
+    assert not asked.may_request(S - 1, 1)
+    assert asked.may_request(S, 1)
+    assert sum(asked.may_request(S, i) for i in range(2, 3 * PENDING_MAX)) == PENDING_MAX - 1
     asked.clear()
-    assert asked.may_ask(S, 1)
+    assert asked.may_request(S, 1)
 
 
 # the spec

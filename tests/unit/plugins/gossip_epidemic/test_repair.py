@@ -8,9 +8,9 @@ from hypothesis import strategies as st
 from msgspec import structs
 
 from mpreg_core import Emit, ns
-from mpreg_gossip_epidemic.giving import GIVE_BYTES_MAX, GIVE_BYTES_PER_S
 from mpreg_gossip_epidemic.messages import Branch, Branches, Carried, Digest, Ids, Leaves, News, Packed, Stamps, Want
 from mpreg_gossip_epidemic.recent import version_id
+from mpreg_gossip_epidemic.repair_limits import CHUNK_BYTES_MAX, REPAIR_BYTES_PER_S
 
 THREE = {"ap": (1.3, 103.8), "eu": (50.0, 8.0), "us": (40.0, -75.0)}
 
@@ -255,7 +255,7 @@ def test_who_misses_much_gets_a_bounded_part_and_asks_again(pool, item):
     p = pool("random", 2)
     p.hold("n0", [item(f"key/{i}", size=4000) for i in range(500)])
     p.run(0.5, p.in_sync)
-    parts = 500 * 4000 // GIVE_BYTES_MAX
+    parts = 500 * 4000 // CHUNK_BYTES_MAX
     assert p.frames["News"] + p.frames["Packed"] >= parts
     assert p.frames["Digest"] > parts / 2
     assert p.frames["Leaves"] < parts / 2, "the tree is not searched for each part"
@@ -273,7 +273,7 @@ def test_the_messages_that_fill_an_empty_member_grow_with_the_keys_and_no_faster
     joiner = p.add("j", "eu")
     p.tell(joiner, [node.me for node in p.nodes.values()])
     p.run(10, p.in_sync)
-    parts = keys * 540 // GIVE_BYTES_MAX
+    parts = keys * 540 // CHUNK_BYTES_MAX
     assert p.items < keys * 1.1
     assert sum(p.frames.values()) < 3 * parts + 100
 
@@ -289,7 +289,7 @@ def test_the_rest_is_given_as_the_member_takes_it_in_and_is_forgotten_after_a_se
 
     lacks_all = Leaves(tuple(Branch(branch, ()) for branch in range(64)))
     (first,) = parts(m.on_message(0, "a", lacks_all))
-    assert first * 1000 < GIVE_BYTES_MAX < (first + 1) * 1050
+    assert first * 1000 < CHUNK_BYTES_MAX < (first + 1) * 1050
     assert parts(m.on_message(1, "b", Digest(0))) == [], "only who lacks something gets the rest"
     assert [parts(m.on_message(2, "a", Digest(0))) for _ in range(10)] == [[first] * 2] * 8 + [[first]] * 2
     (again,) = m.on_message(10**9, "a", Digest(0))
@@ -307,7 +307,7 @@ def test_a_node_gives_no_more_than_its_budget_also_after_a_quiet_hour(machine, m
     for _ in range(200):
         for send in m.on_message(quiet_s * 10**9, "a", want):
             given += sum(len(carried.item.payload) for carried in send.message.items)
-    assert GIVE_BYTES_PER_S * 0.9 < given < GIVE_BYTES_PER_S + GIVE_BYTES_MAX
+    assert REPAIR_BYTES_PER_S * 0.9 < given < REPAIR_BYTES_PER_S + CHUNK_BYTES_MAX
     assert m.snapshot().refused > 0
     assert m.on_message((quiet_s + 1) * 10**9, "a", want), "a second later there is a new budget"
 

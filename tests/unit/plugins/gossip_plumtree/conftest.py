@@ -10,7 +10,7 @@ class Grove(Pool):
 
     def links(self):
         """Both directions of every link: (from, to)."""
-        return {(name, peer) for name, node in self.nodes.items() for peer in node.machine._links.linked}
+        return {(name, peer) for name, node in self.nodes.items() for peer in node.machine._view.linked}
 
     def component(self):
         """The members that can be reached from `n0` over links."""

@@ -14,15 +14,15 @@ from mpreg_gossip_plumtree.machine import Plumtree
 from mpreg_gossip_plumtree.messages import (
     CARRIED_HOPS_MAX,
     Carried,
-    Differs,
     Digest,
+    DigestMismatch,
+    Disconnect,
     Gossip,
     Graft,
     IHave,
-    Link,
-    Linked,
+    Neighbor,
+    NeighborResponse,
     Prune,
-    Unlink,
 )
 from mpreg_gossip_plumtree.options import PlumtreeOptions
 from mpreg_gossip_plumtree.recent import version_id
@@ -37,7 +37,7 @@ def linked(*peers, held=None, others=0, **options):
     machine = Plumtree(context, PlumtreeOptions(**options))
     machine.on_members(0, [make_member(name) for name in (*peers, *(f"other{i}" for i in range(others)))])
     for peer in peers:
-        machine.on_message(0, peer, Link(False))
+        machine.on_message(0, peer, Neighbor(False))
     return machine
 
 
@@ -139,8 +139,8 @@ def test_a_kept_item_that_was_lost_after_it_was_seen_is_taken_again_from_repair_
 
 def test_a_stranger_that_takes_this_node_for_a_neighbour_is_told():
     machine, item = linked("a"), make_item("k")
-    assert shown(machine.on_message(0, "x", news(item))) == ["k", (("a",), news(item, hops=2)), (("x",), Unlink())]
-    assert shown(machine.on_message(0, "x", IHave((1,)))) == [(("x",), Unlink())]
+    assert shown(machine.on_message(0, "x", news(item))) == ["k", (("a",), news(item, hops=2)), (("x",), Disconnect())]
+    assert shown(machine.on_message(0, "x", IHave((1,)))) == [(("x",), Disconnect())]
     assert machine.snapshot().missing == 0
     assert machine.on_message(0, "x", news(repair=True)) == [], "anyone may repair"
 
@@ -183,27 +183,29 @@ def test_a_departing_node_sends_what_waits_and_lets_its_neighbours_go():
     machine.on_publish(0, make_item("first"))
     machine.on_publish(0, make_item("waits"))
     sends = shown(machine.on_leave(1))
-    assert sends == [(("a", "b"), news(make_item("waits"))), (("a",), Unlink()), (("b",), Unlink())]
+    assert sends == [(("a", "b"), news(make_item("waits"))), (("a",), Disconnect()), (("b",), Disconnect())]
 
 
 def test_a_neighbour_that_dies_or_goes_is_made_up_for_at_once():
     machine = linked("a", "b", others=9, links=2)
     (ask,) = machine.on_members(ns(2), [make_member("a", status="failed")])
-    assert (len(ask.to), ask.message) == (1, Link(False))
-    assert machine.on_message(ns(4), "b", Unlink()) == []
+    assert (len(ask.to), ask.message) == (1, Neighbor(False))
+    assert machine.on_message(ns(4), "b", Disconnect()) == []
     assert machine.snapshot().eager == 0
     assert machine.next_deadline() <= ns(5)
-    assert Link(True) in [effect.message for effect in machine.on_deadline(ns(5))]
+    assert Neighbor(True) in [effect.message for effect in machine.on_deadline(ns(5))]
 
 
 def test_an_accepted_link_is_part_of_the_tree_and_a_refused_one_is_none():
     machine = linked(others=4, links=2)
     (ask,) = machine.on_members(0, []) or machine.on_deadline(ns(2))[:1]
     one, two = ask.to
-    assert machine.on_message(ns(2), one, Linked(True)) == []
-    assert machine.on_message(ns(2), two, Linked(False)) == []
+    assert machine.on_message(ns(2), one, NeighborResponse(True)) == []
+    assert machine.on_message(ns(2), two, NeighborResponse(False)) == []
     assert machine.snapshot().eager == 1
-    assert shown(machine.on_message(ns(2), two, Linked(True))) == [((two,), Unlink())], "it was not asked any more"
+    assert shown(machine.on_message(ns(2), two, NeighborResponse(True))) == [((two,), Disconnect())], (
+        "it was not asked any more"
+    )
 
 
 # comparing
@@ -226,7 +228,7 @@ def test_another_member_does_not_make_an_old_one_compare():
     assert run_alone(machine, 60, 60.03) == []
 
 
-@pytest.mark.parametrize("message", [news(make_item("k")), Differs((), ())], ids=["news", "a difference"])
+@pytest.mark.parametrize("message", [news(make_item("k")), DigestMismatch((), ())], ids=["news", "a difference"])
 def test_what_is_new_or_differs_wakes_a_machine_that_is_at_rest(message):
     machine = linked("a", "b")
     run_alone(machine, 0, 60)

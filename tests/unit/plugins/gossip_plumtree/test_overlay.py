@@ -7,8 +7,8 @@ import pytest
 from gossip_items import make_member as member
 from msgspec import structs
 
-from mpreg_gossip_plumtree.links import Links
-from mpreg_gossip_plumtree.messages import Link, Linked, Unlink
+from mpreg_gossip_plumtree.messages import Disconnect, Neighbor, NeighborResponse
+from mpreg_gossip_plumtree.overlay import ActiveView
 
 
 @pytest.mark.parametrize("seed", [1, 2])
@@ -43,7 +43,7 @@ def test_a_third_that_dies_is_made_up_for(grove):
 
 def full(wanted=2):
     """Links of `me` that are all taken, with further members known."""
-    links = Links("me", wanted, 0, Random(1))
+    links = ActiveView("me", wanted, 0, Random(1))
     links.update([member(name) for name in "abcdefgh"])
     for name in "abcd":
         links.on_link(name, False)
@@ -53,20 +53,20 @@ def full(wanted=2):
 def test_a_full_node_refuses_unless_it_is_urgent():
     links = full()
     effects, gone = links.on_link("e", False)
-    assert ([effect.message for effect in effects], gone) == ([Linked(False)], None)
+    assert ([effect.message for effect in effects], gone) == ([NeighborResponse(False)], None)
     effects, gone = links.on_link("e", True)
-    assert [effect.message for effect in effects] == [Linked(True), Unlink()]
+    assert [effect.message for effect in effects] == [NeighborResponse(True), Disconnect()]
     assert gone in "abcd"
     assert set(links.linked) == set("abcde") - {gone}
     effects, gone = links.on_link("e", True)
-    assert ([effect.message for effect in effects], gone) == ([Linked(True)], None), "it is linked already"
+    assert ([effect.message for effect in effects], gone) == ([NeighborResponse(True)], None), "it is linked already"
 
 
 @pytest.mark.parametrize("stranger", ["nobody", "me"])
 def test_strangers_get_no_link(stranger):
     links = full()
     effects, _ = links.on_link(stranger, True)
-    assert [effect.message for effect in effects] == [Linked(False)]
+    assert [effect.message for effect in effects] == [NeighborResponse(False)]
     assert links.on_linked(stranger, True) == (False, None)
     assert set(links.linked) == set("abcd")
 
@@ -86,10 +86,10 @@ def test_the_dead_and_those_who_left_are_reported_as_lost():
 
 
 def test_who_has_no_link_asks_urgently():
-    links = Links("me", 2, 0, Random(1))
+    links = ActiveView("me", 2, 0, Random(1))
     links.update([member("a"), member("b"), member("c")])
     (send,) = links.seek(1)
-    assert (len(send.to), send.message) == (2, Link(True))
+    assert (len(send.to), send.message) == (2, Neighbor(True))
     assert links.seek(2) == []
     assert links.next_deadline(2) > 2
 
@@ -103,7 +103,7 @@ def sought(links, now_ns):
 
 
 def knowing(names, wanted=2):
-    links = Links("me", wanted, 0, Random(1))
+    links = ActiveView("me", wanted, 0, Random(1))
     links.update([member(name) for name in names])
     return links
 
@@ -115,7 +115,7 @@ def test_who_does_not_answer_or_dies_is_made_up_for():
     assert links.on_linked(one, True) == (True, None)
     links.update([member(two, status="failed")])
     ((others, message),) = sought(links, 1)
-    assert (len(others), message) == (1, Link(False))
+    assert (len(others), message) == (1, Neighbor(False))
     assert others[0] not in (one, two, three)
     assert sought(links, S - 1) == []
     assert links.next_deadline(S - 1) == S
@@ -154,14 +154,14 @@ def test_a_node_with_all_its_links_asks_for_another_each_minute_or_so():
     while now_ns < 3600 * S:
         now_ns = links.next_deadline(now_ns)
         for asked, message in sought(links, now_ns):
-            assert (len(asked), message) == (1, Link(False))
+            assert (len(asked), message) == (1, Neighbor(False))
             times.append(now_ns / S)
     assert 50 < len(times) < 75
     assert all(30 <= after - before <= 90 for before, after in pairwise(times))
 
 
 def test_nodes_that_start_together_do_not_ask_for_another_link_together():
-    times = [Links("me", 2, 0, Random(seed)).next_deadline(0) / S for seed in range(100)]
+    times = [ActiveView("me", 2, 0, Random(seed)).next_deadline(0) / S for seed in range(100)]
     assert 30 <= min(times) < 35
     assert 85 < max(times) <= 90
 
@@ -172,14 +172,14 @@ def test_a_new_link_beyond_the_most_takes_the_place_of_the_oldest():
         now_ns = links.next_deadline(now_ns)
     (((new,), _),) = asked
     assert links.on_linked(new, True) == (True, "a")
-    assert [effect.message for effect in links.drop("a")] == [Unlink()]
+    assert [effect.message for effect in links.drop("a")] == [Disconnect()]
     assert links.drop("a") == []
     assert set(links.linked) == {*"bcd", new}
 
 
 def test_a_link_that_both_asked_for_and_one_dropped_does_not_come_back():
     links = knowing("a")
-    assert sought(links, 0) == [(("a",), Link(True))]
+    assert sought(links, 0) == [(("a",), Neighbor(True))]
     links.on_link("a", True)
     links.drop("a")
     assert links.on_linked("a", True) == (False, None)

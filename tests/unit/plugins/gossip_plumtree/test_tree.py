@@ -101,10 +101,10 @@ def test_what_came_by_repair_though_it_was_announced_mends_the_tree():
 
 def test_a_link_that_brings_nothing_new_is_pruned_once():
     tree = linked("a", "b")
-    assert [each.message for each in tree.brought_nothing_new("a")] == [Prune()]
-    assert tree.brought_nothing_new("a") == []
+    assert [each.message for each in tree.on_duplicate("a")] == [Prune()]
+    assert tree.on_duplicate("a") == []
     assert (list(tree.eager), list(tree.lazy)) == (["b"], ["a"])
-    tree.brought_news("a")
+    tree.on_new_item("a")
     assert "a" in tree.eager
 
 

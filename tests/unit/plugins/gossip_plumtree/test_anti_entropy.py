@@ -12,8 +12,18 @@ from mpreg_core import Emit, GossipContext, Item
 from mpreg_core.limits import FRAME_BYTES_MAX
 from mpreg_gossip_plumtree import comparing, recent
 from mpreg_gossip_plumtree.comparing import GIVE_BYTES_MAX, runs
+from mpreg_gossip_plumtree import anti_entropy, recent
+from mpreg_gossip_plumtree.anti_entropy import REPAIR_BYTES_MAX, runs
 from mpreg_gossip_plumtree.machine import Plumtree
-from mpreg_gossip_plumtree.messages import CARRIED_HOPS_MAX, PARTS_MAX, Carried, Digest, Gossip, PlumtreeMessage, Unlink
+from mpreg_gossip_plumtree.messages import (
+    CARRIED_HOPS_MAX,
+    PARTS_MAX,
+    Carried,
+    Digest,
+    Disconnect,
+    Gossip,
+    PlumtreeMessage,
+)
 from mpreg_gossip_plumtree.options import PlumtreeOptions
 from mpreg_gossip_plumtree.recent import HOLD_NS, Recent
 
@@ -42,7 +52,7 @@ class Side:
                 self.replica.put(
                     Item(event.key, event.stamp, event.payload, event.origin, event.born_ms, kept=event.kept)
                 )
-            elif not isinstance(effect.message, Unlink):
+            elif not isinstance(effect.message, Disconnect):
                 assert effect.to == (sender,)
                 answers.append(effect.message)
         return answers
@@ -51,7 +61,7 @@ class Side:
 def compare(one, other):
     """`one` shows its digest, and both answer until nothing is left to say. Gives all that was said."""
     said = [effect.message for effect in one.machine.on_deadline(S) if isinstance(effect.message, Digest)]
-    one.machine._compare_ns = 0  # it may compare again at once
+    one.machine._anti_entropy_ns = 0  # it may compare again at once
     answers = [(other, one, message) for message in said]
     while answers:
         side, sender, message = answers.pop(0)
@@ -103,7 +113,7 @@ def test_much_that_is_missing_comes_in_bounded_parts():
     parts = 0
     while one.replica.root() != other.replica.root():
         got = given_in(compare(one, other))
-        assert 0 < sum(len(item.payload) for item in got) <= GIVE_BYTES_MAX
+        assert 0 < sum(len(item.payload) for item in got) <= REPAIR_BYTES_MAX
         parts += 1
     assert parts == 4
 
@@ -118,7 +128,7 @@ def test_a_joiner_gets_thousands_of_keys_with_long_names():
 def test_keys_that_one_message_cannot_list_are_compared_in_turns():
     everything = [make_item(f"key/{number}") for number in range(1000)]
     one, other = pair(everything[::2], everything[1::2])
-    with patch.object(comparing, "STAMPS_MAX", 8):
+    with patch.object(anti_entropy, "STAMPS_MAX", 8):
         for _ in range(3000):
             compare(one, other)
             if one.replica.root() == other.replica.root():

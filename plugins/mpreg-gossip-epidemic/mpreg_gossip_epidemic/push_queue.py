@@ -1,10 +1,10 @@
-"""Items that wait to be pushed: bounded, urgent ones first, the others never starved."""
+"""Bounded priority queue of items to push. Urgent items go first, but do not starve the others."""
 
 from typing import NamedTuple
 
 from mpreg_core import BULK, NORMAL, URGENT, NodeId
+from mpreg_gossip_epidemic.codec import carried_bytes
 from mpreg_gossip_epidemic.messages import Carried
-from mpreg_gossip_epidemic.packing import carried_bytes
 
 ITEMS_MAX = 4096
 BYTES_MAX = 4 * 1024 * 1024
@@ -12,7 +12,7 @@ RESERVED_SHARE = 4
 """One part in so many of what is sent at once belongs to items that are not urgent, if there are any."""
 
 
-class Waiting(NamedTuple):
+class QueuedItem(NamedTuple):
     """An item to push; `source` sent it here (None: it is this node's own); `crosses`: other regions get it too."""
 
     carried: Carried
@@ -20,11 +20,11 @@ class Waiting(NamedTuple):
     crosses: bool
 
 
-class Outgoing:
+class PushQueue:
     """One queue for each priority. A newer version of a kept item takes the place of the older one."""
 
     def __init__(self) -> None:
-        self._queues: tuple[dict[str | int, Waiting], ...] = ({}, {}, {})
+        self._queues: tuple[dict[str | int, QueuedItem], ...] = ({}, {}, {})
         self._bytes = 0
         self.dropped = 0
 
@@ -32,8 +32,8 @@ class Outgoing:
         urgent, normal, bulk = self._queues
         return len(urgent) + len(normal) + len(bulk)
 
-    def add(self, id_: int, waiting: Waiting) -> None:
-        """Queue an item. When there is no room the least urgent goes, the newest first: repair will find it."""
+    def add(self, id_: int, waiting: QueuedItem) -> None:
+        """Queue an item. If the queue is full, drop the newest of the lowest priority; anti-entropy repairs it."""
         item = waiting.carried.item
         queue = self._queues[item.priority]
         key: str | int = item.key if item.kept else id_
@@ -48,9 +48,9 @@ class Outgoing:
             self._bytes -= carried_bytes(dropped.carried)
             self.dropped += 1
 
-    def take(self, bytes_max: int) -> list[Waiting]:
-        """Remove and give items for about so many bytes, at least one of each priority that has any, urgent first."""
-        taken: dict[int, list[Waiting]] = {URGENT: [], NORMAL: [], BULK: []}
+    def take(self, bytes_max: int) -> list[QueuedItem]:
+        """Remove and return about `bytes_max` of items, urgent first, and at least one of each priority."""
+        taken: dict[int, list[QueuedItem]] = {URGENT: [], NORMAL: [], BULK: []}
         others = bool(self._queues[NORMAL] or self._queues[BULK])
         left = bytes_max
         reserved = bytes_max // RESERVED_SHARE if others else 0
@@ -60,7 +60,7 @@ class Outgoing:
         self._move(URGENT, left, taken[URGENT])
         return [*taken[URGENT], *taken[NORMAL], *taken[BULK]]
 
-    def _move(self, priority: int, bytes_max: int, taken: list[Waiting]) -> int:
+    def _move(self, priority: int, bytes_max: int, taken: list[QueuedItem]) -> int:
         queue = self._queues[priority]
         moved = 0
         while queue:

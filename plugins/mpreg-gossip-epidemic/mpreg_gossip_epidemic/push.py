@@ -1,58 +1,58 @@
-"""The push: what is new here goes at once to the targets of the selection, collected when items come thick."""
+"""The push phase: new items are sent to the selected targets, in batches if they arrive close together."""
 
 from collections.abc import Iterable, Sequence
 from random import Random
 
 from mpreg_core import NS_PER_MS, Item, NodeId, Send
+from mpreg_gossip_epidemic.codec import pack
 from mpreg_gossip_epidemic.messages import Carried, Ids, Stamps
 from mpreg_gossip_epidemic.options import EpidemicOptions
-from mpreg_gossip_epidemic.outgoing import Outgoing, Waiting
-from mpreg_gossip_epidemic.packing import pack
 from mpreg_gossip_epidemic.peers import Peers
+from mpreg_gossip_epidemic.push_queue import PushQueue, QueuedItem
 from mpreg_gossip_epidemic.recent import version_id
 from mpreg_gossip_epidemic.selection import Selection, crossing_targets, push_targets
 
-COLLECT_NS = 5 * NS_PER_MS
-"""A push waits so long after the one before, unless `batch_size` items wait."""
+BATCH_DELAY_NS = 5 * NS_PER_MS
+"""Minimum time between two pushes, unless `batch_size` items are queued."""
 
 OFFER_ABOVE = 8 * 1024
-"""Items of more bytes are offered, not pushed: each member then gets them once instead of `fanout` times."""
+"""Larger items are only announced (lazy push), so each member gets them once, not `fanout` times."""
 
 
 class Pusher:
-    """The items that wait, and when they go. `due_ns` is when to flush at the latest; None when nothing waits."""
+    """Queues and sends pushes. `due_ns` is the next flush; None if the queue is empty."""
 
     def __init__(self, now_ns: int, options: EpidemicOptions, selection: Selection, peers: Peers, rng: Random) -> None:
         self._options = options
         self._selection = selection
         self._peers = peers
         self._rng = rng
-        self._pushed_ns = now_ns - COLLECT_NS
-        self.outgoing = Outgoing()
+        self._pushed_ns = now_ns - BATCH_DELAY_NS
+        self.outgoing = PushQueue()
         self.due_ns: int | None = None
         self.copies = 0
         """Items sent so far, times their targets."""
 
     def add(self, carried: Carried, source: NodeId | None, crosses: bool) -> None:
-        """Have an item pushed, but not back to `source`. `crosses`: to other regions as well."""
+        """Queue an item for all targets except `source`. With `crosses`, it goes to other regions too."""
         id_ = version_id(carried.item.key, carried.item.stamp)
-        self.outgoing.add(id_, Waiting(carried, source, crosses))
+        self.outgoing.add(id_, QueuedItem(carried, source, crosses))
 
     def push(self, now_ns: int) -> list[Send]:
         """Flush now, or when the time since the last push is up."""
         if not self.outgoing:
             return []
-        due_ns = self._pushed_ns + COLLECT_NS
+        due_ns = self._pushed_ns + BATCH_DELAY_NS
         if due_ns <= now_ns or len(self.outgoing) >= self._options.batch_size:
             return self.flush(now_ns)
         self.due_ns = due_ns
         return []
 
     def flush(self, now_ns: int) -> list[Send]:
-        """Send what waits, up to `max_message_size`; the rest follows after `COLLECT_NS`."""
+        """Send what waits, up to `max_message_size`; the rest follows after `BATCH_DELAY_NS`."""
         waiting = self.outgoing.take(self._options.max_message_size)
         self._pushed_ns = now_ns
-        self.due_ns = now_ns + COLLECT_NS if self.outgoing else None
+        self.due_ns = now_ns + BATCH_DELAY_NS if self.outgoing else None
         if not waiting:
             return []
         avoid: tuple[NodeId, ...] = ()

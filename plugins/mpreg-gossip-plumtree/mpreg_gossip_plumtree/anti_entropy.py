@@ -1,12 +1,12 @@
-"""Anti-entropy: what the tree lost altogether is found by comparing one number with a random member."""
+"""Anti-entropy: a node compares digests with a random member, to repair what the tree did not deliver."""
 
 from collections.abc import Iterable, Sequence
 
 from mpreg_core import DIGEST_FANOUT, Effect, Item, NodeId, Replica, Send
-from mpreg_gossip_plumtree.messages import PARTS_MAX, Carried, Differs, Digest, Gossip, Graft, Stamps
+from mpreg_gossip_plumtree.messages import PARTS_MAX, Carried, Digest, DigestMismatch, Gossip, Graft, Stamps
 from mpreg_gossip_plumtree.recent import Recent, digest
 
-GIVE_BYTES_MAX = 256 * 1024
+REPAIR_BYTES_MAX = 256 * 1024
 STAMPS_MAX = 4 * PARTS_MAX
 STAMPS_BYTES_MAX = 512 * 1024
 _ITEM_OVERHEAD = 48
@@ -14,8 +14,8 @@ _STAMP_OVERHEAD = 12
 _LEAF_STEP = 21  # about a third of the leaves, and odd, so that each of them comes first at some time
 
 
-class Comparing:
-    """One node's side, whichever it is: each answer follows from what is held at that moment."""
+class AntiEntropy:
+    """Both sides of the exchange. Each response depends only on what the responder holds now."""
 
     def __init__(self, replica: Replica, recent: Recent, message_bytes_max: int) -> None:
         self._replica = replica
@@ -24,25 +24,25 @@ class Comparing:
         self._turns = 0
 
     def digest(self) -> Digest:
-        """What is shown to others."""
+        """Return this node's digest."""
         since_ms, until_ms = self._recent.window()
         return Digest(self._replica.root(), since_ms, until_ms, digest(self._recent.messages(since_ms, until_ms)))
 
     def on_digest(self, sender: NodeId, theirs: Digest) -> list[Effect]:
-        """Say what differs; nothing if nothing does."""
+        """Respond with `DigestMismatch` if the digests differ."""
         ids = self._recent.messages(theirs.since_ms, theirs.until_ms)
         roots_differ = theirs.root != self._replica.root()
         if not roots_differ and digest(ids) == theirs.messages:
             return []
         branches = tuple(self._replica.branches()) if roots_differ else ()
-        return [Send((sender,), Differs(branches, tuple(ids)), "stream")]
+        return [Send((sender,), DigestMismatch(branches, tuple(ids)), "stream")]
 
-    def on_differs(self, sender: NodeId, theirs: Differs) -> list[Effect]:
-        """Give messages that the other lacks, fetch those that are lacking here, show the stamps that differ."""
+    def on_digest_mismatch(self, sender: NodeId, theirs: DigestMismatch) -> list[Effect]:
+        """Send the messages that the peer lacks, request those missing here, and send differing stamps."""
         since_ms, until_ms = self._recent.window()
         known = set(theirs.ids)
         ours = [id_ for id_ in self._recent.messages(since_ms, until_ms) if id_ not in known]
-        effects = self.give(sender, (carried for id_ in ours if (carried := self._recent.get(id_)) is not None))
+        effects = self.send_repair(sender, (carried for id_ in ours if (carried := self._recent.get(id_)) is not None))
         lacking = tuple(id_ for id_ in theirs.ids if id_ not in self._recent)
         if lacking:
             effects.append(Send((sender,), Graft(lacking), "stream"))
@@ -59,19 +59,19 @@ class Comparing:
         return effects
 
     def on_stamps(self, sender: NodeId, theirs: Stamps) -> list[Effect]:
-        """Give what differs there; show ours once, so that the other side does the same."""
+        """Send the items that differ, and respond once with this node's stamps."""
         ours = self._stamps(theirs.branches, theirs.first_leaf)
         keys = [key for key, stamp in ours.items() if theirs.stamps.get(key) != stamp]
         items = (item for key in keys if (item := self._replica.get(key)) is not None)
-        effects = self.give(sender, (Carried(item, 1) for item in items))
+        effects = self.send_repair(sender, (Carried(item, 1) for item in items))
         if not theirs.answer and any(ours.get(key) != stamp for key, stamp in theirs.stamps.items()):
             effects.append(Send((sender,), Stamps(theirs.branches, ours, True, theirs.first_leaf), "stream"))
         return effects
 
-    def give(self, to: NodeId, items: Iterable[Carried]) -> list[Effect]:
-        """Items for repair, up to `GIVE_BYTES_MAX`; what is left is found by the next comparison."""
+    def send_repair(self, to: NodeId, items: Iterable[Carried]) -> list[Effect]:
+        """Items for repair, up to `REPAIR_BYTES_MAX`; what is left is found by the next comparison."""
         chosen: list[Carried] = []
-        room = GIVE_BYTES_MAX
+        room = REPAIR_BYTES_MAX
         for carried in items:
             room -= _size(carried.item)
             if chosen and (room < 0 or len(chosen) >= PARTS_MAX):
@@ -94,7 +94,7 @@ class Comparing:
 
 
 def runs(items: Sequence[Carried], bytes_max: int) -> list[list[Carried]]:
-    """The items in their order, so many to a message as it may hold; a larger one is alone."""
+    """Split items, in order, into messages of at most `bytes_max`. A larger item goes alone."""
     made: list[list[Carried]] = []
     room = 0
     for carried in items:

@@ -1,4 +1,4 @@
-"""Items into messages: as many as fit, in datagrams while they are few, compressed where that saves."""
+"""Packs items into messages: datagrams for small batches, else a stream, compressed if that saves space."""
 
 import zlib
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -10,17 +10,17 @@ from mpreg_core import DATAGRAM_BYTES_MAX, FRAME_BYTES_MAX, Lane
 from mpreg_gossip_epidemic.messages import PARTS_MAX, Carried, News, Packed
 
 DATAGRAM_BUDGET = DATAGRAM_BYTES_MAX - 80
-"""For the items of one message: what the envelope (64 bytes) and the message's own head leave."""
+"""Bytes for items in one datagram, after the envelope (64 bytes) and the message header."""
 
 DATAGRAMS_MAX = 4
-"""What takes more datagrams than these goes by stream: many at once overrun a socket's buffer."""
+"""A batch that needs more datagrams goes by stream, because a burst overruns the socket buffer."""
 
 COMPRESS_ABOVE = 2048
 """Below, compression costs more time than the bytes it saves are worth; a datagram is never compressed."""
 
 COMPRESS_LEVEL = 1
 UNPACKED_BYTES_MAX = FRAME_BYTES_MAX
-"""Of a decompressed message: a small one that claims to be huge is not unpacked further."""
+"""Limit on a decompressed message, against decompression bombs."""
 
 Part = TypeVar("Part")
 
@@ -80,7 +80,7 @@ def _packed(news: News) -> News | Packed:
 
 
 def unpack(packed: Packed) -> News | None:
-    """What was compressed; None if it is not that, or is larger than `UNPACKED_BYTES_MAX`."""
+    """Decompress a message. None if it is invalid or larger than `UNPACKED_BYTES_MAX`."""
     inflate = zlib.decompressobj()
     try:
         data = inflate.decompress(packed.data, UNPACKED_BYTES_MAX)

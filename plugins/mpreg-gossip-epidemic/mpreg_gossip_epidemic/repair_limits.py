@@ -1,0 +1,145 @@
+"""Flow control for anti-entropy: chunked transfers, a token bucket, and suppression of duplicate requests.
+
+A member that lacks much gets one chunk, and the sender keeps a cursor. When the member has applied a chunk
+(`News.more`), it sends a `Digest`, which releases the next. So the tree is searched once, each step is short, and a
+slow member is not flooded.
+"""
+
+from collections.abc import Iterable, Iterator
+
+from msgspec import Struct
+
+from mpreg_core import NS_PER_S, NodeId, Send
+from mpreg_gossip_epidemic.codec import carried_bytes, pack
+from mpreg_gossip_epidemic.messages import Carried
+from mpreg_gossip_epidemic.options import EpidemicOptions
+
+CHUNK_BYTES_MAX = 32 * 1024
+"""A chunk ends with the item that reaches this size."""
+
+WINDOW_MAX = 8
+"""Extra chunks that a transfer may have in flight, so that a distant member need not wait for each."""
+
+REPAIR_BYTES_PER_S = 4 * 1024 * 1024
+"""Rate and burst of the token bucket for all repairs that a node sends."""
+
+TRANSFERS_MAX = 64
+TRANSFER_NS = NS_PER_S
+"""A transfer expires after this time and the trees are compared again: other members may have sent some."""
+
+PENDING_MAX = 4096
+
+SENT_MAX = 16_384
+SENT_NS = NS_PER_S // 2
+"""A sent item counts as in flight for one to two times this, or until many more were sent."""
+
+
+class Transfer(Struct):
+    """The items left to send to one member. `items` is no generator, because the recorder copies the node."""
+
+    items: Iterator[Carried]
+    until_ns: int
+    ahead: int = WINDOW_MAX
+
+
+class RepairSender:
+    """Sends missing items to members, within the limits."""
+
+    def __init__(self, now_ns: int, options: EpidemicOptions) -> None:
+        self._options = options
+        self._tokens = float(REPAIR_BYTES_PER_S)
+        self._refilled_ns = now_ns
+        self._transfers: dict[NodeId, Transfer] = {}
+        self.items = 0
+        self.refusals = 0
+
+    def send(self, now_ns: int, to: NodeId, items: Iterable[Carried]) -> list[Send]:
+        """Return the messages for the first chunk of the items. `send_next` continues."""
+        transfer = Transfer(iter(items), now_ns + TRANSFER_NS)
+        sends, more = self._next_chunk(now_ns, to, transfer)
+        if more:
+            self._transfers.pop(to, None)
+            if len(self._transfers) == TRANSFERS_MAX:
+                del self._transfers[next(iter(self._transfers))]
+            self._transfers[to] = transfer
+        return sends
+
+    def send_next(self, now_ns: int, to: NodeId) -> list[Send]:
+        """Return the next chunk for a member that applied one, or two while the window grows. Empty if done."""
+        transfer = self._transfers.get(to)
+        if transfer is None:
+            return []
+        sends: list[Send] = []
+        more = transfer.until_ns > now_ns
+        for _ in range(2 if transfer.ahead else 1):
+            if more:
+                chunk, more = self._next_chunk(now_ns, to, transfer)
+                sends += chunk
+        transfer.ahead = max(0, transfer.ahead - 1)
+        if not more:
+            del self._transfers[to]
+        return sends
+
+    def _next_chunk(self, now_ns: int, to: NodeId, transfer: Transfer) -> tuple[list[Send], bool]:
+        """The messages for the next part, urgent items first, and whether there may be more."""
+        self._tokens = min(
+            self._tokens + (now_ns - self._refilled_ns) * REPAIR_BYTES_PER_S / NS_PER_S, REPAIR_BYTES_PER_S
+        )
+        self._refilled_ns = now_ns
+        if self._tokens <= 0:
+            self.refusals += 1
+            return [], False
+        chunk: list[Carried] = []
+        size = 0
+        for carried in transfer.items:
+            chunk.append(carried)
+            size += carried_bytes(carried)
+            if size >= CHUNK_BYTES_MAX:
+                break
+        self._tokens -= size
+        self.items += len(chunk)
+        chunk.sort(key=lambda carried: carried.item.priority)
+        more, options = size >= CHUNK_BYTES_MAX, self._options
+        messages = pack(chunk, options.max_message_size, options.compression_enabled, repair=True, more=more)
+        return [Send((to,), message, lane) for message, lane in messages], more
+
+
+class RecentlySent:
+    """Ids that were sent recently, in two generations, so that expiry needs no scan."""
+
+    def __init__(self) -> None:
+        self._new: set[int] = set()
+        self._old: set[int] = set()
+        self._period = 0
+
+    def add(self, now_ns: int, id_: int) -> bool:
+        """Record an id. True if it was not sent recently."""
+        period = now_ns // SENT_NS
+        if period != self._period or len(self._new) == SENT_MAX:
+            self._old, self._new = self._new if period <= self._period + 1 else set(), set()
+            self._period = period
+        if id_ in self._new or id_ in self._old:
+            return False
+        self._new.add(id_)
+        return True
+
+
+class PendingRequests:
+    """Ids that were requested within `retry_ns`. They are not requested again from any member."""
+
+    def __init__(self, retry_ns: int) -> None:
+        self._retry_ns = retry_ns
+        self._until_ns: dict[int, int] = {}  # in the order of asking, so of expiry
+
+    def may_request(self, now_ns: int, id_: int) -> bool:
+        """True at most once for an id within `retry_ns`. The caller must then request it."""
+        while self._until_ns and self._until_ns[oldest := next(iter(self._until_ns))] <= now_ns:
+            del self._until_ns[oldest]
+        if id_ in self._until_ns or len(self._until_ns) >= PENDING_MAX:
+            return False
+        self._until_ns[id_] = now_ns + self._retry_ns
+        return True
+
+    def clear(self) -> None:
+        """Allow all ids to be requested again."""
+        self._until_ns.clear()
