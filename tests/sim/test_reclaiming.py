@@ -9,7 +9,7 @@ import pytest
 from msgspec import msgpack
 from seeds import seeds
 
-from mpreg_consensus_etcd import beginning
+from mpreg_consensus_etcd import takeover
 from mpreg_core import NS_PER_S, Proposal, UnavailableError, Voters, limits
 from mpreg_core.toolbox import compaction
 from mpreg_node.crdt import tombstones
@@ -20,13 +20,6 @@ from mpreg_node.features.state.decisions import DecisionMade, Decree, ReadReady
 from mpreg_node.features.state.origins import marked
 from mpreg_node.features.state.replication import item_key
 from mpreg_node.features.swap.record import Pick
-from mpreg_client import limits
-from mpreg_consensus_etcd import takeover
-from mpreg_core import NS_PER_S, Proposal, UnavailableError, Voters
-from mpreg_core.features.state.decisions import DecisionMade, Decree, ReadReady
-from mpreg_core.features.state.origins import marked
-from mpreg_core.features.state.replication import item_key
-from mpreg_swap.record import Pick
 from mpreg_testkit import Fleet, installed_parts
 
 ENGINES = ("quorum", "raft", "etcd")

@@ -16,7 +16,6 @@ from gossip_items import MemoryReplica, make_member, version_of
 
 from mpreg_core import NS_PER_MS, NS_PER_S, Delivered, Emit, GossipContext, Item, Member, Send, ns
 from mpreg_core.limits import DATAGRAM_BYTES_MAX, FRAME_BYTES_MAX
-from mpreg_core.limits import DATAGRAM_BYTES_MAX
 from mpreg_gossip_epidemic.codec import unpack
 from mpreg_gossip_epidemic.messages import Packed
 from mpreg_gossip_epidemic.plugin import SPECS

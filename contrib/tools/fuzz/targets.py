@@ -28,8 +28,8 @@ from mpreg_core import ForbiddenError, HandlerError, InvalidInputError, Unauthen
 from mpreg_core.errors import StorageError
 from mpreg_core.frames.codec import FrameError, MessageDecoder, decode_frame
 from mpreg_core.frames.framing import Framer
+from mpreg_gossip_epidemic.codec import unpack
 from mpreg_gossip_epidemic.messages import Packed
-from mpreg_gossip_epidemic.packing import unpack
 from mpreg_node.config.load import load_config
 from mpreg_node.config.problems import ConfigProblems
 from mpreg_node.config.resolve import resolve
@@ -37,12 +37,6 @@ from mpreg_node.plugins.discovery import load_plugins
 from mpreg_node.security.datagram_cipher import ANSWER, FRAME, QUESTION, Seals
 from mpreg_node.security.jwt import Tokens
 from mpreg_node.storage.wal import Segments
-from mpreg_core.plugin.discovery import load_plugins
-from mpreg_core.runtime.segments import Segments
-from mpreg_gossip_epidemic.codec import unpack
-from mpreg_gossip_epidemic.messages import Packed
-from mpreg_keys.seals import ANSWER, FRAME, QUESTION, Seals
-from mpreg_tokens import Tokens
 
 SECRET = "a secret of 32 bytes, as configured"
 NOW_MS = 1_800_000_000_000

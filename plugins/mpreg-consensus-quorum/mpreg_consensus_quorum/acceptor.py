@@ -34,7 +34,7 @@ from mpreg_consensus_quorum.messages import (
 from mpreg_consensus_quorum.records import ManualVote, Promised, Refused, Voted
 from mpreg_consensus_quorum.state import PaxosState
 from mpreg_core import NodeId, Proposal
-from mpreg_toolbox import COMPACTION_KEY
+from mpreg_core.toolbox import COMPACTION_KEY
 
 Validator: TypeAlias = Callable[[Proposal], bool]
 """Decides whether this node accepts a proposal. It must be pure; an exception stops the engine."""

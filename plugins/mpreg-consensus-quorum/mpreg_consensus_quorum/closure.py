@@ -22,7 +22,7 @@ from mpreg_consensus_quorum.proposer import Proposer
 from mpreg_consensus_quorum.reader import Reader
 from mpreg_consensus_quorum.state import PaxosState
 from mpreg_core import ConsensusContext, Decided, NodeId, Proposal, ns
-from mpreg_toolbox import COMPACTION_KEY, begun_ms, committed, encode_horizon, ending, next_number, read_ending
+from mpreg_core.toolbox import COMPACTION_KEY, begun_ms, committed, encode_horizon, ending, next_number, read_ending
 
 PIECE_BYTES = 64 * 1024
 STAGGER_NS = ns(0.1)

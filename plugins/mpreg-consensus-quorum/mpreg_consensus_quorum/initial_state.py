@@ -6,7 +6,7 @@ from mpreg_consensus_quorum.compaction import imposed
 from mpreg_consensus_quorum.messages import NO_BALLOT, VOTERS_KEY, ClusterId, Decision, VoterConfig
 from mpreg_consensus_quorum.records import Checkpoint, ConfigRecord, Record, SlotRecord, decode_all
 from mpreg_core import ConsensusContext, Horizon, Proposal
-from mpreg_toolbox import COMPACTION_KEY, proposal_of, read_horizon
+from mpreg_core.toolbox import COMPACTION_KEY, proposal_of, read_horizon
 
 FIRST_BOOT = 1
 """The boot number recorded for all inherited voters. One that lost its state has a later `ConfigRecord.since`."""

@@ -47,7 +47,7 @@ from mpreg_consensus_quorum.records import ConfigRecord
 from mpreg_consensus_quorum.state import PaxosState
 from mpreg_consensus_quorum.state_transfer import StateTransfer
 from mpreg_core import NS_PER_MS, NS_PER_S, ConsensusContext, Member, NodeId, Proposal
-from mpreg_toolbox import COMPACTION_KEY
+from mpreg_core.toolbox import COMPACTION_KEY
 
 CHANGE_DELAY_NS = 500 * NS_PER_MS
 """Approximate delay from a change of the desired voters to the reconfiguration."""

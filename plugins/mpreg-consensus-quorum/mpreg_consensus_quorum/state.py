@@ -11,7 +11,7 @@ from mpreg_consensus_quorum.outbox import Outbox
 from mpreg_consensus_quorum.tracker import Status, Tracker
 from mpreg_consensus_quorum.voter_set import VoterSet
 from mpreg_core import NS_PER_MS, Decided, NodeId, Proposal, ns
-from mpreg_toolbox import Timers, is_compaction_due
+from mpreg_core.toolbox import Timers, is_compaction_due
 
 AHEAD_MS_MAX = 100 * 365 * 24 * 3600 * 1000
 """How far a received round, instance or time may exceed the wall clock in ms.

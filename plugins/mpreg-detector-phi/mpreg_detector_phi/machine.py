@@ -32,8 +32,6 @@ from mpreg_core import (
     ns,
 )
 from mpreg_core.toolbox import PauseGuard, Timers
-from mpreg_detector_phi.arrivals import Arrivals, Model
-from mpreg_detector_phi.messages import NOT_ACCUSED, Answer, Doubt, Heartbeat, PhiMessage
 from mpreg_detector_phi.arrivals import ArrivalWindow, Parameters
 from mpreg_detector_phi.member_states import MemberStates, Peer
 from mpreg_detector_phi.messages import NOT_ACCUSED, Heartbeat, HeartbeatAck, PhiMessage, Suspect

@@ -14,13 +14,9 @@ from msgspec import Struct
 
 from mpreg_core import INCARNATION_STEP_MAX, MEMBERS_PER_POOL_MAX, Effect, Emit, Member, NodeId, Verdict, ns
 from mpreg_core.toolbox import PauseGuard, Timers
-from mpreg_detector_phi.arrivals import Arrivals
-from mpreg_detector_phi.circle import Circle
-from mpreg_detector_phi.options import PhiOptions
 from mpreg_detector_phi.arrivals import ArrivalWindow
 from mpreg_detector_phi.options import PhiOptions
 from mpreg_detector_phi.ring import HashRing
-from mpreg_toolbox import PauseGuard, Timers
 
 Status = Literal["alive", "suspect", "failed"]
 

@@ -38,9 +38,7 @@ from mpreg_detector_swim.messages import (
 from mpreg_detector_swim.options import SwimOptions
 from mpreg_detector_swim.prober import HEAL_INTERVALS, SWEEP_FROM, Prober
 from mpreg_detector_swim.probes import RELAYS_MAX, Counts, Relay
-from mpreg_detector_swim.witness import Witness
 from mpreg_detector_swim.watch_connections import WatchConnections
-from mpreg_toolbox import PauseGuard, Timers
 
 NACK_AT = 0.8
 """A helper sends its nack after this share of the timeout, so that it arrives before the requester gives up."""

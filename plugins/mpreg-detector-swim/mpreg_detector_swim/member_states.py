@@ -16,7 +16,6 @@ from msgspec import Struct
 
 from mpreg_core import INCARNATION_STEP_MAX, MEMBERS_PER_POOL_MAX, Effect, Emit, Member, NodeId, Verdict
 from mpreg_core.toolbox import PauseGuard, Timers
-from mpreg_detector_swim.messages import ALIVE, FAILED, SUSPECT, Opinion, Update
 from mpreg_detector_swim.messages import ALIVE, FAILED, SUSPECT, Status, Update
 from mpreg_detector_swim.options import SwimOptions
 from mpreg_detector_swim.ring import Ring

@@ -10,10 +10,8 @@ from etcd_members import companions, record
 from etcd_servers import Etcd, needs_etcd
 
 from mpreg_consensus_etcd import companion
-from mpreg_consensus_etcd.asks import Delete, Follow, Load, News, Page, Reached, Touch, Trouble, Write
-from mpreg_core.toolbox import COMPACTION_KEY
 from mpreg_consensus_etcd.messages import Changes, Delete, Failure, Load, Page, Progress, Watch, Write, WriteProbe
-from mpreg_toolbox import COMPACTION_KEY
+from mpreg_core.toolbox import COMPACTION_KEY
 
 pytestmark = [pytest.mark.anyio, needs_etcd]
 

@@ -3,9 +3,7 @@
 from mpreg_core import Effect, Send
 from mpreg_core.toolbox import Timers
 from mpreg_detector_swim.messages import News
-from mpreg_detector_swim.witness import REFRESH_NS, SETTLE_NS, WITNESSED, Witness
 from mpreg_detector_swim.watch_connections import REFRESH_NS, SETTLE_NS, WATCHED, WatchConnections
-from mpreg_toolbox import Timers
 
 
 class Watch:

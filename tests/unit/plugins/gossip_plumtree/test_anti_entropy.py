@@ -10,8 +10,6 @@ from hypothesis import strategies as st
 
 from mpreg_core import Emit, GossipContext, Item
 from mpreg_core.limits import FRAME_BYTES_MAX
-from mpreg_gossip_plumtree import comparing, recent
-from mpreg_gossip_plumtree.comparing import GIVE_BYTES_MAX, runs
 from mpreg_gossip_plumtree import anti_entropy, recent
 from mpreg_gossip_plumtree.anti_entropy import REPAIR_BYTES_MAX, runs
 from mpreg_gossip_plumtree.machine import Plumtree
