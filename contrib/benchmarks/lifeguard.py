@@ -13,9 +13,7 @@ from unittest.mock import patch
 
 from mpreg_core.contracts.events import MemberChanged
 from mpreg_core.toolbox import PauseGuard
-from mpreg_detector_swim import awareness, machine, prober, suspicion
-from mpreg_detector_swim import member_states as member_states
-from mpreg_detector_swim import watch_connections as watch_connections
+from mpreg_detector_swim import awareness, machine, member_states, prober, suspicion, watch_connections
 from mpreg_testkit import Fleet, installed_parts
 from mpreg_testkit.sim.network import Link
 

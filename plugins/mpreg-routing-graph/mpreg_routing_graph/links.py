@@ -1,9 +1,9 @@
-"""This node's own links: what they cost, and which of them the others are told of.
+"""This node's own links: their filtered costs, and which of them it advertises.
 
-Queues only add to a round trip, so the lowest recent sample is the best estimate of a link (as NTP's clock filter,
-RFC 5905, section 10). A cost follows a much lower sample at once, and a slightly lower one once it has stood for a
-while. It rises only if two samples in a row are higher than the link's jitter explains, or all recent ones are. So the
-costs settle at the links' floors, whatever jitter and spikes do.
+Queueing only adds to a round trip, so the lowest recent sample is the best estimate (as in NTP's clock filter, RFC
+5905, section 10). A cost follows a much lower sample at once, and a slightly lower one after a while. It rises only if
+two consecutive samples exceed what the link's jitter explains, or all recent ones do. So costs settle at the links'
+minima, despite jitter and spikes.
 """
 
 from collections import deque
@@ -22,13 +22,13 @@ NOISE_US = 1_000  # a link that moved by less has not changed, whatever the shar
 SETTLED_SHARE = 0.25  # the part of the hysteresis, and of the margin, that counts after `settle_time`
 SAMPLES = 8  # of each link, whose median less its floor is its jitter
 JITTER_FACTOR = 4  # samples that are so many times the jitter above the cost are a rise (K in RFC 6298)
-STANDS_NS = 60 * NS_PER_S  # a sample that no other has replaced for so long counts again
+RESAMPLE_NS = 60 * NS_PER_S  # a sample that no other has replaced for so long counts again
 LINKS_BYTES_MAX = DATAGRAM_BYTES_MAX - 64 - 96  # less the envelope, and the message's other fields
 LINK_BYTES = 8  # beside the neighbour's id: two headers and the cost
 
 
 def cost_us(view: View, peer: NodeId) -> int:
-    """The cost of the straight link to a member by what is known now, measured or estimated."""
+    """Return the cost of the direct link to a member, measured or estimated."""
     return min(round_trip_ns(view, peer) // 1_000 + HOP_COST_US, COST_US_MAX)
 
 
@@ -46,7 +46,7 @@ class LinkFilter:
     def add(self, now_ns: int, sample: int) -> None:
         """Take the latest sample. A view repeats it until there is a new one."""
         before = self.cost
-        if sample != self._samples[-1] or now_ns - self._sampled_ns >= STANDS_NS:
+        if sample != self._samples[-1] or now_ns - self._sampled_ns >= RESAMPLE_NS:
             self._filter(now_ns, sample)
         if 0 < self._settle_ns <= now_ns - self._changed_ns and self.cost == before:
             floor = min(list(self._samples)[-self._since_change :])
@@ -83,7 +83,7 @@ class OwnLinks:
         self.costs: dict[NodeId, int] = {}
 
     def measure(self, now_ns: int, view: View, ejected: Container[NodeId]) -> bool:
-        """Take over the view's round trips. True when a link came, went or changed its cost."""
+        """Sample the view's round-trip times. True if a link was added, removed or changed its cost."""
         filters: dict[NodeId, LinkFilter] = {}
         for peer in view.rtts_ns:
             member = view.members.get(peer)
@@ -97,20 +97,20 @@ class OwnLinks:
         self._filters, self.costs = filters, costs
         return changed
 
-    def to_tell(self, view: View) -> tuple[tuple[NodeId, int], ...]:
-        """The links to tell: to the pool's leaders, the nearest, and of the others an even sample by cost.
+    def to_advertise(self, view: View) -> tuple[tuple[NodeId, int], ...]:
+        """Return the links to advertise: those to the pool's hubs, the nearest, and an even sample of the rest.
 
-        The sample is for the long ways round: of the nearest alone nobody could learn who reaches a far member well.
+        Without the sample, no member could learn who has a good link to a distant one.
         """
         ranked = sorted(self.costs, key=lambda peer: (view.members[peer].tier != view.tier, self.costs[peer], peer))
         leaders = sum(view.members[peer].tier == view.tier for peer in ranked)
         near = max(leaders, (leaders + self._links_max) // 2)
         step = max(1, ceil((len(ranked) - near) / max(1, self._links_max - near)))
-        told: list[tuple[NodeId, int]] = []
+        advertised: list[tuple[NodeId, int]] = []
         size = 0
         for peer in (ranked[:near] + ranked[near::step])[: self._links_max]:
             size += len(peer) + LINK_BYTES
             if size > LINKS_BYTES_MAX:
                 break
-            told.append((peer, self.costs[peer]))
-        return tuple(told)
+            advertised.append((peer, self.costs[peer]))
+        return tuple(advertised)

@@ -1,13 +1,13 @@
 """The graph router: link-state routing inside a pool (as OSPF, RFC 2328, without areas).
 
-Each member tells the others what its links cost. From these every member computes the least-cost paths from itself.
+Each member floods a link-state advertisement (LSA). From these every member computes the least-cost paths from itself.
 `Destinations` says which members lead to a target; the graph decides which next hop leads to one of them best: the
-straight link, which always exists, or a path over other members where that is cheaper by a margin. The next hop
+direct link, which always exists, or a path over other members where that is cheaper by a margin. The next hop
 that was announced last for a hub has that margin, too, so paths of nearly equal cost do not take turns. A smaller
 gain counts once it has lasted, much as with the smoothed metric of Babel (RFC 8966, appendix A.3).
 
 Loop freedom: a hop over another member is taken only if that member is nearer to the exit than this node (the
-feasibility condition of EIGRP, RFC 7868), so the distance falls with each; a straight hop ends the way. With differing
+feasibility condition of EIGRP, RFC 7868), so the distance falls with each; a direct hop ends the route. With differing
 knowledge, `avoid` keeps a request from coming back.
 """
 
@@ -49,7 +49,7 @@ ANNOUNCE_AFTER_NS = NS_PER_S // 5  # so that a burst of news is one announcement
 
 
 class Decision(Struct, frozen=True):
-    """A route, the paths in it, best first, and everybody on them."""
+    """A cached route, its paths (best first), and all members on them."""
 
     route: Route
     paths: tuple[tuple[NodeId, ...], ...] = ()
@@ -57,7 +57,7 @@ class Decision(Struct, frozen=True):
 
 
 class GraphSnapshot(Struct, frozen=True):
-    """What the router holds, in numbers; `ejected` are the next hops it distrusts, `dropped` messages without use."""
+    """Status for operators. `ejected` are the outlier next hops; `dropped` counts stale or foreign LSAs."""
 
     members: int
     origins: int
@@ -89,62 +89,62 @@ class GraphRouter:
         self._announcements = Announcements()
         self._announced: dict[NodeId, NodeId] = {}  # hub -> its next hop under the policy `optimal`
         self._cheaper: dict[NodeId, tuple[NodeId, int]] = {}  # hub -> a next hop within the margin, and since when
-        self._told: LinkState | None = None
-        self._told_at: int | None = None
-        self._tell_at: int | None = None
-        self._again_ns = ns(options.update_interval)
+        self._advertised: LinkState | None = None
+        self._advertised_at: int | None = None
+        self._advertise_at: int | None = None
+        self._refresh_ns = ns(options.update_interval)
         self._announce_at: int | None = None
         self._dropped = 0
 
     def on_message(self, now_ns: int, sender: NodeId, message: LinkState) -> Effects:
-        """Take over news of links, and pass it on in a large pool. What is not news ends here."""
+        """Install a new LSA, and flood it on in a large pool. Drop one that is not new."""
         changed = self._topology.learn(message)
         if changed is None:
             self._dropped += 1
             return NOTHING
         if changed:
-            self._forget_decisions(now_ns)
+            self._invalidate_routes(now_ns)
         if len(self._peers) <= self._options.flood_direct:
             return NOTHING
         to = [peer for peer in self._sample() if peer not in (sender, message.origin)]
         return (Send(tuple(to), message),) if to else NOTHING
 
     def on_view(self, now_ns: int, view: View) -> Effects:
-        """Take over members, round trips and what lies below; tell the others when own links changed.
+        """Adopt a new view, and advertise this node's links if they changed.
 
-        In a small pool newcomers are a reason to tell as well: what was told before they did not get.
+        In a small pool a new member also triggers an advertisement, because it missed the earlier ones.
         """
         before, self._view = self._view, view
         self._peers = sorted(peer for peer in view.members if peer != view.me)
         self._destinations.update(view)
         self._outliers.keep(view.members)
         small = len(self._peers) <= self._options.flood_direct
-        return self._measure(now_ns, tell=small and any(_is_new(m, before) for m in view.members.values()))
+        return self._measure(now_ns, advertise=small and any(_is_new(m, before) for m in view.members.values()))
 
     def on_outcome(self, now_ns: int, next_hop: NodeId, ok: bool, duration_ns: int) -> Effects:
-        """Failures in a row take the link to a next hop out of the graph for a while."""
+        """Outlier detection: consecutive failures remove the link to a next hop for a while."""
         if next_hop not in self._view.members or not self._outliers.record(now_ns, next_hop, ok):
             return NOTHING
         return self._measure(now_ns)
 
     def on_deadline(self, now_ns: int) -> Effects:
-        """An ejection may be over, own links to be told, or changed next hops to be announced."""
+        """End ejections, advertise links and announce changed next hops, whichever is due."""
         effects: list[Effect] = []
         if self._outliers.expire(now_ns):
             effects += self._measure(now_ns)
-        if self._tell_at is not None and self._tell_at <= now_ns:
-            effects += self._tell(now_ns)
+        if self._advertise_at is not None and self._advertise_at <= now_ns:
+            effects += self._advertise(now_ns)
         if self._announce_at is not None and self._announce_at <= now_ns:
             effects += self._announce(now_ns)
         return effects
 
     def next_deadline(self) -> int | None:
         """The first of the three."""
-        times = (self._outliers.next_deadline(), self._tell_at, self._announce_at)
+        times = (self._outliers.next_deadline(), self._advertise_at, self._announce_at)
         return min((time for time in times if time is not None), default=None)
 
     def on_leave(self, now_ns: int) -> Effects:
-        """Nothing: the pool's table says that this node left, and its links go with it."""
+        """Send nothing: the others drop this node's links when it leaves the member table."""
         return NOTHING
 
     def snapshot(self) -> GraphSnapshot:
@@ -154,14 +154,14 @@ class GraphRouter:
             origins=len(self._topology),
             links=len(self._topology.paths("optimal")),
             own_links=len(self._links.costs),
-            seq=self._told.seq if self._told is not None else 0,
+            seq=self._advertised.seq if self._advertised is not None else 0,
             decisions=sum(len(decisions) for decisions in self._decisions.values()),
             ejected=self._outliers.ejected(),
             dropped=self._dropped,
         )
 
     def route(self, target: Target, avoid: frozenset[NodeId], policy: Policy) -> Route:
-        """One look-up when the target was asked for since paths last changed."""
+        """Return the route to a target. It is cached until the paths change."""
         decision = self._decisions[policy].get(target) or self._decide(target, policy)
         if not avoid or avoid.isdisjoint(decision.visits):
             return decision.route
@@ -187,15 +187,15 @@ class GraphRouter:
 
     def _forward(self, paths: list[tuple[NodeId, ...]], reason: str) -> Forward:
         best = paths[0]
-        cost = self._topology.cost_us(best, self._straight_us(best[0]))
+        cost = self._topology.cost_us(best, self._direct_us(best[0]))
         over = f"; over {', '.join(best[:-1])}" if best[1:] else ""
         return Forward(best[0], cost * 1_000, reason + over, tuple(path[0] for path in paths[1:]))
 
     def _ranked(self, ways: Ways, policy: Policy, margin: float) -> list[tuple[NodeId, ...]]:
         """The best path for each next hop, best first.
 
-        A distrusted straight link comes last, a last resort after all exits, an unfit exit after the fit ones, then by
-        weight, where the straight link and the announced next hop have the margin as their advantage.
+        A distrusted direct link comes last, a last resort after all exits, an unfit exit after the fit ones, then by
+        weight, where the direct link and the announced next hop have the margin as their advantage.
         """
         members, me = self._view.members, self._view.members.get(self._view.me)
         paths = self._topology.paths(policy)
@@ -203,12 +203,12 @@ class GraphRouter:
         for last, exits in ((False, ways.exits), (True, ways.last_resort)):
             for goal in exits[:EXITS_MAX]:
                 fitness = standing(members.get(goal))
-                straight = weight(policy, self._straight_us(goal), me, members.get(goal))
-                straight_rank = straight * (1.0 - margin)
-                ranked.append((goal in self._outliers, last, fitness, straight_rank, (goal,)))
+                direct = weight(policy, self._direct_us(goal), me, members.get(goal))
+                direct_rank = direct * (1.0 - margin)
+                ranked.append((goal in self._outliers, last, fitness, direct_rank, (goal,)))
                 announced = self._announced.get(goal) if policy == "optimal" else None
                 for total, path in paths.disjoint(goal, PATHS_MAX):
-                    is_kept = path[0] == announced and total - self._straight_us(path[0]) < paths.distance(goal)
+                    is_kept = path[0] == announced and total - self._direct_us(path[0]) < paths.distance(goal)
                     rank = total * (1.0 - margin) if is_kept else total
                     ranked.append((False, last, fitness, rank, path))
         best: dict[NodeId, tuple[NodeId, ...]] = {}
@@ -216,51 +216,51 @@ class GraphRouter:
             best.setdefault(path[0], path)
         return list(best.values())[: 1 + ALTERNATIVES_MAX]
 
-    def _straight_us(self, peer: NodeId) -> int:
+    def _direct_us(self, peer: NodeId) -> int:
         return self._links.costs.get(peer) or cost_us(self._view, peer)
 
-    def _measure(self, now_ns: int, *, tell: bool = False) -> Effects:
-        """Bring the view and own links into the graph. The first change is told at once, further ones in a while."""
+    def _measure(self, now_ns: int, *, advertise: bool = False) -> Effects:
+        """Update the graph from the view. Changed links are advertised at most once per `update_interval`."""
         changed = self._links.measure(now_ns, self._view, self._outliers)
         self._topology.on_view(self._view, self._links.costs)
-        self._forget_decisions(now_ns)
-        if not changed and not (tell and self._told is not None):
+        self._invalidate_routes(now_ns)
+        if not changed and not (advertise and self._advertised is not None):
             return NOTHING
-        hold_ns = self._again_ns = ns(self._options.update_interval)
-        at = now_ns if self._told_at is None else max(now_ns, self._told_at + hold_ns)
+        hold_ns = self._refresh_ns = ns(self._options.update_interval)
+        at = now_ns if self._advertised_at is None else max(now_ns, self._advertised_at + hold_ns)
         if at <= now_ns:
-            return self._tell(now_ns)
-        assert self._tell_at is not None, "a repeat is planned, as they were told before"
-        self._tell_at = min(self._tell_at, at)
+            return self._advertise(now_ns)
+        assert self._advertise_at is not None, "a repeat is planned, as they were told before"
+        self._advertise_at = min(self._advertise_at, at)
         return NOTHING
 
-    def _tell(self, now_ns: int) -> Effects:
-        """Tell own links, and plan to tell them again.
+    def _advertise(self, now_ns: int) -> Effects:
+        """Send this node's LSA and schedule its refresh.
 
-        Repeats come seldom and seldomer while nothing changes (as in Trickle, RFC 6206), for those that missed it.
-        `seq` follows the clock, so it grows even over a rebuilt machine.
+        While nothing changes, refreshes back off as in Trickle (RFC 6206). `seq` follows the clock, so it grows even if
+        the machine is rebuilt.
         """
-        seq = max(now_ns, self._told.seq + 1 if self._told is not None else 0)
-        self._told = LinkState(self._view.me, self._started_ms, seq, self._links.to_tell(self._view))
-        self._told_at = now_ns
+        seq = max(now_ns, self._advertised.seq + 1 if self._advertised is not None else 0)
+        self._advertised = LinkState(self._view.me, self._started_ms, seq, self._links.to_advertise(self._view))
+        self._advertised_at = now_ns
         large = len(self._peers) > self._options.flood_direct
         crowd = len(self._peers) * self._options.flood_fanout / REFRESHES_PER_S_MAX if large else 0.0
-        self._tell_at = now_ns + round(self._again_ns * self._rng.uniform(1.0, 1.25))
-        self._again_ns = min(2 * self._again_ns, ns(max(self._options.refresh_interval, crowd)))
+        self._advertise_at = now_ns + round(self._refresh_ns * self._rng.uniform(1.0, 1.25))
+        self._refresh_ns = min(2 * self._refresh_ns, ns(max(self._options.refresh_interval, crowd)))
         to = self._sample() if large else self._peers
-        return (Send(tuple(to), self._told),) if to else NOTHING
+        return (Send(tuple(to), self._advertised),) if to else NOTHING
 
     def _sample(self) -> list[NodeId]:
         return self._rng.sample(self._peers, min(self._options.flood_fanout, len(self._peers)))
 
-    def _forget_decisions(self, now_ns: int) -> None:
+    def _invalidate_routes(self, now_ns: int) -> None:
         for decisions in self._decisions.values():
             decisions.clear()
         if self._announce_at is None or self._announce_at > now_ns + ANNOUNCE_AFTER_NS:
             self._announce_at = now_ns + ANNOUNCE_AFTER_NS
 
     def _announce(self, now_ns: int) -> list[Emit]:
-        """Say which next hops towards regions and hubs are others than before."""
+        """Emit an event for each changed next hop towards a region or hub."""
         routes = {
             hub: self.route(Target(node=hub), frozenset(), "optimal") for hub in self._destinations.hubs[:KEPT_HOPS_MAX]
         }

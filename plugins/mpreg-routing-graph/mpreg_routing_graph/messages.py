@@ -14,10 +14,10 @@ CostUs = Annotated[int, Meta(ge=1, le=COST_US_MAX)]
 
 
 class LinkState(Struct, frozen=True, array_like=True, tag=1):
-    """The links of one member: neighbour and cost, µs.
+    """A link-state advertisement: the (neighbour, cost in µs) pairs of one member.
 
-    It replaces all earlier ones of `origin`: `seq` grows with each within one life of the process, and `started_ms` (as
-    in the member's record) tells lives apart, so a restart needs no memory of the sequence (cf. RFC 2328, 12.1.6).
+    It replaces all earlier ones of `origin`. `seq` grows within a process run, and `started_ms` identifies the run, so
+    the sequence need not be persisted (cf. RFC 2328, 12.1.6).
     """
 
     origin: Name

@@ -20,7 +20,7 @@ ENTRANCES_MAX = 16  # links into a member that are looked at for paths to it
 
 
 class ShortestPaths:
-    """Paths from `source`. A link leads from the member that told of it; what nobody links to is forgotten."""
+    """Shortest paths from `source`. Links are directed away from their advertiser; isolated members are dropped."""
 
     def __init__(self, source: NodeId) -> None:
         self._graph: rx.PyDiGraph[NodeId, float] = rx.PyDiGraph(multigraph=False)
@@ -77,8 +77,8 @@ class ShortestPaths:
     def disjoint(self, node: NodeId, paths_max: int) -> list[tuple[float, tuple[NodeId, ...]]]:
         """Up to `paths_max` paths over other members, weight and path, lightest first; they share no member but `node`.
 
-        Each ends in another link into `node`, which it gets to by the tree, or straight where the tree leads through
-        `node`; so each has its own first hop. The lightest is the shortest path of all but the straight link if that is
+        Each ends in another link into `node`, which it gets to by the tree, or directly where the tree leads through
+        `node`; so each has its own first hop. The lightest is the shortest path of all but the direct link if that is
         dearer; the others are good, not always the best.
         """
         target = self._index.get(node)
@@ -99,8 +99,8 @@ class ShortestPaths:
             if node not in path:
                 found.setdefault(path[0], (total, (*path, node)))
             elif self._graph.has_edge(self._source, self._index[tail]):
-                straight = self._graph.get_edge_data(self._source, self._index[tail])
-                found[tail] = (straight + weight, (tail, node))
+                direct = self._graph.get_edge_data(self._source, self._index[tail])
+                found[tail] = (direct + weight, (tail, node))
         return sorted(found.values())[:paths_max]
 
     def _node(self, node: NodeId) -> int:

@@ -1,4 +1,4 @@
-"""What a link weighs under each policy: whole numbers, at least 1, the same wherever the same records are known."""
+"""Link weights under each policy: integers of at least 1, equal on all nodes that know the same records."""
 
 from mpreg_core import Member, Policy
 from mpreg_core.toolbox import RTT_NS_PER_KM, distance_km

@@ -1,4 +1,4 @@
-"""What this node knows of the pool's links, and the paths that follow from it under each policy."""
+"""The link-state database, and the shortest paths that follow from it under each policy."""
 
 from collections.abc import Iterable, Mapping
 from itertools import pairwise
@@ -11,13 +11,13 @@ from mpreg_routing_graph.paths import ShortestPaths
 from mpreg_routing_graph.policies import LOAD_STEPS, weight
 
 BY_RECORD: tuple[Policy, ...] = ("balanced", "geographic")
-"""Policies whose weights depend on load or place, not on what members tell alone."""
+"""Policies whose weights depend on a member's load or location, not only on advertised costs."""
 
 NO_LINKS: Mapping[NodeId, int] = {}
 
 
-class _Told(Struct):
-    """The newest links a member told of."""
+class _Advertisement(Struct):
+    """A member's newest advertised links."""
 
     started_ms: int
     seq: int
@@ -29,41 +29,41 @@ class Topology:
 
     def __init__(self, view: View) -> None:
         self._view = view
-        self._told: dict[NodeId, _Told] = {}
+        self._lsdb: dict[NodeId, _Advertisement] = {}
         self._paths: dict[Policy, ShortestPaths] = {"optimal": ShortestPaths(view.me)}
         self._own: Mapping[NodeId, int] = {}
 
     def __len__(self) -> int:
-        return len(self._told)
+        return len(self._lsdb)
 
     def on_view(self, view: View, own: Mapping[NodeId, int]) -> None:
-        """Take over the view and this node's own links, µs. Links of those who may not pass requests on do not count.
+        """Adopt the view and this node's link costs, µs. Only transit members' links count.
 
-        That is: who is gone, suspect, draining, or another process than the one that told.
+        A member is not transit if it is gone, suspect or draining, or has restarted since its advertisement.
         """
         before, self._view = self._view, view
         by_record = [policy for policy in BY_RECORD if policy in self._paths]
         if by_record and any(_shape(before.members.get(m.id)) != _shape(m) for m in view.members.values()):
             for policy in by_record:  # built again when next asked for
                 del self._paths[policy]
-        for origin in [origin for origin in self._told if origin not in view.members]:
-            del self._told[origin]
+        for origin in [origin for origin in self._lsdb if origin not in view.members]:
+            del self._lsdb[origin]
             self._apply(origin)
-        for origin, told in self._told.items():
-            if _passes_on(before.members.get(origin), told) != _passes_on(view.members[origin], told):
+        for origin, lsa in self._lsdb.items():
+            if _is_transit(before.members.get(origin), lsa) != _is_transit(view.members[origin], lsa):
                 self._apply(origin)
         if own != self._own:
             self._own = own
             self._apply(view.me)
 
     def learn(self, state: LinkState) -> bool | None:
-        """Take over what a member told. None: not news, or not of a member; else whether paths may have changed."""
-        member, known = self._view.members.get(state.origin), self._told.get(state.origin)
+        """Install an advertisement. Return None if it is stale or foreign, else whether paths may have changed."""
+        member, known = self._view.members.get(state.origin), self._lsdb.get(state.origin)
         if member is None or state.started_ms != member.started_ms or state.origin == self._view.me:
             return None
         if known is not None and known.started_ms == state.started_ms and known.seq >= state.seq:
             return None
-        self._told[state.origin] = _Told(state.started_ms, state.seq, dict(state.links))
+        self._lsdb[state.origin] = _Advertisement(state.started_ms, state.seq, dict(state.links))
         return self._apply(state.origin)
 
     def paths(self, policy: Policy) -> ShortestPaths:
@@ -71,16 +71,16 @@ class Topology:
         paths = self._paths.get(policy)
         if paths is None:
             paths = self._paths[policy] = ShortestPaths(self._view.me)
-            for origin in (self._view.me, *self._told):
+            for origin in (self._view.me, *self._lsdb):
                 paths.set_links(origin, self._weights(policy, origin))
         return paths
 
     def cost_us(self, path: Iterable[NodeId], first_us: int) -> int:
-        """What a path costs whose first link costs `first_us`."""
+        """Return the cost of a path whose first link costs `first_us`."""
         total = first_us
         for tail, head in pairwise(path):
-            told = self._told.get(tail)
-            total += told.links.get(head, 0) if told is not None else 0
+            lsa = self._lsdb.get(tail)
+            total += lsa.links.get(head, 0) if lsa is not None else 0
         return total
 
     def _apply(self, origin: NodeId) -> bool:
@@ -91,11 +91,11 @@ class Topology:
         return changed
 
     def _weights(self, policy: Policy, origin: NodeId) -> Mapping[NodeId, int]:
-        members, told = self._view.members, self._told.get(origin)
+        members, lsa = self._view.members, self._lsdb.get(origin)
         if origin == self._view.me:
             links = self._own
-        elif told is not None and _passes_on(members.get(origin), told):
-            links = told.links
+        elif lsa is not None and _is_transit(members.get(origin), lsa):
+            links = lsa.links
         else:
             return NO_LINKS
         if policy == "optimal":
@@ -104,12 +104,12 @@ class Topology:
         return {head: weight(policy, cost_us, tail, members.get(head)) for head, cost_us in links.items()}
 
 
-def _passes_on(member: Member | None, told: _Told) -> bool:
+def _is_transit(member: Member | None, lsa: _Advertisement) -> bool:
     return (
-        member is not None and member.status == "alive" and not member.draining and member.started_ms == told.started_ms
+        member is not None and member.status == "alive" and not member.draining and member.started_ms == lsa.started_ms
     )
 
 
 def _shape(member: Member | None) -> object:
-    """What the weights of links to and from a member depend on."""
+    """Return the fields of a member that link weights depend on."""
     return None if member is None else (round(LOAD_STEPS * member.load), member.coordinates)

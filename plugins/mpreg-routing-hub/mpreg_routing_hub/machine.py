@@ -5,7 +5,7 @@ policy and stays with its choice until another is clearly better. A decision is 
 changes, so that the next request for the same target costs one look-up.
 
 Policies rank members that lead to the same target: `optimal` and `fastest` by round trip (each is one hop away),
-`balanced` by load, `geographic` by distance. The cost of a way is always the round trip to its next hop.
+`balanced` by load, `geographic` by distance. A route's cost is always the round trip to its next hop.
 """
 
 from math import inf
@@ -43,7 +43,7 @@ class Decision(Struct, frozen=True):
 
 
 class HubSnapshot(Struct, frozen=True):
-    """What the router holds, in numbers; `ejected` are the next hops it distrusts, `dropped` messages without use."""
+    """Status for operators. `ejected` are the outlier next hops; `dropped` counts unexpected messages."""
 
     members: int
     hubs: int
@@ -79,24 +79,24 @@ class HubRouter:
         self._view = view
         self._destinations.update(view)
         self._outliers.keep(view.members)
-        return self._decide_anew()
+        return self._invalidate_routes()
 
     def on_outcome(self, now_ns: int, next_hop: NodeId, ok: bool, duration_ns: int) -> Effects:
-        """Failures in a row put a next hop last for a while."""
+        """Outlier detection: consecutive failures rank a next hop last for a while."""
         if next_hop not in self._view.members or not self._outliers.record(now_ns, next_hop, ok):
             return NOTHING
-        return self._decide_anew()
+        return self._invalidate_routes()
 
     def on_deadline(self, now_ns: int) -> Effects:
-        """An ejection may be over."""
-        return self._decide_anew() if self._outliers.expire(now_ns) else NOTHING
+        """End the ejections that are due."""
+        return self._invalidate_routes() if self._outliers.expire(now_ns) else NOTHING
 
     def next_deadline(self) -> int | None:
         """The end of the next ejection."""
         return self._outliers.next_deadline()
 
     def on_leave(self, now_ns: int) -> Effects:
-        """Nobody needs to be told."""
+        """Send nothing: other members keep no state of this router."""
         return NOTHING
 
     def snapshot(self) -> HubSnapshot:
@@ -111,7 +111,7 @@ class HubRouter:
         )
 
     def route(self, target: Target, avoid: frozenset[NodeId], policy: Policy) -> Route:
-        """One look-up when the target was asked for since the last change."""
+        """Return the route to a target. It is cached until the view or an ejection changes."""
         decision = self._decisions[policy].get(target) or self._decide(target, policy)
         if not avoid or avoid.isdisjoint(decision.hops):
             return decision.route
@@ -165,8 +165,8 @@ class HubRouter:
             return inf if km is None else km
         return round_trip_ns(self._view, hop)
 
-    def _decide_anew(self) -> Effects:
-        """Forget all decisions and announce which next hops towards regions and hubs are others than before."""
+    def _invalidate_routes(self) -> Effects:
+        """Clear the route cache, and emit an event for each changed next hop towards a region or hub."""
         for decisions in self._decisions.values():
             decisions.clear()
         return self._announcements.changes(

@@ -1,7 +1,7 @@
-"""The connection to the servers. It is opened again for as long as the node runs, and told of when it breaks.
+"""The connection to the NATS servers, with reconnection and keepalive.
 
-nats-py can connect again by itself. But it gives up after some errors, and waits for a server that hangs. So each
-connection has a client of its own here.
+nats-py can reconnect by itself, but it gives up after some errors and waits for a server that hangs. So each connection
+gets a new client.
 """
 
 import asyncio
@@ -24,16 +24,16 @@ RETRY_S = 0.25
 """Between two rounds of attempts, if no server answers."""
 
 PING_S, PONG_S = 1.0, 2.0
-"""A server that hangs is noticed after three seconds, before failure detectors accuse anybody."""
+"""A server that hangs is noticed after three seconds, before failure detectors suspect a member."""
 
-TROUBLES = (OSError, TimeoutError, NatsError, RuntimeError)
-"""What the client raises if its connection breaks. uvloop raises `RuntimeError` for a write to a closed connection."""
+CONNECTION_ERRORS = (OSError, TimeoutError, NatsError, RuntimeError)
+"""Exceptions for a broken connection. uvloop raises `RuntimeError` on a write to a closed one."""
 
 
 class Link:
-    """`client` is there while the node is connected. `trouble` says why it is not.
+    """A self-reconnecting connection. `client` is None while it is down, and `failure` says why.
 
-    `listen` subscribes on each new connection, and may refuse it by an error. `tell` is told of each change.
+    `listen` subscribes on each new connection, and may reject it by raising. `on_change` is called on each change.
     """
 
     def __init__(
@@ -42,52 +42,56 @@ class Link:
         name: str,
         inbox: str,
         listen: Callable[[Client], Awaitable[Sequence[Subscription]]],
-        tell: Callable[[], None],
+        on_change: Callable[[], None],
     ) -> None:
         self.client: Client | None = None
-        self.trouble = ""
+        self.failure = ""
         self._options = options
         self._name = name
         self._inbox = inbox
         self._listen = listen
-        self._tell = tell
+        self._on_change = on_change
         self._servers = cycle(options.servers)
         self._subscriptions: Sequence[Subscription] = ()
-        self._stirred = asyncio.Event()  # set if something is wrong with the connection
+        self._disturbed = asyncio.Event()  # set if something is wrong with the connection
 
-    async def keep(self, tried: asyncio.Event) -> None:
+    async def maintain(self, tried: asyncio.Event) -> None:
         """Stay connected, until cancelled. `tried` is set after the first attempts, whatever came of them."""
         while True:
             for server in islice(self._servers, len(self._options.servers)):
                 self.client = await self._connect(server)
                 if self.client is not None:
                     break
-            self._tell()
+            self._on_change()
             tried.set()
             if self.client is None:
                 await asyncio.sleep(uniform(0.5, 1.5) * RETRY_S)
                 continue
             await self._watch(self.client)
-            broken, self.client, self.trouble = self.client, None, f"{_named(server)}: the connection broke"
-            self._tell()
+            broken, self.client, self.failure = (
+                self.client,
+                None,
+                f"{_without_credentials(server)}: the connection broke",
+            )
+            self._on_change()
             await self._end(broken)
 
     async def _watch(self, client: Client) -> None:
-        """Return when the connection breaks. The client does not tell of each break, so ask the server, too."""
+        """Return when the connection breaks. The client does not report every break, so the server is pinged too."""
         while client.is_connected:
-            self._stirred.clear()
+            self._disturbed.clear()
             try:
                 async with asyncio.timeout(PING_S):
-                    await self._stirred.wait()
+                    await self._disturbed.wait()
             except TimeoutError:
                 try:
                     await client.flush(PONG_S)  # type: ignore[arg-type]
-                except TROUBLES:
+                except CONNECTION_ERRORS:
                     return
 
     async def _connect(self, server: str) -> Client | None:
         client = Client()
-        self.trouble = ""
+        self.failure = ""
         try:
             async with asyncio.timeout(2 * CONNECT_S):
                 await client.connect(
@@ -108,10 +112,10 @@ class Link:
                 self._subscriptions = await self._listen(client)
                 for _ in range(2):  # the client's first ping may overtake the subscriptions
                     await client.flush()
-                if self.trouble:  # it may not subscribe
-                    raise ConnectionRefusedError(self.trouble)
-        except (*TROUBLES, ValueError) as error:
-            self.trouble = f"{_named(server)}: {self.trouble or reason_of(error)}"
+                if self.failure:  # it may not subscribe
+                    raise ConnectionRefusedError(self.failure)
+        except (*CONNECTION_ERRORS, ValueError) as error:
+            self.failure = f"{_without_credentials(server)}: {self.failure or reason_of(error)}"
             await self._end(client)
             return None
         except BaseException:  # the node stops
@@ -121,17 +125,17 @@ class Link:
         return client
 
     async def _on_error(self, error: Exception) -> None:
-        self.trouble = self.trouble or reason_of(error)
-        self._stirred.set()
+        self.failure = self.failure or reason_of(error)
+        self._disturbed.set()
 
     async def _on_end(self) -> None:
-        self._stirred.set()
+        self._disturbed.set()
 
     async def close(self) -> None:
         """Send what waits, and end the connection."""
         client, self.client = self.client, None
         if client is not None:
-            with suppress(*TROUBLES):
+            with suppress(*CONNECTION_ERRORS):
                 await client.flush(PING_S)  # type: ignore[arg-type]
             await self._end(client)
 
@@ -160,6 +164,6 @@ def _context(options: NatsOptions) -> ssl.SSLContext:
     return context
 
 
-def _named(server: str) -> str:
+def _without_credentials(server: str) -> str:
     """A URL without user and password."""
     return server.rpartition("@")[2]

@@ -1,4 +1,4 @@
-"""What an operator may set."""
+"""The options of `nats`."""
 
 from typing import Annotated
 

@@ -1,50 +1,49 @@
-"""To whom this node sends, and how much of it they have taken."""
+"""Per-peer flow control for streams over NATS."""
 
 import asyncio
 from collections.abc import Iterator, Sequence
 
 from mpreg_core import Endpoint, stream_batches
-from mpreg_transport_nats.subjects import ABSENT, MORE, STREAM, TAKEN, subject_of
+from mpreg_transport_nats.subjects import ABSENT, ACK, MORE, STREAM, subject_of
 
 WINDOW_BYTES = 512 * 1024
-"""A peer must say that it has taken what came, before more than this is on its way."""
+"""Limit on unacknowledged bytes to one peer."""
 
 PIECE_BYTES = 256 * 1024
 """Of one message. Servers take 1 MiB by default, and a frame may have as much."""
 
 
 class Peer:
-    """An address to which this node sends from one of its own.
+    """The sending state for one remote address.
 
-    A stream is like a connection: the first message must be confirmed. After that, `is_there` is true until a server
-    says that nobody is there, and only now and then a message must be confirmed. `taken` is the answer that `send`
-    waits for.
+    The first message of a stream must be acknowledged. After that, `is_reachable` holds until a server reports no
+    responders, and an ack is needed only once per window. `ack` is the future that `send` waits for.
     """
 
-    __slots__ = ("_answers", "_subject", "is_there", "lock", "taken", "unconfirmed")
+    __slots__ = ("_reply_prefix", "_subject", "ack", "is_reachable", "lock", "unacked_bytes")
 
     def __init__(self, base: str, to: Endpoint, own: Endpoint) -> None:
         self._subject = subject_of(base, to, own, "")
-        self._answers = subject_of(base, own, to, "")
+        self._reply_prefix = subject_of(base, own, to, "")
         self.lock = asyncio.Lock()
-        self.is_there = False
-        self.unconfirmed = 0
-        self.taken: asyncio.Future[str] | None = None
+        self.is_reachable = False
+        self.unacked_bytes = 0
+        self.ack: asyncio.Future[str] | None = None
 
     def subject(self, kind: str) -> str:
-        """Where a message of a kind goes."""
+        """Return the subject for a message of this kind."""
         return self._subject + kind
 
-    def answers(self, *, must_confirm: bool) -> str:
-        """Where the peer confirms a message, or where a server says that nobody is there."""
-        return self._answers + (TAKEN if must_confirm else ABSENT)
+    def reply_subject(self, *, needs_ack: bool) -> str:
+        """Return the subject for the peer's ack, or for a server's "no responders"."""
+        return self._reply_prefix + (ACK if needs_ack else ABSENT)
 
-    def settle(self, trouble: str) -> None:
-        """The answer has come: empty if the peer has taken all."""
-        self.is_there = not trouble
-        self.unconfirmed = 0
-        if self.taken is not None and not self.taken.done():
-            self.taken.set_result(trouble)
+    def settle(self, failure: str) -> None:
+        """Complete the pending ack. `failure` is empty on success."""
+        self.is_reachable = not failure
+        self.unacked_bytes = 0
+        if self.ack is not None and not self.ack.done():
+            self.ack.set_result(failure)
 
 
 def pieces(frames: Sequence[bytes], largest: int) -> Iterator[tuple[str, bytes]]:

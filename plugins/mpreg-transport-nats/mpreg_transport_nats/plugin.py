@@ -1,4 +1,4 @@
-"""What this distribution registers: the transport `nats`."""
+"""Entry point: the spec of `nats`."""
 
 from collections.abc import Sequence
 from typing import cast

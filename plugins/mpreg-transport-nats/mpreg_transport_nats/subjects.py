@@ -10,27 +10,27 @@ from urllib.parse import quote, unquote
 from mpreg_core import Endpoint
 
 DATAGRAM, STREAM, MORE = "datagram", "stream", "more"
-"""What a message carries: one frame; frames from their beginning; the rest of a frame that began before."""
+"""Message kinds: one frame; frames from their beginning; the rest of a frame that began before."""
 
-TAKEN, ABSENT = "taken", "absent"
-"""Where answers go: the receiver says that it has taken all until now; a server says that nobody is there."""
+ACK, ABSENT = "taken", "absent"
+"""Reply kinds: the receiver acknowledges everything so far; a server reports no responders."""
 
 CLAIM = "claim"
-"""The question who listens under an address."""
+"""Request kind that detects another node with the same address."""
 
 
-def word_of(text: str) -> str:
-    """A text as one word of a subject."""
+def token_of(text: str) -> str:
+    """Escape a text as one token of a subject."""
     return quote(text, safe=":").replace(".", "%2E")
 
 
 @lru_cache(10_000)
-def address_of(word: str) -> Endpoint:
+def address_of(token: str) -> Endpoint:
     """The address that a word names. Raises `ValueError` if it names none."""
-    host, _, port = unquote(word).rpartition(":")
+    host, _, port = unquote(token).rpartition(":")
     return Endpoint(host, int(port))
 
 
 def subject_of(base: str, to: Endpoint, source: Endpoint, kind: str) -> str:
-    """Where a message goes."""
-    return f"{base}.{word_of(f'{to.host}:{to.port}')}.{word_of(f'{source.host}:{source.port}')}.{kind}"
+    """Return the subject of a message."""
+    return f"{base}.{token_of(f'{to.host}:{to.port}')}.{token_of(f'{source.host}:{source.port}')}.{kind}"

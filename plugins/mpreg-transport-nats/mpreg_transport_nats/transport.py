@@ -25,38 +25,38 @@ from mpreg_core import (
     TransportError,
     Trouble,
 )
-from mpreg_transport_nats.link import TROUBLES, Link
+from mpreg_transport_nats.link import CONNECTION_ERRORS, Link
 from mpreg_transport_nats.options import NatsOptions
 from mpreg_transport_nats.peers import WINDOW_BYTES, Peer, pieces
-from mpreg_transport_nats.subjects import ABSENT, CLAIM, DATAGRAM, MORE, STREAM, TAKEN, address_of, subject_of, word_of
+from mpreg_transport_nats.subjects import ABSENT, ACK, CLAIM, DATAGRAM, MORE, STREAM, address_of, subject_of, token_of
 
-ANSWER_S = 10.0
-"""If a peer takes longer to confirm a message, it hangs."""
+ACK_TIMEOUT_S = 10.0
+"""A peer that takes longer to acknowledge a message is unreachable."""
 
 CLAIM_S = 0.5
 PEERS_MAX = 20_000
-HALVES_MAX = 64
+PARTIAL_FRAMES_MAX = 64
 """So many senders may be in the middle of a frame. The frame of the oldest is dropped."""
 
 PENDING_BYTES_MAX = 1024 * 1024
-"""What waits for the socket to the server. Above this, datagrams are dropped, and streams wait."""
+"""Limit on bytes buffered for the server. Above it, datagrams are dropped and streams wait."""
 
 
 class NatsTransport:
     """Implements `mpreg_core.Transport`, on asyncio."""
 
     def __init__(self, context: TransportContext, options: NatsOptions) -> None:
-        self._base = f"{options.prefix}.{word_of(context.federation)}"
+        self._base = f"{options.prefix}.{token_of(context.federation)}"
         self._options = options
         self._node = context.node
         self._own: Mapping[Plane, Endpoint] = {}
         self._home = Endpoint("", 0)  # the first of these; it stands for the node
-        self._life = os.urandom(16)
+        self._run_id = os.urandom(16)
         self._link: Link | None = None
         self._sink: FrameSink  # there while it serves
         self._peers: dict[tuple[Endpoint, Plane], Peer] = {}
-        self._halves: dict[tuple[Endpoint, Plane], Framer] = {}
-        self._told: dict[tuple[Endpoint, Trouble], float] = {}
+        self._partial_frames: dict[tuple[Endpoint, Plane], Framer] = {}
+        self._reported_at: dict[tuple[Endpoint, Trouble], float] = {}
         self._counts: defaultdict[str, int] = defaultdict(int)
         self._closed = asyncio.Event()
 
@@ -78,7 +78,7 @@ class NatsTransport:
         link = self._link = Link(self._options, f"mpreg {self._node}", inbox, self._listen, self._on_link)
         async with anyio.create_task_group() as tasks:
             tried = asyncio.Event()
-            tasks.start_soon(link.keep, tried)
+            tasks.start_soon(link.maintain, tried)
             await tried.wait()
             task_status.started(self._own)
             await self._closed.wait()
@@ -89,53 +89,53 @@ class NatsTransport:
         """Listen on a new connection. Raises `ConnectionRefusedError` if another node has the same address."""
         try:
             holder = await client.request(subject_of(self._base, self._home, self._home, CLAIM), timeout=CLAIM_S)
-            if holder.data != self._life:
+            if holder.data != self._run_id:
                 raise ConnectionRefusedError(f"another node has the address {self._home}: set network.advertise_host")
         except (NoRespondersError, TimeoutError):
             pass
         below = {plane: subject_of(self._base, own, own, "").rsplit(".", 2)[0] for plane, own in self._own.items()}
-        return [await client.subscribe(f"{word}.>", cb=partial(self._read, plane)) for plane, word in below.items()]
+        return [await client.subscribe(f"{token}.>", cb=partial(self._read, plane)) for plane, token in below.items()]
 
     def _on_link(self) -> None:
         assert self._link is not None
-        is_up, trouble = self._link.client is not None, self._link.trouble
+        is_up, failure = self._link.client is not None, self._link.failure
         for peer in self._peers.values():
-            peer.settle(trouble or "the connection to the server is new")
-        self._halves.clear()
-        self._sink.on_link(is_up, trouble)
+            peer.settle(failure or "the connection to the server is new")
+        self._partial_frames.clear()
+        self._sink.on_link(is_up, failure)
 
     # in
 
     async def _read(self, plane: Plane, message: Msg) -> None:
-        *_, word, kind = message.subject.rsplit(".", 2)
+        *_, token, kind = message.subject.rsplit(".", 2)
         try:
-            source = address_of(word)
+            source = address_of(token)
         except ValueError:
             return
         if kind in (STREAM, MORE):
             self._take(plane, source, message.data, is_new=kind == STREAM)
-            if message.reply.endswith(TAKEN):
+            if message.reply.endswith(ACK):
                 await message.respond(b"")
         elif kind == DATAGRAM:
             self._counts["frames_in"] += 1
             self._counts["bytes_in"] += len(message.data)
             self._sink.on_frames(plane, source, [message.data], "datagram")
-        elif kind in (TAKEN, ABSENT):
+        elif kind in (ACK, ABSENT):
             is_absent = bool(message.headers)  # from a server: "503", no responders
             if is_absent:
-                self._tell(source, "absent")
+                self._report_evidence(source, "absent")
             peer = self._peers.get((source, plane))
-            if peer is not None and kind == TAKEN:
+            if peer is not None and kind == ACK:
                 peer.settle("nobody listens there now" if is_absent else "")
             elif peer is not None:
-                peer.is_there = False
+                peer.is_reachable = False
         elif kind == CLAIM:
-            await message.respond(self._life)
+            await message.respond(self._run_id)
 
     def _take(self, plane: Plane, source: Endpoint, data: bytes, *, is_new: bool) -> None:
-        half = self._halves.pop((source, plane), None)
-        framer = Framer() if is_new else half
-        if framer is None or (is_new and half is not None):
+        partial_frame = self._partial_frames.pop((source, plane), None)
+        framer = Framer() if is_new else partial_frame
+        if framer is None or (is_new and partial_frame is not None):
             self._counts["dropped_truncated"] += 1
             self._sink.on_dropped(plane, "truncated", source, 1)
         if framer is None:
@@ -149,29 +149,29 @@ class NatsTransport:
             self._counts[f"dropped_{framer.fault}"] += 1
             self._sink.on_dropped(plane, framer.fault, source, 1)
         elif framer.pending_bytes:
-            if len(self._halves) >= HALVES_MAX:
-                del self._halves[next(iter(self._halves))]
-            self._halves[source, plane] = framer
+            if len(self._partial_frames) >= PARTIAL_FRAMES_MAX:
+                del self._partial_frames[next(iter(self._partial_frames))]
+            self._partial_frames[source, plane] = framer
 
     # out
 
     def cast(self, to: Endpoint, plane: Plane, frame: bytes) -> None:
         """See `mpreg_core.Transport`."""
         peer = self._peer(to, plane)
-        is_sent = self._publish(peer.subject(DATAGRAM), frame, peer.answers(must_confirm=False))
+        is_sent = self._publish(peer.subject(DATAGRAM), frame, peer.reply_subject(needs_ack=False))
         self._counts["frames_out" if is_sent else "dropped_out"] += 1
 
     def send_now(self, to: Endpoint, plane: Plane, frames: Sequence[bytes]) -> bool:
         """See `mpreg_core.Transport`."""
         peer = self._peers.get((to, plane))
-        if peer is None or not peer.is_there or peer.lock.locked():
+        if peer is None or not peer.is_reachable or peer.lock.locked():
             return False
-        if peer.unconfirmed + sum(map(len, frames)) > WINDOW_BYTES:
+        if peer.unacked_bytes + sum(map(len, frames)) > WINDOW_BYTES:
             return False
         first, *more = pieces(frames, self._piece_bytes())
-        if more or not self._publish(peer.subject(STREAM), first[1], peer.answers(must_confirm=False)):
+        if more or not self._publish(peer.subject(STREAM), first[1], peer.reply_subject(needs_ack=False)):
             return False
-        peer.unconfirmed += len(first[1])
+        peer.unacked_bytes += len(first[1])
         self._counts["frames_out"] += len(frames)
         return True
 
@@ -190,25 +190,25 @@ class NatsTransport:
         """Send one message. Wait for the peer if it has not confirmed much, or nothing yet."""
         client = self._link.client if self._link is not None else None
         if client is None:
-            trouble = self._link.trouble if self._link is not None else "the transport does not serve yet"
-            raise TransportError(f"no way to NATS: {trouble}", where=str(to))
-        must_confirm = not peer.is_there or peer.unconfirmed + len(piece) > WINDOW_BYTES
-        peer.taken = asyncio.get_running_loop().create_future() if must_confirm else None
+            failure = self._link.failure if self._link is not None else "the transport does not serve yet"
+            raise TransportError(f"no way to NATS: {failure}", where=str(to))
+        needs_ack = not peer.is_reachable or peer.unacked_bytes + len(piece) > WINDOW_BYTES
+        peer.ack = asyncio.get_running_loop().create_future() if needs_ack else None
         try:
-            await client.publish(peer.subject(kind), piece, peer.answers(must_confirm=must_confirm))
+            await client.publish(peer.subject(kind), piece, peer.reply_subject(needs_ack=needs_ack))
             self._counts["bytes_out"] += len(piece)
-            peer.unconfirmed += len(piece)
-            trouble = await asyncio.wait_for(peer.taken, ANSWER_S) if peer.taken is not None else ""
+            peer.unacked_bytes += len(piece)
+            failure = await asyncio.wait_for(peer.ack, ACK_TIMEOUT_S) if peer.ack is not None else ""
         except TimeoutError:
-            peer.is_there = False
-            self._tell(to, "unreachable")
-            raise TransportError(f"no answer in {ANSWER_S:g} s", where=str(to)) from None
-        except TROUBLES as error:
+            peer.is_reachable = False
+            self._report_evidence(to, "unreachable")
+            raise TransportError(f"no answer in {ACK_TIMEOUT_S:g} s", where=str(to)) from None
+        except CONNECTION_ERRORS as error:
             raise TransportError(str(error), where=str(to)) from error
         finally:
-            peer.taken = None
-        if trouble:
-            raise TransportError(trouble, where=str(to))
+            peer.ack = None
+        if failure:
+            raise TransportError(failure, where=str(to))
 
     def _peer(self, to: Endpoint, plane: Plane) -> Peer:
         peer = self._peers.get((to, plane))
@@ -233,18 +233,18 @@ class NatsTransport:
         except StopIteration:
             self._counts["bytes_out"] += len(payload)
             return True
-        except TROUBLES:  # it breaks just now, or the server takes no message of this size
+        except CONNECTION_ERRORS:  # it breaks just now, or the server takes no message of this size
             return False
         step.close()
         return True
 
-    def _tell(self, peer: Endpoint, evidence: Trouble) -> None:
+    def _report_evidence(self, peer: Endpoint, evidence: Trouble) -> None:
         now = asyncio.get_running_loop().time()
-        if now - self._told.get((peer, evidence), -1.0) < 1:
+        if now - self._reported_at.get((peer, evidence), -1.0) < 1:
             return
-        if len(self._told) >= PEERS_MAX:
-            self._told.clear()
-        self._told[peer, evidence] = now
+        if len(self._reported_at) >= PEERS_MAX:
+            self._reported_at.clear()
+        self._reported_at[peer, evidence] = now
         self._counts[f"evidence_{evidence}"] += 1
         self._sink.on_evidence(peer, evidence)
 

@@ -1,4 +1,4 @@
-"""Taking in the connections that come to a listening socket."""
+"""The accept loop of a listening socket."""
 
 import socket
 from collections import defaultdict
@@ -13,7 +13,7 @@ RETRY_S = 0.1  # after an accept that failed, mostly for want of file descriptor
 
 
 class Acceptor:
-    """Calls `enter` with every connection, non-blocking, and its remote address; that takes it over."""
+    """Accepts connections, and passes each non-blocking socket and its remote address to `enter`."""
 
     def __init__(
         self, listener: socket.socket, enter: Callable[[socket.socket, SockAddr], None], counts: defaultdict[str, int]
@@ -41,7 +41,7 @@ class Acceptor:
             self._listener.close()
 
     def _accept(self) -> bool:
-        """Take in who waits, to a bound; True if that failed and had better rest."""
+        """Accept a bounded batch. True if that failed and the loop should pause."""
         try:
             for _ in range(ACCEPTS_PER_TURN_MAX):
                 accepted, address = self._listener.accept()

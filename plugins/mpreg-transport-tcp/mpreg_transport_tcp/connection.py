@@ -31,20 +31,21 @@ from mpreg_core.sockets import (
     receive,
     send_all,
 )
-from mpreg_transport_tcp.machine import Watch
+from mpreg_transport_tcp.machine import ConnectionTimeouts
 from mpreg_transport_tcp.options import TcpOptions
 from mpreg_transport_tcp.reports import Reports
 from mpreg_transport_tcp.sockets import tune
 
 CHUNK_BYTES = 64 * 1024
-LONG_S = 0.05  # what comes at once and takes the node longer: then the connection rests as long, for others to be heard
+LONG_S = 0.05  # if handling one read takes longer, the connection pauses as long, for fairness
 
 
 class Connection:
-    """A live connection. `remote` is the other end as the socket names it; `to` as the caller of `send` named it.
+    """A live connection.
 
-    `to` is None for an inbound one. `identity` is the owner of the certificate that the other end showed. `open` says
-    that it may still be written to. `rest` is what `write_now` took and did not write: `write_rest` is to follow.
+    `remote` is the peer's socket address. `to` is the endpoint that the caller of `send` named; None if inbound.
+    `identity` is the owner of the peer's certificate. `open` is true while it accepts writes. `rest` holds the bytes
+    that `write_now` could not write; `write_rest` must follow.
     """
 
     def __init__(
@@ -53,7 +54,7 @@ class Connection:
         plane: Plane,
         remote: Endpoint,
         to: Endpoint | None,
-        watch: Watch,
+        watch: ConnectionTimeouts,
         reports: Reports,
         identity: Identity | None,
     ) -> None:
@@ -81,8 +82,8 @@ class Connection:
         return self._write_lock.locked()
 
     @property
-    def has_spoken(self) -> bool:
-        """True if a whole frame came, or the certificate of a node."""
+    def is_established(self) -> bool:
+        """True after a whole frame, or a node's certificate, has been received."""
         return self._frames_in > 0 or (self._identity is not None and self._identity.is_node)
 
     @property
@@ -165,7 +166,7 @@ class Connection:
             if self._framer.pending_bytes:
                 self._reports.dropped(self.plane, "truncated", self.remote)
         finally:
-            self._reports.halves.hold(self, self.remote.host, 0)
+            self._reports.partial_frames.hold(self, self.remote.host, 0)
             self._framer = Framer()  # half a frame would stay in memory until Python looks for garbage
             self.end()
 
@@ -180,7 +181,7 @@ class Connection:
             reports.failed(self.plane, self.to or self.remote, error)
             return True
         if not chunk and self.open and self.to is not None:
-            reports.evidence(self.to, "reset")  # a kernel that buries a process says good-bye in its name
+            reports.evidence(self.to, "reset")  # the kernel sends a FIN for a process that died
         held = framer.pending_bytes
         if frames := framer.feed(chunk):
             self._frames_in += len(frames)
@@ -190,21 +191,21 @@ class Connection:
             self._rest_s = taken_s if taken_s > LONG_S and not framer.fault else 0.0
         reports.counts["bytes_in"] += len(chunk)
         if framer.pending_bytes != held:
-            largest = reports.halves.hold(self, self.remote.host, framer.pending_bytes)
+            largest = reports.partial_frames.hold(self, self.remote.host, framer.pending_bytes)
             if largest is not None:
-                largest.give_way()
+                largest.evict()
         if framer.fault:
             reports.dropped(self.plane, framer.fault, self.remote)
         return bool(framer.fault or self._rest_s) or not chunk
 
-    def give_way(self) -> None:
-        """End it, because half received frames take too much memory."""
+    def evict(self) -> None:
+        """Close it, because partial frames use too much memory."""
         self._framer = Framer()
         self._reports.dropped(self.plane, "overloaded", self.remote)
         self.end()
 
     def look(self, now: float) -> None:
-        """End it if it is late with a frame, or carried nothing for long."""
+        """Close it if a frame is overdue or it has been idle too long."""
         partial = self._framer.pending_bytes > 0
         verdict = self._watch.look(now, self._frames_in, self._writes, partial=partial)
         if verdict:
@@ -222,15 +223,15 @@ class Connection:
             self.end()
 
     async def finish(self) -> None:
-        """Say that nothing more will be written, once the write under way is done; the peer then closes."""
+        """Half-close after the current write. The peer then closes."""
         async with self._write_lock:
             self.open = False
             with suppress(OSError):
                 await self._send_rest()
             end_writing(self._socket)
 
-    def tell_closed(self) -> None:
-        """Have the node know that it is gone."""
+    def report_closed(self) -> None:
+        """Report to the sink that it has closed."""
         self._reports.closed(self.remote, self.plane)
 
     def end(self) -> None:

@@ -14,13 +14,13 @@ import anyio
 
 from mpreg_core import DATAGRAM_BYTES_MAX, Endpoint, Plane
 from mpreg_core.sockets import Readiness, SockAddr, digits, endpoint_of, evidence_of_errno, resolve
-from mpreg_transport_tcp.machine import Crowd
+from mpreg_transport_tcp.machine import FloodDetector
 from mpreg_transport_tcp.reports import Reports
 from mpreg_transport_tcp.sockets import IP_RECVERR, IPV6_RECVERR
 
 DATAGRAMS_PER_TURN_MAX = 128  # then the streams have their turn
-CROWD_PER_TURN_MAX = 1_024  # while there is a crowd; the kernel drops what is too much, whoever sent it
-REST_S = 0.02  # between two turns in a crowd: taken in together, each datagram costs less
+FLOOD_PER_TURN_MAX = 1_024  # during a flood; the kernel drops the excess, whoever sent it
+REST_S = 0.02  # pause between two turns in a flood: larger batches cost less per datagram
 ERRORS_PER_TURN_MAX = 64
 ADDRESSES_MAX = 20_000
 NAME_TTL_S = 60.0
@@ -33,7 +33,7 @@ EXTENDED_ERROR = Struct("=IBBBBII")  # struct sock_extended_err; the first field
 
 
 class Resolved(NamedTuple):
-    """Where an endpoint's datagrams go: nowhere if it did not resolve. An address in digits does not expire."""
+    """A cached address; None if the name did not resolve. A numeric address does not expire."""
 
     address: SockAddr | None
     expires_at: float | None
@@ -57,7 +57,7 @@ class DatagramPort:
         self._named: dict[SockAddr, Endpoint] = {}  # as the caller named it, for evidence
         self._waiting: dict[Endpoint, list[bytes]] = {}  # endpoint being resolved -> frames to send then
         self._has_errors = False  # a cast or a turn has met one: more may wait in the socket's queue of errors
-        self._crowd = Crowd(anyio.current_time)
+        self._flood = FloodDetector(anyio.current_time)
 
     def cast(self, to: Endpoint, frame: bytes) -> None:
         """Send a frame, or drop and count it. Never waits, never raises."""
@@ -166,7 +166,7 @@ class DatagramPort:
         """Take in what is there, to a bound; True if the next turn had better wait for more."""
         receive = self._socket.recvfrom
         came: list[tuple[bytes, SockAddr]] = []
-        most = CROWD_PER_TURN_MAX if self._crowd.is_there else DATAGRAMS_PER_TURN_MAX
+        most = FLOOD_PER_TURN_MAX if self._flood.is_there else DATAGRAMS_PER_TURN_MAX
         try:
             while len(came) < most:
                 came.append(receive(DATAGRAM_BYTES_MAX + 1))  # one more than allowed shows what is too big
@@ -177,12 +177,12 @@ class DatagramPort:
         if self._has_errors or not came:  # what else would have woken us
             self._drain_errors()
         by_source: dict[SockAddr, list[bytes]] = {}
-        for frame, address in self._screened(came) if self._crowd.is_there else came:
+        for frame, address in self._screened(came) if self._flood.is_there else came:
             by_source.setdefault(address, []).append(frame)
         for address, frames in by_source.items():
             self._deliver(endpoint_of(address), frames)
-        self._crowd.add(len(came))
-        return self._crowd.is_there
+        self._flood.add(len(came))
+        return self._flood.is_there
 
     def _screened(self, came: Sequence[tuple[bytes, SockAddr]]) -> Sequence[tuple[bytes, SockAddr]]:
         """Those that are not forged. Of the others, the last sender is named: it may be false, too."""

@@ -1,6 +1,6 @@
-"""What the transport decides, apart from what it does: when to try again, what to report and close.
+"""The transport's pure decisions: reconnect backoff, rate limits on evidence, flood detection and timeouts.
 
-Pure: time comes in as seconds of any steady clock, chance as a generator.
+Time is in seconds of any monotonic clock; randomness comes from a generator.
 """
 
 from collections.abc import Callable
@@ -13,8 +13,8 @@ BACKOFF_MIN_S = 0.05
 BACKOFF_MAX_S = 5.0
 ENDPOINTS_MAX = 4096  # endpoints that a table below remembers; the oldest entry goes first
 EVIDENCE_PERIOD_S = 1.0
-CROWD_PER_S = 3_000
-CROWD_COUNTED = 128  # datagrams between two looks at the clock
+FLOOD_PER_S = 3_000
+FLOOD_SAMPLE = 128  # datagrams between two looks at the clock
 
 
 class _Failures(NamedTuple):
@@ -23,9 +23,9 @@ class _Failures(NamedTuple):
 
 
 class Backoff:
-    """When a dead endpoint may be tried again: doubling from 50 ms to 5 s, each wait cut by up to half by chance.
+    """Exponential reconnect backoff per endpoint, from 50 ms to 5 s.
 
-    The chance keeps the many peers of a node that restarts from knocking all at once.
+    Jitter cuts each wait by up to half, so that the peers of a restarted node do not all reconnect at once.
     """
 
     def __init__(self, rng: Random) -> None:
@@ -76,8 +76,8 @@ class EvidenceLimiter:
         return True
 
 
-class Crowd:
-    """`is_there` while more than `CROWD_PER_S` datagrams come. It looks at the clock only now and then."""
+class FloodDetector:
+    """Sets `is_there` while more than `FLOOD_PER_S` datagrams arrive. It reads the clock only now and then."""
 
     def __init__(self, clock: Callable[[], float]) -> None:
         self._clock = clock
@@ -88,14 +88,14 @@ class Crowd:
     def add(self, count: int) -> None:
         """So many more datagrams came."""
         self._count += count
-        if self._count >= CROWD_COUNTED:
+        if self._count >= FLOOD_SAMPLE:
             now = self._clock()
-            self.is_there = self._count > CROWD_PER_S * (now - self._since)
+            self.is_there = self._count > FLOOD_PER_S * (now - self._since)
             self._count, self._since = 0, now
 
 
-class Watch:
-    """Judges one connection, looked at from time to time; so reading and writing need no clock.
+class ConnectionTimeouts:
+    """The read and idle timeouts of one connection. They are polled, so reads and writes need no clock.
 
     `late`: a frame was begun and is not complete `timeout_s` after a look noticed it, or the first one of an inbound
     connection did not come in that time. `idle`: nothing came or went for `idle_s`.
@@ -113,7 +113,7 @@ class Watch:
         self._partial_since: float | None = None
 
     def look(self, now: float, frames_in: int, writes: int, *, partial: bool) -> Literal["", "late", "idle"]:
-        """What is wrong, given how many frames came in and writes went out so far, and if a frame is half there."""
+        """Return the timeout that has expired, given the counts so far and whether a frame is partial."""
         if not partial:
             self._partial_since = None
         elif self._partial_since is None or frames_in != self._frames_in:

@@ -1,4 +1,4 @@
-"""What an operator may set. The keys are those of the configuration's `network` section that concern connections."""
+"""The options of `tcp`: the connection settings of the configuration's `network` section."""
 
 from typing import Annotated
 

@@ -1,4 +1,4 @@
-"""What this distribution registers: the transport `tcp`."""
+"""Entry point: the spec of `tcp`."""
 
 from collections.abc import Sequence
 

@@ -1,4 +1,4 @@
-"""What the parts of the transport have in common: the sink they report to, and the counters."""
+"""The frame sink and counters that the parts of the transport share."""
 
 from collections import defaultdict
 from collections.abc import Sequence
@@ -8,14 +8,14 @@ import anyio
 
 from mpreg_core import Endpoint, FrameSink, Identity, Lane, Plane, Trouble
 from mpreg_core.sockets import certificate_trouble, evidence_of
+from mpreg_transport_tcp.admission import PartialFrames
 from mpreg_transport_tcp.machine import EvidenceLimiter
-from mpreg_transport_tcp.room import HalfFrames
 
 
 class Reports:
     """Hands frames, drops and evidence to the sink and counts them.
 
-    `halves` are the frames that are half received, over all connections.
+    `partial_frames` are the frames that are half received, over all connections.
     """
 
     def __init__(self, sink: FrameSink, counts: defaultdict[str, int]) -> None:
@@ -23,7 +23,7 @@ class Reports:
         self._sink = sink
         self.screen = sink.screen
         self._limiter = EvidenceLimiter()
-        self.halves: HalfFrames[Any] = HalfFrames()
+        self.partial_frames: PartialFrames[Any] = PartialFrames()
 
     def frames(
         self,
@@ -53,7 +53,7 @@ class Reports:
             self.dropped(plane, "certificate", peer, detail=trouble)
 
     def evidence(self, peer: Endpoint, evidence: Trouble | None) -> None:
-        """The network said something of a peer; None, for an error that tells nothing of the peer, is ignored."""
+        """Report evidence about a peer, rate limited. None is ignored."""
         if evidence is not None and self._limiter.passes(peer, evidence, anyio.current_time()):
             self.counts[f"evidence_{evidence}"] += 1
             self._sink.on_evidence(peer, evidence)

@@ -66,7 +66,7 @@ async def bind_all(listen: Mapping[Plane, Endpoint], *, dual_stack: bool = False
 
 
 def bind_error(plane: Plane, endpoint: Endpoint, error: Exception) -> TransportError:
-    """What to tell an operator whose plane cannot listen."""
+    """Return the error, with advice, for a plane that cannot listen."""
     advice = "set network.listen_host to a name or address of this machine"
     if isinstance(error, OSError) and error.errno in BIND_ADVICE:
         advice = BIND_ADVICE[error.errno].format(plane=plane)

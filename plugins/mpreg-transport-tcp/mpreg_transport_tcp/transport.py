@@ -30,19 +30,19 @@ from mpreg_core.sockets import (
     to_node,
 )
 from mpreg_transport_tcp.acceptor import Acceptor
+from mpreg_transport_tcp.admission import Admission
 from mpreg_transport_tcp.connection import Connection
 from mpreg_transport_tcp.datagrams import DatagramPort
-from mpreg_transport_tcp.greeting import Guest, Handshakes
-from mpreg_transport_tcp.machine import Backoff, Watch
+from mpreg_transport_tcp.handshakes import Handshakes, InboundConnection
+from mpreg_transport_tcp.machine import Backoff, ConnectionTimeouts
 from mpreg_transport_tcp.options import TcpOptions
 from mpreg_transport_tcp.reports import Reports
-from mpreg_transport_tcp.room import Admission
 from mpreg_transport_tcp.sockets import CONNECTIONS_MAX, PlanePort, bind_all, has_ended, is_unassigned, tune
 
 FLUSH_S = 0.5
 IDLE_OUTBOUND_S = 300.0
 IDLE_INBOUND_S = 600.0  # longer, so that of two ends the one that opened a connection is the one to end it
-LOOK_PERIOD_S_MAX = 5.0
+CHECK_PERIOD_S_MAX = 5.0
 SAME_SOURCE = "same_source"
 """Why a connection is refused if another one has the same remote end. They came to two addresses of this machine, and
 an answer could go to the wrong one.
@@ -62,8 +62,8 @@ class TcpTransport:
         self._tls = tls
         self._backoff = Backoff(random.Random())
         self._counts: defaultdict[str, int] = defaultdict(int)
-        self._places = connections_max(CONNECTIONS_MAX)
-        self._admission: Admission[Guest] = Admission(self._places, options.max_connections_per_node)
+        self._slots = connections_max(CONNECTIONS_MAX)
+        self._admission: Admission[InboundConnection] = Admission(self._slots, options.max_connections_per_node)
         self._handshakes: Handshakes  # there while it serves
         self._connections: dict[Connection, None] = {}  # in the order in which they came
         self._outbound: dict[tuple[Plane, Endpoint], Connection] = {}  # as the caller of `send` named the endpoint
@@ -97,7 +97,7 @@ class TcpTransport:
                 self._handshakes = Handshakes()
                 for plane, port in ports.items():
                     self._open(plane, port, group, self._reports)
-                group.start_soon(self._look_after_connections)
+                group.start_soon(self._check_connections)
                 task_status.started({plane: port.endpoint for plane, port in ports.items()})
         finally:
             self._group = self._reports = None
@@ -170,7 +170,7 @@ class TcpTransport:
             raise TransportError(f"cannot connect: {reason_of(error)}", where=str(to), definite=True) from error
         self._backoff.succeeded(to)
         outbound = [connection for connection in self._connections if connection.to is not None]
-        if len(outbound) >= self._places:
+        if len(outbound) >= self._slots:
             # The one unused for longest makes room.
             min(outbound, key=lambda connection: (connection.writing, connection.active_at)).end()
         try:
@@ -180,43 +180,51 @@ class TcpTransport:
             connected.close()
             raise TransportError(f"the connection broke: {reason_of(error)}", where=str(to)) from error
 
-    async def _greet(self, tls: Tls, plane: Plane, reports: Reports, accepted: socket.socket, guest: Guest) -> None:
-        """A connection that may have to be encrypted came in: take it if it shows who it is from."""
-        connected, remote, identity = accepted, guest.remote, None
+    async def _handshake(
+        self, tls: Tls, plane: Plane, reports: Reports, accepted: socket.socket, incoming: InboundConnection
+    ) -> None:
+        """Run the TLS handshake of an inbound connection, and adopt it if its peer is admitted."""
+        connected, remote, identity = accepted, incoming.remote, None
         try:
-            with guest.scope, anyio.fail_after(self._options.connection_timeout):
+            with incoming.scope, anyio.fail_after(self._options.connection_timeout):
                 await anyio.wait_readable(accepted)  # until then it needs no place
                 if has_ended(accepted):  # somebody only looked whether the port is open
-                    self._turn_away(plane, reports, connected, guest)
+                    self._reject(plane, reports, connected, incoming)
                     return
-                async with self._handshakes.place_for(guest):
+                async with self._handshakes.slot_for(incoming):
                     connected, identity = await from_peer(accepted, tls, plane)
-            if guest.scope.cancelled_caught:
+            if incoming.scope.cancelled_caught:
                 raise ConnectionAbortedError("it made room for another one")
             is_node = plane != "routing" or (identity is not None and identity.is_node)
-            has_twin = (plane, remote) in self._by_remote
-            if has_twin or not (is_node or self._admission.admit_client(guest)):
-                reason = SAME_SOURCE if has_twin else "too_many_connections"
-                self._turn_away(plane, reports, connected, guest, reason)
+            is_duplicate = (plane, remote) in self._by_remote
+            if is_duplicate or not (is_node or self._admission.admit_client(incoming)):
+                reason = SAME_SOURCE if is_duplicate else "too_many_connections"
+                self._reject(plane, reports, connected, incoming, reason)
                 return
-            guest.connection = self._adopt(connected, plane, remote, None, reports, identity, guest)
+            incoming.connection = self._adopt(connected, plane, remote, None, reports, identity, incoming)
         except (OSError, ForbiddenError) as error:
             trouble = certificate_trouble(error)
-            self._turn_away(plane, reports, connected, guest, "certificate" if trouble else "tls", trouble)
+            self._reject(plane, reports, connected, incoming, "certificate" if trouble else "tls", trouble)
         except BaseException:
             connected.close()
             raise
 
-    def _turn_away(
-        self, plane: Plane, reports: Reports, connected: socket.socket, guest: Guest, reason: str = "", detail: str = ""
+    def _reject(
+        self,
+        plane: Plane,
+        reports: Reports,
+        connected: socket.socket,
+        incoming: InboundConnection,
+        reason: str = "",
+        detail: str = "",
     ) -> None:
         """Close a connection. Without a `reason`, nothing came on it."""
         connected.close()
-        self._admission.leave(guest)
+        self._admission.leave(incoming)
         if reason != SAME_SOURCE:  # the other one is still there
-            reports.closed(guest.remote, plane)
+            reports.closed(incoming.remote, plane)
         if reason:
-            reports.dropped(plane, reason, guest.remote, detail=detail)
+            reports.dropped(plane, reason, incoming.remote, detail=detail)
 
     def _adopt(
         self,
@@ -226,12 +234,12 @@ class TcpTransport:
         to: Endpoint | None,
         reports: Reports,
         identity: Identity | None = None,
-        guest: Guest | None = None,
+        incoming: InboundConnection | None = None,
     ) -> Connection:
         assert self._group is not None
         inbound, pooling, timeout_s = to is None, self._options.connection_pooling, self._options.connection_timeout
         idle_s = IDLE_INBOUND_S if inbound else IDLE_OUTBOUND_S if pooling else timeout_s
-        watch = Watch(anyio.current_time(), timeout_s=timeout_s, idle_s=idle_s, inbound=inbound)
+        watch = ConnectionTimeouts(anyio.current_time(), timeout_s=timeout_s, idle_s=idle_s, inbound=inbound)
         tune(connected, self._options)
         connection = Connection(connected, plane, remote, to, watch, reports, identity)
         self._connections[connection] = None
@@ -240,41 +248,41 @@ class TcpTransport:
         if to is not None and pooling:
             self._outbound[plane, to] = connection
         self._counts["connections_in" if inbound else "connections_out"] += 1
-        self._group.start_soon(self._read, connection, guest)
+        self._group.start_soon(self._read, connection, incoming)
         return connection
 
-    async def _read(self, connection: Connection, guest: Guest | None) -> None:
+    async def _read(self, connection: Connection, incoming: InboundConnection | None) -> None:
         try:
             await connection.read()
         finally:
             self._connections.pop(connection, None)
             if self._by_remote.get((connection.plane, connection.remote)) is connection:
                 del self._by_remote[connection.plane, connection.remote]
-            if guest is not None:
-                self._admission.leave(guest)
-                connection.tell_closed()
+            if incoming is not None:
+                self._admission.leave(incoming)
+                connection.report_closed()
             elif connection.to is not None and self._outbound.get((connection.plane, connection.to)) is connection:
                 del self._outbound[connection.plane, connection.to]
             if self._quiet is not None and not self._connections:
                 self._quiet.set()
 
     def _enter(self, plane: Plane, reports: Reports, accepted: socket.socket, address: SockAddr) -> None:
-        guest = Guest(endpoint_of(address))
-        goes = self._admission.enter(guest.host, guest)
-        if goes is not None:
-            reports.dropped(plane, "too_many_connections", goes.remote)
-            goes.end()
-        if goes is guest:
+        incoming = InboundConnection(endpoint_of(address))
+        victim = self._admission.enter(incoming.host, incoming)
+        if victim is not None:
+            reports.dropped(plane, "too_many_connections", victim.remote)
+            victim.end()
+        if victim is incoming:
             accepted.close()
-        elif (plane, guest.remote) in self._by_remote:
-            self._turn_away(plane, reports, accepted, guest, SAME_SOURCE)
+        elif (plane, incoming.remote) in self._by_remote:
+            self._reject(plane, reports, accepted, incoming, SAME_SOURCE)
         elif self._tls is None:
-            guest.connection = self._adopt(accepted, plane, guest.remote, None, reports, None, guest)
+            incoming.connection = self._adopt(accepted, plane, incoming.remote, None, reports, None, incoming)
         elif self._group is not None:
-            self._group.start_soon(self._greet, self._tls, plane, reports, accepted, guest)
+            self._group.start_soon(self._handshake, self._tls, plane, reports, accepted, incoming)
 
-    async def _look_after_connections(self) -> None:
-        period = min(self._options.connection_timeout / 4, LOOK_PERIOD_S_MAX)
+    async def _check_connections(self) -> None:
+        period = min(self._options.connection_timeout / 4, CHECK_PERIOD_S_MAX)
         context = self._tls.outgoing() if self._tls is not None else None
         while True:
             await anyio.sleep(period)
@@ -282,11 +290,11 @@ class TcpTransport:
                 context = self._tls.outgoing()
                 for connection in list(self._connections):
                     connection.identify_again(self._tls)
-            self._end_those_of_lost_addresses()
+            self._close_lost_addresses()
             for connection in list(self._connections):
                 connection.look(anyio.current_time())
 
-    def _end_those_of_lost_addresses(self) -> None:
+    def _close_lost_addresses(self) -> None:
         """The next frame then opens a connection from the machine's new address.
 
         Inbound connections are left to their time-outs: a client would not hear that its session has ended.
@@ -324,5 +332,5 @@ class TcpTransport:
 
     def stats(self) -> Mapping[str, int]:
         """See `mpreg_core.Transport`. Counters since the start; `connections_open` and `partial_bytes` are of now."""
-        half = self._reports.halves.bytes if self._reports is not None else 0
+        half = self._reports.partial_frames.bytes if self._reports is not None else 0
         return {**self._counts, "connections_open": len(self._connections), "partial_bytes": half}

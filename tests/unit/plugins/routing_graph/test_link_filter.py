@@ -5,7 +5,7 @@ import random
 import pytest
 
 from mpreg_core import NS_PER_S
-from mpreg_routing_graph.links import STANDS_NS, LinkFilter
+from mpreg_routing_graph.links import RESAMPLE_NS, LinkFilter
 
 CALM = [100.0, 100.1, 100.2, 100.1, 100.3, 100.2, 100.1, 100.2]
 JITTERY = [110, 100, 109, 111, 110, 109, 111, 110]
@@ -40,10 +40,10 @@ def test_a_cost_falls_at_once_and_rises_when_that_is_confirmed(before, samples, 
 
 def test_a_high_sample_that_nothing_replaces_counts_after_a_while():
     link = LinkFilter(0, 100_000, 0.05)
-    for now_ns, sample in ((1, 100_100), (2, 200_000), (STANDS_NS, 200_000)):
+    for now_ns, sample in ((1, 100_100), (2, 200_000), (RESAMPLE_NS, 200_000)):
         link.add(now_ns, sample)
     assert link.cost == 100_000
-    link.add(STANDS_NS + 2, 200_000)
+    link.add(RESAMPLE_NS + 2, 200_000)
     assert link.cost == 200_000
 
 

@@ -58,7 +58,7 @@ async def serving(url, listen=HERE, **options):
 
 
 async def test_a_peer_that_hangs_is_waited_for_and_then_given_up(nats_server, monkeypatch):
-    monkeypatch.setattr(transport, "ANSWER_S", 0.2)
+    monkeypatch.setattr(transport, "ACK_TIMEOUT_S", 0.2)
     async with serving(nats_server.url) as (sender, sink):
         deaf = await nats.connect(nats_server.url)
         async with deaf:

@@ -73,7 +73,7 @@ async def test_a_port_hears_each_datagram_of_a_crowd_and_the_one_after_it(serve:
 
 
 async def test_of_a_crowd_of_datagrams_more_are_taken_in_at_once(serve: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("mpreg_transport_tcp.machine.CROWD_PER_S", 1)
+    monkeypatch.setattr("mpreg_transport_tcp.machine.FLOOD_PER_S", 1)
     async with serve() as one:
         with socket.socket(type=socket.SOCK_DGRAM) as client:
             for _ in range(400):
@@ -83,7 +83,7 @@ async def test_of_a_crowd_of_datagrams_more_are_taken_in_at_once(serve: Any, mon
 
 
 async def test_in_a_crowd_forged_datagrams_are_only_counted(serve: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("mpreg_transport_tcp.machine.CROWD_PER_S", 1)
+    monkeypatch.setattr("mpreg_transport_tcp.machine.FLOOD_PER_S", 1)
     async with serve() as one:
         with socket.socket(type=socket.SOCK_DGRAM) as client:
             client.bind(("127.0.0.1", 0))

@@ -6,13 +6,13 @@ import pytest
 
 from mpreg_core import Endpoint
 from mpreg_transport_tcp.machine import (
-    CROWD_COUNTED,
-    CROWD_PER_S,
     ENDPOINTS_MAX,
+    FLOOD_PER_S,
+    FLOOD_SAMPLE,
     Backoff,
-    Crowd,
+    ConnectionTimeouts,
     EvidenceLimiter,
-    Watch,
+    FloodDetector,
 )
 
 PEER = Endpoint("10.0.0.1", 8081)
@@ -41,15 +41,15 @@ def test_a_success_makes_the_next_wait_short_again() -> None:
 @pytest.mark.parametrize(("share", "is_there"), [(0.9, False), (1.1, True)])
 def test_datagrams_are_a_crowd_by_their_rate_until_fewer_come(share: float, is_there: bool) -> None:
     now = 10.0
-    crowd = Crowd(lambda: now)
-    crowd.add(CROWD_COUNTED)
-    now += CROWD_COUNTED / (CROWD_PER_S * share)
-    crowd.add(CROWD_COUNTED - 1)
+    crowd = FloodDetector(lambda: now)
+    crowd.add(FLOOD_SAMPLE)
+    now += FLOOD_SAMPLE / (FLOOD_PER_S * share)
+    crowd.add(FLOOD_SAMPLE - 1)
     assert not crowd.is_there
     crowd.add(1)
     assert crowd.is_there is is_there
     now += 1.0
-    crowd.add(CROWD_COUNTED)
+    crowd.add(FLOOD_SAMPLE)
     assert not crowd.is_there
 
 
@@ -108,7 +108,7 @@ Look = tuple[float, int, int, bool, str]  # when, frames in, writes, half a fram
     ],
 )
 def test_a_connection_is_given_up_when(inbound: bool, looks: list[Look]) -> None:
-    watch = Watch(0.0, timeout_s=10.0, idle_s=100.0, inbound=inbound)
+    watch = ConnectionTimeouts(0.0, timeout_s=10.0, idle_s=100.0, inbound=inbound)
     assert [watch.look(now, came, went, partial=half) for now, came, went, half, _ in looks] == [
         verdict for *_, verdict in looks
     ]

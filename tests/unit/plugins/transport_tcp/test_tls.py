@@ -208,7 +208,7 @@ async def test_a_node_does_not_talk_to_who_is_none(secured: Any, files: Any, oth
 @pytest.fixture
 def looks_often(monkeypatch: pytest.MonkeyPatch) -> None:
     """Transports look after their connections all the time."""
-    monkeypatch.setattr("mpreg_transport_tcp.transport.LOOK_PERIOD_S_MAX", 0.02)
+    monkeypatch.setattr("mpreg_transport_tcp.transport.CHECK_PERIOD_S_MAX", 0.02)
 
 
 @pytest.mark.usefixtures("looks_often")
@@ -352,8 +352,8 @@ async def test_a_connection_without_a_handshake_ends_with_the_transport(secured:
 async def test_handshakes_that_do_not_go_on_make_room_for_the_next_one(
     secured: Any, wait_until: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("mpreg_transport_tcp.greeting.HANDSHAKES_MAX", 2)
-    monkeypatch.setattr("mpreg_transport_tcp.greeting.PATIENCE_S", 0.05)
+    monkeypatch.setattr("mpreg_transport_tcp.handshakes.HANDSHAKES_MAX", 2)
+    monkeypatch.setattr("mpreg_transport_tcp.handshakes.EVICT_AFTER_S", 0.05)
     async with secured() as hub, secured() as node:
         with socket.create_connection(hub.gossip), ExitStack() as stack:  # who says nothing needs no place
             for _ in range(2):

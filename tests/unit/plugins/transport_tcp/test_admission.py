@@ -6,42 +6,42 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from mpreg_transport_tcp import room
-from mpreg_transport_tcp.room import Admission, HalfFrames
+from mpreg_transport_tcp import admission as admission_module
+from mpreg_transport_tcp.admission import Admission, PartialFrames
 
 
 @dataclass(eq=False)
-class Guest:
+class InboundConnection:
     host: str
-    has_spoken: bool = False
+    is_established: bool = False
 
 
-def come(admission: Admission[Guest], hosts: str, *, speak: bool = True) -> list[Guest]:
+def come(admission: Admission[InboundConnection], hosts: str, *, speak: bool = True) -> list[InboundConnection]:
     """Guests of these hosts, a letter each, who all find a place."""
-    guests = [Guest(host, speak) for host in hosts]
+    guests = [InboundConnection(host, speak) for host in hosts]
     assert [admission.enter(guest.host, guest) for guest in guests] == [None] * len(guests)
     return guests
 
 
-def is_refused(admission: Admission[Guest], host: str) -> bool:
-    guest = Guest(host)
+def is_refused(admission: Admission[InboundConnection], host: str) -> bool:
+    guest = InboundConnection(host)
     return admission.enter(host, guest) is guest
 
 
 def test_anyone_may_come_until_half_of_the_places_are_taken() -> None:
-    admission: Admission[Guest] = Admission(places=8, share=2)
+    admission: Admission[InboundConnection] = Admission(slots=8, share=2)
     come(admission, "aaaa")
     assert is_refused(admission, "a")
 
 
 def test_every_other_host_then_still_finds_its_share() -> None:
-    admission: Admission[Guest] = Admission(places=8, share=2)
+    admission: Admission[InboundConnection] = Admission(slots=8, share=2)
     come(admission, "aaaabbcc")
     assert all(is_refused(admission, host) for host in "abcd")
 
 
 def test_a_guest_that_leaves_makes_room_once() -> None:
-    admission: Admission[Guest] = Admission(places=2, share=1)
+    admission: Admission[InboundConnection] = Admission(slots=2, share=1)
     first, _ = come(admission, "ab")
     assert is_refused(admission, "c")
     admission.leave(first)
@@ -54,13 +54,13 @@ def test_a_guest_that_leaves_makes_room_once() -> None:
 def test_who_is_let_in_depends_on_the_guests_there_are_alone(
     steps: list[tuple[str, bool]], places: int, share: int
 ) -> None:
-    admission: Admission[Guest] = Admission(places, share)
-    there: list[Guest] = []
+    admission: Admission[InboundConnection] = Admission(places, share)
+    there: list[InboundConnection] = []
     for host, comes in steps:
         of_host = [guest for guest in there if guest.host == host]
         if comes:
             is_let_in = len(there) < places and (len(there) < places // 2 or len(of_host) < share)
-            guest = Guest(host, has_spoken=True)
+            guest = InboundConnection(host, is_established=True)
             assert admission.enter(host, guest) is (None if is_let_in else guest)
             there += [guest] * is_let_in
         elif of_host:
@@ -70,26 +70,26 @@ def test_who_is_let_in_depends_on_the_guests_there_are_alone(
 
 def test_the_oldest_guest_of_a_host_that_said_nothing_makes_room_for_another_one_of_it() -> None:
     """So a member behind the address of an attacker still comes in."""
-    admission: Admission[Guest] = Admission(places=8, share=2)
+    admission: Admission[InboundConnection] = Admission(slots=8, share=2)
     come(admission, "a")
     speaks_later, silent, _ = come(admission, "aaa", speak=False)
-    speaks_later.has_spoken = True
-    member = Guest("a")
+    speaks_later.is_established = True
+    member = InboundConnection("a")
     assert admission.enter("a", member) is silent
-    member.has_spoken = True
+    member.is_established = True
 
 
 def test_if_all_places_are_taken_a_guest_that_said_nothing_makes_room_whatever_its_host() -> None:
-    admission: Admission[Guest] = Admission(places=4, share=2)
+    admission: Admission[InboundConnection] = Admission(slots=4, share=2)
     come(admission, "ab")
     silent = come(admission, "cd", speak=False)
-    assert [admission.enter(host, Guest(host, True)) for host in "ef"] == silent
+    assert [admission.enter(host, InboundConnection(host, True)) for host in "ef"] == silent
     assert is_refused(admission, "g")
 
 
 def test_of_half_frames_the_largest_of_the_host_that_holds_most_has_to_go(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(room, "HALF_BYTES_MAX", 100)
-    halves: HalfFrames[str] = HalfFrames()
+    monkeypatch.setattr(admission_module, "PARTIAL_BYTES_MAX", 100)
+    halves: PartialFrames[str] = PartialFrames()
     assert [halves.hold(*each) for each in (("a1", "a", 30), ("a2", "a", 20), ("b", "b", 40), ("a1", "a", 35))] == [
         None
     ] * 4

@@ -5,19 +5,19 @@ import pytest
 
 from mpreg_core import Endpoint
 from mpreg_core.sockets import network_of
-from mpreg_transport_tcp.greeting import Guest, Handshakes
+from mpreg_transport_tcp.handshakes import Handshakes, InboundConnection
 
 
 @pytest.mark.anyio
 async def test_a_host_that_ends_no_handshake_keeps_only_itself_waiting(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("mpreg_transport_tcp.greeting.HANDSHAKES_MAX", 2)
-    monkeypatch.setattr("mpreg_transport_tcp.greeting.PATIENCE_S", 0.05)
+    monkeypatch.setattr("mpreg_transport_tcp.handshakes.HANDSHAKES_MAX", 2)
+    monkeypatch.setattr("mpreg_transport_tcp.handshakes.EVICT_AFTER_S", 0.05)
     handshakes, let_in = Handshakes(), []
 
     async def begin(port: int) -> None:
-        guest = Guest(Endpoint("192.0.2.1", port))
+        guest = InboundConnection(Endpoint("192.0.2.1", port))
         with guest.scope:
-            async with handshakes.place_for(guest):
+            async with handshakes.slot_for(guest):
                 let_in.append(port)
                 await anyio.sleep_forever()
 
@@ -26,7 +26,7 @@ async def test_a_host_that_ends_no_handshake_keeps_only_itself_waiting(monkeypat
             crowd.start_soon(begin, port)
         await anyio.wait_all_tasks_blocked()
         with anyio.fail_after(5):
-            async with handshakes.place_for(Guest(Endpoint("192.0.2.2", 1))):
+            async with handshakes.slot_for(InboundConnection(Endpoint("192.0.2.2", 1))):
                 assert len(let_in) < 100
         crowd.cancel_scope.cancel()
     assert not handshakes._began
