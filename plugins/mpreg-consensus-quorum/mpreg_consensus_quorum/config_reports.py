@@ -48,7 +48,7 @@ class ConfigReports:
 
     def observe(self, sender: NodeId, message: QuorumMessage) -> None:
         """Record the cluster that a message's sender belongs to."""
-        config_id = getattr(message, "stamp", None)
+        config_id = getattr(message, "config_id", None)
         cluster = config_id.cluster if config_id is not None else getattr(message, "cluster", None)
         if cluster in (NO_CLUSTER, self._state.voter_set.config_id.cluster):
             self.clusters.pop(sender, None)

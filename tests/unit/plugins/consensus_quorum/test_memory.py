@@ -31,7 +31,7 @@ def test_a_reader_that_asks_page_by_page_what_changed_knows_all(steps: list[tupl
     read_upto = told_upto = 0
     with (
         patch.object(module, "INVENTORY_MAX", 2),
-        patch.object(module, "LEGACY_BYTES_MAX", 10),
+        patch.object(module, "TRANSFER_BYTES_MAX", 10),
         patch.object(module, "_LOG_STALE_MAX", 0),
     ):
         for number, (key, act, size) in enumerate([*steps, ("k", "read", 0)]):

@@ -18,7 +18,7 @@ class Watch:
         """When it woke, and whom it wrote to."""
         now_ns = self.timers.next()
         assert now_ns is not None
-        assert self.timers.pop(now_ns) == ("witness", 0)
+        assert self.timers.pop(now_ns) == ("watch", 0)
         self.out.clear()
         self.witness.on_due(now_ns, present)
         assert all(isinstance(send, Send) and send.lane == "stream" for send in self.out)
