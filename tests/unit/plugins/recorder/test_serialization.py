@@ -43,9 +43,11 @@ def test_a_node_can_be_frozen_while_it_gives_a_newcomer_all_its_values():
     core = fleet.world.nodes["global-1"].core
 
     def rests():
-        return core.state.stacks["global"].gossip.machine._giver._rests
+        return core.state.stacks["global"].gossip.machine._repair_sender._transfers
 
     fleet.world.run_until(rests, 20)
     assert rests()
-    thawed = serialization.thaw(serialization.freeze(core)).state.stacks["global"].gossip.machine._giver._rests
+    thawed = (
+        serialization.thaw(serialization.freeze(core)).state.stacks["global"].gossip.machine._repair_sender._transfers
+    )
     assert [*thawed["new"].items] == [*rests()["new"].items] != []
