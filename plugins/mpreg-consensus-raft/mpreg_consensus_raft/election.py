@@ -50,7 +50,7 @@ class Election:
         rank = voters.index(state.me) if state.me in voters else len(voters)
         state.set_timer("election", now_ns + 1 + rank * STAGGER_NS)
 
-    def campaign(self, now_ns: int, *, is_transfer: bool = False) -> None:
+    def campaign(self, now_ns: int, *, forced: bool = False) -> None:
         """Become a candidate: start a new term, vote for this node, and send RequestVote."""
         state = self._state
         config = state.config
@@ -62,9 +62,7 @@ class Election:
         state.reset_election_timer(now_ns)
         self._granted, self._abstained = set(), set()
         self._self_vote_token = state.last_token
-        request = RequestVote(
-            state.cluster, state.term, state.log.last_index, state.log.last_term, is_transfer=is_transfer
-        )
+        request = RequestVote(state.cluster, state.term, state.log.last_index, state.log.last_term, forced=forced)
         for node in members(config):
             if node != state.me:
                 state.send_after_persist(node, request)
@@ -80,13 +78,13 @@ class Election:
         state = self._state
         (self._forgetful.add if response.forgot else self._forgetful.discard)(sender)
         if response.forgot:
-            if response.pre_vote == (state.role == "trying"):
+            if response.trial == (state.role == "trying"):
                 self._abstained.add(sender)
                 self._tally_votes(now_ns)
         elif not response.granted:
             if response.term > state.term:
                 self.become_follower(now_ns, response.term)
-        elif response.pre_vote:
+        elif response.trial:
             if state.role == "trying" and response.term == state.term + 1:
                 self._record_vote(now_ns, sender)
         elif state.role == "candidate" and response.term == state.term:
@@ -103,7 +101,7 @@ class Election:
         self._granted, self._abstained = set(), set()
         forgetful = tuple(sorted(self._forgetful))
         request = RequestVote(
-            state.cluster, state.term + 1, state.log.last_index, state.log.last_term, pre_vote=True, forgetful=forgetful
+            state.cluster, state.term + 1, state.log.last_index, state.log.last_term, trial=True, forgetful=forgetful
         )
         for node in members(config):
             if node != state.me:
@@ -131,26 +129,24 @@ class Election:
         """RequestVote, receiver (figure 2). A node with a live leader ignores it and its term (thesis, 4.2.3)."""
         state = self._state
         assert state.cluster is not None
-        if self._has_live_leader(now_ns) and not request.is_transfer:
+        if self._has_live_leader(now_ns) and not request.forced:
             state.drop("has_a_leader")
             return
-        if request.term < state.term or (request.pre_vote and request.term == state.term):
-            state.send_after_persist(sender, RequestVoteResponse(state.cluster, state.term, False, request.pre_vote))
+        if request.term < state.term or (request.trial and request.term == state.term):
+            state.send_after_persist(sender, RequestVoteResponse(state.cluster, state.term, False, request.trial))
             return
         if state.is_amnesiac:
             state.drop("without_memory")
-            if not request.pre_vote:  # adopt the term, so that an older leader cannot count on this node
+            if not request.trial:  # adopt the term, so that an older leader cannot count on this node
                 state.set_term(request.term)
             self._forgetful = {*request.forgetful} - {state.me}
-            state.send_after_persist(
-                sender, RequestVoteResponse(state.cluster, 0, False, request.pre_vote, forgot=True)
-            )
+            state.send_after_persist(sender, RequestVoteResponse(state.cluster, 0, False, request.trial, forgot=True))
             return
         is_up_to_date = (request.last_term, request.last_index) >= (
             state.log.last_term,
             state.log.last_index,
         )  # section 5.4.1
-        if request.pre_vote:
+        if request.trial:
             state.send_after_persist(
                 sender,
                 RequestVoteResponse(state.cluster, request.term if is_up_to_date else state.term, is_up_to_date, True),

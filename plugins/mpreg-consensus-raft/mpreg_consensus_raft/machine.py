@@ -370,7 +370,7 @@ class Raft:
     def _on_timeout_now(self, now_ns: int, sender: NodeId, request: TimeoutNow) -> None:
         state = self._state
         if request.term == state.term and sender == state.leader and state.is_voter:
-            self._election.campaign(now_ns, is_transfer=True)
+            self._election.campaign(now_ns, forced=True)
 
     def _on_bootstrap_timer(self, now_ns: int) -> None:
         if self._bootstrap.on_timer(now_ns):

@@ -1,9 +1,11 @@
 """Raft's wire messages, all sent by stream. They are positional; fields may only be appended, with defaults."""
 
-from typing import Annotated, TypeAlias
+import warnings
+from typing import TYPE_CHECKING, Annotated, TypeAlias
 
 from msgspec import Meta, Struct
 
+from mpreg_consensus_raft.aliases import ALIASES
 from mpreg_core import NodeId, Proposal
 
 WIRE = 2
@@ -79,9 +81,9 @@ class AppendEntriesResponse(Struct, frozen=True, array_like=True, tag=2):
 
 
 class RequestVote(Struct, frozen=True, array_like=True, tag=3):
-    """Requests a vote (figure 2), or a pre-vote for the sender's next term (thesis, 9.6).
+    """Requests a vote (figure 2). With `trial`, it is a pre-vote for the sender's next term (thesis, 9.6).
 
-    `is_transfer` marks a campaign that TimeoutNow started: voters handle it even though they have a leader. `forgetful`
+    `forced` marks a campaign that TimeoutNow started: voters handle it even though they have a leader. `forgetful`
     lists the voters that responded with `forgot`.
     """
 
@@ -89,13 +91,13 @@ class RequestVote(Struct, frozen=True, array_like=True, tag=3):
     term: Number
     last_index: Number
     last_term: Number
-    pre_vote: bool = False
-    is_transfer: bool = False
+    trial: bool = False
+    forced: bool = False
     forgetful: Ids = ()
 
 
 class RequestVoteResponse(Struct, frozen=True, array_like=True, tag=4):
-    """Response to `RequestVote`. `term` is the request's if the vote is granted, else the voter's own.
+    """Response to a vote or pre-vote (`trial`). `term` is the request's if granted, else the voter's own.
 
     `forgot` means that the voter has lost its state and may not vote; `term` is then 0.
     """
@@ -103,7 +105,7 @@ class RequestVoteResponse(Struct, frozen=True, array_like=True, tag=4):
     cluster: ClusterId
     term: Number
     granted: bool
-    pre_vote: bool
+    trial: bool
     forgot: bool = False
 
 
@@ -205,3 +207,13 @@ def highest(message: RaftMessage) -> int:
     if type(message) is AppendEntries:
         return max([each.proposal.above for each in message.entries if each.proposal is not None] + [message.term])
     return getattr(message, "term", 0)
+
+
+if not TYPE_CHECKING:
+
+    def __getattr__(name: str) -> object:
+        new = ALIASES.get(f"{__name__}:{name}")
+        if new is None:
+            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+        warnings.warn(f"{__name__}.{name} is deprecated; use {new.replace(':', '.')}", DeprecationWarning, stacklevel=2)
+        return globals()[new.partition(":")[2]]

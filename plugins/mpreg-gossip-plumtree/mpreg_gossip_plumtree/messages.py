@@ -5,11 +5,13 @@ Gossip, IHave -> Graft -> Gossip, Prune         the broadcast tree (Plumtree)
 Digest -> DigestMismatch -> Stamps -> Gossip    anti-entropy with any member
 """
 
-from typing import Annotated
+import warnings
+from typing import TYPE_CHECKING, Annotated
 
 from msgspec import Meta, Struct
 
 from mpreg_core import DIGEST_FANOUT, Item
+from mpreg_gossip_plumtree.aliases import ALIASES
 
 PARTS_MAX = 1024
 """Items, ids or keys in one message."""
@@ -104,3 +106,13 @@ PlumtreeMessage = (
 MESSAGES: tuple[type[PlumtreeMessage], ...] = (
     Neighbor, NeighborResponse, Disconnect, Gossip, IHave, Graft, Prune, Digest, DigestMismatch, Stamps,
 )  # fmt: skip
+
+
+if not TYPE_CHECKING:
+
+    def __getattr__(name: str) -> object:
+        new = ALIASES.get(f"{__name__}:{name}")
+        if new is None:
+            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+        warnings.warn(f"{__name__}.{name} is deprecated; use {new.replace(':', '.')}", DeprecationWarning, stacklevel=2)
+        return globals()[new.partition(":")[2]]

@@ -40,7 +40,7 @@ def a_vote_is_given_twice(patch: Any) -> None:
     ask = Election.on_request_vote
 
     def generous(self: Election, now_ns: int, sender: str, question: Any) -> None:
-        if not question.pre_vote and question.term == self._state.term:
+        if not question.trial and question.term == self._state.term:
             self._state.vote = ""
         ask(self, now_ns, sender, question)
 
@@ -53,12 +53,12 @@ def logs_are_not_compared_in_elections(patch: Any) -> None:
         assert state.cluster is not None
         if ask.term < state.term:
             return
-        if not ask.pre_vote and ask.term > state.term:
+        if not ask.trial and ask.term > state.term:
             self.become_follower(now_ns, ask.term)
-        granted = ask.pre_vote or state.vote in ("", sender)
-        if granted and not ask.pre_vote:
+        granted = ask.trial or state.vote in ("", sender)
+        if granted and not ask.trial:
             state.set_term(state.term, sender)
-        state.send_after_persist(sender, RequestVoteResponse(state.cluster, ask.term, granted, ask.pre_vote))
+        state.send_after_persist(sender, RequestVoteResponse(state.cluster, ask.term, granted, ask.trial))
 
     patch.setattr(Election, "on_request_vote", trusting)
 

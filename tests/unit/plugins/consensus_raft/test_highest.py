@@ -29,7 +29,7 @@ def false(highest: int) -> Proposal:
 
 LIES: dict[str, Any] = {
     "it leads": lambda log, highest: AppendEntries(log, highest, 0, 0, 0, 0),
-    "it asks for votes": lambda log, highest: RequestVote(log, highest, 0, 0, is_transfer=True),
+    "it asks for votes": lambda log, highest: RequestVote(log, highest, 0, 0, forced=True),
     "it refuses a vote": lambda log, highest: RequestVoteResponse(log, highest, False, False),
     "it refuses entries": lambda log, highest: AppendEntriesResponse(log, highest, False, 0, 0, 1),
     "it proposes": lambda log, highest: ForwardProposal(false(highest)),

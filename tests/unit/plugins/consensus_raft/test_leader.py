@@ -299,7 +299,7 @@ def test_a_follower_stands_at_once_if_its_leader_wants_it_to_and_for_nobody_else
     lone.follow(1)
     for sender, order in (("n2", TimeoutNow(LOG, 1)), ("n1", TimeoutNow(LOG, 0))):
         assert lone.hear(sender, order) == []
-    assert lone.hear("n1", TimeoutNow(LOG, 1)) == [RequestVote(LOG, 2, 1, 1, is_transfer=True)] * 2
+    assert lone.hear("n1", TimeoutNow(LOG, 1)) == [RequestVote(LOG, 2, 1, 1, forced=True)] * 2
     assert lone.hear("n1", TimeoutNow(LOG, 1)) == []
     lone = settled()
     assert lone.hear("n1", TimeoutNow(LOG, 2)) == []

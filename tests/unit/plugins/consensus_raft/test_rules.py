@@ -167,10 +167,10 @@ def test_a_question_of_an_old_term_is_answered_with_the_new_one() -> None:
     lone.now_ns = 10**12
     for question in (
         RequestVote(LOG, 2, 9, 9),
-        RequestVote(LOG, 2, 9, 9, pre_vote=True),
-        RequestVote(LOG, 3, 9, 9, pre_vote=True),
+        RequestVote(LOG, 2, 9, 9, trial=True),
+        RequestVote(LOG, 3, 9, 9, trial=True),
     ):
-        assert lone.hear("n2", question) == [RequestVoteResponse(LOG, 3, False, question.pre_vote)]
+        assert lone.hear("n2", question) == [RequestVoteResponse(LOG, 3, False, question.trial)]
 
 
 def test_a_member_that_may_have_voted_in_an_earlier_life_votes_when_it_has_all_that_was_committed() -> None:
@@ -179,12 +179,12 @@ def test_a_member_that_may_have_voted_in_an_earlier_life_votes_when_it_has_all_t
     lone.hear("n1", msgspec.structs.replace(first, entries=(Entry(1, config=Config(VOTERS)),)))
     for append in others:
         lone.now_ns += 10**12
-        assert lone.hear("n2", RequestVote(old, 2, 9, 1, pre_vote=True)) == [
+        assert lone.hear("n2", RequestVote(old, 2, 9, 1, trial=True)) == [
             RequestVoteResponse(old, 0, False, True, forgot=True)
         ]
         lone.hear("n1", append)
     lone.now_ns += 10**12
-    assert lone.hear("n2", RequestVote(old, 2, 9, 1, pre_vote=True)) == [RequestVoteResponse(old, 2, True, True)]
+    assert lone.hear("n2", RequestVote(old, 2, 9, 1, trial=True)) == [RequestVoteResponse(old, 2, True, True)]
 
 
 @pytest.mark.parametrize(("asked_ms", "votes"), [(None, False), (0, True), (1, False)])
@@ -194,7 +194,7 @@ def test_a_member_whose_clock_is_ahead_votes_in_a_log_that_was_founded_after_its
         lone.hear("n1", ClusterQuery(asked_ms))
     lone.hear("n1", AppendEntries(log, 1, 0, 0, 3, 0, (Entry(1, config=Config(VOTERS)),)))
     lone.now_ns += 10**12
-    (answer,) = lone.hear("n2", RequestVote(log, 2, 9, 1, pre_vote=True))
+    (answer,) = lone.hear("n2", RequestVote(log, 2, 9, 1, trial=True))
     assert (answer.granted, answer.forgot) == (votes, not votes)
 
 
@@ -208,7 +208,7 @@ def test_a_member_that_lost_its_memory_neither_votes_nor_stands_until_it_has_cau
         if heard:
             lone.hear("n1", heard)
         asked = [each for each in lone.wait(5_000) if isinstance(each, RequestVote)]
-        given = [answer.granted for answer in lone.hear("n2", RequestVote(old, 2, 9, 1, pre_vote=True))]
+        given = [answer.granted for answer in lone.hear("n2", RequestVote(old, 2, 9, 1, trial=True))]
         assert (bool(asked), given) == (votes, [votes])
         records += tuple(lone.records)
 
@@ -267,7 +267,7 @@ def test_a_member_that_restarts_gives_no_vote_while_a_leader_may_have_a_lease(le
     lone.follow(1, commit=1)
     again = Lone(tuple(lone.records), lease_reads=lease_reads)
     for may_vote in (not lease_reads, True):
-        assert bool(again.hear("n2", RequestVote(LOG, 2, 9, 9, pre_vote=True))) is may_vote
+        assert bool(again.hear("n2", RequestVote(LOG, 2, 9, 9, trial=True))) is may_vote
         again.now_ns += 10**10
 
 
@@ -283,8 +283,8 @@ def test_who_hears_of_a_leader_gives_no_vote_but_to_whom_the_leader_sent() -> No
     lone = Lone()
     lone.follow(1, 1)
     assert lone.hear("n2", RequestVote(LOG, 2, 2, 1)) == []
-    assert lone.hear("n2", RequestVote(LOG, 2, 2, 1, pre_vote=True)) == []
-    assert [answer.granted for answer in lone.hear("n2", RequestVote(LOG, 2, 2, 1, is_transfer=True))] == [True]
+    assert lone.hear("n2", RequestVote(LOG, 2, 2, 1, trial=True)) == []
+    assert [answer.granted for answer in lone.hear("n2", RequestVote(LOG, 2, 2, 1, forced=True))] == [True]
 
 
 def test_what_an_old_term_left_is_not_committed_by_counting() -> None:

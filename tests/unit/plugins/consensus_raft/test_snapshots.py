@@ -84,7 +84,7 @@ def test_a_snapshot_of_an_old_term_or_of_an_absurd_size_is_not_taken() -> None:
 
 def test_a_member_without_memory_votes_when_it_has_all_that_its_leader_has_decided() -> None:
     lone, old = Lone(), ClusterId(0, "n9")  # a log that is older than this run
-    question = RequestVote(old, 3, 9, 9, pre_vote=True)
+    question = RequestVote(old, 3, 9, 9, trial=True)
     snapshot = msgspec.structs.replace(whole(snapshot_of(5, 1), 5, 1, 2), cluster=old)
     heard = (
         ("a leader that has not committed anything", AppendEntries(old, 2, 0, 0, 0, 0), False),
