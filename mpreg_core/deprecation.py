@@ -13,6 +13,7 @@ from functools import cache, partial
 from importlib import import_module
 from importlib.machinery import ModuleSpec
 from types import ModuleType
+from typing import Any
 
 GROUP = "mpreg.aliases"
 
@@ -50,6 +51,29 @@ def forward(module: ModuleType) -> None:
     if old in aliases():
         _warn(old, aliases()[old])
     vars(module).update(__path__=[], __getattr__=partial(_attribute, old), __dir__=partial(_exports, old))
+
+
+def renamed(new: str) -> Any:
+    """Return a deprecated alias of an attribute or method, for a class body: `old = renamed("new")`."""
+    return _Renamed(new)
+
+
+class _Renamed:
+    def __init__(self, new: str) -> None:
+        self._new = new
+
+    def __set_name__(self, owner: type, name: str) -> None:
+        self._message = f"{owner.__name__}.{name} is deprecated; use {self._new}"
+
+    def __get__(self, instance: object, owner: type | None = None) -> object:
+        if instance is None:
+            return self
+        warnings.warn(self._message, DeprecationWarning, stacklevel=2)
+        return getattr(instance, self._new)
+
+    def __set__(self, instance: object, value: object) -> None:
+        warnings.warn(self._message, DeprecationWarning, stacklevel=2)
+        setattr(instance, self._new, value)
 
 
 def _attribute(module: str, name: str) -> object:

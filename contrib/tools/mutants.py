@@ -43,7 +43,7 @@ PARTS = {
     f"{NODE}/security/jwt.py": "tests/unit/tokens",
     f"{NODE}/security/token_files.py": "tests/unit/tokens",
     **{f"{NODE}/{name}": f"tests/unit/{name}" for name in ("config", "crdt", "observe", "runtime", "security", "wire")},
-    f"{NODE}/storage": "tests/unit/runtime",
+    f"{NODE}/storage": "tests/unit/[fkrs]*",  # its pure half runs in whole nodes
     f"{NODE}/plugins": "tests/unit/plugin",
     f"{NODE}/api": "tests/unit/[af]*",  # a node's views of requests and clusters are tested beside those features
     "plugins/mpreg-client": "tests/unit/client",

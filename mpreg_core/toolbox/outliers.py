@@ -7,7 +7,7 @@ from msgspec import Struct
 from mpreg_core.ids import NodeId
 
 
-class Distrust(Struct):
+class OutlierState(Struct):
     """What a next hop did lately: failures and ejections in a row, and when its ejection ends, ns; 0 if it is none."""
 
     failures: int = 0
@@ -27,40 +27,40 @@ class Outliers:
         self._after = after
         self._time_ns = time_ns
         self._time_max_ns = time_max_ns
-        self._failed: dict[NodeId, Distrust] = {}
+        self._failed: dict[NodeId, OutlierState] = {}
 
     def __contains__(self, peer: object) -> bool:
-        distrust = self._failed.get(peer) if isinstance(peer, str) else None
-        return distrust is not None and distrust.until_ns > 0
+        outlier = self._failed.get(peer) if isinstance(peer, str) else None
+        return outlier is not None and outlier.until_ns > 0
 
     def ejected(self) -> tuple[NodeId, ...]:
         """Who is ejected now, by id."""
-        return tuple(sorted(peer for peer, distrust in self._failed.items() if distrust.until_ns))
+        return tuple(sorted(peer for peer, outlier in self._failed.items() if outlier.until_ns))
 
     def record(self, now_ns: int, peer: NodeId, ok: bool) -> bool:
         """A request handed to `peer` ended so. True when it was ejected or cleared by that."""
         if ok:
             cleared = self._failed.pop(peer, None)
             return cleared is not None and cleared.until_ns > 0
-        distrust = self._failed.setdefault(peer, Distrust())
-        distrust.failures += 1
-        if distrust.failures < self._after or distrust.until_ns:
+        outlier = self._failed.setdefault(peer, OutlierState())
+        outlier.failures += 1
+        if outlier.failures < self._after or outlier.until_ns:
             return False
-        distrust.ejections += 1
-        distrust.until_ns = now_ns + min(distrust.ejections * self._time_ns, self._time_max_ns)
+        outlier.ejections += 1
+        outlier.until_ns = now_ns + min(outlier.ejections * self._time_ns, self._time_max_ns)
         return True
 
     def expire(self, now_ns: int) -> bool:
         """Readmit those whose time is over. True when there were any."""
-        over = [distrust for distrust in self._failed.values() if 0 < distrust.until_ns <= now_ns]
-        for distrust in over:
-            distrust.until_ns = 0
+        over = [outlier for outlier in self._failed.values() if 0 < outlier.until_ns <= now_ns]
+        for outlier in over:
+            outlier.until_ns = 0
         return bool(over)
 
     def keep(self, members: Container[NodeId]) -> None:
         """Forget everybody else: no more entries than members."""
-        self._failed = {peer: distrust for peer, distrust in self._failed.items() if peer in members}
+        self._failed = {peer: outlier for peer, outlier in self._failed.items() if peer in members}
 
     def next_deadline(self) -> int | None:
         """When the next ejection ends, ns."""
-        return min((distrust.until_ns for distrust in self._failed.values() if distrust.until_ns), default=None)
+        return min((outlier.until_ns for outlier in self._failed.values() if outlier.until_ns), default=None)

@@ -1,25 +1,31 @@
-"""Deadlines by key: the earliest is known in O(1), all else costs O(log n) of what is pending."""
+"""Deadline heap for pure machines: at most one deadline per key, O(log n) amortized for each change."""
 
-from heapq import heapify, heappop, heappush
+from heapq import heappop, heappush
 from itertools import count
 from typing import Generic, TypeVar
+
+from mpreg_core.units import NEVER_NS
 
 Key = TypeVar("Key")
 
 
 class Timers(Generic[Key]):
-    """What a machine must do later, and when. Each key has at most one deadline.
+    """Deadlines by key. Each key has at most one.
 
-    Of two keys with the same deadline, the one that got it first comes first.
+    Of two keys with the same deadline, the one that got it first comes first. `due_ns` is a lower bound of the earliest
+    deadline, and `NEVER_NS` if none is set. It costs no call; `next` gives the exact time.
     """
 
-    # This is a heap. `_due` has the entry of each key in it. Old entries are dropped when they reach the top, or all at
-    # once if there are more of them than others.
+    # A binary heap with lazy deletion. `_due` has the live entry of each key. A stale entry is dropped when it reaches
+    # the top, or with all others when they outnumber the live ones by `_slack`.
 
     def __init__(self) -> None:
+        self.due_ns = NEVER_NS
         self._due: dict[Key, tuple[int, int, Key]] = {}
         self._heap: list[tuple[int, int, Key]] = []
         self._numbers = count()
+        self._slack = 0
+        self._is_top_live = True  # false: not known
 
     def __len__(self) -> int:
         return len(self._due)
@@ -29,39 +35,50 @@ class Timers(Generic[Key]):
 
     def set(self, key: Key, due_ns: int) -> None:
         """Set or move the deadline of a key."""
-        held = self._due.get(key)
-        if held is None or held[0] != due_ns:
-            entry = self._due[key] = due_ns, next(self._numbers), key
-            heappush(self._heap, entry)
-            self._tidy()
+        due, heap = self._due, self._heap
+        if key in due:
+            if due[key][0] == due_ns:
+                return
+            self._is_top_live = False
+        entry = due[key] = due_ns, next(self._numbers), key
+        heappush(heap, entry)
+        if len(heap) > 2 * len(due) + self._slack:
+            heap[:] = sorted(due.values())
+        self.due_ns = heap[0][0]
 
     def cancel(self, key: Key) -> None:
-        """Forget a key; one that is not set is fine."""
-        if self._due.pop(key, None) is not None:
-            self._tidy()
+        """Remove the deadline of a key, if it has one."""
+        if key in self._due:
+            del self._due[key]
+            if self._due:
+                self._is_top_live = False
+            else:
+                self._heap.clear()
+                self.due_ns = NEVER_NS
 
     def clear(self) -> None:
-        """Forget all."""
+        """Remove all deadlines."""
         self._due.clear()
         self._heap.clear()
+        self.due_ns = NEVER_NS
 
     def next(self) -> int | None:
-        """The earliest deadline, ns; None when nothing is set."""
-        return self._heap[0][0] if self._heap else None
+        """Return the earliest deadline in ns, or None if none is set."""
+        heap = self._heap
+        if not self._is_top_live:
+            while heap and self._due.get(heap[0][2]) is not heap[0]:
+                heappop(heap)
+            self._is_top_live = True
+        return heap[0][0] if heap else None
 
     def pop(self, now_ns: int) -> Key | None:
-        """The earliest key that is due, which is forgotten; None when none is."""
-        if not self._heap or self._heap[0][0] > now_ns:
-            return None
-        key = heappop(self._heap)[2]
-        del self._due[key]
-        self._tidy()
-        return key
-
-    def _tidy(self) -> None:
+        """Remove and return the earliest key that is due, or None if none is."""
         heap = self._heap
-        while heap and self._due.get(heap[0][2]) is not heap[0]:
-            heappop(heap)
-        if len(heap) > 2 * len(self._due):
-            self._heap = [entry for entry in heap if self._due.get(entry[2]) is entry]
-            heapify(self._heap)
+        while heap and heap[0][0] <= now_ns:
+            entry = heappop(heap)
+            self._is_top_live = False
+            if self._due.get(entry[2]) is entry:
+                del self._due[entry[2]]
+                return entry[2]
+        self.due_ns = heap[0][0] if heap else NEVER_NS
+        return None

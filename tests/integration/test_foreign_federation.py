@@ -30,7 +30,7 @@ def foreign():
         place |= {"id": name, "tier": tier, "region": "us-east", "address": address_of(name)}
         settings = NodeSettings(federation="other", started_ms=0, seed=0, **place)
         world.add(settings, parts)
-    assert world.run_until(lambda: all(node.core.state.life == "ready" for node in world.nodes.values()), 10) < 10
+    assert world.run_until(lambda: all(node.core.state.phase == "ready" for node in world.nodes.values()), 10) < 10
     caught = []
     transmit = world._transmit
 

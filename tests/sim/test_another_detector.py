@@ -91,7 +91,7 @@ def test_each_detector_is_named_that_ran_in_the_recording(fleet):
     fed.world.run(10)
 
     def begin(core, answer):
-        swaps = core.brought["swap"]
+        swaps = core.plugin_features["swap"]
         swaps.swap(answer, "local:l-us-1", "failure_detector", Pick("phi"), within_ns=30_000_000_000)
 
     token, results = fed.world.ask("l-us-1", begin), fed.world.nodes["l-us-1"].results

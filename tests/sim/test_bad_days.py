@@ -204,7 +204,7 @@ class Jobs:
 
     async def ask(self, connection, call):
         return await connection.call(
-            lambda process: process.perform(lambda core, answer: core.brought["queues"].act(call, answer))
+            lambda process: process.perform(lambda core, answer: core.plugin_features["queues"].act(call, answer))
         )
 
     async def insist(self, connection, call):
@@ -246,7 +246,7 @@ def play_queues(day):
         day.run_troubled()
 
         def is_drained():
-            brokers = [day.world.nodes[hub].core.brought["queues"].brokers.get("regional:us") for hub in HUBS]
+            brokers = [day.world.nodes[hub].core.plugin_features["queues"].brokers.get("regional:us") for hub in HUBS]
             is_empty = all(broker is not None and not broker.job_index.queues for broker in brokers)
             return all(each.done() for each in producers) and jobs.kept <= jobs.done and is_empty
 

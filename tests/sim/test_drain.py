@@ -80,7 +80,7 @@ def test_nothing_is_wrong_with_the_pool_of_a_hub_that_drains_once_all_have_left_
     assert [member.id for member in pool.table.present()] == ["l-us-1"]
     assert pool.counted() == voters
     assert (vitals._quorum(hub.core, pool).needed, pool.undecided()) == (0, "")
-    assert made.world.nodes["g"].core.brought["operations"].findings.known() == []
+    assert made.world.nodes["g"].core.plugin_features["operations"].findings.known() == []
     made.world._do(hub, hub.core.resume(made.world.now_ns))
     made.world.run(10)
     assert [member.id for member in pool.table.present()] == voters
@@ -99,5 +99,5 @@ def test_if_the_others_of_the_pool_above_died_a_hub_that_drains_still_says_that_
     pool = hub.core.state.stacks["global"]
     assert [member.id for member in pool.table.present()] == ["r-us"]
     assert vitals._quorum(hub.core, pool).needed == 2
-    found = hub.core.brought["operations"].findings.known()
+    found = hub.core.plugin_features["operations"].findings.known()
     assert "no_quorum" in [each.kind for each in found if each.where == "global"]

@@ -25,7 +25,7 @@ def region(fleet, seed=1, engine="raft"):
 def begin(world, hub, call):
     """Gives a function that gives the answer, or None while there is none."""
     life = world.nodes[hub].life
-    token = world.ask(hub, lambda core, answer: core.brought["queues"].act(call, answer))
+    token = world.ask(hub, lambda core, answer: core.plugin_features["queues"].act(call, answer))
     return lambda: world.nodes[hub].results.get(token) if world.nodes[hub].life == life else None
 
 
@@ -48,7 +48,7 @@ def done(jobs, queue="mail"):
 
 
 def broker_of(world, hub):
-    return world.nodes[hub].core.brought["queues"].brokers["regional:us"]
+    return world.nodes[hub].core.plugin_features["queues"].brokers["regional:us"]
 
 
 def worker(world, hub, got):
@@ -181,7 +181,7 @@ def test_done_jobs_and_their_names_and_keys_leave_only_ids(fleet, engine):
     world.run(3)
     assert [held(hub) for hub in HUBS] == [[1] * 5] * 3
     assert len(broker_of(world, "l-us-1")._batcher._last) <= 1
-    world.command("r-us", lambda core: core.brought["queues"].clean())
+    world.command("r-us", lambda core: core.plugin_features["queues"].clean())
     world.run(2)
     for hub in HUBS:
         kept = broker_of(world, hub).job_index

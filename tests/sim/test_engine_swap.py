@@ -33,12 +33,12 @@ class Pool:
 
     def record(self):
         """What the pool has decided, as the members know it that know most."""
-        known = [self.world.nodes[name].core.brought["swap"].strategies(POOL) for name in self.members()]
+        known = [self.world.nodes[name].core.plugin_features["swap"].strategies(POOL) for name in self.members()]
         return max(known, key=lambda each: (each.epoch, each.swap is not None))
 
     def begin(self, use, at="l-us-1"):
         def begin(core, answer):
-            swaps = core.brought["swap"]
+            swaps = core.plugin_features["swap"]
             swaps.swap(answer, POOL, "consensus", Pick(use), within_ns=30_000_000_000, dry_run=False)
 
         return self.world.ask(at, begin)
@@ -69,7 +69,7 @@ class Pool:
 def test_a_pool_changes_its_engine_and_changes_it_back(fleet, other):
     pool = Pool(fleet)
     told = []
-    pool.world.nodes["c-us-1-1"].core.brought["swap"].on_change = told.append
+    pool.world.nodes["c-us-1-1"].core.plugin_features["swap"].on_change = told.append
     for number, use in enumerate((other, "quorum", other)):
         assert not isinstance(pool.write("c-us-1-1", f"k{number}", number), MpregError)
         outcome = pool.swap(use)
@@ -157,7 +157,7 @@ def test_the_decisions_of_an_engine_that_has_ended_leave_the_disk(fleet, stops_s
             pool.world.start(node.id)
         pool.world.run(25)
     journals = [name for name in node.disk.journals if name.startswith(f"{POOL}/consensus")]
-    assert journals == [f"{POOL}/consensus/{node.core.brought['swap'].engines.at[POOL].number}"]
+    assert journals == [f"{POOL}/consensus/{node.core.plugin_features['swap'].engines.at[POOL].number}"]
     pool.world.crash(node.id)
     pool.world.start(node.id)
     pool.world.run(10)

@@ -7,7 +7,7 @@ import pytest
 from mpreg_core import HealthReport
 from mpreg_node.kernel.admission import children
 from mpreg_node.kernel.events import Examined
-from mpreg_node.kernel.join import Joining
+from mpreg_node.kernel.join import Joiner
 from mpreg_node.kernel.overcommit import ChildLimit
 
 TIERS = {"regional": "local", "local": "cluster"}
@@ -46,7 +46,9 @@ def findings(fed, kind, at="g"):
         if node.alive:
             fed.world.command(name, lambda core: core.state.emit(None, Examined(HealthReport("healthy", {}))))
     fed.world.run(3)  # a round for each tier
-    return {each.where: each for each in fed.world.nodes[at].core.brought["operations"].views() if each.kind == kind}
+    return {
+        each.where: each for each in fed.world.nodes[at].core.plugin_features["operations"].views() if each.kind == kind
+    }
 
 
 @pytest.mark.parametrize("tier", TIERS)
@@ -100,7 +102,7 @@ def test_orphans_fill_free_places_before_they_exceed_a_limit(fleet):
 
 def test_children_that_do_not_spread_themselves_find_room_all_the_same(fleet, monkeypatch):
     """As those of an earlier release: they all ask the same hub first."""
-    monkeypatch.setattr(Joining, "_spread", lambda self, hubs: hubs)
+    monkeypatch.setattr(Joiner, "_spread", lambda self, hubs: hubs)
     fed = federation(fleet, "local", (6, 4, 4), {"a": 6})
     fed.world.crash("a")
     assert fed.world.run_until(lambda: hubs_of(fed, "a").keys() == {"b", "c"}, 20) < 20

@@ -52,14 +52,14 @@ def test_what_a_member_invents_about_strategies_changes_no_pool(fleet, lie, engi
     world.run(20)
     for name in OTHERS:
         core = world.nodes[name].core
-        assert core.brought["swap"].strategies(POOL) == Strategies()
+        assert core.plugin_features["swap"].strategies(POOL) == Strategies()
         assert core.state.settings.relays.get("local", "") == ""
         assert fed.propose(name, "k", name).applied, "the pool decides"
         failed = [o.event for o in world.nodes[name].events if isinstance(o.event, CoreFailed | StrategyFailed)]
         assert failed == []
 
     def swap(core, answer):
-        core.brought["swap"].swap(answer, POOL, "failure_detector", Pick("phi"), within_ns=30_000_000_000)
+        core.plugin_features["swap"].swap(answer, POOL, "failure_detector", Pick("phi"), within_ns=30_000_000_000)
 
     token = world.ask("l-us-1", swap)
     results = world.nodes["l-us-1"].results

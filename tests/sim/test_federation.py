@@ -109,9 +109,9 @@ def test_a_further_global_hub_is_ready_once_a_seed_answers_or_none_does(fleet):
     fed.grow(hubs=1)
     second = fed.add("g2", "global", "eu", None, seeds=(address_of("g"),))
     lonely = fed.add("g3", "global", "ap", None, seeds=(address_of("nobody"),))
-    assert fed.world.run_until(lambda: second.core.state.life == "ready", 5) < 1
+    assert fed.world.run_until(lambda: second.core.state.phase == "ready", 5) < 1
     assert fed.status("r-us", "global", "g2") == "alive"
-    assert fed.world.run_until(lambda: lonely.core.state.life == "ready", 20) < 10
+    assert fed.world.run_until(lambda: lonely.core.state.phase == "ready", 20) < 10
     assert fed.status("g3", "global", "g3") == "alive"
 
 

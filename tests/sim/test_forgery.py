@@ -206,7 +206,7 @@ def test_pools_recover_from_a_hostile_member(fleet, combination):
         return all(member and member.status == "alive" and member.address.host == member.id for member in found)
 
     assert fed.world.run_until(is_well, 120) < 60
-    assert {node.core.state.life for node in fed.world.nodes.values()} == {"ready"}
+    assert {node.core.state.phase for node in fed.world.nodes.values()} == {"ready"}
     highest = max(member.incarnation for members in records(fed).values() for member in members.values())
     assert highest <= fed.world.wall_ms
 
@@ -246,6 +246,6 @@ def test_a_node_gets_back_in_whatever_the_pools_were_told_of_its_id(fleet, statu
         """Ready, and alive at its own address for all members of its pools."""
         held = [members.get(name) for (_, pool), members in records(fed).items() if pool in core.state.stacks]
         is_seen = all(record and record.status == "alive" and record.address.host == name for record in held)
-        return core.state.life == "ready" and is_seen
+        return core.state.phase == "ready" and is_seen
 
     assert fed.world.run_until(is_back, 120) < 60

@@ -177,7 +177,7 @@ def test_after_an_outage_of_everything_all_are_ready_soon_whoever_starts_first()
             fleet.world.start(node)
             fleet.world.run(0.5)
         fleet.world.run(2 * AGAIN_S)
-        assert {node: fleet.world.nodes[node].core.state.life for node in everyone} == dict.fromkeys(everyone, "ready")
+        assert {node: fleet.world.nodes[node].core.state.phase for node in everyone} == dict.fromkeys(everyone, "ready")
         assert fleet.is_whole()
 
 

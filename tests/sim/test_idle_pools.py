@@ -39,7 +39,7 @@ def found(fleet: Fleet, nodes: list[str]) -> set[tuple[str, str, str, bool]]:
     return {
         (node, each.kind, each.what.partition(": ")[2], each.is_critical)
         for node in nodes
-        for each in fleet.world.nodes[node].core.brought["operations"].findings.known()
+        for each in fleet.world.nodes[node].core.plugin_features["operations"].findings.known()
         if each.where == "global"
     }
 

@@ -16,8 +16,8 @@ from mpreg_node.features.messages import spool as kept
 from mpreg_node.features.messages import store_and_forward as custody
 from mpreg_node.features.messages.unclaimed import Taken
 from mpreg_node.features.node_core import NodeCore
-from mpreg_node.kernel.context import CORE_PROTOCOL
 from mpreg_node.kernel.events import Examined
+from mpreg_node.kernel.state import CORE_PROTOCOL
 from mpreg_node.wire.channels import CONTROL_CHANNEL, TABLE_CHANNEL
 from mpreg_testkit.sim.world import address_of
 
@@ -113,7 +113,7 @@ def findings(fed, kind, word=""):
     for name in sorted({*fed.ids} - getattr(fed, "old", set())):
         fed.world.command(name, lambda core: core.state.emit(None, Examined(HealthReport("healthy", {}))))
     fed.world.run(4)  # a round for each tier
-    views = fed.world.nodes["g"].core.brought["operations"].views()
+    views = fed.world.nodes["g"].core.plugin_features["operations"].views()
     return {each.where for each in views if each.kind == kind and word in each.what}
 
 

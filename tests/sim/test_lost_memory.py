@@ -166,7 +166,7 @@ def test_voters_that_lost_their_memory_do_not_count_as_voters_that_answer(engine
     for hub in ("global-1", "us-east"):
         core = world.nodes[hub].core
         assert _quorum(core, core.state.stacks["global"]) == Quorum(needed=2, reachable=1)
-        (found,) = [each for each in core.brought["operations"].findings.known() if "quorum" in each.kind]
+        (found,) = [each for each in core.plugin_features["operations"].findings.known() if "quorum" in each.kind]
         assert (found.kind, found.is_critical) == ("no_quorum", True)
         # In Raft, only the log says who votes, and nobody sends it. So us-east counts the members that it has met.
         voters, silent = (2, "") if engine and hub == "us-east" else (3, "; silent: eu-west")
@@ -176,7 +176,7 @@ def test_voters_that_lost_their_memory_do_not_count_as_voters_that_answer(engine
     world.run(20)
     core = world.nodes["global-1"].core
     assert _quorum(core, core.state.stacks["global"]) == Quorum(needed=2, reachable=3)
-    assert not [each for each in core.brought["operations"].findings.known() if "quorum" in each.kind]
+    assert not [each for each in core.plugin_features["operations"].findings.known() if "quorum" in each.kind]
 
 
 @pytest.mark.parametrize("engine", [(), ("consensus=raft",)], ids=["quorum", "raft"])
@@ -225,7 +225,7 @@ def test_all_hubs_restart_one_by_one_without_a_disk_and_the_pool_decides_on(
         assert world.run_until(lambda hub=hub: not hub.alive, 6) < 4, "it does not stay longer than it is needed"
         world.run(pause_s)
         world.replace(name)
-        assert world.run_until(lambda hub=hub: hub.core.state.life == "ready", 30) < 30
+        assert world.run_until(lambda hub=hub: hub.core.state.phase == "ready", 30) < 30
         world.run(pause_s)
     assert writer.holds("key", "old")
     assert writer.write("key", "new", exactly_next=True).applied

@@ -7,7 +7,7 @@ from msgspec import structs
 from mpreg_core.contracts.effects import NOTHING
 from mpreg_core.frames.codec import decode_frame
 from mpreg_node.features.node_core import NodeCore
-from mpreg_node.kernel.context import CORE_PROTOCOL
+from mpreg_node.kernel.state import CORE_PROTOCOL
 from mpreg_node.wire.channels import PROBE_CHANNEL
 from mpreg_testkit.sim.network import Closed
 
@@ -121,7 +121,7 @@ def test_an_engine_that_reads_and_does_not_commit_is_found(fleet, monkeypatch):
             send(hosted, effect)
 
     monkeypatch.setattr(
-        "mpreg_node.kernel.strategy_runner.Hosted._send",
+        "mpreg_node.kernel.strategy_runner.StrategyRunner._send",
         lambda hosted, effect: (only_reads if hosted.plane == "consensus" else send)(hosted, effect),
     )
     for _ in range(9):

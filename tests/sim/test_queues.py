@@ -10,7 +10,7 @@ from mpreg_client.wire.jobs import End, Given, Kept, Look, NewJob, Put, Settle, 
 from mpreg_consensus_quorum.messages import Commit
 from mpreg_core import Decided
 from mpreg_core.units import NS_PER_S
-from mpreg_node.kernel.strategy_runner import Hosted
+from mpreg_node.kernel.strategy_runner import StrategyRunner
 from mpreg_queues import feature
 from mpreg_queues.consensus import ConsensusClient
 from mpreg_queues.options import QueueOptions
@@ -21,7 +21,7 @@ HUBS = ["r-us", "l-us-1", "l-us-2"]
 
 def ask(fed, node, call, timeout_s=10.0):
     """Have a node do something with its queues: the outcome."""
-    token = fed.world.ask(node, lambda core, answer: core.brought["queues"].act(call, answer))
+    token = fed.world.ask(node, lambda core, answer: core.plugin_features["queues"].act(call, answer))
     results = fed.world.nodes[node].results
     fed.world.run_until(lambda: token in results, timeout_s)
     return results.get(token)
@@ -66,11 +66,11 @@ def test_a_hub_that_missed_what_became_of_a_job_finds_out_and_keeps_it_once(flee
     """As after a restart: the engine tells a hub at once that it cannot know it."""
     fed = region(fleet, clusters=0)
     core = fed.world.nodes["l-us-1"].core
-    broker = core.brought["queues"].brokers["regional:us"]
+    broker = core.plugin_features["queues"].brokers["regional:us"]
 
     def put_and_miss(core, answer):
-        with nullcontext() if is_decided else patch.object(Hosted, "call"):
-            core.brought["queues"].act(put(b"a"), answer)
+        with nullcontext() if is_decided else patch.object(StrategyRunner, "call"):
+            core.plugin_features["queues"].act(put(b"a"), answer)
         (proposal,) = broker.consensus.open
         broker.on_decided(Decided(proposal, "", b"", "l-us-1", "timeout", {}))
 
@@ -85,7 +85,7 @@ def test_a_hub_that_missed_what_became_of_a_job_finds_out_and_keeps_it_once(flee
 @pytest.mark.parametrize("status", ["rejected", "timeout"])
 def test_jobs_of_one_key_keep_their_order_if_their_first_page_is_put_again(fleet, status):
     fed = region(fleet, clusters=0)
-    broker = fed.world.nodes["l-us-1"].core.brought["queues"].brokers["regional:us"]
+    broker = fed.world.nodes["l-us-1"].core.plugin_features["queues"].brokers["regional:us"]
     propose, lost = ConsensusClient.propose_untracked, []
 
     def lose_first(engine, key, value, after):
@@ -96,7 +96,7 @@ def test_jobs_of_one_key_keep_their_order_if_their_first_page_is_put_again(fleet
 
     pages = [letter * 100_000 for letter in (b"a", b"b", b"c")]
     with patch.object(ConsensusClient, "propose_untracked", lose_first):
-        fed.world.ask("l-us-1", lambda core, answer: core.brought["queues"].act(put(*pages, key="k"), answer))
+        fed.world.ask("l-us-1", lambda core, answer: core.plugin_features["queues"].act(put(*pages, key="k"), answer))
         assert fed.world.run_until(lambda: lost, 5) < 5
         ended = Decided("lost", "", b"", "l-us-1", status, {}, int(status == "rejected"))
         fed.world.command("l-us-1", lambda core: broker.on_decided(ended))
@@ -112,20 +112,20 @@ def test_a_job_is_done_at_another_hub_though_the_one_that_gave_it_died_before_th
     fed.grow(regions=("us",))
     fed.world.run_until(fed.complete, 30)
     fed.world.run(5)
-    hear = Hosted.receive
+    hear = StrategyRunner.receive
 
     def miss(hosted, source, body):
         if not (source == "l-us-1" and isinstance(hosted.decoder.decode(body), Commit)):
             hear(hosted, source, body)
 
     with monkeypatch.context() as dying:
-        dying.setattr(Hosted, "receive", miss)
+        dying.setattr(StrategyRunner, "receive", miss)
         assert ask(fed, "l-us-1", put(b"a")) == Kept()
         given = ask(fed, "l-us-1", take())
         fed.world.crash("l-us-1")
         fed.world.run(0.1)
     assert len(given.jobs) == 1
-    token = fed.world.ask("l-us-2", lambda core, answer: core.brought["queues"].act(done(given), answer))
+    token = fed.world.ask("l-us-2", lambda core, answer: core.plugin_features["queues"].act(done(given), answer))
     results = fed.world.nodes["l-us-2"].results
     assert fed.world.run_until(lambda: token in results, 5) < 1
     assert results[token] == Kept()
@@ -137,7 +137,7 @@ def test_nobody_hears_that_a_job_is_done_before_it_is_decided(fleet):
     assert ask(fed, "r-us", put(b"a", b"b")) == Kept()
     first, second = ask(fed, "r-us", take()).jobs
     act = lambda job: fed.world.ask(  # noqa: E731
-        "r-us", lambda core, answer: core.brought["queues"].act(done(Given((job,))), answer)
+        "r-us", lambda core, answer: core.plugin_features["queues"].act(done(Given((job,))), answer)
     )
     _, one, other = act(first), act(second), act(second)  # the engine is busy with the first job
     results = fed.world.nodes["r-us"].results
@@ -191,7 +191,9 @@ def test_a_put_that_waited_at_a_frozen_hub_is_not_kept_again(fleet, engine, key,
     for number in range(40 * is_done):
         assert ask(fed, "l-us-2", done(ask(fed, "l-us-2", take()))) == Kept()
         assert ask(fed, "l-us-2", put(b"%d" % number, key=key)) == Kept()
-    token = fed.world.ask("l-us-1", lambda core, answer: core.brought["queues"].act(put(b"first", key=key), answer))
+    token = fed.world.ask(
+        "l-us-1", lambda core, answer: core.plugin_features["queues"].act(put(b"first", key=key), answer)
+    )
     fed.world.resume("l-us-1")
     fed.world.run(5)
     assert fed.world.nodes["l-us-1"].results[token] == Kept()
@@ -215,7 +217,7 @@ def test_a_late_ack_frees_no_job_of_a_key_while_another_worker_has_the_one_befor
 
 def test_a_hub_that_stood_still_may_be_behind_until_a_read_has_a_quorum(fleet):
     fed = region(fleet, clusters=0)
-    engine = fed.world.nodes["l-us-1"].core.brought["queues"].brokers["regional:us"].consensus
+    engine = fed.world.nodes["l-us-1"].core.plugin_features["queues"].brokers["regional:us"].consensus
     for name in HUBS:
         fed.world.pause(name)
     fed.world.run(2.5)
@@ -226,14 +228,14 @@ def test_a_hub_that_stood_still_may_be_behind_until_a_read_has_a_quorum(fleet):
         fed.world.resume(name)
     fed.world.run(10)
     assert ask(fed, "l-us-1", put(b"a")) == Kept()
-    assert not fed.world.nodes["l-us-1"].core.brought["queues"].brokers["regional:us"].consensus.may_be_behind
+    assert not fed.world.nodes["l-us-1"].core.plugin_features["queues"].brokers["regional:us"].consensus.may_be_behind
 
 
 def test_a_change_that_is_tried_again_waits_for_the_marks_that_are_being_decided(fleet):
     fed = region(fleet, clusters=0)
     assert ask(fed, "r-us", put(b"a", b"b")) == Kept()
     first, second = (ask(fed, "l-us-1", take(most=1)) for _ in range(2))
-    broker = fed.world.nodes["l-us-1"].core.brought["queues"].brokers["regional:us"]
+    broker = fed.world.nodes["l-us-1"].core.plugin_features["queues"].brokers["regional:us"]
     fed.world.network.partition(["l-us-1"])
     assert ask(fed, "l-us-1", done(first), timeout_s=0.05) is None
     fed.world.command("l-us-1", lambda _: broker._retry(broker.job_index.slots[first.jobs[0].id.place], SlotChange()))

@@ -31,7 +31,7 @@ class Program:
         sim = self.world.nodes[hub]
         if sim.alive and not sim.paused and "regional:us" in sim.core.state.stacks:
             self.asked_ns = self.world.now_ns
-            token = self.world.ask(hub, lambda core, answer: core.brought["queues"].act(self.call, answer))
+            token = self.world.ask(hub, lambda core, answer: core.plugin_features["queues"].act(self.call, answer))
             self.at = hub, sim.life, token
 
     def turn(self):

@@ -93,7 +93,9 @@ class Shop:
 
     def swap(self, engine):
         how = {"within_ns": 30 * NS_PER_S, "dry_run": False}
-        self.ask("global-1", lambda c, done: c.brought["swap"].swap(done, "global", "consensus", Pick(engine), **how))
+        self.ask(
+            "global-1", lambda c, done: c.plugin_features["swap"].swap(done, "global", "consensus", Pick(engine), **how)
+        )
 
     def everywhere(self, key):
         return set(self.fleet.values(key).values())
@@ -275,7 +277,7 @@ def test_a_node_that_returns_brings_no_eventual_key_back_and_loses_no_write(away
         store = shop.core(node).replication
         shop.world.command(node, lambda core, it=store: it.forget(it.store.collect(core.state.wall_ms + away_s * 1000)))
     shop.until(lambda: not shop.holders("removed"))
-    shop.world.command("us-east-1", lambda core: core.replication.keeping.rewrite())
+    shop.world.command("us-east-1", lambda core: core.replication.journaled.rewrite())
     shop.world.run(1)
     shop.world.crash("us-east-1")  # its dormant tombstones are on its disk
     shop.world.start("us-east-1")

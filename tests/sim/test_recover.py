@@ -102,8 +102,8 @@ def test_a_hub_that_lost_its_memory_names_one_that_can_recover_the_pool() -> Non
         fleet.world.replace(hub)
     fleet.world.run(30)
     with pytest.raises(ConflictError, match="run `mpreg recover` at global-1"):
-        fleet.world.command("us-east", lambda core: core.brought["backup"].recover("global"))
-    fleet.world.command("global-1", lambda core: core.brought["backup"].recover("global"))
+        fleet.world.command("us-east", lambda core: core.plugin_features["backup"].recover("global"))
+    fleet.world.command("global-1", lambda core: core.plugin_features["backup"].recover("global"))
     fleet.world.run(20)
     assert decide(fleet, "us-east", "key", "again")
 

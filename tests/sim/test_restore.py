@@ -18,12 +18,12 @@ POOL = "global"
 
 
 def copied(fleet: Fleet, hub: str) -> list[list[CopyEntry]]:
-    return list(fleet.world.nodes[hub].core.brought["backup"].copies(POOL).parts(POOL))
+    return list(fleet.world.nodes[hub].core.plugin_features["backup"].copies(POOL).parts(POOL))
 
 
 def restore(fleet: Fleet, hub: str, copy: list[list[CopyEntry]]) -> None:
     """As `mpreg restore` does it."""
-    world, backup = fleet.world, fleet.world.nodes[hub].core.brought["backup"]
+    world, backup = fleet.world, fleet.world.nodes[hub].core.plugin_features["backup"]
     epochs: list[int] = []
     world.command(hub, lambda core: epochs.append(backup.begin(POOL)))
 
@@ -121,7 +121,7 @@ def test_no_old_member_brings_newer_state_back(engine: tuple[str, ...], seed: in
 
 def swap(fleet: Fleet, family: Any, use: str) -> None:
     def begin(core: Any, answer: Any) -> None:
-        core.brought["swap"].swap(answer, POOL, family, Pick(use), within_ns=30_000_000_000)
+        core.plugin_features["swap"].swap(answer, POOL, family, Pick(use), within_ns=30_000_000_000)
 
     token, results = fleet.world.ask("global-1", begin), fleet.world.nodes["global-1"].results
     assert fleet.world.run_until(lambda: token in results, 40) < 40
@@ -179,7 +179,7 @@ def test_the_members_of_a_pool_take_many_keys_at_once() -> None:
         fleet.put(asked, f"k-{number}", number)
     copy, before = copied(fleet, asked), seen(fleet)[asked]
     world.run(10)
-    backup = world.nodes[asked].core.brought["backup"]
+    backup = world.nodes[asked].core.plugin_features["backup"]
     world.command(asked, lambda core: [core.replication.delete(key, "federation", None) for key in before])
     world.run(10)
     assert seen(fleet) == {node: {} for node in fleet.alive()}
@@ -197,7 +197,7 @@ def test_what_nobody_may_put_back_is_dropped() -> None:
     version = next(payload for _, path, payload in copied(fleet, top)[0] if path == "/k")
 
     def tell(sender: str, key: str) -> None:
-        take = world.nodes[top].core.brought["backup"].frames[CONTROL][PutBack]
+        take = world.nodes[top].core.plugin_features["backup"].frames[CONTROL][PutBack]
         world.command(top, lambda core: take(sender, None, PutBack(POOL, ((key, version),))))
 
     tell(below, "s/f//from no member of the pool")

@@ -27,9 +27,9 @@ def test_a_member_that_nobody_can_judge_may_come_back_elsewhere(fleet):
     fed.world.run(5)
     second = fed.world.add(first.settings, fed.parts_of, host="elsewhere")
     fed.world.run(10)
-    assert (first.core.state.life, second.core.state.life) == ("ready", "joining")
+    assert (first.core.state.phase, second.core.state.phase) == ("ready", "joining")
     fed.world.crash("c-odd")
-    assert fed.world.run_until(lambda: second.core.state.life == "ready", 30) < 15
+    assert fed.world.run_until(lambda: second.core.state.phase == "ready", 30) < 15
 
 
 @pytest.mark.parametrize("other", ["plumtree", "raft", "graph"])

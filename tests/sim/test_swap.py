@@ -48,14 +48,14 @@ class Pool:
 
     def record(self, at="l-us-1"):
         """What the pool has decided, as a member knows it."""
-        return self.world.nodes[at].core.brought["swap"].strategies(POOL)
+        return self.world.nodes[at].core.plugin_features["swap"].strategies(POOL)
 
     def swap(self, family, use, at="l-us-1", within_s=30, **how):
         """Begin a swap: the token of its outcome."""
         pick = use if isinstance(use, Pick) else Pick(use)
 
         def begin(core, answer):
-            swaps = core.brought["swap"]
+            swaps = core.plugin_features["swap"]
             swaps.swap(answer, POOL, family, pick, within_ns=round(within_s * 1e9), **how)
 
         return self.world.ask(at, begin)
@@ -138,7 +138,7 @@ def test_options_may_have_what_json_changes(fleet):
 
 def test_a_swap_to_what_only_some_members_are_configured_for_is_a_real_one(fleet):
     pool = Pool(fleet)
-    swaps = pool.world.nodes["c-us-1-2"].core.brought["swap"]
+    swaps = pool.world.nodes["c-us-1-2"].core.plugin_features["swap"]
     stack = pool.world.nodes["c-us-1-2"].core.state.stacks[POOL]
     stack.leading("failure_detector").part = swaps.following.part(
         "local", "failure_detector", Pick("swim", {"indirect_checks": 2})
@@ -229,7 +229,7 @@ def test_a_member_that_was_away_follows(fleet, family, old, new):
 
 def test_a_pool_in_which_a_member_lacks_the_strategy_changes_nothing(fleet):
     pool = Pool(fleet)
-    lacking = pool.world.nodes["c-us-1-2"].core.brought["swap"].following
+    lacking = pool.world.nodes["c-us-1-2"].core.plugin_features["swap"].following
 
     def find(family, name):
         raise UnknownStrategyError(family, name, ["swim"])
@@ -264,7 +264,7 @@ def test_advice_to_try_again_comes_with_an_error_that_allows_it(fleet):
 
 def test_a_member_that_cannot_begin_has_the_pool_go_back(fleet):
     pool = Pool(fleet)
-    begin = pool.world.nodes["c-us-1-2"].core.brought["swap"].following._beside
+    begin = pool.world.nodes["c-us-1-2"].core.plugin_features["swap"].following._beside
 
     def broken(*_):
         raise ValueError("broken")
@@ -324,7 +324,7 @@ def test_a_pool_without_a_majority_does_not_begin_a_swap_and_it_can_be_repeated(
 def test_if_the_majority_is_lost_during_the_last_vote_all_come_to_run_the_same(fleet):
     """The hub has voted for the new strategy already. Nobody can take a vote back, so it may still count."""
     pool = Pool(fleet, clusters=2)
-    swaps = pool.world.nodes["l-us-1"].core.brought["swap"]
+    swaps = pool.world.nodes["l-us-1"].core.plugin_features["swap"]
     propose = swaps._propose
 
     def cut_off(stack, value, *more):
@@ -378,7 +378,7 @@ def test_no_request_waits_or_fails_for_a_swap(fleet, family, old, new):
         for pool, at in (("global", "g"), ("regional:us", "r-us"), ("regional:eu", "l-eu-1"), (POOL, "l-us-1")):
             swaps.append((at, world.ask(
                 at,
-                lambda core, answer, pool=pool, use=use: core.brought["swap"].swap(
+                lambda core, answer, pool=pool, use=use: core.plugin_features["swap"].swap(
                     answer, pool, family, Pick(use), within_ns=30_000_000_000, dry_run=False
                 ),
             )))  # fmt: skip
@@ -395,7 +395,7 @@ def test_a_strategy_in_the_shadow_says_what_it_would_do_and_ends(fleet):
     pool.world.crash("c-us-1-2")
     pool.world.run(20)
     for node in pool.members():
-        seen = pool.world.nodes[node].core.brought["swap"].compare(POOL)
+        seen = pool.world.nodes[node].core.plugin_features["swap"].compare(POOL)
         assert (seen.node, round(seen.seconds), len(seen.differences)) == (node, 30, 1)
         assert seen.differences[0].startswith("it noticed ")
         assert seen.differences[0].endswith("that c-us-1-2 is gone")
@@ -428,7 +428,7 @@ def test_a_shadow_ends_as_soon_as_the_one_who_asked_for_it_says_so(fleet):
     pool = Pool(fleet)
 
     def end(shadow):
-        return pool.outcome(pool.world.ask("l-us-1", lambda core, answer: core.brought["swap"].end_shadow(
+        return pool.outcome(pool.world.ask("l-us-1", lambda core, answer: core.plugin_features["swap"].end_shadow(
             answer, POOL, shadow
         )))  # fmt: skip
 
@@ -455,7 +455,7 @@ def test_a_node_runs_what_the_pool_runs_in_which_it_is(fleet):
     world.run(5)
     guests = ("c-us-1-1", "c-us-1-2")
     for family, _, new in PAIRS:
-        token = world.ask("l-us-1", lambda core, answer, family=family, new=new: core.brought["swap"].swap(
+        token = world.ask("l-us-1", lambda core, answer, family=family, new=new: core.plugin_features["swap"].swap(
             answer, POOL, family, Pick(new), within_ns=30_000_000_000
         ))  # fmt: skip
         results = world.nodes["l-us-1"].results
@@ -504,7 +504,10 @@ def test_all_members_come_to_want_the_transport_that_the_pool_has_decided(fleet,
     pool = Pool(fleet)
 
     def wanted():
-        return {pool.world.nodes[name].core.brought["swap"].transports.wanted["local"].use for name in pool.members()}
+        return {
+            pool.world.nodes[name].core.plugin_features["swap"].transports.wanted["local"].use
+            for name in pool.members()
+        }
 
     for epoch, use in enumerate(("nats", "tcp"), start=1):
         outcomes = []
@@ -513,7 +516,7 @@ def test_all_members_come_to_want_the_transport_that_the_pool_has_decided(fleet,
         pool.world.crash("c-us-1-2")
         pool.world.run(20)
         started = pool.world.start("c-us-1-2")
-        assert started.core.brought["swap"].transports.wanted["local"].use == use, "it knows from its disk"
+        assert started.core.plugin_features["swap"].transports.wanted["local"].use == use, "it knows from its disk"
         pool.world.run(20)
         assert wanted() == {use}
         assert pool.fed.complete()

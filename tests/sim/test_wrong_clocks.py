@@ -6,10 +6,10 @@ from msgspec import msgpack
 from mpreg_core.api.node import HealthReport
 from mpreg_node.crdt.keys import full_key
 from mpreg_node.crdt.store import StateStore
-from mpreg_node.features.journaled_store import STATE_JOURNAL
 from mpreg_node.features.state import clock
 from mpreg_node.features.state.leases import GRACE_MS
 from mpreg_node.kernel.events import Examined
+from mpreg_node.storage.journaled_store import STATE_JOURNAL
 
 pytestmark = pytest.mark.usefixtures("replays")
 
@@ -110,11 +110,11 @@ def test_a_node_that_started_with_a_clock_days_ahead_is_heard(fed):
 
         def tell(core, kind=kind):
             core.state.exceeded(kind)
-            core.brought["operations"].on_examined(Examined(HealthReport("healthy", {})))
+            core.plugin_features["operations"].on_examined(Examined(HealthReport("healthy", {})))
 
         fed.world.command(LEAF, tell)
         fed.world.run(5)
-        (finding,) = fed.world.nodes[TOP].core.brought["operations"].findings.known()
+        (finding,) = fed.world.nodes[TOP].core.plugin_features["operations"].findings.known()
         assert kind in finding.what
 
 

@@ -81,7 +81,7 @@ def examine(world, name):
 def doctor(world, name):
     """The findings of `mpreg doctor` at a simulated node, each (kind, where, what)."""
     examine(world, name)
-    known = world.nodes[name].core.brought["operations"].findings.known()
+    known = world.nodes[name].core.plugin_features["operations"].findings.known()
     return [(each.kind, each.where, each.what) for each in known]
 
 
@@ -161,7 +161,7 @@ class Trial:
 
     def _is_meant(self, series, running):
         """A client ends with its node. Nobody expects an answer of a node that has said good-bye."""
-        return series.nodes[0] in running and self.world.nodes[series.nodes[-1]].core.state.life != "stopped"
+        return series.nodes[0] in running and self.world.nodes[series.nodes[-1]].core.state.phase != "stopped"
 
     def _operate(self, at, running):
         to, timeout_ns, key = self.asks[at], ns(TIMEOUT_S), f"of-{at}"

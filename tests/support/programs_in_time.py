@@ -16,7 +16,7 @@ from mpreg_core.api.state import StateChange
 from mpreg_core.errors import MpregError, RequestTimeoutError, UnavailableError
 from mpreg_core.units import NS_PER_S
 from mpreg_node.api.commands import Commands
-from mpreg_node.api.linearizable import STATE_SERVICE, Decided, StateCall
+from mpreg_node.api.linearizable import STATE_SERVICE, LinearizableAccess, StateCall
 from mpreg_node.api.state import Keys
 from mpreg_node.crdt.keys import full_key
 from mpreg_node.features.locks.api import LocksApi
@@ -72,10 +72,10 @@ class SimDriver:
 
 
 def parts_of(driver: Any) -> tuple[Any, Commands, Any]:
-    """What `Keys` and `Decided` are made of, at one node."""
+    """What `Keys` and `LinearizableAccess` are made of, at one node."""
     commands = Commands(driver)
     access: Any = SimpleNamespace(step=driver.step, perform=driver.perform, ask=commands.ask, serve=lambda *_: None)
-    return driver, commands, lambda name: LocksApi(driver.core.brought[name], access)
+    return driver, commands, lambda name: LocksApi(driver.core.plugin_features[name], access)
 
 
 class Keepers:
@@ -104,7 +104,7 @@ class Keepers:
         driver: Any = SimDriver(self._world, sim.id, [])
         call, code, payload, message = msgspec.convert(decode_payload(action.payload), StateCall), "", b"", ""
         try:
-            payload = encode_payload(to_json(await Decided(*parts_of(driver)).act(call, action.path[0])))
+            payload = encode_payload(to_json(await LinearizableAccess(*parts_of(driver)).act(call, action.path[0])))
         except MpregError as error:
             code, message = error.code, error.message
         while sim.paused:

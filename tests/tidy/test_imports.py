@@ -41,8 +41,9 @@ PURE_LAYERS = (
     ("mpreg_core", "mpreg_core.toolbox"),
     below("mpreg_client", "arguments cluster_checks trie wire"),
     node("wire __version__"),
-    node("kernel"),
-    features("agenda bounded_cache hierarchy journaled_store notices tables"),  # several features need these
+    node("storage.journal kernel"),
+    node("storage.journaled_store"),
+    features("bounded_cache hierarchy notices tables"),  # several features need these
     features("registry messages"),
     features("requests"),
     node("crdt"),
@@ -185,6 +186,9 @@ def plugin_complaints(source: str, module: str, *, is_package: bool = False, is_
         ("mpreg_node.api", "from mpreg_cli.program import main", "never imports a plugin"),
         ("mpreg_node.runtime.driver", "import mpreg_testkit", "never imports a plugin"),
         ("mpreg_node.plan", "from mpreg.production import ProductionNode", "never imports a plugin"),
+        ("mpreg_node.kernel.join", "from mpreg_node.storage.wal import make_folder", "a layer above"),
+        ("mpreg_node.storage.journal", "import os", "pure"),
+        ("mpreg_node.storage.journaled_store", "import time", "pure"),
         ("mpreg_node.kernel.join", "import time", "pure"),
         ("mpreg_node.kernel.join", "import os.path", "pure"),
         ("mpreg_node.crdt.store", "from random import Random", "pure"),

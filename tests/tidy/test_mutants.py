@@ -8,7 +8,7 @@ from types import coroutine
 import pytest
 
 from mpreg_core.ids import NodeId
-from mpreg_node.kernel.member_table import PoolTable
+from mpreg_node.kernel.member_table import MemberTable
 
 ROOT = Path(__file__).resolve().parents[2]
 
@@ -57,7 +57,7 @@ def test_a_mistake_gets_into_the_function_in_memory_and_not_into_its_file(monkey
     changes = mutations.Finder("plugins/mpreg-node/mpreg_node/kernel/member_table.py", before).changes()
     code.plant(next(change for change in changes if change.function[1] == "member"))
     with pytest.raises(AttributeError):
-        PoolTable(NodeId("here")).member(NodeId("unknown"))
+        MemberTable(NodeId("here")).member(NodeId("unknown"))
     assert path.read_bytes() == before
 
 

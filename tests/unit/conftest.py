@@ -10,7 +10,7 @@ from played import Desk, Hub
 from mpreg_core.ids import PoolTier
 from mpreg_core.units import NS_PER_S
 from mpreg_node.features.node_core import NodeCore
-from mpreg_node.kernel.bindings import Part, PoolParts
+from mpreg_node.kernel.bindings import PoolBindings, StrategyBinding
 from mpreg_testkit import Faults, World, core_with
 from mpreg_testkit.conformance.stand_ins import DICTATOR, Beat, Heartbeats, NoOptions, Rumours, Straight, Told
 
@@ -27,15 +27,15 @@ class Flood(Rumours):
     fanout = 1_000
 
 
-def simple_parts(tier: PoolTier) -> PoolParts:
+def simple_parts(tier: PoolTier) -> PoolBindings:
     def made(create: Callable[[Any, NoOptions], Any]) -> Callable[[Any], Any]:
         return lambda context: create(context, NoOptions())
 
-    return PoolParts(
-        Part("failure_detector", "heartbeats", "heartbeats", (1, 1), (Beat,), made(Quick)),
-        Part("gossip", "flood", "flood", (1, 1), (Told,), made(Flood)),
-        Part("consensus", "dictator", "dictator", (1, 1), DICTATOR.messages, made(DICTATOR.create)),
-        Part("routing", "straight", "straight", (1, 1), (), made(Straight)),
+    return PoolBindings(
+        StrategyBinding("failure_detector", "heartbeats", "heartbeats", (1, 1), (Beat,), made(Quick)),
+        StrategyBinding("gossip", "flood", "flood", (1, 1), (Told,), made(Flood)),
+        StrategyBinding("consensus", "dictator", "dictator", (1, 1), DICTATOR.messages, made(DICTATOR.create)),
+        StrategyBinding("routing", "straight", "straight", (1, 1), (), made(Straight)),
     )
 
 

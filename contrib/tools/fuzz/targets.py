@@ -36,7 +36,7 @@ from mpreg_node.config.resolve import resolve
 from mpreg_node.plugins.discovery import load_plugins
 from mpreg_node.security.datagram_cipher import ANSWER, FRAME, QUESTION, Seals
 from mpreg_node.security.jwt import Tokens
-from mpreg_node.storage.wal import Segments
+from mpreg_node.storage.wal import WriteAheadLog
 
 SECRET = "a secret of 32 bytes, as configured"
 NOW_MS = 1_800_000_000_000
@@ -106,7 +106,7 @@ def journal() -> Target:
         with TemporaryDirectory() as place:
             Path(place, "00000001.log").write_bytes(framed(b"first") + framed(data) + data)
             for _ in range(2):  # what was mended once is whole
-                segments = Segments(Path(place))
+                segments = WriteAheadLog(Path(place))
                 with closing(segments), suppress(StorageError):
                     assert segments.open()[:2] == [b"first", data]
 

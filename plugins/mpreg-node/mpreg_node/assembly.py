@@ -22,7 +22,7 @@ from mpreg_node.config.model import NodeConfig, Peer
 from mpreg_node.config.resolve import Chosen, Resolved
 from mpreg_node.features.node_core import NodeCore
 from mpreg_node.features.spec import FeatureSpec
-from mpreg_node.kernel.bindings import NodeSettings, Part, PartsOf, PoolParts
+from mpreg_node.kernel.bindings import NodeSettings, PartsOf, PoolBindings, StrategyBinding
 from mpreg_node.plan import Plan
 from mpreg_node.plugins.registry import Plugins
 from mpreg_node.runtime import clock
@@ -61,7 +61,7 @@ def assemble(
         if relays:  # a broker knows the node by its first address
             settings = replace(settings, ip_versions=())
         core = NodeCore(replace(settings, merges=merges, authenticator=plan.authenticator, relays=relays), parts)
-        core.bring(plugins.of(FeatureSpec), plugins.find)
+        core.add_plugin_features(plugins.of(FeatureSpec), plugins.find)
         for watch in filter(None, (spec.watch for spec in plugins.of(FeatureSpec))):
             core = watch(core, config)
         return core
@@ -119,7 +119,7 @@ def carrier(plan: Plan, chosen: Chosen) -> Transport:
 def parts_of(resolved: Resolved) -> PartsOf:
     """The strategies with their options bound, as the node takes them."""
     made = {
-        tier: PoolParts(**{family: part_of(chosen) for family, chosen in pool.items() if family != "transport"})
+        tier: PoolBindings(**{family: part_of(chosen) for family, chosen in pool.items() if family != "transport"})
         for tier, pool in resolved.pools.items()
     }
     return made.__getitem__
@@ -137,7 +137,7 @@ def _blaming(chosen: Chosen) -> Iterator[None]:
         raise PluginLoadError(text, plugin=chosen.spec.name, distribution=chosen.source) from error
 
 
-def part_of(chosen: Chosen) -> Part:
+def part_of(chosen: Chosen) -> StrategyBinding:
     """One strategy with its options bound."""
     spec = chosen.spec
 
@@ -148,7 +148,7 @@ def part_of(chosen: Chosen) -> Part:
     def bound(function: Callable[..., Any] | None) -> Callable[..., Any] | None:
         return None if function is None else lambda *given: function(*given, chosen.options)
 
-    return Part(
+    return StrategyBinding(
         family=spec.family,
         strategy=spec.name,
         protocol=spec.protocol or spec.name,

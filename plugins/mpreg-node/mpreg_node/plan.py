@@ -27,7 +27,7 @@ from mpreg_node.runtime import clock
 from mpreg_node.runtime.addresses import is_assigned, loopback
 from mpreg_node.security.certificates import Certificates, certificates_of, own_certificate
 from mpreg_node.security.tokens import FileAuthenticator, tokens_of
-from mpreg_node.storage.journal import Journal
+from mpreg_node.storage.group_commit import JournalWriter
 
 ResultT = TypeVar("ResultT")
 
@@ -59,7 +59,7 @@ class Plan:
     tls: Certificates | None
     authenticator: FileAuthenticator | None
     services: ServicePlan
-    journal: Journal
+    journal: JournalWriter
     warnings: tuple[Problem, ...]
     at_next_start: "Plan | None" = None
     dual_stack: bool = False
@@ -98,7 +98,7 @@ def plan_of(
                 tried(partial(spec.check, service_plan, resolved.services[name]))
     if problems or resolved is None or transport is None:
         raise ConfigProblems(problems)
-    journal = Journal(Path(config.node.data_dir) / config.node.id if config.node.data_dir else None)
+    journal = JournalWriter(Path(config.node.data_dir) / config.node.id if config.node.data_dir else None)
     journal.check()
     own = own_certificate(tls, clock.wall_ms()) if tls is not None else None
     late = judge(own) if own is not None else None

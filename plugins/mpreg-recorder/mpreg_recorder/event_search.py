@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from mpreg_core import Endpoint, Member, MemberChanged, NodeId, Occurrence
-from mpreg_node.api.event_log import Narrator
+from mpreg_node.api.event_log import EventLogger
 from mpreg_recorder.replay import Step
 
 SENT_MAX = 1_000
@@ -35,7 +35,7 @@ class EventSearch:
         self._words = text.split()
         self._since_ns = since_ns
         self._core = core
-        self._narrator = Narrator()
+        self._narrator = EventLogger()
         self._hosted: dict[Any, Sequence[Any]] = {}  # pool -> its machines: the first four are the active ones
         self.is_found = False
         self.lines: list[Line] = []

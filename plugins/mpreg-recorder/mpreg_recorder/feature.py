@@ -97,7 +97,7 @@ class Recorder(Feature):
 
 def watch(core: Any, config: NodeConfig) -> Any:
     """Record a node as its configuration says. If that fails, the node runs all the same."""
-    recorder, section = core.brought.get(NAME), config.recorder
+    recorder, section = core.plugin_features.get(NAME), config.recorder
     if recorder is None or not section.minutes:
         return core
     log = InputLog(recorder.keep, partial(recorder.stop, core))

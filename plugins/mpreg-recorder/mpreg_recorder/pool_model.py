@@ -16,7 +16,7 @@ from msgspec import structs
 
 from mpreg_core import Emit, Member, NodeId, Send, StrategyContext, Verdict
 from mpreg_core.units import NEVER_NS
-from mpreg_node.kernel.bindings import Part
+from mpreg_node.kernel.bindings import StrategyBinding
 from mpreg_recorder.reachability import Accusation, Silence
 
 LATENCY_NS = 1_000_000
@@ -31,7 +31,7 @@ SEVERITY = ("alive", "suspect", "failed")
 class PoolModel:
     """The model of one pool. `accusations` has whom it suspected or declared failed."""
 
-    def __init__(self, part: Part, stack: Any, silences: Mapping[NodeId, Sequence[Silence]]) -> None:
+    def __init__(self, part: StrategyBinding, stack: Any, silences: Mapping[NodeId, Sequence[Silence]]) -> None:
         self._part = part
         self._stack = stack
         self._silences = silences

@@ -106,14 +106,14 @@ class StateProxy(PartProxy):
         super().__init__(log, target, "state/")
         self.__dict__["_on_end"] = on_end
 
-    life = property(attrgetter("_target.life"))  # read for each command of a program
+    phase = property(attrgetter("_target.phase"))  # read for each command of a program
 
     def __setattr__(self, name: str, value: Any) -> None:
         if name in CLOCKS:
             setattr(self._target, name, value)
             self._input_log.insert((SET, self._input_log.now_ns, CLOCKS[name], value))
             return
-        is_end = name == "life" and self._target.life != value
+        is_end = name == "phase" and self._target.phase != value
         super().__setattr__(name, value)
         if is_end:
             self._on_end()
@@ -151,9 +151,9 @@ class NodeProxy:
         return refused
 
     @property
-    def brought(self) -> Mapping[str, Any]:
+    def plugin_features(self) -> Mapping[str, Any]:
         """The features of plugins, by name."""
-        return PartsProxy(self._input_log, self._core.brought, "brought/")
+        return PartsProxy(self._input_log, self._core.plugin_features, "plugin_features/")
 
 
 def unwrap(part: Any) -> Any:

@@ -36,7 +36,7 @@ def core_with(
 
     def make(settings: NodeSettings, parts_of: PartsOf) -> NodeCore:
         core = make_core(settings, parts_of)
-        core.bring(features, _plugins().find)
+        core.add_plugin_features(features, _plugins().find)
         return core
 
     return make

@@ -6,7 +6,7 @@ from msgspec import msgpack
 from real_nodes import port_of
 
 from mpreg_client import Client, sync
-from mpreg_node.kernel.bindings import Remembered, decode_remembered
+from mpreg_node.kernel.bindings import PersistentState, decode_remembered
 
 pytestmark = pytest.mark.anyio
 
@@ -16,8 +16,8 @@ pytestmark = pytest.mark.anyio
     [
         ([3, []], "pool"),
         ([3, [], {}, [], True], "federation"),
-        (Remembered(3), None),
-        (Remembered(3, data_scope="pool"), "pool"),
+        (PersistentState(3), None),
+        (PersistentState(3, data_scope="pool"), "pool"),
     ],
 )
 def test_the_journal_of_an_earlier_release_implies_its_default(record, scope):

@@ -318,7 +318,7 @@ async def test_only_an_ephemeral_key_is_renewed(node):
     async with node("g", "global", "us") as g:
         await g.state.put("for a time", 1, if_absent=True, ttl=60)
         await g.state.put("for a life", 1, if_absent=True, ephemeral=True)
-        assert [entry.key for entry in g._core.brought["locks"].leases.mine()] == ["for a life"]
+        assert [entry.key for entry in g._core.plugin_features["locks"].leases.mine()] == ["for a life"]
 
 
 async def test_a_node_without_a_hub_says_at_once_that_no_cluster_can_register(node):
@@ -544,5 +544,5 @@ async def test_a_lock_is_renewed_in_time_also_if_its_answer_came_late(node, monk
         monkeypatch.setattr(g.keys.decided, "act", act_slowly)
         asked_ns = clock.now_ns()
         await g.state.put("lock", 1, if_absent=True, ephemeral=True)
-        (mine,) = g._core.brought["locks"].leases._mine.values()
+        (mine,) = g._core.plugin_features["locks"].leases._mine.values()
         assert mine.renew_ns - asked_ns - RENEW_NS < 0.5 * NS_PER_S

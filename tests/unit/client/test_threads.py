@@ -6,7 +6,7 @@ from errno import EAGAIN
 import anyio
 import pytest
 
-from mpreg_node.storage.threads import Threads
+from mpreg_node.storage.threads import DiskThreads
 
 pytestmark = pytest.mark.anyio
 
@@ -19,7 +19,7 @@ async def test_calls_share_a_thread_if_they_come_one_after_the_other_and_tell_wh
         if fails:
             raise OSError("the disk is full")
 
-    async with anyio.create_task_group() as tasks, Threads(tasks) as threads:
+    async with anyio.create_task_group() as tasks, DiskThreads(tasks) as threads:
 
         def then(error: Exception | None) -> None:
             assert threading.current_thread() not in used
@@ -39,7 +39,7 @@ async def test_calls_share_a_thread_if_they_come_one_after_the_other_and_tell_wh
 async def test_a_call_that_blocks_holds_up_no_other_one_and_the_end_waits_for_both() -> None:
     second_ran, ended = threading.Event(), list[str]()
     with anyio.CancelScope() as scope:
-        async with anyio.create_task_group() as tasks, Threads(tasks) as threads:
+        async with anyio.create_task_group() as tasks, DiskThreads(tasks) as threads:
             threads.call(lambda error: ended.append("first"), second_ran.wait, 10)
             threads.call(lambda error: ended.append("second"), second_ran.set)
             scope.cancel()
@@ -49,7 +49,7 @@ async def test_a_call_that_blocks_holds_up_no_other_one_and_the_end_waits_for_bo
 
 async def test_an_error_in_what_follows_a_call_ends_the_tasks() -> None:
     async def run() -> None:
-        async with anyio.create_task_group() as tasks, Threads(tasks) as threads:
+        async with anyio.create_task_group() as tasks, DiskThreads(tasks) as threads:
             threads.call(lambda error: {}["a bug"], int)
             await anyio.sleep_forever()
 
@@ -63,7 +63,7 @@ async def test_if_no_more_threads_may_begin_whoever_calls_hears_of_it(monkeypatc
         raise RuntimeError("can't start new thread")
 
     errors = list[Exception | None]()
-    async with anyio.create_task_group() as tasks, Threads(tasks) as threads:
+    async with anyio.create_task_group() as tasks, DiskThreads(tasks) as threads:
         with monkeypatch.context() as full:
             full.setattr(threading.Thread, "start", start)
             threads.call(errors.append, int)

@@ -123,10 +123,10 @@ def test_a_full_hub_names_those_that_have_room_and_a_wrong_one_those_that_fit(wo
 
 
 def test_a_draining_hub_takes_nobody_new_in_and_keeps_who_is_there(world, monkeypatch):
-    monkeypatch.setattr(world.nodes["l-us-2"].core.state, "life", "draining")
+    monkeypatch.setattr(world.nodes["l-us-2"].core.state, "phase", "draining")
     _, refused = answer(world, "l-us-2", hello(newcomer(world)))
     assert (refused.code, refused.reason) == ("draining", "l-us-2 is draining")
-    monkeypatch.setattr(world.nodes["l-us-1"].core.state, "life", "draining")
+    monkeypatch.setattr(world.nodes["l-us-1"].core.state, "phase", "draining")
     assert isinstance(answer(world, "l-us-1", hello(world.nodes["c1"].core.state.own_record("local")))[1], Welcome)
 
 
@@ -172,7 +172,7 @@ def test_a_welcome_has_fewer_members_if_their_tags_would_not_fit_into_a_frame(wo
 
 
 def test_a_pool_that_has_all_the_members_it_can_have_refuses_the_next(world, monkeypatch):
-    for module in ("table", "admission"):
+    for module in ("member_table", "admission"):
         monkeypatch.setattr(f"mpreg_node.kernel.{module}.MEMBERS_PER_POOL_MAX", 1)
     _, refused = answer(world, "l-us-2", hello(newcomer(world)))
     assert refused.code == "full"
@@ -199,7 +199,7 @@ def test_who_holds_an_id_is_asked_if_no_detector_here_can_judge_it(world, monkey
     core, asked = world.nodes["l-us-1"].core, []
     stack = core.state.stack_of("local")
     monkeypatch.setattr(stack, "refused", {("c1", family): "another version"})
-    monkeypatch.setattr(core.twins, "_ask", lambda held, unanswered, _: asked.append((held.id, unanswered)))
+    monkeypatch.setattr(core.id_conflicts, "_ask", lambda held, unanswered, _: asked.append((held.id, unanswered)))
     answer(world, "l-us-1", hello(replace(newcomer(world, "c1"), address=ELSEWHERE)))
     assert [id for id, _ in asked] == (["c1"] if family == "failure_detector" else [])
     for _, unanswered in asked:

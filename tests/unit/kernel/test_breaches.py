@@ -28,7 +28,7 @@ from mpreg_node.features.requests.frames import ReplyFrame, RequestFrame
 from mpreg_node.features.requests.requests import RETRY_AFTER_MS_MAX, RETRY_AFTER_MS_MIN
 from mpreg_node.kernel.actions import Transmit
 from mpreg_node.kernel.frames import Goodbye, Welcome
-from mpreg_node.kernel.strategy_runner import Hosted
+from mpreg_node.kernel.strategy_runner import StrategyRunner
 from mpreg_node.wire.channels import CONTROL_CHANNEL
 
 REQUESTS = MessageDecoder((RequestFrame, ReplyFrame))
@@ -152,7 +152,7 @@ def test_core_hears_its_own_messages_by_stream_only(fed):
     core.on_frames(fed.world.now_ns, "membership", Endpoint("x", 1), [frame], "stream")
     assert pool.table.member("r-us").status == "left"
     spread = []
-    fed.world.command("g", lambda core: spread.append(core.brought["operations"].spread.measure()))
+    fed.world.command("g", lambda core: spread.append(core.plugin_features["operations"].spread.measure()))
     fed.world.run(1)
     measured = [o.event.reached for o in fed.world.nodes["g"].events if isinstance(o.event, SpreadMeasured)]
     assert max(measured) == spread[0][1] > 0
@@ -357,7 +357,7 @@ def test_a_machine_is_told_the_name_of_its_federation(fed):
             contexts.append(context)
             return create(context)
 
-        Hosted(stack, dataclasses.replace(hosted.part, create=create))
+        StrategyRunner(stack, dataclasses.replace(hosted.part, create=create))
     assert [context.federation for context in contexts] == [node.state.settings.federation] * 4
 
 

@@ -50,10 +50,10 @@ def test_only_a_node_that_drains_can_resume(fed, life):
     node = fed.world.nodes["c-us-1-1"]
     act = {"ready": lambda now_ns: [], "draining": node.core.drain, "stopped": node.core.leave}[life]
     fed.world._do(node, act(fed.world.now_ns))
-    assert node.core.state.life == life
+    assert node.core.state.phase == life
     before = node.core.state.incarnation
     fed.world._do(node, node.core.resume(fed.world.now_ns))
-    assert node.core.state.life == ("stopped" if life == "stopped" else "ready")
+    assert node.core.state.phase == ("stopped" if life == "stopped" else "ready")
     assert node.core.state.incarnation == before + (life == "draining"), "the others hear of it"
 
 
@@ -63,7 +63,7 @@ def test_a_node_that_lost_its_hub_while_it_drained_looks_for_another_one_first(f
     fed.world.crash("l-us-1")
     fed.world.run_until(lambda: not node.core.uplink.attached(), 10)
     fed.world._do(node, node.core.resume(fed.world.now_ns))
-    assert node.core.state.life == "joining"
+    assert node.core.state.phase == "joining"
 
 
 def test_what_a_restart_needs_is_written_as_soon_as_a_node_has_its_place(federation):

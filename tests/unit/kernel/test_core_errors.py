@@ -98,7 +98,7 @@ def test_a_frame_that_finds_a_bug_is_dropped_and_the_bug_is_told(fed, monkeypatc
     fed.world._do(node, node.core.on_frames(fed.world.now_ns, "membership", Endpoint("r-us", 9), frames))
     (failed,) = core_failures(fed, "g")
     assert (failed.work, failed.cause) == ("a frame on the membership port", "sent from r-us:9")
-    assert failed.error.startswith("KeyError: 'a bug' (node/test_core_errors.py:")
+    assert failed.error.startswith("KeyError: 'a bug' (kernel/test_core_errors.py:")
     assert node.core.state.counters["mpreg_core_errors_total", ()] == 3
 
 

@@ -33,7 +33,7 @@ def test_all_pools_of_three_tiers_are_complete_soon(federation):
     assert pools["r-eu"] == ["global", "regional:eu"]
     assert pools["l-us-1"] == ["local:l-us-1", "regional:us"]
     assert pools["c-us-1-1"] == ["local:l-us-1"]
-    assert all(node.core.state.life == "ready" for node in fed.world.nodes.values())
+    assert all(node.core.state.phase == "ready" for node in fed.world.nodes.values())
 
 
 def test_pools_are_complete_whatever_the_order_of_starts_and_under_loss(federation):
@@ -117,7 +117,7 @@ def test_a_node_that_stops_looks_for_no_other_hub(federation):
     fed.world._do(leaving, leaving.core.leave(fed.world.now_ns))
     fed.world.leave("r-us")
     fed.world.run(30)
-    assert leaving.core.state.life == "stopped"
+    assert leaving.core.state.phase == "stopped"
     assert not events_of(leaving, JoinRefused)
 
 
@@ -185,23 +185,23 @@ def test_of_two_nodes_with_one_id_the_younger_steps_aside_when_two_halves_meet(f
     fed.world.network.partition(["c-us-1-1", "c-us-1-2"])
     fed.world.run(10)
     younger = fed.world.add(older.settings, fed.parts_of, host="twin")
-    assert fed.world.run_until(lambda: younger.core.state.life == "ready", 10) < 5
+    assert fed.world.run_until(lambda: younger.core.state.phase == "ready", 10) < 5
     fed.world.network.heal()
     hub = fed.world.nodes["l-us-1"].core.state.stacks["local:l-us-1"]
 
     def only_the_older():
-        return younger.core.state.life == "joining" and hub.table.member("c-us-1-1").address.host == "c-us-1-1"
+        return younger.core.state.phase == "joining" and hub.table.member("c-us-1-1").address.host == "c-us-1-1"
 
     assert fed.world.run_until(only_the_older, 30) < 20
     fed.world.run(10)
     assert only_the_older()
-    assert older.core.state.life == "ready"
+    assert older.core.state.phase == "ready"
     assert hub.table.member("c-us-1-1").status == "alive"
     (conflict,) = [event for event in events_of(younger, NameConflict) if event.ours]
     assert (conflict.kept, conflict.refused) == ("c-us-1-1:2", "twin:2")
     assert "id_in_use: c-us-1-1 is alive at c-us-1-1:2" in younger.core.joining.refusal
     fed.world.crash("c-us-1-1")
-    assert fed.world.run_until(lambda: younger.core.state.life == "ready", 30) < 20, "the id is free again"
+    assert fed.world.run_until(lambda: younger.core.state.phase == "ready", 30) < 20, "the id is free again"
 
 
 def test_no_node_steps_aside_for_a_record_alone(federation):

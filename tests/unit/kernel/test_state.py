@@ -124,5 +124,5 @@ def test_a_review_is_brought_forward_and_never_put_off(fed):
 )
 def test_a_node_that_drains_takes_nothing_new_and_finishes_bodies_until_it_stops(fed, life, new, part_of_an_open_body):
     state = fed.world.nodes["g"].core.state
-    state.life = life
+    state.phase = life
     assert (state.refuses("pay"), state.refuses(f"{PARTS}pay")) == (new, part_of_an_open_body)

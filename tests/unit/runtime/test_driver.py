@@ -13,12 +13,12 @@ from mpreg_core.errors import InvalidInputError, TransportError, UnavailableErro
 from mpreg_core.names import Endpoint
 from mpreg_core.units import NS_PER_S
 from mpreg_node.kernel.actions import Abandon, CheckHealth, Invoke, Transmit, WriteRecord
-from mpreg_node.kernel.context import CoreErrors
+from mpreg_node.kernel.core_errors import CoreErrors
 from mpreg_node.runtime import clock
 from mpreg_node.runtime.callers import Callers
 from mpreg_node.runtime.driver import Driver
-from mpreg_node.storage import journal as module
-from mpreg_node.storage.journal import Journal
+from mpreg_node.storage import group_commit as module
+from mpreg_node.storage.group_commit import JournalWriter
 
 pytestmark = pytest.mark.anyio
 PEER, OTHER = Endpoint("peer", 1), Endpoint("other", 1)
@@ -44,7 +44,7 @@ class Core:
     """A node that has nothing to do for an hour."""
 
     def __init__(self):
-        self.itself, self.state = self, SimpleNamespace(life="ready", id="a", system_offset_ns=0, lag_ns=0)
+        self.itself, self.state = self, SimpleNamespace(phase="ready", id="a", system_offset_ns=0, lag_ns=0)
         self.state.core_errors = CoreErrors(self.state)
         self.deadline = clock.now_ns() + 3600 * NS_PER_S
         self.woken = anyio.Event()
@@ -69,7 +69,7 @@ async def test_the_node_acts_in_its_time_though_nothing_happens():
         return []
 
     core.start = start
-    driver = Driver(lambda bound: core, Quiet(), Journal(None), lambda occurrence: None)
+    driver = Driver(lambda bound: core, Quiet(), JournalWriter(None), lambda occurrence: None)
     async with anyio.create_task_group() as tasks:
         await tasks.start(driver.run, {})
         with anyio.fail_after(5):
@@ -80,7 +80,7 @@ async def test_the_node_acts_in_its_time_though_nothing_happens():
 @pytest.mark.parametrize("after_ns", [0, NS_PER_S // 20])
 async def test_a_timer_that_is_set_while_the_node_sleeps_for_longer_ends_in_its_time(after_ns):
     core = Core()
-    driver = Driver(lambda bound: core, Quiet(), Journal(None), lambda occurrence: None)
+    driver = Driver(lambda bound: core, Quiet(), JournalWriter(None), lambda occurrence: None)
     async with anyio.create_task_group() as tasks:
         await tasks.start(driver.run, {})
         await anyio.wait_all_tasks_blocked()
@@ -95,11 +95,11 @@ async def test_a_timer_that_is_set_while_the_node_sleeps_for_longer_ends_in_its_
 
 async def test_the_node_is_asked_for_its_deadline_once_in_a_turn_and_never_after_its_end():
     core, asked = Core(), []
-    driver = Driver(lambda bound: core, Quiet(), Journal(None), lambda occurrence: None)
+    driver = Driver(lambda bound: core, Quiet(), JournalWriter(None), lambda occurrence: None)
     async with anyio.create_task_group() as tasks:
         await tasks.start(driver.run, {})
         await anyio.wait_all_tasks_blocked()
-        core.next_deadline = lambda: asked.append(core.state.life) or core.deadline
+        core.next_deadline = lambda: asked.append(core.state.phase) or core.deadline
         for turns in (1, 2):
             for _ in range(10):
                 driver.carry_out([])
@@ -114,7 +114,7 @@ async def test_the_node_is_asked_for_its_deadline_once_in_a_turn_and_never_after
 async def test_a_node_that_always_has_something_to_do_leaves_others_their_turn():
     core = Core()
     core.deadline, core.on_deadline = 0, lambda now_ns: []
-    driver = Driver(lambda bound: core, Quiet(), Journal(None), lambda occurrence: None)
+    driver = Driver(lambda bound: core, Quiet(), JournalWriter(None), lambda occurrence: None)
     async with anyio.create_task_group() as tasks:
         await tasks.start(driver.run, {})
         for _ in range(10):
@@ -137,7 +137,7 @@ async def test_a_journal_that_refused_a_record_is_written_anew_and_the_node_says
         return []
 
     core.on_persisted = on_persisted
-    journal = Journal(tmp_path)
+    journal = JournalWriter(tmp_path)
     journal.load()
     driver = Driver(lambda bound: core, Quiet(), journal, lambda shown: done.append(shown.event))
     async with anyio.create_task_group() as tasks:
@@ -202,7 +202,7 @@ async def running(events, journal=None):
     driver = Driver(
         lambda bound: Told(),
         Line(events),
-        journal or Journal(None),
+        journal or JournalWriter(None),
         lambda shown: events.append(shown.event),
         callers=Callers(mpreg_callers()),
     )
@@ -226,7 +226,7 @@ async def test_the_node_learns_what_the_transport_reports_and_traffic_is_counted
         ("on_frames", "gossip", PEER, [b"one"], "datagram", None),
     ]
     many = [b"%02d" % number for number in range(40)]
-    early, events = Driver(lambda bound: Told(), Quiet(), Journal(None), None), []
+    early, events = Driver(lambda bound: Told(), Quiet(), JournalWriter(None), None), []
     async with running(events) as driver:
         for name, *what in reports:
             getattr(early, name)(*what)  # before the node is there, nobody listens
@@ -328,7 +328,7 @@ async def test_an_action_or_an_observer_that_raises_keeps_neither_the_node_nor_t
     core, line = Told(), Line([])
     core.state.core_errors.add = lambda work, error: bugs.append((work, type(error)))
     line.cast = lambda to, plane, frame: frame.index(b"a")
-    driver = Driver(lambda bound: core, line, Journal(None), show)
+    driver = Driver(lambda bound: core, line, JournalWriter(None), show)
     occurrences = [occurrence(number) for number in (0, 1)]
     async with anyio.create_task_group() as tasks:
         await tasks.start(driver.run, {})
@@ -438,11 +438,11 @@ async def test_the_node_hears_of_a_frame_that_found_no_room(monkeypatch):
 
 
 async def test_a_node_that_is_cancelled_still_writes_what_waits_for_the_disk(tmp_path):
-    journal = Journal(tmp_path)
+    journal = JournalWriter(tmp_path)
     journal.load()
     async with running([], journal) as driver:
         driver.carry_out([WriteRecord("state", 1, b"record", False)])
-    assert Journal(tmp_path).load() == {"state": (b"record",)}
+    assert JournalWriter(tmp_path).load() == {"state": (b"record",)}
 
 
 @pytest.mark.parametrize(("step_s", "lag_s"), [(5, 5 - 0.01), (0, 0)])

@@ -63,7 +63,7 @@ class Picture:
             if self._states.get(name) != state:
                 self._states[name] = state
                 self._changes.append((now_s, name, *state))
-        operations = None if core is None else core.brought.get("operations")
+        operations = None if core is None else core.plugin_features.get("operations")
         views = [] if operations is None else to_builtins(operations.views())
         found = [{**view, "since": round(view["since"] - begun_s, 1)} for view in views]
         if not self._findings or self._findings[-1][1] != found:

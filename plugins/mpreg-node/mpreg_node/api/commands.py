@@ -23,11 +23,11 @@ from mpreg_core.errors import (
 )
 from mpreg_core.ids import NodeId, PoolTier
 from mpreg_core.units import ns, seconds
-from mpreg_node.features.journaled_store import STATE_JOURNAL
 from mpreg_node.features.node_core import NodeCore
 from mpreg_node.features.requests.pending import Outcome
 from mpreg_node.features.state.decisions import DecisionMade
 from mpreg_node.runtime.driver import Answer, Driver
+from mpreg_node.storage.journaled_store import STATE_JOURNAL
 
 DURABLE_TIMEOUT_S = 10.0
 
@@ -116,7 +116,7 @@ class Commands:
                 message = f"the disk takes no writes: {failure}; retry when it takes them again"
                 raise UnavailableError(message, where=core.state.id)
             result = change(core)
-            keeping = (core.replication if journal == STATE_JOURNAL else core.clusters).keeping
+            keeping = (core.replication if journal == STATE_JOURNAL else core.clusters).journaled
             keeping.when_durable(partial(answer, result))
 
         return await self.durable(self._driver.perform(write), timeout_s)

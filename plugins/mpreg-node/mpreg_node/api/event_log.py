@@ -33,7 +33,7 @@ from mpreg_core.contracts.events import (
 from mpreg_core.ids import NodeId
 from mpreg_core.names import INTERNAL
 from mpreg_core.units import NS_PER_S
-from mpreg_node.kernel.context import Seldom
+from mpreg_node.kernel.throttle import EventThrottle
 
 _log = getLogger("mpreg.node")
 _discovery = getLogger("mpreg.discovery")
@@ -47,7 +47,7 @@ ILL_EVERY_NS = 86_400 * NS_PER_S
 Line = tuple[int, str]
 
 
-class Narrator:
+class EventLogger:
     """Logs the occurrences of one node that people want to read.
 
     Each line has the fields `event`, `node` and `pool`. `event` is the name of the event's class, which stays the same.
@@ -55,7 +55,7 @@ class Narrator:
 
     def __init__(self, node: NodeId = "") -> None:
         self._node = node
-        self._drops, self._failures = Seldom(DROPS_EVERY_NS), Seldom()
+        self._drops, self._failures = EventThrottle(DROPS_EVERY_NS), EventThrottle()
         self._health: dict[str, tuple[Health, int]] = {}  # check -> its status when it was told last, and when
 
     def tell(self, occurrence: Occurrence, last_error: BaseException | None = None) -> None:

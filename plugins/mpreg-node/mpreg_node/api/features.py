@@ -23,7 +23,7 @@ def open_features(node: RunningNode, driver: Driver, specs: Iterable[AnyFeatureS
         lambda: (node.plan, node.waits), driver.transport,
     )  # fmt: skip
     for spec in specs:
-        feature, node.features[spec.name] = driver.core.brought.get(spec.name), None
+        feature, node.features[spec.name] = driver.core.plugin_features.get(spec.name), None
         if feature is not None:
             try:
                 node.features[spec.name] = spec.api(feature, access)

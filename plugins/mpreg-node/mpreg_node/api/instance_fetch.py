@@ -22,7 +22,7 @@ from mpreg_core.names import Name
 from mpreg_core.units import MIB, NS_PER_MS, NS_PER_S
 from mpreg_node.api.commands import Commands
 from mpreg_node.api.discovery import instances_here, lost_here, named, samples, through
-from mpreg_node.features.bounded_cache import Memory
+from mpreg_node.features.bounded_cache import BoundedCache
 from mpreg_node.features.node_core import NodeCore
 from mpreg_node.features.registry.directory import Offer
 from mpreg_node.features.tables import has_tables
@@ -82,14 +82,14 @@ class Cached(Struct):
     answer: Gathered | None = None
 
 
-class Gathering:
+class InstanceFetcher:
     """Asks other nodes, and answers them."""
 
     def __init__(self, core: NodeCore, commands: Commands) -> None:
         self._core = core
         self._commands = commands
         self._cache: OrderedDict[tuple[NodeId, GatherCall], Cached] = OrderedDict()
-        self._answers: Memory[str, bytes] = Memory(CACHED_MAX, PARTS_BYTES_MAX)
+        self._answers: BoundedCache[str, bytes] = BoundedCache(CACHED_MAX, PARTS_BYTES_MAX)
         self._numbers = 0
 
     async def gather(self, call: GatherCall) -> Gathered:

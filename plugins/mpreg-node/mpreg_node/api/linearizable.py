@@ -55,7 +55,7 @@ class StateCall(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True):
     to_keeper: bool = False
 
 
-class Decided:
+class LinearizableAccess:
     """What one node has decided, or decides for others. `feature` gives what a distribution brought."""
 
     def __init__(self, driver: Driver, commands: Commands, feature: Callable[[str], Any]) -> None:

@@ -18,7 +18,7 @@ from mpreg_core.ids import Plane
 from mpreg_core.names import Endpoint
 from mpreg_core.sockets import running_asyncio_loop
 from mpreg_core.units import ns
-from mpreg_node.api.event_log import LINES, Narrator
+from mpreg_node.api.event_log import LINES, EventLogger
 from mpreg_node.api.event_streams import Broadcast
 from mpreg_node.api.features import open_features
 from mpreg_node.api.internal_services import handlers
@@ -87,7 +87,7 @@ class Node:
         self._exit = Leaving()
         self._events: Broadcast = Broadcast()
         self._serving = anyio.CancelScope()  # if it is cancelled, the services start anew
-        self._narrator = Narrator(config.node.id)
+        self._narrator = EventLogger(config.node.id)
         self._node: RunningNode | None = None
         self.endpoints: Mapping[Plane, Endpoint] = {}
         self.served: dict[str, Endpoint] = {}
@@ -97,7 +97,7 @@ class Node:
     @property
     def departed(self) -> bool:
         """True once the node has announced that it leaves."""
-        return self.driver is not None and self.driver.core.state.life == "stopped"
+        return self.driver is not None and self.driver.core.state.phase == "stopped"
 
     async def __aenter__(self) -> RunningNode:
         await self._exit.__aenter__()

@@ -21,12 +21,12 @@ from mpreg_core.errors import (
 )
 from mpreg_core.ids import ClusterId, NodeId
 from mpreg_node.api.commands import Commands
-from mpreg_node.api.instance_fetch import GatherCall, Gathering
-from mpreg_node.features.journaled_store import CLUSTERS_JOURNAL
+from mpreg_node.api.instance_fetch import GatherCall, InstanceFetcher
 from mpreg_node.features.node_core import NodeCore
 from mpreg_node.features.registry.rows import SERVICE, decode_groups
 from mpreg_node.features.tables import has_tables
 from mpreg_node.runtime.driver import Driver
+from mpreg_node.storage.journaled_store import CLUSTERS_JOURNAL
 
 T = TypeVar("T")
 
@@ -42,7 +42,7 @@ REPLICATED_S = 0.25
 class Registrations:
     """The methods of `NodeApi` for registered clusters. A call that another hub has passed on is not `passed` again."""
 
-    def __init__(self, driver: Driver, commands: Commands, gathering: Gathering) -> None:
+    def __init__(self, driver: Driver, commands: Commands, gathering: InstanceFetcher) -> None:
         self._driver = driver
         self._core = driver.core.itself
         self._commands = commands
@@ -143,7 +143,7 @@ class Registrations:
         return beating
 
     def _borrowers(self, cluster: ClusterId) -> list[NodeId]:
-        return self._core.lending.borrowers(cluster) if self._core.state.draining else []
+        return self._core.handoff.borrowers(cluster) if self._core.state.draining else []
 
     async def _tell(self, nodes: list[NodeId], call: ClustersCall) -> bool:
         """True if one of the nodes did it. The successor of a hub that fails begins a time to live anew."""

@@ -64,7 +64,7 @@ from mpreg_node.api.commands import Commands
 from mpreg_node.api.discovery import caller_of, discover_here
 from mpreg_node.api.event_ring import MEASUREMENTS, EventRing
 from mpreg_node.api.event_streams import Broadcast
-from mpreg_node.api.instance_fetch import GatherCall, Gathered, Gathering
+from mpreg_node.api.instance_fetch import GatherCall, Gathered, InstanceFetcher
 from mpreg_node.api.registration import Registrations
 from mpreg_node.api.shutdown import remaining
 from mpreg_node.api.state import Keys
@@ -117,7 +117,7 @@ class RunningNode(Federation, NodeApi):
         self._tls = plan.tls
         self._traces = traces
         self.commands = Commands(driver)
-        self.gathering = Gathering(self._core, self.commands)
+        self.gathering = InstanceFetcher(self._core, self.commands)
         self.registrations = Registrations(driver, self.commands, self.gathering)
         self._events = events
         self.subscriptions = Subscriptions()

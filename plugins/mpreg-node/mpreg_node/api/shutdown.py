@@ -27,12 +27,12 @@ def remaining(driver: Driver) -> Remaining:
     core = driver.core
     state, tier = core.state, core.state.settings.tier
     others = [hub for hub in core.joining.book.in_pools().values() if hub.tier == tier and hub.is_usable]
-    lending = core.lending.under_way()
+    lending = core.handoff.under_way()
     return Remaining(
         requests=max(0, driver.under_way - len(lending)),
         clients=len(core.clients),
         nodes=[member.id for member in children(state)] if others else [],
-        clusters=[*lending, *(cluster.id for cluster in core.lending.left())],
+        clusters=[*lending, *(cluster.id for cluster in core.handoff.left())],
         leads=[stack.pool for stack in state.lowest_first() if _could_hand_over(stack)],
     )
 
@@ -57,7 +57,7 @@ async def finish(driver: Driver, within_s: float) -> None:
         busy_at = anyio.current_time()
         while (
             driver.under_way
-            or not core.lending.is_over()
+            or not core.handoff.is_over()
             or (len(core.clients) and anyio.current_time() - busy_at < QUIET_S)
         ):
             if driver.under_way:
@@ -70,7 +70,7 @@ async def finish(driver: Driver, within_s: float) -> None:
 
 def is_busy(driver: Driver) -> bool:
     """True while requests run, or clusters are on their way to another hub."""
-    return driver.under_way > 0 or not driver.core.lending.is_over()
+    return driver.under_way > 0 or not driver.core.handoff.is_over()
 
 
 async def leave(driver: Driver) -> None:
@@ -79,7 +79,7 @@ async def leave(driver: Driver) -> None:
     For at most `STAY_S` the node still votes, so that the pool's voters can go on without it.
     """
     core = driver.core
-    if core.state.life == "stopped":  # it has said so
+    if core.state.phase == "stopped":  # it has said so
         return
     driver.carry_out(core.leave(clock.now_ns()))
     if not core.may_stop():

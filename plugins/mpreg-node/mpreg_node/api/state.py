@@ -28,14 +28,14 @@ from mpreg_core.api.state import (
 from mpreg_core.errors import InvalidInputError, NotFoundError
 from mpreg_core.ids import PoolId
 from mpreg_node.api.commands import Commands
-from mpreg_node.api.linearizable import Decided, StateCall
+from mpreg_node.api.linearizable import LinearizableAccess, StateCall
 from mpreg_node.api.watch_catchup import CatchUp, Span
 from mpreg_node.api.watches import Watchers
 from mpreg_node.crdt.store import ABSENT
-from mpreg_node.features.journaled_store import STATE_JOURNAL
 from mpreg_node.features.node_core import NodeCore
 from mpreg_node.features.spec import LOCKS
 from mpreg_node.runtime.driver import Driver
+from mpreg_node.storage.journaled_store import STATE_JOURNAL
 
 _NUMBERS = (int, float)
 
@@ -53,7 +53,7 @@ class Keys(KeyValueBase, StateApi):
         self._core = driver.core.itself
         self.catching_up = CatchUp(driver, commands)
         self.watchers = Watchers(driver.core.itself, self.catching_up)
-        self.decided = Decided(driver, commands, feature)
+        self.decided = LinearizableAccess(driver, commands, feature)
         self._feature = feature
 
     @property

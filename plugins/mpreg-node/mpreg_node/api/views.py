@@ -59,7 +59,7 @@ class NodeViews:
             incarnation=state.incarnation,
             uptime_seconds=round(seconds(clock.now_ns() - self._started_ns), 3),
             version=settings.version,
-            state=state.life,
+            state=state.phase,
             federation=settings.federation,
             coordinates=settings.coordinates,
             routing=str(Endpoint(settings.address.host, settings.address.routing)),
@@ -87,7 +87,7 @@ class NodeViews:
         )
 
     def ready(self) -> bool:
-        return self._state.life == "ready" and not self._core.uplink.is_stranded()
+        return self._state.phase == "ready" and not self._core.uplink.is_stranded()
 
     def members(self) -> Sequence[MemberView]:
         state = self._state

@@ -43,7 +43,7 @@ def observed_in(core: NodeCore, status: Status, now_ns: int) -> Observed:
         quorums={stack.pool: _quorum(core, stack) for stack in stacks},
         undecided={stack.pool: why for stack in stacks if (why := stack.undecided())},
         strangers=_strangers(stacks),
-        stopped={} if core.state.life == "stopped" else _stopped(stacks),  # by itself
+        stopped={} if core.state.phase == "stopped" else _stopped(stacks),  # by itself
         is_stranded=core.uplink.is_stranded(),
         cut_off=core.state.cut_off,
         alone=core.joining.alone(),
@@ -54,7 +54,7 @@ def observed_in(core: NodeCore, status: Status, now_ns: int) -> Observed:
         clock_ahead_s=core.clock.error_ms / MS_PER_S,
         clock_reference=core.clock.reference,
         has_majority_time=core.state.has_majority_time,
-        usage=[usage for feature in (core.replication, *core.brought.values()) for usage in feature.usage()],
+        usage=[usage for feature in (core.replication, *core.plugin_features.values()) for usage in feature.usage()],
     )
 
 
@@ -86,7 +86,7 @@ def counters(driver: Driver, tls: Certificates | None) -> Mapping[CounterKey, fl
     """The core's counters, and gauges of the driver."""
     core, state = driver.core.itself, driver.core.itself.state
     numbers: dict[CounterKey, float] = {**state.counters, **dict(driver.traffic.counters())}
-    for name, feature in core.brought.items():
+    for name, feature in core.plugin_features.items():
         state.core_errors.attempt(f"the figures of feature {name}", lambda it: numbers.update(it.gauges()), feature)
     numbers["mpreg_event_loop_lag_seconds", ()] = driver.lag_s
     numbers["mpreg_outbox_bytes", ()] = float(driver.outbox.waiting_bytes)

@@ -8,7 +8,7 @@ KeyT = TypeVar("KeyT")
 T = TypeVar("T")
 
 
-class Memory(Generic[KeyT, T]):
+class BoundedCache(Generic[KeyT, T]):
     """If there are more than `count_max` things, or if they take more than `bytes_max`, the oldest ones go first.
 
     Until `incomplete_until_ns`, something is missing that had to go before its time. `was_too_many` says whether

@@ -6,9 +6,9 @@ hub again soon without a drain, it stays away for longer each time: a hub that f
 """
 
 from mpreg_core.units import NEVER_NS, NS_PER_MS, NS_PER_S
-from mpreg_node.kernel.events import HomeLost, HubIsBack
+from mpreg_node.kernel.events import HomeLost, HubRecovered
 from mpreg_node.kernel.feature import Feature
-from mpreg_node.kernel.join import Joining
+from mpreg_node.kernel.join import Joiner
 from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_node.kernel.state import NodeState
 from mpreg_node.kernel.uplink import MOVED_NS, Uplink
@@ -29,10 +29,10 @@ CALM_NS = 300 * NS_PER_S
 """A home hub that has served the node for so long counts as steady again."""
 
 
-class Homing(Feature):
+class Failback(Feature):
     """When to ask the home hub for a place. Nothing at all at a node that is at home."""
 
-    def __init__(self, state: NodeState, uplink: Uplink, joining: Joining) -> None:
+    def __init__(self, state: NodeState, uplink: Uplink, joining: Joiner) -> None:
         self._state = state
         self._uplink = uplink
         self._joining = joining
@@ -40,13 +40,13 @@ class Homing(Feature):
         self._away_ns = 0  # how long to stay away when the home hub is lost next
         self._until_ns = 0
         self.timed = (self,)
-        self.events = {HomeLost: self._on_lost, HubIsBack: self._on_back}
+        self.events = {HomeLost: self._on_lost, HubRecovered: self._on_back}
 
     @property
     def due_ns(self) -> int:
         state = self._state
         is_guest = state.parent is not None and not self._uplink.at_home()
-        return self._due_ns if is_guest and state.settings.goes_home and state.life != "stopped" else NEVER_NS
+        return self._due_ns if is_guest and state.settings.goes_home and state.phase != "stopped" else NEVER_NS
 
     def on_deadline(self) -> None:
         """Ask the home hub, unless this node has no hub at all: then it asks everybody."""
@@ -63,7 +63,7 @@ class Homing(Feature):
         self._due_ns = max(self._until_ns, self._state.now_ns + PROBE_NS)
         self._away_ns = min(max(2 * self._away_ns, AWAY_NS), AWAY_MAX_NS)
 
-    def _on_back(self, _: PoolStack, event: HubIsBack) -> None:
+    def _on_back(self, _: PoolStack, event: HubRecovered) -> None:
         """If it is the home hub, ask it as soon as it takes in guests of others."""
         if event.before.hub == self._state.home_hub:
             spread_ns = min(event.before.children * CHILD_NS, PROBE_NS)

@@ -20,8 +20,8 @@ from mpreg_node.kernel.item_store import make_item
 from mpreg_node.kernel.known_hubs import hubs_in
 from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_node.kernel.state import NodeState
-from mpreg_node.kernel.topics import Own, Topic, Version
-from mpreg_node.kernel.unverified_quota import Room
+from mpreg_node.kernel.topics import OwnRecord, Topic, Version
+from mpreg_node.kernel.unverified_quota import TopicQuota
 from mpreg_node.wire.hub_summary import (
     WORD_MAX,
     HubSummary,
@@ -46,7 +46,7 @@ VIEW_REFRESH_NS = 5 * NS_PER_S
 UNSEEN_NS = 30 * NS_PER_S
 """After a move, a hub hears of all hubs in its new pool within this time. Then it takes back what it said of others."""
 
-HUBS_ROOM = Room(UNHEARD_HUBS_BYTES_MAX, is_for_members=False)
+HUBS_ROOM = TopicQuota(UNHEARD_HUBS_BYTES_MAX, is_for_members=False)
 
 
 class Services(Protocol):
@@ -71,7 +71,7 @@ class Hierarchy(Feature):
         self._told: HubSummary | None = None
         self._views_ns = 0
         self._refresh_ns = 0
-        own = Own(lambda item: self._read(item).version[:2], lambda _: self._version(), self._refute, HUBS_ROOM)
+        own = OwnRecord(lambda item: self._read(item).version[:2], lambda _: self._version(), self._refute, HUBS_ROOM)
         self.items = {HUB: Topic(self._on_item, self._is_news, own)}
         self.timed = (self,)
 
@@ -179,7 +179,7 @@ class Hierarchy(Feature):
             for name in [hub.hub for hub in stack.summaries.values() if self._is_forgotten(stack, hub)]:
                 stack.items.remove(f"{HUB}/{name}")
                 del stack.summaries[name]
-                stack.unheard.forget(name)
+                stack.unverified.forget(name)
 
     def _is_forgotten(self, stack: PoolStack, hub: HubSummary) -> bool:
         """True if a hub is gone, is no member any more, and nobody has spoken of it for `REAP_AFTER_NS`."""

@@ -25,10 +25,10 @@ from mpreg_core.units import NEVER_NS, NS_PER_S
 from mpreg_node.features.probes.reachability import Reachability
 from mpreg_node.kernel.actions import Transmit
 from mpreg_node.kernel.admission import Admission
-from mpreg_node.kernel.events import MemberDoubted, MoveSeen, StrangerHeard, TwinSeen
+from mpreg_node.kernel.events import IdConflictSeen, MemberIdContested, MoveSeen, NonMemberSeen
 from mpreg_node.kernel.feature import CONTROL, Feature
 from mpreg_node.kernel.frames import NodeHere, Refused, WhoIsThere
-from mpreg_node.kernel.join import Joining
+from mpreg_node.kernel.join import Joiner
 from mpreg_node.kernel.member_table import listens_at
 from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_node.kernel.pools import Pools
@@ -49,7 +49,7 @@ NOBODY = ""
 own."""
 
 
-class Question(NamedTuple):
+class PendingQuery(NamedTuple):
     """`answered` says whether the answer of a node with this id is enough. If none is, `unanswered` is called."""
 
     id: str
@@ -58,7 +58,7 @@ class Question(NamedTuple):
     unanswered: Callable[[], object]
 
 
-class Twins(Feature):
+class NodeIdConflicts(Feature):
     """`_open` are the questions by their tokens, in the order of their time."""
 
     def __init__(
@@ -66,7 +66,7 @@ class Twins(Feature):
         state: NodeState,
         pools: Pools,
         uplink: Uplink,
-        joining: Joining,
+        joining: Joiner,
         admission: Admission,
         reachability: Reachability,
     ) -> None:
@@ -77,10 +77,10 @@ class Twins(Feature):
         self._joining = joining
         self._admission = admission
         self._encode = FrameEncoder(CONTROL_CHANNEL, NOBODY).encode
-        self._open: dict[int, Question] = {}
+        self._open: dict[int, PendingQuery] = {}
         self.timed = (self,)
-        self.events = {TwinSeen: self.on_seen, MemberDoubted: self.on_doubted, MoveSeen: self.on_moved}
-        self.events[StrangerHeard] = self.on_stranger
+        self.events = {IdConflictSeen: self.on_seen, MemberIdContested: self.on_doubted, MoveSeen: self.on_moved}
+        self.events[NonMemberSeen] = self.on_stranger
         self.frames = {
             CONTROL: {
                 WhoIsThere: lambda _, asker, question: self.on_question(asker, question),
@@ -88,11 +88,11 @@ class Twins(Feature):
             }
         }
 
-    def on_seen(self, _: PoolStack, event: TwinSeen) -> None:
+    def on_seen(self, _: PoolStack, event: IdConflictSeen) -> None:
         """A record gives this node's id to an older process."""
         self._ask(event.record, partial(self._state.announce, above=event.record.incarnation), self._gives_way)
 
-    def on_doubted(self, stack: PoolStack, event: MemberDoubted) -> None:
+    def on_doubted(self, stack: PoolStack, event: MemberIdContested) -> None:
         """If the member does not answer, it has failed."""
         held = event.member
         failed = Verdict(held.id, "failed", held.incarnation, "no_answer", self._state.id)
@@ -119,7 +119,7 @@ class Twins(Feature):
         is_older = record.started_ms < held.started_ms
         self._ask(record if is_older else held, (lambda: None) if is_older else take, answered)
 
-    def on_stranger(self, stack: PoolStack, event: StrangerHeard) -> None:
+    def on_stranger(self, stack: PoolStack, event: NonMemberSeen) -> None:
         """A node may be a member that this one has forgotten. Then it says that it is in the pool."""
 
         def answered(answer: NodeHere) -> bool:
@@ -142,7 +142,7 @@ class Twins(Feature):
     ) -> None:
         if len(self._open) < OPEN_MAX and all(question.id != node for question in self._open.values()):
             token = self._state.rng.getrandbits(63)
-            self._open[token] = Question(node, self._state.now_ns + ANSWER_NS, answered, unanswered)
+            self._open[token] = PendingQuery(node, self._state.now_ns + ANSWER_NS, answered, unanswered)
             self._send(at, WhoIsThere(token), "membership")
 
     def on_question(self, asker: Endpoint, question: WhoIsThere) -> None:
@@ -157,7 +157,7 @@ class Twins(Feature):
         self._state.check_owner(answer.member.id, answer.member)
         self._joining.on_here(answer)
         question = self._open.get(answer.token)
-        if question is None or answer.member.id != question.id or self._state.life == "stopped":
+        if question is None or answer.member.id != question.id or self._state.phase == "stopped":
             return
         if question.answered(answer):
             del self._open[answer.token]
@@ -172,7 +172,7 @@ class Twins(Feature):
         for token, question in list(self._open.items()):
             if question.due_ns <= self._state.now_ns:
                 del self._open[token]
-                if self._state.life != "stopped":
+                if self._state.phase != "stopped":
                     question.unanswered()
 
     def _send(self, to: Endpoint, message: WhoIsThere | NodeHere, plane: Plane) -> None:
@@ -194,6 +194,6 @@ class Twins(Feature):
         self._uplink.move(None, reason)
         self._joining.start_anew()
         if self._joining.needed and not state.draining:
-            state.set_life("joining", reason)
+            state.set_phase("joining", reason)
         self._joining.on_refused(kept, Refused(state.upper, "id_in_use", reason, "give this node another id: node.id"))
         return True

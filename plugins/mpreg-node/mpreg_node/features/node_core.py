@@ -3,15 +3,16 @@
 from collections.abc import Iterable
 from functools import partial
 
+from mpreg_core.deprecation import renamed
 from mpreg_core.ids import ClusterId
 from mpreg_node.features.clients.clients import Clients
 from mpreg_node.features.clients.services import ClientServices
-from mpreg_node.features.failback import Homing
+from mpreg_node.features.failback import Failback
 from mpreg_node.features.hierarchy import Hierarchy
-from mpreg_node.features.id_conflicts import Twins
+from mpreg_node.features.id_conflicts import NodeIdConflicts
 from mpreg_node.features.messages.messages import Messages
 from mpreg_node.features.probes.probes import Probes
-from mpreg_node.features.registration_handoff import Lending
+from mpreg_node.features.registration_handoff import RegistrationHandoff
 from mpreg_node.features.registry.clusters import Clusters
 from mpreg_node.features.registry.directory import Directory
 from mpreg_node.features.registry.instances import Instances
@@ -35,12 +36,18 @@ from mpreg_node.kernel.actions import Action
 from mpreg_node.kernel.bindings import NodeSettings, PartsOf
 from mpreg_node.kernel.feature import Feature
 from mpreg_node.kernel.kernel import Kernel
-from mpreg_node.kernel.migration import Beside
+from mpreg_node.kernel.migration import StrategyMigration
 from mpreg_node.kernel.state import NodeState
 
 
 class NodeCore(Kernel):
     """The machine that drivers run. For a command: `step`, call a feature, `finish`."""
+
+    brought = renamed("plugin_features")
+    bring = renamed("add_plugin_features")
+    homing = renamed("failback")
+    lending = renamed("handoff")
+    twins = renamed("id_conflicts")
 
     def __init__(self, settings: NodeSettings, parts_of: PartsOf) -> None:
         state = NodeState(settings, parts_of)
@@ -66,46 +73,48 @@ class NodeCore(Kernel):
         self.clients = Clients(state, self.requests, self.registry, services, self.messages)
         self.succession = Succession(state, self.joining, self.pools, self.decisions)
         self.round_trips = RoundTrips(state)
-        self.homing = Homing(state, self.uplink, self.joining)
+        self.failback = Failback(state, self.uplink, self.joining)
         self.probes = Probes(state, self.decisions)
-        self.twins = Twins(state, self.pools, self.uplink, self.joining, self.admission, self.probes.reachability)
-        self.lending = Lending(state, self.clusters, self.takeover, self.requests)
+        self.id_conflicts = NodeIdConflicts(
+            state, self.pools, self.uplink, self.joining, self.admission, self.probes.reachability
+        )
+        self.handoff = RegistrationHandoff(state, self.clusters, self.takeover, self.requests)
         for feature in (
             self.clock, self.hierarchy, self.replication, self.decisions, self.reclaiming, self.leases,
             self.clusters, self.directory, self.registry, self.takeover,
             self.messages.audience.propagation, self.messages, self.requests,
-            self.clients, self.succession, self.round_trips, self.homing, self.twins, self.lending,
-            self.tables, self.probes,
+            self.clients, self.succession, self.round_trips, self.failback, self.id_conflicts,
+            self.handoff, self.tables, self.probes,
         ):  # fmt: skip
             self.add(feature)
-        self.brought: dict[str, Feature] = {}
+        self.plugin_features: dict[str, Feature] = {}
         self.itself = self  # for whoever only reads, also if a feature watches all that goes in
 
-    def bring(self, specs: Iterable[AnyFeatureSpec], find: FindStrategy) -> None:
+    def add_plugin_features(self, specs: Iterable[AnyFeatureSpec], find: FindStrategy) -> None:
         """Before the start: add the features of plugins. `brought` has them by name, but for those that raise.
 
         `find` gives an installed strategy.
         """
         context = FeatureContext(
             self.state, self.requests, self.clusters, self.replication, self.decisions,
-            Beside(self.state, self.pools), find, self.directory, self.takeover, self.tables, self.messages,
+            StrategyMigration(self.state, self.pools), find, self.directory, self.takeover, self.tables, self.messages,
             self.probes,
         )  # fmt: skip
         for spec in specs:
             try:
-                self.brought[spec.name] = spec.create(context)
+                self.plugin_features[spec.name] = spec.create(context)
             except Exception as error:
                 self.state.core_errors.add(f"making the feature {spec.name}", error)
 
     def _start_features(self) -> None:
         """A feature of the core that cannot start stops the node. A brought one is left out."""
         super()._start_features()
-        for name, feature in list(self.brought.items()):
-            if self.state.core_errors.attempt(f"the start of the feature {name}", self._start_brought, feature):
+        for name, feature in list(self.plugin_features.items()):
+            if self.state.core_errors.attempt(f"the start of the feature {name}", self._start_plugin_feature, feature):
                 continue
-            del self.brought[name]
+            del self.plugin_features[name]
 
-    def _start_brought(self, feature: Feature) -> None:
+    def _start_plugin_feature(self, feature: Feature) -> None:
         feature.start()
         self.add(feature)
 

@@ -18,7 +18,7 @@ from mpreg_core.names import Name
 from mpreg_node.kernel.item_store import make_item
 from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_node.kernel.state import NodeState
-from mpreg_node.kernel.topics import Own, Topic, Version
+from mpreg_node.kernel.topics import OwnRecord, Topic, Version
 
 Counts: TypeAlias = Callable[[PoolStack, NodeId], bool]
 """`is_present` or `is_expected`: which members count."""
@@ -40,7 +40,7 @@ class Notice(Struct, frozen=True, array_like=True):
         return self.life, self.sequence
 
 
-class Held(Protocol):
+class IndexedNotice(Protocol):
     """A notice, ready for use."""
 
     @property
@@ -51,7 +51,7 @@ class Held(Protocol):
 NoticeT = TypeVar("NoticeT", bound=Notice)
 
 
-HeldT = TypeVar("HeldT", bound=Held)
+HeldT = TypeVar("HeldT", bound=IndexedNotice)
 
 
 class Notices(Generic[NoticeT, HeldT]):
@@ -73,7 +73,7 @@ class Notices(Generic[NoticeT, HeldT]):
         self._decode = msgpack.Decoder(kind).decode
         self._life = state.settings.started_ms
         self._sequence = 0
-        own = Own(lambda item: self._read(item).version, lambda stack: self._told_in(stack).version, self._refute)
+        own = OwnRecord(lambda item: self._read(item).version, lambda stack: self._told_in(stack).version, self._refute)
         self.items = {topic: Topic(self._on_notice, lambda stack, item: self._is_news(stack, self._read(item)), own)}
 
     def of(self, stack: PoolStack) -> dict[NodeId, HeldT]:
@@ -86,7 +86,7 @@ class Notices(Generic[NoticeT, HeldT]):
         Those of members that this node has heard come first. Others may not exist.
         """
         for other in self._state.lowest_first():
-            told = [(other.unheard.is_known(node), node, held) for node, held in self.of(other).items()]
+            told = [(other.unverified.is_known(node), node, held) for node, held in self.of(other).items()]
             for _, node, held in sorted(told, key=lambda each: (not each[0], each[1])):
                 if other is not stack and counts(other, node) and stack.table.get(node) is None:
                     yield held

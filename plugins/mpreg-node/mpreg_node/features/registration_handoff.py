@@ -40,7 +40,7 @@ RETURNED_MS = 3000
 """A home hub that has run for so long has got its clusters back from the hubs that ran meanwhile."""
 
 
-class Lending(Feature):
+class RegistrationHandoff(Feature):
     """`_lent` are the clusters that others serve now, each with its hub. `_refused`: how many hubs did not take one.
 
     `_changed` were registered anew after they were sent, and are sent again.
@@ -62,7 +62,7 @@ class Lending(Feature):
 
     @property
     def due_ns(self) -> int:
-        return self._due_ns if self._state.life == "draining" or self._clusters.guests else NEVER_NS
+        return self._due_ns if self._state.phase == "draining" or self._clusters.guests else NEVER_NS
 
     def _on_life(self, _: PoolStack | None, event: NodeStateChanged) -> None:
         self._lent.clear()
@@ -89,7 +89,7 @@ class Lending(Feature):
         """Lend what is still here if this hub drains. Else give back what belongs to others."""
         self._due_ns = self._state.now_ns + LOOK_NS
         room = ASKED_MAX - len(self._asked)
-        if self._state.life == "draining":
+        if self._state.phase == "draining":
             for cluster in list(islice(self.left(), room)):
                 home = self._clusters.home_of(cluster)
                 self._changed.discard(cluster.id)

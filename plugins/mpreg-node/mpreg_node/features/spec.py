@@ -35,7 +35,7 @@ if TYPE_CHECKING:
     from mpreg_node.features.state.decisions import Decisions
     from mpreg_node.features.state.replication import Replication
     from mpreg_node.features.tables import Tables
-    from mpreg_node.kernel.migration import Beside
+    from mpreg_node.kernel.migration import StrategyMigration
     from mpreg_node.kernel.state import NodeState
 
 FeatureT = TypeVar("FeatureT", bound=Feature)
@@ -73,7 +73,7 @@ class FeatureContext:
     clusters: Clusters
     replication: Replication
     decisions: Decisions
-    beside: Beside
+    beside: StrategyMigration
     find_strategy: FindStrategy
     directory: Directory = _NOT_GIVEN
     takeover: Takeover = _NOT_GIVEN

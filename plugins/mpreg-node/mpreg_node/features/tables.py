@@ -28,12 +28,11 @@ from mpreg_core.ids import NodeId, PoolTier
 from mpreg_core.limits import TABLE_BYTES_MAX, TABLES_BYTES_MAX
 from mpreg_core.names import Endpoint, Name
 from mpreg_core.units import NEVER_NS, NS_PER_MS, NS_PER_S
-from mpreg_node.kernel.context import CORE_PROTOCOL
 from mpreg_node.kernel.feature import Channel, Feature
 from mpreg_node.kernel.item_store import make_stamp
 from mpreg_node.kernel.member_table import intern
 from mpreg_node.kernel.pool_stack import PoolStack
-from mpreg_node.kernel.state import NodeState
+from mpreg_node.kernel.state import CORE_PROTOCOL, NodeState
 from mpreg_node.kernel.topics import UNREADABLE
 from mpreg_node.wire.channels import TABLE_CHANNEL
 

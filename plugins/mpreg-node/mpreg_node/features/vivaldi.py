@@ -117,7 +117,7 @@ class RoundTrips(Feature):
             return
         shorter_ns = min(entry.rtt_before_ns, event.rtt_ns)  # one alone may have met a queue
         self.vivaldi.sample(shorter_ns, entry.member.network)
-        if state.life == "ready" and self.vivaldi.should_publish(state.now_ns):
+        if state.phase == "ready" and self.vivaldi.should_publish(state.now_ns):
             state.network = self.vivaldi.published
             state.announce()
 

@@ -7,9 +7,9 @@ from mpreg_core.frames.codec import FrameError
 from mpreg_core.ids import LOWER_POOL, UPPER_POOL
 from mpreg_core.limits import FRAME_BYTES_MAX, MEMBERS_PER_POOL_MAX, WELCOME_MEMBERS_MAX, WIRE_VERSION
 from mpreg_core.units import NS_PER_S
-from mpreg_node.kernel.events import MemberDoubted
+from mpreg_node.kernel.events import MemberIdContested
 from mpreg_node.kernel.frames import Hello, NodeHere, Refused, Welcome
-from mpreg_node.kernel.known_hubs import HubBook
+from mpreg_node.kernel.known_hubs import KnownHubs
 from mpreg_node.kernel.member_table import is_credible, listens_at
 from mpreg_node.kernel.overcommit import ChildLimit
 from mpreg_node.kernel.pool_stack import PoolStack
@@ -26,7 +26,7 @@ ASK_OTHERS = ("tier", "full", "draining", "bootstrap")
 class Admission:
     """Answers `Hello`. Idempotent: a member that asks again is welcomed again."""
 
-    def __init__(self, state: NodeState, uplink: Uplink, book: HubBook) -> None:
+    def __init__(self, state: NodeState, uplink: Uplink, book: KnownHubs) -> None:
         self._state = state
         self._uplink = uplink
         self._book = book
@@ -46,7 +46,7 @@ class Admission:
         except FrameError as error:
             self._refuse(hello, "certificate", error.detail, "correct node.id, node.hub_tier or security.cert_file")
             raise
-        if state.life == "starting" or (hello.has_hub and not self._uplink.is_settled()):
+        if state.phase == "starting" or (hello.has_hub and not self._uplink.is_settled()):
             return  # this node is in no pool yet, or the other is better off where it is; it asks again
         stack = state.stack_of(hello.wants)
         refusal = self._refusal(hello, stack)
@@ -106,7 +106,7 @@ class Admission:
             if held.address == member.address:
                 return None
             if (held.id, "failure_detector") in stack.refused:
-                self._state.emit(stack, MemberDoubted(held))
+                self._state.emit(stack, MemberIdContested(held))
             reason = f"{member.id} is {held.status} at {listens_at(held.address)}"
             return "id_in_use", reason, "give this node another id, or wait until the other is known to be gone"
         if stack.tier != settings.tier or self._state.stands_by or member.tier == settings.tier:

@@ -19,7 +19,7 @@ from mpreg_node.wire.hub_summary import HubSummary
 
 
 @dataclass(frozen=True, slots=True)
-class Part:
+class StrategyBinding:
     """A strategy chosen for a family of a pool. `create` takes the family's context and returns its machine."""
 
     family: Family
@@ -33,13 +33,13 @@ class Part:
     options: Struct | None = None  # those that `create` uses, if they are known
 
 
-class PoolParts(NamedTuple):
+class PoolBindings(NamedTuple):
     """The four strategies of a pool. Detector first: a pool is watched before anything else runs in it."""
 
-    failure_detector: Part
-    gossip: Part
-    consensus: Part
-    routing: Part
+    failure_detector: StrategyBinding
+    gossip: StrategyBinding
+    consensus: StrategyBinding
+    routing: StrategyBinding
 
 
 class FailedMember(Struct, frozen=True, array_like=True):
@@ -50,7 +50,7 @@ class FailedMember(Struct, frozen=True, array_like=True):
     member: Member
 
 
-class Remembered(Struct, frozen=True, array_like=True):
+class PersistentState(Struct, frozen=True, array_like=True):
     """What a node keeps over a restart beside its engines' journals. `keys` seal the datagrams of its pools.
 
     `failed` are the members that failed in its pools. Without them, a pool that starts anew would miss nobody.
@@ -68,21 +68,21 @@ class Remembered(Struct, frozen=True, array_like=True):
     hub_scope: Scope | None = None
 
 
-_remembered = msgpack.Decoder(Remembered)
+_remembered = msgpack.Decoder(PersistentState)
 _fields = msgpack.Decoder(list[Raw])
 
 _SCOPE_OF_RELEASE: dict[int, Scope] = {2: "pool", 5: "federation"}
-"""Number of fields in the `Remembered` of a release without `data_scope` -> the default scope of that release."""
+"""Number of fields in the `PersistentState` of a release without `data_scope` -> the default scope of that release."""
 
 
-def decode_remembered(records: Sequence[bytes]) -> Remembered:
+def decode_remembered(records: Sequence[bytes]) -> PersistentState:
     """What the node's own journal says. A damaged record is ignored: the pool knows the rest."""
     if not records:
-        return Remembered()
+        return PersistentState()
     try:
         remembered = _remembered.decode(records[-1])
     except MsgspecError:
-        return Remembered()
+        return PersistentState()
     implied = _SCOPE_OF_RELEASE.get(len(_fields.decode(records[-1])))
     return structs.replace(remembered, data_scope=implied) if implied else remembered
 
@@ -128,7 +128,7 @@ class NodeSettings:
     default_scope: Scope | None = None  # as configured
 
 
-PartsOf = Callable[[PoolTier], PoolParts]
+PartsOf = Callable[[PoolTier], PoolBindings]
 """The strategies for a pool of a tier."""
 
 NODE_JOURNAL = "node"

@@ -18,7 +18,7 @@ class Examined(KernelEvent, frozen=True):
     report: HealthReport
 
 
-class HubIsBack(KernelEvent, frozen=True):
+class HubRecovered(KernelEvent, frozen=True):
     """A hub can take in nodes again. `before` is what a pool knew of it until now."""
 
     before: HubSummary
@@ -42,20 +42,20 @@ class MoveSeen(KernelEvent, frozen=True):
     record: Member
 
 
-class StrangerHeard(KernelEvent, frozen=True):
+class NonMemberSeen(KernelEvent, frozen=True):
     """A node that the pool's table does not have sent something, and this node may have forgotten it."""
 
     id: NodeId
     at: Endpoint
 
 
-class TwinSeen(KernelEvent, frozen=True):
+class IdConflictSeen(KernelEvent, frozen=True):
     """A record gives this node's id to an older process at another address."""
 
     record: Member
 
 
-class MemberDoubted(KernelEvent, frozen=True):
+class MemberIdContested(KernelEvent, frozen=True):
     """Another process wants the id of a member, and no detector here can say whether that member is alive."""
 
     member: Member

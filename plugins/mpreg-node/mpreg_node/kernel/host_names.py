@@ -14,7 +14,7 @@ from mpreg_core.limits import ADDRESSES_PER_NAME_MAX
 from mpreg_core.names import Endpoint
 from mpreg_core.units import NS_PER_S
 from mpreg_node.kernel.actions import Resolve
-from mpreg_node.kernel.context import NodeWithoutPools
+from mpreg_node.kernel.state import NodeState
 
 RESOLVE_NS = NS_PER_S
 """A node resolves the names again each time it asks for a place, but no more often than this."""
@@ -39,10 +39,10 @@ def is_loopback(host: str) -> bool:
     return host == "localhost" if address is None else address.is_loopback
 
 
-class Names:
+class HostNames:
     """If a name stops resolving, its last addresses stay: the name server may be down, and the hubs may run."""
 
-    def __init__(self, state: NodeWithoutPools) -> None:
+    def __init__(self, state: NodeState) -> None:
         self._state = state
         self._addresses: dict[str, tuple[str, ...]] = {}
         self._errors: dict[str, str] = {}

@@ -12,11 +12,11 @@ from mpreg_core.names import Endpoint
 from mpreg_core.units import NS_PER_S
 from mpreg_node.kernel.feature import Channel, OnFrame
 from mpreg_node.kernel.frames import INTRODUCTIONS
-from mpreg_node.kernel.pool_keys import Sealing
+from mpreg_node.kernel.pool_keys import DatagramVerifier
 from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_node.kernel.pools import Pools
 from mpreg_node.kernel.state import NodeState
-from mpreg_node.kernel.strategy_runner import Hosted
+from mpreg_node.kernel.strategy_runner import StrategyRunner
 
 HEARD_NS = NS_PER_S
 """How often a detector is told that a member was heard, at most."""
@@ -25,7 +25,7 @@ _UNKNOWN = FrameError("unknown_channel", "another federation, pool, strategy or 
 """Made once: it is raised for each datagram of a flood."""
 
 
-class Taken(NamedTuple):
+class ChannelHandlers(NamedTuple):
     """What the node itself takes on a channel, and who takes it."""
 
     channel: Channel
@@ -33,14 +33,14 @@ class Taken(NamedTuple):
     decoder: MessageDecoder
 
 
-class Intake:
+class Ingress:
     """Each way in raises `FrameError` for a frame that is dropped."""
 
-    def __init__(self, state: NodeState, pools: Pools, sealing: Sealing) -> None:
+    def __init__(self, state: NodeState, pools: Pools, sealing: DatagramVerifier) -> None:
         self._state = state
         self._pools = pools
         self._sealing = sealing
-        self._taken: dict[int, Taken] = {}
+        self._taken: dict[int, ChannelHandlers] = {}
         self._datagrams: tuple[type[Struct], ...] = ()
         self._secured = state.settings.secured
 
@@ -52,7 +52,7 @@ class Intake:
         for channel, takes in frames.items():
             known = self._taken.get(channel.number)
             every = takes if known is None else {**known.takes, **takes}
-            self._taken[channel.number] = Taken(channel, every, MessageDecoder(tuple(every)))
+            self._taken[channel.number] = ChannelHandlers(channel, every, MessageDecoder(tuple(every)))
 
     def streamed(self, plane: Plane, endpoint: Endpoint, frame: bytes) -> None:
         """A frame came on a connection."""
@@ -114,13 +114,13 @@ class Intake:
         if envelope.source == self._state.id:
             raise FrameError("own_id", "a frame that claims to come from this node")
 
-    def _to_strategy(self, place: tuple[PoolStack, Hosted], envelope: Envelope, endpoint: Endpoint) -> None:
+    def _to_strategy(self, place: tuple[PoolStack, StrategyRunner], envelope: Envelope, endpoint: Endpoint) -> None:
         stack, hosted = place
         hosted.receive(envelope.source, envelope.body)
         entry, now_ns = stack.table.get(envelope.source), self._state.now_ns
         if entry is not None and now_ns - entry.heard_ns >= HEARD_NS:
             stack.table.hear(now_ns, entry)
-            stack.unheard.forget(envelope.source)
+            stack.unverified.forget(envelope.source)
             stack.detector.call("on_evidence", envelope.source, "heard")
             if hosted.plane in ("gossip", "membership"):  # an answer goes back on this connection
                 stack.on_heard(entry, endpoint)

@@ -1,7 +1,7 @@
 """How a node joins the pool above, and finds another hub if its own one is gone.
 
 A node asks with `Hello`, by stream, at the membership port of its home hub and of the seeds. If these do not answer, or
-the home hub is known to be gone, it also asks the hubs in its `HubBook`, one at a time: first those of the parent's
+the home hub is known to be gone, it also asks the hubs in its `KnownHubs`, one at a time: first those of the parent's
 tier, then hubs of higher tiers, which cannot take it in but name others. Attempts back off with jitter. Each attempt
 resolves the names again, and goes to all their addresses.
 
@@ -20,8 +20,8 @@ from mpreg_core.limits import WIRE_VERSION
 from mpreg_core.names import Endpoint
 from mpreg_core.units import NEVER_NS, NS_PER_MS, NS_PER_S
 from mpreg_node.kernel.frames import Goodbye, Hello, NodeHere, Refused, Welcome, WhoIsThere
-from mpreg_node.kernel.host_names import Names, is_loopback
-from mpreg_node.kernel.known_hubs import HubBook
+from mpreg_node.kernel.host_names import HostNames, is_loopback
+from mpreg_node.kernel.known_hubs import KnownHubs
 from mpreg_node.kernel.member_table import listens_at, supersedes
 from mpreg_node.kernel.overcommit import placement
 from mpreg_node.kernel.pool_stack import PoolStack
@@ -60,7 +60,7 @@ UNREACHED_NS = 6 * NS_PER_S
 so long it answers only the first, it cannot use that address. Its transport tries again within 5 s."""
 
 
-class Joining:
+class Joiner:
     """Whom to ask for a place, when, and what the answers mean.
 
     `attached` is told of the pool of each new hub. `refusal` says to people why nobody takes this node in.
@@ -71,8 +71,8 @@ class Joining:
         self._pools = pools
         self._uplink = uplink
         self._attached = attached
-        self.book = HubBook(state)
-        self._names = Names(state)
+        self.book = KnownHubs(state)
+        self._names = HostNames(state)
         self._welcomed_by: NodeId = ""
         self._here_ns: int | None = None  # since when a hub answers `WhoIsThere`, and not `Hello`
         self.refusal = ""
@@ -92,7 +92,7 @@ class Joining:
 
     def start(self) -> None:
         """Begin to ask at once, if there is anybody to ask."""
-        self._state.set_life("joining" if self.needed else "ready")
+        self._state.set_phase("joining" if self.needed else "ready")
         if self.needed:
             self.on_deadline()
 
@@ -120,7 +120,7 @@ class Joining:
     def on_deadline(self) -> None:
         """Ask again, look for another hub, or check that all is well."""
         state, uplink = self._state, self._uplink
-        if state.life == "stopped":
+        if state.phase == "stopped":
             self.due_ns = NEVER_NS
             return
         if state.parent_tier is None:
@@ -284,7 +284,7 @@ class Joining:
         Raises `FrameError` if the sender says that it is of another tier than its certificate.
         """
         state, tier = self._state, self._state.upper
-        if state.life == "stopped":
+        if state.phase == "stopped":
             return
         for member in welcome.members:
             if member.id == source:
@@ -349,8 +349,8 @@ class Joining:
 
     def _settle(self, reason: str = "") -> None:
         """This node has found its place."""
-        if self._state.life == "joining":
-            self._state.set_life("ready", reason)
+        if self._state.phase == "joining":
+            self._state.set_phase("ready", reason)
 
     def on_refused(self, by: str, refused: Refused) -> None:
         """A hub said no: keep its hint for people, and ask those that it names next."""
@@ -386,7 +386,7 @@ class Joining:
     def trouble(self) -> list[str]:
         """Why this node has no hub, and what it tries next. Empty if it has one, or needs none."""
         uplink = self._uplink
-        if uplink.attached() and self._state.life != "joining":
+        if uplink.attached() and self._state.phase != "joining":
             return []
         lost = f"{self._state.parent} {uplink.why_lost()}" if uplink.lost_ns is not None else ""
         return [each for each in (lost, self.refusal, self._plan()) if each]

@@ -31,18 +31,17 @@ from mpreg_core.names import Endpoint, pool_id
 from mpreg_core.units import NEVER_NS, NS_PER_S
 from mpreg_node.kernel.actions import Action
 from mpreg_node.kernel.admission import Admission
-from mpreg_node.kernel.bindings import NODE_JOURNAL, Remembered
-from mpreg_node.kernel.context import IMPOSTOR
+from mpreg_node.kernel.bindings import NODE_JOURNAL, PersistentState
 from mpreg_node.kernel.events import KernelEvent, VotersDue
 from mpreg_node.kernel.feature import CONTROL, Feature, OnEvent, OnFrame
 from mpreg_node.kernel.frames import Goodbye, Hello, PoolKeys, Refused, Welcome
-from mpreg_node.kernel.ingress import Intake
-from mpreg_node.kernel.join import Joining
-from mpreg_node.kernel.pool_keys import Sealing
+from mpreg_node.kernel.ingress import Ingress
+from mpreg_node.kernel.join import Joiner
+from mpreg_node.kernel.pool_keys import DatagramVerifier
 from mpreg_node.kernel.pool_stack import MEMBER, PoolStack
 from mpreg_node.kernel.pools import Pools
-from mpreg_node.kernel.state import NodeState
-from mpreg_node.kernel.timers import Round, Timers
+from mpreg_node.kernel.state import IMPOSTOR, NodeState
+from mpreg_node.kernel.timers import Round, Scheduler
 from mpreg_node.kernel.topics import Topic, Topics
 from mpreg_node.kernel.uplink import Uplink
 
@@ -63,18 +62,18 @@ class Kernel:
         self.topics = Topics(state)
         self.pools = Pools(state, self.topics, self._entered, self._drain_events)
         self.uplink = Uplink(state)
-        self.joining = Joining(state, self.pools, self.uplink, self._attached)
+        self.joining = Joiner(state, self.pools, self.uplink, self._attached)
         self.admission = Admission(state, self.uplink, self.joining.book)
-        self.sealing = Sealing(state)
+        self.sealing = DatagramVerifier(state)
         self._remembering = Round(state, lambda: REMEMBER_NS, self._remember)
         self._voting = Round(state, lambda: NEVER_NS, self._set_voters)
-        self._timers = Timers(state)
+        self._timers = Scheduler(state)
         self._timers.add((self.joining, self._remembering, self._voting))
         self._timers.add((Round(state, lambda: state.settings.cleanup_ns, self._clean),))
         self._features: list[Feature] = []
         self._at_end: list[Callable[[], object]] = []
         self._events: defaultdict[type[Event], list[OnEvent]] = defaultdict(list)
-        self._intake = Intake(state, self.pools, self.sealing)
+        self._intake = Ingress(state, self.pools, self.sealing)
         self._remembered = state.remembered
         self.was_refused = False
         self._wire(self._own_events().items())
@@ -151,22 +150,22 @@ class Kernel:
         """Take no new requests, and tell the pools so that others send none."""
         state = self.step(now_ns)
         if not state.draining:
-            state.set_life("draining")
+            state.set_phase("draining")
             state.announce()
         return self.finish()
 
     def resume(self, now_ns: int) -> list[Action]:
         """Undo a drain."""
         state = self.step(now_ns)
-        if state.life == "draining":
-            state.set_life("ready" if self.uplink.attached() or not self.joining.needed else "joining")
+        if state.phase == "draining":
+            state.set_phase("ready" if self.uplink.attached() or not self.joining.needed else "joining")
             state.announce()
         return self.finish()
 
     def leave(self, now_ns: int) -> list[Action]:
         """Announce the departure to every pool. Afterwards the node only waits until it `may_stop`."""
         state = self.step(now_ns)
-        state.set_life("stopped")
+        state.set_phase("stopped")
         for stack in state.lowest_first():
             stack.say_goodbye()
             self._drain_events()
@@ -279,7 +278,7 @@ class Kernel:
         state = self.step(now_ns)
         before = state.settings.address
         state.settings = replace(state.settings, address=structs.replace(before, host=host), address_doubt=doubt)
-        if host != before.host and state.life != "stopped":
+        if host != before.host and state.phase != "stopped":
             state.announce()
             state.review_by(now_ns)
             self.joining.hurry()
@@ -367,7 +366,7 @@ class Kernel:
         keys = {stack.pool: stack.keys for stack in self.state.lowest_first()}
         hubs, failed = self.joining.book.remember(), self.pools.failed()
         scopes = self.state.remembered.data_scope, self.state.hub_scope
-        known = Remembered(self.state.incarnation, hubs, keys, failed, self.state.has_peers(), *scopes)
+        known = PersistentState(self.state.incarnation, hubs, keys, failed, self.state.has_peers(), *scopes)
         if known != self._remembered:
             self._remembered = known
             record = msgpack.encode(known)

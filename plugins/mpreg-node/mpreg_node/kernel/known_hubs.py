@@ -21,7 +21,7 @@ NAMED_NS = NS_PER_S
 """For so long, a hub names the same hubs to all who ask."""
 
 
-class HubBook:
+class KnownHubs:
     """What the book and the pools of a node say of hubs."""
 
     def __init__(self, state: NodeState) -> None:

@@ -28,7 +28,7 @@ from mpreg_core.limits import (
     WORD_CHARACTERS_MAX,
 )
 from mpreg_core.names import Endpoint, is_id
-from mpreg_node.kernel.record_trust import PROOF_BYTES, Lock, as_believed
+from mpreg_node.kernel.record_trust import PROOF_BYTES, ProofVerifier, as_believed
 
 LATE_MAX = 64
 """How many of the latest members are looked at to make room for a node that says hello."""
@@ -96,14 +96,14 @@ def compact(member: Member) -> Member:
     )
 
 
-class Entry(Struct, gc=False):
+class MemberEntry(Struct, gc=False):
     """A member with what this node keeps beside the record: last change and last frame (monotonic ns), the last two
     round trips, and what proves that the member leaves. `teller` is the connection that told of a member, until the
     member itself sends something. `former_ms` is `started_ms` of the member's previous process, if one was seen."""
 
     member: Member
     since_ns: int
-    lock: Lock = field(default_factory=Lock)
+    lock: ProofVerifier = field(default_factory=ProofVerifier)
     rtt_ns: int | None = None
     rtt_before_ns: int | None = None
     heard_ns: int = -(1 << 62)
@@ -111,7 +111,7 @@ class Entry(Struct, gc=False):
     former_ms: int | None = None
 
 
-class Outcome(Struct, frozen=True):
+class MergeResult(Struct, frozen=True):
     """What a merge did.
 
     `refute` asks the node to raise its incarnation above the given one. `twin` is a record that gives this node's id to
@@ -128,11 +128,11 @@ class Outcome(Struct, frozen=True):
     moved: Member | None = None
 
 
-UNCHANGED = Outcome()
+UNCHANGED = MergeResult()
 _GONE: frozenset[Status] = frozenset(("failed", "left"))
 
 
-class PoolTable:
+class MemberTable:
     """The members of a pool, this node included.
 
     If the table is full, the member that is gone for longest makes room for one that is not. If all are there, a node
@@ -148,7 +148,7 @@ class PoolTable:
         self._me = me
         self._wall_ms = wall_ms
         self.understands: Callable[[Member], bool] = lambda member: False
-        self._entries: dict[NodeId, Entry] = {}
+        self._entries: dict[NodeId, MemberEntry] = {}
         self.get = self._entries.get  # it is asked for each frame
         self._gone: dict[NodeId, None] = {}  # failed or left, the oldest first
         self._told: dict[Endpoint, dict[NodeId, None]] = {}  # teller -> members, the oldest first
@@ -158,7 +158,7 @@ class PoolTable:
     def __len__(self) -> int:
         return len(self._entries)
 
-    def __iter__(self) -> Iterator[Entry]:
+    def __iter__(self) -> Iterator[MemberEntry]:
         return iter(self._entries.values())
 
     def member(self, node: NodeId) -> Member | None:
@@ -188,9 +188,9 @@ class PoolTable:
         """This node's own record, as it publishes it."""
         held = self._entries.get(me.id)
         since_ns = held.since_ns if held and held.member.status == me.status else now_ns
-        self._entries[me.id] = Entry(me, since_ns, Lock(now_ns, me.proof))
+        self._entries[me.id] = MemberEntry(me, since_ns, ProofVerifier(now_ns, me.proof))
 
-    def hear(self, now_ns: int, entry: Entry) -> None:
+    def hear(self, now_ns: int, entry: MemberEntry) -> None:
         """A member sent something."""
         entry.heard_ns = now_ns
         self._forget_teller(entry)
@@ -209,7 +209,7 @@ class PoolTable:
 
     def merge(
         self, now_ns: int, member: Member, cause: str, *, is_proven: bool = False, teller: Endpoint | None = None
-    ) -> Outcome:
+    ) -> MergeResult:
         """Take over a record from the network if it wins. `is_proven`: the member was asked."""
         held = self.member(member.id)
         if not is_credible(member) or not self._is_possible(member.incarnation):
@@ -231,7 +231,7 @@ class PoolTable:
         if held is not None and not is_proven:
             believed = self._believed(now_ns, self._entries[member.id], member)
             if believed is None:
-                return Outcome(conflict=conflict, moved=member)
+                return MergeResult(conflict=conflict, moved=member)
             if not supersedes(believed, held):
                 return UNCHANGED
             member = believed
@@ -239,7 +239,7 @@ class PoolTable:
         if held is None and teller is not None:
             self._entries[member.id].teller = teller
             self._told.setdefault(teller, {})[member.id] = None
-        return Outcome(change=change, conflict=conflict, forgotten=forgotten)
+        return MergeResult(change=change, conflict=conflict, forgotten=forgotten)
 
     def _told_by(self, teller: Endpoint | None) -> dict[NodeId, None]:
         return self._told.get(teller, {}) if teller is not None else {}
@@ -249,7 +249,7 @@ class PoolTable:
         told = self._told_by(teller)
         return len(told) >= MEMBERS_TOLD_MAX and next(iter(told)) not in self._gone
 
-    def _forget_teller(self, entry: Entry) -> None:
+    def _forget_teller(self, entry: MemberEntry) -> None:
         if entry.teller is not None:
             told = self._told[entry.teller]
             del told[entry.member.id]
@@ -273,7 +273,7 @@ class PoolTable:
         self._forget_teller(self._entries.pop(node))
         self._gone.pop(node, None)
 
-    def conclude(self, now_ns: int, verdict: Verdict) -> Outcome:
+    def conclude(self, now_ns: int, verdict: Verdict) -> MergeResult:
         """Take over a detector's verdict about the incarnation that the table knows.
 
         If the verdict is about a higher incarnation, the record of that incarnation must come first: it says what else
@@ -286,13 +286,13 @@ class PoolTable:
         if verdict.peer == self._me:
             accused = verdict.status != "alive" and verdict.incarnation >= held.incarnation
             is_refuted = accused and self._is_possible(verdict.incarnation)
-            return Outcome(refute=verdict.incarnation) if is_refuted else UNCHANGED
+            return MergeResult(refute=verdict.incarnation) if is_refuted else UNCHANGED
         if verdict.incarnation != held.incarnation:
             return UNCHANGED
         if GRAVITY[verdict.status] <= GRAVITY[held.status]:
             return UNCHANGED
         member = structs.replace(held, status=verdict.status)
-        return Outcome(change=self._put(now_ns, held, member, verdict.cause, verdict.by))
+        return MergeResult(change=self._put(now_ns, held, member, verdict.cause, verdict.by))
 
     def reap(self, now_ns: int, kept: Container[NodeId] = ()) -> list[NodeId]:
         """Forget members that have been failed or left for `REAP_AFTER_NS`, unless they are to be `kept`."""
@@ -302,16 +302,16 @@ class PoolTable:
         self.forgets = not kept and (self.forgets or bool(old))
         return sorted(old)
 
-    def _about_myself(self, mine: Member, member: Member) -> Outcome:
+    def _about_myself(self, mine: Member, member: Member) -> MergeResult:
         """A record of this node that came from elsewhere: an accusation, an older self, or another process."""
         if mine.status == "left" or version(member) < version(mine) or member == mine:
             return UNCHANGED
         conflict = _conflict(mine, member)
         if conflict is not None and conflict.kept == listens_at(member.address):
-            return Outcome(twin=member)
-        return Outcome(refute=member.incarnation, conflict=conflict)
+            return MergeResult(twin=member)
+        return MergeResult(refute=member.incarnation, conflict=conflict)
 
-    def _believed(self, now_ns: int, entry: Entry, member: Member) -> Member | None:
+    def _believed(self, now_ns: int, entry: MemberEntry, member: Member) -> Member | None:
         """What counts of others' record of a member. None if the member has to be asked."""
         if entry.member.status in _GONE or not supersedes(member, entry.member):
             return member
@@ -332,10 +332,10 @@ class PoolTable:
             if member.status in _GONE:
                 self._gone[member.id] = None
         if entry is None:
-            self._entries[member.id] = Entry(member, now_ns, Lock(now_ns, member.proof))
+            self._entries[member.id] = MemberEntry(member, now_ns, ProofVerifier(now_ns, member.proof))
         else:
             if entry.member.status in _GONE:  # it has started anew, and may leave at once
-                entry.lock = Lock()
+                entry.lock = ProofVerifier()
             entry.lock.show(now_ns, member.proof)
             if entry.member.started_ms != member.started_ms:
                 entry.former_ms = entry.member.started_ms

@@ -12,11 +12,11 @@ from collections.abc import Callable, Sequence
 from mpreg_core.contracts.events import Closed, Decided, Event
 from mpreg_core.ids import Family
 from mpreg_core.units import NS_PER_S
-from mpreg_node.kernel.bindings import Part
+from mpreg_node.kernel.bindings import StrategyBinding
 from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_node.kernel.pools import Pools
 from mpreg_node.kernel.state import NodeState
-from mpreg_node.kernel.strategy_runner import Hosted
+from mpreg_node.kernel.strategy_runner import StrategyRunner
 
 READ_NS = 5 * NS_PER_S
 """A strict read that an engine did not answer may take so long in the next one. Whoever asked may give up before."""
@@ -24,18 +24,18 @@ READ_NS = 5 * NS_PER_S
 BOTH_COUNT: tuple[Family, ...] = ("gossip", "consensus")
 
 
-class Beside:
+class StrategyMigration:
     """The node tells its pools at once which protocols it speaks, whenever that changes."""
 
     def __init__(self, state: NodeState, pools: Pools) -> None:
         self._state = state
         self._pools = pools
 
-    def begin(self, stack: PoolStack, part: Part, muted: Callable[[Event], object]) -> None:
+    def begin(self, stack: PoolStack, part: StrategyBinding, muted: Callable[[Event], object]) -> None:
         """Run a second strategy of a family. Its protocol must be another one. Raises what the strategy raises."""
         leading = stack.leading(part.family)
         assert leading.beside is None
-        made = Hosted(stack, part)
+        made = StrategyRunner(stack, part)
         made.muted = None if part.family in BOTH_COUNT else muted
         leading.beside = made
         self._pools.channels[made.channel] = stack, made
@@ -53,14 +53,16 @@ class Beside:
         stack.host([{old: new, new: old}.get(hosted, hosted) for hosted in stack.hosted])
         self._tell(stack, family)
 
-    def succeed(self, stack: PoolStack, part: Part, closed: Closed, decided: Sequence[Decided] | None) -> None:
+    def succeed(
+        self, stack: PoolStack, part: StrategyBinding, closed: Closed, decided: Sequence[Decided] | None
+    ) -> None:
         """Have another consensus engine lead, which begins where the last one ended. That one helps others to close.
 
         What the last one has not decided or answered is asked again. Raises what the new engine raises.
         """
         old, me = stack.consensus, self._state.id
         waiting = [] if old.stopped else [view.proposal for view in old.machine.proposals() if view.status == "pending"]
-        new = Hosted(stack, part, closed, decided)
+        new = StrategyRunner(stack, part, closed, decided)
         if old.beside is not None:
             self.end(stack, "consensus")
         if old.part.companion is not None:
@@ -93,7 +95,7 @@ class Beside:
         stack.host([hosted for hosted in stack.hosted if hosted is not old])
         self._tell(stack, family)
 
-    def replace(self, stack: PoolStack, part: Part) -> None:
+    def replace(self, stack: PoolStack, part: StrategyBinding) -> None:
         """Go on with other options, or with another strategy of the same protocol."""
         stack.leading(part.family).change(part)
         self._tell(stack, part.family)

@@ -11,11 +11,11 @@ from typing import Any, TypeVar
 from mpreg_core.ids import NodeId, Plane
 from mpreg_core.names import Endpoint
 from mpreg_core.units import NS_PER_MS, NS_PER_S
-from mpreg_node.kernel.events import StrangerHeard
+from mpreg_node.kernel.events import NonMemberSeen
 from mpreg_node.kernel.frames import PoolKeys
 from mpreg_node.kernel.pool_stack import AWAY_NS, PoolStack
 from mpreg_node.kernel.state import NodeState
-from mpreg_node.kernel.strategy_runner import Hosted
+from mpreg_node.kernel.strategy_runner import StrategyRunner
 from mpreg_node.wire.seal import is_sealed
 
 DatagramT = TypeVar("DatagramT", bound=tuple[bytes, Any])
@@ -28,7 +28,7 @@ LOOK_NS = 10 * NS_PER_MS
 """Of the datagrams with another seal, `TOLD_MAX` are looked at in this time. A member with another key sends more."""
 
 
-class Sealing:
+class DatagramVerifier:
     """Opens datagrams. `_told_ns` is when members were told the keys, within the last `TELL_NS`."""
 
     def __init__(self, state: NodeState) -> None:
@@ -36,7 +36,7 @@ class Sealing:
         self._told_ns: dict[NodeId, int] = {}
         self._looks = dict.fromkeys((True, False), (0, 0))  # for a crowd or not: when they were counted, and how many
 
-    def open(self, plane: Plane, frame: bytes) -> tuple[PoolStack, Hosted] | None:
+    def open(self, plane: Plane, frame: bytes) -> tuple[PoolStack, StrategyRunner] | None:
         """The machine that a datagram is for, if a member of the machine's pool sealed it."""
         for stack in self._state.lowest_first():
             for hosted in stack.by_plane[plane]:
@@ -86,7 +86,7 @@ class Sealing:
                 self._state.tell((member.address,), PoolKeys(stack.pool, stack.keys))
             elif now_ns < stack.entered_ns + AWAY_NS and (len(stack.table) == 1 or stack.tier == led):
                 self._told_ns[source] = now_ns
-                self._state.emit(stack, StrangerHeard(source, sender))
+                self._state.emit(stack, NonMemberSeen(source, sender))
 
     def on_keys(self, source: NodeId, sender: Endpoint, told: PoolKeys) -> None:
         """A member has these keys: answer if this node has others. Nodes of other pools get no answer."""

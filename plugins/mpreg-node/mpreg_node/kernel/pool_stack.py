@@ -14,18 +14,19 @@ from mpreg_core.contracts.consensus import Voters
 from mpreg_core.contracts.events import ChannelRefused, LeaderChanged, MemberChanged, RoundTrip, Verdict
 from mpreg_core.contracts.gossip import URGENT, Item
 from mpreg_core.contracts.members import Address, Member
+from mpreg_core.deprecation import renamed
 from mpreg_core.ids import Family, NodeId, PoolId, PoolTier
-from mpreg_core.limits import ITEM_BYTES_MAX, POOL_KEYS_MAX
+from mpreg_core.limits import ITEM_BYTES_MAX, POOL_KEYS_MAX, REAP_AFTER_NS
 from mpreg_core.names import Endpoint
 from mpreg_core.units import NS_PER_MS, NS_PER_S
-from mpreg_node.kernel.context import NodeWithoutPools
-from mpreg_node.kernel.events import HubIsBack, MoveSeen, TwinSeen, VotersDue
+from mpreg_node.kernel.context import NodeContext
+from mpreg_node.kernel.events import HubRecovered, IdConflictSeen, MoveSeen, VotersDue
 from mpreg_node.kernel.frames import Goodbye, Welcome
 from mpreg_node.kernel.item_store import ItemStore, make_item
-from mpreg_node.kernel.member_table import Entry, Outcome
-from mpreg_node.kernel.record_trust import Proofs
-from mpreg_node.kernel.strategy_runner import Hosted, PoolWithoutMachines
-from mpreg_node.kernel.unverified_quota import Unheard
+from mpreg_node.kernel.member_table import MemberEntry, MemberTable, MergeResult
+from mpreg_node.kernel.record_trust import ProofChain
+from mpreg_node.kernel.strategy_runner import StrategyRunner
+from mpreg_node.kernel.unverified_quota import UnverifiedQuota
 from mpreg_node.wire.hub_summary import HubSummary
 
 GOODBYES = 4
@@ -65,7 +66,7 @@ def member_item(member: Member, origin: NodeId, born_ms: int) -> Item:
     return make_item(f"{MEMBER}/{member.id}", msgpack.encode(member), origin, born_ms, URGENT)
 
 
-class PoolStack(PoolWithoutMachines):
+class PoolStack:
     """`is_news` judges the items of its replica. `summaries` are those of the hubs that it knows; `hub` is the way up.
 
     `entered_ns` is when this node entered it, `changed_ns` when a member last came or went.
@@ -75,9 +76,11 @@ class PoolStack(PoolWithoutMachines):
     `published` is the last kept item of this node, for the gossip probe. The engine probe sets `engine_failure`.
     """
 
+    unheard = renamed("unverified")
+
     def __init__(
         self,
-        state: NodeWithoutPools,
+        state: NodeContext,
         pool: PoolId,
         tier: PoolTier,
         keys: tuple[bytes, ...],
@@ -86,32 +89,78 @@ class PoolStack(PoolWithoutMachines):
         state.swapped.pop((tier, "consensus"), None)  # of another pool
         if pool in state.engines:
             state.swapped[tier, "consensus"] = state.engines[pool][:1]
-        super().__init__(state, pool, tier, keys, ItemStore(lambda item: is_news(self, item)))
+        self.state = state
+        self.pool = pool
+        self.tier = tier
+        self.keys = keys
+        self.items = ItemStore(lambda item: is_news(self, item))
+        self.table = MemberTable(state.id, lambda: state.wall_ms)
+        self.table.set_own(state.now_ns, state.own_record(tier))
+        self.hosted: tuple[StrategyRunner, ...] = ()
+        self.refused: dict[tuple[NodeId, Family], str] = {}
+        self.capture: Callable[[], bytes] = bytes
+        self.view_dirty = True
+        self.is_left = False
         self.voters = Voters(0, ())
         self._voters_ns = 0  # when they were set last
         self._has_had_voters = False
         self.published: Item | None = None
         self.engine_failure = ""
-        self._proofs = Proofs(state.stream("proof", pool, str(state.now_ns)).randbytes)
+        self._proofs = ProofChain(state.stream("proof", pool, str(state.now_ns)).randbytes)
         self.hub: NodeId | None = None
         self.summaries: dict[NodeId, HubSummary] = {}
         self.told: defaultdict[str, dict[NodeId, Any]] = defaultdict(dict)
-        self.unheard = Unheard(self.table)
+        self.unverified = UnverifiedQuota(self.table)
         self.entered_ns = self.changed_ns = state.now_ns
         engine = {"consensus": state.engines[pool]} if pool in state.engines else {}
-        self.host([Hosted(self, *engine.get(part.family, (part,))) for part in state.leading(tier)])
+        self.host([StrategyRunner(self, *engine.get(part.family, (part,))) for part in state.leading(tier)])
         self._may_have_forgotten = not (state.settings.is_new or engine or self.consensus.journal.records())
         self.table.understands = lambda member: not self.strange(member)
 
-    def host(self, hosted: Sequence[Hosted]) -> None:
+    def host(self, hosted: Sequence[StrategyRunner]) -> None:
         """Have these machines: first the four that lead, by family, and then those beside them."""
         self.hosted, self.led_ns = tuple(hosted), self.state.now_ns
         self.detector, self.gossip, self.consensus, self.router = hosted[:4]
         self.by_plane = {each.plane: [other for other in hosted if other.plane == each.plane] for each in hosted[:4]}
 
-    def leading(self, family: Family) -> Hosted:
+    def leading(self, family: Family) -> StrategyRunner:
         """The machine of a family whose word counts."""
         return next(hosted for hosted in self.hosted if hosted.part.family == family)
+
+    def has_forgotten(self, item: Item) -> bool:
+        """True for an old record of a node that is no member. Others still have it if they clean up later."""
+        return self.age_ns(item) >= REAP_AFTER_NS and self.table.get(item.key.partition("/")[2]) is None
+
+    def age_ns(self, item: Item) -> int:
+        """How long ago an item was written."""
+        return max(0, self.state.wall_ms - item.born_ms) * NS_PER_MS
+
+    def strange(self, member: Member) -> dict[Family, tuple[str, str]]:
+        """The families in which a member and this node have no protocol in common: what each of the two speaks."""
+        common, strange = set[Family](), dict[Family, tuple[str, str]]()
+        for theirs in member.speaks:
+            for part in (hosted.part for hosted in self.hosted):
+                if part.family == theirs.family:
+                    low, high = max(part.wire[0], theirs.wire_min), min(part.wire[1], theirs.wire_max)
+                    if theirs.strategy == part.protocol and low <= high:
+                        common.add(part.family)
+                    else:
+                        ours_text = f"{part.protocol}/{part.wire[0]}-{part.wire[1]}"
+                        theirs_text = f"{theirs.strategy}/{theirs.wire_min}-{theirs.wire_max}"
+                        strange.setdefault(part.family, (ours_text, theirs_text))
+        return {family: words for family, words in strange.items() if family not in common}
+
+    def as_told_to(self, family: Family, members: Sequence[Member]) -> Sequence[Member]:
+        """Tell detector and gossip that a member has left if it speaks another protocol: it cannot answer them.
+
+        An engine hears of all members. Otherwise two groups with different engines could both have a majority.
+        """
+        if not self.refused or family == "consensus":
+            return members
+        return [
+            structs.replace(member, status="left") if (member.id, family) in self.refused else member
+            for member in members
+        ]
 
     def learn_keys(self, keys: Iterable[bytes]) -> None:
         """Other members seal the pool's datagrams with these. The highest key is used, so all come to use the same."""
@@ -185,7 +234,7 @@ class PoolStack(PoolWithoutMachines):
         is_over = self.table.forgets and member.status in ("failed", "left") and self.has_forgotten(item)
         return not is_over and self.table.is_news(self.state.now_ns, member, self.state.sender)
 
-    def on_heard(self, entry: Entry, sender: Endpoint) -> None:
+    def on_heard(self, entry: MemberEntry, sender: Endpoint) -> None:
         """A member sent something. If the table says that it has left, the good-bye was false: tell the member.
 
         It is told at the address from which it sends, because the address in the record may be false, too.
@@ -222,12 +271,12 @@ class PoolStack(PoolWithoutMachines):
             entry.rtt_before_ns, entry.rtt_ns = entry.rtt_ns, event.rtt_ns
         self.gossip.call("on_round_trip", event.peer, event.rtt_ns)
 
-    def _act(self, outcome: Outcome, *, spread: bool) -> None:
+    def _act(self, outcome: MergeResult, *, spread: bool) -> None:
         state = self.state
         if outcome.conflict is not None:
             state.emit(self, outcome.conflict)
         if outcome.twin is not None:
-            state.emit(self, TwinSeen(outcome.twin))
+            state.emit(self, IdConflictSeen(outcome.twin))
         if outcome.moved is not None:
             state.emit(self, MoveSeen(outcome.moved))
         if outcome.refute is not None:
@@ -283,7 +332,7 @@ class PoolStack(PoolWithoutMachines):
         self.summaries[summary.hub] = new
         self.view_dirty = True
         if held is not None and new.is_usable and not held.is_usable:
-            self.state.emit(self, HubIsBack(held))
+            self.state.emit(self, HubRecovered(held))
 
     # what the machines are told
 
@@ -392,7 +441,7 @@ class PoolStack(PoolWithoutMachines):
         """A member is long gone."""
         for topic in (MEMBER, *self.told):
             self.drop_record(topic, node)
-        self.unheard.forget(node)
+        self.unverified.forget(node)
         self.refused = {key: words for key, words in self.refused.items() if key[0] != node}
 
     # this node

@@ -13,7 +13,7 @@ from mpreg_core.units import NS_PER_S
 from mpreg_node.kernel.bindings import FailedMember
 from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_node.kernel.state import NodeState
-from mpreg_node.kernel.strategy_runner import Hosted
+from mpreg_node.kernel.strategy_runner import StrategyRunner
 from mpreg_node.kernel.topics import Topics
 from mpreg_node.wire.seal import KEY_BYTES
 
@@ -33,7 +33,7 @@ class Pools:
         self._topics = topics
         self._entered = entered
         self._drain = drain
-        self.channels: dict[int, tuple[PoolStack, Hosted]] = {}
+        self.channels: dict[int, tuple[PoolStack, StrategyRunner]] = {}
         self._failed = list(state.remembered.failed)
 
     def enter(self, pool: PoolId, tier: PoolTier, via: NodeId = "", keys: tuple[bytes, ...] = ()) -> PoolStack:

@@ -45,7 +45,7 @@ def is_elsewhere(new: Member, held: Member) -> bool:
     return place_of(new) != place_of(held) or new.speaks != held.speaks
 
 
-class Proofs:
+class ProofChain:
     """What a node shows in one pool, to prove that it drains or leaves there. `draw` makes a secret number."""
 
     def __init__(self, draw: Callable[[int], bytes]) -> None:
@@ -64,7 +64,7 @@ class Proofs:
         return structs.replace(me, proof=proof)
 
 
-class Lock:
+class ProofVerifier:
     """What opens the records of a member: the last proof that has stood for `SHOWN_NS`, or that an older one opened."""
 
     __slots__ = ("_lock", "_shown", "_since_ns")
@@ -88,7 +88,7 @@ class Lock:
             self._shown, self._since_ns = proof, now_ns
 
 
-def as_believed(now_ns: int, new: Member, held: Member, since_ns: int, lock: Lock) -> Member | None:
+def as_believed(now_ns: int, new: Member, held: Member, since_ns: int, lock: ProofVerifier) -> Member | None:
     """What counts of a record from others about a member that is here, and has its status since then.
 
     None if the member has to be asked.

@@ -1,31 +1,331 @@
-"""What all parts of a node share: `NodeWithoutPools`, and the pools."""
+"""The state that all parts of a node share."""
 
-from collections.abc import Iterable
+from collections import deque
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import replace
+from itertools import count
+from random import Random
+from typing import Any
 
-from mpreg_core.contracts.members import GRAVITY, Address, Member
-from mpreg_core.ids import TIERS, NodeId, PoolId, PoolTier
-from mpreg_core.names import Endpoint
-from mpreg_node.kernel.bindings import NodeSettings, Part, PartsOf
-from mpreg_node.kernel.context import NodeWithoutPools
+from msgspec import Struct
+
+from mpreg_client.wire.services import GATHERS
+from mpreg_core.api.identity import Identity
+from mpreg_core.api.state import Scope
+from mpreg_core.contracts.events import Closed, Event, FrameDropped, NodeStateChanged, Occurrence
+from mpreg_core.contracts.legacy_transport import UNNAMED_NODE
+from mpreg_core.contracts.members import GRAVITY, Address, Member, NetworkCoordinates, Speaks
+from mpreg_core.deprecation import renamed
+from mpreg_core.errors import UnavailableError
+from mpreg_core.frames.codec import FrameEncoder, FrameError
+from mpreg_core.ids import (
+    LOWER_POOL,
+    PARENT_TIER,
+    TIERS,
+    UPPER_POOL,
+    Family,
+    Lane,
+    NodeId,
+    Plane,
+    PoolId,
+    PoolTier,
+    Tier,
+)
+from mpreg_core.limits import DRAIN_RETRY_MS
+from mpreg_core.names import PARTS, Endpoint
+from mpreg_core.units import MS_PER_S, NEVER_NS, NS_PER_MS
+from mpreg_node.kernel.actions import Action, Transmit, WriteRecord
+from mpreg_node.kernel.bindings import NODE_JOURNAL, NodeSettings, PartsOf, StrategyBinding, decode_remembered
+from mpreg_node.kernel.context import CounterKey
+from mpreg_node.kernel.core_errors import CoreErrors
 from mpreg_node.kernel.frames import Goodbye
+from mpreg_node.kernel.paths import Paths
 from mpreg_node.kernel.pool_stack import PoolStack
+from mpreg_node.kernel.throttle import EventThrottle
+from mpreg_node.storage.journal import Journal, WriteTimes
+from mpreg_node.wire.channels import CONTROL_CHANNEL
 from mpreg_node.wire.hub_summary import HubSummary, nodes_below
 
+IMPOSTOR = "impostor"
+"""The reason for which a frame is dropped if its sender is not the owner of the certificate."""
 
-class NodeState(NodeWithoutPools):
-    """`stacks` are the pools that the node is in. `former` says where the members of the pool left last listen."""
+CORE_PROTOCOL = Speaks("transport", "mpreg.core", 2, 3)
+"""Says in a member's record that the node replicates tables (2), compares clocks and answers probes (3). Older nodes
+pass this entry on, but would drop a new field of the record."""
+
+
+class NodeState:
+    """`life` is starting, joining, ready, draining or stopped. `parent` is the hub that serves the node now.
+    `network` is where the node says that it lies by round trips. `remembered` is what an earlier life left.
+
+    `is_remembered`: another node knows an earlier life of this one. `woke_ns`: when it last went on after a freeze.
+
+    `sender` is where the frames of this step came from, None if it has none. `sender_plane` is the plane of the
+    connection that an answer takes, None if the frames came by datagram: the source of those may be false.
+
+    `review_ns` is when a hub next looks whether its summary changed; never before the start. `shown` is the owner
+    of the certificate that came with the frames of this step. `lag_ns` is how late the event loop was of late.
+
+    `default_scope` is the scope of calls that name none: the configured one, else that of the release that wrote the
+    journal, else `hub_scope`, else `federation`. `hub_scope` is what the first hub of this process run named as its
+    default; until then, what a hub named in an earlier run.
+
+    `swapped` has what a pool runs instead of what is configured: first the strategy that leads. `engines` has the
+    consensus engine of each pool that has changed it, and how the one before ended.
+
+    The driver writes into these: `cut_off` says why a pool's transport reaches nobody, by tier. `troubles` says why an
+    endpoint was not reached when that was last tried. `system_offset_ns` added to `now_ns` is the system clock.
+    `features/state/clock.py` makes `wall_offset_ns` of it, and sets `has_majority_time`.
+    """
+
+    life = renamed("phase")
+    set_life = renamed("set_phase")
 
     def __init__(self, settings: NodeSettings, parts_of: PartsOf) -> None:
-        super().__init__(settings, parts_of)
+        self.settings = replace(settings, records={})  # the journals have them
+        self.id = settings.id
+        self.parts_of = parts_of
+        self.swapped: dict[tuple[PoolTier, Family], tuple[StrategyBinding, ...]] = {}
+        self.engines: dict[PoolId, tuple[StrategyBinding, Closed]] = {}
+        self._found = dict(settings.records)
+        self._journals: dict[str, Journal] = {}
+        self.persisted: deque[tuple[str, int]] = deque()  # journals, and up to which record
+        self.remembered = decode_remembered(self.journal(NODE_JOURNAL).take())
+        self.incarnation = self.remembered.incarnation
+        self.hub_scope = self.remembered.hub_scope
+        self.default_scope: Scope = self.chosen_scope() or "federation"
+        self._encoders: dict[int, FrameEncoder] = {}
+        self.stands_by = settings.stands_by_for is not None
+        self.is_remembered = False
+        self.parent: NodeId | None = None
+        self.network: NetworkCoordinates | None = None
+        self.phase = "starting"
+        self.now_ns = self.woke_ns = 0
+        self.shown: Identity | None = None
+        self.sender: Endpoint | None = None
+        self.sender_plane: Plane | None = None
+        self.wall_offset_ns = self.system_offset_ns = 0
+        self.has_majority_time = False
+        self.lag_ns = 0
+        self.cut_off: Mapping[PoolTier, str] = {}
+        self.troubles: Mapping[Endpoint, str] = {}
+        self.paths = Paths()
+        self.writes = WriteTimes()
+        self.counters: dict[CounterKey, int] = {}
+        self.core_errors = CoreErrors(self)
+        self._drops = EventThrottle()
+        self.actions: list[Action] = []
+        self.events: deque[tuple[Any, Event]] = deque()
+        self.review_ns = NEVER_NS
+        self.rng = self.stream("node")
+        self._numbers = count(1)
         self.stacks: dict[PoolId, PoolStack] = {}
         self._lowest_first: tuple[PoolStack, ...] = ()
         self.former: dict[NodeId, Address] = {}
 
+    def chosen_scope(self) -> Scope | None:
+        """Return the default scope, or None if neither the configuration, the journal nor a hub has named one."""
+        return self.settings.default_scope or self.remembered.data_scope or self.hub_scope
+
+    def inherit_scope(self, scope: Scope | None) -> None:
+        """Note the default scope of the hub that this node has joined."""
+        self.hub_scope = scope or self.hub_scope
+        self.default_scope = self.chosen_scope() or "federation"
+
+    def new_id(self) -> str:
+        """A name that nothing else has in the federation, in no life of this node either."""
+        return f"{self.id}-{self.settings.started_ms:x}-{next(self._numbers)}"
+
+    def stream(self, *names: str) -> Random:
+        """A random stream of its own for each use, from the node's seed."""
+        return Random(f"{self.settings.seed}/{self.settings.id}/{'/'.join(names)}")
+
+    def journal(self, name: str) -> Journal:
+        found = self._journals.get(name)
+        if found is None:
+            records = self._found.pop(name, ())
+            found = self._journals[name] = Journal(name, records, self._write)
+        return found
+
+    def _write(self, record: WriteRecord) -> None:
+        if self.settings.durable:
+            self.actions.append(record)
+            self.writes.open.setdefault(record.journal, (record.token, self.now_ns))
+        else:  # nobody needs to wait
+            self.persisted.append((record.journal, record.token))
+
+    def journals(self, beginning: str) -> Sequence[Journal]:
+        """The journals whose names begin so, those of an earlier life among them."""
+        return [self.journal(name) for name in sorted({*self._journals, *self._found}) if name.startswith(beginning)]
+
+    @property
+    def wall_ms(self) -> int:
+        """The time of this step: the system clock, corrected if that is wrong."""
+        return (self.now_ns + self.wall_offset_ns) // NS_PER_MS
+
+    @property
+    def draining(self) -> bool:
+        """True once the node takes no new work."""
+        return self.phase in ("draining", "stopped")
+
+    def refuses(self, service: str) -> bool:
+        """True if this node drains. But it takes the parts of an open body, because that work runs already.
+
+        It also tells other nodes of its instances, or the catalog would have a gap during each update.
+        """
+        return self.draining and not (self.phase == "draining" and (service.startswith(PARTS) or service in GATHERS))
+
+    def refusal(self) -> UnavailableError:
+        """The error for new work while the node drains."""
+        refusal = UnavailableError(f"{self.id} is draining: it takes nothing new; ask another node", where=self.id)
+        refusal.retry_after_s = DRAIN_RETRY_MS / MS_PER_S
+        return refusal
+
+    def leading(self, tier: PoolTier) -> Sequence[StrategyBinding]:
+        """The strategies that lead in a pool of a tier, by family."""
+        return [self.swapped.get((tier, part.family), (part,))[0] for part in self.parts_of(tier)]
+
+    def own_record(self, tier: PoolTier) -> Member:
+        """This node's record, as of now, for its pool of a tier."""
+        settings = self.settings
+        parts = [each for part in self.parts_of(tier) for each in self.swapped.get((tier, part.family), (part,))]
+        speaks = tuple(dict.fromkeys(Speaks(part.family, part.protocol, *part.wire) for part in parts))
+        speaks += (CORE_PROTOCOL,)
+        if tier in settings.relays:
+            speaks += (Speaks("transport", settings.relays[tier], 1, 1),)
+        return Member(
+            id=settings.id,
+            incarnation=self.incarnation,
+            status="alive",
+            tier=settings.tier,
+            region=settings.region,
+            address=settings.address,
+            started_ms=settings.started_ms,
+            coordinates=settings.coordinates,
+            parent=self.parent,
+            speaks=speaks,
+            version=settings.version,
+            draining=self.draining,
+            tags=settings.tags,
+            network=self.network,
+            home=self.home_hub,
+            stands_by_for=settings.stands_by_for if self.stands_by else None,
+        )
+
+    # its place: a hub that stands by is a member of its pool like those below it
+
+    @property
+    def upper(self) -> PoolTier:
+        """The tier of the pool that the node joins through another."""
+        tier = self.settings.tier
+        return (LOWER_POOL[tier] or UPPER_POOL[tier]) if self.stands_by else UPPER_POOL[tier]
+
+    @property
+    def lower(self) -> PoolTier | None:
+        """The tier of the pool below, which the node leads."""
+        return None if self.stands_by else LOWER_POOL[self.settings.tier]
+
+    @property
+    def parent_tier(self) -> Tier | None:
+        """The tier of the hub above."""
+        return self.settings.tier if self.stands_by else PARENT_TIER[self.settings.tier]
+
+    @property
+    def home_hub(self) -> NodeId | None:
+        """The hub above that is configured for this node."""
+        return self.settings.stands_by_for if self.stands_by else self.settings.home_hub
+
+    @property
+    def home_address(self) -> Address | None:
+        """Where the home hub listens."""
+        return self.settings.primary_address if self.stands_by else self.settings.home_address
+
+    def count(self, name: str, n: int = 1, **labels: str) -> None:
+        key = (name, tuple(sorted(labels.items()) if len(labels) > 1 else labels.items()))
+        self.counters[key] = self.counters.get(key, 0) + n
+
+    def exceeded(self, limit: str, n: int = 1) -> None:
+        """So many things were dropped for a bound, and no caller hears of it. `limit` is its name in `limits`."""
+        self.count("mpreg_limit_exceeded_total", n, limit=limit)
+
+    def check_owner(self, name: NodeId, member: Member | None = None) -> None:
+        """Raise `FrameError` if the frames of this step came with the certificate of another node. Only with TLS.
+
+        `member` is what is said of the node: its tier must be that of the certificate, if that one names a tier.
+        """
+        if not self.settings.secured:
+            return
+        owner, certified = (self.shown.node, self.shown.tier) if self.shown is not None else ("", "")
+        if owner != name and self.shown != UNNAMED_NODE:
+            raise FrameError(IMPOSTOR, f"expected the certificate of node {name[:100]!r}, got that of node {owner!r}")
+        if certified and member is not None and member.tier != certified:
+            why = f"the certificate of node {name!r} is for the tier {certified}, and it says that it is {member.tier}"
+            raise FrameError(IMPOSTOR, why)
+
+    def drop(self, plane: Plane, reason: str, source: Endpoint, count: int = 1, detail: str = "") -> None:
+        """So many frames were dropped."""
+        key = "mpreg_frames_dropped_total", (("plane", plane), ("reason", reason))  # `count` takes longer
+        self.counters[key] = self.counters.get(key, 0) + count
+        total = self._drops.add(self.now_ns, (plane, reason), count)
+        if total:
+            self.emit(None, FrameDropped(plane, reason, str(source), total, detail))
+
+    def emit(self, stack: object, event: Event) -> None:
+        """Something happened in a pool, or to the whole node (None). The kernel tells the others later in this step."""
+        self.events.append((stack, event))
+
+    def notify(self, pool: PoolId, event: Event) -> None:
+        """Show an event to observers. `pool` is empty if the event is about the whole node."""
+        self.actions.append(Occurrence(self.now_ns, self.id, pool, event))
+
+    def review_by(self, due_ns: int) -> None:
+        """The summary for the pool above may have changed: look at it by then at the latest."""
+        if due_ns < self.review_ns:
+            self.review_ns = due_ns
+
+    def set_phase(self, phase: str, reason: str = "") -> None:
+        if phase != self.phase:
+            self.phase = phase
+            self.emit(None, NodeStateChanged(phase, reason))
+
     def announce(self, above: int = 0) -> None:
-        """Raise the incarnation, and tell every pool this node's record."""
-        super().announce(above)
+        """This node's record changed: raise the incarnation, also above a given one. `NodeState` tells the pools."""
+        self.incarnation = max(self.incarnation, above) + 1
         for stack in self._lowest_first:
             stack.introduce()
+
+    def tell(self, to: Iterable[Address | Endpoint], message: Struct) -> None:
+        """Send one of the kernel's own messages, by stream."""
+        self.send(to, CONTROL_CHANNEL, "membership", message)
+
+    def send(
+        self, to: Iterable[Address | Endpoint], channel: int, plane: Plane, message: Struct, lane: Lane = "stream"
+    ) -> None:
+        """Send one of core's own messages to nodes or connections."""
+        endpoints = [each if isinstance(each, Endpoint) else Endpoint(each.host, each.port(plane)) for each in to]
+        if endpoints:
+            self.send_to(tuple(endpoints), channel, plane, message, lane)
+
+    def send_to(
+        self, to: tuple[Endpoint, ...], channel: int, plane: Plane, message: Struct, lane: Lane = "stream"
+    ) -> None:
+        """Send one of core's own messages. One over the frame limit is dropped and counted."""
+        encoder = self._encoders.get(channel)
+        if encoder is None:
+            encoder = self._encoders[channel] = FrameEncoder(channel, self.id)
+        try:
+            frame = encoder.encode(message)
+        except FrameError as error:
+            self.count("mpreg_frames_dropped_total", plane=plane, reason=error.code)
+            if error.code == "oversized":
+                self.exceeded("FRAME_BYTES_MAX")
+            return
+        if lane == "datagram" and not self.paths.by_stream.isdisjoint(to):
+            lane = "stream"
+        back = self.sender_plane if to == (self.sender,) else None  # an answer takes the connection of the question
+        self.actions.append(Transmit(to, back or plane, lane, frame))
+
+    # pools
 
     def on_goodbye(self, source: NodeId, goodbye: Goodbye) -> None:
         """A member leaves a pool: have the rest of it told."""
@@ -44,7 +344,7 @@ class NodeState(NodeWithoutPools):
                 return stack
         return None
 
-    def change(self, tier: PoolTier, part: Part) -> None:
+    def change(self, tier: PoolTier, part: StrategyBinding) -> None:
         """Go on with other options in the pool of a tier, unless the pool has decided what it runs."""
         if (stack := self.stack_of(tier)) is not None and (tier, part.family) not in self.swapped:
             stack.leading(part.family).change(part)

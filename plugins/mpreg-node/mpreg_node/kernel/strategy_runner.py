@@ -2,26 +2,25 @@
 
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
-from typing import Any
+from typing import Any, Protocol
 
-from msgspec import Raw, structs
+from msgspec import Raw
 
 from mpreg_core.contracts.effects import Ask, Effect, Effects, Emit, Persist, Send
 from mpreg_core.contracts.events import Closed, Decided, Event, StrategyFailed
-from mpreg_core.contracts.gossip import Item
 from mpreg_core.contracts.members import Member
 from mpreg_core.contracts.strategy import ConsensusContext, GossipContext, StrategyContext
 from mpreg_core.errors import in_words, place_of
 from mpreg_core.frames.codec import FrameEncoder, FrameError, MessageDecoder, encode_body
 from mpreg_core.ids import PLANE_OF, Family, NodeId, PoolId, PoolTier
-from mpreg_core.limits import DATAGRAM_BYTES_MAX, REAP_AFTER_NS, SEAL_BYTES_MAX
+from mpreg_core.limits import DATAGRAM_BYTES_MAX, SEAL_BYTES_MAX
 from mpreg_core.names import Endpoint
-from mpreg_core.units import NEVER_NS, NS_PER_MS, NS_PER_S
+from mpreg_core.units import NEVER_NS, NS_PER_S
 from mpreg_node.kernel.actions import AskOutside, Transmit
-from mpreg_node.kernel.bindings import Part
-from mpreg_node.kernel.context import NodeWithoutPools
+from mpreg_node.kernel.bindings import StrategyBinding
+from mpreg_node.kernel.context import NodeContext
 from mpreg_node.kernel.item_store import ItemStore
-from mpreg_node.kernel.member_table import PoolTable
+from mpreg_node.kernel.member_table import MemberTable
 from mpreg_node.wire.channels import channel_id
 from mpreg_node.wire.seal import Sealer
 
@@ -32,63 +31,21 @@ SHARED = frozenset(("on_members", "on_voters", "on_publish", "on_round_trip", "o
 """What a machine beside another one is told, too."""
 
 
-class PoolWithoutMachines:
-    """What the machines of a pool share.
+class PoolContext(Protocol):
+    """A pool as its strategy runners see it. `PoolStack` holds the runners, and documents the members."""
 
-    `keys` seal its datagrams. `refused` says who speaks another protocol of a family, and which.
-    `capture` gives the state that a checkpoint of its engine covers. `view_dirty` asks for a new view for its router.
-    """
+    state: NodeContext
+    pool: PoolId
+    tier: PoolTier
+    keys: tuple[bytes, ...]
+    items: ItemStore
+    table: MemberTable
+    refused: dict[tuple[NodeId, Family], str]
+    capture: Callable[[], bytes]
+    view_dirty: bool
+    is_left: bool
 
-    def __init__(
-        self, state: NodeWithoutPools, pool: PoolId, tier: PoolTier, keys: tuple[bytes, ...], items: ItemStore
-    ) -> None:
-        self.state = state
-        self.pool = pool
-        self.tier = tier
-        self.keys = keys
-        self.items = items
-        self.table = PoolTable(state.id, lambda: state.wall_ms)
-        self.table.set_own(state.now_ns, state.own_record(tier))
-        self.hosted: tuple[Hosted, ...] = ()
-        self.refused: dict[tuple[NodeId, Family], str] = {}
-        self.capture: Callable[[], bytes] = bytes
-        self.view_dirty = True
-        self.is_left = False
-
-    def has_forgotten(self, item: Item) -> bool:
-        """True for an old record of a node that is no member. Others still have it if they clean up later."""
-        return self.age_ns(item) >= REAP_AFTER_NS and self.table.get(item.key.partition("/")[2]) is None
-
-    def age_ns(self, item: Item) -> int:
-        """How long ago an item was written."""
-        return max(0, self.state.wall_ms - item.born_ms) * NS_PER_MS
-
-    def strange(self, member: Member) -> dict[Family, tuple[str, str]]:
-        """The families in which a member and this node have no protocol in common: what each of the two speaks."""
-        common, strange = set[Family](), dict[Family, tuple[str, str]]()
-        for theirs in member.speaks:
-            for part in (hosted.part for hosted in self.hosted):
-                if part.family == theirs.family:
-                    low, high = max(part.wire[0], theirs.wire_min), min(part.wire[1], theirs.wire_max)
-                    if theirs.strategy == part.protocol and low <= high:
-                        common.add(part.family)
-                    else:
-                        ours_text = f"{part.protocol}/{part.wire[0]}-{part.wire[1]}"
-                        theirs_text = f"{theirs.strategy}/{theirs.wire_min}-{theirs.wire_max}"
-                        strange.setdefault(part.family, (ours_text, theirs_text))
-        return {family: words for family, words in strange.items() if family not in common}
-
-    def as_told_to(self, family: Family, members: Sequence[Member]) -> Sequence[Member]:
-        """Tell detector and gossip that a member has left if it speaks another protocol: it cannot answer them.
-
-        An engine hears of all members. Otherwise two groups with different engines could both have a majority.
-        """
-        if not self.refused or family == "consensus":
-            return members
-        return [
-            structs.replace(member, status="left") if (member.id, family) in self.refused else member
-            for member in members
-        ]
+    def as_told_to(self, family: Family, members: Sequence[Member]) -> Sequence[Member]: ...
 
 
 def _due_ns(machine: Any) -> int:
@@ -96,7 +53,7 @@ def _due_ns(machine: Any) -> int:
     return NEVER_NS if due_ns is None else due_ns
 
 
-class Hosted:
+class StrategyRunner:
     """The machine of one family in a pool.
 
     `sealer` makes its datagrams, `streamed` its frames on streams. `due_ns` is when it wants to be called,
@@ -116,8 +73,8 @@ class Hosted:
 
     def __init__(
         self,
-        stack: PoolWithoutMachines,
-        part: Part,
+        stack: PoolContext,
+        part: StrategyBinding,
         follows: Closed | None = None,
         decided: Sequence[Decided] | None = None,
     ) -> None:
@@ -134,7 +91,7 @@ class Hosted:
         self.streamed = FrameEncoder(self.channel, state.id)
         self.stopped = False
         self.heard_ns = self.sent_bytes = 0
-        self.beside: Hosted | None = None
+        self.beside: StrategyRunner | None = None
         self.muted: Callable[[Event], object] | None = None
         self._breaks: list[int] = []
         self.build(decided)
@@ -285,7 +242,7 @@ class Hosted:
         if not self.stopped:
             self.renew()
 
-    def change(self, part: Part) -> None:
+    def change(self, part: StrategyBinding) -> None:
         """Go on with other options, or another strategy of the same protocol. Not for engines: they made promises."""
         assert part.family != "consensus", "an engine keeps its options until the node starts again"
         self.part = part

@@ -1,15 +1,22 @@
 """When the parts of a node want to be called, and calling them. A part that raises rests, and the others go on."""
 
-from collections.abc import Callable, Sequence
-from typing import Protocol
+from collections.abc import Callable, Iterator, Sequence
+from typing import Protocol, TypeVar
 
+from mpreg_core.toolbox.timers import Timers
 from mpreg_core.units import NEVER_NS, NS_PER_S
 from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_node.kernel.state import NodeState
-from mpreg_node.kernel.strategy_runner import Hosted
+from mpreg_node.kernel.strategy_runner import StrategyRunner
 
 REST_NS = NS_PER_S
 """If a part raises, it is not called for so long. Otherwise the driver would call it again at once, for ever."""
+
+
+STALE_MAX = 64
+"""Stale entries that a `TimerQueue` tolerates beyond one for each live entry."""
+
+Key = TypeVar("Key")
 
 
 class Timed(Protocol):
@@ -41,7 +48,24 @@ class Round:
         self.due_ns = min(self.due_ns, self._state.now_ns if by_ns is None else by_ns)
 
 
-class Timers:
+class TimerQueue(Timers[Key]):
+    """`Timers` as a `Timed` part: the node calls `on_deadline`, in which the owner takes the keys from `pop_due`.
+
+    `due_ns` may be early. Most deadlines are cancelled, and a needless call costs less than keeping it exact.
+    """
+
+    def __init__(self, on_deadline: Callable[[], object]) -> None:
+        super().__init__()
+        self.on_deadline = on_deadline
+        self._slack = STALE_MAX
+
+    def pop_due(self, now_ns: int) -> Iterator[Key]:
+        """Remove and yield the keys that are due, earliest first. The caller may set and cancel deadlines meanwhile."""
+        while (key := self.pop(now_ns)) is not None:
+            yield key
+
+
+class Scheduler:
     """The machines of the pools, then the parts in the order in which they were added."""
 
     def __init__(self, state: NodeState) -> None:
@@ -64,7 +88,7 @@ class Timers:
             due += [hosted.due_ns for hosted in self._awake(stack)]
         return min(due, default=NEVER_NS)
 
-    def _awake(self, stack: PoolStack) -> Sequence[Hosted]:
+    def _awake(self, stack: PoolStack) -> Sequence[StrategyRunner]:
         """The pool's machines. If its transport reaches nobody, the failure detector rests: silence proves nothing."""
         if stack.tier not in self._state.cut_off:
             return stack.hosted

@@ -10,7 +10,7 @@ from mpreg_core.contracts.gossip import Item
 from mpreg_node.kernel.item_store import topic_of
 from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_node.kernel.state import NodeState
-from mpreg_node.kernel.unverified_quota import Room
+from mpreg_node.kernel.unverified_quota import TopicQuota
 
 UNREADABLE = (MsgspecError, RecursionError, UnicodeDecodeError, OverflowError, ValueError)
 """What may be raised when an item of another node is read."""
@@ -20,7 +20,7 @@ Version: TypeAlias = tuple[int, int]
 """The version of a record: which life of its owner wrote it, and a number that counts up in that life."""
 
 
-class Own(NamedTuple):
+class OwnRecord(NamedTuple):
     """This node's own record of a topic in which each node writes one, under `<topic>/<its id>`.
 
     If a record of this node is newer than what this node wrote, it is false, or an earlier life wrote it. All others
@@ -33,7 +33,7 @@ class Own(NamedTuple):
     version: Callable[[Item], Version]
     written: Callable[[PoolStack], Version]
     refute: Callable[[PoolStack, Version], None]
-    unheard: Room = Room()
+    unheard: TopicQuota = TopicQuota()
 
     def is_news(self, stack: PoolStack, item: Item) -> bool:
         """True if the record is false, or newer than the one that this node holds for the pool."""
@@ -55,7 +55,7 @@ class Topic(NamedTuple):
 
     take: Callable[[PoolStack, Item], None]
     is_news: Callable[[PoolStack, Item], bool] | None = None
-    own: Own | None = None
+    own: OwnRecord | None = None
 
 
 class Topics:
@@ -102,12 +102,12 @@ class Topics:
             topic.take(stack, item)
             if stack.items.get(item.key) is item:
                 name, _, node = item.key.partition("/")
-                for useless in stack.unheard.keep(name, node, len(item.payload), topic.own.unheard):
+                for useless in stack.unverified.keep(name, node, len(item.payload), topic.own.unheard):
                     stack.drop_record(name, useless)
         else:
             raise ValueError("too many records of nodes that were never heard")
 
-    def _own(self, topic: Topic, item: Item) -> Own | None:
+    def _own(self, topic: Topic, item: Item) -> OwnRecord | None:
         """The topic's `own`, if an item has the key of this node's own record."""
         return topic.own if topic.own is not None and item.key == f"{topic_of(item.key)}/{self._state.id}" else None
 
@@ -130,9 +130,9 @@ class Topics:
         return False
 
 
-def _has_room(stack: PoolStack, own: Own, item: Item) -> bool:
+def _has_room(stack: PoolStack, own: OwnRecord, item: Item) -> bool:
     topic, _, node = item.key.partition("/")
-    if stack.unheard.has_room(topic, node, len(item.payload), own.unheard):
+    if stack.unverified.has_room(topic, node, len(item.payload), own.unheard):
         return True
     stack.state.exceeded("UNHEARD_BYTES_MAX" if own.unheard.is_for_members else "UNHEARD_HUBS_BYTES_MAX")
     return False

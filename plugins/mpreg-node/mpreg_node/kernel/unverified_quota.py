@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 from mpreg_core.ids import NodeId
 from mpreg_core.limits import UNHEARD_BYTES_MAX
-from mpreg_node.kernel.member_table import PoolTable
+from mpreg_node.kernel.member_table import MemberTable
 
 RECORD_BYTES, TIMES = 512, 16
 """What a record takes in memory: so much, and up to so many times what it takes on the wire. Short texts grow most."""
@@ -21,28 +21,28 @@ OLDEST_MAX = 64
 """So many of the oldest records are looked at to make room."""
 
 
-class Room(NamedTuple):
+class TopicQuota(NamedTuple):
     """The room of a topic. If only members tell there, a record of a node that is not there is of no use."""
 
     bytes_max: int = UNHEARD_BYTES_MAX
     is_for_members: bool = True
 
 
-class Unheard:
+class UnverifiedQuota:
     """The rooms of one pool. `_taken` is what each node takes of them, by topic, and `_bytes` what all take."""
 
-    def __init__(self, table: PoolTable) -> None:
+    def __init__(self, table: MemberTable) -> None:
         self._table = table
         self._taken: defaultdict[str, dict[NodeId, int]] = defaultdict(dict)
         self._bytes: defaultdict[str, int] = defaultdict(int)
 
-    def has_room(self, topic: str, node: NodeId, size: int, room: Room) -> bool:
+    def has_room(self, topic: str, node: NodeId, size: int, room: TopicQuota) -> bool:
         """True if a record of so many bytes may be kept."""
         if self.is_known(node) or self._bytes[topic] + self._more(topic, node, size) <= room.bytes_max:
             return True
         return room.is_for_members and self._is_there(node) and self._useless(topic) is not None
 
-    def keep(self, topic: str, node: NodeId, size: int, room: Room) -> Iterator[NodeId]:
+    def keep(self, topic: str, node: NodeId, size: int, room: TopicQuota) -> Iterator[NodeId]:
         """A record is kept. Gives the nodes whose records make room for it."""
         if self.is_known(node):
             return

@@ -15,14 +15,14 @@ PROC_NET = Path("/proc/thread-self/net")
 IFA_UNUSABLE = 0x40 | 0x20 | 0x08  # linux/if_addr.h: tentative, deprecated, duplicate
 
 
-class Guess(NamedTuple):
+class AddressGuess(NamedTuple):
     """An address to advertise. `doubt` says why other machines may be unable to use it."""
 
     host: str
     doubt: str = ""
 
 
-def guess_address(contacts: Iterable[str], versions: Sequence[int]) -> Guess:
+def guess_address(contacts: Iterable[str], versions: Sequence[int]) -> AddressGuess:
     """The source address of the route to a contact, else of the default route, else that of the only interface.
 
     `contacts` are the IP addresses of the nodes to join. `versions` are the IP versions on which the node listens, the
@@ -32,7 +32,7 @@ def guess_address(contacts: Iterable[str], versions: Sequence[int]) -> Guess:
     is_near = any(ip_address(contact).is_link_local for contact in contacts)
     for targets, link_local in ((contacts, is_near), (OUTSIDE, False)):
         if routed := _usable(map(_source_towards, targets), versions, link_local=link_local):
-            return Guess(routed[0])
+            return AddressGuess(routed[0])
     assigned = list(interface_addresses())
     own = _usable(assigned, versions) or _usable(assigned, versions, link_local=True)
     if not own:
@@ -40,10 +40,10 @@ def guess_address(contacts: Iterable[str], versions: Sequence[int]) -> Guess:
         doubt = (
             f"this machine has only {', '.join(other)}, and the node does not listen there: remove network.listen_host"
         )
-        return Guess(loopback(), doubt if other else "")
+        return AddressGuess(loopback(), doubt if other else "")
     alike = [host for host in own if (":" in host) == (":" in own[0])]
     doubt = f"this machine has no default route, and several addresses ({', '.join(alike)}): set network.advertise_host"
-    return Guess(own[0], doubt if len(alike) > 1 else "")
+    return AddressGuess(own[0], doubt if len(alike) > 1 else "")
 
 
 def _usable(hosts: Iterable[str], versions: Sequence[int], *, link_local: bool = False) -> list[str]:

@@ -44,7 +44,7 @@ from mpreg_node.runtime.handlers import Handlers
 from mpreg_node.runtime.outbox import Outbox
 from mpreg_node.runtime.resolver import Resolver
 from mpreg_node.runtime.traffic import Traffic
-from mpreg_node.storage.journal import Journal
+from mpreg_node.storage.group_commit import JournalWriter
 
 if TYPE_CHECKING:  # most nodes have no keys, and need no cryptography
     from mpreg_node.security.datagram_cipher import Seals
@@ -92,7 +92,7 @@ class Driver:
         self,
         make_core: Callable[[Mapping[Plane, Endpoint]], NodeCore],
         transport: Transport,
-        journal: Journal,
+        journal: JournalWriter,
         on_occurrence: Callable[[Occurrence], None],
         seals: "Seals | None" = None,
         callers: Callers | None = None,
@@ -140,7 +140,7 @@ class Driver:
             try:
                 await anyio.sleep_forever()
             finally:  # nothing is carried out any more
-                self._is_over, self.core.state.life = True, "stopped"
+                self._is_over, self.core.state.phase = True, "stopped"
                 self._end_turn()
 
     def _prepare(self, tasks: TaskGroup) -> None:
@@ -288,7 +288,7 @@ class Driver:
 
     def check_running(self) -> None:
         """Raise `UnavailableError` if the node has stopped."""
-        if self.core.state.life == "stopped":
+        if self.core.state.phase == "stopped":
             raise UnavailableError("the node is stopping", where=self.core.state.id)
 
     async def perform(self, command: Callable[[NodeCore, Answer], object]) -> Any:

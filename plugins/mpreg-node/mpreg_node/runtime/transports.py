@@ -107,7 +107,7 @@ class Transports:
         driver = self._driver = cast("Driver", sink)
         async with anyio.create_task_group() as tasks:
             self.tasks = tasks
-            bound = await tasks.start(self.sockets.serve, listen, Heard(driver, self, self.sockets))
+            bound = await tasks.start(self.sockets.serve, listen, TransportSink(driver, self, self.sockets))
             address = self._address_of(bound)
             self._known_as = {plane: Endpoint(address.host, address.port(plane)) for plane in bound}
             for relay in self.relays:
@@ -116,7 +116,7 @@ class Transports:
 
     async def listen(self, relay: Relay) -> None:
         """Listen by a relay, too."""
-        await self.tasks.start(relay.transport.serve, self._known_as, Relayed(self._driver, self, relay))
+        await self.tasks.start(relay.transport.serve, self._known_as, RelaySink(self._driver, self, relay))
 
     def assign(self, tier: PoolTier, own: Relay | None) -> None:
         """The pool of a tier has this relay from now on, or none."""
@@ -176,7 +176,7 @@ class Transports:
         return total
 
 
-class Heard:
+class TransportSink:
     """The `FrameSink` of one transport among several. What it says of peers that it does not lead to is left out."""
 
     def __init__(self, driver: "Driver", transports: Transports, transport: Transport) -> None:
@@ -196,7 +196,7 @@ class Heard:
             self._driver.on_evidence(peer, evidence)
 
 
-class Relayed(Heard):
+class RelaySink(TransportSink):
     """The `FrameSink` of a relay."""
 
     def __init__(self, driver: "Driver", transports: Transports, relay: Relay) -> None:

@@ -16,7 +16,7 @@ Then: TypeAlias = "Callable[[Exception | None], object]"
 Call: TypeAlias = "tuple[Then, Callable[..., object], tuple[object, ...]]"
 
 
-class Threads:
+class DiskThreads:
     """Calls functions that block. Each call has a thread that is idle, or a new one.
 
     No task waits for a call, since a task takes longer than a short write. If what follows a call raises, `tasks` end.

@@ -24,7 +24,7 @@ _MARK = b"\0\0\0\0mpreg synced"
 """A mark begins with this. To versions without marks, it is a damaged record: they refuse to start and lose nothing."""
 
 
-class Segments:
+class WriteAheadLog:
     """Blocking; used from one thread at a time."""
 
     def __init__(self, folder: Path) -> None:

@@ -11,8 +11,8 @@ from typing import Any
 from mpreg_core import Closed, Decided, Emit, NodeId
 from mpreg_node import Feature
 from mpreg_node.features.node_core import NodeCore
-from mpreg_node.kernel.bindings import NodeSettings, Part, PartsOf
-from mpreg_node.kernel.migration import Beside
+from mpreg_node.kernel.bindings import NodeSettings, PartsOf, StrategyBinding
+from mpreg_node.kernel.migration import StrategyMigration
 from mpreg_node.kernel.pool_stack import PoolStack
 
 CHANGE = "change"
@@ -39,7 +39,7 @@ class Told:
         self.closed: dict[NodeId, tuple[Closed, Sequence[Decided]]] = {}
         self.complaints: list[str] = []
 
-    def part(self, part: Part) -> Part:
+    def part(self, part: StrategyBinding) -> StrategyBinding:
         """The part, with machines that are listened to."""
         return replace(part, create=lambda context: _Heard(part.create(context), self, context.me.id))
 
@@ -102,8 +102,8 @@ class _Heard:
 class Change(Feature):
     """One member's part: `begin` closes the pool's engine, and the `next` one takes over."""
 
-    def __init__(self, core: NodeCore, following: Part) -> None:
-        self._beside = Beside(core.state, core.pools)
+    def __init__(self, core: NodeCore, following: StrategyBinding) -> None:
+        self._beside = StrategyMigration(core.state, core.pools)
         self._following = following
         self.events = {Closed: self.on_end}
 
@@ -118,7 +118,7 @@ class Change(Feature):
             self._beside.succeed(stack, self._following, closed, decided)
 
 
-def core_that_changes(following: Part) -> Callable[[NodeSettings, PartsOf], NodeCore]:
+def core_that_changes(following: StrategyBinding) -> Callable[[NodeSettings, PartsOf], NodeCore]:
     """For a `World`: nodes whose engine may be closed. `core.change` is the feature."""
 
     def make(settings: NodeSettings, parts_of: PartsOf) -> NodeCore:

@@ -5,7 +5,7 @@ from functools import partial
 from random import Random
 
 from mpreg_core import NodeId, ns
-from mpreg_node.kernel.bindings import Part
+from mpreg_node.kernel.bindings import StrategyBinding
 from mpreg_testkit.conformance.changing import CHANGE, Told, core_that_changes
 from mpreg_testkit.conformance.report import NotApplicableError, NotConformingError
 from mpreg_testkit.conformance.subject import POOL, Pool, Subject, pool_of
@@ -77,7 +77,7 @@ def trouble(pool: Pool, rng: Random) -> None:
         world.later(begin_s, rng.choice((crash, crash, cut)))
 
 
-def change(old: Subject, following: Part, seed: int) -> Pool:
+def change(old: Subject, following: StrategyBinding, seed: int) -> Pool:
     """A pool changes its engine while members write and read, and things go wrong. Raises `NotConformingError`."""
     told, rng = Told(), Random(f"handover/{seed}")
     then = Told(told)

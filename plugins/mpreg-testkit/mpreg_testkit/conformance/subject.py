@@ -21,7 +21,7 @@ from mpreg_core import (
     ns,
 )
 from mpreg_node.features.state.decisions import DecisionMade, ReadReady
-from mpreg_node.kernel.bindings import NodeSettings, Part, PoolParts
+from mpreg_node.kernel.bindings import NodeSettings, PoolBindings, StrategyBinding
 from mpreg_testkit.conformance.report import NoPoolError, NotConformingError
 from mpreg_testkit.conformance.stand_ins import DICTATOR, HEARTBEATS, RUMOURS, STRAIGHT, NoOptions
 from mpreg_testkit.conformance.watch import Watch
@@ -66,12 +66,12 @@ class Subject:
         create: Any = self.spec.build if isinstance(self.spec, TransportSpec) else self.spec.create
         return create(context, self.options)
 
-    def parts(self, watch: Watch | None = None) -> PoolParts:
+    def parts(self, watch: Watch | None = None) -> PoolBindings:
         """The strategies of a pool, this one among stand-ins."""
         made = {family: part_of(spec, NoOptions()) for family, spec in STAND_INS.items()}
         own = part_of(self.spec, self.options)
         made[self.family] = own if watch is None else replace(own, create=watch.wrap(own.create))
-        return PoolParts(
+        return PoolBindings(
             failure_detector=made["failure_detector"],
             gossip=made["gossip"],
             consensus=made["consensus"],
@@ -83,7 +83,7 @@ class Subject:
         return pool_of(self.parts(watch), nodes, World(seed, Faults(**faults)))
 
 
-def pool_of(parts: PoolParts, nodes: int, world: World) -> "Pool":
+def pool_of(parts: PoolBindings, nodes: int, world: World) -> "Pool":
     """A pool whose nodes have these strategies, in an empty world. Raises `NoPoolError` if it does not form."""
     made = Pool(world, lambda tier: parts, world.seed)
     made.add(HUB, "local", None)
@@ -96,13 +96,13 @@ def pool_of(parts: PoolParts, nodes: int, world: World) -> "Pool":
     return made
 
 
-def part_of(spec: AnySpec, options: Struct) -> Part:
+def part_of(spec: AnySpec, options: Struct) -> StrategyBinding:
     create: Any = spec.create
 
     def bound(function: Callable[..., Any] | None) -> Callable[..., Any] | None:
         return None if function is None else lambda *given: function(*given, options)
 
-    return Part(
+    return StrategyBinding(
         family=spec.family,
         strategy=spec.name,
         protocol=spec.protocol or spec.name,
@@ -119,7 +119,7 @@ class Pool:
     """Nodes under a virtual clock, and what is asked of them."""
 
     world: World
-    parts_of: Callable[[PoolTier], PoolParts]
+    parts_of: Callable[[PoolTier], PoolBindings]
     seed: int
     ids: list[NodeId] = field(default_factory=list)
 

@@ -4,8 +4,8 @@ from functools import partial
 
 from mpreg_core import MemberChanged, Published
 from mpreg_node.features.node_core import NodeCore
-from mpreg_node.kernel.bindings import Part
-from mpreg_node.kernel.migration import Beside
+from mpreg_node.kernel.bindings import StrategyBinding
+from mpreg_node.kernel.migration import StrategyMigration
 from mpreg_testkit.conformance.report import NotConformingError
 from mpreg_testkit.conformance.router_checks import path_taken
 from mpreg_testkit.conformance.stand_ins import NoOptions
@@ -36,16 +36,16 @@ def a_strategy_hands_over(subject: Subject) -> None:
         _look(pool)
 
 
-def _begin(part: Part, core: NodeCore) -> None:
-    Beside(core.state, core.pools).begin(core.state.stacks[POOL], part, lambda event: None)
+def _begin(part: StrategyBinding, core: NodeCore) -> None:
+    StrategyMigration(core.state, core.pools).begin(core.state.stacks[POOL], part, lambda event: None)
 
 
-def _lead(part: Part, core: NodeCore) -> None:
-    Beside(core.state, core.pools).lead(core.state.stacks[POOL], part.family)
+def _lead(part: StrategyBinding, core: NodeCore) -> None:
+    StrategyMigration(core.state, core.pools).lead(core.state.stacks[POOL], part.family)
 
 
-def _end(part: Part, core: NodeCore) -> None:
-    Beside(core.state, core.pools).end(core.state.stacks[POOL], part.family)
+def _end(part: StrategyBinding, core: NodeCore) -> None:
+    StrategyMigration(core.state, core.pools).end(core.state.stacks[POOL], part.family)
 
 
 def _look(pool: Pool) -> None:

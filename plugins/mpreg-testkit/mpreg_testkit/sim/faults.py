@@ -168,7 +168,7 @@ def _back(world: World, node: NodeId) -> None:
     made = world.nodes[node]
     if not made.alive:
         world.start(node)
-    elif made.core.state.life == "stopped":
+    elif made.core.state.phase == "stopped":
         world.later(0.1, partial(_back, world, node))
 
 

@@ -27,7 +27,7 @@ def is_whole(world: World) -> bool:
     for node in world.nodes.values():
         if not node.alive:
             continue
-        if node.core.state.life == "joining":
+        if node.core.state.phase == "joining":
             return False
         for stack in node.core.state.stacks.values():
             alive = frozenset(entry.member.id for entry in stack.table if entry.member.status == "alive")

@@ -137,7 +137,7 @@ class Observer:
             node = self.fleet.world.nodes.get(who)
             is_there = node is not None and node.alive and pool in node.core.state.stacks
             is_excused = any(self.seen.is_excused(each, at_s, at_s) for each in (by, who))
-            if node is not None and is_there and node.core.state.life != "stopped" and not is_excused:
+            if node is not None and is_there and node.core.state.phase != "stopped" and not is_excused:
                 self.seen.accused.append((at_s, by, who))  # a node that is not there left, unheard
         elif who not in self._detected:
             self._detected.add(who)

@@ -234,7 +234,7 @@ class Run:
             key = f"key-{self._acts % KEYS}"
             self.observer.on_write(at, key, self._acts)
             self.fleet.put(at, key, self._acts)
-        elif self.world.nodes[at].core.state.life == "ready":
+        elif self.world.nodes[at].core.state.phase == "ready":
             key = f"choice-{self._acts % 5}"
             home = self.world.nodes[at].core.state.own_pool()
             token = self.fleet.propose(at, key, self._acts, PROPOSAL_S)
@@ -252,7 +252,7 @@ class Run:
         for node in self.world.nodes.values():
             if node.events or node.results:
                 self.observer.collect(node)
-            ready += node.alive and node.core.state.life == "ready"
+            ready += node.alive and node.core.state.phase == "ready"
         self.outcome.curve.append((self.now_s, ready / len(self.world.nodes)))
         if self.recording is not None:
             self.recording.look()

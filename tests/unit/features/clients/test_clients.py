@@ -29,13 +29,13 @@ from mpreg_core.names import PARTS, Endpoint
 from mpreg_core.units import MS_PER_S, NEVER_NS, NS_PER_MS, NS_PER_S
 from mpreg_node.features.clients import services as client_services
 from mpreg_node.features.clients.clients import SILENT_NS
-from mpreg_node.features.journaled_store import CUSTODY_JOURNAL
 from mpreg_node.features.messages.messages import WAIT_NS
 from mpreg_node.features.messages.records import TOPIC_CHARACTERS_MAX
 from mpreg_node.features.messages.store_and_forward import LINGER_NS
 from mpreg_node.features.requests.frames import RequestFrame
 from mpreg_node.features.requests.requests import HOP_RESERVE_NS
 from mpreg_node.kernel.actions import Invoke, Transmit, WriteRecord
+from mpreg_node.storage.journaled_store import CUSTODY_JOURNAL
 
 FAR = Endpoint("10.0.0.9", 50_001)
 

@@ -6,11 +6,11 @@ import pytest
 from hypothesis import Phase, given, settings
 from hypothesis import strategies as st
 
-from mpreg_node.features import journaled_store as keeping
-from mpreg_node.features.journaled_store import CUSTODY_JOURNAL, Keeping
 from mpreg_node.features.messages.records import MessageRecord
 from mpreg_node.features.messages.spool import Entry, Kept, KeptMessages
-from mpreg_node.kernel import journals as node_journals
+from mpreg_node.storage import journal as node_journals
+from mpreg_node.storage import journaled_store as keeping
+from mpreg_node.storage.journaled_store import CUSTODY_JOURNAL, JournaledStore
 
 
 class Journal:
@@ -21,20 +21,20 @@ class Journal:
         self.journal = node_journals.Journal(CUSTODY_JOURNAL, records, self.actions.append)
         self.kept = KeptMessages()
         state = SimpleNamespace(settings=SimpleNamespace(durable=durable), journal=lambda _: self.journal)
-        self.keeping = Keeping(state, self.kept, CUSTODY_JOURNAL, "")
-        self.keeping.restore(self.kept.restore)
+        self.journaled = JournaledStore(state, self.kept, CUSTODY_JOURNAL, "")
+        self.journaled.restore(self.kept.restore)
         self.told = []
 
     def take_on(self, id):
         self.kept.put(Entry(Kept(MessageRecord(id, "t", b"1", "a"), 0, 0)))
-        self.keeping.when_durable(lambda: self.told.append(id))
+        self.journaled.when_durable(lambda: self.told.append(id))
 
     def persisted(self, token):
         for act in self.journal.persisted(token):
             act()
 
     def end_step(self):
-        self.keeping.write()
+        self.journaled.write()
 
 
 @pytest.fixture
@@ -57,7 +57,7 @@ def test_of_two_writes_that_overlap_each_is_waited_for(journal):
 def test_who_comes_while_a_write_is_under_way_waits_for_the_next_if_there_is_news(journal):
     journal.take_on("first")
     journal.end_step()
-    journal.keeping.when_durable(lambda: journal.told.append("no news"))
+    journal.journaled.when_durable(lambda: journal.told.append("no news"))
     journal.take_on("second")
     journal.persisted(journal.actions[0].token)
     assert journal.told == ["first", "no news"]
@@ -127,7 +127,7 @@ def test_what_is_called_safe_is_on_the_disk_and_the_journal_stays_small(steps):
                 elif held.pop((id, ""), None):
                     journal.kept.remove((id, ""))
             expected = dict(held)
-            journal.keeping.when_durable(lambda expected=expected: told.append(after_a_crash() == expected))
+            journal.journaled.when_durable(lambda expected=expected: told.append(after_a_crash() == expected))
             journal.end_step()
             if disk_answers:
                 for write in journal.actions:

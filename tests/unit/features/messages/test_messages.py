@@ -117,7 +117,7 @@ def test_a_node_that_has_just_come_reaches_all_that_want_its_messages(fed):
     subscribe(fed, "c-eu-1-1", "hello")
     fed.world.run(0.5)
     fed.add("c-late", "cluster", "us", "l-us-1")
-    fed.world.run_until(lambda: fed.world.nodes["c-late"].core.state.life == "ready", 5)
+    fed.world.run_until(lambda: fed.world.nodes["c-late"].core.state.phase == "ready", 5)
     publish(fed, "c-late", "hello")
     assert len(came(fed, "c-eu-1-1")) == 1
 
@@ -131,7 +131,7 @@ def test_a_queue_group_s_member_that_subscribed_before_it_had_joined_gets_messag
     subscribe(fed, "c-late", "jobs.*", "workers")
     fed.world.run(2)
     fed.add("l-late", "local", "us", "r-us")
-    fed.world.run_until(lambda: fed.world.nodes["c-late"].core.state.life == "ready", 20)
+    fed.world.run_until(lambda: fed.world.nodes["c-late"].core.state.phase == "ready", 20)
     fed.world.run(SETTLED_S)
     publish(fed, "c-eu-1-1", "jobs.mail")
     assert chosen(fed, "c-late") == [b"0"]

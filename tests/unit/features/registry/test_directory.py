@@ -105,7 +105,7 @@ def test_a_hub_that_has_just_joined_waits_for_the_directory_before_it_refuses(fe
     pay.world.crash("r-us")
     pay.world.run(0.1)
     pay.world.start("r-us")
-    assert pay.world.run_until(lambda: pay.core("r-us").state.life == "ready", 5) < 5
+    assert pay.world.run_until(lambda: pay.core("r-us").state.phase == "ready", 5) < 5
     replies = pay.start("r-us", 0.5, rate=2_000, timeout_s=5.0)
     pay.world.run(6)
     assert {reply.code for reply in replies} == {""}

@@ -161,7 +161,7 @@ def test_a_status_that_only_reached_the_successor_goes_home_and_revives_nothing(
 @pytest.mark.parametrize("after_s", [0.0001, 2])
 def test_what_is_deregistered_at_a_draining_hub_is_gone_also_on_its_way(pay, after_s):
     pay.place(HOME)
-    pay.world.command(HOME, lambda core: (core.state.set_life("draining"), core.state.announce()))
+    pay.world.command(HOME, lambda core: (core.state.set_phase("draining"), core.state.announce()))
     pay.world.run(after_s)
     deregister(pay, HOME)
     assert holders(pay) == []

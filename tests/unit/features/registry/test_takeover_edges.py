@@ -66,7 +66,7 @@ def test_of_two_successors_that_were_cut_off_from_each_other_one_gives_way(pay):
 
 def test_a_hub_that_drains_is_no_successor(pay):
     pay.place(HOME)
-    pay.world.command("l-us-2", lambda core: (core.state.set_life("draining"), core.state.announce()))
+    pay.world.command("l-us-2", lambda core: (core.state.set_phase("draining"), core.state.announce()))
     pay.world.run(1)
     core = pay.core(HOME)
     assert core.takeover.successors(core.clusters.get("app-0"), core.state.member(HOME)) == ["l-us-3", "r-us"]

@@ -218,7 +218,7 @@ def test_only_answers_of_handlers_that_began_are_remembered_and_only_for_other_n
 
 def test_a_node_that_drains_refuses_others_at_once_also_while_its_pools_change(desk, monkeypatch):
     """Whoever asks can still go elsewhere in time."""
-    monkeypatch.setattr(desk.core.state, "life", "draining")
+    monkeypatch.setattr(desk.core.state, "phase", "draining")
     monkeypatch.setattr(desk.core.state.own_pool(), "view_dirty", True)
     ((to, reply),) = desk.is_asked("r-us", arriving(service="mpreg.echo"))
     assert (to, reply.code, reply.delivered, reply.retry_after_ms) == ("r-us", "unavailable", False, 1_000)
@@ -231,7 +231,7 @@ def test_requests_that_ended_leave_nothing_to_wait_for(desk):
     id, first, _ = asked[1]
     assert [to for to, _ in desk.hears(first, id)] == ["caller"]
     assert [reply.id for _, reply in desk.later(1_000)] == [asked[0][0], asked[2][0]]
-    assert desk.core.requests._room.agenda.due_ns == NEVER_NS
+    assert desk.core.requests._room.timers.due_ns == NEVER_NS
 
 
 def test_only_an_idempotent_request_goes_a_second_way(desk):

@@ -48,7 +48,7 @@ def full(fed, patch):
 
 def draining(fed, patch):
     server = fed.world.nodes[SERVER]
-    server.core.state.life = "draining"  # the others have not heard of it yet
+    server.core.state.phase = "draining"  # the others have not heard of it yet
     return fed.request("g", "pay", node=SERVER)
 
 

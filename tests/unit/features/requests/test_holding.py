@@ -165,7 +165,7 @@ def test_while_a_hub_drains_a_request_waits_a_second_for_a_service_that_its_node
 def test_a_service_whose_only_server_drains_is_waited_for_until_it_is_served_elsewhere(fed):
     serve(fed, "r-us", "pay")
     fed.world.run(2)
-    fed.world.nodes["r-us"].core.state.life = "draining"  # the others have not heard of it yet
+    fed.world.nodes["r-us"].core.state.phase = "draining"  # the others have not heard of it yet
     fed.world.later(1.5, lambda: serve(fed, "r-ap", "pay"))
     code, _, took_s = ask(fed, "r-eu", "pay", timeout_s=8, idempotent=True)
     assert (code, took_s > 1.4) == ("", True)

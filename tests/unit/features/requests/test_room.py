@@ -4,12 +4,12 @@ import pytest
 
 from mpreg_core.limits import HOPS_MAX, REQUEST_TIMEOUT_S_MAX
 from mpreg_core.units import MS_PER_S, NEVER_NS, NS_PER_MS
-from mpreg_node.features.agenda import QUEUE_SLACK
 from mpreg_node.features.requests import admission as room
 from mpreg_node.features.requests.admission import Room
 from mpreg_node.features.requests.frames import CancelFrame, RequestFrame
 from mpreg_node.features.requests.pending import Pending
 from mpreg_node.features.requests.requests import HOP_RESERVE_NS
+from mpreg_node.kernel.timers import STALE_MAX
 
 
 def arriving(id="x", **more):
@@ -102,7 +102,7 @@ def test_requests_that_are_called_off_at_once_leave_no_more_than_a_bound(monkeyp
         places.enter(pending(f"{turn % 7}", "a"))
         if turn != 999:
             places.leave(f"{turn % 7}")
-    assert len(places.agenda._queue) <= 2 * 10 + QUEUE_SLACK
+    assert len(places.timers._heap) <= 2 * 10 + STALE_MAX
     assert [each.frame.id for each in places.due(1_000)] == ["5"]
 
 
@@ -122,4 +122,4 @@ def test_a_second_way_after_the_end_of_a_request_is_not_waited_for():
     assert not places.enter(pending("2", "a"))
     places.leave("1")
     assert [each.frame.id for each in places.due(1_000)] == ["2"]
-    assert places.agenda.due_ns == NEVER_NS
+    assert places.timers.due_ns == NEVER_NS

@@ -75,7 +75,7 @@ def test_a_request_is_held_as_long_as_its_service_may_come_back(core, holding, k
 
 def test_a_node_that_drains_holds_its_own_requests_alone(core, holding, monkeypatch):
     holding.expect(asks().frame, LOST_NS)
-    monkeypatch.setattr(core.state, "life", "draining")
+    monkeypatch.setattr(core.state, "phase", "draining")
     assert holding.wait_ns(asks(previous="b")) is None
     assert holding.wait_ns(asks()) is not None
 
@@ -114,7 +114,7 @@ def test_a_held_request_looks_for_a_way_again_and_again(desk, monkeypatch):
     assert desk.does(lambda requests: requests.ask(desk.tell, "pay", b"1", 8 * NS_PER_S)) == []
     begun_ns, looks_ms = desk.now_ns, []
     for _ in range(5):
-        desk.now_ns = desk.core.requests._room.agenda.due_ns
+        desk.now_ns = desk.core.requests._room.timers.due_ns
         assert desk.does(lambda requests: requests.on_deadline()) == []
         looks_ms.append((desk.now_ns - begun_ns) // NS_PER_MS)
     assert looks_ms == [50, 150, 350, 550, 750]

@@ -227,7 +227,7 @@ def test_one_that_stands_by_for_a_global_hub_leads_the_federation(federation):
     assert fed.world.run_until(is_followed, 10) < 2
     state = fed.world.nodes["s"].core
     assert state.replication.get(LEAD_KEY, "federation").value == {"hub": "s", "instead_of": "z"}
-    assert state.state.life == "ready"
+    assert state.state.phase == "ready"
     fed.world.start("z")
     assert fed.world.run_until(lambda: not leading(fed), 20) < 10
     fed.world.run(1)

@@ -5,9 +5,9 @@ from dataclasses import replace
 import pytest
 
 from mpreg_core.errors import StorageError
-from mpreg_node.features import journaled_store as keeping
-from mpreg_node.features.journaled_store import CLUSTERS_JOURNAL, CUSTODY_JOURNAL, STATE_JOURNAL
 from mpreg_node.kernel.actions import WriteRecord
+from mpreg_node.storage import journaled_store as keeping
+from mpreg_node.storage.journaled_store import CLUSTERS_JOURNAL, CUSTODY_JOURNAL, STATE_JOURNAL
 
 POOL_NODES = ("l-us-1", "c-us-1-1")
 
@@ -25,7 +25,7 @@ def put(pools, node, key, value, scope="pool", policy=None):
 
     def act(core, answer):
         core.replication.put(key, value, scope, policy, None)
-        core.replication.keeping.when_durable(lambda: answer("written"))
+        core.replication.journaled.when_durable(lambda: answer("written"))
 
     return pools.world.ask(node, act)
 
@@ -149,7 +149,7 @@ def test_who_asks_later_waits_for_all_that_was_written_before(pools):
     put(pools, "l-us-1", "k", 1)
 
     def ask(core, answer):
-        core.replication.keeping.when_durable(lambda: answer("written"))
+        core.replication.journaled.when_durable(lambda: answer("written"))
 
     token = pools.world.ask("l-us-1", ask)
     pools.world.run(0.9)

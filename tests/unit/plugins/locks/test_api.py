@@ -14,7 +14,7 @@ pytestmark = [pytest.mark.anyio, pytest.mark.parametrize("anyio_backend", ["asyn
 async def test_a_renewal_that_was_not_decided_is_to_be_asked_for_again(node, monkeypatch):
     undecided = DecisionMade(Decided("p", "k", b"", "g", "timeout", {}), applied=False)
     async with node("g", "global", "us", recorder={"minutes": 0}) as g:
-        leases = g._core.brought["locks"].leases
+        leases = g._core.plugin_features["locks"].leases
         monkeypatch.setattr(leases, "renew", lambda answer, *which: answer(undecided))
         with pytest.raises(UnavailableError, match="the renewal was not decided"):
             await g.keys.decided.act(StateCall("renew", "k", "federation", 1.0))

@@ -45,7 +45,7 @@ def take(fed, node, at=None, ttl=None, ephemeral=False):
     assert isinstance(made, DecisionMade)
     assert made.applied
     if lease is not None and lease.pool:
-        hold = lambda core: core.brought["locks"].leases.hold(made.entry, lease, asked_ns)  # noqa: E731
+        hold = lambda core: core.plugin_features["locks"].leases.hold(made.entry, lease, asked_ns)  # noqa: E731
         fed.world.command(node, hold)
     fed.world.run(0.5)
     return made.entry
@@ -108,16 +108,16 @@ def test_an_ephemeral_key_with_a_time_ends_at_that_time(fed):
 def test_a_holder_that_lost_the_key_renews_it_no_more(fed):
     core = fed.world.nodes["r-us"].core
     entry = take(fed, "r-us", ephemeral=True)
-    before = core.brought["locks"].leases._mine[LOCK]
+    before = core.plugin_features["locks"].leases._mine[LOCK]
     take(fed, "r-eu")
     fed.world.run(2 * SESSION_S)
     assert holders(fed) == {"r-eu"}
-    core.brought["locks"].leases._renewed(LOCK, before, fed.world.now_ns, ReadReady())  # a late answer
-    assert core.brought["locks"].leases.due_ns == NEVER_NS
+    core.plugin_features["locks"].leases._renewed(LOCK, before, fed.world.now_ns, ReadReady())  # a late answer
+    assert core.plugin_features["locks"].leases.due_ns == NEVER_NS
     with pytest.raises(ConflictError, match="the lease is over"):
-        core.brought["locks"].leases.renew(print, "federation", "lock", entry.index)
+        core.plugin_features["locks"].leases.renew(print, "federation", "lock", entry.index)
     with pytest.raises(UnavailableError, match="not heard of the lease yet"):
-        core.brought["locks"].leases.renew(print, "federation", "lock", 1 << 60)
+        core.plugin_features["locks"].leases.renew(print, "federation", "lock", 1 << 60)
 
 
 RENEWED = DecisionMade(Decided("p", "lock", b"", "r-us", "committed", {}, 9), applied=True)
@@ -138,7 +138,7 @@ def test_a_lease_is_renewed_at_leisure_and_sooner_if_the_last_try_failed(fed, mo
         if answer is not None:
             answered(answer)
 
-    monkeypatch.setattr(core.brought["locks"].leases, "renew", renew)
+    monkeypatch.setattr(core.plugin_features["locks"].leases, "renew", renew)
     fed.world.run(2 * SESSION_S)
     assert len(asked_ns) >= 5
     assert all(wait_ns <= after - before <= wait_ns + CHECK_NS for before, after in pairwise(asked_ns))
@@ -150,7 +150,10 @@ def test_a_node_below_the_pool_that_decides_renews_through_the_hubs_above(fed):
     def answer(invoke):
         call = msgspec.json.decode(invoke.payload, type=StateCall)
         asked.append(call)
-        renew = lambda core, answer: core.brought["locks"].leases.renew(answer, call.scope, call.key, call.index)  # noqa: E731
+
+        def renew(core, answer):
+            core.plugin_features["locks"].leases.renew(answer, call.scope, call.key, call.index)
+
         fed.world.later(0.001, lambda: fed.world.ask("r-us", renew))
         return "", b"null"
 
@@ -167,11 +170,11 @@ def test_a_holder_that_writes_its_key_anew_keeps_it_whatever_the_answers_about_t
     me = fed.world.nodes["r-us"].core
     first, asked_ns = take(fed, "r-us", ephemeral=True), fed.world.now_ns
     full, lease = LOCK, me.leases.lease(None, ephemeral=True)
-    before = me.brought["locks"].leases._mine[full]
+    before = me.plugin_features["locks"].leases._mine[full]
     second = take(fed, "r-us", ephemeral=True)
-    me.brought["locks"].leases._renewed(full, before, asked_ns, ConflictError("the lease is over"))
-    me.brought["locks"].leases.hold(first, lease, asked_ns)
-    assert me.brought["locks"].leases._mine[full].entry.index == second.index
+    me.plugin_features["locks"].leases._renewed(full, before, asked_ns, ConflictError("the lease is over"))
+    me.plugin_features["locks"].leases.hold(first, lease, asked_ns)
+    assert me.plugin_features["locks"].leases._mine[full].entry.index == second.index
     fed.world.run(3 * SESSION_S)
     assert holders(fed) == {"r-us"}
 
@@ -192,7 +195,7 @@ def test_a_node_knows_the_keys_that_it_renews_and_who_holds_a_key(fed):
 
     assert holders() == ["", ""]
     entry = take(fed, "r-us", ephemeral=True)
-    assert [core.brought["locks"].leases.mine() for core in cores.values()] == [[entry], []]
+    assert [core.plugin_features["locks"].leases.mine() for core in cores.values()] == [[entry], []]
     assert holders() == ["r-us", "r-us"]
     take(fed, "r-us")
     assert holders() == ["", ""]

@@ -2,7 +2,7 @@
 
 
 def counts(fed):
-    return {node.core.brought["operations"].census.count() for node in fed.world.nodes.values() if node.alive}
+    return {node.core.plugin_features["operations"].census.count() for node in fed.world.nodes.values() if node.alive}
 
 
 def test_all_nodes_count_the_whole_federation(federation):
@@ -27,7 +27,7 @@ def test_without_its_hub_a_node_counts_those_that_it_knows(federation):
     fed.world.crash("l-us-1")
     fed.world.crash("c-us-1-2")
     fed.world.run(20)
-    assert fed.world.nodes["c-us-1-1"].core.brought["operations"].census.count() == (5, 3)
+    assert fed.world.nodes["c-us-1-1"].core.plugin_features["operations"].census.count() == (5, 3)
 
 
 def test_a_node_that_moved_from_one_pool_to_another_and_back_counts_as_well(federation):

@@ -27,7 +27,7 @@ def found(fed):
     return {
         (each.where, each.what)
         for node in fed.world.nodes.values()
-        for each in node.core.brought["operations"].checkups.found()
+        for each in node.core.plugin_features["operations"].checkups.found()
     }
 
 
@@ -105,17 +105,17 @@ def test_a_node_with_a_wrong_clock_says_since_when_by_the_clocks_of_the_others(f
     set_uncorrected(fed, seconds)
     fed.world.run(15)
     healthy = Examined(HealthReport("healthy", {}))
-    fed.world.command("c-us-1-2", lambda core: core.brought["operations"].on_examined(healthy))
-    (finding,) = fed.world.nodes["c-us-1-2"].core.brought["operations"].findings.own
+    fed.world.command("c-us-1-2", lambda core: core.plugin_features["operations"].on_examined(healthy))
+    (finding,) = fed.world.nodes["c-us-1-2"].core.plugin_features["operations"].findings.own
     assert finding.since_ms == pytest.approx(fed.world.wall_ms, abs=APART_MS)
 
 
 def test_neighbours_that_name_the_last_time_there_is_keep_no_node_from_telling_what_is_wrong(fed):
-    operations = fed.world.nodes["c-us-1-2"].core.brought["operations"]
+    operations = fed.world.nodes["c-us-1-2"].core.plugin_features["operations"]
     operations.checkups._ahead_ms = dict.fromkeys(("c-us-1-1", "c-us-1-3"), 2**63 - 1 - fed.world.wall_ms)
     fed.world.run(0.01)
     fed.world.command("c-us-1-2", lambda core: operations.on_examined(Examined(HealthReport("healthy", {}))))
     fed.world.run(3)
-    assert [each.kind for each in fed.world.nodes["l-us-1"].core.brought["operations"].findings.known()] == [
+    assert [each.kind for each in fed.world.nodes["l-us-1"].core.plugin_features["operations"].findings.known()] == [
         "wrong_clock"
     ]

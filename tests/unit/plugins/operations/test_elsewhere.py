@@ -11,7 +11,7 @@ from mpreg_testkit.sim.world import address_of
 
 
 def all_known(core):
-    return core.brought["operations"].findings.known()
+    return core.plugin_features["operations"].findings.known()
 
 
 @pytest.fixture
@@ -126,7 +126,7 @@ def test_a_member_can_hide_a_dead_node_but_take_nothing_from_a_living_one(fed):
     def lie(core):
         claims = tuple(Seen(node, (2**62, 1)) for node in ("c-us-1-1", "c-us-1-2"))
         for stack in core.state.lowest_first():
-            core.brought["operations"].findings._notices.tell(stack, partial(FindingsNotice, seen=claims))
+            core.plugin_features["operations"].findings._notices.tell(stack, partial(FindingsNotice, seen=claims))
 
     fed.world.command("l-us-2", lie)
     fed.world.run(10)

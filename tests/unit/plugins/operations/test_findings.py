@@ -14,7 +14,7 @@ from mpreg_node.kernel.pool_stack import member_item
 
 
 def all_known(core):
-    return core.brought["operations"].findings.known()
+    return core.plugin_features["operations"].findings.known()
 
 
 @pytest.fixture
@@ -73,7 +73,7 @@ def test_what_a_hub_further_up_said_counts_no_longer_if_it_is_silent_and_only_th
     fed.world.crash("g")
     fed.world.run(15)
     assert seen(fed, "dead_hub")["c-eu-1-1"] == ["r-eu"]
-    afar = fed.world.nodes["l-eu-1"].core.brought["operations"].afar
+    afar = fed.world.nodes["l-eu-1"].core.plugin_features["operations"].afar
     _, token = afar._asked
     for source, told in (("c-eu-1-1", token), ("g", token + 1)):
         afar.takes[Wrong](source, None, Wrong(told, (Finding("dead_hub", "r-asia", "a lie", 0),)))
@@ -83,7 +83,7 @@ def test_what_a_hub_further_up_said_counts_no_longer_if_it_is_silent_and_only_th
 def test_a_node_without_any_hub_asks_until_one_answers_however_much_is_wrong_and_is_not_lost_itself(fed):
     fed.world.run(5)
     many = [Finding("transport", f"node-{number}", "slow", fed.world.wall_ms) for number in range(2 * TOLD_MAX)]
-    fed.world.command("g", lambda core: core.brought["operations"].findings.say(many))
+    fed.world.command("g", lambda core: core.plugin_features["operations"].findings.say(many))
     for name in ("r-eu", "r-us", "l-eu-1", "l-eu-2", "l-us-1", "l-us-2"):
         fed.world.crash(name)
     fed.world.run(30)
@@ -197,7 +197,7 @@ def test_nodes_that_found_another_hub_are_not_lost(federation):
 
 def test_a_node_that_found_another_hub_does_not_say_any_more_that_it_has_none(fed):
     fed.world.run(5)
-    findings = fed.world.nodes["c-us-1-1"].core.brought["operations"].findings
+    findings = fed.world.nodes["c-us-1-1"].core.plugin_features["operations"].findings
     homeless = Finding("hub", "c-us-1-1", "no hub", 7_000)
     fed.world.command("c-us-1-1", lambda core: findings.say([homeless]))
     fed.world.run(1)
@@ -213,7 +213,7 @@ def test_what_is_wrong_with_a_node_itself_is_known_in_other_regions_and_keeps_it
 
     def says(*found):
         sick.step(fed.world.now_ns)
-        sick.brought["operations"].findings.say(found)
+        sick.plugin_features["operations"].findings.say(found)
         sick.finish()
         fed.world.run(5)
         return all_known(far)
@@ -232,7 +232,7 @@ def test_what_is_wrong_with_a_node_itself_is_known_in_other_regions_and_keeps_it
 def test_the_worst_is_told_if_there_is_too_much_to_tell(fed):
     sick, far = fed.world.nodes["l-us-1"].core, fed.world.nodes["c-eu-1-1"].core
     sick.step(fed.world.now_ns)
-    sick.brought["operations"].findings.say(
+    sick.plugin_features["operations"].findings.say(
         [Finding(f"{number:03}", "l-us-1", "", number, number == 99) for number in range(TOLD_MAX + 9)]
         + [Finding("worst", "l-us-1", "", 10**6, is_critical=True)]
     )
@@ -249,8 +249,8 @@ def test_a_member_that_lies_neither_pushes_out_nor_plays_down_what_others_found(
     bad = Finding("storage", "c-us-1-1", "the disk is full", world.wall_ms, is_critical=True)
     lies = tuple(Finding(f"{number}", "x", "", 0, is_critical=True) for number in range(TOLD_MAX - 1))
     lies = (replace(bad, what="all is well", since_ms=0, is_critical=False), *lies)
-    world.command("c-us-1-1", lambda core: core.brought["operations"].findings.say([bad]))
-    world.command("c-us-1-2", lambda core: core.brought["operations"].findings.say(lies))
+    world.command("c-us-1-1", lambda core: core.plugin_features["operations"].findings.say([bad]))
+    world.command("c-us-1-2", lambda core: core.plugin_features["operations"].findings.say(lies))
 
     def invent(core):
         pool, me = core.state.own_pool(), core.state.own_record("local")
@@ -271,8 +271,8 @@ def test_if_one_member_calls_something_critical_it_is_critical_at_each(fed):
     world = fed.world
     mild = Finding("no_quorum", "elsewhere", "few", world.wall_ms)
     bad = replace(mild, what="too few", since_ms=world.wall_ms + 1, is_critical=True)
-    world.command("c-us-1-1", lambda core: core.brought["operations"].findings.say([mild]))
-    world.command("c-us-1-2", lambda core: core.brought["operations"].findings.say([bad]))
+    world.command("c-us-1-1", lambda core: core.plugin_features["operations"].findings.say([mild]))
+    world.command("c-us-1-2", lambda core: core.plugin_features["operations"].findings.say([bad]))
     world.run(5)
     for name in ("c-us-1-1", "c-us-1-2", "l-us-1", "g", "c-eu-1-1"):
         assert [each for each in all_known(world.nodes[name].core) if each.kind == "no_quorum"] == [bad], name
@@ -367,7 +367,7 @@ def test_voters_whose_disks_are_full_do_not_vote(federation):
     fed.grow(regions=("us",), hubs=1, clusters=2)
     fed.world.run_until(fed.complete, 10)
     full = Finding("storage", "c-us-1-1", "the journal cannot be written", fed.world.wall_ms, is_critical=True)
-    fed.world.command("c-us-1-1", lambda core: core.brought["operations"].findings.say([full]))
+    fed.world.command("c-us-1-1", lambda core: core.plugin_features["operations"].findings.say([full]))
     fed.world.run(10)
     assert [each for each in all_known(fed.world.nodes["l-us-1"].core) if "quorum" in each.kind] != []
     fed.world.crash("c-us-1-2")

@@ -29,7 +29,7 @@ async def test_a_disk_that_is_nearly_full_a_closed_port_and_a_wrong_clock_are_kn
     monkeypatch.setattr(shutil, "disk_usage", lambda folder: SimpleNamespace(total=100 * GB, free=GB // 2))
     async with (top := node("g", "global", "world")) as g, node("r", "regional", "us", above=top, durable=True) as r:
         seen = [Finding(kind, "r", f"a {kind}", 1_000) for kind in ("closed_port", "wrong_clock")]
-        monkeypatch.setattr(r._core.brought["operations"].checkups, "found", lambda: seen)
+        monkeypatch.setattr(r._core.plugin_features["operations"].checkups, "found", lambda: seen)
         await until(lambda: {"storage", "closed_port", "wrong_clock"} <= kinds(g).keys())
         found = kinds(g)
         assert found["storage"].what == "r: the disk of node.data_dir is nearly full: 477 MiB are left"

@@ -14,7 +14,7 @@ from mpreg_core.units import NS_PER_S
 from mpreg_node.features.operations import overflows
 from mpreg_node.kernel.events import Examined
 from mpreg_node.kernel.item_store import make_item
-from mpreg_node.kernel.unverified_quota import Unheard
+from mpreg_node.kernel.unverified_quota import UnverifiedQuota
 from mpreg_node.wire.channels import CONTROL_CHANNEL
 
 HUB, LEAF, SIBLING = "l-us-1", "c-us-1-1", "c-us-1-2"
@@ -34,7 +34,7 @@ def found(fed, kind="limit_exceeded", at="c-eu-1-1"):
     for name in fed.world.nodes:
         fed.world.command(name, lambda core: core.state.emit(None, Examined(HealthReport("healthy", {}))))
     fed.world.run(6)  # a round for each pool on the way
-    views = fed.world.nodes[at].core.brought["operations"].views()
+    views = fed.world.nodes[at].core.plugin_features["operations"].views()
     return {each.where: each.what for each in views if each.kind == kind}
 
 
@@ -44,7 +44,7 @@ def test_drops_add_up_in_one_finding_that_ends_when_they_are_long_over(fed, monk
     lost = "questions to the external consensus engine were dropped"
     assert found(fed) == {HUB: f"{HUB}: {lost} (QUESTIONS_MAX, 3 times)"}
     fed.world.command(HUB, lambda core: core.state.exceeded("QUESTIONS_MAX", 2))
-    [finding] = fed.world.nodes[HUB].core.brought["operations"].overflows.found()
+    [finding] = fed.world.nodes[HUB].core.plugin_features["operations"].overflows.found()
     assert finding.what.endswith("5 times)")
     assert HUB in found(fed), "without a new drop it stays"
     monkeypatch.setattr(overflows, "LATELY_NS", 5 * NS_PER_S)
@@ -103,7 +103,7 @@ def large_merge(fed, monkeypatch):
 
 def clock_far_ahead(fed, monkeypatch):
     monkeypatch.setattr(
-        fed.world.nodes[LEAF].core.brought["operations"].findings._notices, "_life", 2 * fed.world.wall_ms
+        fed.world.nodes[LEAF].core.plugin_features["operations"].findings._notices, "_life", 2 * fed.world.wall_ms
     )
     fed.world.command(LEAF, lambda core: core.state.exceeded("QUESTIONS_MAX"))  # so it has a notice to tell
     found(fed)
@@ -112,7 +112,7 @@ def clock_far_ahead(fed, monkeypatch):
 def no_room_for(is_for_members):
     def provoke(fed, monkeypatch):
         with monkeypatch.context() as patch:
-            patch.setattr(Unheard, "has_room", lambda *given: given[-1].is_for_members != is_for_members)
+            patch.setattr(UnverifiedQuota, "has_room", lambda *given: given[-1].is_for_members != is_for_members)
             fed.add("l-us-2", "local", "us", "r-us")
             fed.world.command(LEAF, lambda core: core.state.exceeded("QUESTIONS_MAX"))  # so it has a notice to tell
             found(fed)

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from mpreg_core.api.clusters import Coordinates
 from mpreg_core.contracts.events import RegionContested, RegionDoubted
 from mpreg_node.features.operations.regions import REGION_KM_MAX, Regions
-from mpreg_node.kernel.member_table import Entry
+from mpreg_node.kernel.member_table import MemberEntry
 
 
 def test_a_region_is_doubted_if_its_hub_is_in_another_part_of_the_world(federation):
@@ -47,7 +47,7 @@ def test_a_rival_is_told_of_if_it_stays_and_again_if_it_comes_back(federation):
     for is_there in (1, 0, 1, 1, 1, 0, 1, 1):
         members.pop("r-us-2", None)
         if is_there:
-            members["r-us-2"] = Entry(replace(state.own_record("global"), id="r-us-2"), 0)
+            members["r-us-2"] = MemberEntry(replace(state.own_record("global"), id="r-us-2"), 0)
         looks.on_deadline()
         told.append([event.hub for _, event in state.events if isinstance(event, RegionContested)])
         state.events.clear()

@@ -23,7 +23,9 @@ def register(fed, hub, name, *services, status="healthy"):
 
 
 def found(fed, node, kinds=OF_SERVICES):
-    return [each for each in fed.world.nodes[node].core.brought["operations"].findings.known() if each.kind in kinds]
+    return [
+        each for each in fed.world.nodes[node].core.plugin_features["operations"].findings.known() if each.kind in kinds
+    ]
 
 
 def until_all_know(fed, *wanted, kinds=OF_SERVICES, within_s=7):
@@ -47,7 +49,7 @@ def never(fed, condition, for_s=10):
 
 
 def gauges(fed, node, name):
-    known = fed.world.nodes[node].core.brought["operations"].gauges()
+    known = fed.world.nodes[node].core.plugin_features["operations"].gauges()
     return {
         tuple(value for _, value in labels): count for (key, labels), count in known.items() if key == name and count
     }

@@ -44,7 +44,7 @@ HOSTILE = {
     "a module that starts processes": pickle.dumps(Calls(subprocess.run, "true")),
     "a function by way of a module of mpreg": name("mpreg_node.assembly", "os.system"),
     "a function that a module of a node has imported": name("mpreg_node.kernel.member_table", "intern"),
-    "a module of mpreg with files": name("mpreg_node.storage.journal", "Journals"),
+    "a module of mpreg with files": name("mpreg_node.storage.group_commit", "Journals"),
     "a module of mpreg's tools": name("mpreg_recorder.snapshots", "Snapshot"),
     "all names that a function knows": pickle.dumps(Calls(getattr, make_item, "__globals__")),
     "the same by a function that reads attributes": pickle.dumps(operator.attrgetter("x.__globals__")),

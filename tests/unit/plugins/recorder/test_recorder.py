@@ -195,7 +195,7 @@ async def test_a_replay_starts_from_a_snapshot_of_the_running_node(node, monkeyp
         recording = read(await recorded(g))
         replay = Replay(recording.frozen)
         replay.run(recording.segments)
-        assert (replay.differs_ns, replay.core.state.life) == (None, "ready")
+        assert (replay.differs_ns, replay.core.state.phase) == (None, "ready")
 
 
 async def test_no_value_of_a_program_ends_the_recording(node):

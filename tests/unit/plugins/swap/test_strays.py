@@ -24,7 +24,7 @@ def answers(fed, source, known, times=1):
 
     def hear(core):
         for _ in range(times):
-            core.brought["swap"]._strays.on_known(source, known)
+            core.plugin_features["swap"]._strays.on_known(source, known)
         sent.extend(action for action in core.state.actions if isinstance(action, Transmit))
 
     fed.world.command("l-us-1", hear)

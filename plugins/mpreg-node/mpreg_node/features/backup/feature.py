@@ -94,7 +94,7 @@ class Backup(Feature):
             replication.tell(full, change, stack)
         others = [member.address for member in stack.table.present() if member.id != state.id]
         state.send(others, CONTROL_CHANNEL, "gossip", PutBack(pool, keys))
-        replication.keeping.when_durable(partial(answer, missed))
+        replication.journaled.when_durable(partial(answer, missed))
 
     def _on_put_back(self, source: NodeId, message: PutBack) -> None:
         """Take the keys as if gossip had brought them."""
@@ -110,7 +110,7 @@ class Backup(Feature):
         """From now on, nothing older than the restore counts. Answers when this is durable here."""
         for full, change in self.copies(pool).end(pool, epoch, source, self._state.wall_ms):
             self._replication.tell(full, change, None)
-        self._replication.keeping.when_durable(partial(answer, 0))
+        self._replication.journaled.when_durable(partial(answer, 0))
 
     def recover(self, pool: PoolId) -> None:
         """Have this node be the only voter of a pool; the others come to it.

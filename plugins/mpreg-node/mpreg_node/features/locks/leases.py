@@ -80,7 +80,7 @@ class Leases:
                 else:
                     self._due_ns = min(self._due_ns, now_ns + left_ns)
         for full, mine in sorted(self._mine.items()):
-            if mine.renew_ns <= now_ns and self._state.life != "stopped":
+            if mine.renew_ns <= now_ns and self._state.phase != "stopped":
                 self._renew_mine(full, mine)
 
     # the voters' side

@@ -28,11 +28,11 @@ from mpreg_node import FeatureContext
 from mpreg_node.crdt.keys import FullKey
 from mpreg_node.crdt.registers import Decision, Lease
 from mpreg_node.crdt.value import encode_value
-from mpreg_node.features.agenda import Agenda
 from mpreg_node.features.locks.leases import Leases
 from mpreg_node.features.spec import Answer
 from mpreg_node.features.state.decisions import DecisionMade
 from mpreg_node.kernel.pool_stack import PoolStack
+from mpreg_node.kernel.timers import TimerQueue
 
 WAITING_MAX = 5_000
 """Programs that wait for keys at one node."""
@@ -69,7 +69,7 @@ class Lines:
         self._leases = leases
         self._lines: dict[FullKey, dict[bytes, Place]] = {}
         self._deciding: set[FullKey] = set()
-        self.overdue: Agenda[tuple[FullKey, bytes]] = Agenda(self.on_deadline)
+        self.overdue: TimerQueue[tuple[FullKey, bytes]] = TimerQueue(self.on_deadline)
         self._waiting = 0
         context.decisions.hand_on = self.hand_on
 
@@ -96,10 +96,10 @@ class Lines:
         else:
             self._waiting += 1
         self._lines.setdefault(full, {})[text] = Place(value, lease, answer)
-        self.overdue.plan((full, text), self._state.now_ns + timeout_ns)
+        self.overdue.set((full, text), self._state.now_ns + timeout_ns)
         self._next(full)
         if timeout_ns < SOON_NS and full in self._deciding:
-            self.overdue.plan((full, text), self._state.now_ns + SOON_NS)
+            self.overdue.set((full, text), self._state.now_ns + SOON_NS)
 
     def leave(self, answer: Answer, scope: Scope, key: str, value: Json) -> None:
         """Whoever was to get `answer` waits no longer. If the program has asked again meanwhile, it keeps its place."""
@@ -114,14 +114,14 @@ class Lines:
 
     def on_deadline(self) -> None:
         """Tell whoever waited long enough; forget whoever did not ask again."""
-        for full, text in self.overdue.due(self._state.now_ns):
+        for full, text in self.overdue.pop_due(self._state.now_ns):
             place = self._lines[full][text]
             if place.answer is None:
                 self._drop(full, text)
                 self._pass_over(full, place.given)
                 continue
             self._lines[full][text] = place._replace(answer=None)
-            self.overdue.plan((full, text), self._state.now_ns + KEEP_NS)
+            self.overdue.set((full, text), self._state.now_ns + KEEP_NS)
             place.answer(self._why(full))
 
     def waiting(self, pool: PoolId, scope: Scope) -> dict[str, list[Json]]:
@@ -214,6 +214,6 @@ class Lines:
         line = self._lines.get(full, {})
         if line.pop(text, None) is not None:
             self._waiting -= 1
-            self.overdue.drop((full, text))
+            self.overdue.cancel((full, text))
             if not line:
                 del self._lines[full]

@@ -66,7 +66,7 @@ class Messages(Feature):
         recovery = Recovery(state, self.audience.propagation.table)
         self.timed = (self.custody.due, self._unclaimed, self._leases, recovery)
         self.events = {MemberChanged: recovery.on_member}
-        self.at_end = self.custody.keeping.write
+        self.at_end = self.custody.journaled.write
         self.items = {MESSAGE: Topic(self.on_gossip)}
         self.frames = {
             CONTROL: {
@@ -142,7 +142,7 @@ class Messages(Feature):
         self._tell(None, record, ())
         is_unconfirmed = receivers is None and not held.allow_no_receivers
         self.custody.take(record, item.born_ms, publisher=held.publisher, is_unconfirmed=is_unconfirmed)
-        self.custody.keeping.when_durable(lambda: held.told(taken))
+        self.custody.journaled.when_durable(lambda: held.told(taken))
 
     def _on_interests(self) -> None:
         self._unclaimed.on_changed()

@@ -19,15 +19,15 @@ from mpreg_core.ids import NodeId, PoolId
 from mpreg_core.limits import CUSTODY_MESSAGES_MAX, CUSTODY_S_MAX, RECENT_BYTES_MAX, RECENT_MESSAGES_MAX
 from mpreg_core.names import matches
 from mpreg_core.units import MS_PER_S, NS_PER_S
-from mpreg_node.features.agenda import Agenda
-from mpreg_node.features.bounded_cache import Memory
-from mpreg_node.features.journaled_store import CUSTODY_JOURNAL, Keeping
+from mpreg_node.features.bounded_cache import BoundedCache
 from mpreg_node.features.messages.fanout import Audience
 from mpreg_node.features.messages.records import Deliver, MessageRecord, TookCustody, message_item
 from mpreg_node.features.messages.spool import Entry, Kept, KeptMessages, Key
 from mpreg_node.features.notices import Counts, is_expected, is_present
 from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_node.kernel.state import NodeState
+from mpreg_node.kernel.timers import TimerQueue
+from mpreg_node.storage.journaled_store import CUSTODY_JOURNAL, JournaledStore
 from mpreg_node.wire.channels import CONTROL_CHANNEL
 
 AGAIN_NS = (NS_PER_S, 2 * NS_PER_S, 5 * NS_PER_S, 10 * NS_PER_S)
@@ -62,11 +62,11 @@ class Custody:
         self._state = state
         self._audience = audience
         self.kept = KeptMessages()
-        self.keeping = Keeping(state, self.kept, CUSTODY_JOURNAL, "the messages in it are lost then")
-        self._recent: Memory[str, MessageRecord] = Memory(RECENT_MESSAGES_MAX, RECENT_BYTES_MAX)
+        self.journaled = JournaledStore(state, self.kept, CUSTODY_JOURNAL, "the messages in it are lost then")
+        self._recent: BoundedCache[str, MessageRecord] = BoundedCache(RECENT_MESSAGES_MAX, RECENT_BYTES_MAX)
         self._asked: OrderedDict[Key, NodeId] = OrderedDict()  # who asked for a group's messages that were taken on
         self._purged_ns = -NS_PER_S
-        self.due: Agenda[Key] = Agenda(self.on_deadline)
+        self.due: TimerQueue[Key] = TimerQueue(self.on_deadline)
 
     def __len__(self) -> int:
         return len(self.kept)
@@ -155,7 +155,7 @@ class Custody:
         """Tell the node that a message came from that it may forget it, once that is safe."""
         address = self._state.address_of(source)
         if address is not None:
-            self.keeping.when_durable(lambda: self._state.send((address,), CONTROL_CHANNEL, "gossip", took))
+            self.journaled.when_durable(lambda: self._state.send((address,), CONTROL_CHANNEL, "gossip", took))
 
     def on_taken(self, source: NodeId, took: TookCustody) -> None:
         """A next node has taken a message on."""
@@ -172,7 +172,7 @@ class Custody:
             if (CLIENT, client) in entry.waiting and group in ("", entry.kept.group):
                 entry.waiting.clear()
                 entry.client_ns = 0
-                self.due.plan(entry.kept.key, self._state.now_ns)
+                self.due.set(entry.kept.key, self._state.now_ns)
 
     # on the way
 
@@ -191,7 +191,7 @@ class Custody:
         is_open = self._is_open(entry)
         again_ns = OPEN_AGAIN_NS if is_open else AGAIN_NS[min(entry.tries, len(AGAIN_NS) - 1)]
         entry.tries += not is_open
-        self.due.plan(entry.kept.key, self._state.now_ns + again_ns)
+        self.due.set(entry.kept.key, self._state.now_ns + again_ns)
         self._end_if_done(entry)
 
     def _look_around(self, entry: Entry) -> None:
@@ -271,7 +271,7 @@ class Custody:
         """True while somebody may want it of whom this node has not heard yet."""
         now_ns, settings = self._state.now_ns, self._state.settings
         is_alone = settings.tier == "global" or (settings.home_hub is None and not settings.seeds)
-        if now_ns < entry.open_ns or (self._state.life in ("starting", "joining") and not is_alone):
+        if now_ns < entry.open_ns or (self._state.phase in ("starting", "joining") and not is_alone):
             return True
         return any(
             now_ns - stack.entered_ns < YOUNG_NS or now_ns - stack.changed_ns < UNSETTLED_NS
@@ -284,11 +284,11 @@ class Custody:
 
     def _forget(self, entry: Entry) -> None:
         self.kept.remove(entry.kept.key)
-        self.due.drop(entry.kept.key)
+        self.due.cancel(entry.kept.key)
 
     def on_deadline(self) -> None:
         """Send again what was not taken on; forget what is too old."""
-        for key in self.due.due(self._state.now_ns):
+        for key in self.due.pop_due(self._state.now_ns):
             entry = self.kept.get(key)
             assert entry is not None
             if self._is_expired(entry):
@@ -306,11 +306,11 @@ class Custody:
 
     def restore(self) -> None:
         """Take in what an earlier life had, for whoever wants it, wherever that is now. Raises `StorageError`."""
-        self.keeping.restore(self.kept.restore)
+        self.journaled.restore(self.kept.restore)
         now_ns = self._state.now_ns
         for entry in self.kept:
             entry.kept, entry.open_ns = structs.replace(entry.kept, came=""), now_ns + YOUNG_NS
             entry.since_ns, entry.is_restored = now_ns, True
-            self.due.plan(entry.kept.key, now_ns)
+            self.due.set(entry.kept.key, now_ns)
             if not entry.kept.group:
                 self._remember(entry.kept.record, YOUNG_NS)

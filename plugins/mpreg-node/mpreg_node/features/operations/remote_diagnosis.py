@@ -67,7 +67,7 @@ class Afar:
             self._findings.afar = ()
         tiers = FURTHER_UP.get(state.settings.tier, ())
         hubs = [hub for _, hub in sorted(state.summaries().items()) if hub.tier in tiers and hub.status != "left"]
-        if hubs and state.life != "stopped":
+        if hubs and state.phase != "stopped":
             self._turn += self._asked is not None
             hub, token = hubs[self._turn % len(hubs)], self._rng.getrandbits(63)
             self._asked = hub.hub, token

@@ -7,8 +7,8 @@ from mpreg_core.contracts.members import Member
 from mpreg_core.frames.codec import FrameEncoder, MessageDecoder, decode_frame
 from mpreg_core.frames.numbers import Natural
 from mpreg_core.ids import PLANES, Lane, Plane, PoolId
-from mpreg_node.kernel.context import CORE_PROTOCOL
 from mpreg_node.kernel.feature import Channel
+from mpreg_node.kernel.state import CORE_PROTOCOL
 from mpreg_node.wire.channels import PROBE_CHANNEL
 
 PROBES = Channel(PROBE_CHANNEL, PLANES)

@@ -72,7 +72,7 @@ class Probes(Feature):
         """Have each probe look."""
         state = self._state
         self._looked_ns, self.due_ns = state.now_ns, state.now_ns + LOOK_NS_MAX
-        if state.life != "stopped":
+        if state.phase != "stopped":
             for gossip in self.gossip.values():
                 gossip.look()
             for engine in self._engines.values():

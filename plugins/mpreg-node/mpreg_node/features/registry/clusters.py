@@ -15,15 +15,16 @@ from mpreg_client.cluster_checks import check_cluster, place
 from mpreg_core.api.clusters import Cluster, ClusterStatus
 from mpreg_core.contracts.events import ClusterChanged, ClusterMisplaced
 from mpreg_core.contracts.members import great_circle_km
+from mpreg_core.deprecation import renamed
 from mpreg_core.errors import ConflictError, InvalidInputError, NotFoundError, ProtocolError, UnavailableError
 from mpreg_core.ids import ClusterId, NodeId
 from mpreg_core.limits import GUEST_CLUSTERS_MAX
 from mpreg_core.units import NS_PER_S, ns
-from mpreg_node.features.agenda import Agenda
-from mpreg_node.features.journaled_store import CLUSTERS_JOURNAL, Keeping
 from mpreg_node.kernel.actions import CheckHealth
 from mpreg_node.kernel.feature import Feature
 from mpreg_node.kernel.state import NodeState
+from mpreg_node.kernel.timers import TimerQueue
+from mpreg_node.storage.journaled_store import CLUSTERS_JOURNAL, JournaledStore
 from mpreg_node.wire.hub_summary import HubSummary
 
 UNBOUNDED = 1_000_000
@@ -94,6 +95,8 @@ class Clusters(Feature):
     of each new one. `copies` gives what other hubs have under an id. `restored` are the guests from an earlier life.
     """
 
+    keeping = renamed("journaled")
+
     def __init__(self, state: NodeState) -> None:
         self._state = state
         self._clusters: dict[ClusterId, Cluster] = {}
@@ -105,19 +108,21 @@ class Clusters(Feature):
         self.tombstones: dict[ClusterId, dict[NodeId, int]] = {}
         self.on_buried: Callable[[ClusterId, NodeId], None] = lambda cluster, home: None
         self.copies: Callable[[ClusterId], list[Copy]] = lambda cluster: []
-        self._expiry: Agenda[ClusterId] = Agenda(self.on_deadline)
+        self._expiry: TimerQueue[ClusterId] = TimerQueue(self.on_deadline)
         self.unsaved: dict[ClusterId, None] = {}
         self.checks = HealthChecks(state, self)
         without_it = "the clusters of this hub must then register again"
-        self.keeping = Keeping(state, self, CLUSTERS_JOURNAL, without_it, lambda: {*self._clusters, *self.tombstones})
-        self.at_end = self.keeping.write
+        self.journaled = JournaledStore(
+            state, self, CLUSTERS_JOURNAL, without_it, lambda: {*self._clusters, *self.tombstones}
+        )
+        self.at_end = self.journaled.write
         self.timed = (self.checks.due, self._expiry)
 
     def start(self) -> None:
         """Take in the clusters that registered with this hub in an earlier life. Raises `StorageError`."""
         if self._state.settings.tier == "cluster":
             return
-        self.keeping.restore(self.restore)
+        self.journaled.restore(self.restore)
         self.restored.update(self.guests)
         for cluster in self.known():
             if self._may_check(cluster):
@@ -322,7 +327,7 @@ class Clusters(Feature):
         beating = replace(held, load=held.load if load is None else load, status=status or held.status)
         check_cluster(beating)
         if held.ttl is not None:
-            self._expiry.plan(cluster, self._state.now_ns + ns(held.ttl))
+            self._expiry.set(cluster, self._state.now_ns + ns(held.ttl))
         self._set(beating)
         if beating != held:
             self._state.emit(None, ClusterChanged(cluster, "updated"))
@@ -340,10 +345,10 @@ class Clusters(Feature):
     def on_deadline(self) -> None:
         """Drop the clusters whose time is over. A hub that was stalled heard no heartbeats, so the time begins anew."""
         state = self._state
-        for cluster in self._expiry.due(state.now_ns):
+        for cluster in self._expiry.pop_due(state.now_ns):
             until_ns = state.woke_ns + ns(self._clusters[cluster].ttl or 0)
             if until_ns > state.now_ns:
-                self._expiry.plan(cluster, until_ns)
+                self._expiry.set(cluster, until_ns)
             else:
                 self._drop(cluster, "expired")
 
@@ -376,15 +381,15 @@ class Clusters(Feature):
             self.tombstones.pop(name, None)
             self._tell(self._clusters.pop(name, None), None, "released")
             self.guests.discard(name)
-            self._expiry.drop(name)
+            self._expiry.cancel(name)
         self.tombstones.update(found.tombstones)
 
     def _put(self, cluster: Cluster) -> Cluster:
         """Hold it. Its time to live begins now."""
         if cluster.ttl is None:
-            self._expiry.drop(cluster.id)
+            self._expiry.cancel(cluster.id)
         else:
-            self._expiry.plan(cluster.id, self._state.now_ns + ns(cluster.ttl))
+            self._expiry.set(cluster.id, self._state.now_ns + ns(cluster.ttl))
         services, settings = tuple(sorted(set(cluster.services))), self._state.settings
         kept = replace(cluster, services=services, hub=settings.id, region=settings.region, tags=dict(cluster.tags))
         self._set(kept)
@@ -404,7 +409,7 @@ class Clusters(Feature):
         del self.versions[cluster]
         self.restored.discard(cluster)
         self.guests.discard(cluster)
-        self._expiry.drop(cluster)
+        self._expiry.cancel(cluster)
         self.checks.forget(cluster)
         self._tell(held, None, why)
         self._state.emit(None, ClusterChanged(cluster, "expired" if why == "expired" else "deregistered"))
@@ -422,7 +427,7 @@ class HealthChecks:
         self._clusters = clusters
         self._rng = state.stream("checks")
         self._failures: dict[ClusterId, int] = {}
-        self.due: Agenda[ClusterId] = Agenda(self.on_deadline)
+        self.due: TimerQueue[ClusterId] = TimerQueue(self.on_deadline)
 
     def watch(self, cluster: Cluster) -> None:
         """A cluster registered, perhaps once more or in an earlier life of the hub: ask it soon, if it has a check."""
@@ -433,12 +438,12 @@ class HealthChecks:
 
     def forget(self, cluster: ClusterId) -> None:
         """A cluster is gone."""
-        self.due.drop(cluster)
+        self.due.cancel(cluster)
         self._failures.pop(cluster, None)
 
     def on_deadline(self) -> None:
         """Ask whoever is due."""
-        for name in self.due.due(self._state.now_ns):
+        for name in self.due.pop_due(self._state.now_ns):
             cluster = self._clusters.get(name)
             timeout_ns = ns(min(cluster.check_interval, TIMEOUT_S_MAX))
             self._state.actions.append(CheckHealth(cluster.id, cluster.check, timeout_ns))
@@ -457,7 +462,7 @@ class HealthChecks:
         self._clusters.judge(replace(held, status=status, check_error=error[:ERROR_CHARACTERS_MAX]))
 
     def _plan(self, cluster: ClusterId, in_ns: int) -> None:
-        self.due.plan(cluster, self._state.now_ns + in_ns)
+        self.due.set(cluster, self._state.now_ns + in_ns)
 
 
 def _taken(held: Cluster, cluster: Cluster, hub: NodeId) -> ConflictError:

@@ -39,7 +39,7 @@ from mpreg_node.kernel.item_store import make_item
 from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_node.kernel.state import NodeState
 from mpreg_node.kernel.timers import Round
-from mpreg_node.kernel.topics import Own, Topic, Version
+from mpreg_node.kernel.topics import OwnRecord, Topic, Version
 
 SERVICE_CHARACTERS_MAX = 128
 
@@ -80,7 +80,7 @@ class NodeRegistry(Feature):
         self._names_bytes = 0
         self._told: tuple[Cluster | None, dict[str, bytes]] = None, {}
         self.served: dict[str, set[str]] = {}
-        own = Own(lambda item: self._read(item).version, self._written, self._refute)
+        own = OwnRecord(lambda item: self._read(item).version, self._written, self._refute)
         self.items = {CLUSTER: Topic(self._on_record, lambda stack, item: self._is_news(stack, self._read(item)), own)}
         self._announcing = Round(state, lambda: NEVER_NS, self._announce)
         self.timed = (self._announcing,)

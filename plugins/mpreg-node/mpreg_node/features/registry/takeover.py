@@ -30,13 +30,13 @@ from mpreg_core.ids import ClusterId, NodeId, PoolTier
 from mpreg_core.limits import REAP_AFTER_NS
 from mpreg_core.names import Name
 from mpreg_core.units import NS_PER_MS, NS_PER_S
-from mpreg_node.features.agenda import Agenda
 from mpreg_node.features.registry.clusters import VERSION_MAX, Clusters, Copy, Removal
 from mpreg_node.features.registry.directory import Directory
 from mpreg_node.features.tables import Tables, has_tables
 from mpreg_node.kernel.feature import Feature
 from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_node.kernel.state import NodeState
+from mpreg_node.kernel.timers import TimerQueue
 
 TOPIC = "registrations"
 
@@ -106,8 +106,8 @@ class Takeover(Feature):
         self._adopted: dict[ClusterId, Orphan] = {}
         self.reported: set[ClusterId] = set()
         self._is_hearing = False  # of another hub's tombstone
-        self._turns: Agenda[ClusterId] = Agenda(self._adopt)
-        self._burials: Agenda[tuple[ClusterId, NodeId]] = Agenda(self._drop_tombstones)
+        self._turns: TimerQueue[ClusterId] = TimerQueue(self._adopt)
+        self._burials: TimerQueue[tuple[ClusterId, NodeId]] = TimerQueue(self._drop_tombstones)
         self.timed = (self._turns, self._burials)
         self.events = {MemberChanged: self._on_member, PoolLeft: self._on_left}
 
@@ -158,7 +158,7 @@ class Takeover(Feature):
             self._claimed(cluster)
         if not self._is_hearing or member is None or member.status != "alive":
             self._publish(cluster, home)
-        self._burials.plan((cluster, home), self._state.now_ns + TOMBSTONE_NS)
+        self._burials.set((cluster, home), self._state.now_ns + TOMBSTONE_NS)
 
     def _publish(self, cluster: ClusterId, home: NodeId) -> None:
         """Replicate a tombstone, or that it is gone. A global hub only hears of it in the pool above."""
@@ -175,7 +175,7 @@ class Takeover(Feature):
         The home hub itself keeps it while another hub is away, which may come back with a guest.
         """
         state, is_sibling_away = self._state, self._clusters.is_sibling_away(TOMBSTONE_NS)
-        for name, home in self._burials.due(state.now_ns):
+        for name, home in self._burials.pop_due(state.now_ns):
             entries = filter(None, (stack.table.get(home) for stack in state.lowest_first()))
             is_back = any(
                 it.member.status == "alive" and not it.member.draining and state.now_ns - it.since_ns > TOMBSTONE_NS
@@ -185,7 +185,7 @@ class Takeover(Feature):
             if is_back or (state.wall_ms - self._clusters.tombstones[name][home]) * NS_PER_MS > REAP_AFTER_NS:
                 self._clusters.drop_tombstone(name, home)
             else:
-                self._burials.plan((name, home), state.now_ns + TOMBSTONE_NS)
+                self._burials.set((name, home), state.now_ns + TOMBSTONE_NS)
             self._publish(name, home)
 
     # what other hubs replicate
@@ -257,7 +257,7 @@ class Takeover(Feature):
 
     def _claimed(self, cluster: ClusterId) -> None:
         if self._orphans.pop(cluster, None) is not None:
-            self._turns.drop(cluster)
+            self._turns.cancel(cluster)
 
     # orphans
 
@@ -304,7 +304,7 @@ class Takeover(Feature):
             self._orphans[key] = orphan
             successors = self.successors(orphan.cluster, holder)
             if self._state.id in successors:
-                self._turns.plan(key, self._state.now_ns + grace_ns + TURN_NS * successors.index(self._state.id))
+                self._turns.set(key, self._state.now_ns + grace_ns + TURN_NS * successors.index(self._state.id))
 
     def _is_held(self, cluster: ClusterId, but: NodeId) -> bool:
         """True if this hub or another one that is present has the cluster."""
@@ -315,7 +315,7 @@ class Takeover(Feature):
 
     def _adopt(self) -> None:
         """It is this hub's turn. If it cannot take a cluster in, the orphan is left to the next one."""
-        for name in self._turns.due(self._state.now_ns):
+        for name in self._turns.pop_due(self._state.now_ns):
             orphan = self._orphans[name]
             if self._directory.holders(name):  # a regional hub replicates what it took from a global one only below
                 self._claimed(name)

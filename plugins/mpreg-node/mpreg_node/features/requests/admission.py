@@ -15,8 +15,8 @@ from msgspec import Struct
 
 from mpreg_client.wire.services import WAITS
 from mpreg_core.limits import REQUESTS_BYTES_MAX, REQUESTS_PENDING_MAX, WATCHES_WAITING_MAX
-from mpreg_node.features.agenda import Agenda
 from mpreg_node.features.requests.pending import Pending
+from mpreg_node.kernel.timers import TimerQueue
 
 
 class Share(Struct, gc=False):
@@ -32,7 +32,7 @@ class Room:
 
     def __init__(self, on_deadline: Callable[[], object]) -> None:
         self._pending: dict[str, Pending] = {}
-        self.agenda: Agenda[str] = Agenda(on_deadline)
+        self.timers: TimerQueue[str] = TimerQueue(on_deadline)
         self._shares: dict[str, Share] = {}  # by host
         self._bytes = self._waits = 0  # of all hosts
         self.get = self._pending.get
@@ -66,7 +66,7 @@ class Room:
         if pending.frame.id in self._pending:
             self.leave(pending.frame.id)  # of a member that guessed the next id of this node
         self._pending[pending.frame.id] = pending
-        self.agenda.plan(pending.frame.id, pending.deadline_ns)
+        self.timers.set(pending.frame.id, pending.deadline_ns)
         return ""
 
     def leave(self, request_id: str) -> None:
@@ -74,7 +74,7 @@ class Room:
         pending = self._pending.pop(request_id, None)
         if pending is None:
             return
-        self.agenda.drop(request_id)
+        self.timers.cancel(request_id)
         for way in pending.ways:
             way.release()
         if pending.host:
@@ -90,11 +90,11 @@ class Room:
 
     def look_at(self, pending: Pending, at_ns: int) -> None:
         """Have a request looked at again then, or when its time is up."""
-        self.agenda.plan(pending.frame.id, min(at_ns, pending.deadline_ns))
+        self.timers.set(pending.frame.id, min(at_ns, pending.deadline_ns))
 
     def due(self, now_ns: int) -> Iterator[Pending]:
         """The requests to look at now, and when their time is up. They may leave meanwhile, and others may enter."""
-        for request_id in self.agenda.due(now_ns):
+        for request_id in self.timers.pop_due(now_ns):
             pending = self._pending[request_id]
             if pending.deadline_ns > now_ns:
                 self.look_at(pending, pending.deadline_ns)

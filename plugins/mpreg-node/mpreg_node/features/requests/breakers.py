@@ -24,8 +24,8 @@ from msgspec import Struct, field
 from mpreg_core.api.catalog import BUCKETS_PER_DOUBLING, NO_TRAFFIC, BreakerState, Traffic, traffic_of
 from mpreg_core.contracts.events import BreakerChanged
 from mpreg_core.units import NS_PER_MS, NS_PER_S
-from mpreg_node.features.agenda import Agenda
 from mpreg_node.kernel.state import NodeState
+from mpreg_node.kernel.timers import TimerQueue
 
 Result: TypeAlias = Literal["ok", "rejected", "error", "timeout", "refused", "abandoned"]
 """`rejected`: the answer blames the request, so its time says nothing. `refused`: the endpoint took no connection.
@@ -329,7 +329,7 @@ class Breakers:
         self._on_change = on_change
         self._rng = state.stream("balancer")
         self.services: dict[str, ServiceHealth] = {}
-        self.due: Agenda[Backend] = Agenda(self._on_deadline)
+        self.due: TimerQueue[Backend] = TimerQueue(self._on_deadline)
 
     def backend(self, service: str, key: str, name: str, *, is_local: bool) -> Backend:
         """A backend, which is made at its first use."""
@@ -421,14 +421,14 @@ class Breakers:
     def _enter(self, backend: Backend, state: BreakerState, for_ns: int = 0) -> None:
         backend.state, backend.changed_ns, backend.is_probed = state, self._state.now_ns, False
         if for_ns:
-            self.due.plan(backend, backend.changed_ns + for_ns)
+            self.due.set(backend, backend.changed_ns + for_ns)
         else:
             backend.reason = ""
         self._state.emit(None, BreakerChanged(backend.service.name, backend.name, state, backend.reason))
         self._on_change(backend)
 
     def _on_deadline(self) -> None:
-        for backend in self.due.due(self._state.now_ns):
+        for backend in self.due.pop_due(self._state.now_ns):
             if backend.state == "open":
                 self._enter(backend, "half_open", HALF_OPEN_NS)
             elif backend.state == "half_open":
@@ -445,7 +445,7 @@ class Breakers:
         if not health.backends:
             del self.services[health.name]
         health.forget(backend)
-        self.due.drop(backend)
+        self.due.cancel(backend)
         if backend.state != "closed":
             self._enter(backend, "closed")
 

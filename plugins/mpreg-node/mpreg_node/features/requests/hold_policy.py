@@ -13,7 +13,7 @@ from typing import TypeAlias
 
 from mpreg_core.ids import NodeId
 from mpreg_core.units import NS_PER_MS, NS_PER_S
-from mpreg_node.features.bounded_cache import Memory
+from mpreg_node.features.bounded_cache import BoundedCache
 from mpreg_node.features.hierarchy import VIEW_NS
 from mpreg_node.features.registry.directory import Directory
 from mpreg_node.features.registry.rows import SERVICE
@@ -51,8 +51,9 @@ class Holding:
         self._state = state
         self._uplink = uplink
         self._directory = directory
-        self._there: Memory[_Asked, tuple[int, int]] = Memory(REMEMBERED_MAX)  # when it was there, and `unknown_ns`
-        self._gone: Memory[NodeId, NodeId] = Memory(REMEMBERED_MAX)
+        # when it was there, and `unknown_ns`
+        self._there: BoundedCache[_Asked, tuple[int, int]] = BoundedCache(REMEMBERED_MAX)
+        self._gone: BoundedCache[NodeId, NodeId] = BoundedCache(REMEMBERED_MAX)
 
     def expect(self, frame: RequestFrame, unknown_ns: int) -> None:
         """What a request asked for is there, or was until a moment ago. `unknown_ns` is how long to wait for it."""

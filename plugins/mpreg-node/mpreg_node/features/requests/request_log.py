@@ -11,11 +11,11 @@ from msgspec import Struct, structs
 from mpreg_core.contracts.events import RequestPassed
 from mpreg_core.limits import PATH_NODES_MAX
 from mpreg_core.units import NS_PER_MS, NS_PER_S
-from mpreg_node.features.bounded_cache import Memory
+from mpreg_node.features.bounded_cache import BoundedCache
 from mpreg_node.features.requests.frames import Hop, ReplyFrame
 from mpreg_node.features.requests.pending import Pending
-from mpreg_node.kernel.context import Seldom
 from mpreg_node.kernel.state import NodeState
+from mpreg_node.kernel.throttle import EventThrottle
 
 SLOW_NS = 500 * NS_PER_MS
 """A request that takes so long is slow. If it is slow at one node, it is slow at all nodes before."""
@@ -51,9 +51,9 @@ class Notes:
 
     def __init__(self, state: NodeState) -> None:
         self._state = state
-        self._seldom = Seldom()
+        self._seldom = EventThrottle()
         self.past: deque[Past] = deque(maxlen=PAST_MAX)
-        self.lost: Memory[str, ReplyFrame] = Memory(PAST_MAX)
+        self.lost: BoundedCache[str, ReplyFrame] = BoundedCache(PAST_MAX)
 
     def add(self, pending: Pending, reply: ReplyFrame, others: int) -> ReplyFrame:
         """A request has its answer, while so many `others` are here. Gives the answer with this node's note."""

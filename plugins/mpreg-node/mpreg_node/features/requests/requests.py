@@ -19,7 +19,7 @@ from mpreg_core.ids import NodeId, PoolTier
 from mpreg_core.limits import DEDUPE_BYTES_MAX, DEDUPE_IDS_MAX, ERROR_CHARACTERS_MAX, HOPS_MAX, REQUEST_TIMEOUT_S_MAX
 from mpreg_core.names import INTERNAL, Endpoint
 from mpreg_core.units import NS_PER_MS, ns
-from mpreg_node.features.bounded_cache import Memory
+from mpreg_node.features.bounded_cache import BoundedCache
 from mpreg_node.features.requests.admission import Room
 from mpreg_node.features.requests.breakers import Result, ServiceHealth
 from mpreg_node.features.requests.dispatcher import DRAINS, Programs, Sending
@@ -63,8 +63,8 @@ class Requests(Feature):
         self.sending = Sending(state, locating, programs)
         self._programs = programs
         # the answers of handlers here: a request that comes again before its time is up does not run again
-        self.answered: Memory[str, ReplyFrame] = Memory(DEDUPE_IDS_MAX, DEDUPE_BYTES_MAX)
-        self.timed = (self._room.agenda, *locating.planner.timed)
+        self.answered: BoundedCache[str, ReplyFrame] = BoundedCache(DEDUPE_IDS_MAX, DEDUPE_BYTES_MAX)
+        self.timed = (self._room.timers, *locating.planner.timed)
         self.frames = {
             REQUESTS: {
                 RequestFrame: self.on_request,

@@ -17,7 +17,7 @@ from mpreg_core.units import NS_PER_MS, NS_PER_S
 from mpreg_node.features.state.decisions import DecisionMade, Decisions
 from mpreg_node.kernel.feature import Feature
 from mpreg_node.kernel.frames import Hello
-from mpreg_node.kernel.join import Joining
+from mpreg_node.kernel.join import Joiner
 from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_node.kernel.pools import Pools
 from mpreg_node.kernel.state import NodeState
@@ -46,7 +46,7 @@ SCOPES: dict[PoolTier, Scope] = {"regional": "region", "global": "federation"}
 class Succession(Feature):
     """Nothing at all at a node that does not stand by for another."""
 
-    def __init__(self, state: NodeState, joining: Joining, pools: Pools, decisions: Decisions) -> None:
+    def __init__(self, state: NodeState, joining: Joiner, pools: Pools, decisions: Decisions) -> None:
         self._state = state
         self._tier: PoolTier = LOWER_POOL[state.settings.tier] or "global"
         self._joining = joining
@@ -61,7 +61,7 @@ class Succession(Feature):
         """Look whether the pool has its hub."""
         state = self._state
         stack = state.stack_of(self._tier)
-        if stack is None or state.life == "stopped":
+        if stack is None or state.phase == "stopped":
             return
         if state.stands_by:
             self._stand_by(stack)

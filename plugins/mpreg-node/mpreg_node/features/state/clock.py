@@ -22,10 +22,9 @@ from mpreg_core.frames.numbers import Natural
 from mpreg_core.ids import NodeId
 from mpreg_core.names import Endpoint
 from mpreg_core.units import NEVER_NS, NS_PER_MS, NS_PER_S
-from mpreg_node.kernel.context import CORE_PROTOCOL
 from mpreg_node.kernel.feature import CONTROL, Feature
 from mpreg_node.kernel.pool_stack import PoolStack
-from mpreg_node.kernel.state import NodeState
+from mpreg_node.kernel.state import CORE_PROTOCOL, NodeState
 
 TOLERANCE_NS = NS_PER_S
 """Clocks that differ by less count as equal."""

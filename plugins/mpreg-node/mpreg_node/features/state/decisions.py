@@ -37,13 +37,13 @@ from mpreg_node.crdt.restore import check_free
 from mpreg_node.crdt.snapshots import read_snapshot
 from mpreg_node.crdt.value import GONE, decode_value, encode_value
 from mpreg_node.crdt.version import decode
-from mpreg_node.features.agenda import Agenda
 from mpreg_node.features.registry.failover import check_failover
 from mpreg_node.features.state.origins import horizon_of, is_decided_by, marked
 from mpreg_node.features.state.replication import Replication, state_item
 from mpreg_node.kernel.feature import Feature
 from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_node.kernel.state import NodeState
+from mpreg_node.kernel.timers import TimerQueue
 
 GRACE_NS = NS_PER_S
 """An engine that does not end a proposal this long after its time-out has failed."""
@@ -136,7 +136,7 @@ class Decisions(Feature):
         self._state = state
         self._replication = replication
         self._waiting: dict[str, Answer] = {}
-        self._overdue: Agenda[str] = Agenda(self.on_deadline)
+        self._overdue: TimerQueue[str] = TimerQueue(self.on_deadline)
         self._indexes: dict[FullKey, int] = {}
         self._deciders: dict[FullKey, NodeId] = {}
         self.on_leased: Callable[[FullKey, int], None] = lambda full, newest: None
@@ -366,15 +366,15 @@ class Decisions(Feature):
 
     def _wait(self, name: str, answer: Answer, timeout_ns: int) -> None:
         self._waiting[name] = answer
-        self._overdue.plan(name, self._state.now_ns + timeout_ns + GRACE_NS)
+        self._overdue.set(name, self._state.now_ns + timeout_ns + GRACE_NS)
 
     def _answer(self, name: str, result: Struct | MpregError) -> None:
         answer = self._waiting.pop(name, None)
-        self._overdue.drop(name)
+        self._overdue.cancel(name)
         if answer is not None:
             answer(result)
 
     def on_deadline(self) -> None:
         """Give up on what the engine never answered."""
-        for name in self._overdue.due(self._state.now_ns):
+        for name in self._overdue.pop_due(self._state.now_ns):
             self._answer(name, NoQuorumError("the consensus engine did not answer in time", where=self._state.id))

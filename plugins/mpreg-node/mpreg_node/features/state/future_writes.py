@@ -46,4 +46,4 @@ class FutureWrites:
                 self._replication.tell(full, change, self._state.own_pool())
         if is_confirmed:
             store.clock.forget_highest()
-        self._replication.keeping.rewrite()  # a replay would merge the old stamps in again
+        self._replication.journaled.rewrite()  # a replay would merge the old stamps in again

@@ -15,6 +15,7 @@ from mpreg_core.api.state import PolicyName, Scope, StateChange, StateEntry
 from mpreg_core.contracts.events import StateChanged
 from mpreg_core.contracts.gossip import NORMAL, Item
 from mpreg_core.contracts.merge import MergeFunction
+from mpreg_core.deprecation import renamed
 from mpreg_core.errors import MpregError, NotFoundError, PayloadTooLargeError, UnavailableError
 from mpreg_core.ids import NodeId
 from mpreg_node.crdt.clock import Stamp
@@ -25,7 +26,6 @@ from mpreg_node.crdt.policies import entry_of
 from mpreg_node.crdt.registers import Decision, Lease
 from mpreg_node.crdt.store import StateStore
 from mpreg_node.crdt.version import encode
-from mpreg_node.features.journaled_store import STATE_JOURNAL, Keeping
 from mpreg_node.features.registry.failover import PREFIX, Failover, check_failover, read_failover
 from mpreg_node.features.state.scopes import Scopes
 from mpreg_node.kernel.feature import Feature, Usage
@@ -33,6 +33,7 @@ from mpreg_node.kernel.item_store import make_item
 from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_node.kernel.state import NodeState
 from mpreg_node.kernel.topics import Topic
+from mpreg_node.storage.journaled_store import STATE_JOURNAL, JournaledStore
 
 STATE = "s"
 """The topic of replicated keys. An item's key is `s/<first letter of the scope>/<domain>/<key>`."""
@@ -64,6 +65,8 @@ def _read(key: str) -> FullKey:
 class Replication(Feature):
     """The node's replicated keys. `first_revision` is the store's revision when this process began to serve."""
 
+    keeping = renamed("journaled")
+
     def __init__(self, state: NodeState) -> None:
         self._state = state
         self.scopes = Scopes(state)
@@ -74,14 +77,14 @@ class Replication(Feature):
         self.first_revision = self.store.revision
         self.refusals = 0  # of other nodes' versions
         without_it = "this node then has the keys from its pools alone"
-        self.keeping = Keeping(state, self.store, STATE_JOURNAL, without_it, self.store.known_keys)
+        self.journaled = JournaledStore(state, self.store, STATE_JOURNAL, without_it, self.store.known_keys)
         self.on_merged: Callable[[FullKey], None] = lambda full: None  # another replica's version changed a key
-        self.at_end = self.keeping.write
+        self.at_end = self.journaled.write
         self.items = {STATE: Topic(self.on_remote, self._is_news)}
 
     def start(self) -> None:
         """Take in the keys of an earlier life. Raises `StorageError`."""
-        self.keeping.restore(partial(self.store.restore, wall_ms=self._state.wall_ms))
+        self.journaled.restore(partial(self.store.restore, wall_ms=self._state.wall_ms))
         self.store.clock.set_back(self._state.wall_ms)
         if self.store.revision > self.first_revision:  # the disk may be an old copy, and the clock may have gone back
             self.store.history.skip_to(self.store.revision + REVISIONS_APART + self._state.settings.started_ms % 2**24)

@@ -8,7 +8,7 @@ from mpreg_core import NodeId, PoolId, Route, Target, seconds
 from mpreg_node.features.swap.reconciler import Run
 from mpreg_node.features.swap.record import Change
 from mpreg_node.kernel.pool_stack import PoolStack
-from mpreg_node.kernel.strategy_runner import Hosted
+from mpreg_node.kernel.strategy_runner import StrategyRunner
 
 
 class CompareCall(Struct, frozen=True):
@@ -57,14 +57,14 @@ def _verdicts(stack: PoolStack, run: Run) -> Iterator[str]:
             yield f"it noticed {abs(late_s):.1f} s {'later' if late_s > 0 else 'earlier'} that {node} is gone"
 
 
-def _routes(stack: PoolStack, leading: Hosted, beside: Hosted) -> Iterator[str]:
+def _routes(stack: PoolStack, leading: StrategyRunner, beside: StrategyRunner) -> Iterator[str]:
     for member in stack.table.present():
         ways = [_way(hosted, member.id) for hosted in (leading, beside)]
         if ways[0] != ways[1]:
             yield f"requests for {member.id} would go {ways[1]}, and not {ways[0]}"
 
 
-def _way(hosted: Hosted, to: NodeId) -> str:
+def _way(hosted: StrategyRunner, to: NodeId) -> str:
     route: Route = hosted.machine.route(Target(node=to), frozenset(), "optimal")
     next_hop = getattr(route, "next_hop", None)
     return f"by {next_hop}" if next_hop is not None else type(route).__name__.lower()

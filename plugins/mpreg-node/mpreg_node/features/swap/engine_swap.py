@@ -19,7 +19,7 @@ from mpreg_core import NS_PER_S, Closed, PoolId, PoolTier, StrategyFailed
 from mpreg_node import FeatureContext
 from mpreg_node.crdt.keys import full_key
 from mpreg_node.features.swap.record import KEY, Engine, Pick, Strategies
-from mpreg_node.kernel.bindings import Part
+from mpreg_node.kernel.bindings import StrategyBinding
 from mpreg_node.kernel.pool_stack import PoolStack
 
 LINGER_NS = 10 * NS_PER_S
@@ -39,7 +39,7 @@ class Engines:
     """
 
     def __init__(
-        self, context: FeatureContext, part: Callable[[PoolTier, Pick], Part], tell: Callable[[str], object]
+        self, context: FeatureContext, part: Callable[[PoolTier, Pick], StrategyBinding], tell: Callable[[str], object]
     ) -> None:
         self._state = context.state
         self._beside = context.beside

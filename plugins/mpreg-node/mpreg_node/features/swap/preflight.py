@@ -13,7 +13,7 @@ from mpreg_node.features.swap.messages import CanYou, ICan
 from mpreg_node.features.swap.outcomes import SILENT
 from mpreg_node.features.swap.reconciler import Following
 from mpreg_node.features.swap.record import Pick
-from mpreg_node.kernel.bindings import Part
+from mpreg_node.kernel.bindings import StrategyBinding
 from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_node.wire.channels import SWAP_CHANNEL
 
@@ -27,7 +27,7 @@ class Question:
     `is_new`: at least one member runs another strategy now, or this one with other options.
     """
 
-    part: Part
+    part: StrategyBinding
     is_new: bool
     open: set[NodeId]
     lacks: dict[NodeId, str]

@@ -30,7 +30,7 @@ from mpreg_core import (
 )
 from mpreg_core.errors import in_words
 from mpreg_node.features.swap.preload import pause, unhurried
-from mpreg_node.kernel.bindings import Part
+from mpreg_node.kernel.bindings import StrategyBinding
 from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_node.kernel.state import NodeState
 
@@ -69,7 +69,7 @@ def context_for(state: NodeState, stack: PoolStack, family: Family) -> StrategyC
 class Trial:
     """One strategy. It `counts` only for an engine with a companion, which runs for at most `PATIENCE_S`."""
 
-    def __init__(self, part: Part, context: StrategyContext) -> None:
+    def __init__(self, part: StrategyBinding, context: StrategyContext) -> None:
         self._part = part
         self._context = context
         self._machine: Any = None

@@ -17,7 +17,7 @@ from mpreg_node.config.redact import secrets_in
 from mpreg_node.config.resolve import Chosen
 from mpreg_node.features.swap.outcomes import not_for_all
 from mpreg_node.features.swap.record import CONFIGURED, FAMILIES, Pick, Strategies
-from mpreg_node.kernel.bindings import Part
+from mpreg_node.kernel.bindings import StrategyBinding
 from mpreg_node.kernel.pool_stack import PoolStack
 
 LINGER_NS = 5 * NS_PER_S
@@ -63,7 +63,7 @@ class Following:
         self._leads: dict[tuple[PoolTier, Family], Pick] = {}  # by tier: a node has one pool of each
         self.runs: dict[tuple[PoolId, Family], Run] = {}
 
-    def part(self, tier: PoolTier, family: Family, pick: Pick) -> Part:
+    def part(self, tier: PoolTier, family: Family, pick: Pick) -> StrategyBinding:
         """A strategy with its options. Raises `PluginError`, `ValidationError`, and what the strategy raises."""
         if pick == CONFIGURED:
             return next(part for part in self._state.parts_of(tier) if part.family == family)
@@ -87,7 +87,7 @@ class Following:
         if self.has_secret(family, pick):
             raise not_for_all(tier, family, pick.use)
 
-    def does_run(self, stack: PoolStack, part: Part) -> bool:
+    def does_run(self, stack: PoolStack, part: StrategyBinding) -> bool:
         """True if this strategy leads here, with the same options."""
         if part.family == "transport":
             uses_sockets = self._find("transport", part.strategy).spec.proves_source

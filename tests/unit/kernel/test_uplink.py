@@ -112,5 +112,5 @@ def test_a_hub_that_is_full_or_drains_still_takes_in_hubs_of_its_own_tier(fed):
         return refusal and refusal[0]
 
     assert (answer("regional"), answer("global")) == ("full", None)
-    core.state.life = "draining"
+    core.state.phase = "draining"
     assert (answer("regional"), answer("global")) == ("draining", None)

@@ -13,10 +13,10 @@ from full_disks import disk_with
 
 from mpreg_core.errors import StorageError
 from mpreg_node.kernel.actions import WriteRecord
-from mpreg_node.storage import journal as module
+from mpreg_node.storage import group_commit as module
 from mpreg_node.storage import wal as segments
-from mpreg_node.storage.journal import Journal
-from mpreg_node.storage.wal import Segments
+from mpreg_node.storage.group_commit import JournalWriter
+from mpreg_node.storage.wal import WriteAheadLog
 
 pytestmark = pytest.mark.anyio
 
@@ -50,7 +50,7 @@ async def test_many_records_share_a_sync_and_the_last_one_is_told(tmp_path, monk
     syncs = []
     real = segments._sync
     monkeypatch.setattr(segments, "_sync", lambda file: (syncs.append(file), real(file)))
-    journal = Journal(tmp_path / "n")
+    journal = JournalWriter(tmp_path / "n")
     assert journal.load() == {}
 
     def act():
@@ -60,19 +60,19 @@ async def test_many_records_share_a_sync_and_the_last_one_is_told(tmp_path, monk
     done, _ = await run(journal, act, lambda done, failures: done[-1:] == [("global/consensus", 99)])
     assert done == sorted(done)
     assert len(done) <= len(syncs) < 10
-    again = Journal(tmp_path / "n")
+    again = JournalWriter(tmp_path / "n")
     assert again.load() == {"global/consensus": tuple(b"%d" % token for token in range(100))}
     await again.close()
 
 
 async def test_in_memory_a_record_is_durable_at_once():
-    journal = Journal(None)
+    journal = JournalWriter(None)
     done, _ = await run(journal, lambda: journal.append(WriteRecord("a", 1, b"x", False)), lambda done, _: done)
     assert done == [("a", 1)]
 
 
 async def test_a_full_disk_is_told_once_and_the_record_is_written_when_there_is_room(tmp_path, monkeypatch):
-    before = Segments(tmp_path / "n" / "a")
+    before = WriteAheadLog(tmp_path / "n" / "a")
     before.open()
     before.append([b"zero"])
     before.close()
@@ -88,7 +88,7 @@ async def test_a_full_disk_is_told_once_and_the_record_is_written_when_there_is_
 
     monkeypatch.setattr(module, "RETRY_S", 0.01)
     monkeypatch.setattr(segments, "_write_all", full)
-    journal = Journal(tmp_path / "n")
+    journal = JournalWriter(tmp_path / "n")
     journal.load()
 
     def act():
@@ -100,7 +100,7 @@ async def test_a_full_disk_is_told_once_and_the_record_is_written_when_there_is_
     assert "No space left on device" in failures[0]
     assert journal.failure == ""
     monkeypatch.undo()
-    again = Journal(tmp_path / "n")
+    again = JournalWriter(tmp_path / "n")
     assert again.load() == {"a": (b"zero", b"one")}
     await again.close()
 
@@ -116,7 +116,7 @@ async def test_if_no_thread_may_begin_the_record_is_written_as_soon_as_one_may(t
 
     monkeypatch.setattr(module, "RETRY_S", 0.01)
     monkeypatch.setattr(threading.Thread, "start", start)
-    journal = Journal(tmp_path / "n")
+    journal = JournalWriter(tmp_path / "n")
     journal.load()
     done, failures = await run(
         journal, lambda: journal.append(WriteRecord("a", 1, b"one", False)), lambda done, _: done
@@ -126,7 +126,7 @@ async def test_if_no_thread_may_begin_the_record_is_written_as_soon_as_one_may(t
 
 async def test_records_that_are_written_make_room_for_others(tmp_path, monkeypatch):
     monkeypatch.setattr(module, "JOURNAL_WAITING_BYTES_MAX", 10)
-    journal = Journal(tmp_path / "n")
+    journal = JournalWriter(tmp_path / "n")
     journal.load()
 
     def until(done, _):
@@ -140,7 +140,7 @@ async def test_records_that_are_written_make_room_for_others(tmp_path, monkeypat
 
 async def test_after_a_record_that_did_not_fit_a_journal_takes_nothing_until_a_checkpoint(tmp_path, monkeypatch):
     monkeypatch.setattr(module, "JOURNAL_WAITING_BYTES_MAX", 10)
-    journal = Journal(tmp_path / "n")
+    journal = JournalWriter(tmp_path / "n")
     journal.load()
 
     def act():
@@ -160,14 +160,14 @@ async def test_after_a_record_that_did_not_fit_a_journal_takes_nothing_until_a_c
     done = []
     await run(journal, act, lambda so_far, _: len(so_far) == 3, refused, done)
     assert [token for journal, token in done if journal == "state"] == [1, 7]
-    again = Journal(tmp_path / "n")
+    again = JournalWriter(tmp_path / "n")
     assert again.load() == {"engine": (b"a vote",), "state": (b"more than ten bytes", b"")}
     await again.close()
 
 
 async def test_each_journal_that_lacks_a_record_is_told_of_once(tmp_path, monkeypatch):
     monkeypatch.setattr(module, "JOURNAL_WAITING_BYTES_MAX", 10)
-    journal, told = Journal(tmp_path / "n"), []
+    journal, told = JournalWriter(tmp_path / "n"), []
     journal.load()
 
     def act():
@@ -189,7 +189,7 @@ async def test_each_journal_that_lacks_a_record_is_told_of_once(tmp_path, monkey
 
 
 async def test_a_journal_that_has_nothing_to_write_rests(tmp_path):
-    journal, written = Journal(tmp_path / "n"), anyio.Event()
+    journal, written = JournalWriter(tmp_path / "n"), anyio.Event()
     journal.load()
     async with anyio.create_task_group() as tasks:
         await tasks.start(journal.run, lambda name, token: written.set(), None, None)
@@ -203,7 +203,7 @@ async def test_a_journal_that_has_nothing_to_write_rests(tmp_path):
 
 async def test_a_checkpoint_replaces_what_waits_so_it_always_fits(tmp_path, monkeypatch):
     monkeypatch.setattr(module, "JOURNAL_WAITING_BYTES_MAX", 10)
-    journal = Journal(tmp_path / "n")
+    journal = JournalWriter(tmp_path / "n")
     journal.load()
 
     def act():
@@ -216,7 +216,7 @@ async def test_a_checkpoint_replaces_what_waits_so_it_always_fits(tmp_path, monk
 
 async def test_a_journal_that_has_ended_leaves_nothing_also_after_a_crash(tmp_path, monkeypatch):
     async def end():
-        journal = Journal(tmp_path / "n")
+        journal = JournalWriter(tmp_path / "n")
         assert journal.load() == {}
 
         def act():
@@ -227,7 +227,7 @@ async def test_a_journal_that_has_ended_leaves_nothing_also_after_a_crash(tmp_pa
         assert (done, failures) == ([("a", 2)], [])
 
     with monkeypatch.context() as crash:
-        crash.setattr(Segments, "remove", Segments.close)
+        crash.setattr(WriteAheadLog, "remove", WriteAheadLog.close)
         await end()
     assert len(list((tmp_path / "n").glob("a/*"))) == 1
     await end()
@@ -240,7 +240,7 @@ async def test_after_a_failed_sync_nothing_counts_as_durable_any_more(tmp_path, 
 
     monkeypatch.setattr(segments, "_sync", fail)
     monkeypatch.setattr(module, "RETRY_S", None)  # an error if it is tried again
-    journal = Journal(tmp_path / "n")
+    journal = JournalWriter(tmp_path / "n")
     journal.load()
 
     def act():
@@ -252,16 +252,16 @@ async def test_after_a_failed_sync_nothing_counts_as_durable_any_more(tmp_path, 
 
 @pytest.mark.parametrize("is_full", [False, True], ids=["a name that no file can have", "no room for one of them"])
 async def test_an_error_of_one_journal_is_told_and_stops_no_other_one(tmp_path, monkeypatch, is_full):
-    journal, name = Journal(tmp_path / "n"), "a" if is_full else "a" * 300
+    journal, name = JournalWriter(tmp_path / "n"), "a" if is_full else "a" * 300
     journal.load()
-    real = Segments.append
+    real = WriteAheadLog.append
 
     def append(segments, records):
         if records == [b"does not fit"]:
             raise OSError(errno.ENOSPC, "No space left on device")
         real(segments, records)
 
-    monkeypatch.setattr(Segments, "append", append)
+    monkeypatch.setattr(WriteAheadLog, "append", append)
 
     def act():
         journal.append(WriteRecord(name, 1, b"does not fit", False))
@@ -278,14 +278,14 @@ async def test_an_error_of_one_journal_is_told_and_stops_no_other_one(tmp_path, 
     assert (done, failures) == ([("b", 3)], [f"{why} ({tmp_path / 'n'})"])
     assert journal.failure == journal.failure_of(name) == failures[0]
     assert journal.failure_of("b") == (failures[0] if is_full else "")
-    again = Journal(tmp_path / "n")
+    again = JournalWriter(tmp_path / "n")
     assert again.load()["b"] == (b"three",)
     await again.close()
 
 
 async def test_a_node_that_stops_while_its_disk_is_full_leaves_no_gap_in_a_journal(tmp_path, monkeypatch):
     monkeypatch.setattr(module, "JOURNAL_WAITING_BYTES_MAX", 10)
-    journal = Journal(tmp_path / "n")
+    journal = JournalWriter(tmp_path / "n")
     journal.load()
     write = os.write
     with patch.object(os, "write", disk_with(0)):
@@ -301,13 +301,13 @@ async def test_a_node_that_stops_while_its_disk_is_full_leaves_no_gap_in_a_journ
             return True
 
         await run(journal, act, until)
-    again = Journal(tmp_path / "n")
+    again = JournalWriter(tmp_path / "n")
     assert again.load() == {"a": ()}
     await again.close()
 
 
 async def test_a_node_that_stops_before_a_write_began_leaves_no_gap_in_a_journal(tmp_path):
-    journal = Journal(tmp_path / "n")
+    journal = JournalWriter(tmp_path / "n")
     journal.load()
     async with anyio.create_task_group() as tasks:
         await tasks.start(journal.run, lambda name, token: tasks.cancel_scope.cancel(), None, None)
@@ -315,7 +315,7 @@ async def test_a_node_that_stops_before_a_write_began_leaves_no_gap_in_a_journal
             journal.append(WriteRecord(name, token, b"one", False))
     journal.append(WriteRecord("b", 2, b"two", False))
     await journal.close()
-    again = Journal(tmp_path / "n")
+    again = JournalWriter(tmp_path / "n")
     assert again.load() == {"a": (b"one",), "b": (b"one", b"two")}
     await again.close()
 
@@ -324,13 +324,13 @@ async def test_a_node_that_stops_before_a_write_began_leaves_no_gap_in_a_journal
 async def test_no_write_begins_while_a_node_stops_and_closing_writes_what_came_too_late(tmp_path, monkeypatch, turns):
     begun, ended = [], []
 
-    class Noted(module.Threads):
+    class Noted(module.DiskThreads):
         def call(self, then, function, *arguments):
             begun.append(arguments)
             super().call(lambda error: (ended.append(arguments), then(error)), function, *arguments)
 
-    monkeypatch.setattr(module, "Threads", Noted)
-    journal = Journal(tmp_path / "n")
+    monkeypatch.setattr(module, "DiskThreads", Noted)
+    journal = JournalWriter(tmp_path / "n")
     journal.load()
     async with anyio.create_task_group() as tasks:
         await tasks.start(journal.run, lambda name, token: None, None, None)
@@ -342,18 +342,18 @@ async def test_no_write_begins_while_a_node_stops_and_closing_writes_what_came_t
     await anyio.lowlevel.checkpoint()
     assert begun == ended, "a write goes on while the files are closed"
     await journal.close()
-    again = Journal(tmp_path / "n")
+    again = JournalWriter(tmp_path / "n")
     assert again.load() == {"a": (b"one",)}
     await again.close()
 
 
 async def test_a_data_directory_in_use_is_refused(tmp_path):
-    first = Journal(tmp_path / "n")
+    first = JournalWriter(tmp_path / "n")
     first.load()
     with pytest.raises(StorageError, match="another running node uses this data directory"):
-        Journal(tmp_path / "n").load()
+        JournalWriter(tmp_path / "n").load()
     await first.close()
-    second = Journal(tmp_path / "n")
+    second = JournalWriter(tmp_path / "n")
     second.load()
     await second.close()
 
@@ -361,22 +361,22 @@ async def test_a_data_directory_in_use_is_refused(tmp_path):
 def test_a_data_directory_that_cannot_be_made_is_refused_with_its_path(tmp_path):
     (tmp_path / "file").write_text("")
     with pytest.raises(StorageError, match=r"file/n: cannot use the data directory"):
-        Journal(tmp_path / "file" / "n").load()
+        JournalWriter(tmp_path / "file" / "n").load()
 
 
 async def test_a_check_finds_what_would_be_refused_and_leaves_nothing(tmp_path):
     (tmp_path / "file").write_text("")
     with pytest.raises(StorageError, match=r"file/n: cannot use the data directory: Not a directory"):
-        Journal(tmp_path / "file" / "n").check()
-    Journal(tmp_path / "new" / "n").check()
+        JournalWriter(tmp_path / "file" / "n").check()
+    JournalWriter(tmp_path / "new" / "n").check()
     assert not (tmp_path / "new").exists()
-    running = Journal(tmp_path / "n")
+    running = JournalWriter(tmp_path / "n")
     running.load()
-    Journal(tmp_path / "n").check()  # the configuration of a node that runs is valid
+    JournalWriter(tmp_path / "n").check()  # the configuration of a node that runs is valid
     await running.close()
     assert [path.name for path in (tmp_path / "n").iterdir()] == ["lock"]
     with pytest.raises(StorageError, match=r"^/proc/nope: cannot use the data directory: "):
-        Journal(Path("/proc/nope")).check()
+        JournalWriter(Path("/proc/nope")).check()
 
 
 def test_a_node_may_start_again_on_a_full_disk(tmp_path, monkeypatch):
@@ -384,11 +384,11 @@ def test_a_node_may_start_again_on_a_full_disk(tmp_path, monkeypatch):
         raise OSError(errno.ENOSPC, "No space left on device")
 
     monkeypatch.setattr(tempfile, "TemporaryFile", full)
-    Journal(tmp_path / "n").check()
+    JournalWriter(tmp_path / "n").check()
 
 
 async def test_a_journal_that_is_closed_twice_closes_no_file_of_others(tmp_path):
-    journal = Journal(tmp_path / "n")
+    journal = JournalWriter(tmp_path / "n")
     journal.load()
     await journal.close()
     with (tmp_path / "another").open("wb") as another:  # it gets the number that the lock had

@@ -181,7 +181,7 @@ def test_a_global_hub_whose_seeds_do_not_answer_leads_alone_and_asks_on(federati
     seeker = Seeker(federation, "global", None, seeds=SEEDS)
     lives = []
     for _ in range(HOME_TRIES + 2):
-        lives.append(seeker.state.life)
+        lives.append(seeker.state.phase)
         assert seeker.asks() == ["seed"]
     assert lives == ["joining"] * HOME_TRIES + ["ready"] * 2
     assert seeker.told(NodeStateChanged)[-1].reason == "no seed answers: it leads the pool alone"
@@ -190,10 +190,10 @@ def test_a_global_hub_whose_seeds_do_not_answer_leads_alone_and_asks_on(federati
 
 def test_a_global_hub_joins_others_only_if_it_knows_some(federation):
     first = Seeker(federation, "global", None)
-    assert (first.state.life, first.joining.trouble()) == ("ready", [])
+    assert (first.state.phase, first.joining.trouble()) == ("ready", [])
     first.hears(hub("other", "global"))
     first.joining.start()
-    assert (first.state.life, first.finish()) == ("joining", ["other"])
+    assert (first.state.phase, first.finish()) == ("joining", ["other"])
 
 
 def test_the_same_refusal_again_is_told_now_and_then_and_hurries_nobody(federation):

@@ -45,7 +45,7 @@ async def test_calls_for_an_application_of_a_draining_hub_reach_the_hub_that_ser
         for name in asked:
             await a.register(shop(f"via-{name}"))
         await a.drain()
-        await until(lambda: len(held(b)) == len(asked) and a._core.lending.is_over())
+        await until(lambda: len(held(b)) == len(asked) and a._core.handoff.is_over())
         await a.register(shop("via-a", capacity=3))
         await until(lambda: held(b)["via-a"].capacity == 3)
         for name in asked:

@@ -4,8 +4,8 @@ import pytest
 from msgspec.structs import replace
 
 from mpreg_core.contracts.members import Address, Member, Speaks
-from mpreg_node.kernel.member_table import PoolTable
-from mpreg_node.kernel.record_trust import HEARD_OUT_NS, PROOF_BYTES, SHOWN_NS, Lock, Proofs, as_believed
+from mpreg_node.kernel.member_table import MemberTable
+from mpreg_node.kernel.record_trust import HEARD_OUT_NS, PROOF_BYTES, SHOWN_NS, ProofChain, ProofVerifier, as_believed
 
 
 def member(name="b", incarnation=1, status="alive", *, host="", started_ms=5, **more):
@@ -26,13 +26,13 @@ class Numbers:
 
 @pytest.fixture
 def proofs():
-    return Proofs(Numbers())
+    return ProofChain(Numbers())
 
 
 @pytest.fixture
 def table(proofs):
     """Of `a`, which knows `b` since the time 0."""
-    made = PoolTable("a")
+    made = MemberTable("a")
     made.set_own(0, member("a"))
     made.merge(0, proofs.sign(member("b")), "hello", is_proven=True)
     return made
@@ -67,7 +67,7 @@ def test_what_a_member_showed_when_it_drained_does_not_let_others_say_that_it_le
 
 def test_a_number_that_another_node_made_up_opens_nothing(table, proofs):
     """The member has shown its own again long before the other one counts."""
-    others = Proofs(lambda size: b"x" * size)
+    others = ProofChain(lambda size: b"x" * size)
     for incarnation in range(2, 100, 2):
         now_ns = incarnation * SHOWN_NS // 3
         hears(table, others.sign(member("b", incarnation)), now_ns)
@@ -77,7 +77,7 @@ def test_a_number_that_another_node_made_up_opens_nothing(table, proofs):
 
 
 def test_a_new_process_has_a_new_number_which_counts_after_a_while(table):
-    again = Proofs(lambda size: b"y" * size)
+    again = ProofChain(lambda size: b"y" * size)
     hears(table, again.sign(member("b", 2, started_ms=6)), 10)
     assert table.get("b").lock.opens(10 + SHOWN_NS, again.sign(member("b", 2, "left")).proof)
     assert not table.get("b").lock.opens(9 + SHOWN_NS, bytes(PROOF_BYTES))
@@ -86,7 +86,7 @@ def test_a_new_process_has_a_new_number_which_counts_after_a_while(table):
 def test_a_member_that_failed_may_leave_as_soon_as_it_is_back(table, proofs):
     failed = replace(table.member("b"), status="failed")
     assert table.merge(1, failed, "probe", is_proven=True).change is not None
-    again = Proofs(lambda size: b"y" * size)
+    again = ProofChain(lambda size: b"y" * size)
     assert hears(table, again.sign(member("b", 2, started_ms=6)), 10).status == "alive"
     assert hears(table, again.sign(member("b", 2, "left", started_ms=6)), 11).status == "left"
 
@@ -99,7 +99,7 @@ def test_after_a_drain_that_was_taken_back_a_member_has_a_new_number(proofs):
 
 
 def test_a_member_that_is_here_fails_only_after_it_has_had_time_to_refute():
-    held, lock = member("b", status="suspect"), Lock()
+    held, lock = member("b", status="suspect"), ProofVerifier()
     for since_ns, status in ((1, "suspect"), (0, "failed")):
         believed = as_believed(HEARD_OUT_NS, member("b", status="failed"), held, since_ns, lock)
         assert believed.status == status

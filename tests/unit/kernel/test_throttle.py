@@ -4,8 +4,8 @@ from mpreg_core.contracts.events import FrameDropped, Occurrence
 from mpreg_core.limits import REPEATS_MAX
 from mpreg_core.names import Endpoint
 from mpreg_core.units import NS_PER_S
-from mpreg_node.kernel.context import Seldom
 from mpreg_node.kernel.frames import question_frame
+from mpreg_node.kernel.throttle import EventThrottle
 
 SOURCE = Endpoint("10.0.0.9", 1)
 
@@ -35,7 +35,7 @@ def test_a_step_tells_if_all_its_frames_were_dropped(federation):
 
 
 def test_kinds_of_drops_are_told_apart_up_to_a_bound():
-    seldom = Seldom()
+    seldom = EventThrottle()
     assert [seldom.add(0, number) for number in range(2 * REPEATS_MAX)] == [1] * 2 * REPEATS_MAX
     assert len(seldom._told) == REPEATS_MAX
     assert seldom.add(0, 2 * REPEATS_MAX - 1) == 0

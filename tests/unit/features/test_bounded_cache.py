@@ -3,7 +3,7 @@
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from mpreg_node.features.bounded_cache import Memory
+from mpreg_node.features.bounded_cache import BoundedCache
 
 COUNT, BYTES = 5, 40
 
@@ -22,7 +22,7 @@ things = st.tuples(st.integers(0, 3), st.integers(0, 9), st.sampled_from([0, 1, 
 @settings(max_examples=50)
 @given(st.lists(things, max_size=30))
 def test_the_newest_things_are_remembered_until_their_time_is_up(steps):
-    memory, added, now_ns = Memory(COUNT, BYTES), [], 0
+    memory, added, now_ns = BoundedCache(COUNT, BYTES), [], 0
     for waits_ns, id, size, keep_ns in steps:
         now_ns += waits_ns
         memory.keep(now_ns, str(id), id, now_ns + keep_ns, size)

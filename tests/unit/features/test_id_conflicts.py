@@ -11,7 +11,7 @@ from mpreg_core.units import NEVER_NS
 from mpreg_node.features import id_conflicts as module
 from mpreg_node.features.id_conflicts import ANSWER_NS, NOBODY
 from mpreg_node.kernel.actions import Transmit
-from mpreg_node.kernel.events import MemberDoubted, MoveSeen, StrangerHeard, TwinSeen
+from mpreg_node.kernel.events import IdConflictSeen, MemberIdContested, MoveSeen, NonMemberSeen
 from mpreg_node.kernel.frames import NodeHere, WhoIsThere
 from mpreg_node.wire.channels import CONTROL_CHANNEL
 
@@ -27,7 +27,7 @@ class Node:
         fed.grow(regions=("us",), hubs=1)
         fed.world.run_until(fed.complete, 10)
         self.core = fed.world.nodes["l-us-1"].core
-        self.twins, self.state = self.core.twins, self.core.state
+        self.conflicts, self.state = self.core.id_conflicts, self.core.state
         self.now_ns = fed.world.now_ns
         self.state.sender_plane = "membership"
         self.me = self.state.own_record("regional")
@@ -61,42 +61,42 @@ def node(federation):
 
 def test_it_says_who_it_is_to_whoever_asks_on_the_connection_that_asked(node):
     node.state.sender_plane = "membership"  # the question came there
-    ((to, answer),), _ = node.does(node.twins.on_question, Endpoint("asker", 9), WhoIsThere(7))
+    ((to, answer),), _ = node.does(node.conflicts.on_question, Endpoint("asker", 9), WhoIsThere(7))
     assert (to, answer.token, answer.member.id, answer.member.address.host) == ("asker:9", 7, "l-us-1", "l-us-1")
 
 
 def test_it_steps_aside_for_an_older_process_that_answers(node):
-    token = node.asks(node.twins.on_seen, None, TwinSeen(node.older))
-    assert node.does(node.twins.on_seen, None, TwinSeen(node.older)) == ([], []), "one question is enough"
-    _, (conflict,) = node.does(node.twins.on_answer, NodeHere(token, node.older))
+    token = node.asks(node.conflicts.on_seen, None, IdConflictSeen(node.older))
+    assert node.does(node.conflicts.on_seen, None, IdConflictSeen(node.older)) == ([], []), "one question is enough"
+    _, (conflict,) = node.does(node.conflicts.on_answer, NodeHere(token, node.older))
     assert (conflict.kept, conflict.refused, conflict.ours) == ("elsewhere:2", "l-us-1:2", True)
-    assert (list(node.state.stacks), node.state.life) == (["local:l-us-1"], "joining")
+    assert (list(node.state.stacks), node.state.phase) == (["local:l-us-1"], "joining")
     assert node.core.joining.refusal == (
         "id_in_use: l-us-1 is alive at elsewhere:2, and was there first (give this node another id: node.id)"
     )
-    assert node.twins.due_ns == NEVER_NS
+    assert node.conflicts.due_ns == NEVER_NS
 
 
 def test_a_node_that_drains_goes_on_draining_if_it_steps_aside(node):
-    token = node.asks(node.twins.on_seen, None, TwinSeen(node.older))
-    node.state.life = "draining"
-    node.does(node.twins.on_answer, NodeHere(token, node.older))
-    assert node.state.life == "draining"
+    token = node.asks(node.conflicts.on_seen, None, IdConflictSeen(node.older))
+    node.state.phase = "draining"
+    node.does(node.conflicts.on_answer, NodeHere(token, node.older))
+    assert node.state.phase == "draining"
 
 
 @pytest.mark.parametrize("change", [{"id": "another"}, {"started_ms": 10**15}, {"token": 1}])
 def test_it_stays_and_refutes_the_record_if_no_older_process_of_its_name_answers(node, change):
-    token = node.asks(node.twins.on_seen, None, TwinSeen(node.older))
+    token = node.asks(node.conflicts.on_seen, None, IdConflictSeen(node.older))
     answer = NodeHere(token + change.pop("token", 0), replace(node.older, **change))
-    assert node.does(node.twins.on_answer, answer) == ([], [])
-    assert node.twins.due_ns == node.now_ns + ANSWER_NS
+    assert node.does(node.conflicts.on_answer, answer) == ([], [])
+    assert node.conflicts.due_ns == node.now_ns + ANSWER_NS
     node.now_ns += ANSWER_NS - 1
-    node.does(node.twins.on_deadline)
+    node.does(node.conflicts.on_deadline)
     assert node.state.incarnation == node.me.incarnation
     node.now_ns += 1
-    node.does(node.twins.on_deadline)
+    node.does(node.conflicts.on_deadline)
     assert node.state.incarnation == node.older.incarnation + 1
-    assert (len(node.state.stacks), node.twins.due_ns) == (2, NEVER_NS)
+    assert (len(node.state.stacks), node.conflicts.due_ns) == (2, NEVER_NS)
 
 
 @pytest.mark.parametrize(("answers", "status"), [(True, "alive"), (False, "failed")])
@@ -104,19 +104,19 @@ def test_a_member_that_no_detector_can_judge_is_asked_and_has_failed_if_it_does_
     stack = node.state.stacks["local:l-us-1"]
     entry = stack.table.get("c-us-1-1")
     entry.member = replace(entry.member, address=ELSEWHERE)
-    token = node.asks(node.twins.on_doubted, stack, MemberDoubted(entry.member))
+    token = node.asks(node.conflicts.on_doubted, stack, MemberIdContested(entry.member))
     if answers:
-        node.does(node.twins.on_answer, NodeHere(token, entry.member))
+        node.does(node.conflicts.on_answer, NodeHere(token, entry.member))
     node.now_ns += ANSWER_NS
-    node.does(node.twins.on_deadline)
+    node.does(node.conflicts.on_deadline)
     assert entry.member.status == status
-    assert (len(node.state.stacks), node.twins.due_ns) == (2, NEVER_NS)
+    assert (len(node.state.stacks), node.conflicts.due_ns) == (2, NEVER_NS)
 
 
 def moved(node, record):
     """A record gives the member `c-us-1-1`, which listens elsewhere, another place. Gives the question's token."""
     stack = node.state.stacks["local:l-us-1"]
-    return stack, node.asks(node.twins.on_moved, stack, MoveSeen(record))
+    return stack, node.asks(node.conflicts.on_moved, stack, MoveSeen(record))
 
 
 @pytest.fixture
@@ -145,10 +145,10 @@ def test_a_member_has_moved_if_it_says_so_or_is_gone_from_where_it_was(node, hel
     false = replace(held, incarnation=held.incarnation + 1, home="other", **record)
     stack, token = moved(node, false)
     if answer is not None:
-        node.does(node.twins.on_answer, NodeHere(token, replace(held, **answer), pools))
-        assert node.twins.due_ns == NEVER_NS
+        node.does(node.conflicts.on_answer, NodeHere(token, replace(held, **answer), pools))
+        assert node.conflicts.due_ns == NEVER_NS
     node.now_ns += ANSWER_NS
-    node.does(node.twins.on_deadline)
+    node.does(node.conflicts.on_deadline)
     assert (stack.table.member(held.id).home == "other") is counts
 
 
@@ -167,24 +167,25 @@ def test_a_node_that_it_has_forgotten_is_a_member_again_if_that_one_says_so(node
     """The hub takes in only a node that it would welcome."""
     stack = node.state.stacks["local:l-us-1"]
     other = replace(node.state.own_record("local"), id="c-old", address=ELSEWHERE, **{"tier": "cluster"} | change)
-    token = node.asks(node.twins.on_stranger, stack, StrangerHeard("c-old", Endpoint("elsewhere", 2)))
-    node.does(node.twins.on_answer, NodeHere(token, other, (pool,), name))
+    token = node.asks(node.conflicts.on_stranger, stack, NonMemberSeen("c-old", Endpoint("elsewhere", 2)))
+    node.does(node.conflicts.on_answer, NodeHere(token, other, (pool,), name))
     assert (stack.table.member("c-old") is not None) is is_member
 
 
 def test_the_questions_at_a_time_are_bounded(node, monkeypatch):
     monkeypatch.setattr(module, "OPEN_MAX", 3)
     asked = [
-        node.does(node.twins.on_seen, None, TwinSeen(replace(node.older, id=f"n{number}")))[0] for number in range(5)
+        node.does(node.conflicts.on_seen, None, IdConflictSeen(replace(node.older, id=f"n{number}")))[0]
+        for number in range(5)
     ]
     assert [len(said) for said in asked] == [1, 1, 1, 0, 0]
 
 
 def test_a_node_that_stops_neither_steps_aside_nor_refutes(node):
-    token = node.asks(node.twins.on_seen, None, TwinSeen(node.older))
+    token = node.asks(node.conflicts.on_seen, None, IdConflictSeen(node.older))
     node.does(node.core.leave, node.now_ns)
     before = node.state.incarnation
-    node.does(node.twins.on_answer, NodeHere(token, node.older))
+    node.does(node.conflicts.on_answer, NodeHere(token, node.older))
     node.now_ns += ANSWER_NS
-    node.does(node.twins.on_deadline)
-    assert (node.state.life, len(node.state.stacks), node.state.incarnation) == ("stopped", 2, before)
+    node.does(node.conflicts.on_deadline)
+    assert (node.state.phase, len(node.state.stacks), node.state.incarnation) == ("stopped", 2, before)

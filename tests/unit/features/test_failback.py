@@ -6,7 +6,7 @@ from msgspec.structs import replace
 from mpreg_core.contracts.events import ParentChanged
 from mpreg_core.units import NEVER_NS, NS_PER_S
 from mpreg_node.features import failback as homing
-from mpreg_node.kernel.events import HomeLost, HubIsBack
+from mpreg_node.kernel.events import HomeLost, HubRecovered
 from mpreg_node.wire.hub_summary import bare_member
 
 HOME, OTHER = "l-us-1", "l-us-2"
@@ -18,7 +18,7 @@ def away(federation):
     fed.grow(regions=("us",))
     fed.world.run_until(fed.complete, 30)
     fed.world.run(2)
-    assert {node.core.homing.due_ns for node in fed.world.nodes.values()} == {NEVER_NS}, "all are at home"
+    assert {node.core.failback.due_ns for node in fed.world.nodes.values()} == {NEVER_NS}, "all are at home"
     fed.world.crash(HOME)
     fed.world.run_until(lambda: not at(fed, HOME), 30)
     fed.world.run(6)
@@ -86,7 +86,7 @@ def test_a_home_hub_that_was_steady_for_long_is_as_good_as_a_new_one(federation,
 def test_only_the_return_of_the_home_hub_brings_the_question_forward(federation):
     fed = away(federation)
     core = fed.world.nodes["c-us-1-1"].core
-    stack, due_ns = core.state.own_pool(), core.homing.due_ns
+    stack, due_ns = core.state.own_pool(), core.failback.due_ns
     for hub, is_soon in ((OTHER, False), ("g", False), (HOME, True)):
         known = bare_member(fed.world.nodes[hub].core.state.own_record("local"))
         is_back = True
@@ -95,17 +95,17 @@ def test_only_the_return_of_the_home_hub_brings_the_question_forward(federation)
             core.step(fed.world.now_ns)
             stack.hold_hub(replace(known, status=status))
             facts = [event for _, event in core.state.events]
-            assert [type(fact) for fact in facts] == [HubIsBack] * (status == "alive" and not is_back)
+            assert [type(fact) for fact in facts] == [HubRecovered] * (status == "alive" and not is_back)
             is_back = status == "alive"
             core.finish()
-        assert (core.homing.due_ns != due_ns) is is_soon
+        assert (core.failback.due_ns != due_ns) is is_soon
 
 
 def test_however_often_the_home_hub_fails_its_nodes_wait_for_two_minutes_at_most(federation):
     core = away(federation).world.nodes["c-us-1-1"].core
     for _ in range(10):
-        core.homing.events[HomeLost](None, HomeLost(0))
-    assert core.homing.due_ns - core.state.now_ns == 120 * NS_PER_S
+        core.failback.events[HomeLost](None, HomeLost(0))
+    assert core.failback.due_ns - core.state.now_ns == 120 * NS_PER_S
 
 
 def test_only_the_time_at_the_home_hub_counts_as_steady(federation):

@@ -66,7 +66,10 @@ def test_a_brought_feature_hears_events_and_has_deadlines(federation):
     fed.world.run(10)
     assert fed.complete()
     for node in fed.world.nodes.values():
-        assert (node.core.brought["counting"].members > 0, node.core.brought["counting"].rounds) == (True, 10)
+        assert (node.core.plugin_features["counting"].members > 0, node.core.plugin_features["counting"].rounds) == (
+            True,
+            10,
+        )
 
 
 @pytest.mark.parametrize("broken", [raising, CannotStart, CannotHear, CannotCount, NoDeadline])
@@ -77,11 +80,11 @@ def test_a_feature_that_raises_stops_neither_the_node_nor_other_features(federat
     fed.world.run(10)
     assert fed.complete()
     for node in fed.world.nodes.values():
-        assert node.core.brought["counting"].members > 0
-        assert ("broken" in node.core.brought) == (broken not in (raising, CannotStart))
+        assert node.core.plugin_features["counting"].members > 0
+        assert ("broken" in node.core.plugin_features) == (broken not in (raising, CannotStart))
         failed = [event.event for event in node.events if isinstance(event.event, CoreFailed)]
         assert failed
-        assert all("broken (features/test_brought.py:" in event.error for event in failed)
+        assert all("broken (features/test_plugin_features.py:" in event.error for event in failed)
 
 
 def test_a_timed_part_that_cannot_be_called_stops_no_node(federation):
@@ -91,6 +94,6 @@ def test_a_timed_part_that_cannot_be_called_stops_no_node(federation):
     fed.world.run(10)
     assert fed.complete()
     for node in fed.world.nodes.values():
-        assert node.core.brought["counting"].rounds == 10
+        assert node.core.plugin_features["counting"].rounds == 10
         failed = [event.event for event in node.events if isinstance(event.event, CoreFailed)]
         assert {event.work for event in failed} == {"the timer NoWork"}

@@ -11,7 +11,7 @@ from mpreg_core.contracts.members import Address, Member, NetworkCoordinates, Sp
 from mpreg_core.limits import INCARNATION_STEP_MAX, MEMBERS_PER_POOL_MAX, REAP_AFTER_NS
 from mpreg_core.names import Endpoint
 from mpreg_node.kernel import member_table as module
-from mpreg_node.kernel.member_table import UNCHANGED, PoolTable
+from mpreg_node.kernel.member_table import UNCHANGED, MemberTable
 
 
 def member(name="b", incarnation=1, status="alive", started_ms=5, **more):
@@ -24,7 +24,7 @@ def member(name="b", incarnation=1, status="alive", started_ms=5, **more):
 
 @pytest.fixture
 def table():
-    table = PoolTable("a")
+    table = MemberTable("a")
     table.set_own(0, member("a", 3))
     table.merge(0, member("b", 1), "hello")
     return table
@@ -46,7 +46,7 @@ def table():
     ],
 )
 def test_the_higher_incarnation_wins_then_the_graver_status(held, new, wins):
-    table = PoolTable("a")
+    table = MemberTable("a")
     table.merge(0, member("b", *held), "x")
     outcome = table.merge(1, member("b", *new), "x", is_proven=True)
     assert (outcome.change is not None) is wins
@@ -66,7 +66,7 @@ def test_the_higher_incarnation_wins_then_the_graver_status(held, new, wins):
     ],
 )
 def test_a_change_has_the_name_of_what_happened(before, after, name):
-    table = PoolTable("a")
+    table = MemberTable("a")
     if before:
         table.merge(0, member("b", *before), "x")
     assert table.merge(1, member("b", *after), "x").change.change == name
@@ -83,7 +83,7 @@ def test_an_accusation_of_this_node_is_refuted_above_it(table):
 def test_no_incarnation_is_ahead_of_the_clock_so_everybody_can_get_above_what_is_said_of_them():
     """This holds for known members, for ids that are new, and for what is said of this node."""
     clock = [1 << 40]
-    table = PoolTable("a", lambda: clock[0])
+    table = MemberTable("a", lambda: clock[0])
     table.set_own(0, member("a", 3))
     table.merge(0, member("b", 1), "hello")
     for name in ("a", "b", "new"):
@@ -279,7 +279,7 @@ def test_a_member_that_came_back_makes_no_room_for_others(table, monkeypatch):
 
 def test_of_whom_one_connection_told_only_so_many_are_held_until_they_are_heard(monkeypatch):
     monkeypatch.setattr(module, "MEMBERS_TOLD_MAX", 2)
-    table, liar, other = PoolTable("a"), Endpoint("liar", 1), Endpoint("other", 1)
+    table, liar, other = MemberTable("a"), Endpoint("liar", 1), Endpoint("other", 1)
     table.set_own(0, member("a", 1))
 
     def tells(teller, node, status="alive"):

@@ -267,6 +267,6 @@ async def test_a_secret_comes_from_the_configuration_of_each_member_without_a_re
     await three.swap("bus")
     await until(lambda: three.uses() == {"bus"})
     assert {bus.options.stations for bus in Bus.stops.values()} == {("bus://me:PLANTED@station",)}
-    decided = three._runners["r"].driver.core.brought["swap"].strategies("global")
+    decided = three._runners["r"].driver.core.plugin_features["swap"].strategies("global")
     assert (decided.pick("transport").use, "PLANTED" in str(decided)) == ("bus", False)
     assert (await three.nodes["r"].reload()).waiting == {}

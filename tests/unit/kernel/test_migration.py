@@ -6,7 +6,7 @@ import pytest
 
 from mpreg_core.contracts.effects import Emit
 from mpreg_core.contracts.events import Verdict
-from mpreg_node.kernel.migration import Beside
+from mpreg_node.kernel.migration import StrategyMigration
 
 POOL = "local:l-us-1"
 FAMILIES = ("failure_detector", "gossip", "routing")
@@ -29,7 +29,7 @@ def pools(fed):
 def step(fed, act):
     """Have each member do a step of a swap, one after the other."""
     for name, core, stack in list(pools(fed)):
-        fed.world.command(name, lambda _, core=core, stack=stack: act(Beside(core.state, core.pools), stack))
+        fed.world.command(name, lambda _, core=core, stack=stack: act(StrategyMigration(core.state, core.pools), stack))
         fed.world.run(0.5)
 
 
@@ -62,7 +62,7 @@ def test_the_word_of_a_detector_that_does_not_lead_goes_nowhere(fed):
     new = stack.detector.beside
     fed.world.command("l-us-1", lambda _: new.apply([Emit(verdict)]))
     assert (muted[-1:], fed.status("l-us-1", POOL, "c-us-1-1")) == ([verdict], "alive")
-    fed.world.command("l-us-1", lambda _: Beside(core.state, core.pools).lead(stack, "failure_detector"))
+    fed.world.command("l-us-1", lambda _: StrategyMigration(core.state, core.pools).lead(stack, "failure_detector"))
     assert stack.detector is new
     fed.world.command("l-us-1", lambda _: new.apply([Emit(verdict)]))
     assert fed.status("l-us-1", POOL, "c-us-1-1") == "failed"
@@ -99,7 +99,7 @@ def test_a_member_that_still_speaks_the_old_protocol_alone_is_refused_until_it_f
     for name in names:
         core = fed.world.nodes[name].core
         stack = core.state.stacks[POOL]
-        beside = Beside(core.state, core.pools)
+        beside = StrategyMigration(core.state, core.pools)
         part = other(stack, "gossip")
         fed.world.command(name, lambda _, beside=beside, stack=stack, part=part: beside.begin(stack, part, print))
         if name != names[-1]:
@@ -107,7 +107,9 @@ def test_a_member_that_still_speaks_the_old_protocol_alone_is_refused_until_it_f
     fed.world.run(2)
     assert {len(stack.refused) for _, _, stack in pools(fed)} == {0}
     last = fed.world.nodes[names[-1]].core
-    fed.world.command(names[-1], lambda _: Beside(last.state, last.pools).end(last.state.stacks[POOL], "gossip"))
+    fed.world.command(
+        names[-1], lambda _: StrategyMigration(last.state, last.pools).end(last.state.stacks[POOL], "gossip")
+    )
     step(fed, lambda beside, stack: stack.gossip.beside and beside.end(stack, "gossip"))
     fed.world.run(2)
     assert {node for _, _, stack in pools(fed) for node, _ in stack.refused} == {names[-1]}

@@ -20,7 +20,7 @@ CHECKPOINT_BYTES_MIN = 4 * 1024 * 1024
 """The journal is written anew when what follows its checkpoint is larger than this, and than twice the checkpoint."""
 
 
-class Kept(Protocol[KeyT]):
+class Journalable(Protocol[KeyT]):
     """What has a journal: it names the keys that changed since the last record in `unsaved`."""
 
     unsaved: dict[KeyT, None]
@@ -31,7 +31,7 @@ class Kept(Protocol[KeyT]):
         """A record of some keys."""
 
 
-class Keeping:
+class JournaledStore:
     """One journal. `without_it` says what the node lacks if an operator moves the journal away.
 
     `all_keys` gives the keys of a checkpoint, if these are more than the held ones.
@@ -40,7 +40,7 @@ class Keeping:
     def __init__(
         self,
         state: NodeState,
-        kept: Kept[KeyT],
+        kept: Journalable[KeyT],
         journal: str,
         without_it: str,
         all_keys: Callable[[], Collection[KeyT]] | None = None,

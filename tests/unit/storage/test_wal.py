@@ -15,11 +15,11 @@ from hypothesis import strategies as st
 
 from mpreg_core.errors import StorageError
 from mpreg_node.storage import wal as module
-from mpreg_node.storage.wal import Segments
+from mpreg_node.storage.wal import WriteAheadLog
 
 
 def reopened(folder):
-    return Segments(folder).open()
+    return WriteAheadLog(folder).open()
 
 
 def newest(folder: Path) -> Path:
@@ -81,7 +81,7 @@ def test_no_power_cut_and_no_full_disk_loses_or_adds_a_record(steps):
     with TemporaryDirectory() as root, Power().on() as power, small_files():
         life = Path(root) / "0"
         life.mkdir()
-        segments = Segments(life / "node" / "journal")
+        segments = WriteAheadLog(life / "node" / "journal")
         assert segments.open() == []
         for number, (what, records, room) in enumerate([*steps, ("power cut", None, None)], start=1):
             if what in ("append", "checkpoint"):
@@ -97,7 +97,7 @@ def test_no_power_cut_and_no_full_disk_loses_or_adds_a_record(steps):
             if what == "power cut":
                 life, before = Path(root) / str(number), life
                 power.cut(before, life)
-            segments = Segments(life / "node" / "journal")
+            segments = WriteAheadLog(life / "node" / "journal")
             assert segments.open() == expected
         segments.close()
 
@@ -108,7 +108,7 @@ def small_files():
 
 def test_records_come_back_in_order_and_half_a_segment_is_removed(tmp_path):
     (tmp_path / "00000002.tmp").write_bytes(b"half")
-    segments = Segments(tmp_path)
+    segments = WriteAheadLog(tmp_path)
     assert segments.open() == []
     segments.append([b"one", b""])
     segments.append([b"three"])
@@ -118,7 +118,7 @@ def test_records_come_back_in_order_and_half_a_segment_is_removed(tmp_path):
 
 
 def test_a_checkpoint_replaces_what_came_before(tmp_path):
-    segments = Segments(tmp_path)
+    segments = WriteAheadLog(tmp_path)
     segments.open()
     segments.append([b"old"])
     segments.checkpoint(b"base")
@@ -129,10 +129,10 @@ def test_a_checkpoint_replaces_what_came_before(tmp_path):
 
 
 def test_a_crash_between_a_checkpoint_and_the_removal_of_the_older_leaves_the_checkpoint(tmp_path, monkeypatch):
-    segments = Segments(tmp_path)
+    segments = WriteAheadLog(tmp_path)
     segments.open()
     segments.append([b"old"])
-    monkeypatch.setattr(Segments, "_current", lambda self: [])
+    monkeypatch.setattr(WriteAheadLog, "_current", lambda self: [])
     segments.checkpoint(b"base")
     monkeypatch.undo()
     segments.close()
@@ -141,7 +141,7 @@ def test_a_crash_between_a_checkpoint_and_the_removal_of_the_older_leaves_the_ch
 
 
 def test_a_crash_during_a_checkpoint_leaves_the_older_records(tmp_path, monkeypatch):
-    segments = Segments(tmp_path)
+    segments = WriteAheadLog(tmp_path)
     segments.open()
     segments.append([b"old"])
 
@@ -162,7 +162,7 @@ PAGE = 8
 @given(st.lists(RECORDS, max_size=3), RECORDS, st.sets(st.integers(0, 20)))
 def test_a_power_cut_may_take_any_page_of_the_last_write_and_nothing_else(acknowledged, last, missing):
     with TemporaryDirectory() as root, patch.object(module, "JOURNAL_AHEAD_BYTES", 100):
-        segments = Segments(Path(root))
+        segments = WriteAheadLog(Path(root))
         segments.open()
         segments.append([b"so that there is a file"])
         for records in acknowledged:
@@ -177,7 +177,7 @@ def test_a_power_cut_may_take_any_page_of_the_last_write_and_nothing_else(acknow
             after[at] = before[at].ljust(len(after[at]), b"\0")
         newest(Path(root)).write_bytes(after)
         expected = [b"so that there is a file", *(record for records in acknowledged for record in records)]
-        again = Segments(Path(root))
+        again = WriteAheadLog(Path(root))
         found = again.open()
         again.append([b"next"])
         again.close()
@@ -188,7 +188,7 @@ def test_a_power_cut_may_take_any_page_of_the_last_write_and_nothing_else(acknow
 
 def test_a_segment_that_is_torn_although_another_follows_it_refuses_to_start(tmp_path, monkeypatch):
     monkeypatch.setattr(module, "JOURNAL_SEGMENT_BYTES", 20)
-    segments = Segments(tmp_path)
+    segments = WriteAheadLog(tmp_path)
     segments.open()
     for record in (b"1234", b"5678"):
         segments.append([record])
@@ -200,7 +200,7 @@ def test_a_segment_that_is_torn_although_another_follows_it_refuses_to_start(tmp
 
 
 def test_a_torn_write_is_cut_off_also_if_a_value_in_it_looks_like_a_mark(tmp_path):
-    segments = Segments(tmp_path)
+    segments = WriteAheadLog(tmp_path)
     segments.open()
     segments.append([b"kept"])
     segments.append([b"torn " + module._mark(7) + b" end"])
@@ -210,7 +210,7 @@ def test_a_torn_write_is_cut_off_also_if_a_value_in_it_looks_like_a_mark(tmp_pat
 
 
 def test_what_was_read_is_on_the_disk_before_anybody_builds_on_it(tmp_path):
-    segments = Segments(tmp_path)
+    segments = WriteAheadLog(tmp_path)
     segments.open()
     segments.append([b"perhaps not synced"])
     segments.close()
@@ -221,7 +221,7 @@ def test_what_was_read_is_on_the_disk_before_anybody_builds_on_it(tmp_path):
 
 def test_the_files_of_older_versions_are_read_and_go_on(tmp_path):
     (tmp_path / "00000002.base.log").write_bytes(bytes.fromhex("040000008e0684eb62617365"))
-    segments = Segments(tmp_path)
+    segments = WriteAheadLog(tmp_path)
     assert segments.open() == [b"base"]
     segments.append([b"new"])
     segments.close()
@@ -230,7 +230,7 @@ def test_the_files_of_older_versions_are_read_and_go_on(tmp_path):
 
 def test_a_journal_that_is_written_for_long_has_one_file_and_keeps_one_open(tmp_path):
     (tmp_path / "00000001.tmp").write_bytes(b"a crash left it")
-    segments, before = Segments(tmp_path), len(os.listdir("/dev/fd"))
+    segments, before = WriteAheadLog(tmp_path), len(os.listdir("/dev/fd"))
     segments.open()
     for _ in range(5):
         segments.append([b"record"])
@@ -246,7 +246,7 @@ def test_a_journal_that_is_written_for_long_has_one_file_and_keeps_one_open(tmp_
 
 @pytest.mark.parametrize("at", range(16, 52))
 def test_damage_in_what_was_acknowledged_refuses_to_start_and_names_the_place(tmp_path, at):
-    segments = Segments(tmp_path)
+    segments = WriteAheadLog(tmp_path)
     segments.open()
     segments.append([b"first", b"second"])
     segments.append([b"third"])
@@ -259,7 +259,7 @@ def test_damage_in_what_was_acknowledged_refuses_to_start_and_names_the_place(tm
 
 
 def test_a_damaged_checkpoint_refuses_to_start(tmp_path):
-    segments = Segments(tmp_path)
+    segments = WriteAheadLog(tmp_path)
     segments.open()
     segments.checkpoint(b"base")
     segments.close()

@@ -33,14 +33,14 @@ from mpreg_core.contracts.events import (
 )
 from mpreg_core.contracts.members import Address, Member
 from mpreg_core.units import NS_PER_S
-from mpreg_node.api.event_log import Narrator
+from mpreg_node.api.event_log import EventLogger
 
 STRANDED = Check("degraded", {"reasons": ["no parent hub", "nobody answers"]})
 
 
 def test_a_check_is_told_when_it_changes(caplog):
     caplog.set_level(logging.INFO, "mpreg.node")
-    narrator = Narrator()
+    narrator = EventLogger()
     for check in (Check("healthy", {}), STRANDED, STRANDED, Check("unhealthy", {}), Check("healthy", {})):
         narrator.tell_health(HealthReport("healthy", {"hub": check}), 0)
     assert caplog.messages == [
@@ -51,7 +51,7 @@ def test_a_check_is_told_when_it_changes(caplog):
 
 
 def test_a_check_that_stays_ill_is_told_again_every_day(caplog):
-    narrator, hour_ns = Narrator(), 3600 * NS_PER_S
+    narrator, hour_ns = EventLogger(), 3600 * NS_PER_S
     for hour in range(60):
         narrator.tell_health(
             HealthReport("healthy", {"hub": STRANDED, "storage": Check("healthy", {})}), hour * hour_ns
@@ -67,7 +67,7 @@ def test_a_check_that_stays_ill_is_told_again_every_day(caplog):
     ],
 )
 def test_a_wrong_certificate_is_told_once_a_minute_for_each_host(caplog, reason, line):
-    narrator = Narrator()
+    narrator = EventLogger()
     for second in range(70):
         for host in ("10.0.0.8", "10.0.0.9"):
             event = FrameDropped("gossip", reason, f"{host}:{second}", 1, "it is wrong")
@@ -83,7 +83,7 @@ def test_a_cluster_that_fails_its_check_is_told_once(caplog):
     for status, error in (("unhealthy", "refused"), ("unhealthy", "timed out"), ("healthy", "")):
         hub.clusters.judge(replace(hub.clusters.get("shop"), status=status, check_error=error))
     for change in hub.told():
-        Narrator().tell(Occurrence(0, "hub", "", change))
+        EventLogger().tell(Occurrence(0, "hub", "", change))
     assert caplog.messages == ["cluster shop is unhealthy: refused", "cluster shop is healthy"]
 
 
@@ -180,7 +180,7 @@ TOLD = [
 @pytest.mark.parametrize(("event", "logger", "level", "line"), TOLD)
 def test_an_event_is_told_in_one_line_of_its_weight_or_not_at_all(caplog, event, logger, level, line):
     caplog.set_level(logging.DEBUG, "mpreg")
-    Narrator().tell(Occurrence(0, "a", "regional:eu", event))
+    EventLogger().tell(Occurrence(0, "a", "regional:eu", event))
     if line:
         (record,) = caplog.records
         assert (record.name, record.levelname) == (f"mpreg.{logger}", level)
@@ -195,8 +195,8 @@ def test_each_line_is_one_json_object_with_date_event_node_and_pool():
     try:
         configure("debug", "json", stream, "a")
         for event, *_ in TOLD:
-            Narrator().tell(Occurrence(0, "a", "regional:eu", event))
-        Narrator("a").tell_health(HealthReport("healthy", {"hub": STRANDED}), 0)
+            EventLogger().tell(Occurrence(0, "a", "regional:eu", event))
+        EventLogger("a").tell_health(HealthReport("healthy", {"hub": STRANDED}), 0)
     finally:
         logging.getLogger().handlers[:], level = before
         logging.getLogger().setLevel(level)
@@ -208,7 +208,7 @@ def test_each_line_is_one_json_object_with_date_event_node_and_pool():
 
 def test_a_failed_request_is_told_with_its_trace_and_each_outcome_once_a_second(caplog):
     caplog.set_level(logging.INFO, "mpreg.node")
-    narrator = Narrator()
+    narrator = EventLogger()
     for tenth, service, outcome in (
         (0, "pay", "ok"), (1, "pay", "timeout"), (2, "mail", "timeout"), (3, "pay", "no_route"),
         (4, "mpreg.locks.take", "conflict"), (11, "pay", "timeout"),
@@ -223,7 +223,7 @@ def test_a_failed_request_is_told_with_its_trace_and_each_outcome_once_a_second(
 
 
 def test_a_flood_of_dropped_frames_is_told_once_a_minute_for_each_plane_and_reason(caplog):
-    narrator = Narrator()
+    narrator = EventLogger()
     for second, plane, reason in (
         (0, "gossip", "bad_body"), (59, "gossip", "bad_body"), (59, "routing", "bad_body"), (59, "gossip", "oversized"),
         (61, "gossip", "bad_body"), (119, "gossip", "bad_body"), (121, "gossip", "bad_body"),

@@ -1,0 +1,257 @@
+"""Journals: what must survive a crash.
+
+Each journal is a folder, which `WriteAheadLog` writes and reads. All records that wait for one journal are written
+and synced together (group commit), in a thread, so that the event loop never waits for the disk. A checkpoint is synced
+and renamed into place before what it replaces is removed, so a crash leaves one or the other.
+
+A full or read-only disk leaves what is written intact, and the records that wait are tried again; a failed sync is
+final, for nobody knows what it lost (Rebello et al., ATC 2020). An error stops only the journal that met it.
+
+If too much of a journal waits for the disk, the journal refuses a record, and then all later ones until a checkpoint: a
+journal never has a gap. A checkpoint is always taken, for it replaces what waits.
+"""
+
+import errno
+import fcntl
+import os
+import shutil
+import tempfile
+from collections import Counter
+from collections.abc import Callable, Collection
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+from urllib.parse import quote, unquote
+
+import anyio.to_thread
+from anyio.abc import TaskStatus
+
+from mpreg_core.errors import StorageError, in_words
+from mpreg_core.limits import JOURNAL_WAITING_BYTES_MAX
+from mpreg_core.sockets import end_of_turn
+from mpreg_node.kernel.actions import WriteRecord
+from mpreg_node.storage.threads import DiskThreads
+from mpreg_node.storage.wal import WriteAheadLog, make_folder
+
+RETRY_S = 1.0
+ROOM_EVERY_S = 10.0
+FULL = frozenset((errno.ENOSPC, errno.EDQUOT))
+RETRIABLE = FULL | {errno.EROFS, errno.EACCES, errno.EMFILE, errno.ENFILE, errno.EAGAIN}
+
+Persisted = Callable[[str, int], None]
+"""Told that a record is durable, and with it all before it in the same journal: journal, token."""
+
+Failed = Callable[[str], None]
+"""Told why records are not written, once for each time that this begins."""
+
+Refused = Callable[[str], None]
+"""Told which journal refuses records until it gets a checkpoint, as soon as the disk is free for that."""
+
+
+def _unusable(place: object, number: int | None) -> StorageError:
+    reason = os.strerror(number or errno.EIO)
+    message = f"cannot use the data directory: {reason}; make it writable or set node.data_dir"
+    return StorageError(message, where=str(place))
+
+
+class JournalWriter:
+    """All journals of a node below one folder; in memory only when `folder` is None."""
+
+    def __init__(self, folder: Path | None) -> None:
+        self._folder = folder
+        self._segments: dict[str, WriteAheadLog] = {}
+        self._waiting: dict[str, list[WriteRecord]] = {}
+        self._bytes: Counter[str] = Counter()  # of what waits, checkpoints aside
+        self._refusing: dict[str, bool] = {}  # journals that lack a record: was `refused` told?
+        self._later: Callable[[Callable[[], None]], object] | None = None  # there while it runs
+        self._threads: DiskThreads  # the same
+        self._writing: set[str] = set()  # journals that are written now
+        self._persisted: Persisted  # these three are there once `run` has started
+        self._failed: Failed
+        self._refused: Refused
+        self._lock: int = -1
+        self.room: tuple[int, int] | None = None  # how many bytes the disk has left, and how many it has
+        self._errors: dict[str, str] = {}  # by journal: why its records have to be tried again
+        self._lost: dict[str, str] = {}  # by journal: why it takes no records any more
+
+    @property
+    def failure(self) -> str:
+        """Why records are not written now; empty if all are."""
+        reasons = (*self._errors.values(), *self._lost.values())
+        return "; ".join(dict.fromkeys(reasons)) or self._too_slow(self._refusing)
+
+    def failure_of(self, name: str) -> str:
+        """Why the records of one journal are not written now; empty if they are."""
+        full = next(iter(self._errors.values()), "")  # for one journal as for all
+        return full or self._lost.get(name, "") or self._too_slow(self._refusing.keys() & {name})
+
+    def _too_slow(self, refusing: Collection[str]) -> str:
+        names = ", ".join(sorted(refusing))
+        why = f"the disk is too slow, so a record was refused; journals to be written anew: {names} ({self._folder})"
+        return why if names else ""
+
+    def check(self) -> None:
+        """Raise `StorageError` if `load` could not have its folder. Nothing is left there, and nothing is locked."""
+        if self._folder is None:
+            return
+        folder = self._folder.absolute()
+        nearest = next(place for place in (folder, *folder.parents) if os.path.exists(place))
+        if not nearest.is_dir():
+            raise _unusable(self._folder, errno.ENOTDIR)
+        try:  # a file system may refuse in spite of the rights, as /proc does
+            tempfile.TemporaryFile(dir=nearest).close()
+        except OSError as error:
+            if error.errno not in FULL:  # a full disk does not keep a node from starting again
+                raise _unusable(self._folder, error.errno) from error
+
+    def load(self) -> dict[str, tuple[bytes, ...]]:
+        """The records of all journals by name. Raises `StorageError` naming the file when one is damaged or in use."""
+        if self._folder is None:
+            return {}
+        try:
+            make_folder(self._folder)
+            self._lock = _lock(self._folder)
+            found = {}
+            for folder in sorted(path for path in self._folder.iterdir() if path.is_dir()):
+                name = unquote(folder.name)
+                self._segments[name] = WriteAheadLog(folder)
+                found[name] = tuple(self._segments[name].open())
+                if found[name] == (b"",):  # the node died while the journal ended
+                    self._segments.pop(name).remove()
+                    del found[name]
+        except OSError as error:
+            raise _unusable(error.filename or self._folder, error.errno) from error
+        return found
+
+    def append(self, record: WriteRecord) -> None:
+        """Take a record: `persisted` follows when it is durable; in memory that is at once."""
+        if self._folder is None:
+            self._persisted(record.journal, record.token)
+            return
+        name, size = record.journal, len(record.record)
+        if name in self._lost:
+            return
+        if record.checkpoint:
+            self._waiting[name], self._bytes[name] = [record], 0
+            self._refusing.pop(name, None)
+        elif name not in self._refusing and self._bytes[name] + size <= JOURNAL_WAITING_BYTES_MAX:
+            self._waiting.setdefault(name, []).append(record)
+            self._bytes[name] += size
+        else:
+            self._refusing.setdefault(name, False)
+        self._begin(name)
+
+    def _begin(self, name: str) -> None:
+        """Write a journal at the end of this turn, so that the records of the turn share a sync."""
+        if self._later is not None and name not in self._writing:
+            self._writing.add(name)
+            self._later(partial(self._write_waiting, name))
+
+    async def run(
+        self, persisted: Persisted, failed: Failed, refused: Refused, *, task_status: TaskStatus[None]
+    ) -> None:
+        """Write what comes until cancelled."""
+        self._persisted, self._failed, self._refused = persisted, failed, refused
+        async with anyio.create_task_group() as tasks, DiskThreads(tasks) as self._threads:
+            self._later = end_of_turn(tasks)
+            for name in sorted(self._waiting):
+                self._begin(name)
+            task_status.started()
+            try:
+                await self._watch_room()
+            finally:  # `close` writes what waits from now on
+                self._later = None
+
+    async def _watch_room(self) -> None:
+        """Look now and then how full the disk is. If the disk hangs, only this task waits."""
+        while self._folder is not None:
+            with suppress(OSError):
+                usage = await anyio.to_thread.run_sync(shutil.disk_usage, self._folder, abandon_on_cancel=True)
+                self.room = usage.free, usage.total
+            await anyio.sleep(ROOM_EVERY_S)
+        await anyio.sleep_forever()
+
+    async def close(self) -> None:
+        """Write what waits, let go of the files. If the disk refused a record, nothing that follows it is written."""
+        for name in sorted(self._waiting.keys() - self._errors.keys()):
+            with suppress(Exception):
+                await anyio.to_thread.run_sync(self._write, name, self._waiting.pop(name))
+        for segments in self._segments.values():
+            segments.close()
+        if self._lock >= 0:
+            os.close(self._lock)
+            self._lock = -1
+
+    def _write_waiting(self, name: str) -> None:
+        """Write one journal until nothing waits for it, and tell if it lacks a record."""
+        if self._later is None:  # the node stops
+            return
+        if name in self._waiting:
+            del self._bytes[name]
+            self._commit(name, self._waiting.pop(name))
+        elif not self._refusing.get(name, True):
+            self._refusing[name] = True
+            self._refused(name)
+            self._write_waiting(name)
+        else:
+            self._writing.discard(name)
+
+    def _commit(self, name: str, records: list[WriteRecord]) -> None:
+        self._threads.call(partial(self._committed, name, records), self._write, name, records)
+
+    def _committed(self, name: str, records: list[WriteRecord], error: Exception | None) -> None:
+        if isinstance(error, OSError) and error.errno in RETRIABLE:
+            self._report(self._errors, name, f"{error.strerror} ({self._folder})")
+            self._threads.tasks.start_soon(self._try_again, name, records)
+            return
+        if error is not None:
+            self._lose(name, error)
+        else:
+            self._errors.pop(name, None)
+            self._persisted(name, records[-1].token)
+        self._write_waiting(name)
+
+    async def _try_again(self, name: str, records: list[WriteRecord]) -> None:
+        await anyio.sleep(RETRY_S)
+        if self._later is not None:  # else nobody would wait for the write
+            self._commit(name, records)
+
+    def _lose(self, name: str, error: Exception) -> None:
+        """Nobody knows what a journal has on the disk, or it cannot be there."""
+        for by_journal in (self._errors, self._waiting, self._bytes, self._refusing):
+            by_journal.pop(name, None)
+        why = error.strerror if isinstance(error, OSError) else in_words(error)
+        consequence = f"the journal {name:.80} takes no records until a restart"
+        self._report(self._lost, name, f"{why}: {consequence} ({self._folder})")
+
+    def _report(self, reasons: dict[str, str], name: str, failure: str) -> None:
+        is_known = failure in reasons.values()
+        reasons[name] = failure
+        if not is_known:
+            self._failed(failure)
+
+    def _write(self, name: str, records: list[WriteRecord]) -> None:
+        assert self._folder is not None
+        segments = self._segments.get(name)
+        if segments is None:
+            segments = WriteAheadLog(self._folder / quote(name, safe=""))
+            segments.open()
+            self._segments[name] = segments
+        if has_checkpoint := records[0].checkpoint:  # it replaced what waited, so it is the first
+            segments.checkpoint(records[0].record)
+        if rest := [record.record for record in records[has_checkpoint:]]:
+            segments.append(rest)
+        elif not records[0].record:  # the journal has ended
+            self._segments.pop(name).remove()
+
+
+def _lock(folder: Path) -> int:
+    """Hold the folder for this process alone."""
+    file = os.open(folder / "lock", os.O_RDWR | os.O_CREAT, 0o600)
+    try:
+        fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except BlockingIOError as error:
+        os.close(file)
+        message = "another running node uses this data directory; give each node its own node.data_dir"
+        raise StorageError(message, where=str(folder)) from error
+    return file
