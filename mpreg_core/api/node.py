@@ -312,6 +312,12 @@ class NodeApi(MessagesApi, OperationsApi, Protocol):
         _warn_renamed("heartbeat_cluster", "heartbeat")
         return await self.heartbeat(cluster, load=load, status=status)
 
+    def topology(self) -> dict[str, Any]:
+        """Return the `nodes`, `edges`, `pools` and `clusters` that this node knows, without asking its hub."""
+
+    def registry_status(self) -> dict[str, Any]:
+        """Return the clusters, services and hubs that this node knows, counted by region, without asking its hub."""
+
     def clusters(self) -> Sequence[Cluster]:
         """The clusters that this node knows in full, sorted by id."""
 

@@ -10,7 +10,7 @@ from stage import blocks_of
 
 from mpreg.health import HealthChecker
 from mpreg.production import ProductionConfig, ProductionNode
-from mpreg_admin_http.tree import registry_status
+from mpreg_node import registry_status
 from mpreg_testkit import Fleet, installed_parts
 
 pytestmark = pytest.mark.anyio

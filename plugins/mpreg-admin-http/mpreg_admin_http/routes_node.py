@@ -2,7 +2,6 @@
 
 from msgspec import UNSET
 
-from mpreg_admin_http import tree
 from mpreg_admin_http.call import Call
 from mpreg_admin_http.messages import (
     Alive,
@@ -25,6 +24,7 @@ from mpreg_admin_http.route import AnyRoute, Route, StatusOverride
 from mpreg_admin_http.sse import EventStream, Sink, frame
 from mpreg_core import NS_PER_MS, Endpoint, HealthReport, Json, MemberView, NetworkCoordinates, NotFoundError
 from mpreg_node import EventRing, event_json
+from mpreg_node import topology as topology_of
 
 ECHO_TIMEOUT_S = 3.0
 
@@ -102,7 +102,7 @@ def _network(at: NetworkCoordinates) -> NetworkAnswer:
 
 
 async def topology(call: Call[Nothing, Nothing]) -> Json:
-    return tree.topology(call.node, await call.node.fetch_hubs())
+    return topology_of(call.node, await call.node.fetch_hubs())
 
 
 async def plugins(call: Call[Nothing, Nothing]) -> Json:

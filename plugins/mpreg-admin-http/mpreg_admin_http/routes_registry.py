@@ -4,7 +4,6 @@ from contextlib import suppress
 
 import msgspec
 
-from mpreg_admin_http import tree
 from mpreg_admin_http.call import Call
 from mpreg_admin_http.messages import (
     ClusterBody,
@@ -17,10 +16,11 @@ from mpreg_admin_http.messages import (
 )
 from mpreg_admin_http.route import AnyRoute, Route
 from mpreg_core import Cluster, Coordinates, InvalidInputError, Json, MpregError, NodeApi, NotFoundError
+from mpreg_node import registry_status as registry_status_of
 
 
 async def registry_status(call: Call[Nothing, Nothing]) -> Json:
-    return tree.registry_status(call.node, await call.node.fetch_hubs())
+    return registry_status_of(call.node, await call.node.fetch_hubs())
 
 
 async def clusters(call: Call[Nothing, Nothing]) -> ClustersAnswer:

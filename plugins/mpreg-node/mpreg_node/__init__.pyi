@@ -4,6 +4,8 @@ from mpreg_node.api.event_ring import EventRing as EventRing
 from mpreg_node.api.event_ring import event_json as event_json
 from mpreg_node.api.node import Node as Node
 from mpreg_node.api.rpc import answering as answering
+from mpreg_node.api.topology import registry_status as registry_status
+from mpreg_node.api.topology import topology as topology
 from mpreg_node.config.load import load_config as load_config
 from mpreg_node.config.model import NodeConfig as NodeConfig
 from mpreg_node.config.problems import ConfigProblems as ConfigProblems

@@ -60,6 +60,7 @@ _EXPORTS = {
     "sim.world": "World",
 }
 _HOME = {name: module for module, names in _EXPORTS.items() for name in names.split()}
+__all__ = list(_HOME)
 
 
 def __getattr__(name: str) -> object:

@@ -2,9 +2,9 @@
 
 import pytest
 
-from mpreg_admin_http.tree import registry_status, topology
 from mpreg_core.errors import NoRouteError
 from mpreg_core.units import NS_PER_S
+from mpreg_node import registry_status, topology
 from mpreg_node.api.views import NodeViews
 from mpreg_node.kernel import member_table as table
 from mpreg_node.kernel import strategy_runner as hosted

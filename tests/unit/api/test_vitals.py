@@ -4,8 +4,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from mpreg_admin_http.tree import topology
 from mpreg_core.units import NS_PER_S
+from mpreg_node import topology
 from mpreg_node.api.views import NodeViews
 from mpreg_node.api.vitals import _quorum, _strangers, counters, health
 from mpreg_node.features.operations.census import count_known as _nodes

@@ -8,7 +8,6 @@ from types import SimpleNamespace
 import anyio
 import pytest
 
-from mpreg_admin_http.tree import registry_status, topology
 from mpreg_client import Client, link, reply_body, request_body, serving_body
 from mpreg_client.bodies import caller as asking
 from mpreg_client.bodies import replies as reply_bodies
@@ -23,6 +22,7 @@ from mpreg_core.errors import (
     PayloadTooLargeError,
     RequestTimeoutError,
 )
+from mpreg_node import registry_status, topology
 from mpreg_node.features.requests import requests
 from mpreg_node.runtime import outbox
 

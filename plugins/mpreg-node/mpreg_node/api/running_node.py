@@ -25,7 +25,7 @@ from mpreg_client.wire.services import (
 from mpreg_core.api.catalog import Catalog, InstanceStatus
 from mpreg_core.api.clusters import Candidate, Cluster, Coordinates
 from mpreg_core.api.members import MemberSeen, PoolSeen
-from mpreg_core.api.messages import Body, Handler, Message, Payload, Value, typed_request
+from mpreg_core.api.messages import Body, Handler, Json, Message, Payload, Value, typed_request
 from mpreg_core.api.node import (
     AddedCheck,
     FindingView,
@@ -68,6 +68,7 @@ from mpreg_node.api.instance_fetch import GatherCall, Gathered, InstanceFetcher
 from mpreg_node.api.registration import Registrations
 from mpreg_node.api.shutdown import remaining
 from mpreg_node.api.state import Keys
+from mpreg_node.api.topology import registry_status, topology
 from mpreg_node.api.views import NodeViews, all_members, read_decree
 from mpreg_node.api.vitals import counters, health
 from mpreg_node.features.messages.unclaimed import Taken
@@ -156,6 +157,12 @@ class RunningNode(Federation, NodeApi):
 
     def proposals(self) -> list[Decision]:
         return self._views.proposals()
+
+    def topology(self) -> dict[str, Json]:
+        return topology(self)
+
+    def registry_status(self) -> dict[str, Json]:
+        return registry_status(self)
 
     def clusters(self) -> Sequence[Cluster]:
         return self._views.clusters()

@@ -5,7 +5,10 @@ from collections.abc import Sequence
 
 import msgspec
 
-from mpreg_core import NS_PER_MS, HubView, Json, Member, MemberView, NodeApi
+from mpreg_core.api.messages import Json
+from mpreg_core.api.node import HubView, MemberView, NodeApi
+from mpreg_core.contracts.members import Member
+from mpreg_core.units import NS_PER_MS
 
 _PRESENT = ("alive", "suspect")
 _STATUSES = (*_PRESENT, "failed", "left")
