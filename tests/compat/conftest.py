@@ -8,7 +8,8 @@ import json
 from pathlib import Path
 
 import pytest
-from releases import RELEASES, install
+from release_hubs import Hub
+from releases import HEAD, RELEASES, install
 
 PROBES = Path(__file__).with_name("probes")
 
@@ -26,3 +27,13 @@ def probe():
         return json.loads(installation.run(installation.python, PROBES / f"{name}.py", stdin=json.dumps(given), **how))
 
     return run
+
+
+@pytest.fixture(scope="session")
+def new_hub(tmp_path_factory):
+    """A hub of the head, with a new data directory."""
+    with Hub(tmp_path_factory.mktemp("new-hub"), "hub") as hub:
+        hub.start(HEAD)
+        hub.wait()
+        hub.wait_for_quorum()
+        yield hub

@@ -8,11 +8,12 @@ from releases import HEAD
 
 pytestmark = [pytest.mark.compat, pytest.mark.timeout(300)]
 
-NOT_YET_RESTORED = r"registry_status|topology|sim:|testing:"
+NOT_CONSTRUCTED = {"mpreg_core.sim.SimNode"}
+"""Classes that only mpreg instantiates, and whose constructors differ between the releases. Their attributes count."""
 
 
 def public_modules(source):
-    """Module -> names beside its exports: what a release's reference lists, and what its pages import."""
+    """Module -> its public names, as a release's reference lists them and its pages import them. `*`: its exports."""
     modules = defaultdict(list)
     reference = source / "docs/reference/python.md"
     if reference.exists():
@@ -23,12 +24,12 @@ def public_modules(source):
             elif found := re.search(r"`from (\w+) import NAME`", line):
                 module = found[1]
             elif found := re.match(r"#+ `(mpreg[\w.]*)`|\| `(mpreg\w*\.[\w.]+)` \|", line):
-                modules.setdefault(found[1] or found[2], [])
+                modules[found[1] or found[2]].append("*")
             elif module and (found := re.match(r"\| `(\w+)` \|", line)):
-                modules[module].append(found[1])
-        modules.setdefault("mpreg_testkit", [])
+                modules[module] += ["*", found[1]]
+        modules["mpreg_testkit"].append("*")
     else:
-        modules.update({f"mpreg_core{part}": [] for part in ("", ".client", ".sim", ".testing")})
+        modules.update({f"mpreg_core{part}": ["*"] for part in ("", ".client", ".sim", ".testing")})
     for page in (source / "README.md", *source.glob("docs/**/*.md")):
         if page.parent.name != "decisions":
             for module, names in re.findall(r"^from (mpreg[\w.]*) import ([\w, ]+)$", page.read_text(), re.M):
@@ -37,7 +38,7 @@ def public_modules(source):
     for file in guide.glob("mpreg/**/*.py"):
         parts = file.relative_to(guide).with_suffix("").parts
         if "demo" not in parts:
-            modules.setdefault(".".join(parts).removesuffix(".__init__"), [])
+            modules[".".join(parts).removesuffix(".__init__")].append("*")
     return modules
 
 
@@ -85,6 +86,8 @@ def breaks(old, new):
             yield f"{module}: is gone"
             continue
         for name, description in sorted(names.items()):
+            if f"{module}.{name}" in NOT_CONSTRUCTED:
+                description["signature"] = None
             reasons = name_breaks(description, new[module][name]) if name in new[module] else ["is gone"]
             yield from (f"{module}.{name}: {why}" for why in reasons)
 
@@ -94,5 +97,5 @@ def test_public_names_and_signatures_hold(release, probe):
     old = {module: names for module, names in described.items() if names is not None}  # pages make up some modules
     assert len(old["mpreg_core"]) > 100, "the probe has not found the release"
     new = probe(HEAD, "python_names", {module: list(names) for module, names in old.items()})
-    found = [text for text in breaks(old, new) if release.name != "eea0af2" or not re.search(NOT_YET_RESTORED, text)]
+    found = list(breaks(old, new))
     assert not found, "\n".join(found)

@@ -1,4 +1,4 @@
-"""Describe public Python names. Input: module -> names beside its exports. Output: module -> name -> description."""
+"""Describe public Python names. Input: module -> names, `*` for its exports. Output: module -> name -> description."""
 
 import dis
 import importlib
@@ -73,7 +73,7 @@ def names_of(path, wanted):
     except ImportError:
         return None
     found = {}
-    for name in {*wanted, *exports_of(module)}:
+    for name in {*wanted, *(exports_of(module) if "*" in wanted else ())}:
         if not name.startswith("_") and hasattr(module, name):
             found[name] = describe(getattr(module, name))
     return found
