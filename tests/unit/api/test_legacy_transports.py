@@ -8,7 +8,7 @@ from msgspec import Struct
 
 from mpreg_core import ConfigError, Endpoint, Identity, TransportContext, TransportSpec, hookimpl
 from mpreg_core.contracts.legacy_transport import UNNAMED_NODE, IdentifyingSink, takes_no_context
-from mpreg_node import load_plugins
+from mpreg_node.plugins.discovery import load_plugins
 
 
 class Options(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
