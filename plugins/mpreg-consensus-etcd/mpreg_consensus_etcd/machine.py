@@ -39,7 +39,7 @@ from mpreg_consensus_etcd.messages import (
     WriteProbe,
 )
 from mpreg_consensus_etcd.options import EtcdOptions
-from mpreg_consensus_etcd.pending import PendingProposal, PendingReads
+from mpreg_consensus_etcd.requests import PendingProposal, PendingReads
 from mpreg_consensus_etcd.takeover import Takeover
 from mpreg_core import (
     NOTHING,

@@ -43,7 +43,7 @@ class Ranks:
             del self._order[bisect_left(self._order, held)]
 
     def cost_ns(self, peer: NodeId) -> int | None:
-        """What a member was last ranked by; None if it is not ranked."""
+        """Return the cost by which a member is ranked; None if it is not."""
         held = self._places.get(peer)
         return held and held[0]
 

@@ -15,7 +15,7 @@ ASK_NS = NS_PER_S
 """An unanswered request for a link is forgotten after this."""
 
 SWAP_NS = 60 * NS_PER_S
-"""How often a node asks a random member for one link more, which makes somebody drop one."""
+"""Mean interval at which a node requests one extra random link, which keeps the overlay random."""
 
 
 class ActiveView:

@@ -35,7 +35,7 @@ class Recent:
         self._items: OrderedDict[int, tuple[int, Carried]] = OrderedDict()  # when it came
         self._bytes = 0
         self._newest_ms = 0
-        self._newest_ns = self._now_ns = 0  # when the newest message came, and the latest time that was told
+        self._newest_ns = self._now_ns = 0  # arrival of the newest message; the last `now_ns` seen
 
     def __contains__(self, id_: int) -> bool:
         return id_ in self._new or id_ in self._old

@@ -230,7 +230,7 @@ class GraphRouter:
         at = now_ns if self._advertised_at is None else max(now_ns, self._advertised_at + hold_ns)
         if at <= now_ns:
             return self._advertise(now_ns)
-        assert self._advertise_at is not None, "a repeat is planned, as they were told before"
+        assert self._advertise_at is not None, "an earlier advertisement has scheduled its refresh"
         self._advertise_at = min(self._advertise_at, at)
         return NOTHING
 
@@ -244,9 +244,9 @@ class GraphRouter:
         self._advertised = LinkState(self._view.me, self._started_ms, seq, self._links.to_advertise(self._view))
         self._advertised_at = now_ns
         large = len(self._peers) > self._options.flood_direct
-        crowd = len(self._peers) * self._options.flood_fanout / REFRESHES_PER_S_MAX if large else 0.0
+        refresh_min_s = len(self._peers) * self._options.flood_fanout / REFRESHES_PER_S_MAX if large else 0.0
         self._advertise_at = now_ns + round(self._refresh_ns * self._rng.uniform(1.0, 1.25))
-        self._refresh_ns = min(2 * self._refresh_ns, ns(max(self._options.refresh_interval, crowd)))
+        self._refresh_ns = min(2 * self._refresh_ns, ns(max(self._options.refresh_interval, refresh_min_s)))
         to = self._sample() if large else self._peers
         return (Send(tuple(to), self._advertised),) if to else NOTHING
 

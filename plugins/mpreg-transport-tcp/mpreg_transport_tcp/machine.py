@@ -33,7 +33,7 @@ class Backoff:
         self._failures: dict[Endpoint, _Failures] = {}
 
     def wait_s(self, to: Endpoint, now: float) -> float:
-        """How long `to` is to be left alone from now on; 0 or less: not at all."""
+        """Return the seconds until `to` may be tried again; 0 or less if it may be tried now."""
         failures = self._failures.get(to)
         return failures.retry_at - now if failures else 0.0
 

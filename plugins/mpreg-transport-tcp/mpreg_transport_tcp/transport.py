@@ -297,7 +297,7 @@ class TcpTransport:
     def _close_lost_addresses(self) -> None:
         """The next frame then opens a connection from the machine's new address.
 
-        Inbound connections are left to their time-outs: a client would not hear that its session has ended.
+        Inbound connections are left to their time-outs: a client would not learn that its session has ended.
         """
         lost = set(filter(is_unassigned, {connection.local for connection in self._outbound.values()}))
         for connection in [each for each in self._outbound.values() if each.local in lost]:
