@@ -9,6 +9,9 @@ name:
 family:
   type: str
   choices: [failure_detector, gossip, routing]
+source:
+  type: str
+  help: Where tox gets mpreg, as git+https://... or file:///...
 package:
   type: str
   when: false

@@ -86,7 +86,7 @@ def install(pip: list[str]) -> None:
 
 def uv_install(python: str) -> list[str]:
     pins = ["--constraint", CONSTRAINTS, "--build-constraint", CONSTRAINTS]
-    return [python, "-m", "uv", "pip", "install", "--quiet", "--python", python, *pins]
+    return [python, "-m", "uv", "pip", "install", "--quiet", "--no-sources", "--python", python, *pins]
 
 
 def compile_modules() -> None:

@@ -6,7 +6,7 @@ The verb is the one source: what it makes under stand-in names becomes the templ
 import shutil
 from pathlib import Path
 
-from mpreg_testkit.commands.new import TEMPLATES, project
+from mpreg_testkit.commands.new import TEMPLATES, UNKNOWN_SOURCE, project
 
 ROOT = Path(__file__).resolve().parents[1]
 FOLDER = ROOT / "plugin-template"
@@ -16,6 +16,7 @@ VARIABLES = {
     "mpreg-zz-name": "{{ dist }}",
     "ZzName": "{{ kind }}",
     "zz_name": "{{ name }}",
+    UNKNOWN_SOURCE: "{{ source }}",
 }
 
 COPIER = f"""# copier copy --trust gh:OWNER/mpreg/contrib/plugin-template DIR, or the path of this folder.
@@ -29,6 +30,9 @@ name:
 family:
   type: str
   choices: [{", ".join(TEMPLATES)}]
+source:
+  type: str
+  help: Where tox gets mpreg, as git+https://... or file:///...
 package:
   type: str
   when: false
@@ -47,8 +51,10 @@ README = """# The template of an mpreg plugin
 
     copier copy PATH-OF-THIS-FOLDER mpreg-mine
 
-asks for a name and a family and makes the project that `mpreg plugins new` makes, and can bring it up to date later
-(`copier update`, for a template in git). Written by `python contrib/tools/plugin_template.py`; a test keeps it so.
+asks for a name, a family and mpreg's URL, and makes the project that `mpreg plugins new` makes. `copier update`
+brings it up to date later, if the template is in git.
+
+Written by `python contrib/tools/plugin_template.py`; a test keeps it so.
 """
 
 

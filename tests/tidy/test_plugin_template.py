@@ -25,12 +25,13 @@ def test_it_is_up_to_date():
 @pytest.mark.parametrize("family", TEMPLATES)
 def test_filled_in_it_is_the_project_of_the_verb(family):
     values = {"name": "my_thing", "package": "mpreg_my_thing", "dist": "mpreg-my-thing", "kind": "MyThing"}
+    values["source"] = "git+https://example.org/mpreg"
     made = {
         filled(path, values).removeprefix(f"{family}/").removesuffix(".jinja"): filled(text, values)
         for path, text in there().items()
         if path.startswith(f"{family}/")
     }
-    assert made == project("my_thing", family)
+    assert made == project("my_thing", family, values["source"])
 
 
 def filled(text, values):

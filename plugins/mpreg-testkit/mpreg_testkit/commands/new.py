@@ -2,11 +2,13 @@
 
 import ast
 import inspect
+import json
 import re
 import shlex
 import sys
 from collections.abc import Mapping
 from dataclasses import dataclass
+from importlib.metadata import distribution
 from importlib.util import find_spec
 from pathlib import Path
 from shutil import which
@@ -34,6 +36,8 @@ class Template:
     edits: Mapping[str, str]
     needs: str
 
+
+UNKNOWN_SOURCE = "file:///PATH-OF-MPREG"
 
 TEMPLATES = {
     "failure_detector": Template(
@@ -116,8 +120,9 @@ def command(
         fail(f"--name: {problem}", USAGE)
     if folder.exists() and (not folder.is_dir() or any(folder.iterdir())):
         fail(f"{folder} is there already: name a folder that is not, or an empty one", NO)
+    source = installed_from()
     try:
-        for path, text in project(chosen, family).items():
+        for path, text in project(chosen, family, source).items():
             where = folder / path
             where.parent.mkdir(parents=True, exist_ok=True)
             where.write_text(text)
@@ -126,6 +131,8 @@ def command(
     print(f"{folder}: a {family} strategy {chosen!r}. Next:\n")
     for step in next_steps(folder, chosen):
         print(f"  {step}")
+    if source == UNKNOWN_SOURCE:
+        print(f"\nBefore you run tox, replace {UNKNOWN_SOURCE} in tox.ini by the git URL or the folder of mpreg.")
 
 
 def _unusable(name: str, family: str) -> str:
@@ -158,10 +165,13 @@ def next_steps(folder: Path, name: str) -> list[str]:
     def run(program: str) -> str:
         return program if on_path else shlex.quote(str(programs / program))
 
-    installer = f"{run('python')} -m pip install" if find_spec("pip") else f"uv pip install --python {run('python')}"
+    uv = f"uv pip install --python {run('python')}"  # it would look for mpreg on an index even if that is installed
+    install = (
+        f"{run('python')} -m pip install -e '.[test]'" if find_spec("pip") else f"{uv} --no-deps -e . && {uv} pytest"
+    )
     return [
         f"cd {shlex.quote(str(folder))}",
-        f"{installer} -e '.[test]'",
+        install,
         run("pytest"),
         f"{run('mpreg')} plugins check mpreg-{name.replace('_', '-')}",
         f"{run('mpreg')} demo --plugins {name}",
@@ -172,13 +182,22 @@ def _class_name(name: str) -> str:
     return "".join(part.capitalize() for part in name.split("_"))
 
 
-def project(name: str, family: str) -> dict[str, str]:
-    """The files of a project, by their path in it."""
+def installed_from() -> str:
+    """Return the git URL or the folder that this mpreg was installed from (PEP 610), or a placeholder for wheels."""
+    origin = json.loads(distribution("mpreg-core").read_text("direct_url.json") or "{}")
+    if "vcs_info" in origin:
+        return f"git+{origin['url']}@{origin['vcs_info']['commit_id']}"
+    return str(origin["url"]).rstrip("/").removesuffix("/mpreg_core") if "dir_info" in origin else UNKNOWN_SOURCE
+
+
+def project(name: str, family: str, source: str = UNKNOWN_SOURCE) -> dict[str, str]:
+    """Return the files of a project, by their path in it. Its tox installs mpreg from `source`."""
     template, package = TEMPLATES[family], f"mpreg_{name}"
     kind = _class_name(name)
     context = "GossipContext" if family == "gossip" else "StrategyContext"
     values = {
         "name": name,
+        "source": source,
         "dist": f"mpreg-{name.replace('_', '-')}",
         "package": package,
         "kind": kind,
@@ -292,8 +311,9 @@ The {family} strategy `{name}` for mpreg.
 
 | command | what it does |
 |---|---|
-| `pip install -e '.[test]'` | installs the plugin; your changes count at once |
+| `pip install -e '.[test]'` | installs the plugin where mpreg is installed; your changes count at once |
 | `pytest` | plays the conformance kit, and your own tests |
+| `tox` | does so with each Python, in environments of its own |
 | `mpreg plugins check {dist}` | plays the kit and prints a report card |
 | `mpreg demo --plugins {name}` | runs a federation with it, over real sockets |
 | `mpreg simulate --plugins {name}` | runs a federation with it in the simulator, under faults |
@@ -306,11 +326,17 @@ The {family} strategy `{name}` for mpreg.
 | `plugin.py` | what the entry point names |
 """
 
-TOX = """[tox]
-env_list = py
+TOX = """# `tox` tests with each Python that is installed; `tox -e py` with one.
+[tox]
+requires = tox-uv
+env_list = py311, py312, py313, py314
+skip_missing_interpreters = true
 
 [testenv]
-extras = test
+# mpreg is on no package index, so this line names its git URL or its folder. The plugin's requirements come with it.
+deps =
+    mpreg @ {source}
+    pytest
 commands = pytest {posargs}
 """
 
