@@ -27,7 +27,10 @@ demo: install ## Run a federation on loopback; ARGS go to `mpreg demo`
 test: install ## Run tox's default environments, two at once; ARGS go to tox
 	$(TOX) run-parallel --parallel 2 --parallel-live $(ARGS)
 
-lint type docs bench build: install ## Run the tox environment of that name; ARGS go to its command
+build: install ## Build the wheels of all distributions into dist, and try them
+	$(TOX) -e build -- wheels
+
+lint type docs bench: install ## Run the tox environment of that name; ARGS go to its command
 	$(TOX) -e $@ $(if $(ARGS),-- $(ARGS))
 
 clean: ## Remove what was built or installed

@@ -72,7 +72,7 @@ def test_run_refuses_and_says_what_to_install(bare, guide):
     code, out, err = bare("run", "--config", guide)
     assert (code, out) == (78, "")
     assert "unknown transport strategy 'tcp'" in err
-    assert "pip install mpreg" in err
+    assert "come with the distribution mpreg" in err
 
 
 def test_a_command_that_is_not_there_names_the_distribution_that_brings_it(bare):

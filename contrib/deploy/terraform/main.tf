@@ -30,9 +30,8 @@ variable "location" {
 }
 
 variable "package" {
-  description = "What pip installs: a release, such as mpreg==0.1.0, or the URLs of packages."
+  description = "What pip installs: the git URL of mpreg (git+https://...), or the URLs of its wheels."
   type        = string
-  default     = "mpreg"
 }
 
 locals {

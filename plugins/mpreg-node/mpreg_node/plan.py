@@ -141,7 +141,7 @@ def _need_exporter() -> None:
         import opentelemetry.exporter.otlp.proto.http
         import opentelemetry.sdk.trace  # noqa: F401 - only whether they are there
     except ImportError:
-        message = "traces need the extra `otel`: pip install 'mpreg-node[otel]', or set this to false"
+        message = "traces need the extra `otel`: run pip install '.[otel]' in a clone of mpreg, or set this to false"
         raise ConfigError(message, where="monitoring.tracing.enabled") from None
 
 

@@ -278,7 +278,7 @@ def _write_report(picture: tuple[dict[str, Any], str], folder: str) -> None:
     from mpreg_cli.program import dashboard
 
     if not dashboard.is_installed():
-        fail("the report is the dashboard of mpreg-admin-http: pip install mpreg-admin-http")
+        fail("the report is the dashboard of mpreg-admin-http, which is not installed; it comes with mpreg")
     path, (shown, begun) = Path(folder, "report.html"), picture
     try:
         text = f"{shown['node']} recorded this. It begins at {begun[:19].replace('T', ' ')} UTC."

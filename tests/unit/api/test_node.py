@@ -163,7 +163,7 @@ async def test_a_hub_refuses_a_cluster_if_a_plugin_is_missing_that_speaks_to_it(
             await c.register(Cluster(id="shop", services=("pay",), check="ftp://a/"))
         local._driver.handlers.callers = Callers([])
         for how in ({"endpoints": ("https://127.0.0.1:9/",)}, {"check": "http://127.0.0.1:9/"}):
-            with pytest.raises(InvalidInputError, match="`pip install mpreg-applications` there"):
+            with pytest.raises(InvalidInputError, match="install the plugin mpreg-applications there"):
                 await c.register(Cluster(id="shop", services=("pay",), **how))
         with pytest.raises(InvalidInputError, match="endpoints: expected http://host:port/path"):
             await c.register(Cluster(id="shop", services=("pay",), endpoints=("ftp://a/",)))

@@ -132,7 +132,7 @@ def test_a_blocked_plugin_is_never_imported(block: list[str], env: dict[str, str
 def test_a_default_strategy_that_is_missing_says_what_brings_it(name: str, is_told: bool) -> None:
     with pytest.raises(UnknownStrategyError, match=f"unknown routing strategy '{name}' .installed: ring") as caught:
         load(extra=[("mine", made_router())]).find("routing", name)
-    assert ("`pip install mpreg` brings the default plugins" in str(caught.value)) is is_told
+    assert ("the default plugins come with the distribution mpreg" in str(caught.value)) is is_told
 
 
 def test_another_value_of_mpreg_plugins_is_refused() -> None:

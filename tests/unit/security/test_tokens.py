@@ -36,7 +36,7 @@ def test_a_node_without_the_extra_for_tokens_says_what_to_install(monkeypatch):
     data = {"security": {"authentication": {"method": "jwt", "secret_key": "s" * 32}}}
     config, _ = read_config(data=data, env={})
     monkeypatch.setitem(sys.modules, "mpreg_node.security.jwt", None)
-    with pytest.raises(ConfigError, match=r"security.authentication.method: .*pip install 'mpreg-core\[jwt\]'"):
+    with pytest.raises(ConfigError, match=r"security.authentication.method: .*mpreg-node\[jwt\]'"):
         tokens_of(config)
 
 

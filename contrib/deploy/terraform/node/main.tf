@@ -61,7 +61,7 @@ output "user_data" {
   sensitive = true
   value = "#cloud-config\n${yamlencode({
     package_update = true
-    packages       = ["python3-venv"]
+    packages       = ["git", "python3-venv"]
     users          = ["default", { name = "mpreg", system = true, shell = "/usr/sbin/nologin" }]
     write_files = [for path, content in local.files : {
       path        = path

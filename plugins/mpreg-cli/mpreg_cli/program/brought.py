@@ -65,7 +65,7 @@ def explain_missing(path: str) -> None:
         elif entry.name == path:
             raise typer.BadParameter(f"plugin {path} ({_source(entry)}) has no commands")
     if path in KNOWN:
-        fail(f"`mpreg {path}` comes with {KNOWN[path]}; pip install --upgrade {KNOWN[path]}", USAGE)
+        fail(f"`mpreg {path}` comes with {KNOWN[path]}; install mpreg again, from its clone or its git URL", USAGE)
 
 
 def _commands_of(entry: EntryPoint, env: Mapping[str, str]) -> dict[str, Pending]:

@@ -216,7 +216,7 @@ class PluginsSection(Section, frozen=True, kw_only=True):
 
 
 class TracingSection(Section, frozen=True, kw_only=True):
-    """A trace for each request, exported by OTLP over HTTP. It needs the extra `otel`: `pip install mpreg-node[otel]`.
+    """A trace for each request, exported by OTLP over HTTP. It needs mpreg's extra `otel`.
 
     - `enabled`: whether traces are made.
     - `endpoint`: the collector, as `http://collector:4318`. By default, OTEL_EXPORTER_OTLP_ENDPOINT names it.

@@ -136,7 +136,7 @@ class Plugins:
             return failed
         error = UnknownStrategyError(what, name, known)
         if not known or name in DEFAULT_STRATEGIES.values():
-            error.message += "; `pip install mpreg` brings the default plugins"
+            error.message += "; the default plugins come with the distribution mpreg"
         if self.failures:  # one of them might have provided it
             names = (f"{failure.found.name} ({failure.found.source})" for failure in self.failures)
             error.message += f"; plugins that failed to load: {', '.join(names)}"

@@ -74,6 +74,6 @@ class Callers:
     def _nobody(self, address: str) -> str:
         known = ", ".join(sorted(self._specs)) or "none"
         return (
-            f"no plugin on this hub speaks to {address} (known: {known}): `pip install mpreg-applications` there, or "
-            "register with another hub"
+            f"no plugin on this hub speaks to {address} (known: {known}): install the plugin mpreg-applications "
+            "there, or register with another hub"
         )

@@ -33,7 +33,7 @@ def tokens_of(config: NodeConfig) -> "Tokens | None":
     try:
         from mpreg_node.security.jwt import Tokens
     except ImportError:
-        message = "tokens need the extra `jwt`: pip install 'mpreg-node[jwt]'"
+        message = "tokens need the extra `jwt`: run pip install './plugins/mpreg-node[jwt]' in a clone of mpreg"
         raise ConfigError(message, where="security.authentication.method") from None
     return Tokens(
         config.federation.name,

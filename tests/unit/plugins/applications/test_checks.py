@@ -238,7 +238,7 @@ async def test_grpc_asks_for_long_names_as_the_protocol_wants_it(length, as_vari
 
 @pytest.mark.parametrize("kind", ["grpc", "https"])
 async def test_a_hub_that_lost_the_plugin_says_what_to_install(kind):
-    assert "`pip install mpreg-applications`" in await Callers([]).check(f"{kind}://127.0.0.1:1", 2)
+    assert "install the plugin mpreg-applications" in await Callers([]).check(f"{kind}://127.0.0.1:1", 2)
 
 
 async def test_an_error_is_told_in_its_own_words_and_without_any_in_those_of_its_cause():

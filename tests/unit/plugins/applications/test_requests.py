@@ -183,4 +183,4 @@ async def test_a_hub_that_lost_the_plugin_says_what_to_install():
     invoke = Invoke("id-1", "orders", b"1", ("a", "b"), clock.now_ns(), "http://127.0.0.1:1/")
     code, _, message, delivered = await Callers([]).post(invoke)
     assert (code, delivered) == ("unavailable", False)
-    assert "`pip install mpreg-applications`" in message
+    assert "install the plugin mpreg-applications" in message

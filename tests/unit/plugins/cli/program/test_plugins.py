@@ -264,7 +264,10 @@ def test_a_command_whose_distribution_is_not_installed_says_what_to_install(cli,
     monkeypatch.setattr(brought, "entry_points", lambda group: [])
     result = cli(*path.split(), "x")
     assert (result.exit_code, result.stdout) == (2, "")
-    assert result.stderr == f"mpreg: `mpreg {path}` comes with {KNOWN[path]}; pip install --upgrade {KNOWN[path]}\n"
+    assert (
+        result.stderr
+        == f"mpreg: `mpreg {path}` comes with {KNOWN[path]}; install mpreg again, from its clone or its git URL\n"
+    )
 
 
 def test_a_command_of_a_blocked_distribution_says_so(cli, monkeypatch):
