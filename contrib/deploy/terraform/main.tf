@@ -1,7 +1,7 @@
 # Three hubs of one region at Hetzner Cloud. The local hubs are below the regional hub, and all three of them vote.
 #
 #   export HCLOUD_TOKEN=...
-#   terraform init && terraform apply -var ssh_key=NAME
+#   terraform init && terraform apply -var ssh_key=NAME -var package=git+URL-OF-MPREG
 #
 # The state of Terraform has the two secrets of the federation. So keep the state where only operators can read it.
 terraform {
