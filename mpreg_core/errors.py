@@ -87,7 +87,7 @@ class RequestError(MpregError):
 
 
 class NoRouteError(RequestError):
-    """No way leads from `where` to the target. If it broke after the request was sent, the error is not definite."""
+    """No route leads from `where` to the target. If it broke after the request was sent, the error is not definite."""
 
     code = "no_route"
     definite = True
@@ -95,7 +95,7 @@ class NoRouteError(RequestError):
 
 
 class BudgetSpentError(RequestError):
-    """The request took too many hops, because a router sent it the wrong way. It was not delivered."""
+    """The request exceeded the hop limit, because a router misrouted it. It was not delivered."""
 
     code = "budget_spent"
     retryable = False

@@ -9,7 +9,7 @@ from msgspec import Struct
 from mpreg_core.api.clusters import Coordinates
 
 InstanceKind = Literal["node", "client", "application"]
-"""Who serves: a handler of an embedded node, a program that is connected to a node, or a registered application."""
+"""The kind of an instance: a handler of an embedded node, a connected client, or a registered application."""
 
 InstanceStatus = Literal["healthy", "degraded", "unhealthy", "unknown"]
 INSTANCE_STATUSES: tuple[InstanceStatus, ...] = get_args(InstanceStatus)
@@ -44,7 +44,7 @@ class Instance(Struct, frozen=True, kw_only=True):
     - `id`: that of the application or the node, or the name of the client. A request can have it as its `target`.
     - `node`: the node that hands requests to it. `hub` is that node, or the hub above it.
     - `check`: its health check. `output` says why it is not healthy: what the check found, or how it was lost.
-    - `breaker`: the state of a circuit breaker on the way from the asked node to it. `breaker_reason` says why it
+    - `breaker`: the state of a circuit breaker on the route from the asked node to it. `breaker_reason` says why it
       opened, and at which node.
     - `distance_km`, `rtt_ms`: from the asked node, if known. The round trip is the sum of the hops that lead there.
     """

@@ -25,8 +25,8 @@ class Cluster(Struct, frozen=True, kw_only=True):
     - `endpoints`: URLs that take a request as a POST, if the cluster is no member of the federation.
     - `capacity`: how many requests it can take at once.
     - `ttl`: how many seconds it lives without a heartbeat. None: until it is deregistered.
-    - `check`: how its hub finds out every `check_interval` seconds whether it is well. `http(s)://...` expects a status
-      of 2xx, `tcp://host:port` a connection, `command:...` exit code 0. `grpc://host:port[/service]` asks
+    - `check`: how its hub finds out every `check_interval` seconds whether it is healthy. `http(s)://...` expects a
+      status of 2xx, `tcp://host:port` a connection, `command:...` exit code 0. `grpc://host:port[/service]` asks
       grpc.health.v1, and `grpcs://...` does so with TLS. A passed check counts as a heartbeat.
     - `check_error`: what the last check found, if it failed.
     - `home`: the hub that it registered with, if that one is gone or drains, and another one serves it meanwhile.
@@ -80,9 +80,9 @@ class Cluster(Struct, frozen=True, kw_only=True):
 
 
 class Candidate(Struct, frozen=True):
-    """A place that serves a service. `discover` lists the best one first, and `why` gives the reason.
+    """An instance of a service. `discover` lists the best one first, and `why` gives the reason.
 
-    `status` is the cluster's status. It is `unknown` if no way leads there now: then the other fields have what was
+    `status` is the cluster's status. It is `unknown` if no route leads there now: then the other fields have what was
     known last.
 
     `age_seconds` is how long ago the asked node last heard from the node that vouches for the cluster. That is the

@@ -1,4 +1,4 @@
-"""Who calls, what they may do, and how a certificate says so.
+"""Identities and roles of callers, and their encoding in certificates.
 
 A certificate names its owner in one URI (a SPIFFE id with the federation as trust domain), never in its common name. It
 is `spiffe://FEDERATION/node/ID/TIER` for a node, and `spiffe://FEDERATION/client/NAME/ROLE` for a client. Without TIER,

@@ -1,4 +1,4 @@
-"""What programs can do with requests and messages."""
+"""The API for requests and publish-subscribe, and its payload types."""
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
@@ -18,7 +18,7 @@ else:
     T, TypeForm = TypeVar("T"), type
     Json = Any  # msgspec decodes no such union; what it decodes from JSON is this by itself
 Body: TypeAlias = Json | bytes
-"""What a program gets in a request, a reply or a message: JSON or bytes. There can be no bytes inside JSON."""
+"""A received payload of a request, a reply or a message: JSON or bytes. JSON cannot contain bytes."""
 
 
 class Dataclass(Protocol):
@@ -35,13 +35,13 @@ class PydanticModel(Protocol):
 
 
 Value: TypeAlias = Json | Struct | Dataclass | PydanticModel
-"""What a program writes into a key. Objects are kept as JSON."""
+"""The value of a key, as a program writes it. Objects are stored as JSON."""
 Payload: TypeAlias = Value | bytes
-"""What a program sends. Objects are sent as JSON."""
+"""A payload as a program sends it. Objects are sent as JSON."""
 
 
 class Request(Struct, frozen=True):
-    """What a handler gets. `path` are the nodes that the request visited, from the caller's node to this one.
+    """A request at its handler. `path` are the nodes that the request visited, from the caller's node to this one.
 
     `client` is the name of the client that asked, at the node `caller`. Clients choose their names: use it for logs,
     and never to decide what somebody may do. It is empty if the request came over HTTP or from a program that runs the
@@ -90,7 +90,8 @@ class Message(Struct, frozen=True):
 
 
 Handler: TypeAlias = Callable[[Any], Awaitable[Payload]]
-"""It takes a `Request`. If its parameter has another annotation, it takes the payload as a value of that type."""
+"""An async function that takes a `Request`. If its parameter has another annotation, it takes the payload as that type.
+"""
 
 
 class Asking(TypedDict, total=False):
@@ -122,7 +123,7 @@ def typed_request(method: Callable[..., Awaitable[Any]]) -> Requesting:
 
 
 class MessagesApi(Protocol):
-    """What clients and nodes can do with requests and messages."""
+    """Request-reply and publish-subscribe, at a client or a node."""
 
     @typed_request
     async def request(

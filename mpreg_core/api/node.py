@@ -1,4 +1,4 @@
-"""What a plugin's service, or a program that embeds a node, can ask of a running node.
+"""The API of a running node, for a plugin's service and for a program that embeds the node.
 
 The HTTP API, the demo and `mpreg_node.Node` use the same methods. What they return is a copy and does not change later.
 Commands end in bounded time, or raise an `MpregError`.
@@ -147,14 +147,7 @@ class Setting(Struct, frozen=True, omit_defaults=True):
 
 
 class Remaining(Struct, frozen=True, omit_defaults=True):
-    """What a node has that can end or go elsewhere before the node stops. What is empty is left out.
-
-    - `requests`: how many run at this node, or pass through it.
-    - `clients`: how many programs are connected.
-    - `nodes`: those under this hub.
-    - `clusters`: the registered clusters that no other hub has taken in yet.
-    - `leads`: the pools whose consensus this node leads.
-    """
+    """The work that a draining node still has, and that can end or move elsewhere. Empty fields are left out."""
 
     requests: int = 0
     clients: int = 0
@@ -164,10 +157,8 @@ class Remaining(Struct, frozen=True, omit_defaults=True):
 
 
 class Reloaded(Struct, frozen=True):
-    """What a reload did.
-
-    `changed` names the keys that have another value now. `waiting` names those that change at the next start, and says
-    why.
+    """The result of a reload. `changed` names the keys that have a new value. `waiting` names those that change at the
+    next start, and why.
     """
 
     changed: list[str]
@@ -175,7 +166,7 @@ class Reloaded(Struct, frozen=True):
 
 
 class RouteView(Struct, frozen=True):
-    """The way of a request, as far as this node decides it. The next pools decide the rest.
+    """The route of a request, as far as this node decides it. The next pools decide the rest.
 
     If not `is_known`, this node does not know the target. The request would go to a hub that may know it.
     """
@@ -190,16 +181,18 @@ class RouteView(Struct, frozen=True):
 
 
 class OperationsApi(Protocol):
-    """What operators see of a federation. It is the node's feature `operations`.
+    """Diagnosis and overview of a federation: the node's feature `operations`.
 
     Without it, these methods raise `NotFoundError`.
     """
 
     def findings(self) -> Sequence[FindingView]:
-        """What is wrong anywhere in the federation, as far as this node knows: the worst first."""
+        """Return the problems anywhere in the federation that this node knows of, the most severe first."""
 
     async def federation(self) -> Sequence[PoolSeen]:
-        """All pools of the federation. This node asks the hubs. If one does not answer, its last word counts."""
+        """Return all pools of the federation, as their hubs report them. For a hub that does not respond, its last
+        report counts.
+        """
 
     async def trace(
         self,
@@ -247,7 +240,7 @@ class NodeApi(MessagesApi, OperationsApi, Protocol):
         """
 
     def feature(self, name: str) -> Any:
-        """What a feature offers that a distribution brought. Raises `NotFoundError`, which says what to install."""
+        """Return the API of a plugin's feature. Raises `NotFoundError`, which says what to install."""
 
     def add_check(self, name: str, check: AddedCheck) -> None:
         """Add a check to the node's health. If there is one with this name, replace it. The check must be quick.
@@ -265,10 +258,10 @@ class NodeApi(MessagesApi, OperationsApi, Protocol):
         """As `hubs`. A node of a local pool asks its hub which clusters and services are below each."""
 
     def gossip_stats(self) -> dict[str, Any]:
-        """What each pool's gossip has sent and received, and what waits."""
+        """Return the gossip counters and queue lengths of each pool."""
 
     def consensus_status(self) -> dict[str, Any]:
-        """Of each pool's engine: strategy, voters, how many are needed, leader, open proposals."""
+        """Return the state of each pool's consensus engine: strategy, voters, quorum, leader and open proposals."""
 
     def counters(self) -> Mapping[tuple[str, tuple[tuple[str, str], ...]], float]:
         """Every counter and gauge of the node: (metric name, sorted label pairs) -> value."""
@@ -349,10 +342,10 @@ class NodeApi(MessagesApi, OperationsApi, Protocol):
     def watch_services(
         self, name: str = "", *, tags: Sequence[str] = (), region: str = "", status: InstanceStatus | None = None
     ) -> AbstractAsyncContextManager[AsyncIterator[Sequence[Service]]]:
-        """What `services` gives: first as it is, then after each change."""
+        """Yield the result of `services`, then again after each change."""
 
     def route(self, to: str, policy: Policy = "optimal") -> RouteView:
-        """The way of a request to a node, cluster, service or region. Raises `NoRouteError`."""
+        """Return the route to a node, cluster, service or region. Raises `NoRouteError`."""
 
     recent: Any
     """The latest events with their numbers: an `EventRing`."""
@@ -364,7 +357,7 @@ class NodeApi(MessagesApi, OperationsApi, Protocol):
         """Take no new requests, finish the running ones, and tell the pools. A second call does nothing."""
 
     def remaining(self) -> Remaining:
-        """What this node has that can end or go elsewhere before the node stops."""
+        """Return the work that can still end or move elsewhere before the node stops."""
 
     async def resume(self) -> None:
         """Take requests again after a drain."""

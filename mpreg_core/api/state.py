@@ -116,7 +116,7 @@ def ended(decision: Decision) -> Decision:
 
 
 class KeysApi(Protocol):
-    """What clients and nodes can do with replicated keys."""
+    """The replicated key-value store, at a client or a node."""
 
     @property
     def default_scope(self) -> Scope:
@@ -136,7 +136,7 @@ class KeysApi(Protocol):
         ttl: float | None = None,
         ephemeral: bool = False,
     ) -> StateEntry:
-        """Write a key. It ends `ttl` seconds after its last write. If `ephemeral`, it ends with this node's life.
+        """Write a key. It ends `ttl` seconds after its last write. If `ephemeral`, it ends with this node's process.
 
         With `if_version`, it writes only if the key still has that version, or raises `ConflictError`. With
         `if_absent`, it only creates the key, or raises `ExistsError`. Both are decided by the pool, as with
@@ -225,7 +225,7 @@ class StateApi(KeysApi, Protocol):
     def iterate(
         self, prefix: str = "", *, scope: Scope | None = None, after: tuple[str, str] = ("", "")
     ) -> tuple[Iterator[StateEntry], int]:
-        """The same one by one, from the entry after a key and its scope on. Each is read when its turn comes."""
+        """Return the entries of `list` as an iterator, from after a key and its scope. Each is read when it is reached."""
 
     def changes(
         self, since: int, prefix: str = "", *, scope: Scope | None = None, most: int | None = None

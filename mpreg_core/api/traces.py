@@ -1,18 +1,10 @@
-"""The way of a request from node to node, as programs see it."""
+"""The hops of a request, as programs see them."""
 
 from msgspec import Struct
 
 
 class HopView(Struct, frozen=True):
-    """A node on the way of a request.
-
-    - `way_seconds`: how long the request and its answer were between the node before and this one.
-    - `here_seconds`: how long they were at this node. At the last node, this is the time of the handler.
-    - `requests`: how many other requests the node had when the answer came.
-    - `lag_seconds`: how late the event loop of the node was.
-
-    If the node did not tell, because the request was quick there, all but `way_seconds` is None.
-    """
+    """One hop on the route of a request."""
 
     node: str
     way_seconds: float | None

@@ -1,4 +1,4 @@
-"""Who calls, and what they may do. HTTP and the routing plane use the same rules."""
+"""Authentication and role-based authorization. HTTP and the routing plane use the same rules."""
 
 from typing import Protocol
 
@@ -12,7 +12,7 @@ class Authenticator(Protocol):
     """Finds out whose a token is."""
 
     def identify(self, token: str, wall_ms: int) -> Identity:
-        """Whose this token is at the wall-clock time `wall_ms`.
+        """Return the identity in a token at the wall-clock time `wall_ms`.
 
         Raises `UnauthenticatedError` if the token is missing, forged, expired, revoked or from another issuer, and
         `ForbiddenError` if it gives no role.

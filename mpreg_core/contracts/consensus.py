@@ -12,7 +12,7 @@ from mpreg_core.ids import NodeId
 
 
 class Voters(Struct, frozen=True, array_like=True):
-    """Who should vote, whether alive or not. `epoch` grows if the node sees another list."""
+    """The desired voters of a pool, whether alive or not. `epoch` grows when the node sees another list."""
 
     epoch: int
     ids: tuple[NodeId, ...]  # sorted

@@ -1,4 +1,4 @@
-"""What a machine may ask for: send a message, write a record, tell a fact, ask outside. There is nothing else.
+"""The effects of a machine: send a message, persist a record, emit an event, or query an external system.
 
 Effects are a list or a tuple, never a generator. The node carries them out in order.
 """

@@ -31,7 +31,7 @@ class Occurrence(Struct, frozen=True):
 
 
 class Verdict(Event, frozen=True):
-    """What a detector says about a peer. If this is new, the core changes the pool's table and tells the pool.
+    """A detector's verdict on a peer. If this is new, the core changes the pool's table and tells the pool.
 
     `incarnation` is the peer's incarnation that the detector has judged. If the table has another one, the core ignores
     the verdict. If the verdict accuses this node itself, the core refutes it with a higher incarnation. `cause` is a
@@ -138,7 +138,7 @@ class Closed(Event, frozen=True):
 
 
 class RouteChanged(Event, frozen=True):
-    """The next hop towards a node or region changed. None: there is no way now."""
+    """The next hop towards a node or region changed. None: there is no route now."""
 
     target: str
     next_hop: NodeId | None
@@ -225,7 +225,7 @@ class RegionDoubted(Event, frozen=True):
 
 
 class NameConflict(Event, frozen=True):
-    """Two processes use the same node id. The one that started later gives way. `ours`: that is this node."""
+    """Two processes use the same node id. The one that started later steps down. `ours`: that is this node."""
 
     id: NodeId
     kept: str
@@ -302,7 +302,7 @@ class Published(Event, frozen=True):
 
 
 class SpreadMeasured(Event, frozen=True):
-    """How far a test message of this node has come: `reached` of `of` members, the last one after `duration_ns`."""
+    """The spread of a test message of this node: `reached` of `of` members, the last one after `duration_ns`."""
 
     id: str
     reached: int

@@ -17,13 +17,13 @@ Trouble = Literal["refused", "reset", "unreachable", "absent"]
 """Why a transport cannot reach a peer.
 
 `refused`: the host answered that nobody listens at this port. `reset`: a connection broke, or the peer closed it.
-`unreachable`: no way leads to the host, or the connection attempt timed out. `absent`: a broker says that nobody
+`unreachable`: there is no route to the host, or the connection attempt timed out. `absent`: a broker says that nobody
 listens under this address now. The peer may live, and be on its way back to the broker: ask it, and never give a
 verdict on this alone.
 """
 
 Evidence = Literal[Trouble, "heard"]
-"""What the network shows about a peer. `heard`: a frame from it arrived on any plane (told once a second at most).
+"""Evidence about a peer from the network. `heard`: a frame from it arrived on any plane (told once a second at most).
 
 `unreachable` also comes if another member says that the peer is gone.
 """

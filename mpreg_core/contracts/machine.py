@@ -24,7 +24,7 @@ MessageT = TypeVar("MessageT", bound=Struct, contravariant=True)
 
 
 class Machine(Protocol[MessageT]):
-    """What all strategies have, except transports."""
+    """The protocol of all strategies but transports: a pure state machine."""
 
     def on_message(self, now_ns: int, sender: NodeId, message: MessageT) -> Effects:
         """Handle a decoded message. `sender` is the node that the envelope names. The pool may not know this node."""
@@ -36,7 +36,9 @@ class Machine(Protocol[MessageT]):
         """
 
     def next_deadline(self) -> int | None:
-        """When to call `on_deadline` at the latest, in ns; None: never. Asked after each step: O(1), no effects."""
+        """Return the latest time for `on_deadline`, in ns, or None for never. Called after each step: O(1), and no
+        effects.
+        """
 
     def on_leave(self, now_ns: int) -> Effects:
         """The node leaves this pool for good. Return your last messages, such as a handover.

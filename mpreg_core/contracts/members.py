@@ -30,7 +30,7 @@ EARTH_RADIUS_KM = 6371.0088
 
 
 def great_circle_km(a: Coordinates, b: Coordinates) -> float:
-    """The shortest way on the globe, in km, by the haversine formula (Sinnott 1984); within 0.6 % of the ellipsoid."""
+    """Return the great-circle distance in km, by the haversine formula (Sinnott 1984); within 0.6 % of the ellipsoid."""
     lat_a, lat_b = radians(a.latitude), radians(b.latitude)
     half_lat, half_lon = (lat_b - lat_a) / 2, radians(b.longitude - a.longitude) / 2
     h = sin(half_lat) ** 2 + cos(lat_a) * cos(lat_b) * sin(half_lon) ** 2
@@ -38,14 +38,14 @@ def great_circle_km(a: Coordinates, b: Coordinates) -> float:
 
 
 Micros = Annotated[int, Meta(ge=-100_000_000, le=100_000_000)]
-"""Of round trip time; 100 s either way is further than any network goes."""
+"""A network coordinate in µs of round-trip time. 100 s in either direction is beyond any network."""
 
 
 class NetworkCoordinates(Struct, frozen=True, array_like=True):
-    """Where a node lies in the network, as its round trips say: a point, and a height that every way to it adds.
+    """The Vivaldi coordinates of a node: a point, and a height that every path to the node adds.
 
-    The round trip between two nodes is the distance of their points plus both heights. `error_permille` says how wrong
-    the latest estimates were.
+    The round-trip time between two nodes is the distance of their points plus both heights. `error_permille` is the
+    relative error of the latest estimates.
     """
 
     x_us: Micros
@@ -64,7 +64,7 @@ class NetworkCoordinates(Struct, frozen=True, array_like=True):
 
 
 class Address(Struct, frozen=True, array_like=True):
-    """Where a node listens: one host, a port per plane (0 = not known)."""
+    """The listen address of a node: one host, and a port for each plane (0 = unknown)."""
 
     host: str
     gossip: int = 0

@@ -1,4 +1,4 @@
-"""What an engine needs if something outside of the pool decides, such as a database that an operator already runs.
+"""The contract of an engine that delegates consensus to an external system, such as an operator's etcd.
 
 The engine stays a pure machine. It asks by the effect `Ask`. Its companion, which may use the network, answers by
 `on_answer`. Questions and answers are like datagrams: each may be lost, come twice or be overtaken.
@@ -18,7 +18,7 @@ from mpreg_core.ids import NodeId, PoolId
 
 @dataclass(frozen=True, slots=True)
 class CompanionContext:
-    """What a companion gets. `answer` gives an answer to the engine. It never waits, and never raises.
+    """A companion's context. `answer` gives an answer to the engine. It never waits, and never raises.
 
     `number` is that of `ConsensusContext.follows`, or 0. Engines of a pool with different numbers share nothing.
     """
@@ -42,7 +42,7 @@ class AskingEngine(ConsensusEngine[MessageT], Protocol[MessageT]):
     """A consensus engine whose spec has a `companion`."""
 
     def on_answer(self, now_ns: int, answer: Any) -> Effects:
-        """The companion answers. The question may be from an earlier life of this engine."""
+        """The companion answers. The question may be from an earlier run of this engine."""
 
     def health(self) -> str:
         """Why this pool cannot decide now, in words; empty if it can. The core then does not count voters."""

@@ -16,11 +16,11 @@ from mpreg_core.contracts.members import Member
 from mpreg_core.ids import NodeId, PoolTier, Region
 
 Policy = Literal["optimal", "fastest", "balanced", "geographic"]
-"""What a good way has: `optimal` low latency, `fastest` few hops, `balanced` low load, `geographic` few km."""
+"""The routing metric: `optimal` is low latency, `fastest` few hops, `balanced` low load, `geographic` few km."""
 
 
 class Target(Struct, frozen=True):
-    """Where a request should go, as far as this node knows: the node itself, the hub above it, or its region."""
+    """The destination of a request, as far as this node knows it: the node itself, the hub above it, or its region."""
 
     node: NodeId | None = None
     hub: NodeId | None = None
@@ -28,13 +28,7 @@ class Target(Struct, frozen=True):
 
 
 class View(Struct, frozen=True):
-    """What the router knows of the pool.
-
-    - `members`: id -> record of the members that are alive or suspect, this node included.
-    - `rtts_ns`: id -> the round trip measured from this node.
-    - `hub`: the member that leads the pool. None if this node leads it, or nobody does.
-    - `below`: hub of this pool -> the ids of the nodes and hubs that can be reached through it.
-    """
+    """The router's view of its pool."""
 
     me: NodeId
     tier: PoolTier
@@ -51,7 +45,7 @@ class Local(Struct, frozen=True):
 class Forward(Struct, frozen=True):
     """Give the request to `next_hop`.
 
-    `cost_ns` is for comparing ways. `alternatives` are other next hops, best first. `reason` is for people.
+    `cost_ns` is for comparing routes. `alternatives` are other next hops, best first. `reason` is for people.
     """
 
     next_hop: NodeId
@@ -61,7 +55,7 @@ class Forward(Struct, frozen=True):
 
 
 class Refuse(Struct, frozen=True):
-    """This pool offers no way; `reason` is for people."""
+    """This pool has no route; `reason` is for people."""
 
     reason: str
 
@@ -76,7 +70,7 @@ class Router(Machine[MessageT], Protocol[MessageT]):
         """The pool changed: members, round trips, or nodes below a hub. Compute your tables here, not in `route`."""
 
     def route(self, target: Target, avoid: frozenset[NodeId], policy: Policy) -> Route:
-        """The way to a target. Never name a node in `avoid`: the request has been there, or the node has failed it."""
+        """Route to a target. Never name a node in `avoid`: the request has been there, or the node has failed it."""
 
     def on_outcome(self, now_ns: int, next_hop: NodeId, ok: bool, duration_ns: int) -> Effects:
         """A request that went to `next_hop` has ended."""

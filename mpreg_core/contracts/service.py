@@ -20,7 +20,7 @@ OptionsT = TypeVar("OptionsT", bound=Struct)
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ServicePlan:
-    """What a service would get, before there is a node.
+    """The context of a service, for validation before a node exists.
 
     `http`, `metrics` and `config` are as in `ServiceContext`. `authenticated`: callers must show a token. `backend` is
     the event loop, `asyncio` or `trio`.
@@ -35,7 +35,7 @@ class ServicePlan:
 
 @dataclass(frozen=True, slots=True)
 class ServiceContext:
-    """What a service gets.
+    """The context of a running service.
 
     - `node`: the running node.
     - `http`, `metrics`: where to listen. None if the configuration turns this off.

@@ -1,6 +1,7 @@
-"""The spec: how a plugin describes a strategy so that a deployment can choose it by name; and what a strategy is given.
+"""Specs, by which a plugin describes a strategy so that a deployment can choose it by name; and the strategies'
+contexts.
 
-A machine gets a narrow and frozen context: no host object, no way around the contract.
+A machine gets a narrow, frozen context and no host object, so it cannot bypass the contract.
 """
 
 import warnings
@@ -31,7 +32,7 @@ MessageT = TypeVar("MessageT", bound=Struct)
 
 @dataclass(frozen=True, slots=True)
 class StrategyContext:
-    """Where a machine works.
+    """The context of a machine: its node and its pool.
 
     - `me`: this node's own record, as it is now. Later versions come by `on_members`.
     - `pool`, `tier`: the pool that the machine works for.
@@ -52,14 +53,14 @@ class StrategyContext:
 
 @dataclass(frozen=True, slots=True)
 class GossipContext(StrategyContext):
-    """What a gossip strategy gets. `replica` helps to filter duplicates and to repair what is missing."""
+    """A gossip strategy's context. `replica` helps to filter duplicates and to repair what is missing."""
 
     replica: Replica
 
 
 @dataclass(frozen=True, slots=True)
 class ConsensusContext(StrategyContext):
-    """What a consensus engine gets: also its journal, and a way to read the decided values.
+    """A consensus engine's context. It adds the engine's journal, and read access to the decided values.
 
     - `records`: the durable records, in order. If there was a checkpoint, it is the first.
     - `capture()`: the application's state after all decisions emitted so far, for a checkpoint. Another member gets it
@@ -78,7 +79,7 @@ class ConsensusContext(StrategyContext):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StrategySpec(Generic[OptionsT]):
-    """What describes a strategy of any family.
+    """The description of a strategy of any family.
 
     - `name`: the name in the configuration, unique in its family. Lower case, digits, `_`, `-`.
     - `summary`: one line for `mpreg plugins list`.

@@ -20,11 +20,11 @@ if TYPE_CHECKING:
 
 
 Datagram: TypeAlias = tuple[bytes, Any]
-"""What came, and from where, as the transport knows it."""
+"""A received datagram, and its source as the transport knows it."""
 
 
 class FrameSink(Protocol):
-    """What a transport calls if something happens. These calls are quick and never raise."""
+    """The node's callbacks for a transport. They are quick and never raise."""
 
     def on_frames(
         self,
@@ -73,10 +73,10 @@ class FrameSink(Protocol):
         """
 
     def on_link(self, up: bool, reason: str = "") -> None:
-        """The way out of this node is lost, so that it reaches nobody, or it is there again.
+        """Report that this node's own link is down, so that it reaches nobody, or that it is up again.
 
-        Only a transport with a broker can know this. `reason` tells an operator what is wrong. While the way is lost,
-        the node judges nobody by silence.
+        Only a transport with a broker can know this. `reason` tells an operator what is wrong. While the link is down,
+        the node suspects nobody for silence.
         """
 
 
@@ -105,7 +105,7 @@ class Transport(Protocol):
         Wait if the peer is slow: the caller has a bounded queue. The caller makes one call at a time for each endpoint.
         Raise `TransportError` if the peer cannot be reached, and `PayloadTooLargeError` if a frame is over
         `limits.FRAME_BYTES_MAX`. After a failure, raise at once for a while, and do not try the peer again each time.
-        If certainly no frame has left, the error has `definite=True`: then requests go another way.
+        If certainly no frame has left, the error has `definite=True`: then requests are rerouted.
         """
 
     def send_now(self, to: Endpoint, plane: Plane, frames: Sequence[bytes]) -> bool:
@@ -130,7 +130,7 @@ class Transport(Protocol):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TransportContext:
-    """For whom a transport works: the id of the `node`, and its `federation`.
+    """A transport's context: the id of the `node`, and its `federation`.
 
     `tls` has the node's certificates. It is None if the node has none, or if the transport does not encrypt.
     `dual_stack`: no `network.listen_host` is configured, so `0.0.0.0` stands for the IPv6 addresses, too.
@@ -156,13 +156,16 @@ class Tls(Protocol):
     plain_clients: bool
 
     def incoming(self, plane: Plane) -> "SSLContext":
-        """For connections that peers open. Each must show a certificate, except clients on the routing plane."""
+        """Return the context for accepted connections. Each peer must show a certificate, except clients on the routing
+        plane.
+        """
 
     def outgoing(self) -> "SSLContext":
-        """For connections to other nodes."""
+        """Return the context for connections to other nodes."""
 
     def identify(self, certificate: Mapping[str, object] | None) -> Identity | None:
-        """Whom a checked certificate names, or None. `certificate` is what `mpreg_core.sockets.certificate_of` gives.
+        """Return the identity in a certificate, or None. `certificate` is what `mpreg_core.sockets.certificate_of`
+        gives.
 
         Raises `ForbiddenError` if the certificate is of another federation, names several, or was revoked, and if the
         node does not trust its authority any more. If the contexts are new ones, ask again for the connections that

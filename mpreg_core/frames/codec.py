@@ -75,7 +75,7 @@ class FrameEncoder:
         return frame
 
     def frame(self, body: bytes) -> bytes:
-        """The same around a message that is encoded already."""
+        """Wrap a message that is already encoded in an envelope."""
         frame = self._head + body
         if len(frame) > FRAME_BYTES_MAX:
             raise _oversized(frame)

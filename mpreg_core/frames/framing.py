@@ -1,9 +1,8 @@
-"""How frames lie in a byte stream, as the transport `tcp` and clients write them.
+"""Length-prefixed framing of a byte stream, as the transport `tcp` and clients write it.
 
-A 32-bit big-endian length, then that many bytes, over and over.
-
-Lengths of 0 and above `limits.FRAME_BYTES_MAX` are faults: where the next frame begins is then unknown, so the
-connection has no future. A datagram needs none of this, it is one frame.
+Each frame is a 32-bit big-endian length, then that many bytes. A length of 0 or above `limits.FRAME_BYTES_MAX` is a
+protocol error: the start of the next frame is then unknown, so the connection must close. A datagram is one frame, and
+needs no prefix.
 """
 
 from collections.abc import Iterator, Sequence
@@ -62,7 +61,7 @@ class Framer:
 
     @property
     def pending_bytes(self) -> int:
-        """What it holds."""
+        """The number of buffered bytes."""
         return len(self._pending)
 
     def feed(self, chunk: bytes) -> list[bytes]:

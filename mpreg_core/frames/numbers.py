@@ -10,4 +10,4 @@ Natural: TypeAlias = Annotated[int, Meta(ge=0, le=2**63 - 1)]
 Load: TypeAlias = Annotated[float, Meta(ge=0, le=1e6)]
 """0 idle, 1 full; more is overload. Neither infinite nor `nan`."""
 Seconds: TypeAlias = Annotated[float, Meta(ge=0, le=REQUEST_TIMEOUT_S_MAX)]
-"""How long something may take."""
+"""A timeout in seconds."""

@@ -1,4 +1,4 @@
-"""What errors of the network say: of the peer, and to a person."""
+"""Socket errors, as evidence for failure detectors and as text for people."""
 
 import errno
 import os
@@ -9,7 +9,7 @@ from typing import Literal, TypeAlias
 from mpreg_core.errors import ForbiddenError
 
 Evidence: TypeAlias = Literal["refused", "reset", "unreachable"]
-"""What an error says of a peer; `mpreg_core` tells failure detectors of it."""
+"""The evidence about a peer that a socket error gives to failure detectors."""
 
 UNREACHABLE = frozenset((errno.EHOSTUNREACH, errno.ENETUNREACH, errno.EHOSTDOWN, errno.ENETDOWN, errno.ETIMEDOUT))
 
@@ -23,7 +23,7 @@ _CERTIFICATE_TROUBLE = {
 
 
 def evidence_of(error: Exception) -> Evidence | None:
-    """What an error says of the peer; None if it is this host's own trouble."""
+    """Return the evidence about the peer in an error, or None if the fault is this host's own."""
     if isinstance(error, TimeoutError):  # ours has no number
         return "unreachable"
     if isinstance(error, ssl.SSLError):  # numbers of its own
@@ -32,7 +32,7 @@ def evidence_of(error: Exception) -> Evidence | None:
 
 
 def evidence_of_errno(number: int | None) -> Evidence | None:
-    """What an error number says of the peer; None if it is this host's own trouble."""
+    """Return the evidence about the peer in an error number, or None if the fault is this host's own."""
     if number == errno.ECONNREFUSED:
         return "refused"
     if number in (errno.ECONNRESET, errno.EPIPE, errno.ECONNABORTED):
@@ -41,7 +41,7 @@ def evidence_of_errno(number: int | None) -> Evidence | None:
 
 
 def certificate_trouble(error: Exception) -> str:
-    """What is wrong about a certificate, if that ended a connection; else empty."""
+    """Return why a certificate was rejected, if that ended a connection; else an empty text."""
     if isinstance(error, ForbiddenError):
         return error.message
     if isinstance(error, ssl.SSLCertVerificationError):

@@ -15,7 +15,7 @@ _sockets: WeakSet[socket.socket] = WeakSet()
 
 
 def not_inherited(made: SocketT) -> SocketT:
-    """The same socket. The child of a fork lets go of it, and the parent notices nothing."""
+    """Mark a socket to be closed in the child of a fork, and return it. The parent is not affected."""
     _sockets.add(made)
     return made
 

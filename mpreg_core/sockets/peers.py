@@ -15,7 +15,7 @@ from mpreg_core.sockets.dialer import dial
 from mpreg_core.sockets.secure import secure
 
 HANDSHAKE = b"\x16"
-"""How TLS begins (RFC 8446, 5.1). A frame begins with its length, and none is so long."""
+"""The first byte of a TLS handshake (RFC 8446, 5.1). A plain frame begins with its length, and none is that long."""
 
 
 async def to_node(to: Endpoint, tls: Tls | None) -> tuple[socket.socket, Identity | None]:
@@ -35,9 +35,9 @@ async def to_node(to: Endpoint, tls: Tls | None) -> tuple[socket.socket, Identit
 
 
 async def from_peer(accepted: socket.socket, tls: Tls, plane: Plane) -> tuple[socket.socket, Identity | None]:
-    """The same of a connection that came in on a plane: on the routing plane, also from a client.
+    """Secure an accepted connection, and identify its peer: a node, or on the routing plane also a client.
 
-    Takes the socket over. Raises `OSError`, and `ForbiddenError` if the other end may not connect.
+    Takes the socket over. Raises `OSError`, and `ForbiddenError` if the peer may not connect.
     """
     if tls.optional or (tls.plain_clients and plane == "routing"):
         try:

@@ -37,7 +37,7 @@ class Readiness:
         self._ended: asyncio.Future[None] | None = None
 
     async def run(self) -> None:
-        """Until a turn returned True, raised, or `stop` was called."""
+        """Run the callback whenever the socket is ready, until it returns True or raises, or `stop` is called."""
         self._loop = running_asyncio_loop()
         if self._loop is None:
             await self._wait_and_call()
@@ -118,7 +118,9 @@ def running_asyncio_loop() -> asyncio.AbstractEventLoop | None:
 
 
 def end_of_turn(tasks: TaskGroup) -> Callable[[Callable[[], None]], object]:
-    """What has a function called once those who can run now have had their turn; of `tasks` where that takes a task."""
+    """Return a scheduler that calls a function after all tasks that are runnable now. On trio, it uses a task of
+    `tasks`.
+    """
     loop = running_asyncio_loop()
     if loop is not None:
         say_asyncio()
@@ -131,7 +133,7 @@ def end_of_turn(tasks: TaskGroup) -> Callable[[Callable[[], None]], object]:
 
 
 def from_any_thread() -> Callable[..., object]:
-    """What has a function called in the event loop that runs this, with arguments, whichever thread asks for it."""
+    """Return a thread-safe scheduler that calls a function with arguments in the current event loop."""
     loop = running_asyncio_loop()
     if loop is not None:
         say_asyncio()

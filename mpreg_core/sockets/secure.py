@@ -14,7 +14,7 @@ WOULD_BLOCK = (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError)
 
 
 async def secure(connected: socket.socket, context: ssl.SSLContext, *, server_side: bool) -> ssl.SSLSocket:
-    """The same connection after a handshake. Takes the socket over. Raises `OSError`."""
+    """Run the TLS handshake, and return the secured socket. Takes the socket over. Raises `OSError`."""
     secured = not_inherited(context.wrap_socket(connected, server_side=server_side, do_handshake_on_connect=False))
     try:
         while True:
@@ -45,9 +45,10 @@ async def _hear_out(refused: socket.socket) -> None:
 
 
 def receive(connected: socket.socket, size: int) -> bytes:
-    """What came, about `size` bytes at most; empty at the end. Raises one of `WOULD_BLOCK` when nothing did.
+    """Read about `size` bytes at most; empty at the end of the stream. Raises one of `WOULD_BLOCK` if nothing has
+    arrived.
 
-    A record is taken whole: what of it stayed in the library would wake nobody.
+    It reads whole TLS records: bytes left in the library's buffer would not make the socket readable.
     """
     if not isinstance(connected, ssl.SSLSocket):
         return connected.recv(size)

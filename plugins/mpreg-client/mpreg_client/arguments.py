@@ -1,4 +1,4 @@
-"""What a program may pass to a client or to a node. Whatever is wrong is an error before anything is sent."""
+"""Validation of the arguments of a client's or a node's methods, before anything is sent."""
 
 import inspect
 from collections.abc import Callable
@@ -15,9 +15,10 @@ C = TypeVar("C", bound=type)
 
 
 def explains_wrong_calls(cls: C) -> C:
-    """If a call does not fit a public method of the class, it raises `InvalidInputError` and no bare `TypeError`.
+    """Class decorator: a call that does not fit a public method raises `InvalidInputError` in place of a bare
+    `TypeError`.
 
-    Inherited methods count, too. Methods named `on_...` do not: only mpreg calls them.
+    It covers inherited methods, but not those named `on_...`, which only mpreg calls.
     """
     for name, method in inspect.getmembers_static(cls, inspect.isfunction):
         if not name.startswith(("_", "on_")):
@@ -26,7 +27,9 @@ def explains_wrong_calls(cls: C) -> C:
 
 
 def _explaining(method: Callable[..., Any]) -> Callable[..., Any]:
-    """The same method. It looks at the arguments only after a `TypeError`, so a right call costs next to nothing."""
+    """Wrap a method. The wrapper inspects the arguments only after a `TypeError`, so a correct call costs almost
+    nothing.
+    """
 
     def call(*args: Any, **options: Any) -> Any:
         try:
@@ -61,7 +64,7 @@ def _check_call(method: Callable[..., Any], args: tuple[Any, ...], options: dict
 
 
 def _as_written(parameter: inspect.Parameter) -> str:
-    """How a caller writes an argument: `key`, `*payloads`, or `ttl=...` if it must have its name."""
+    """Format a parameter as a caller writes it: `key`, `*payloads`, or `ttl=...` if it is keyword-only."""
     if parameter.kind is parameter.KEYWORD_ONLY:
         return f"{parameter.name}=..."
     return str(parameter.replace(annotation=parameter.empty, default=parameter.empty))
@@ -132,13 +135,13 @@ def check_takes_request(handler: Any) -> None:
 
 
 def check_timeout(timeout_s: float) -> None:
-    """Raise `InvalidInputError` for a time that no call may take."""
+    """Raise `InvalidInputError` unless the timeout is a number above 0 and up to `REQUEST_TIMEOUT_S_MAX`."""
     if not (isinstance(timeout_s, int | float) and 0 < timeout_s <= REQUEST_TIMEOUT_S_MAX):
         raise InvalidInputError(f"expected a timeout over 0 and up to {REQUEST_TIMEOUT_S_MAX} s, got {timeout_s!r:.80}")
 
 
 def check_hedge(hedge_s: float | None, *, idempotent: bool) -> None:
-    """Raises `InvalidInputError` for a second way that may not be, or a time that is none."""
+    """Raise `InvalidInputError` for a hedge delay that is out of range, or set on a request that is not idempotent."""
     if hedge_s is None:
         return
     if not idempotent:
@@ -150,7 +153,7 @@ def check_hedge(hedge_s: float | None, *, idempotent: bool) -> None:
 def request_payload(
     service: str, payload: Payload, target: str | None, timeout_s: float, hedge_s: float | None, *, idempotent: bool
 ) -> bytes:
-    """The payload of a request as it is sent. Raises `InvalidInputError` or `PayloadTooLargeError` for a wrong one."""
+    """Validate a request and return its encoded payload. Raises `InvalidInputError` or `PayloadTooLargeError`."""
     check_texts(service=service, target="" if target is None else target)
     check_timeout(timeout_s)
     check_hedge(hedge_s, idempotent=idempotent)

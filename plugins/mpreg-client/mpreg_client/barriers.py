@@ -1,7 +1,7 @@
-"""Barriers: programs wait for each other, and go on together.
+"""Distributed barriers: programs wait until enough of them have arrived.
 
-Each program that waits has a key, which ends with the program. The last one that comes writes who goes on, as the next
-decision about one more key, the gate. So the same barrier can be used again and again.
+Each waiting program holds a key with a lease. The last one to arrive writes the list of those who pass to one more
+linearizable key, the gate. So a barrier is reusable.
 """
 
 from collections.abc import Callable
@@ -15,12 +15,12 @@ import anyio
 from mpreg_client.arguments import explains_wrong_calls
 from mpreg_client.leases import Lease, held
 from mpreg_client.state import KeyValueBase
-from mpreg_client.watch import lasting
+from mpreg_client.watch import with_retries
 from mpreg_core.api.state import Scope, StateEntry
 from mpreg_core.errors import ConflictError, NotFoundError, RequestTimeoutError
 
 BARRIERS = "mpreg.barriers/"
-"""How the keys of barriers begin. The name follows, then what names one program, or `GATE`."""
+"""Prefix of the keys of barriers. The barrier's name follows, then the id of one program, or `GATE`."""
 
 GATE = "gate"
 LEFT_MAX = 100
@@ -28,12 +28,15 @@ LEFT_MAX = 100
 They must not count again."""
 
 GATE_S = 120.0
-"""How long the gate says who goes on. By then, each program has read it, or has lost its own key."""
+"""Time to live of the gate. By then, each program has read it or has lost its own key."""
 
 
 @explains_wrong_calls
 class Barrier:
-    """`client.barrier("start", 5)` gives it."""
+    """A reusable barrier for `parties` programs anywhere in a scope. `Federation.barrier` creates it.
+
+    position = await client.barrier("start", 5).wait(timeout=60)
+    """
 
     def __init__(self, keys: KeyValueBase, name: str, parties: int, scope: Scope, make: Callable[[str], Lease]) -> None:
         self._keys = keys
@@ -43,11 +46,11 @@ class Barrier:
         self._make = make
 
     async def wait(self, timeout: float | None = None) -> int:
-        """Wait until as many programs wait as the barrier needs. Then all of them go on.
+        """Wait until `parties` programs wait, and return this program's position in the order of arrival, from 0.
 
-        Gives this program's place in the order in which they came, from 0. Raises `RequestTimeoutError` if too few came
-        in `timeout` seconds. A program that dies or is cut off while it waits counts for up to 15 more seconds. If it
-        is cut off for so long, it gets `LeaseLostError`, and the others may have gone on.
+        Raises `RequestTimeoutError` if too few arrive in `timeout` seconds. A program that dies or is partitioned while
+        it waits counts for up to 15 more seconds. If it is partitioned for that long, it gets `LeaseLostError`, and the
+        others may have passed.
         """
         mine, came = f"{self._prefix}{token_hex(8)}", dict[str, StateEntry]()
         end = anyio.current_time() + (inf if timeout is None else timeout)
@@ -83,7 +86,7 @@ class Barrier:
 
         async def look(key: str) -> None:
             try:
-                await lasting(partial(self._keys.get, key, scope=self._scope, consistency="linearizable"))
+                await with_retries(partial(self._keys.get, key, scope=self._scope, consistency="linearizable"))
             except NotFoundError:
                 gone.append(key)
 
@@ -93,7 +96,7 @@ class Barrier:
         return not gone
 
     async def _open(self, through: list[str], gate: StateEntry | None) -> None:
-        """Name those that go on. If another round was first, the watch tells of it."""
+        """Write the list of those who pass. If another round was first, the watch reports that."""
         version = gate.version if gate is not None else None
 
         async def write() -> None:
@@ -103,4 +106,4 @@ class Barrier:
                     if_version=version, if_absent=version is None,
                 )  # fmt: skip
 
-        await lasting(write)
+        await with_retries(write)

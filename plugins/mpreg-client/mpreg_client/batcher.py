@@ -1,4 +1,4 @@
-"""What many tasks want at the same time goes out in one request."""
+"""Request batching: what many tasks want at the same time goes out in one request."""
 
 from collections.abc import Awaitable, Callable, Hashable, Sequence
 from typing import Any
@@ -19,8 +19,8 @@ class _Batch:
         self.error: MpregError | None = None
 
 
-class _Line:
-    """Those who want the same kind of thing. One batch is under way, and `next` grows meanwhile."""
+class _BatchQueue:
+    """The batches of one kind: one is in flight, and `next` grows meanwhile."""
 
     def __init__(self) -> None:
         self.lock = anyio.Lock(fast_acquire=True)
@@ -28,20 +28,20 @@ class _Line:
         self.waiting = 0
 
 
-class Together:
-    """`send(kind, things)` sends one batch, and returns when it has been answered."""
+class Batcher:
+    """Groups concurrent items by kind. `send(kind, things)` sends one batch, and returns its response."""
 
     def __init__(self, send: Callable[[Any, Sequence[Any]], Awaitable[Any]]) -> None:
         self._send = send
-        self._lines: dict[Hashable, _Line] = {}
+        self._lines: dict[Hashable, _BatchQueue] = {}
 
     async def add(self, kind: Hashable, things: Sequence[Any], size: int = 0) -> Any:
-        """Send things with others of their kind, and wait: gives what `send` gave for all. Raises its `MpregError`.
+        """Send items in a batch with others of their kind, and return the batch's response. Raises its `MpregError`.
 
-        Whoever has its turn first sends for all. If it is cancelled, the next one sends the same again. If all together
-        are refused as wrong, each sends its own.
+        The first task in the batch sends for all. If it is cancelled, the next one sends the batch again. If the batch
+        is refused as invalid, each task sends its own items.
         """
-        line = self._lines.setdefault(kind, _Line())
+        line = self._lines.setdefault(kind, _BatchQueue())
         if line.next.size + size > BATCH_BYTES_MAX and line.next.things:
             line.next = _Batch()
         batch = line.next

@@ -1,7 +1,7 @@
-"""The client: it stays connected to the nearest of its hubs that is well, and says again there what is to hold.
+"""`Client`: connects to the nearest healthy hub, and restores services and subscriptions after a reconnect.
 
-Requests that certainly were not run, or that may run twice, are asked again at the next hub while their time lasts;
-others fail when the connection breaks, for nobody knows whether they took effect.
+A request that certainly did not run, or that is idempotent, is retried at the next hub until its timeout. Any other
+request fails when the connection breaks, because it may have taken effect.
 """
 
 import inspect
@@ -29,17 +29,17 @@ from mpreg_client.arguments import (
     explains_wrong_calls,
     request_payload,
 )
-from mpreg_client.attachment import Attachment
 from mpreg_client.cluster_checks import check_cluster, place
 from mpreg_client.federation import Federation
+from mpreg_client.hub_connection import HubConnection
 from mpreg_client.hub_keys import ANSWER_S, HubKeys
-from mpreg_client.hub_selection import Finder
-from mpreg_client.registrations import Registered
-from mpreg_client.runtime.background import despite_cancel, start_alone
-from mpreg_client.runtime.teardown import Leaving
-from mpreg_client.services import Serving
+from mpreg_client.hub_selection import HubSelector
+from mpreg_client.registrations import ClientRegistrations
+from mpreg_client.runtime.background import run_shielded, spawn_detached
+from mpreg_client.runtime.teardown import Teardown
+from mpreg_client.services import ServiceTable
 from mpreg_client.slow_consumer import report_drops
-from mpreg_client.subscriptions import Reading, Subscriptions
+from mpreg_client.subscriptions import GroupReader, Subscriptions
 from mpreg_client.traces import current_trace
 from mpreg_client.typed import read_reply
 from mpreg_client.watch import WAIT_S, Events
@@ -73,10 +73,10 @@ from mpreg_core.errors import (
 from mpreg_core.limits import MESSAGE_BYTES_MAX, REQUEST_TIMEOUT_S_MAX
 
 GIVE_BACK_S = 1.0
-"""How long a client that closes tries to give back the jobs that no loop has seen."""
+"""Time in which a closing client tries to return its prefetched jobs."""
 
 SPARE_S = 0.25
-"""How much longer than its hub a client waits for an answer, which then is the hub's own."""
+"""The client waits this much longer than its hub, so that a timeout is reported by the hub, which knows more."""
 
 CALL_SPARE_S = 1.0
 """The same for a call of an internal service."""
@@ -128,26 +128,26 @@ class Client(Federation):
                 raise ConfigError(f"expected a number of seconds, got {seconds!r:.80}", where=option)
         self._given_name = name
         get_token = token if callable(token) else lambda: token
-        self._make_finder = partial(Finder, hubs, federation=federation, token=get_token, tls=tls)
+        self._make_selector = partial(HubSelector, hubs, federation=federation, token=get_token, tls=tls)
         self._connect_timeout = connect_timeout
         self._drain_timeout = drain_timeout
         self._begin()
         _all.add(self)
 
     def _begin(self) -> None:
-        """Set all that belongs to one process."""
+        """Initialise the state that belongs to one process."""
         self.name = self._given_name or f"client-{random.getrandbits(32):08x}"  # no node bears such a name by chance
-        self._finder = self._make_finder(self.name)
-        self._serving = Serving()
+        self._selector = self._make_selector(self.name)
+        self._serving = ServiceTable()
         self._subscriptions = Subscriptions()
-        self._registered = Registered()
-        self._entered: Attachment | None = None  # it knows the event loop
-        self._exit = Leaving()
-        self.__dict__.pop("_desk", None)
+        self._registered = ClientRegistrations()
+        self._entered: HubConnection | None = None  # it knows the event loop
+        self._exit = Teardown()
+        self.__dict__.pop("_queue_channel", None)
 
     @property
     def hub(self) -> str | None:
-        """The hub it is connected to."""
+        """The id of the connected hub, or None."""
         link = self._entered.link if self._entered is not None else None
         return link.hub if link is not None else None
 
@@ -156,7 +156,7 @@ class Client(Federation):
         return self._attached.default_scope
 
     @property
-    def _attached(self) -> Attachment:
+    def _attached(self) -> HubConnection:
         if self._entered is None:
             raise _not_connected()
         return self._entered
@@ -179,14 +179,14 @@ class Client(Federation):
         tasks = await self._exit.enter_async_context(anyio.create_task_group())
         connected = anyio.CancelScope(shield=True)
         self._exit.callback(connected.cancel)
-        self._entered = Attachment(self._finder, self._connect_timeout, self._serving, self._subscriptions)
+        self._entered = HubConnection(self._selector, self._connect_timeout, self._serving, self._subscriptions)
         tasks.start_soon(self._run, self._entered, connected)
         self._exit.push_async_exit(self._finish)
         with anyio.move_on_after(self._connect_timeout):
             await self._entered.settled.wait()
-        return self._finder.why(self._connect_timeout) if self._entered.link is None else None
+        return self._selector.why(self._connect_timeout) if self._entered.link is None else None
 
-    async def _run(self, attached: Attachment, connected: anyio.CancelScope) -> None:
+    async def _run(self, attached: HubConnection, connected: anyio.CancelScope) -> None:
         """The client's own tasks. They outlive a cancelled body, which needs the connection to free what it holds."""
         with connected:
             async with anyio.create_task_group() as tasks:
@@ -202,15 +202,15 @@ class Client(Federation):
             self._entered = None
 
     async def _finish(self, kind: type[BaseException] | None, error: object, trace: object) -> None:
-        if self._entered is not None and "_desk" in self.__dict__:  # it had to do with queues
-            await despite_cancel(self._give_jobs_back)
+        if self._entered is not None and "_queue_channel" in self.__dict__:  # it had to do with queues
+            await run_shielded(self._give_jobs_back)
         if kind is None and self._entered is not None:
             await self._entered.finish(self._drain_timeout)
 
     async def _give_jobs_back(self) -> None:
         with anyio.move_on_after(GIVE_BACK_S, shield=True):
             await self._attached.hear_late_answers()
-            await self._desk.close()
+            await self._queue_channel.close()
 
     async def __aexit__(self, *error: Any) -> bool | None:
         return await self._exit.__aexit__(*error)
@@ -230,12 +230,12 @@ class Client(Federation):
         hedge: float | None = None,
         trace: str = "",
     ) -> Any:
-        """Ask a service, wherever it is served best, or at a `target`: a node's or a cluster's id.
+        """Send a request to the best instance of a service, or to `target`, the id of a node or a cluster.
 
-        Raises the `RequestError` it ended with, `InvalidInputError`, `PayloadTooLargeError`, `UnavailableError`. An
-        error is `definite` if the request certainly did nothing; else it may have taken effect. An `idempotent` request
-        is asked again then, and elsewhere as well after `hedge` seconds without an answer. `trace` is as in
-        `MessagesApi.request`.
+        Raises a `RequestError`, `InvalidInputError`, `PayloadTooLargeError` or `UnavailableError`. An error is
+        `definite` if the request certainly had no effect. An `idempotent` request is retried after an indefinite
+        failure, and is also sent to a second instance after `hedge` seconds without a reply. `reply` and `trace` are as
+        in `MessagesApi.request`.
         """
         encoded = request_payload(service, payload, target, timeout, hedge, idempotent=idempotent)
         begun = time.monotonic()
@@ -265,12 +265,12 @@ class Client(Federation):
         allow_no_receivers: bool = False,
         timeout: float = 5.0,
     ) -> Message:
-        """Publish to all who subscribed. Returns when the hub has taken the message. Raises as `request` does.
+        """Publish a message to all subscribers, and return when the hub has accepted it. Raises as `request` does.
 
-        With `at_least_once` the hub keeps it, on its disk if it has one, until the next nodes have done the same. The
-        answer's `receivers` say for how many. If nobody subscribes within two seconds, or within a shorter `timeout`,
-        that is a `NoReceiversError`, unless it is allowed. If the connection ends before the hub answers, the message
-        is published again: it may come twice, and out of order.
+        With `at_least_once`, the hub stores the message, on disk if it has one, until the next nodes have stored it.
+        The result's `receivers` counts those. If nobody subscribes within two seconds, or within a shorter `timeout`,
+        it raises `NoReceiversError`, unless `allow_no_receivers`. If the connection ends before the hub responds, the
+        message is published again: it may arrive twice, and out of order.
         """
         check_texts(topic=topic)
         check_timeout(timeout)
@@ -289,12 +289,13 @@ class Client(Federation):
     async def subscribe(
         self, pattern: str, *, queue: str = "", timeout: float = 5.0
     ) -> AsyncIterator[AsyncIterator[Message]]:
-        """The messages whose topic matches, while the context is open.
+        """Subscribe to a topic pattern while the context is open, and iterate over the messages.
 
-        A subscriber that reads too slowly loses the oldest ones; while no hub is connected, messages are lost. One of a
-        `queue` is done with a message that was published to arrive at least once when it asks for the next one or
-        leaves without an exception; else, or after a minute, another member of the queue gets it. If several tasks loop
-        over the messages, each is done with its own when it asks for the next one.
+        A slow consumer loses the oldest messages. While no hub is connected, messages are lost.
+
+        A member of a `queue` group acknowledges an at-least-once message when it asks for the next one, or leaves the
+        context without an exception. Otherwise, or after a minute, the message is redelivered to another member. If
+        several tasks iterate, each acknowledges its own message.
         """
         check_texts(pattern=pattern, queue=queue)
         check_pattern(pattern)
@@ -304,7 +305,7 @@ class Client(Federation):
         try:
             await self._done(lambda number: Subscribe(number, pattern, queue=queue), timeout, again=True)
             if queue:
-                reading = Reading(feed, partial(attached.took, queue))
+                reading = GroupReader(feed, partial(attached.took, queue))
                 yield reading
                 reading.done()
             else:
@@ -332,7 +333,7 @@ class Client(Federation):
             raise
 
     async def stop_serving(self, service: str, *, timeout: float = 5.0) -> None:
-        """Serve it no longer; calls that run are answered."""
+        """Withdraw a service. Running calls are still answered."""
         check_texts(service=service)
         self._serving.remove(service)
         await self._done(lambda number: Offer(number, service, False), timeout, again=False)
@@ -365,7 +366,7 @@ class Client(Federation):
         return ended(await self._ask(calls.PROPOSE, call, Decision, timeout))
 
     async def discover(self, service: str, *, near: Coordinates | None = None, limit: int = 10) -> Sequence[Candidate]:
-        """The places that serve a service, in the order in which requests try them; with `near`, from that place."""
+        """Return the instances of a service in the order in which requests try them; with `near`, from that place."""
         call = calls.DiscoverCall(service, near, limit)
         return await self._ask(calls.DISCOVER, call, list[Candidate], idempotent=True)
 
@@ -406,7 +407,7 @@ class Client(Federation):
             kept = await self._ask(calls.CLUSTERS, call, Cluster, idempotent=True)
         except anyio.get_cancelled_exc_class():
             if self.hub is not None:  # else no hub has heard of it
-                start_alone(partial(self._undo_register, cluster))
+                spawn_detached(partial(self._undo_register, cluster))
             raise
         finally:
             registered.under_way.remove(cluster.id)
@@ -419,7 +420,7 @@ class Client(Federation):
         try:
             await self._remove(cluster)
         except anyio.get_cancelled_exc_class():
-            start_alone(partial(self._remove_unwanted, cluster))
+            spawn_detached(partial(self._remove_unwanted, cluster))
             raise
 
     async def _remove(self, cluster: str) -> None:
@@ -438,7 +439,7 @@ class Client(Federation):
             await self._remove(cluster)
 
     async def heartbeat(self, cluster: str, *, load: float | None = None, status: str | None = None) -> Cluster:
-        """Say that a registered cluster is alive. If the hub does not know it, the client registers it there.
+        """Report that a registered cluster is alive. If the hub does not know it, the client registers it there.
 
         Raises `NotFoundError` if another program registered it.
         """
@@ -452,7 +453,7 @@ class Client(Federation):
         return await self._ask(calls.CLUSTERS, call, Cluster, idempotent=True)
 
     async def members(self) -> Sequence[MemberSeen]:
-        """The members of the pools of the hub, by pool and id."""
+        """Return the members of the hub's pools, by pool and id."""
         found: list[MemberSeen] = []
         call = calls.MembersCall()
         while more := await self._ask(calls.MEMBERS, call, list[MemberSeen], idempotent=True):
@@ -465,7 +466,7 @@ class Client(Federation):
 
     @asynccontextmanager
     async def events(self) -> AsyncIterator[Events]:
-        """What happens at the hub from now on. If the hub fails, those of the next hub follow."""
+        """Iterate over the hub's events from now on. If the hub fails, those of the next hub follow."""
         begun = await self._happened(calls.EventsCall())
         yield Events(self._happened, calls.EventsCall(begun.last, begun.at, WAIT_S))
 
@@ -491,7 +492,7 @@ class Client(Federation):
             await waiting.ended
         except BaseException:  # cancelled
             if isinstance(waiting.message, Ask) and waiting.message.service == WORK:
-                room.cancelled(number, partial(self._desk.unread, waiting.message.payload))
+                room.cancelled(number, partial(self._queue_channel.unread, waiting.message.payload))
             raise
         finally:
             room.leave(number)
@@ -499,7 +500,7 @@ class Client(Federation):
                 waiting.link.put(Forget(number))  # whoever asked was cancelled
         hub = waiting.link.hub if waiting.link is not None else self.hub  # the client may have left that hub since
         if waiting.answer is None:
-            refusal = self._finder.refusal
+            refusal = self._selector.refusal
             if waiting.is_definite and refusal is not None and not refusal.retryable:
                 raise refusal
             ending = NOT_SENT if waiting.is_definite else NO_ANSWER
@@ -515,7 +516,7 @@ class Client(Federation):
 
 
 def _checked(call: msgspec.Struct) -> Json:
-    """A call as JSON. Raises `InvalidInputError` for an argument that is wrong, before anything is sent."""
+    """Return a call as JSON. Raises `InvalidInputError` for a wrong argument, before anything is sent."""
     for name, known in _CHOICES.items():
         given = getattr(call, name, None)
         if given is not None:

@@ -1,4 +1,4 @@
-"""What a cluster may look like. A node checks it before it asks its hub, and the hub checks it again."""
+"""Validation of a registration. A client or node checks it before it calls its hub, and the hub checks it again."""
 
 from collections.abc import Iterator
 from contextlib import suppress
@@ -19,7 +19,7 @@ ENDPOINT_BYTES_MAX = 256
 ID_GRAMMAR = "1 to 63 letters, digits, '.', '_' or '-', the first a letter or digit"
 
 Wrong: TypeAlias = Iterator[tuple[str, str, str]]
-"""A field, what was expected in it, and what it has."""
+"""An invalid field: its name, what was expected, and its value."""
 
 
 def check_cluster(cluster: Cluster) -> None:
@@ -33,7 +33,7 @@ def check_cluster(cluster: Cluster) -> None:
 
 
 def wrong_numbers(cluster: Cluster) -> Wrong:
-    """The numbers that cannot be true."""
+    """Yield the numeric fields that are out of range."""
     if not 0 < cluster.capacity <= limits.CLUSTER_CAPACITY_MAX:
         yield "capacity", f"a number above 0, up to {limits.CLUSTER_CAPACITY_MAX:g}", f"{cluster.capacity}"
     if not 0 <= cluster.load <= limits.CLUSTER_LOAD_MAX:
@@ -124,5 +124,5 @@ def _takes_requests(endpoint: str) -> bool:
 
 
 def place(cluster: Cluster) -> str:
-    """Where a cluster is, for people: what must be the same for two registrations to be one cluster's."""
+    """Describe where a cluster runs. Two registrations are of the same cluster only if this is equal."""
     return f"node {cluster.node}" if cluster.node else f"endpoints {', '.join(cluster.endpoints) or 'none'}"

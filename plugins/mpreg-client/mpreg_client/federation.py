@@ -24,24 +24,24 @@ from mpreg_core.errors import InvalidInputError, NotFoundError
 
 if TYPE_CHECKING:
     from mpreg_client.barriers import Barrier
-    from mpreg_client.queues import Desk, Queue
+    from mpreg_client.queues import Queue
 
 LOCKS, LEADERS = "mpreg.locks/", "mpreg.leaders/"
-"""How the keys of locks and leaders begin."""
+"""Prefixes of the keys of locks and leader elections."""
 
 
 PLACES_MAX = 1_000
-"""Of one semaphore, and programs at one barrier."""
+"""Most permits of a semaphore, and most parties of a barrier."""
 
 _held: dict[tuple[int, int, str, Scope], int] = {}
-"""How often a lock or a semaphore is held, by the client or node, the task or thread, and the key."""
+"""(client or node, task or thread, key, scope) -> how often that lock or semaphore is held."""
 if hasattr(os, "register_at_fork"):
     os.register_at_fork(after_in_child=_held.clear)  # they stay with the parent
 
 
 @contextmanager
 def once(owner: object, worker: int, key: str, scope: Scope, places: int = 1) -> Iterator[None]:
-    """Raise `InvalidInputError` if a task or a thread would wait for itself: it holds the lock, or all the places."""
+    """Detect self-deadlock: raise `InvalidInputError` if a task or thread already holds the lock, or all the permits."""
     _check_number("places", places)
     mine = id(owner), worker, key, scope
     count = _held.get(mine, 0)
@@ -57,7 +57,7 @@ def once(owner: object, worker: int, key: str, scope: Scope, places: int = 1) ->
 
 
 class Federation(MessagesApi, ABC):
-    """What a program can do in a federation, with a `Client` or with a node that it runs. Functions can take either:
+    """The operations that a `Client` and an embedded node share. A function can take either:
 
         async def nightly(federation: Federation) -> None:
             async with federation.lock("nightly"): ...
@@ -142,10 +142,11 @@ class Federation(MessagesApi, ABC):
     async def watch_services(
         self, name: str = "", *, tags: Sequence[str] = (), region: str = "", status: InstanceStatus | None = None
     ) -> AsyncIterator[AsyncIterator[Sequence[Service]]]:
-        """What `services` gives: first as it is, then after each change. With a `name`, that takes about a second.
+        """Watch the catalog: yield the result of `services`, then again after each change.
 
-        A change of traffic, load or round trip alone is none. While the name, a tag or the region is unknown, the list
-        is empty. If the hub cannot be asked for a while, the watch waits.
+        With a `name`, a change shows in about a second. A change of traffic, load or round-trip time alone does not
+        count. While the name, a tag or the region is unknown, the list is empty. While the hub is unreachable, the
+        watch waits.
         """
         yield ServiceWatch(partial(self.services, name, tags=tags, region=region, status=status), is_one=bool(name))
 
@@ -154,37 +155,39 @@ class Federation(MessagesApi, ABC):
     def lock(
         self, name: str, *, ttl: float = 15.0, scope: Scope = "federation", timeout: float | None = None
     ) -> AbstractAsyncContextManager[Lease]:
-        """Hold a lock while the context is open: of all programs in the scope, one does. Waits until the lock is free.
+        """Hold a distributed lock while the context is open. Waiters get it in FIFO order. The context gives the
+        `Lease`.
 
-        If the lock is lost, the body is cancelled, at the latest when nine tenths of `ttl` have passed since the last
-        renewal. Then the context raises `LeaseLostError`. If the holder dies, the lock is free after `ttl` seconds.
-        If somebody has the lock for `timeout` seconds, it raises `ExistsError`; if no hub answers, another error. With
-        `timeout=0`, it does not wait for the lock.
+        If the lease is lost, the body is cancelled, at the latest nine tenths of `ttl` after the last renewal, and the
+        context raises `LeaseLostError`. If the holder dies, the lock is free after `ttl` seconds. If another program
+        holds it for `timeout` seconds, it raises `ExistsError`; if no hub answers, another error. `timeout=0` only
+        tries the lock.
         """
         return self._lease(LOCKS, name, ttl, scope, timeout)
 
     def lead(
         self, name: str, *, ttl: float = 5.0, scope: Scope = "federation", timeout: float | None = None
     ) -> AbstractAsyncContextManager[Lease]:
-        """Lead while the context is open: of all programs in the scope, one does. The same as `lock` under other names.
+        """Run a leader election: the body runs in one program of the scope at a time.
 
-        A leader that dies is replaced sooner, and one that cannot reach the pool loses its place sooner.
+        It works as `lock` does, in a namespace of its own and with a shorter `ttl`. So a dead leader is replaced
+        sooner, and a partitioned one steps down sooner.
         """
         return self._lease(LEADERS, name, ttl, scope, timeout)
 
     def semaphore(
         self, name: str, places: int, *, ttl: float = 15.0, scope: Scope = "federation", timeout: float | None = None
     ) -> AbstractAsyncContextManager[Lease]:
-        """Hold one of some places while the context is open: of all programs in the scope, at most `places` do.
+        """Hold one of `places` permits of a distributed semaphore while the context is open.
 
-        Waits until it is this program's turn and a place is free, so `timeout` must be over 0. All else is as with
-        `lock`. All programs should name the same number of places.
+        It waits for its turn and a free permit, so `timeout` must be above 0. All else is as with `lock`. All programs
+        should pass the same `places`.
         """
         _check_number("places", places)
         return self._place(name, places, scope, self._leases(name, ttl, scope, timeout), timeout)
 
     def barrier(self, name: str, parties: int, *, scope: Scope = "federation") -> "Barrier":
-        """Where programs wait for each other: when `parties` of them call `wait`, all go on."""
+        """Return a barrier: its `wait` returns in all programs once `parties` of them wait."""
         from mpreg_client.barriers import Barrier
 
         _check_number("parties", parties)
@@ -208,7 +211,7 @@ class Federation(MessagesApi, ABC):
                 yield lease
 
     def _leases(self, name: str, ttl_s: float, scope: Scope, timeout_s: float | None = None) -> Callable[[str], Lease]:
-        """What makes the lease of a key. Raises `InvalidInputError`."""
+        """Return a factory of leases by key. Raises `InvalidInputError`."""
         check_texts(name=name)
         if not name:
             raise InvalidInputError("expected a name, got an empty text", where="name")
@@ -219,23 +222,23 @@ class Federation(MessagesApi, ABC):
         return lambda key: Lease(self.state, key, self.name, ttl_s, scope)
 
     def counter(self, name: str, *, scope: Scope = DEFAULT_SCOPE) -> "Counter":
-        """A number that many programs add to at the same time."""
+        """Return a replicated counter that many programs can add to concurrently."""
         return Counter(self.state, name, scope)
 
     def queue(self, name: str, kind: TypeForm[T] = ANYTHING, *, scope: Scope = "federation") -> "Queue[T]":
-        """Jobs that the hubs of a scope keep until a worker has done them. The nodes need `mpreg-queues`.
+        """Return a durable job queue, which the hubs of a scope replicate. The nodes need `mpreg-queues`.
 
-        With `queue("mail", Letter)`, each job is a `Letter`, for those who put it and for those who do it.
+        With `queue("mail", Letter)`, each job is a `Letter`, for producers and for workers.
         """
         from mpreg_client.queues import Queue  # most programs need none
 
-        return Queue(self._desk, name, scope, kind)
+        return Queue(self._queue_channel, name, scope, kind)
 
     @cached_property
-    def _desk(self) -> "Desk":
-        from mpreg_client.queues import Desk
+    def _queue_channel(self) -> "QueueChannel":
+        from mpreg_client.queues import QueueChannel
 
-        return Desk(self.request)
+        return QueueChannel(self.request)
 
 
 def _check_number(name: str, number: int) -> None:
@@ -245,7 +248,7 @@ def _check_number(name: str, number: int) -> None:
 
 @explains_wrong_calls
 class Counter:
-    """A replicated key that counts. Each node adds for itself, so that no addition waits for others or is lost."""
+    """A PN-counter (CRDT). Each node adds to its own share, so no addition waits for others or is lost."""
 
     def __init__(self, keys: KeyValueBase, name: str, scope: Scope) -> None:
         self._keys = keys
@@ -253,12 +256,14 @@ class Counter:
         self._scope: Scope = scope
 
     async def add(self, amount: int = 1) -> int:
-        """Add a whole number, which may be below 0. Gives the sum as the hub knows it."""
+        """Add an integer, which may be negative, and return the sum as the hub knows it."""
         entry = await self._keys.put(self._name, amount, policy="counter", scope=self._scope)
         return int(entry.value)
 
     async def get(self) -> int:
-        """The sum as the hub knows it. Raises `InvalidInputError` if the key holds another value than a number."""
+        """Return the sum as the hub knows it. Raises `InvalidInputError` if the key holds something other than a
+        number.
+        """
         try:
             return (await self._keys.get(self._name, int, scope=self._scope)).value
         except NotFoundError:

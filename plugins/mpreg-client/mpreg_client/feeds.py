@@ -1,4 +1,4 @@
-"""What a listener has not read yet: bounded, the oldest dropped, so a slow one never fills the memory."""
+"""Bounded buffers for subscribers. A full one drops the oldest value, so a slow consumer never fills the memory."""
 
 import logging
 from collections import deque
@@ -39,9 +39,9 @@ class Drops:
 
 
 class Feed(Generic[T]):
-    """What one listener has not read yet. `dropped` counts what it was too slow for.
+    """The unread values of one subscriber. `dropped` counts those that it was too slow for.
 
-    Several tasks may read it: each value goes to one of them. `what` names the values in the log. `drops` also counts
+    Several tasks may read it; each value goes to one of them. `what` names the values in the log. `drops` also counts
     what was dropped.
     """
 
@@ -54,7 +54,7 @@ class Feed(Generic[T]):
         self.dropped = 0
 
     def put(self, value: T) -> None:
-        """Add; drops the oldest when the listener is slow."""
+        """Append a value. If the buffer is full, drop the oldest."""
         if len(self._queue) >= EVENT_QUEUE_MAX:
             self._drop()
         self._queue.append(value)
@@ -62,7 +62,7 @@ class Feed(Generic[T]):
             self._wake()
 
     def _drop(self) -> None:
-        """The log tells of the first drop, and then of one in `EVENT_QUEUE_MAX`."""
+        """Drop the oldest value. Log the first drop, and then one in `EVENT_QUEUE_MAX`."""
         self._queue.popleft()
         self.dropped += 1
         self._drops.count += 1
@@ -72,7 +72,7 @@ class Feed(Generic[T]):
             logger.warning(text, EVENT_QUEUE_MAX, self._what, self.dropped, extra={"event": "SlowConsumer"})
 
     def end(self) -> None:
-        """Nobody listens any more: loops that still read end."""
+        """Close the feed: loops that still read it end."""
         self._has_ended = True
         self._queue.clear()
         self._wake()

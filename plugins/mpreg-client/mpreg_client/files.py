@@ -1,4 +1,4 @@
-"""Whether files have changed since they were read."""
+"""Detects that files have changed since they were read."""
 
 import os
 from typing import TypeAlias
@@ -7,7 +7,7 @@ Version: TypeAlias = tuple[tuple[int, int, int] | None, ...]
 
 
 def version_of(*files: str | None) -> Version:
-    """Differs if one of the files was written, replaced, or made readable."""
+    """Return a value that differs if one of the files was written, replaced or made readable."""
     return tuple(_stamp(file) for file in files)
 
 

@@ -20,7 +20,7 @@ from mpreg_core.api.state import (
 )
 
 ANSWER_S = 5.0
-"""How long an answer may take after the time that a question waits for news."""
+"""Time for a response, beyond the time that a long poll waits for a change."""
 
 
 class CallHub(Protocol):

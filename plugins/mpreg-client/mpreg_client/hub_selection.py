@@ -1,4 +1,4 @@
-"""Which of its hubs a client connects to: the one that welcomes it first, of all that are asked at once."""
+"""Hub selection: the client dials all its hubs at once, and takes the first one that welcomes it."""
 
 from collections.abc import Callable, Sequence
 from ssl import SSLContext
@@ -11,11 +11,12 @@ from mpreg_core.errors import ConfigError, MpregError, UnauthenticatedError, Una
 from mpreg_core.names import Endpoint, is_id
 
 
-class Finder:
-    """Asks `hubs`, each `host:routing_port`. Raises `ConfigError` for one that is none.
+class HubSelector:
+    """Dials `hubs`, each `host:routing_port`. Raises `ConfigError` for an invalid address.
 
-    `refusal` is what a hub said last that took nobody, until one does; `refused_for_good` that all hubs said what a
-    retry does not help against; `trouble` why a connection came to nothing; `has_choice` that there are several hubs.
+    `refusal` is the latest refusal of a hub, until one accepts. `refused_for_good` is true if all hubs refused with an
+    error that a retry cannot fix. `trouble` says why the latest connection failed. `has_choice` is true if there are
+    several hubs.
     """
 
     def __init__(
@@ -36,7 +37,9 @@ class Finder:
         self.trouble = ""
 
     def why(self, timeout_s: float = 0.0) -> MpregError:
-        """What to tell who waited so long in vain. With 0, the hub has just been lost: then TLS is not the reason."""
+        """Return the error for a caller that waited this long for a hub. With 0, the hub was just lost, so TLS is not
+        the cause.
+        """
         if self.refusal is not None:
             return self.refusal
         hubs = ", ".join(str(Endpoint(host, port)) for host, port in self._addresses)
@@ -46,7 +49,7 @@ class Finder:
         return UnavailableError(f"no hub answers in {timeout_s:g} s: {trouble}", where=hubs)
 
     async def nearest(self, timeout_s: float) -> Link | None:
-        """The hub that welcomes first; None when nobody did in time."""
+        """Return the link to the first hub that welcomes the client, or None if none does in time."""
         found: list[Link] = []
         refusals: list[MpregError] = []
         try:

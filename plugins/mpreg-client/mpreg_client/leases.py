@@ -1,12 +1,12 @@
-"""Locks and leaders: a linearizable key that its holder took, and renews for as long as it wants to be the holder.
+"""Leases for locks and leader election: a linearizable key that its holder creates, and renews while it holds it.
 
-The key ends a time to live after its last renewal. The pool that decides measures this time, from the moment when it
-learned of the renewal. The holder counts from before it asked, so its own time is over first (Gray and Cheriton 1989,
-"Leases"). A tenth before that, the body that the lock protects is cancelled.
+The key expires a TTL after its last renewal. The deciding pool measures that time from when it learned of the renewal.
+The holder counts from before it sent the renewal, so its own time ends first (Gray and Cheriton 1989, "Leases"). A
+tenth of the TTL before that, the protected body is cancelled.
 
-Nothing of this is tied to a hub: if a hub fails, the next one renews. But no lock can stop a program that was frozen
-and goes on too late. Therefore each holder has a token that is larger than all earlier ones, and what the lock protects
-can refuse a lower one (Kleppmann 2016, "How to do distributed locking").
+No lease is tied to a hub: if a hub fails, the next one renews. But no lock can stop a paused process that resumes too
+late. So each holder gets a fencing token that is larger than all earlier ones, and the protected resource can refuse a
+lower one (Kleppmann 2016, "How to do distributed locking").
 """
 
 import logging
@@ -20,7 +20,7 @@ from secrets import token_hex
 
 import anyio
 
-from mpreg_client.runtime.background import Later, despite_cancel
+from mpreg_client.runtime.background import DelayedTask, run_shielded
 from mpreg_client.runtime.timers import loop_clock
 from mpreg_client.state import KeyValueBase
 from mpreg_core.api.state import Scope, StateEntry
@@ -37,7 +37,7 @@ from mpreg_core.errors import (
 logger = logging.getLogger("mpreg.leases")
 
 MARGIN = 0.1
-"""The share of its time to live that a holder gives up, so that its body has ended when the time is over."""
+"""Share of the TTL that a holder gives up, so that its body has ended when the lease expires."""
 
 WAIT, RENEW, TRY, RETRY = 0.15, 0.3, 0.16, 0.04
 """Shares of the time to live: how long one question for the lock may wait, how long after it a holder renews, for one
@@ -46,17 +46,17 @@ try, and between two tries. So a holder can try three times."""
 TRY_S_MAX = 2.0
 RETRY_S = 0.2
 ASK_SHARE = 0.7
-"""One question takes so much of the time that is left, so that its answer comes before the end."""
+"""Share of the remaining time that one request may take, so that its response comes before the end."""
 
 GIVE_BACK_S, GIVE_BACK_TRY_S = 5.0, 1.5
 """How long a holder tries to give the lock back, and how long one try takes. A client leaves a frozen hub after 3 s."""
 
 GIVE_UP_S = 0.25
-"""Whoever stops waiting makes sure for so long that it did not get the lock at the last moment."""
+"""Time in which a waiter that gives up makes sure that it did not get the lock at the last moment."""
 
 
 class Lease:
-    """What the holder of a lock has. `token` is larger than that of every earlier holder of the same lock."""
+    """A held lock. `token` is its fencing token: larger than that of every earlier holder of the same lock."""
 
     def __init__(self, keys: KeyValueBase, key: str, who: str, ttl_s: float, scope: Scope) -> None:
         self.token = 0
@@ -74,15 +74,15 @@ class Lease:
 
     @property
     def left_s(self) -> float:
-        """For how many more seconds the lock is certainly held, even if nobody renews it. 0 if it is lost."""
+        """Seconds for which the lock is certainly held, even without a renewal. 0 if it is lost."""
         return 0.0 if self.is_lost or self.is_given_back else max(0.0, self._ends_at - self._now())
 
     # taking
 
     async def take(self, timeout_s: float = inf) -> None:
-        """Wait until it is this program's turn, and have the lock. Raises errors that stay.
+        """Wait in the lock's queue, and acquire it. Raises errors that are not retryable.
 
-        Within `timeout_s`, `trouble` says who has it. With 0, this ends as soon as somebody is known to have it.
+        Within `timeout_s`, `trouble` names the holder. With 0, it ends as soon as another holder is known.
         """
         end = self._now() + timeout_s
         while self._entry is None:
@@ -105,7 +105,7 @@ class Lease:
                     self._extend(asked_at)
 
     async def _asked(self, wait_s: float) -> StateEntry:
-        """Ask once. Hubs of an older version keep no line: there, whoever asks first has the lock."""
+        """Try to acquire once. Hubs of an older release have no wait queue: there, the first request wins."""
         try:
             return await self._keys.take(self._key, self._value, ttl=self._ttl_s, wait=wait_s, scope=self._scope)
         except (InvalidInputError, NotFoundError):
@@ -119,7 +119,7 @@ class Lease:
             raise
 
     async def _found(self) -> StateEntry | None:
-        """The lock as the pool decided last. None if it is free."""
+        """Read the lock linearizably. Return None if it is free."""
         try:
             return await self._keys.get(self._key, scope=self._scope, consistency="linearizable", timeout=TRY_S_MAX)
         except NotFoundError:
@@ -128,7 +128,9 @@ class Lease:
     # holding
 
     async def keep(self, body: anyio.CancelScope) -> None:
-        """Renew for as long as the body runs. If the time is nearly over, or somebody else has the lock, cancel it."""
+        """Renew while the body runs. Cancel the body if the lease is about to expire, or if another program holds the
+        lock.
+        """
         try:
             while not self.is_lost and self.left_s > 0:
                 with anyio.move_on_after(self.left_s):
@@ -152,7 +154,7 @@ class Lease:
         await anyio.sleep(self.pause_s)
 
     async def _renewed(self, entry: StateEntry | None) -> bool:
-        """Renew the lock. False if somebody else has it, or nobody. Raises other errors."""
+        """Renew the lease. Return False if another program holds the lock, or nobody does. Raises other errors."""
         assert entry is not None
         with anyio.move_on_after(min(TRY_S_MAX, TRY * self._ttl_s)):
             try:
@@ -167,12 +169,12 @@ class Lease:
         self.pause_s = max(0.0, asked_at + RENEW * self._ttl_s - self._now())
 
     async def give_back(self) -> None:
-        """Free the lock, also if it was only asked for. If no hub does it in time, it is free when its time is over."""
+        """Release the lock, also if it was only requested. If no hub does that in time, the lease expires."""
         self.is_given_back = True
         if self.is_lost:
             return
         end = self._now() + (GIVE_BACK_S if self._entry is not None else GIVE_UP_S)
-        await despite_cancel(partial(self._give_back_by, end))
+        await run_shielded(partial(self._give_back_by, end))
 
     async def _give_back_by(self, end: float) -> None:
         while (now := self._now()) < end:
@@ -182,7 +184,7 @@ class Lease:
                 await anyio.sleep(uniform(RETRY_S / 2, RETRY_S))
 
     async def _given_back(self) -> bool:
-        """Try to free the lock. False if a further try may help: perhaps the hub failed, and there is another one."""
+        """Try once to release the lock. Return False if a retry may help, for example at another hub."""
         try:
             held = self._entry or await self._found()
             if held is not None and held.value == self._value:
@@ -209,7 +211,7 @@ async def held(lease: Lease, timeout_s: float | None) -> AsyncIterator[Lease]:
                 f"no answer in {answer_s:g} s, so nobody knows whether the lock is free"
             )
         with anyio.CancelScope() as body:
-            renewing = Later(lease.pause_s, partial(lease.keep, body))
+            renewing = DelayedTask(lease.pause_s, partial(lease.keep, body))
             try:
                 yield lease
                 lease.is_lost = lease.is_lost or not lease.left_s  # the body blocked the event loop for too long

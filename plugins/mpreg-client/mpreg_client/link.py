@@ -1,6 +1,7 @@
-"""One connection of a client to a hub.
+"""One TCP connection of a client to a hub.
 
-What is put goes out at once; of what is put in one turn of the event loop the rest follows in bursts, and at its end.
+The first frame of an event-loop iteration is written at once. Further frames are coalesced into bursts, and flushed at
+the end of the iteration.
 """
 
 import socket
@@ -28,7 +29,7 @@ from mpreg_core.sockets import WOULD_BLOCK, Readiness, dial, end_of_turn, end_wr
 FLUSH_S, FLUSH_LOOK_S = 0.2, 0.001
 CHUNK_BYTES = 64 * 1024
 BURST = 16
-"""So many frames of one turn are written before its end: the hub can begin with them meanwhile."""
+"""Frames per write within one iteration, so that the hub can begin with them meanwhile."""
 
 CLOSED = "the hub closed the connection"
 MAYBE_TLS = "; if it speaks TLS, name its authority by ca_file"
@@ -40,14 +41,14 @@ _decoder = MessageDecoder(TO_CLIENT)
 
 
 class BrokenLinkError(Exception):
-    """The connection is of no more use."""
+    """The connection is broken."""
 
 
 class Link:
-    """An open connection that was welcomed by `hub`. `run` must run meanwhile.
+    """An open connection that `hub` has welcomed. `run` must be running.
 
-    `heard_at` is when bytes last came, or when the hub last took some of what waited for it. Its user keeps here if
-    the hub was `left`: then only what is under way goes on.
+    `heard_at` is when bytes last arrived, or when the hub last accepted buffered bytes. The owner sets `left` when it
+    moves to another hub: then only calls in flight go on.
     """
 
     def __init__(self, connected: socket.socket, frames: FrameEncoder) -> None:
@@ -73,7 +74,7 @@ class Link:
 
     @classmethod
     async def open(cls, host: str, port: int, name: str, federation: str, token: str, tls: SSLContext | None) -> "Link":
-        """Connect and say hello. Raises `BrokenLinkError`, or the error the hub refused with."""
+        """Connect and send `ClientHello`. Raises `BrokenLinkError`, or the error with which the hub refused."""
         try:
             connected = await _connect(Endpoint(host, port), federation, tls)
         except (OSError, ValueError) as error:
@@ -88,7 +89,7 @@ class Link:
         return link
 
     async def _welcome(self, hint: str) -> str:
-        """The name of the hub. `hint` says to people why it may hang up."""
+        """Read the welcome. `hint` tells people why the hub may hang up."""
         while not self._early:
             await anyio.wait_readable(self._socket)
             try:
@@ -109,7 +110,7 @@ class Link:
         return welcome.node
 
     async def run(self, tasks: TaskGroup, on_messages: Callable[[Sequence[Struct]], None]) -> None:
-        """Hand on what comes, until the connection ends or `on_messages` raises. Raises `BrokenLinkError`."""
+        """Dispatch received messages until the connection ends or `on_messages` raises. Raises `BrokenLinkError`."""
         self._tasks, self._on_messages, self._later = tasks, on_messages, end_of_turn(tasks)
         try:
             self._write()
@@ -124,7 +125,7 @@ class Link:
     # in
 
     def _receive(self) -> bool:
-        """Take in what came; True if that was the end."""
+        """Read from the socket. Return True at the end of the stream."""
         try:
             chunk = receive(self._socket, CHUNK_BYTES)
         except WOULD_BLOCK:
@@ -140,7 +141,7 @@ class Link:
         return not is_on
 
     def _take(self, chunk: bytes) -> bool:
-        """Decode; what cannot be read is left out. False if that was the end."""
+        """Decode received bytes, and skip frames that do not decode. Return False at the end of the stream."""
         if not chunk:
             self._broken = CLOSED
             return False
@@ -157,10 +158,10 @@ class Link:
     # out
 
     def put(self, message: Struct) -> None:
-        """Have a message sent.
+        """Queue a message. Raises `UnavailableError` for a request or a publication if the send buffer is full.
 
-        Raises `UnavailableError` for a request or a published message if too much waits already. The hub must hear all
-        else: that is small, or has waited for `room`. If even that is too much, the connection ends.
+        Other messages must reach the hub: they are small, or have waited for `room`. If even those overflow the buffer,
+        the connection ends.
         """
         frame = self._frames.encode(message)
         if self._out_bytes + len(frame) > OUTBOX_BYTES_MAX:
@@ -183,7 +184,7 @@ class Link:
             self._write()
 
     async def room(self) -> None:
-        """Wait until less waits than may."""
+        """Wait until the send buffer is below its limit."""
         while self._out_bytes >= OUTBOX_BYTES_MAX:
             if self._fewer is None:
                 self._fewer = anyio.Event()
@@ -195,7 +196,7 @@ class Link:
             self._write()
 
     def _write(self) -> bool:
-        """What is put, as much of it as the socket takes now; True if that was all."""
+        """Write as much of the buffer as the socket takes now. Return True if that was all."""
         while self._rest or self._out:
             if not self._rest:
                 self._rest = b"".join(stream_batches(tuple(self._out)))
@@ -230,13 +231,13 @@ class Link:
                 self._is_full = False
 
     async def flush(self, timeout_s: float) -> None:
-        """Wait until all that was put is written, for so long at most."""
+        """Wait until the buffer is written, or the time is up."""
         with anyio.move_on_after(timeout_s, shield=True):
             while not self._broken and not self._write():
                 await anyio.sleep(FLUSH_LOOK_S)
 
     async def close(self) -> None:
-        """Let go of the connection; what is put goes out first, if that takes no time."""
+        """Close the connection. Buffered frames are written first, if that does not block."""
         try:
             await self.flush(FLUSH_S)
         finally:

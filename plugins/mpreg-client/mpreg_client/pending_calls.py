@@ -1,4 +1,4 @@
-"""Calls that wait for their numbered answers."""
+"""The client's calls in flight, by their sequence number."""
 
 import time
 from collections.abc import Callable
@@ -13,11 +13,12 @@ from mpreg_core.errors import MpregError, UnavailableError
 UNREAD_MAX = 1_000
 
 
-class Waiting:
-    """One call. `again` says that its message may be sent once more elsewhere; `answer` stays None when time is up.
+class PendingCall:
+    """One call in flight.
 
-    `link` is the connection that the answer is to come by, or None while no hub has the message. `lost` says that a hub
-    which had it is gone: whatever comes now, the call may have taken effect.
+    `again` is true if it may be retried at another hub. `answer` stays None after a timeout. `link` is the connection
+    on which the response is due, or None while no hub has the call. `lost` is true if a hub that had the call is gone:
+    whatever comes now, the call may have taken effect.
     """
 
     __slots__ = ("_begun_s", "again", "answer", "ended", "is_over", "link", "lost", "message")
@@ -34,11 +35,11 @@ class Waiting:
 
     @property
     def is_definite(self) -> bool:
-        """If certainly nobody has begun with it."""
+        """True if the call certainly has not begun."""
         return self.link is None and not self.lost
 
     def send(self, link: Link) -> None:
-        """Send the message; if the connection takes no more, that is the end."""
+        """Send the message. If the send buffer is full, the call fails."""
         self.link = link
         passed_ms = int((time.monotonic() - self._begun_s) * 1000)
         try:
@@ -47,7 +48,7 @@ class Waiting:
             self.end(error)
 
     def end(self, answer: Answer | Done | MpregError | None) -> None:
-        """There is an answer, or there will be none."""
+        """Complete the call with a response, an error, or None."""
         if not self.is_over:
             self.is_over, self.answer = True, answer
             if not self.ended.done():
@@ -55,7 +56,7 @@ class Waiting:
 
 
 def _shortened(message: Struct, passed_ms: int) -> Struct:
-    """A message that waited for its hub: the hub has only the time that is left to answer it."""
+    """Reduce a request's time budget by the time that it waited for a hub."""
     if isinstance(message, Ask):
         return structs.replace(message, budget_ms=max(1, message.budget_ms - passed_ms))
     if isinstance(message, Publish):
@@ -63,11 +64,11 @@ def _shortened(message: Struct, passed_ms: int) -> Struct:
     return message
 
 
-class WaitingRoom:
-    """The calls by number. `run` must run meanwhile."""
+class PendingCalls:
+    """The calls in flight and their deadlines. `run` must be running."""
 
     def __init__(self) -> None:
-        self._calls: dict[int, Waiting] = {}
+        self._calls: dict[int, PendingCall] = {}
         self._deadlines = Deadlines[int](self._late, self._calls.__contains__)
         self._one_shot = one_shots()
         self._last = 0
@@ -76,26 +77,26 @@ class WaitingRoom:
 
     @property
     def has_unread(self) -> bool:
-        """True if somebody wants to hear of the answer to a call that was cancelled."""
+        """True if a callback waits for the response to a cancelled call."""
         return bool(self._unread)
 
     def new_number(self) -> int:
-        """For one call."""
+        """Return the next sequence number."""
         self._last += 1
         return self._last
 
-    def enter(self, number: int, message: Struct, timeout_s: float, *, again: bool) -> Waiting:
-        """Wait from now on; `leave` must follow."""
-        waiting = self._calls[number] = Waiting(self._one_shot(), message, again=again)
+    def enter(self, number: int, message: Struct, timeout_s: float, *, again: bool) -> PendingCall:
+        """Add a call. `leave` must follow."""
+        waiting = self._calls[number] = PendingCall(self._one_shot(), message, again=again)
         self._deadlines.add(number, timeout_s)
         return waiting
 
     def leave(self, number: int) -> None:
-        """It waits no longer."""
+        """Remove a call."""
         self._calls.pop(number, None)
 
     def answer(self, answer: Answer | Done) -> None:
-        """An answer came; one that nobody waits for is late."""
+        """Complete a call with its response. A response that no call waits for is late."""
         waiting = self._calls.get(answer.number)
         if waiting is not None:
             waiting.end(answer)
@@ -103,7 +104,7 @@ class WaitingRoom:
             self._unread.pop(answer.number)(answer.payload)
 
     def cancelled(self, number: int, unread: Callable[[bytes], None]) -> None:
-        """Whoever waited was cancelled. If there is an answer, or if one still comes, `unread` gets its payload."""
+        """Note that the caller was cancelled. If there is a response, or one still comes, `unread` gets its payload."""
         answer = self._calls[number].answer
         if isinstance(answer, Answer) and not answer.code:
             unread(answer.payload)
@@ -112,15 +113,15 @@ class WaitingRoom:
             if len(self._unread) > UNREAD_MAX:
                 del self._unread[next(iter(self._unread))]
 
-    def refused(self, number: int) -> Waiting | None:
-        """A hub did not begin with a call: it waits for another one."""
+    def refused(self, number: int) -> PendingCall | None:
+        """Hold a call for another hub, because this one refused it before it began."""
         waiting = self._calls.get(number)
         if waiting is not None:
             waiting.link = None
         return waiting
 
-    def of(self, link: Link | None) -> list[Waiting]:
-        """The calls whose answer is to come by a connection; those that have none, for None."""
+    def of(self, link: Link | None) -> list[PendingCall]:
+        """Return the calls whose response is due on a connection; for None, those that have no connection."""
         return [waiting for waiting in self._calls.values() if waiting.link is link and not waiting.is_over]
 
     def _late(self, number: int) -> None:

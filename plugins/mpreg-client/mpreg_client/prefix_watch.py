@@ -1,8 +1,8 @@
-"""Watches of all keys that begin with a prefix.
+"""Watches of all keys with a prefix: list, then watch.
 
-First, the watch asks in parts how the keys are. Then it asks for the changes since the first part. If another node
-answers, or if the node does not remember all changes, the watch begins again. Then it shows only what is newer than
-what the program saw last. So it may miss changes in between, and never how a key is in the end.
+The watch first lists the keys page by page. Then it long-polls for the changes since the first page. If another node
+answers, or the node's history is compacted, the watch lists again, and yields only what is newer than what the program
+saw last. So it may miss intermediate changes, but never the final state of a key.
 """
 
 from bisect import bisect_left
@@ -14,7 +14,7 @@ from typing import Any, Generic, NamedTuple
 from msgspec.structs import replace
 
 from mpreg_client.typed import typed_entry
-from mpreg_client.watch import RECHECK_S, WAIT_S, lasting
+from mpreg_client.watch import RECHECK_S, WAIT_S, with_retries
 from mpreg_client.watch_progress import NO_RANK, ask, is_older, may_arrive, note_answer, note_version
 from mpreg_client.wire.services import Rank, WatchAnswer, WatchCall
 from mpreg_core.api.messages import T
@@ -25,7 +25,9 @@ REMOVALS_MAX = 10_000
 
 
 class Shown(NamedTuple):
-    """A key as the program saw it last, at the node with this `life`. `version` is empty if the key was removed."""
+    """The version of a key that the program saw last, and the process run (`life`) of the node that sent it. `version`
+    is empty if the key was removed.
+    """
 
     life: str
     revision: int
@@ -58,7 +60,7 @@ class PrefixWatch(Generic[T]):
 
     async def __anext__(self) -> StateChange[T]:
         while not self._ready:
-            self._take(await lasting(lambda: ask(self._look, self._next)))
+            self._take(await with_retries(lambda: ask(self._look, self._next)))
             self._next.wait = RECHECK_S if self._missing else WAIT_S
         change = self._ready.popleft()
         if change.entry is None:
@@ -111,7 +113,7 @@ class PrefixWatch(Generic[T]):
                 self._tell(change, (rank[0], rank[1] + 1, ""), answer)
 
     def _tell(self, change: StateChange, rank: Rank, answer: WatchAnswer) -> None:
-        """Show a change, unless the program saw it already, or a later one."""
+        """Yield a change, unless the program has seen it or a later one."""
         key, version = change.key, change.entry.version if change.entry is not None else ""
         shown = self._living.get(key) or self._removed.get(key, NEVER_SHOWN)
         if shown.life != answer.life:

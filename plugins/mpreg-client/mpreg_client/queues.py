@@ -1,4 +1,4 @@
-"""Queues, the same for clients and for programs that run a node: the hubs keep each job until a worker has done it."""
+"""The producer's and the worker's side of durable job queues, for clients and embedded nodes."""
 
 import logging
 from collections import deque
@@ -13,8 +13,8 @@ import anyio
 from msgspec.structs import replace
 
 from mpreg_client.arguments import check_choice, check_texts, explains_wrong_calls
-from mpreg_client.batcher import Together
-from mpreg_client.runtime.background import start_alone
+from mpreg_client.batcher import Batcher
+from mpreg_client.runtime.background import spawn_detached
 from mpreg_client.typed import typed_value
 from mpreg_client.wire import jobs as wire
 from mpreg_client.wire.jobs import (
@@ -44,16 +44,16 @@ from mpreg_core.limits import MESSAGE_BYTES_MAX
 logger = logging.getLogger("mpreg.queues")
 
 WAIT_S = 30.0
-"""How long a worker's question waits for a job, before the worker asks again."""
+"""Duration of a worker's long poll for a job."""
 
 ANSWER_S = 10.0
-"""How long a hub may take to answer."""
+"""Time for a hub's response."""
 
 LATE_S = 5.0
-"""How long after an error the pool may still decide that this worker has a job."""
+"""Time after an error in which the pool may still assign a job to this worker."""
 
 UNFIT_MS = 5000
-"""When a job is free again that is not of the type of the queue: another worker may know a newer type."""
+"""Redelivery delay of a job that is not of the queue's type: another worker may know a newer type."""
 
 TELL_S, TELL_BURST = 0.05, 32
 """After a burst of so many calls, a worker tells its hub only so often which jobs it has begun."""
@@ -66,8 +66,8 @@ FINISH_S, FINISH_LOOK_S = 1.0, 0.01
 TIME_S_MAX = DAY_MS / 1000
 
 
-class Desk:
-    """How the queues of one client or node speak with a hub. `request` is that of the client or node."""
+class QueueChannel:
+    """Sends the queue calls of one client or node to its hub, in batches. `request` is that of the client or node."""
 
     def __init__(self, request: Callable[..., Awaitable[Any]]) -> None:
         self._request = request
@@ -76,10 +76,10 @@ class Desk:
         self._begun: dict[tuple[str, Scope], list[Job[Any]]] = {}  # what the hub is yet to hear of
         self._told_until = 0.0
         self.loops: WeakSet[Jobs[Any]] = WeakSet()
-        self.together = Together(self._send)
+        self.together = Batcher(self._send)
 
     async def ask(self, call: Call) -> Answer:
-        """Ask the hub. Another hub may be asked the same, if `is_idempotent`."""
+        """Call the hub. If `is_idempotent`, the call may be retried at another hub."""
         wait_s = call.wait_ms / 1000 if isinstance(call, Take) else 0.0
         reply = await self._request(
             wire.service_of(call), wire.encode(call), timeout=wait_s + ANSWER_S, idempotent=wire.is_idempotent(call)
@@ -94,15 +94,17 @@ class Desk:
     def give_back(self, take: Take, ends: Sequence[End]) -> None:
         """Settle jobs for which no program waits. Returns at once."""
         if ends:
-            self._going_back += start_alone(partial(self._give_back, take, Settle(take.queue, take.scope, tuple(ends))))
+            self._going_back += spawn_detached(
+                partial(self._give_back, take, Settle(take.queue, take.scope, tuple(ends)))
+            )
 
     async def take(self, take: Take) -> Answer:
-        """Ask for jobs. If this is cancelled, they go back, wherever the answer is on its way."""
+        """Fetch jobs. If this is cancelled, they are returned to the queue, wherever the response is on its way."""
         named = replace(take, id=getrandbits(62))
         try:
             return await self.ask(named)
         except anyio.get_cancelled_exc_class():
-            self._going_back += start_alone(partial(self._give_back, take, Withdraw(take.scope, named.id)))
+            self._going_back += spawn_detached(partial(self._give_back, take, Withdraw(take.scope, named.id)))
             raise
 
     async def _give_back(self, take: Take, call: Settle | Withdraw) -> None:
@@ -115,15 +117,15 @@ class Desk:
             self._going_back -= 1
 
     async def begin(self, take: Take, job: "Job[Any]") -> None:
-        """Tell the hub that a job begins that was got ahead. Wait for its answer, because the job may kill the worker.
+        """Report that a prefetched job begins, and wait for the response, because the job may kill the worker.
 
-        A quick worker does not wait, and tells it a moment later, when most jobs are done. If that is lost, an attempt
-        is not charged.
+        A fast worker does not wait, and reports a moment later, when most jobs are done. If that report is lost, the
+        attempt is not counted.
         """
         queue, now = (take.queue, take.scope), anyio.current_time()
         if self._told_until >= now + TELL_BURST * TELL_S:
             if queue not in self._begun:
-                start_alone(partial(self._tell_later, queue))
+                spawn_detached(partial(self._tell_later, queue))
             self._begun.setdefault(queue, []).append(job)
             return
         began = max(now, self._told_until)
@@ -136,7 +138,7 @@ class Desk:
             finally:
                 is_told.set()
 
-        start_alone(tell)
+        spawn_detached(tell)
         with anyio.move_on_after(TELL_WAIT_S):
             await is_told.wait()
         self._told_until = max(self._told_until, began + (anyio.current_time() - now) / TELL_WAIT_SHARE)
@@ -151,19 +153,19 @@ class Desk:
             await self.ask(Settle(*queue, ends[first : first + ENDS_MAX]))
 
     async def close(self) -> None:
-        """The client closes, or the node stops: the jobs that its loops got ahead go back."""
+        """Return all prefetched jobs, because the client closes or the node stops."""
         for jobs in tuple(self.loops):
             jobs.close()
         await self.finish()
 
     async def finish(self, most_s: float = FINISH_S) -> None:
-        """Wait until the hub has what goes back, for so long at most."""
+        """Wait until the hub has the returned jobs, or the time is up."""
         with anyio.move_on_after(most_s):
             while self._going_back:
                 await anyio.sleep(FINISH_LOOK_S)
 
     def lose(self, take: Take) -> None:
-        """The pool may count jobs as with this worker that no program will see, until their time is over."""
+        """Note that jobs may be assigned to this worker that no program will see until their visibility timeout."""
         self._lost_until[take.queue, take.scope] = anyio.current_time() + take.within_ms / 1000 + LATE_S
 
     async def has_lost(self, take: Take) -> bool:
@@ -175,9 +177,9 @@ class Desk:
         return any(queue.name == take.queue and queue.working for queue in seen.queues)
 
     def unread(self, asked: bytes, answer: bytes) -> None:
-        """A program no longer waited when the answer to its `Take` came. Both are as they lie on the wire.
+        """Return the jobs of a `Take` whose response came after the caller was cancelled. Both arguments are encoded.
 
-        This is for older hubs, which know no `Withdraw`.
+        This is for older hubs, which have no `Withdraw`.
         """
         take, given = wire.calls.decode(asked[1:]), wire.answers.decode(answer[1:])
         if isinstance(take, Take) and isinstance(given, Given):
@@ -186,25 +188,32 @@ class Desk:
 
 @explains_wrong_calls
 class Queue(Generic[T]):
-    """Jobs for workers anywhere. `client.queue("mail")` gives it. Its jobs are of the type `kind`."""
+    """A durable job queue with at-least-once delivery. `Federation.queue` creates it. Its jobs are of the type `kind`.
 
-    def __init__(self, desk: Desk, name: str, scope: Scope, kind: Any = ANYTHING) -> None:
+    mail = client.queue("mail")
+    await mail.put({"to": "ada@example.org"})
+    async for job in mail.work():
+        await job.ack()
+    """
+
+    def __init__(self, channel: QueueChannel, name: str, scope: Scope, kind: Any = ANYTHING) -> None:
         check_texts(queue=name)
         check_choice("scope", scope, get_args(Scope))
         if not name:
             raise InvalidInputError("expected the name of a queue, got none", where="queue")
-        self._desk = desk
+        self._channel = channel
         self._name = name
         self._scope: Scope = scope
         self._kind = kind
 
     async def put(self, *payloads: T, key: str = "") -> None:
-        """Put one job or several. Returns when the pool keeps them: then no crash of a hub loses them.
+        """Enqueue one job or several, and return when a quorum of hubs has stored them.
 
-        Jobs with the same `key` are done one after the other, in the order in which they were put. Raises
-        `OverloadedError` if the queue is full, and `InvalidInputError` if it can never take so many at once, or if a
-        job is not of the type of the queue.
-        If a hub fails meanwhile, the client asks another one, and each job is kept once.
+        Jobs with the same `key` are delivered one at a time, in the order in which they were put. If a hub fails
+        meanwhile, the client retries at another one, and the jobs are deduplicated.
+
+        Raises `OverloadedError` if the queue is full. Raises `InvalidInputError` if the queue can never take so many
+        jobs at once, or if a job is not of the queue's type.
         """
         check_texts(key=key)
         jobs, size = [], 0
@@ -218,22 +227,22 @@ class Queue(Generic[T]):
             jobs.append(NewJob(getrandbits(62), encoded, key))
             size += len(encoded)
         if jobs:
-            await self._desk.together.add((Put, self._name, self._scope), jobs, size)
+            await self._channel.together.add((Put, self._name, self._scope), jobs, size)
 
     def work(self, *, within: float = 30.0, attempts: int = 5, ahead: int = 1, until_empty: bool = False) -> "Jobs[T]":
-        """The jobs for this worker, one after the other, for ever. Several tasks may loop over them.
+        """Iterate over jobs as a worker, without end. Several tasks may share the iterator.
 
-        With `until_empty`, the loop ends when no job is free. It waits for no job that another worker has, or whose
-        delay is not over. But if a hub fails during the loop, jobs may be lost on their way to this worker. Then the
-        loop waits until the queue has them again.
+        `within` is the visibility timeout: a job that is not acknowledged in so many seconds is redelivered. After
+        `attempts` deliveries, it goes to the dead-letter queue `<name>.dead`. A job that is not of the queue's type is
+        skipped and logged, which counts as an attempt.
 
-        After `async with queue.work(ahead=10) as jobs:`, the queue has all jobs again that were got ahead.
+        `ahead` is the prefetch count. The visibility timeout of prefetched jobs begins when they are fetched. If the
+        worker dies, those that the loop had not reached are not charged an attempt. After `async with
+        queue.work(ahead=10) as jobs:`, all prefetched jobs are back in the queue.
 
-        A job that is not acknowledged `within` so many seconds goes to another worker. After so many `attempts`, it
-        goes to the queue `<name>.dead`. The worker gets up to `ahead` jobs at once, and their time begins then.
-        If it dies, the jobs that the loop had not reached are not charged an attempt.
-
-        If a job is not of the type of the queue, the loop leaves it out and logs why. That counts as an attempt.
+        With `until_empty`, the loop ends when no job is visible. It waits for no job that another worker has, or that
+        is delayed. But if a hub fails during the loop, jobs may be lost on their way to this worker; then the loop
+        waits until they are visible again.
         """
         if not (isinstance(within, int | float) and 0 < within <= TIME_S_MAX):
             raise InvalidInputError(f"expected a time over 0 and up to {TIME_S_MAX:g} s, got {within!r:.80}")
@@ -242,71 +251,71 @@ class Queue(Generic[T]):
                 raise InvalidInputError(f"expected 1 to {most}, got {number!r:.80}", where=name)
         wait_ms = 0 if until_empty else round(WAIT_S * 1000)
         take = Take(self._name, self._scope, ahead, round(within * 1000), attempts, wait_ms, tells_begun=True)
-        return Jobs(self._desk, take, self._kind)
+        return Jobs(self._channel, take, self._kind)
 
 
 @explains_wrong_calls
 class Job(Generic[T]):
-    """A job that a worker has. `attempt` counts from 1, and says how often a worker's loop got the job."""
+    """A delivered job. `attempt` is its delivery count, from 1."""
 
-    def __init__(self, desk: Desk, take: Take, given: GivenJob, ends_at: float, payload: T) -> None:
+    def __init__(self, channel: QueueChannel, take: Take, given: GivenJob, ends_at: float, payload: T) -> None:
         self.payload = payload
         self.attempt = given.attempt - given.spared
         self.key = given.key
         self.given = given
-        self._desk = desk
+        self._channel = channel
         self._take = take
         self._ends_at = ends_at
         self._has_spoken = False  # the hub hears of this job anyway
 
     def _begun_end(self) -> End | None:
-        """What tells the hub that this job was begun. None if it needs not hear that."""
+        """Return the report that this job has begun, or None if the hub needs none."""
         if self._has_spoken:
             return None
         return End(self.given.id, self.given.attempt, min(DAY_MS, ceil(self.left_s * 1000)), is_begun=True)
 
     @property
     def left_s(self) -> float:
-        """For how many more seconds no other worker gets the job."""
+        """Seconds until the visibility timeout ends, and another worker may get the job."""
         return max(0.0, self._ends_at - anyio.current_time())
 
     async def ack(self) -> None:
-        """The job is done. Returns when the pool has written that down: then the job never comes again.
+        """Acknowledge the job, and return when the pool has committed that. Then the job is never redelivered.
 
-        Raises `ConflictError` if the time for the job was over and it is a dead letter now, or if it has a key and
+        Raises `ConflictError` if the visibility timeout ended and the job is a dead letter now, or if it has a key and
         another worker has it.
         """
         await self._settle(FOREVER)
 
     async def nak(self, delay: float = 0.0) -> None:
-        """Give the job back: a worker gets it again, after `delay` seconds at the soonest."""
+        """Reject the job: it is redelivered, after `delay` seconds at the earliest."""
         if not (isinstance(delay, int | float) and 0 <= delay <= TIME_S_MAX):
             raise InvalidInputError(f"expected a delay of 0 to {TIME_S_MAX:g} s, got {delay!r:.80}", where="delay")
         await self._settle(round(delay * 1000))
         self._ends_at = 0.0
 
     async def extend(self) -> None:
-        """Begin the time anew that this worker has for the job. Raises `ConflictError` if another one has the job."""
+        """Restart the visibility timeout. Raises `ConflictError` if another worker has the job."""
         asked_at, take = anyio.current_time(), self._take
         end = End(self.given.id, self.given.attempt, take.within_ms, must=True)
-        await self._desk.ask(Settle(take.queue, take.scope, (end,)))
+        await self._channel.ask(Settle(take.queue, take.scope, (end,)))
         self._ends_at = asked_at + take.within_ms / 1000
 
     async def _settle(self, free_ms: int) -> None:
-        """Tell the pool, also if the caller is cancelled meanwhile."""
+        """Send an ack, nak or extension, also if the caller is cancelled meanwhile."""
         try:
             await self._tell(free_ms)
         except anyio.get_cancelled_exc_class():
-            self._desk.give_back(self._take, [End(self.given.id, self.given.attempt, free_ms, may_fail=True)])
+            self._channel.give_back(self._take, [End(self.given.id, self.given.attempt, free_ms, may_fail=True)])
             raise
 
     async def _tell(self, free_ms: int) -> None:
-        """Tell the pool. If it cannot decide now, try again until the time for the job is over."""
+        """Send it to the pool. While the pool has no quorum, retry until the visibility timeout ends."""
         end, take = End(self.given.id, self.given.attempt, free_ms, may_fail=True), self._take
         self._has_spoken = True
         while True:
             try:
-                kept = await self._desk.together.add((Settle, take.queue, take.scope), (end,))
+                kept = await self._channel.together.add((Settle, take.queue, take.scope), (end,))
                 if self.given.id in kept.dead:
                     raise ConflictError(f"the time for the job was over: it is in the queue {take.queue}.dead now")
                 if end in kept.taken:
@@ -319,22 +328,23 @@ class Job(Generic[T]):
 
 
 class Jobs(Generic[T]):
-    """An iterator over jobs. If a hub fails, the next one goes on. After the loop, jobs that were got ahead go back.
+    """An iterator over jobs that fails over between hubs.
 
-    They go back when nobody has the iterator any more. After an `async with`, they are back.
+    Prefetched jobs are returned when the iterator is no longer referenced. After an `async with`, they are back in the
+    queue.
     """
 
-    def __init__(self, desk: Desk, take: Take, kind: Any) -> None:
-        self._desk = desk
+    def __init__(self, channel: QueueChannel, take: Take, kind: Any) -> None:
+        self._channel = channel
         self._take = take
         self._lock = anyio.Lock(fast_acquire=True)
         self._ready: deque[Job[T]] = deque()
         self._kind = kind
-        desk.loops.add(self)
+        channel.loops.add(self)
 
     def close(self) -> None:
-        """Give the jobs back that were got ahead. Returns at once."""
-        self._desk.give_back(self._take, [job.given.unseen for job in self._ready])
+        """Return the prefetched jobs to the queue, without waiting."""
+        self._channel.give_back(self._take, [job.given.unseen for job in self._ready])
         self._ready.clear()
 
     __del__ = close
@@ -344,7 +354,7 @@ class Jobs(Generic[T]):
 
     async def __aexit__(self, *error: object) -> None:
         self.close()
-        await self._desk.finish(ANSWER_S)
+        await self._channel.finish(ANSWER_S)
 
     def __aiter__(self) -> "Jobs[T]":
         return self
@@ -355,38 +365,39 @@ class Jobs(Generic[T]):
             while not self._ready or self._ready[0].left_s <= least_s:
                 if self._ready:  # they have little time left, and no program saw them
                     self.close()
-                    await self._desk.finish(ANSWER_S)
+                    await self._channel.finish(ANSWER_S)
                 await self._fetch()
                 least_s = 0.0
             job = self._ready.popleft()
         if job.given.is_ahead:
             try:
-                await self._desk.begin(self._take, job)
+                await self._channel.begin(self._take, job)
             except BaseException:
-                self._desk.give_back(self._take, [job.given.unseen])
+                self._channel.give_back(self._take, [job.given.unseen])
                 raise
         return job
 
     async def _fetch(self) -> None:
-        """Ask for more. Raises `StopAsyncIteration` if there are none and the worker does not want to wait.
+        """Fetch more jobs. Raises `StopAsyncIteration` if there are none and the worker does not wait.
 
-        The time of a job begins when the hub asked the pool for it, which was after this one asked."""
-        take, desk = self._take, self._desk
+        A job's visibility timeout begins when the hub proposed its delivery, which was after this call began.
+        """
+        take, channel = self._take, self._channel
         if not take.wait_ms:
-            await desk.finish(ANSWER_S)  # the loop before may have given jobs back
+            await channel.finish(ANSWER_S)  # the loop before may have given jobs back
         asked_at = anyio.current_time()
         try:
-            given = await desk.take(take)
+            given = await channel.take(take)
             assert isinstance(given, Given)
             if not given.jobs and not take.wait_ms:
-                if not await desk.has_lost(take):
+                if not await channel.has_lost(take):
                     raise StopAsyncIteration
                 await anyio.sleep(uniform(0, RETRY_S))
         except MpregError as error:
             if not error.retryable:
                 raise
             if not error.definite:
-                desk.lose(take)
+                channel.lose(take)
             await anyio.sleep(uniform(0, RETRY_S))
             return
         ends_at = asked_at + (given.waited_ms + take.within_ms) / 1000
@@ -397,9 +408,9 @@ class Jobs(Generic[T]):
             except (HandlerError, InvalidInputError) as error:
                 if isinstance(error.__context__, TypeError):  # the type is wrong, and not the job
                     self._ready.clear()
-                    desk.give_back(take, [each.unseen for each in given.jobs])
+                    channel.give_back(take, [each.unseen for each in given.jobs])
                     raise
                 logger.warning("left out a job, in attempt %d: %s", job.attempt, error, extra={"event": "JobLeftOut"})
-                desk.give_back(take, [End(job.id, job.attempt, UNFIT_MS)])
+                channel.give_back(take, [End(job.id, job.attempt, UNFIT_MS)])
             else:
-                self._ready.append(Job(desk, take, job, ends_at, fitting))
+                self._ready.append(Job(channel, take, job, ends_at, fitting))

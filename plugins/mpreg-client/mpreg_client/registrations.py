@@ -17,7 +17,7 @@ logger = logging.getLogger("mpreg.client")
 
 LOOK_S = 2.0
 LOOKS = 5
-"""So often a client looks after each change of its hub: the others need some seconds to find out that a hub is dead."""
+"""Checks after each change of hub: other hubs need some seconds to detect that a hub is dead."""
 
 CANDIDATES_MAX = 100
 
@@ -30,8 +30,8 @@ class Registry(Protocol):
     async def register(self, cluster: Cluster) -> object: ...
 
 
-class Registered:
-    """`clusters` are those that the program registered and did not deregister, by id. `under_way` are ids, too."""
+class ClientRegistrations:
+    """The clusters that the program has registered, by id, and the ids of those whose registration is in flight."""
 
     def __init__(self) -> None:
         self.clusters: dict[str, Cluster] = {}
@@ -39,7 +39,7 @@ class Registered:
         self._looks_left: dict[str, int] = {}
 
     async def run(self, hub: Registry, link_now: Callable[[], object | None]) -> None:
-        """Until cancelled. `link_now` gives the connection to the hub, if there is one."""
+        """Register lost clusters again, until cancelled. `link_now` returns the connection to the hub, if there is one."""
         before = link_now()
         while True:
             await anyio.sleep(LOOK_S)

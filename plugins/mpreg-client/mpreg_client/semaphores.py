@@ -1,6 +1,6 @@
-"""Semaphores: as many locks as there are places. Programs that wait stand in one line, as in Kazoo's `Semaphore`.
+"""Distributed semaphores: one lock for each permit, and one wait queue, as in Kazoo's `Semaphore`.
 
-The line is a lock, too. Its holder is next: it takes a free place, or waits for one, and then gives the line back.
+The wait queue is a lock, too. Its holder is next: it takes a free permit or waits for one, and then releases the queue.
 """
 
 from collections.abc import AsyncIterator, Callable
@@ -18,17 +18,17 @@ SEMAPHORES = "mpreg.semaphores/"
 """Prefix of the keys of semaphores. The name follows, then the number of a permit, or `LINE`."""
 
 LINE = "line"
-"""It comes after all numbers. So whoever is told the keys in their order knows all places when it hears of the line."""
+"""Key of the wait queue. It sorts after all numbers, so a watch has listed all permits when it yields this key."""
 
 TAKE_S = 0.5
-"""How long the next program waits for a place that looks free, before it looks for another one."""
+"""Time for which the next program waits for a permit that looks free, before it tries another one."""
 
 
 @asynccontextmanager
 async def place(
     keys: KeyValueBase, name: str, most: int, scope: Scope, make: Callable[[str], Lease], timeout_s: float | None
 ) -> AsyncIterator[Lease]:
-    """Hold one of `most` places while the context is open. `make` gives the lease of a key."""
+    """Hold one of `most` permits while the context is open. `make` creates the lease of a key."""
     prefix = f"{SEMAPHORES}{name}/"
     end = anyio.current_time() + (inf if timeout_s is None else timeout_s)
     tried: list[Lease] = []
@@ -55,7 +55,7 @@ async def place(
 async def _take(
     keys: KeyValueBase, prefix: str, most: int, scope: Scope, make: Callable[[str], Lease], tried: list[Lease]
 ) -> None:
-    """Take the first place that is free. It is the last one in `tried` then."""
+    """Acquire the first free permit. It is then the last one in `tried`."""
     places = [f"{prefix}{number}" for number in range(most)]
     free, is_complete = set(places), False
     async for change in keys.watch_prefix(prefix, scope=scope):

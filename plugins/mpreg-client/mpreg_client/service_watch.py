@@ -10,7 +10,7 @@ from mpreg_core.api.catalog import NO_TRAFFIC, Service
 from mpreg_core.errors import MpregError, NotFoundError
 
 POLL_S = 0.5
-"""How often a watch looks. Hubs cache the details, so many watches cost little more than one."""
+"""Polling interval. Hubs cache the details, so many watches cost little more than one."""
 
 PAUSE_TIMES = 4
 """The pause is longer if the catalog is large: so many times as long as it took to read, and at most `POLL_S_MAX`."""
@@ -50,6 +50,6 @@ class ServiceWatch:
 
 
 def _essence(service: Service) -> object:
-    """A service without what changes all the time."""
+    """Return a service without its traffic, load and round-trip times, which change all the time."""
     steady = (structs.replace(it, traffic=NO_TRAFFIC, load=0.0, rtt_ms=None) for it in service.instances)
     return service.name, service.status, service.total, sorted(steady, key=lambda it: (it.id, it.node, it.breaker))

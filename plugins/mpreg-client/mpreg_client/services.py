@@ -1,7 +1,7 @@
-"""Services that a client serves: handlers run side by side, bounded, and their outcome goes back to the hub."""
+"""The services that a client serves: handlers run concurrently, up to a limit, and their results go back to the hub."""
 
 from mpreg_client.link import Link
-from mpreg_client.runtime.calls import Calls, Ran
+from mpreg_client.runtime.calls import HandlerPool, Ran
 from mpreg_client.runtime.handler_call import Served
 from mpreg_client.wire.frames import Call, Handled
 from mpreg_client.wire.outcomes import FULL, NOT_SERVED
@@ -10,32 +10,32 @@ from mpreg_core.limits import CLIENT_CALLS_MAX
 from mpreg_core.names import PARTS
 
 
-class Serving:
-    """The handlers by service. They run in the `Calls` of the connection that a call came by."""
+class ServiceTable:
+    """The handlers by service. Each runs in the `HandlerPool` of the connection on which its call came."""
 
     def __init__(self) -> None:
         self._served: dict[str, Served] = {}
 
     @property
     def services(self) -> tuple[str, ...]:
-        """What is served."""
+        """The names of all services."""
         return tuple(self._served)
 
     @property
     def for_new_work(self) -> tuple[str, ...]:
-        """What is served without the parts of open bodies, which must still come while running work ends."""
+        """The names without those that take the parts of open bodies, which must stay reachable during a drain."""
         return tuple(service for service in self._served if not service.startswith(PARTS))
 
     def add(self, service: str, handler: Handler) -> None:
-        """Serve; a later handler of the same name takes over."""
+        """Add a service. It replaces an earlier handler of the same name."""
         self._served[service] = Served(handler)
 
     def remove(self, service: str) -> None:
-        """No longer."""
+        """Remove a service."""
         self._served.pop(service, None)
 
-    def take(self, call: Call, calls: Calls, link: Link) -> None:
-        """Somebody asks by `link`, and the outcome goes back there, as soon as there is room."""
+    def take(self, call: Call, calls: HandlerPool, link: Link) -> None:
+        """Run a call that came on `link`, and send its result there as soon as the send buffer has room."""
 
         def ended(id: str, code: str, payload: bytes, message: str, delivered: bool) -> None:
             link.put(Handled(id, code, payload, message, delivered))

@@ -1,4 +1,4 @@
-"""When a program that serves should end."""
+"""Graceful shutdown of a program that serves: waits for SIGINT or SIGTERM."""
 
 import signal
 

@@ -14,11 +14,11 @@ from mpreg_core.limits import CLIENT_SEEN_MAX
 TOPICS_REMEMBERED_MAX = 1_024
 
 
-class Reading:
-    """What a member of a queue iterates over: done with a message when it asks for the next, or leaves in peace.
+class GroupReader:
+    """The iterator of a queue group's member. It acknowledges a message at the next iteration, or at a clean exit.
 
-    Several tasks may loop over it. Each other task than the one that subscribed then has a reading of its own, so none
-    is done with what another one got. What such a task got last is for others if the task ends: it may have failed.
+    Each task other than the subscribing one gets a reader of its own, so no task acknowledges another's message. If
+    such a task ends, its last message is redelivered, because the task may have failed.
     """
 
     def __init__(self, feed: Feed[Message], finish: Callable[[Message], None]) -> None:
@@ -29,7 +29,7 @@ class Reading:
         self._asks = False
 
     def __aiter__(self) -> AsyncIterator[Message]:
-        return self if anyio.get_current_task() == self._task else Reading(self._feed, self._finish)
+        return self if anyio.get_current_task() == self._task else GroupReader(self._feed, self._finish)
 
     async def __anext__(self) -> Message:
         if self._asks:
@@ -43,14 +43,14 @@ class Reading:
         return message
 
     def done(self) -> None:
-        """With the last message."""
+        """Acknowledge the last message."""
         last, self._last = self._last, None
         if last is not None:
             self._finish(last)
 
 
 class Subscriptions:
-    """Feeds by pattern and queue group; which of them a topic goes to is remembered. The empty group is no group."""
+    """Feeds by pattern and queue group, with a cache of the matches by topic. The empty group means no group."""
 
     def __init__(self) -> None:
         self._feeds: TopicTrie[dict[str, list[Feed[Message]]]] = TopicTrie()
@@ -63,11 +63,11 @@ class Subscriptions:
 
     @property
     def wanted(self) -> tuple[tuple[str, str], ...]:
-        """What the hub is to send: patterns and groups."""
+        """The patterns and groups to subscribe to at the hub."""
         return tuple((pattern, queue) for pattern, queues in self._feeds.items() for queue in queues)
 
     def add(self, pattern: str, queue: str = "") -> Feed[Message]:
-        """One more."""
+        """Add a subscription, and return its feed."""
         feed: Feed[Message] = Feed(f"messages on {pattern}", self.drops)
         queues = self._feeds.get(pattern) or self._feeds.put(pattern, {})
         queues.setdefault(queue, []).append(feed)
@@ -75,7 +75,7 @@ class Subscriptions:
         return feed
 
     def remove(self, pattern: str, queue: str, feed: Feed[Message]) -> bool:
-        """One less; True if it was the last one of its pattern and group."""
+        """Remove a subscription. Return True if it was the last one of its pattern and group."""
         queues = self._feeds.get(pattern, {})
         feeds = queues[queue]
         feeds.remove(feed)
@@ -88,9 +88,9 @@ class Subscriptions:
         return not feeds
 
     def take(self, delivery: Delivery, queues: tuple[str, ...] = (), *, plain: bool = True) -> None:
-        """A message came: to all feeds outside of groups, and in each group it is for to the one whose turn it is.
+        """Deliver a message to all plain feeds, and round-robin to one feed of each of its queue groups.
 
-        While the client moves, two hubs may send the same message. The feeds outside of groups get it once.
+        During a failover, two hubs may send the same message. Plain feeds get it once.
         """
         feeds = list(self._wanting(delivery.topic, "")) if plain and self._is_new(delivery.id) else []
         for queue in queues:

@@ -37,7 +37,7 @@ if TYPE_CHECKING:
 
 
 class _Blocking:
-    """What has methods that wait for the thread of a client."""
+    """Base of the classes whose methods block on the client's thread."""
 
     def __init_subclass__(cls) -> None:
         super().__init_subclass__()
@@ -52,7 +52,7 @@ class _Blocking:
 def _blocking(
     method: Callable[Concatenate[Any, P], Awaitable[R]], of: Callable[[AsyncClient], object] = lambda client: client
 ) -> Callable[Concatenate[Any, P], R]:
-    """An async method for callers that wait. `of` gives the object that has it."""
+    """Make a blocking method of an async one. `of` returns the object that has the async method."""
 
     def call(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> R:
         thread: ClientThread = self._thread
@@ -65,7 +65,7 @@ def _blocking(
 def _as(
     method: Callable[Concatenate[Any, P], None],
 ) -> Callable[[Callable[..., None]], Callable[Concatenate[Any, P], None]]:
-    """Has people and type checkers see the arguments of another method."""
+    """Copy the signature of another method, for `help` and type checkers."""
     return wraps(method)
 
 
@@ -135,17 +135,17 @@ class Client(_Blocking):
     def subscribe(
         self, pattern: str, *, queue: str = "", timeout: float = 5.0
     ) -> AbstractContextManager[Iterator[Message]]:
-        """The messages whose topic matches, while the context is open. See `mpreg_client.Client`."""
+        """Subscribe to a topic pattern while the context is open. See `mpreg_client.Client.subscribe`."""
         return self._open(lambda client: client.subscribe(pattern, queue=queue, timeout=timeout))
 
     def watch_services(
         self, name: str = "", *, tags: Sequence[str] = (), region: str = "", status: InstanceStatus | None = None
     ) -> AbstractContextManager[Iterator[Sequence[Service]]]:
-        """What `services` gives: first as it is, then after each change. See `mpreg_client.Client`."""
+        """Yield the result of `services`, then again after each change. See `mpreg_client.Federation.watch_services`."""
         return self._open(lambda client: client.watch_services(name, tags=tags, region=region, status=status))
 
     def events(self) -> AbstractContextManager[Iterator[Happening]]:
-        """What happens at the hub from now on. See `mpreg_client.Client`."""
+        """Iterate over the hub's events from now on. See `mpreg_client.Client.events`."""
         return self._open(lambda client: client.events())
 
     @contextmanager
@@ -158,24 +158,27 @@ class Client(_Blocking):
     def lock(
         self, name: str, *, ttl: float = 15.0, scope: Scope = "federation", timeout: float | None = None
     ) -> "AbstractContextManager[Lease]":
-        """Hold a lock while the context is open. See `mpreg_client.Client`. Nobody cancels a thread: see `left_s`."""
+        """Hold a distributed lock while the context is open. See `mpreg_client.Federation.lock`.
+
+        A thread cannot be cancelled if the lease is lost: check `Lease.left_s`.
+        """
         return self._lease(LOCKS, name, scope, lambda it: it.lock(name, ttl=ttl, scope=scope, timeout=timeout))
 
     def lead(
         self, name: str, *, ttl: float = 5.0, scope: Scope = "federation", timeout: float | None = None
     ) -> "AbstractContextManager[Lease]":
-        """Lead while the context is open. The same as `lock` under other names."""
+        """Run a leader election: the body runs in one program at a time. See `mpreg_client.Federation.lead`."""
         return self._lease(LEADERS, name, scope, lambda it: it.lead(name, ttl=ttl, scope=scope, timeout=timeout))
 
     def semaphore(
         self, name: str, places: int, *, ttl: float = 15.0, scope: Scope = "federation", timeout: float | None = None
     ) -> "AbstractContextManager[Lease]":
-        """Hold one of some places while the context is open. See `mpreg_client.Client`."""
+        """Hold one of `places` permits while the context is open. See `mpreg_client.Federation.semaphore`."""
         how: dict[str, Any] = {"ttl": ttl, "scope": scope, "timeout": timeout}
         return self._lease(SEMAPHORES, name, scope, lambda it: it.semaphore(name, places, **how), places)
 
     def barrier(self, name: str, parties: int, *, scope: Scope = "federation") -> "Barrier":
-        """Where programs wait for each other. See `mpreg_client.Client`."""
+        """Return a barrier for `parties` programs. See `mpreg_client.Federation.barrier`."""
         return Barrier(self._thread, name, parties, scope)
 
     @contextmanager
@@ -193,11 +196,11 @@ class Client(_Blocking):
                 raise LeaseLostError("the client was closed, and gave it back: close the client after the block")
 
     def counter(self, name: str, *, scope: Scope = DEFAULT_SCOPE) -> "Counter":
-        """A number that many programs add to at the same time."""
+        """Return a replicated counter that many programs can add to concurrently."""
         return Counter(self._thread, name, scope)
 
     def queue(self, name: str, kind: TypeForm[T] = ANYTHING, *, scope: Scope = "federation") -> "Queue[T]":
-        """Jobs that the hubs of a scope keep until a worker has done them. See `mpreg_client.Client`."""
+        """Return a durable job queue. See `mpreg_client.Federation.queue`."""
         return Queue(self._thread, name, scope, kind)
 
     @property
@@ -207,7 +210,7 @@ class Client(_Blocking):
 
 
 class Lease(_Blocking):
-    """What the holder of a lock has. `token` is larger than that of every earlier holder of the same lock."""
+    """A held lock. `token` is its fencing token: larger than that of every earlier holder of the same lock."""
 
     def __init__(self, thread: ClientThread, lease: AsyncLease) -> None:
         super().__init__(thread)
@@ -216,12 +219,12 @@ class Lease(_Blocking):
 
     @property
     def left_s(self) -> float:
-        """For how many more seconds the lock is certainly held, even if nobody renews it. 0 if it is lost."""
+        """Seconds for which the lock is certainly held, even without a renewal. 0 if it is lost."""
         return self._lease.left_s  # it asks the clock of an asyncio loop, which any thread may do
 
 
 class Barrier(_Blocking):
-    """Where programs wait for each other."""
+    """A reusable barrier for a fixed number of programs."""
 
     def __init__(self, thread: ClientThread, name: str, parties: int, scope: Scope) -> None:
         super().__init__(thread)
@@ -237,7 +240,7 @@ class Barrier(_Blocking):
 
 
 class Counter(_Blocking):
-    """A number that many programs add to."""
+    """A PN-counter (CRDT) that many programs add to."""
 
     def __init__(self, thread: ClientThread, name: str, scope: Scope) -> None:
         super().__init__(thread)
@@ -245,16 +248,16 @@ class Counter(_Blocking):
         self._scope: Scope = scope
 
     def add(self, amount: int = 1) -> int:
-        """Add a whole number, which may be below 0. Gives the sum as the hub knows it."""
+        """Add an integer, which may be negative, and return the sum as the hub knows it."""
         return self._thread.run(lambda client: client.counter(self._name, scope=self._scope).add(amount))
 
     def get(self) -> int:
-        """The sum as the hub knows it."""
+        """Return the sum as the hub knows it."""
         return self._thread.run(lambda client: client.counter(self._name, scope=self._scope).get())
 
 
 class Queue(_Blocking, Generic[T]):
-    """Jobs for workers anywhere."""
+    """A durable job queue with at-least-once delivery."""
 
     def __init__(self, thread: ClientThread, name: str, scope: Scope, kind: TypeForm[T]) -> None:
         super().__init__(thread)
@@ -263,11 +266,11 @@ class Queue(_Blocking, Generic[T]):
         self._kind = kind
 
     def put(self, *payloads: T, key: str = "") -> None:
-        """Put one job or several. Returns when the pool keeps them. See `mpreg_client.queues.Queue`."""
+        """Enqueue one job or several, and return when a quorum has stored them. See `mpreg_client.Queue.put`."""
         self._thread.run(lambda client: client.queue(self._name, self._kind, scope=self._scope).put(*payloads, key=key))
 
     def work(self, *, within: float = 30.0, attempts: int = 5, ahead: int = 1, until_empty: bool = False) -> "Jobs[T]":
-        """The jobs for this worker, one after the other, for ever. See `mpreg_client.queues.Queue`."""
+        """Iterate over jobs as a worker. See `mpreg_client.Queue.work`."""
 
         async def work(client: AsyncClient) -> AsyncJobs[T]:
             queue = client.queue(self._name, self._kind, scope=self._scope)
@@ -277,7 +280,7 @@ class Queue(_Blocking, Generic[T]):
 
 
 class Job(_Blocking, Generic[T]):
-    """A job that a worker has. `attempt` counts from 1, and says how often a worker's loop got the job."""
+    """A delivered job. `attempt` is its delivery count, from 1."""
 
     def __init__(self, thread: ClientThread, job: AsyncJob[T]) -> None:
         super().__init__(thread)
@@ -288,7 +291,7 @@ class Job(_Blocking, Generic[T]):
 
     @property
     def left_s(self) -> float:
-        """For how many more seconds no other worker gets the job."""
+        """Seconds until the visibility timeout ends, and another worker may get the job."""
 
         async def left_s(_: AsyncClient) -> float:
             return self._job.left_s
@@ -296,20 +299,20 @@ class Job(_Blocking, Generic[T]):
         return self._thread.run(left_s)
 
     def ack(self) -> None:
-        """The job is done. Returns when the pool has written that down."""
+        """Acknowledge the job, and return when the pool has committed that."""
         self._run(lambda _: self._job.ack())
 
     def nak(self, delay: float = 0.0) -> None:
-        """Give the job back: a worker gets it again, after `delay` seconds at the soonest."""
+        """Reject the job: it is redelivered, after `delay` seconds at the earliest."""
         self._run(lambda _: self._job.nak(delay))
 
     def extend(self) -> None:
-        """Begin the time anew that this worker has for the job. Raises `ConflictError` if another one has the job."""
+        """Restart the visibility timeout. Raises `ConflictError` if another worker has the job."""
         self._run(lambda _: self._job.extend())
 
 
 class Each(_Blocking, Generic[V]):
-    """An async iterator for loops that wait."""
+    """A blocking iterator over an async one."""
 
     def __init__(self, thread: ClientThread, items: AsyncIterator[V]) -> None:
         super().__init__(thread)
@@ -327,7 +330,7 @@ class Each(_Blocking, Generic[V]):
 
 
 class Jobs(Each[Any], Generic[T]):
-    """Jobs for workers. Threads may share them. After a `with`, the queue has those again that were got ahead."""
+    """An iterator over jobs, which threads may share. After a `with`, all prefetched jobs are back in the queue."""
 
     _items: AsyncJobs[T]
 

@@ -1,4 +1,4 @@
-"""TLS 1.3, and whom each end trusts."""
+"""TLS 1.3 contexts for clients and nodes."""
 
 import ssl
 
@@ -6,10 +6,10 @@ from mpreg_core.errors import ConfigError
 
 
 def tls_context(ca_file: str, cert_file: str = "", key_file: str = "", crl_file: str = "") -> ssl.SSLContext:
-    """What a client needs if hubs encrypt: the authority of their certificates, and perhaps a certificate of its own.
+    """Return the `SSLContext` for hubs that use TLS: it trusts the CA in `ca_file`, and may have a client certificate.
 
-    With its own certificate, the client needs no token. With the authority's list of revoked certificates, `crl_file`,
-    it refuses a hub whose key was stolen. Raises `ConfigError` if a file cannot be used.
+    With a client certificate (mutual TLS), the client needs no token. With the CA's revocation list, `crl_file`, it
+    refuses a hub whose certificate is revoked. Raises `ConfigError` if a file cannot be used.
     """
     context = context_of(ssl.PROTOCOL_TLS_CLIENT, cert_file, key_file or cert_file, ca_file)
     if crl_file:

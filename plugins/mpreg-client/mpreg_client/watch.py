@@ -1,9 +1,8 @@
-"""Watches: the value of a key now, then newer values, whatever fails on the way. And the events of a hub.
+"""Watches of one key, and of a hub's events, by long polling. Both survive a failover.
 
-Each step is one question to a node: the next change after a revision, please, as soon as there is one. So nothing of a
-watch is left at a node if the program stops to look. If another node answers, its revisions are others. Then the watch
-asks how the key is now: it may miss changes in between, and never the last one. It shows no value that is older than
-one it has shown (`progress.py`).
+Each step asks a node for the next change after a revision. So a watch leaves no state at a node. Revisions are local to
+a node: after a failover, the watch reads the key's current value. It may miss intermediate changes, but never the last
+one, and it never yields a value older than one that it has yielded (`watch_progress.py`).
 """
 
 from collections import deque
@@ -24,7 +23,7 @@ from mpreg_core.errors import MpregError
 A = TypeVar("A")
 
 WAIT_S = 25.0
-"""How long one question may wait for a change."""
+"""Duration of one long poll."""
 
 RECHECK_S = 5.0
 """How often a watch asks anew for keys that it saw elsewhere, and that are absent at its node. If the removal of such a
@@ -33,8 +32,8 @@ key arrives there, nothing changes visibly."""
 RETRY_MIN_S, RETRY_MAX_S = 0.02, 2.0
 
 
-async def lasting(ask: Callable[[], Awaitable[A]]) -> A:
-    """Ask until there is an answer. Raises only errors that stay."""
+async def with_retries(ask: Callable[[], Awaitable[A]]) -> A:
+    """Retry a call with exponential backoff and jitter. Raises only errors that are not retryable."""
     wait_s = RETRY_MIN_S
     while True:
         try:
@@ -76,7 +75,7 @@ class Watch(Generic[T]):
 
     async def __anext__(self) -> T:
         while True:
-            answer = await lasting(lambda: ask(self._look, self._next))
+            answer = await with_retries(lambda: ask(self._look, self._next))
             self._next.life, self._next.revision = answer.life, answer.revision
             is_new = self._is_new(answer)
             self._next.wait = RECHECK_S if self._is_missing else WAIT_S
@@ -94,7 +93,7 @@ class Watch(Generic[T]):
                 return default
 
     def _is_new(self, answer: WatchAnswer) -> bool:
-        """If an answer has something to show. Notes how far the watch has come."""
+        """Return True if a response has a value to yield, and note the watch's progress."""
         note_answer(self._next, answer)
         if answer.is_unrelated:
             self._rank = NO_RANK
@@ -116,7 +115,7 @@ class Watch(Generic[T]):
         return not (self._has_begun and is_repeat)
 
     def _differs(self, entry: StateEntry | None) -> bool:
-        """If an entry is another one than the last that the program saw."""
+        """True if an entry differs from the last one that the program saw."""
         if entry is None or self.entry is None:
             return entry is not self.entry
         return entry.version != self.entry.version
@@ -139,7 +138,7 @@ class Events:
 
     async def __anext__(self) -> Happening:
         while not self._told:
-            answer = await lasting(lambda: self._ask(self._next))
+            answer = await with_retries(lambda: self._ask(self._next))
             self._next.last, self._next.at = answer.last, answer.at
             self._told.extend(answer.events)
             self.lost += answer.lost

@@ -1,4 +1,4 @@
-"""How far a watch has come, in terms that hold at every node. It keeps a watch from going back at another node."""
+"""The progress of a watch, in terms that hold at every node. It gives monotonic reads across a failover."""
 
 from collections.abc import Awaitable, Callable
 
@@ -9,7 +9,7 @@ NO_RANK: Rank = (UNORDERED, 0, "")
 
 
 async def ask(look: Callable[[WatchCall], Awaitable[WatchAnswer]], call: WatchCall) -> WatchAnswer:
-    """One question of a watch. Hubs of an older release refuse `seen`, and are asked without it."""
+    """Run one long poll. Hubs of an older release refuse `seen`, and are asked without it."""
     try:
         return await look(call)
     except InvalidInputError as error:

@@ -4,7 +4,7 @@ import anyio
 import pytest
 from real_nodes import until
 
-from mpreg_client.runtime.background import Later, start_alone
+from mpreg_client.runtime.background import DelayedTask, spawn_detached
 from mpreg_core.errors import UnavailableError
 
 pytestmark = pytest.mark.anyio
@@ -19,13 +19,13 @@ async def test_work_that_fails_ends_no_program_and_only_a_surprise_is_logged(cap
         raise error
 
     for error in (UnavailableError("no hub"), ZeroDivisionError("a surprise")):
-        assert start_alone(lambda error=error: work(error))
+        assert spawn_detached(lambda error=error: work(error))
     await until(lambda: len(done) == 2 and "a surprise" in caplog.text)
     assert "no hub" not in caplog.text
 
 
 async def test_a_thread_without_an_event_loop_starts_nothing():
-    assert not await anyio.to_thread.run_sync(start_alone, anyio.sleep_forever)
+    assert not await anyio.to_thread.run_sync(spawn_detached, anyio.sleep_forever)
 
 
 async def test_later_work_begins_in_time_and_can_be_called_off_at_any_time():
@@ -41,12 +41,12 @@ async def test_later_work_begins_in_time_and_can_be_called_off_at_any_time():
         finally:
             done.append("ended")
 
-    for each in (Later(0, lambda: work("never")), Later(0.01, lambda: work("never"))):
+    for each in (DelayedTask(0, lambda: work("never")), DelayedTask(0.01, lambda: work("never"))):
         each.cancel()
     begun = anyio.current_time()
-    later = Later(0.5, lambda: work("late"))
-    Later(0.01, lambda: work("soon"))
-    running = Later(0, ended)
+    later = DelayedTask(0.5, lambda: work("late"))
+    DelayedTask(0.01, lambda: work("soon"))
+    running = DelayedTask(0, ended)
     await until(lambda: done == ["soon", "late"])
     assert anyio.current_time() - begun > 0.4
     later.cancel()

@@ -11,7 +11,7 @@ import anyio
 import pytest
 
 from mpreg_client.runtime import timers as timing
-from mpreg_client.runtime.calls import IDLE_MAX, Calls
+from mpreg_client.runtime.calls import IDLE_MAX, HandlerPool
 from mpreg_client.runtime.handler_call import Served, outcome_of, stops_task
 from mpreg_core.limits import REQUEST_BYTES_MAX
 
@@ -48,7 +48,7 @@ async def test_a_call_that_takes_too_long_or_is_called_off_ends_alone():
         return request.id
 
     async with anyio.create_task_group() as tasks:
-        calls = Calls(tasks)
+        calls = HandlerPool(tasks)
         tasks.start_soon(calls.run)
         for number in range(20):
             start(calls, told, waits, f"c{number}", timeout_s=0.3 if number == 3 else 60.0)
@@ -80,7 +80,7 @@ async def test_a_handler_that_times_out_does_not_cost_those_that_come_after():
         return 1
 
     async with anyio.create_task_group() as tasks:
-        calls = Calls(tasks)
+        calls = HandlerPool(tasks)
         tasks.start_soon(calls.run)
         for number in range(2 * IDLE_MAX):
             late = number % 2
@@ -101,7 +101,7 @@ async def test_a_call_that_is_called_off_before_it_began_does_not_begin():
         begun.append(request.id)
 
     async with anyio.create_task_group() as tasks:
-        calls = Calls(tasks)
+        calls = HandlerPool(tasks)
         start(calls, told, answers, "a")
         start(calls, told, answers, "b")
         calls.call_off("a")
@@ -129,7 +129,7 @@ async def test_an_id_that_comes_again_while_its_first_handler_ends_is_a_call_of_
         return "the last one"
 
     async with anyio.create_task_group() as tasks:
-        calls = Calls(tasks)
+        calls = HandlerPool(tasks)
         tasks.start_soon(calls.run)
         start(calls, told, cleans_up, "a", timeout_s=50.0)
         await anyio.wait_all_tasks_blocked()
@@ -157,7 +157,7 @@ async def test_nobody_is_told_when_all_ends():
         await anyio.sleep_forever()
 
     async with anyio.create_task_group() as tasks:
-        calls = Calls(tasks)
+        calls = HandlerPool(tasks)
         start(calls, told, sleeps, "c")
         await begun.wait()
         tasks.cancel_scope.cancel()
@@ -181,7 +181,7 @@ async def test_a_handler_sees_what_was_set_before_it_was_given_and_nothing_of_ot
     served = Served(remembers)
     tenant.set("the caller")
     async with anyio.create_task_group() as tasks:
-        calls = Calls(tasks)
+        calls = HandlerPool(tasks)
         for number in range(3):  # the second and third one in the task of the first
             calls.start(f"c{number}", partial(served.run, f"c{number}", "s", b"1", ("caller",)), 60.0, told)
             await told.all(number + 1)
@@ -207,7 +207,7 @@ async def test_whatever_leaves_a_handler_ends_its_call_alone(left_by, anyio_back
     if left_by not in (SystemExit, GeneratorExit) and anyio_backend_name == "trio":
         pytest.skip("trio cancels scopes, never a task that others await")
     async with anyio.create_task_group() as tasks:
-        calls = Calls(tasks)
+        calls = HandlerPool(tasks)
         start(calls, told, waits, "another")
         start(calls, told, fails, "c")
         await told.all(1)
@@ -241,7 +241,7 @@ async def test_a_handler_that_swallows_its_cancellation_leaves_no_dead_worker():
         return 1
 
     async with anyio.create_task_group() as tasks:
-        calls = Calls(tasks)
+        calls = HandlerPool(tasks)
         start(calls, told, swallows, "a")
         await begun.wait()
         calls.call_off("a")

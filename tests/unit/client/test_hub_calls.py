@@ -191,7 +191,7 @@ async def test_a_cluster_that_is_still_known_is_not_registered_twice(monkeypatch
             assert cluster is shop
             looks.append("registered")
 
-    links, known = ["first"], registered.Registered()
+    links, known = ["first"], registered.ClientRegistrations()
     known.clusters["shop"] = shop
     async with anyio.create_task_group() as tasks:
         tasks.start_soon(known.run, Hub(), lambda: links[-1])

@@ -7,7 +7,7 @@ from functools import partial
 import anyio
 import pytest
 
-from mpreg_client import Client, attachment
+from mpreg_client import Client, hub_connection
 from mpreg_client import link as link_module
 from mpreg_client.link import BURST, BrokenLinkError, Link
 from mpreg_client.wire.frames import (
@@ -254,8 +254,8 @@ async def test_a_client_without_tls_on_which_a_hub_hangs_up_learns_that_it_may_s
 
 @pytest.mark.parametrize("how", ["says nothing", "has forgotten its client"])
 async def test_a_client_leaves_a_hub_that_is_of_no_use_and_connects_anew(monkeypatch, how):
-    monkeypatch.setattr(attachment, "PING_S", 0.01)
-    monkeypatch.setattr(attachment, "SILENT_S", 0.05 if how == "says nothing" else 60)
+    monkeypatch.setattr(hub_connection, "PING_S", 0.01)
+    monkeypatch.setattr(hub_connection, "SILENT_S", 0.05 if how == "says nothing" else 60)
 
     async def stay(port):
         async with Client(f"127.0.0.1:{port}"):
@@ -278,7 +278,7 @@ async def test_a_client_leaves_a_hub_that_is_of_no_use_and_connects_anew(monkeyp
 async def test_a_client_leaves_a_hub_that_answers_no_ping_and_still_takes_its_late_answers(
     monkeypatch,
 ):
-    monkeypatch.setattr(attachment, "LOOK_S", 0.1)
+    monkeypatch.setattr(hub_connection, "LOOK_S", 0.1)
     replies = {}
 
     async def ask(client, service, *, idempotent):

@@ -314,7 +314,7 @@ async def test_each_kind_of_call_outlives_the_hub_or_says_that_it_may_have_happe
 
         async def play(name, function):
             async with line_to(one.endpoints["routing"].port) as line, Client(f"127.0.0.1:{line.port}") as client:
-                client._finder._addresses.append(("127.0.0.1", two.endpoints["routing"].port))
+                client._selector._addresses.append(("127.0.0.1", two.endpoints["routing"].port))
                 found[name] = await function(client, second, lambda: line.cut(way))
                 assert line.is_cut, f"{name}: the hub was not killed"
 

@@ -6,9 +6,9 @@ import anyio
 import anyio.lowlevel
 import pytest
 
-from mpreg_client import attachment
-from mpreg_client.attachment import Attachment
-from mpreg_client.hub_selection import Finder
+from mpreg_client import hub_connection
+from mpreg_client.hub_connection import HubConnection
+from mpreg_client.hub_selection import HubSelector
 from mpreg_client.link import MAYBE_TLS, BrokenLinkError, Link
 from mpreg_core.errors import ForbiddenError
 
@@ -33,11 +33,11 @@ async def test_a_client_looks_for_a_hub_ever_more_seldom_and_soon_again_after_it
             await anyio.lowlevel.checkpoint()
             return hub and SimpleNamespace(left=anyio.Event())
 
-        monkeypatch.setattr(attachment.anyio, "sleep", sleep)
-        monkeypatch.setattr(attachment, "random", SimpleNamespace(uniform=lambda least, most: most))
-        monkeypatch.setattr(Attachment, "_use", use)
+        monkeypatch.setattr(hub_connection.anyio, "sleep", sleep)
+        monkeypatch.setattr(hub_connection, "random", SimpleNamespace(uniform=lambda least, most: most))
+        monkeypatch.setattr(HubConnection, "_use", use)
         finder = SimpleNamespace(nearest=nearest, refused_for_good=False)
-        tasks.start_soon(Attachment(finder, 1.0, None, None).run)
+        tasks.start_soon(HubConnection(finder, 1.0, None, None).run)
     assert waits == [0.1, 0.2, 0.4, 0.8, 1.6, 3.2, 5.0, 0.1, 0.2]
 
 
@@ -47,7 +47,7 @@ async def test_a_client_gives_up_at_once_only_if_all_hubs_refuse_it_for_good(mon
         raise ForbiddenError("of another federation") if host == "first" else other
 
     monkeypatch.setattr(Link, "open", connect)
-    finder = Finder(["first:1", "second:1"], "me", "", lambda: "", None)
+    finder = HubSelector(["first:1", "second:1"], "me", "", lambda: "", None)
     assert await finder.nearest(5) is None
     assert finder.refused_for_good is isinstance(other, ForbiddenError)
 
@@ -57,7 +57,7 @@ async def test_a_client_that_has_just_lost_its_hub_blames_neither_tls_nor_a_long
         raise BrokenLinkError("connection reset by peer" + MAYBE_TLS)
 
     monkeypatch.setattr(Link, "open", connect)
-    finder = Finder(["hub:1"], "me", "", lambda: "", None)
+    finder = HubSelector(["hub:1"], "me", "", lambda: "", None)
     assert await finder.nearest(5) is None
     assert str(finder.why()) == "hub:1: no hub answers: connection reset by peer"
     assert str(finder.why(5)).startswith("hub:1: no hub answers in 5 s: connection reset by peer; if it speaks TLS")

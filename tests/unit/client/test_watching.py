@@ -87,7 +87,7 @@ async def test_a_watch_goes_on_at_another_hub_and_misses_no_last_value(node):
         await other.state.put("k", 2, scope="region")
         await running.state.put("k", 1, scope="region")
         async with Client(port_of(first)) as client:
-            client._finder._addresses.append(("127.0.0.1", second.endpoints["routing"].port))
+            client._selector._addresses.append(("127.0.0.1", second.endpoints["routing"].port))
             watch = client.state.watch("k", int, scope="region")
             assert await seen(watch) == [1]
             async with anyio.create_task_group() as tasks:

@@ -68,7 +68,7 @@ async def test_a_watch_of_a_prefix_goes_on_at_another_hub_and_misses_no_removal(
             await running.state.put(key, 1, scope="region")
         await other.state.put("a/4", 4, scope="region")
         async with Client(port_of(first)) as client:
-            client._finder._addresses.append(("127.0.0.1", second.endpoints["routing"].port))
+            client._selector._addresses.append(("127.0.0.1", second.endpoints["routing"].port))
             watch = client.state.watch_prefix("a/", int, scope="region")
             assert await seen(watch, 3) == [("a/1", 1), ("a/2", 1), ("a/3", 1)]
             async with anyio.create_task_group() as tasks:

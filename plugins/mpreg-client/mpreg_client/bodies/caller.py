@@ -1,12 +1,12 @@
-"""Bodies that are too large for one request: sent in parts, no faster than the handler takes them.
+"""The caller of a streamed body: a payload too large for one request, sent in parts with flow control.
 
-A body is opened by an ordinary request for its service, which finds the best place. Its parts are idempotent requests
-to a private service at the node that answered: each is answered when it found room, and so many are under way at once;
-that is the flow control, from end to end. The last one is answered with what the handler returned; if that is a body
-itself, its parts are asked for in the same way.
+An ordinary request opens the body, and so picks the instance. The parts are idempotent requests to a private service at
+that instance. Each is answered when the receiver has room, and a fixed window of them is in flight: that is the
+end-to-end flow control. The response to the last part has the handler's result. If that is a body itself, its parts are
+fetched in the same way.
 
-One more request, `Stay`, is under way as long as the body is open. So the body is running work for every node and
-client on its way: if one of them is about to stop, it waits for the body, and lets its parts pass.
+One more request, `Stay`, is in flight while the body is open. So every node and client on the route counts the body as
+running work: one that drains waits for it, and lets its parts pass.
 """
 
 import random
@@ -34,7 +34,7 @@ from mpreg_client.bodies.parts import (
     unwrapped,
 )
 from mpreg_client.bodies.replies import ReplyBody
-from mpreg_client.runtime.background import despite_cancel, start_alone
+from mpreg_client.runtime.background import run_shielded, spawn_detached
 from mpreg_client.traces import current_trace
 from mpreg_client.wire.outcomes import NO_ROOM
 from mpreg_client.wire.payload import carry
@@ -102,7 +102,7 @@ async def reply_body(
 async def _exchange(
     asker: MessagesApi, service: str, payload: Body, target: str | None, timeout_s: float
 ) -> AsyncIterator["Exchange"]:
-    """A body that is open, until the context ends."""
+    """Open a body, and keep it open until the context ends."""
     with unwrapped():
         async with anyio.create_task_group() as tasks:
             exchange = Exchange(asker, timeout_s, tasks)
@@ -112,12 +112,12 @@ async def _exchange(
                 yield exchange
             finally:
                 if not exchange.is_over:
-                    await despite_cancel(exchange.stop)
+                    await run_shielded(exchange.stop)
             tasks.cancel_scope.cancel()
 
 
 class Exchange:
-    """One body on its way, and the reply's: at its caller."""
+    """The caller's side of one request body and its reply body."""
 
     def __init__(self, asker: MessagesApi, timeout_s: float, tasks: TaskGroup) -> None:
         self.tasks = tasks
@@ -145,11 +145,11 @@ class Exchange:
             if self._body:
                 await self.stop()
 
-        start_alone(ask)
+        spawn_detached(ask)
         try:
             await is_over.wait()
         except anyio.get_cancelled_exc_class():
-            start_alone(abandon)
+            spawn_detached(abandon)
             raise
         if errors:
             raise errors.pop()
@@ -167,12 +167,12 @@ class Exchange:
         self._body, self._parts, self._server = opened.body, opened.parts, answer.served_by
 
     async def stay(self) -> None:
-        """Have a request under way until all is over."""
+        """Keep a `Stay` request in flight until the exchange is over."""
         with suppress(MpregError):  # the parts tell what is wrong
             await self._ask(Stay(self._body))
 
     async def send(self, body: AsyncIterator[bytes] | Iterable[bytes] | bytes) -> tuple[Reply, bool]:
-        """All of the body: the reply, and whether a body of its own is to follow."""
+        """Send the whole body. Return the reply, and whether a reply body follows."""
         under_way = anyio.Semaphore(AHEAD)
 
         async def send_and_release(part: Part) -> None:
@@ -195,13 +195,13 @@ class Exchange:
         return Reply(ended.whole, reply.served_by, reply.path, seconds, reply.instance), ended.body_follows
 
     async def fetch(self, number: int) -> Part:
-        """A part of the reply."""
+        """Fetch one part of the reply body."""
         part = _read(await self._ask(Fetch(self._body, number)), Part)
         self.is_over = self.is_over or part.last
         return part
 
     async def stop(self) -> None:
-        """Tell the server that nobody waits for the rest, in as much time as that may take."""
+        """Tell the server to abort the exchange."""
         with anyio.move_on_after(STOP_S, shield=True), suppress(MpregError):
             await self._ask(Fetch(self._body, 0, stop=True))
 
@@ -231,5 +231,5 @@ def _read(reply: Reply, kind: type[T]) -> T:
 
 
 def _found_no_room(error: MpregError) -> bool:
-    """If a part did not get through because others were under way; not if the handler itself says such a thing."""
+    """True if a part was refused as overloaded on its way, and not by the handler itself."""
     return isinstance(error, OverloadedError | UnavailableError) and (error.definite or error.message == NO_ROOM.when)

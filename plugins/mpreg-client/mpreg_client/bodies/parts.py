@@ -1,4 +1,4 @@
-"""Parts of bodies: how large, how many at once, and what the two ends say to each other about them."""
+"""The protocol of streamed bodies: part size, flow-control window and messages."""
 
 from collections.abc import AsyncGenerator, AsyncIterator, Iterable, Iterator, Sequence
 from contextlib import AsyncExitStack, aclosing, contextmanager
@@ -12,15 +12,15 @@ from mpreg_core.names import BODY
 
 PART_BYTES = 256 * 1024
 AHEAD = 4
-"""Parts under way at once, and parts that wait for their reader at most. Both ends must have the same number."""
+"""The window: most parts in flight, and most parts buffered for a reader. Both ends must use the same number."""
 
 _BYTES = bytes | bytearray | memoryview
 
 IDLE_S = 30.0
-"""A body whose next part does not come, or is not asked for, for so long is given up."""
+"""Idle timeout: a body is aborted if its next part is neither sent nor fetched for this long."""
 
 STOP_S = 1.0
-"""How long an end may take to tell the other one that there is no more."""
+"""Time for one end to tell the other that it aborts."""
 
 
 class Carried(Struct, omit_defaults=True):
@@ -47,7 +47,7 @@ def opening(service: str) -> str:
 
 
 class Opened(Struct):
-    """Where its parts go."""
+    """The response to `Open`: where to send the parts."""
 
     body: str
     parts: str

@@ -1,7 +1,7 @@
-"""Replies that are too large for one payload: made in parts, no faster than the caller takes them.
+"""Streamed reply bodies: produced in parts, no faster than the caller reads them.
 
-The caller asks for each part by its number, for so many at once, and for the next when it has the first of them: so the
-server need keep no part longer than that, and may be asked for one twice.
+The caller fetches each part by its number, a window of them at once, and moves the window when it has the first. So the
+server keeps only a window of parts, and a part may be fetched twice.
 """
 
 from collections.abc import AsyncIterator, Awaitable, Callable
@@ -17,7 +17,7 @@ from mpreg_core.limits import BODY_BYTES_MAX
 
 
 class Outgoing:
-    """A reply's body at its handler: the parts that were made and may still be asked for, by number."""
+    """The server's side of a reply body: the parts that may still be fetched, by number."""
 
     def __init__(self) -> None:
         self._parts: dict[int, Part] = {}
@@ -66,7 +66,7 @@ class Outgoing:
         return self._parts[number]
 
     def fail(self, error: MpregError) -> None:
-        """There is no more, for a reason."""
+        """Abort the reply with an error."""
         self._error = error
         self._wake()
 
@@ -89,7 +89,7 @@ class Outgoing:
 
 
 class ReplyBody:
-    """What a service replied. Iterate over its parts, in order. If it is no body, `reply` has the payload."""
+    """A streamed reply. Iterate over its parts, in order. If the service replied with a plain payload, `reply` has it."""
 
     def __init__(self, reply: Reply, fetch: Callable[[int], Awaitable[Part]] | None, tasks: TaskGroup) -> None:
         self.reply = reply

@@ -13,7 +13,7 @@ from anyio.abc import TaskGroup
 
 from mpreg_client.bodies.parts import AHEAD, IDLE_S, STOP_S, Ended, Fetch, Open, Part, Stay, opening, unwrapped
 from mpreg_client.bodies.replies import Outgoing
-from mpreg_client.runtime.background import despite_cancel
+from mpreg_client.runtime.background import run_shielded
 from mpreg_client.runtime.handler_call import stops_task
 from mpreg_client.wire.payload import carry
 from mpreg_core.api.messages import Body, Json, MessagesApi, Request
@@ -95,7 +95,7 @@ class Incoming:
             yield part.data
 
     def wake(self) -> None:
-        """There is room, or nothing to wait for any more."""
+        """Wake the waiters: there is room, or the body has ended."""
         taken, self._taken = self._taken, anyio.Event()
         taken.set()
 
@@ -124,7 +124,7 @@ class BodyServer:
         self.parts = f"{PARTS}{uuid4().hex}"  # of this server alone: others at its node may serve the same service
 
     async def open(self, request: Request) -> Json:
-        """A body begins."""
+        """Open a body, and start its handler."""
         try:
             opened = msgspec.convert(request.payload, Open)
         except msgspec.ValidationError as error:
@@ -185,7 +185,7 @@ class BodyServer:
             await anyio.sleep_forever()
 
     async def take(self, request: Request) -> Json:
-        """A part came, or one of the reply is asked for, or the caller stays."""
+        """Handle a `Part`, a `Fetch` or a `Stay`."""
         try:
             asked = msgspec.convert(request.payload, Part | Fetch | Stay)
         except msgspec.ValidationError as error:
@@ -202,7 +202,7 @@ class BodyServer:
         return encoded
 
     async def finish(self, within_s: float) -> None:
-        """Let the open bodies end, for so long at most."""
+        """Wait until the open bodies have ended, or the time is up."""
         with anyio.move_on_after(within_s):
             for incoming in tuple(self._open.values()):
                 await incoming.over.wait()
@@ -259,7 +259,7 @@ async def serving_body(
                 await _withdraw(server, *offered)
                 await bodies.finish(drain_timeout)
             finally:
-                await despite_cancel(partial(_withdraw, server, *offered, bodies.parts))
+                await run_shielded(partial(_withdraw, server, *offered, bodies.parts))
                 tasks.cancel_scope.cancel()
 
 

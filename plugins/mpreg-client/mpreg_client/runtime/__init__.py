@@ -1,1 +1,1 @@
-"""Handlers of services under way, in a client or in a node."""
+"""Event-loop tools of clients and nodes: handler tasks, timers, background tasks, and the thread of the sync client."""

@@ -1,4 +1,4 @@
-"""Tasks that nobody waits for. They do what must follow the end of a loop or a cancellation, or what comes later."""
+"""Detached tasks: clean-up after a loop or a cancellation, and delayed work."""
 
 import asyncio
 import logging
@@ -19,8 +19,10 @@ Work: TypeAlias = Callable[[], Coroutine[Any, Any, object]]
 _running: set[asyncio.Task[None]] = set()
 
 
-def start_alone(work: Work) -> bool:
-    """Do something in the event loop of this thread. False if it has none. An error ends the work."""
+def spawn_detached(work: Work) -> bool:
+    """Start work in this thread's event loop, and do not wait for it. Return False if there is no loop. An error ends
+    the work.
+    """
 
     async def run() -> None:
         try:
@@ -44,25 +46,27 @@ def start_alone(work: Work) -> bool:
     return True
 
 
-async def to_the_end(work: Work) -> None:
-    """Do something that frees what is held. If the caller is cancelled, it is done again in a task of its own."""
+async def run_cleanup(work: Work) -> None:
+    """Run work that releases something. If the caller is cancelled, run it again in a detached task."""
     try:
         await work()
     except anyio.get_cancelled_exc_class():
-        start_alone(work)
+        spawn_detached(work)
         raise
 
 
-async def despite_cancel(work: Work) -> None:
-    """Do something that shields itself. asyncio's `Task.cancel` passes a shield: then do it again before giving way."""
+async def run_shielded(work: Work) -> None:
+    """Run work that shields itself. asyncio's `Task.cancel` passes through a shield: then run it again before giving
+    way.
+    """
     try:
         await work()
     except anyio.get_cancelled_exc_class():
-        await to_the_end(work)
+        await run_cleanup(work)
         raise
 
 
-class Later:
+class DelayedTask:
     """Work that begins after a time, in a task that nobody waits for.
 
     On asyncio, the event loop waits for the time. A task that only sleeps would cost more than all else that a short
@@ -75,9 +79,9 @@ class Later:
         self._timer: asyncio.TimerHandle | None = None
         loop = running_asyncio_loop()
         if loop is not None:
-            self._timer = loop.call_later(delay_s, start_alone, partial(self._run, 0.0, work))
+            self._timer = loop.call_later(delay_s, spawn_detached, partial(self._run, 0.0, work))
         else:
-            start_alone(partial(self._run, delay_s, work))
+            spawn_detached(partial(self._run, delay_s, work))
 
     async def _run(self, delay_s: float, work: Work) -> None:
         if not self._is_over:

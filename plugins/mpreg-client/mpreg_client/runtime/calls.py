@@ -1,4 +1,4 @@
-"""Handlers under way, of a node or a client: side by side, each with its time, and called off by their calls' ids."""
+"""The pool of tasks that run handlers, in a node or a client: each call has a deadline, and is cancelled by its id."""
 
 from collections.abc import Awaitable, Callable
 from typing import TypeAlias
@@ -9,25 +9,25 @@ from anyio.abc import TaskGroup
 from mpreg_client.runtime.timers import Deadlines, OneShot, one_shots
 
 Ran: TypeAlias = tuple[str, bytes, str, bool]
-"""An error's code or empty, payload, message, and whether the handler may have done something."""
+"""The result of a handler: error code or empty, payload, message, and whether it may have had an effect."""
 
 Run = Callable[[], Awaitable[Ran]]
 """Runs a handler."""
 
 Ended = Callable[[str, str, bytes, str, bool], None]
-"""Told of the outcome: the call, then what `Run` gave."""
+"""Callback for a result: the call's id, then the fields of `Ran`."""
 
 IDLE_MAX = 64
-"""Tasks that wait for their next call; a further one ends. To begin a task costs more than many a call."""
+"""Most idle tasks in the pool. Starting a task costs more than many a call."""
 
 _Work: TypeAlias = tuple[int, str, Run, Ended]
 """A handler's number, its call, how to run it and whom to tell."""
 
 
-class Calls:
-    """Runs handlers in a task group, and with it they end: then nobody is told. `run` must run meanwhile.
+class HandlerPool:
+    """Runs handlers in a task group. If that ends, they end, and no result is reported. `run` must be running.
 
-    The id of a call comes from outside and may come again while its first handler still ends. So each handler that runs
+    A call's id comes from outside, and may come again while its first handler is still ending. So each running handler
     has a number of its own.
     """
 
@@ -58,7 +58,7 @@ class Calls:
             self._tasks.start_soon(self._work, work)
 
     def call_off(self, call: str) -> None:
-        """Nobody waits for a call any more, and nobody is told its outcome: end its handler, or do not begin it."""
+        """Cancel a call: end its handler, or never start it. No result is reported."""
         number = self._numbers.pop(call, None)
         if number is not None:
             self._end(number)

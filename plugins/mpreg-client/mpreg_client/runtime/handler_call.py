@@ -1,4 +1,4 @@
-"""What a handler does for one call: its outcome as a code, a payload and a message, and a context of its own."""
+"""One call of a handler: its `contextvars` context, and its result as a code, a payload and a message."""
 
 import asyncio
 import logging
@@ -78,7 +78,7 @@ async def outcome_of(
 
 
 def sendable(text: str, characters_max: int = ERROR_CHARACTERS_MAX) -> str:
-    """A text of an error as a frame can carry it: not too long, and without halves of characters."""
+    """Return an error text as a frame can carry it: truncated, and without lone surrogates."""
     whole = text[:characters_max].encode(errors="backslashreplace").decode()  # half a character becomes six
     return whole[:characters_max]
 

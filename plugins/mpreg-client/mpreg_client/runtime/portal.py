@@ -78,7 +78,7 @@ class Portal:
         return self._thread == self._thread_id()
 
     def run(self) -> None:
-        """The life of the thread."""
+        """The thread's main function."""
         self._thread = self._thread_id()
         failure: BaseException = ClosedError(is_definite=True).for_callers()
         try:

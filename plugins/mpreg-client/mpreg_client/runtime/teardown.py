@@ -1,11 +1,11 @@
-"""The end of a context that runs tasks of its own, such as a client or a node."""
+"""Teardown of a context that runs tasks of its own, such as a client or a node."""
 
 from contextlib import AsyncExitStack
 from types import TracebackType
 
 
-class Leaving(AsyncExitStack):
-    """What is left to do at the end. An error of the context's body comes out as it is, not wrapped by the tasks."""
+class Teardown(AsyncExitStack):
+    """An exit stack that lets an error of the context's body out as it is, not wrapped in an exception group."""
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None, /
@@ -20,7 +20,7 @@ class Leaving(AsyncExitStack):
 
 
 def only(error: BaseException) -> BaseException | None:
-    """The error itself, or the one in a group of groups, if there is just one."""
+    """Return the error itself, or the only leaf of nested exception groups."""
     while isinstance(error, BaseExceptionGroup) and len(error.exceptions) == 1:
         error = error.exceptions[0]
     return None if isinstance(error, BaseExceptionGroup) else error

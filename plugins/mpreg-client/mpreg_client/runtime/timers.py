@@ -19,17 +19,17 @@ class OneShot(Protocol[T]):
     """A result that one task awaits and that is set once; of asyncio it is a future, which needs no wrapper."""
 
     def __await__(self) -> Generator[Any, None, T]:
-        """Until it is set."""
+        """Wait until the result is set."""
 
     def done(self) -> bool:
-        """If it was set, or whoever awaited it was cancelled."""
+        """True if the result is set, or the waiter was cancelled."""
 
     def set_result(self, result: T, /) -> None:
-        """Set it; not when it is `done`."""
+        """Set the result. It must not be `done`."""
 
 
 class _Event(Generic[T]):
-    """The same on other backends."""
+    """`OneShot` for backends other than asyncio."""
 
     def __init__(self) -> None:
         self._event = anyio.Event()
@@ -60,7 +60,9 @@ def loop_clock() -> Callable[[], float]:
 
 
 class Alarm:
-    """Where one task sleeps until a time. A cancel scope and an event for each sleep would cost many times as much."""
+    """A sleep of one task that others can interrupt. A cancel scope and an event for each sleep would cost many times
+    as much.
+    """
 
     def __init__(self) -> None:
         self._loop = running_asyncio_loop()
@@ -68,7 +70,7 @@ class Alarm:
         self._awake: OneShot[None] | None = None
 
     async def sleep(self, timeout_s: float) -> None:
-        """Until then, or until somebody calls `wake`."""
+        """Sleep until a time, or until `wake` is called."""
         self._awake = self._one_shot()
         if self._loop is None:
             with anyio.move_on_after(timeout_s):
@@ -87,7 +89,7 @@ class Alarm:
 
 
 class Deadlines(Generic[K]):
-    """Tells `late` of each key whose time is up, unless it `is_open` no more. `run` must run meanwhile.
+    """Calls `late` for each key whose deadline has passed and that still `is_open`. `run` must be running.
 
     A cancel scope for each call would cost more than all else that a call does.
     """
@@ -100,7 +102,7 @@ class Deadlines(Generic[K]):
         self._stale_at = STALE_MAX
 
     def add(self, key: K, timeout_s: float) -> None:
-        """From now on."""
+        """Set the deadline of a key."""
         entry = (time.monotonic() + timeout_s, key)
         heappush(self._heap, entry)
         if self._heap[0] is entry:
@@ -111,7 +113,7 @@ class Deadlines(Generic[K]):
             self._stale_at = 2 * len(self._heap) + STALE_MAX
 
     async def run(self) -> None:
-        """Until cancelled."""
+        """Watch the deadlines, until cancelled."""
         while True:
             self._armed = anyio.Event()
             left_s = self._heap[0][0] - time.monotonic() if self._heap else None

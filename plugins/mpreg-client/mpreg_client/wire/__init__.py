@@ -1,1 +1,1 @@
-"""Frames of the routing plane: how they lie in a stream, what is in them, and how requests end."""
+"""The protocol between clients and hubs: messages, internal services, payloads, and the outcomes of requests."""

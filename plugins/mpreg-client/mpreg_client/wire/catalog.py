@@ -1,4 +1,4 @@
-"""How a node is asked for the catalog. An answer may be larger than a reply, so it is fetched in parts."""
+"""The catalog's calls. A response may be larger than one reply, so it is fetched in parts."""
 
 from collections.abc import Awaitable, Callable
 from typing import TypeAlias, TypeVar

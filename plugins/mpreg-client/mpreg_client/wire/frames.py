@@ -1,7 +1,6 @@
-"""What a client and the node it is connected to say to each other, on `CLIENT_CHANNEL` of the routing plane.
+"""The messages between a client and its hub, on `CLIENT_CHANNEL` of the routing plane.
 
-Both ends count: a client's `number` names what it asked, and comes back with the answer. Fields are only ever
-appended, with defaults.
+A client numbers its calls, and each response repeats the `number`. Fields are only ever appended, with defaults.
 """
 
 from typing import Annotated, TypeAlias
@@ -17,7 +16,7 @@ ErrorText: TypeAlias = Annotated[str, Meta(max_length=ERROR_CHARACTERS_MAX)]
 
 
 class ClientHello(Struct, frozen=True, array_like=True, tag=1):
-    """The first word of a connection. `token` says who the client is, where the node wants to know."""
+    """The first message of a connection. `token` authenticates the client, if the node asks for that."""
 
     federation: Name
     wire: int
@@ -84,7 +83,7 @@ class Subscribe(Struct, frozen=True, array_like=True, tag=6):
 
 
 class Ping(Struct, frozen=True, array_like=True, tag=7):
-    """Is somebody there? `Pong` follows."""
+    """A keepalive. `Pong` follows."""
 
 
 class ClientWelcome(Struct, frozen=True, array_like=True, tag=8):
@@ -145,23 +144,23 @@ class Done(Struct, frozen=True, array_like=True, tag=12):
 
 
 class Pong(Struct, frozen=True, array_like=True, tag=13):
-    """Somebody is. Sent after a `ClientHello` is missing, too: `known` is False then."""
+    """The response to `Ping`. `known` is False if the node has no `ClientHello` of this connection."""
 
     known: bool = True
 
 
 class MoveOn(Struct, frozen=True, array_like=True, tag=14):
-    """The node is about to stop: finish what is under way, then connect elsewhere."""
+    """The node drains: finish the calls in flight, and connect elsewhere."""
 
 
 class Forget(Struct, frozen=True, array_like=True, tag=15):
-    """By the client: it waits for the answer to a request no longer."""
+    """Client to hub: cancel a request."""
 
     number: int
 
 
 class CallOff(Struct, frozen=True, array_like=True, tag=16):
-    """To the client: nobody waits for the outcome of a call any more."""
+    """Hub to client: cancel a call."""
 
     call: Name
 
@@ -179,7 +178,7 @@ class QueueDelivery(Struct, frozen=True, array_like=True, tag=17, gc=False):
 
 
 class Took(Struct, frozen=True, array_like=True, tag=18):
-    """The client is done with a message, by its id, that it had for a queue group."""
+    """The acknowledgement of a queue group's message, by its id."""
 
     id: Name
     queue: Name

@@ -1,6 +1,6 @@
-"""What programs ask of queues: how a client, a node and the pool that keeps the jobs speak about them.
+"""The calls of job queues, between a client, a node and the pool that stores the jobs.
 
-Each call is a request for one of two services, as bytes in MessagePack. Fields are only ever appended, with defaults.
+Each call is a MessagePack request for one of two services. Fields are only ever appended, with defaults.
 """
 
 from typing import Annotated, TypeAlias
@@ -17,10 +17,10 @@ QUEUES = "mpreg.queues"
 """The service for all calls that are answered at once. Nodes with the distribution `mpreg-queues` have it."""
 
 FOREVER = -1
-"""In place of a time until a job is free again: it is done."""
+"""The redelivery delay that means: the job is acknowledged."""
 
 PLACES_MAX = 10_000
-"""In a pool. The engine remembers each for ever."""
+"""Most storage slots in a pool. The consensus engine remembers each for ever."""
 
 JOBS_MAX = 256
 """Jobs that a worker may have at once, and jobs in a page."""
@@ -29,7 +29,7 @@ ENDS_MAX = 1_000
 """A hub may have to look for each of them. If a client has more to say at once, it says each thing on its own."""
 
 DAY_MS = 86_400_000
-"""How long a worker may have a job, and how long a job may be delayed."""
+"""Longest visibility timeout, and longest delay of a job."""
 
 QueueName: TypeAlias = Annotated[str, Meta(max_length=NAME_CHARACTERS_MAX)]
 PlaceNumber: TypeAlias = Annotated[int, Meta(ge=0, lt=PLACES_MAX)]
@@ -38,7 +38,7 @@ Delay: TypeAlias = Annotated[int, Meta(ge=FOREVER, le=DAY_MS)]
 
 
 class NewJob(Struct, frozen=True, array_like=True, gc=False):
-    """A job on its way in. `id` is random: a job that comes twice is kept once. `key`: see `Queue.put`."""
+    """A job to enqueue. `id` is random, for deduplication. `key`: see `Queue.put`."""
 
     id: int
     payload: bytes
@@ -46,7 +46,7 @@ class NewJob(Struct, frozen=True, array_like=True, gc=False):
 
 
 class JobId(Struct, frozen=True, array_like=True, gc=False):
-    """Where the pool keeps a job: a place, the number of the page that is there, and a position in that page."""
+    """The address of a job: a storage slot, the number of the page in that slot, and a position in the page."""
 
     place: PlaceNumber
     page: Natural
@@ -76,14 +76,13 @@ class GivenJob(Struct, frozen=True, array_like=True, gc=False):
 
 
 class End(Struct, frozen=True, array_like=True, gc=False):
-    """What a worker says of a job that it got as `attempt`: it is free again after `free_ms`, or done (`FOREVER`).
+    """A worker's ack, nak or extension of the delivery `attempt`: the job is visible again after `free_ms`, or never
+    (`FOREVER`).
 
-    If somebody else has the job meanwhile, only the second one counts. With `must`, that is an error. If nobody began
-    the job, `unseen` is its `change`: then it is given back, and the attempt does not count. `may_fail`: the worker
-    reads `Kept.taken`, which those of older versions do not.
-
-    `is_begun`: the worker only says that it has begun a job that it got ahead, and the answer waits for no decision.
-    `free_ms` is the time that it has left, so that an older hub changes nothing.
+    If another worker has the job meanwhile, only an ack counts. With `must`, that conflict is an error. If the job was
+    never begun, `unseen` is its `change`: it is returned, and the attempt does not count. `may_fail`: the worker reads
+    `Kept.taken`, which older workers do not. `is_begun`: the worker only reports that it has begun a prefetched job,
+    and the response waits for no decision. `free_ms` is then its remaining time, so that an older hub changes nothing.
     """
 
     id: JobId
@@ -96,7 +95,7 @@ class End(Struct, frozen=True, array_like=True, gc=False):
 
 
 class Put(Struct, frozen=True, array_like=True, tag=1):
-    """Keep jobs. The answer is `Kept`, once the pool has decided on them."""
+    """Enqueue jobs. The response is `Kept`, once the pool has committed them."""
 
     queue: QueueName
     scope: Scope
@@ -122,7 +121,7 @@ class Take(Struct, frozen=True, array_like=True, tag=2):
 
 
 class Settle(Struct, frozen=True, array_like=True, tag=3):
-    """Workers are done with jobs, or give them back. The answer is `Kept`, once the pool has decided on it."""
+    """Acknowledge or return jobs. The response is `Kept`, once the pool has committed that."""
 
     queue: QueueName
     scope: Scope
@@ -130,7 +129,7 @@ class Settle(Struct, frozen=True, array_like=True, tag=3):
 
 
 class Look(Struct, frozen=True, array_like=True, tag=4):
-    """How the queues of a pool are. The answer is `Seen`."""
+    """Read the statistics of a pool's queues. The response is `Seen`."""
 
     scope: Scope
 
@@ -159,15 +158,15 @@ Call: TypeAlias = Put | Take | Settle | Look | Withdraw
 
 
 def service_of(call: Call) -> str:
-    """Where to ask."""
+    """Return the internal service for a call."""
     return WORK if isinstance(call, Take) else QUEUES
 
 
 def is_idempotent(call: Call) -> bool:
-    """Whether the same may be asked twice.
+    """True if a call may be retried.
 
-    If the answer to a `Take` is lost, its jobs are with nobody until their time is over. A worker that asks until the
-    queue is empty must hear of that.
+    If the response to a `Take` is lost, its jobs stay invisible until their visibility timeout. A worker that runs
+    until the queue is empty must learn of that.
     """
     return not isinstance(call, Take) or call.wait_ms > 0
 
@@ -184,7 +183,7 @@ class Kept(Struct, frozen=True, array_like=True, tag=1):
 
 
 class Given(Struct, frozen=True, array_like=True, tag=2):
-    """Jobs for a worker. So long after it had asked, the hub began to count their time."""
+    """Jobs for a worker, and how long after its request their visibility timeout began."""
 
     jobs: tuple[GivenJob, ...] = ()
     waited_ms: int = 0

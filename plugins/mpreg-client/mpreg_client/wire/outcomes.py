@@ -1,9 +1,9 @@
-"""How a request ends without an answer, and whether a handler may have begun by then: the one table of `definite`.
+"""The ways in which a request fails, and whether a handler may have begun by then: the one table of `definite`.
 
-An error is definite if it is certain that nothing happened. That is so until a handler may have begun, and never again:
-a handler that was asked may have done its work although its program, its node or the way back is lost. If a request is
-tried several times, one try that may have run is enough. Every place that ends a request names its row here;
-`docs/how-to/client.md` shows the table to users, and `tests/unit/features/requests/test_endings.py` plays each row.
+An error is definite if the request certainly had no effect. That holds until a handler may have begun, and never again:
+a handler may have done its work although its program, its node or the return path is lost. If a request has several
+attempts, one that may have run is enough. Every place that ends a request names its row here, and
+`tests/unit/features/requests/test_endings.py` plays each row.
 """
 
 from msgspec import Struct
@@ -101,7 +101,7 @@ def error_at(ending: Ending, where: str, message: str = "") -> MpregError:
 
 
 def error_of(code: str, message: str, where: str, *, delivered: bool = False, retry_after_ms: int = 0) -> MpregError:
-    """A failure as an error; `where` is the node that gave up. `endings.py` says when one is definite."""
+    """A failure as an error; `where` is the node that gave up. The table above says when one is definite."""
     error = ERRORS.get(code, RequestError)(message or code, where=where)
     error.code = code
     error.definite = not delivered

@@ -1,6 +1,6 @@
-"""What a request, a reply or a message carries, as bytes on the wire: JSON text, or a mark and bytes as they are.
+"""The encoding of the payloads of requests, replies and messages: JSON text, or a marker followed by raw bytes.
 
-No JSON text begins with the mark, so neither is ever taken for the other.
+No JSON text begins with the marker, so the two forms are never confused.
 """
 
 import re

@@ -1,4 +1,4 @@
-"""The services that every node has under the prefix `mpreg.`: how nodes and clients ask a node for what it can do.
+"""The internal services that every node has under the prefix `mpreg.`, and their calls.
 
 The fields of a call are the arguments of the method that it stands for. Fields are only ever appended, with defaults.
 """
@@ -32,7 +32,7 @@ WORK = "mpreg.queues.work"
 """Where workers ask for jobs. `jobs.py` has the calls about queues."""
 
 WAITS = frozenset((EVENTS, TAKE, WATCH, WORK))
-"""They answer when there is news. So the time that they take says nothing about a node, and no metric has it."""
+"""The long polls. Their duration says nothing about a node, so no metric has it."""
 
 GATHERS = frozenset((CATALOG_GATHER, CATALOG_HUBS, CATALOG_PART))
 """Nodes ask each other these for the catalog."""
@@ -177,7 +177,7 @@ The text is the writer of a `last_write_wins` key: it orders writes with equal s
 
 
 class Seen(msgspec.Struct, array_like=True):
-    """What a watch has seen of a pool's keys: the key with the highest rank, and a bit for each kind of rank."""
+    """A watch's progress in a pool's keys: the key with the highest rank, and a bit for each kind of rank."""
 
     pool: str
     key: str = ""
@@ -186,13 +186,14 @@ class Seen(msgspec.Struct, array_like=True):
 
 
 class WatchCall(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True):
-    """The next change of a key after `revision`, as soon as there is one, for `wait` seconds at most.
+    """A long poll for the next change of a key after `revision`, for `wait` seconds at most.
 
-    A node counts its revisions anew in each life. If `life` is not the node's own, it answers how the key is, once
-    it is not behind what the watch has `seen`. If it cannot catch up, it refuses with `unavailable`.
+    A node counts its revisions anew in each process run, which `life` names. If that is not the node's own run, it
+    responds with the key's current state, once it is not behind what the watch has `seen`. If it cannot catch up, it
+    refuses with `unavailable`.
 
-    With `is_prefix`, all keys are meant that begin with `key`. How they are comes in parts: with `after`, only the keys
-    after that one, as many as fit into an answer.
+    With `is_prefix`, it means all keys that begin with `key`. Their state comes in pages: with `after`, only the keys
+    after that one, as many as fit into a response.
     """
 
     key: str

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 import anyio
 from anyio.abc import TaskStatus
 
-from mpreg_client.runtime.teardown import Leaving, only
+from mpreg_client.runtime.teardown import Teardown, only
 from mpreg_core.api.node import Check, Reloaded
 from mpreg_core.contracts.events import Occurrence
 from mpreg_core.contracts.service import ServiceContext
@@ -84,7 +84,7 @@ class Node:
         self._specs = specs
         self._services = services
         self._seed = seed
-        self._exit = Leaving()
+        self._exit = Teardown()
         self._events: Broadcast = Broadcast()
         self._serving = anyio.CancelScope()  # if it is cancelled, the services start anew
         self._narrator = EventLogger(config.node.id)

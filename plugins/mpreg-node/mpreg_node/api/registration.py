@@ -8,7 +8,7 @@ from typing import TypeVar
 import anyio
 
 from mpreg_client.cluster_checks import check_cluster, place
-from mpreg_client.runtime.background import start_alone
+from mpreg_client.runtime.background import spawn_detached
 from mpreg_client.wire.services import CLUSTERS, ClustersCall
 from mpreg_core.api.clusters import Cluster
 from mpreg_core.errors import (
@@ -63,7 +63,7 @@ class Registrations:
         except anyio.get_cancelled_exc_class():
             if is_new:
                 self._doubtful.add(name)
-                start_alone(partial(self._undo_register, cluster))
+                spawn_detached(partial(self._undo_register, cluster))
             raise
         finally:
             self._under_way.remove(name)
@@ -89,7 +89,7 @@ class Registrations:
         try:
             await self.deregister(cluster)
         except anyio.get_cancelled_exc_class():
-            start_alone(partial(self._finish_deregister, cluster))
+            spawn_detached(partial(self._finish_deregister, cluster))
             raise
 
     async def _finish_deregister(self, cluster: ClusterId) -> None:

@@ -359,8 +359,8 @@ class RunningNode(Federation, NodeApi):
 
     async def give_jobs_back(self) -> None:
         """The node stops: the jobs that no loop has seen go back."""
-        if "_desk" in self.__dict__:  # it had to do with queues
-            await self._desk.close()
+        if "_queue_channel" in self.__dict__:  # it had to do with queues
+            await self._queue_channel.close()
 
     # consensus
 

@@ -5,7 +5,7 @@ from functools import partial
 
 from anyio.abc import TaskGroup
 
-from mpreg_client.runtime.calls import Calls, Ended, Run
+from mpreg_client.runtime.calls import Ended, HandlerPool, Run
 from mpreg_client.runtime.handler_call import Served
 from mpreg_client.wire.outcomes import NOT_SERVED
 from mpreg_core.api.messages import Handler
@@ -31,7 +31,7 @@ class Handlers:
         self._handled = handled
         self._by_name: dict[str, Served] = {}
         self._checked = checked
-        self._calls = Calls(tasks)
+        self._calls = HandlerPool(tasks)
         self.run, self.abandon = self._calls.run, self._calls.call_off
         self.callers = callers or Callers()
         self.close = self.callers.close

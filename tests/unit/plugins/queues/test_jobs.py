@@ -167,7 +167,7 @@ async def test_a_job_that_its_type_or_nobody_can_read_costs_no_other_job(node, c
         with pytest.raises(InvalidInputError, match=r"type Post, got .*: KeyError: 'green'"):
             await posts.put({"colour": "green"})
         await anything.put({"colour": "red"}, {"colour": "green"}, {"colour": "red"})
-        await anything._desk.ask(Put("mail", "pool", (NewJob(7, b"no JSON", ""),)))
+        await anything._channel.ask(Put("mail", "pool", (NewJob(7, b"no JSON", ""),)))
         await anything.put({"colour": "red"})
         found = []
         with anyio.fail_after(20):
@@ -276,7 +276,7 @@ async def test_a_job_that_does_not_fit_is_free_again_after_5_seconds(node, monke
     async with node("hub", "local", "us") as hub:
         await hub.queue("mail", scope="pool").put("no letter")
         jobs, back = hub.queue("mail", Letter, scope="pool").work(until_empty=True), []
-        monkeypatch.setattr(jobs._desk, "give_back", lambda take, ends: back.extend(ends))
+        monkeypatch.setattr(jobs._channel, "give_back", lambda take, ends: back.extend(ends))
         assert [job async for job in jobs] == []
         assert [(end.attempt, end.free_ms) for end in back] == [(1, 5000)]
 
@@ -299,7 +299,7 @@ async def test_an_ack_is_repeated_until_the_time_for_the_job_is_over(node, monke
         mail, asked = hub.queue("mail", scope="pool"), []
         await mail.put("a")
         job = await anext(mail.work())
-        add = job._desk.together.add
+        add = job._channel.together.add
 
         async def undecided(*what):
             asked.append(what)
@@ -307,7 +307,7 @@ async def test_an_ack_is_repeated_until_the_time_for_the_job_is_over(node, monke
                 raise NoQuorumError("the pool did not decide in time")
             return await add(*what)
 
-        monkeypatch.setattr(job._desk.together, "add", undecided)
+        monkeypatch.setattr(job._channel.together, "add", undecided)
         with anyio.fail_after(10):
             await job.ack()
         assert (len(asked), await hub.feature("queues").seen("pool")) == (2, ())

@@ -1,11 +1,11 @@
-"""A client's attachment to a hub: to the nearest one that is well, and to the next one when that stops or dies.
+"""The client's connection to the nearest healthy hub, with failover to the next one.
 
-A hub that is about to stop says so. Its client then goes to the next hub at once, with all that is new, and what is
-under way ends where it began, however long it takes. If a connection breaks, its calls are asked again at the next hub
-if they may be; the others fail.
+A hub that drains sends `MoveOn`. The client then sends new calls to the next hub at once, and calls in flight finish on
+the old connection, however long they take. If a connection breaks, its calls are retried at the next hub if that is
+safe; the others fail.
 
-A hub that froze says nothing. If the client has other hubs, it soon treats such a hub as one that is about to stop, and
-asks again what may run twice. So a hub that was only slow still answers the rest.
+A frozen hub sends nothing. If the client has other hubs, it soon treats that hub as draining, and retries what is
+idempotent. So a hub that was only slow still answers the rest.
 """
 
 import logging
@@ -18,11 +18,11 @@ import anyio
 from anyio.abc import TaskGroup
 from msgspec import Struct
 
-from mpreg_client.hub_selection import Finder
+from mpreg_client.hub_selection import HubSelector
 from mpreg_client.link import BrokenLinkError, Link
-from mpreg_client.pending_calls import Waiting, WaitingRoom
-from mpreg_client.runtime.calls import Calls
-from mpreg_client.services import Serving
+from mpreg_client.pending_calls import PendingCall, PendingCalls
+from mpreg_client.runtime.calls import HandlerPool
+from mpreg_client.services import ServiceTable
 from mpreg_client.subscriptions import Subscriptions
 from mpreg_client.wire.frames import (
     Answer,
@@ -50,49 +50,52 @@ logger = logging.getLogger("mpreg.client")
 
 PING_S = 10.0
 SILENT_S = 30.0
-"""A hub that says nothing for so long, not even to a ping, is left."""
+"""The client drops a hub that sends nothing for this long, not even a `Pong`."""
 
 LOOK_S, LOOKS_MAX = 0.75, 3
 """While somebody waits for an answer, the client looks so often if the hub has said anything. After the first look in
 vain it pings, after the last one it goes to another hub: that is 2 to 3 s."""
 
 FINISH_LOOK_S = 0.02
-"""How often to look if a hub that is about to stop has answered all."""
+"""Interval at which the client checks whether a draining hub has answered all calls."""
 
 WITHDRAW_S = 5.0
-"""How long such a hub may take to hear that it is to send no more calls."""
+"""Time for a draining hub to confirm that it sends no more calls."""
 
 RETRY_MIN_S, RETRY_MAX_S = 0.05, 5.0
 
 
-class Attachment:
-    """`link` is the connection for what is new, `settled` set when there was one or all hubs refused for good."""
+class HubConnection:
+    """Connects, reconnects, and restores services and subscriptions at each new hub.
+
+    `link` carries new calls. `settled` is set after the first connection, or when all hubs have refused for good.
+    """
 
     def __init__(
-        self, finder: Finder, connect_timeout_s: float, serving: Serving, subscriptions: Subscriptions
+        self, selector: HubSelector, connect_timeout_s: float, serving: ServiceTable, subscriptions: Subscriptions
     ) -> None:
         self.link: Link | None = None
         self.default_scope: Scope = "federation"  # of the first hub: a failover must not hide a program's keys
         self.settled = anyio.Event()
-        self.room = WaitingRoom()
-        self._finder = finder
+        self.room = PendingCalls()
+        self._selector = selector
         self._connect_timeout_s = connect_timeout_s
         self._serving = serving
         self._subscriptions = subscriptions
         self._linked = anyio.Event()
-        self._calls: dict[Link, Calls] = {}
+        self._calls: dict[Link, HandlerPool] = {}
         self._had_hub = False
         self._to_acknowledge: dict[tuple[str, str], None] = {}  # messages by id, and their queues
 
     def put(self, message: Struct) -> None:
-        """Send if there is a hub; what is to hold is said again to the next one."""
+        """Send a message if a hub is connected. Services and subscriptions are restored at the next hub anyway."""
         if self.link is not None:
             self.link.put(message)
 
-    def send(self, waiting: Waiting) -> None:
-        """Send a call to the hub, if there is one; else the next hub gets it.
+    def send(self, waiting: PendingCall) -> None:
+        """Send a call to the hub, or hold it for the next one.
 
-        A part of an open body goes to the hub that is about to stop, if there is no other one.
+        A part of an open body goes to the draining hub if there is no other one.
         """
         link = self.link
         if link is None and isinstance(waiting.message, Ask) and waiting.message.service.startswith(PARTS):
@@ -101,14 +104,14 @@ class Attachment:
             waiting.send(link)
 
     def took(self, queue: str, message: Message) -> None:
-        """A member of a queue is done with a message."""
+        """Acknowledge a message of a queue group."""
         key = (message.id, queue)
         if key in self._to_acknowledge:
             del self._to_acknowledge[key]
             self.put(Took(message.id, queue))
 
     async def finish(self, within_s: float) -> None:
-        """Serve nothing any more, and let the handlers that run end, for `within_s` at most."""
+        """Withdraw all services, and wait at most `within_s` for the running handlers."""
         services = self._serving.for_new_work
         for service in services:
             self._serving.remove(service)
@@ -126,7 +129,7 @@ class Attachment:
             await self._heard(self.link)
 
     async def _heard(self, link: Link) -> None:
-        """Wait until the hub has read all that was put: a call that it sent before has come then."""
+        """Wait until the hub has read all that was sent. Any call that it sent before has arrived by then."""
         number = self.room.new_number()
         waiting = self.room.enter(number, Subscribe(number, "", False), WITHDRAW_S, again=False)
         try:
@@ -136,17 +139,17 @@ class Attachment:
             self.room.leave(number)
 
     async def run(self) -> None:
-        """Until cancelled."""
+        """Keep a hub connected, until cancelled."""
         failures = 0
         async with anyio.create_task_group() as links:
             while True:
-                link = await self._finder.nearest(self._connect_timeout_s)
+                link = await self._selector.nearest(self._connect_timeout_s)
                 if link is None:
-                    if self._finder.refused_for_good:
+                    if self._selector.refused_for_good:
                         self.settled.set()
                     if self._had_hub and not failures:
                         text = "the client lost its hub and tries again: %s"
-                        logger.warning(text, self._finder.why(), extra={"event": "HubLost"})
+                        logger.warning(text, self._selector.why(), extra={"event": "HubLost"})
                     failures += 1
                     await anyio.sleep(min(RETRY_MAX_S, RETRY_MIN_S * 2 ** min(failures, 10)) * random.uniform(0.5, 1.0))
                     continue
@@ -157,14 +160,14 @@ class Attachment:
                 await link.left.wait()
 
     async def _use(self, link: Link) -> None:
-        """Until it breaks, or the hub is about to stop and all that is under way there has ended."""
+        """Run a connection until it breaks, or until its hub drains and all calls in flight have ended."""
         try:
             self._begin(link)
             async with anyio.create_task_group() as tasks:
-                self._calls[link] = calls = Calls(tasks)
+                self._calls[link] = calls = HandlerPool(tasks)
                 tasks.start_soon(calls.run)
                 tasks.start_soon(self._ping, link)
-                if self._finder.has_choice:
+                if self._selector.has_choice:
                     tasks.start_soon(self._watch, link, calls)
                 await link.run(tasks, partial(self._on_messages, link, calls, tasks))
         except* BrokenLinkError:
@@ -176,7 +179,7 @@ class Attachment:
             self._interrupted(link)
 
     def _begin(self, link: Link) -> None:
-        """Have all there from now on: what is to hold, what waits, what comes."""
+        """Make a connection the current one: restore services and subscriptions, and send the calls that wait."""
         for service in self._serving.services:
             link.put(Offer(0, service))
         for pattern, queue in self._subscriptions.wanted:
@@ -193,13 +196,13 @@ class Attachment:
         self.settled.set()
 
     def _leave(self, link: Link) -> None:
-        """What comes now waits for the next hub."""
+        """Stop using a connection for new calls: they wait for the next hub."""
         if self.link is link:
             self.link, self._linked = None, anyio.Event()
             self._to_acknowledge.clear()  # the next hub knows nothing of them, and this one gives them to others
         link.left.set()
 
-    def _on_messages(self, link: Link, calls: Calls, tasks: TaskGroup, messages: Sequence[Struct]) -> None:
+    def _on_messages(self, link: Link, calls: HandlerPool, tasks: TaskGroup, messages: Sequence[Struct]) -> None:
         for message in messages:
             if isinstance(message, Answer) and link.left.is_set() and _is_refusal(message):
                 self._ask_elsewhere(message.number)
@@ -219,13 +222,15 @@ class Attachment:
                 self._leave(link)
                 tasks.start_soon(self._finish, link, calls)
             elif isinstance(message, ClientWelcome):  # no longer: the token has expired
-                self._finder.refusal = error_of(message.code, message.message, message.node)
+                self._selector.refusal = error_of(message.code, message.message, message.node)
                 raise BrokenLinkError(message.message)
             elif isinstance(message, Pong) and not message.known:
                 raise BrokenLinkError("the hub has forgotten this client")
 
-    async def _finish(self, link: Link, calls: Calls) -> None:
-        """The hub is left: go when the next one has all that is to hold, and all that is under way has ended."""
+    async def _finish(self, link: Link, calls: HandlerPool) -> None:
+        """Close a former connection once the next hub has the services and subscriptions, and all calls in flight have
+        ended.
+        """
         await self._linked.wait()
         for pattern, queue in self._subscriptions.wanted:
             link.put(Subscribe(0, pattern, False, queue))
@@ -241,7 +246,7 @@ class Attachment:
         raise BrokenLinkError(f"{link.hub} was left")
 
     def _ask_elsewhere(self, number: int) -> None:
-        """A hub that is about to stop did not begin with a request."""
+        """Retry a request that a draining hub refused before it began."""
         waiting = self.room.refused(number)
         if waiting is not None and self.link is not None:
             waiting.send(self.link)
@@ -253,10 +258,11 @@ class Attachment:
                 raise BrokenLinkError(f"{link.hub} has been silent for {SILENT_S:g} s")
             link.put(Ping())
 
-    async def _watch(self, link: Link, calls: Calls) -> None:
-        """Leave a hub that says nothing while somebody waits for an answer.
+    async def _watch(self, link: Link, calls: HandlerPool) -> None:
+        """Leave a hub that stays silent while a call waits for its response.
 
-        Looks count, not seconds: if this program stood still, that is one look, and then it reads what has come.
+        It counts checks, not seconds. If this process was paused, that is one check, and then it reads what has
+        arrived.
         """
         heard_at, looks = link.heard_at, 0
         while looks < LOOKS_MAX:
