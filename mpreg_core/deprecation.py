@@ -11,7 +11,7 @@ import warnings
 from collections.abc import Sequence
 from functools import cache, partial
 from importlib import import_module
-from importlib.machinery import ModuleSpec
+from importlib.machinery import ModuleSpec, PathFinder
 from types import ModuleType
 from typing import Any
 
@@ -45,11 +45,18 @@ def resolve(module: str, name: str) -> object:
     raise AttributeError(f"module {module!r} has no attribute {name!r}")
 
 
+def find_source(module: str, path: Sequence[str] | None) -> ModuleSpec | None:
+    """Find a module that has code. A `git pull` leaves folders with only bytecode, which would import as empty."""
+    spec = PathFinder.find_spec(module, path)
+    return spec if spec is not None and spec.origin is not None else None
+
+
 def forward(module: ModuleType) -> None:
     """Make an empty module, which has a deprecated name, give the names of its successors."""
     old = module.__name__
     if old in aliases():
         _warn(old, aliases()[old])
+    vars(module).setdefault("__file__", __file__)
     vars(module).update(__path__=[], __getattr__=partial(_attribute, old), __dir__=partial(_exports, old))
 
 
@@ -109,10 +116,14 @@ def _warn(old: str, new: str) -> None:
 
 
 class _Importer:
-    """Imports the deprecated modules. It is the last finder, so it sees only imports that found nothing."""
+    """Imports the deprecated modules, for which the import path has nothing."""
 
     def find_spec(self, name: str, path: Sequence[str] | None, target: ModuleType | None = None) -> ModuleSpec | None:
-        return ModuleSpec(name, self) if name.startswith("mpreg") and _is_old_module(name) else None  # type: ignore[arg-type]
+        if not name.startswith("mpreg"):
+            return None
+        if found := find_source(name, path):
+            return found
+        return ModuleSpec(name, self) if _is_old_module(name) else None  # type: ignore[arg-type]
 
     def create_module(self, spec: ModuleSpec) -> None:
         return None
@@ -121,4 +132,4 @@ class _Importer:
         forward(module)
 
 
-sys.meta_path.append(_Importer())
+sys.meta_path.insert(sys.meta_path.index(PathFinder) if PathFinder in sys.meta_path else -1, _Importer())

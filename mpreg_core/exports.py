@@ -6,7 +6,6 @@ The package's stub, `__init__.pyi`, lists the names: type checkers read it, and 
 import re
 from collections.abc import Callable
 from importlib import import_module
-from importlib.machinery import PathFinder
 from pkgutil import get_data
 from typing import Any
 
@@ -30,7 +29,7 @@ def lazy_exports(namespace: dict[str, Any]) -> tuple[dict[str, str], Callable[[s
         if name == "__all__":
             return [*home, *deprecation.names_in(package)]
         # `from package import module` asks here first. That must not load the tables of aliases.
-        if name.startswith("_") or PathFinder.find_spec(f"{package}.{name}", namespace["__path__"]):
+        if name.startswith("_") or deprecation.find_source(f"{package}.{name}", namespace["__path__"]):
             raise AttributeError(f"module {package!r} has no attribute {name!r}")
         return deprecation.resolve(package, name)
 

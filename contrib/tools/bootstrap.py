@@ -40,7 +40,6 @@ def main() -> None:
     os.environ[RANGES] = "1"  # else the metadata would ask for copies of the folders, which are not editable
     if sys.argv[1:] == ["--here"]:
         return run([*uv_install(sys.executable), *EDITABLE])
-    remove_stale_folders()
     make_venv()
     pip = find_pip()
     if pip is None:
@@ -52,17 +51,6 @@ def main() -> None:
         sys.exit(f"bootstrap: exit code {error.returncode} from {' '.join(error.cmd[:5])} ...")
     compile_modules()
     print("bootstrap: done; `. .venv/bin/activate` puts `mpreg` on your PATH", file=sys.stderr)
-
-
-def remove_stale_folders() -> None:
-    """Remove packages of which a `git pull` has left only bytecode: they would import as empty, and hide aliases."""
-    for cache in [*ROOT.glob("mpreg_core/**/__pycache__"), *ROOT.glob("plugins/*/mpreg_*/**/__pycache__")]:
-        if cache.exists() and not any(cache.parent.rglob("*.py")):
-            shutil.rmtree(cache)
-            for folder in cache.parents:
-                if any(folder.iterdir()):
-                    break
-                folder.rmdir()
 
 
 def make_venv() -> None:

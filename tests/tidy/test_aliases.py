@@ -78,3 +78,11 @@ def test_current_names_do_not_load_the_tables():
 def test_each_package_that_is_gone_has_a_module_that_forwards():
     gone = {old for old in MODULES if "." not in old}
     assert gone == {path.stem for path in ROOT.glob("plugins/*/legacy/*.py")}
+
+
+def test_a_folder_that_a_pull_left_with_only_bytecode_hides_no_alias(tmp_path):
+    (tmp_path / "inside/__pycache__").mkdir(parents=True)
+    done = python(
+        f"import mpreg_core; mpreg_core.__path__.append({str(tmp_path)!r}); from mpreg_core.inside import Topic"
+    )
+    assert done.returncode == 0, done.stderr

@@ -24,7 +24,7 @@ from mpreg_core.errors import InvalidInputError, NotFoundError
 
 if TYPE_CHECKING:
     from mpreg_client.barriers import Barrier
-    from mpreg_client.queues import Queue
+    from mpreg_client.queues import Queue, QueueChannel
 
 LOCKS, LEADERS = "mpreg.locks/", "mpreg.leaders/"
 """Prefixes of the keys of locks and leader elections."""

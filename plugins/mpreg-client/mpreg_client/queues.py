@@ -196,12 +196,12 @@ class Queue(Generic[T]):
         await job.ack()
     """
 
-    def __init__(self, channel: QueueChannel, name: str, scope: Scope, kind: Any = ANYTHING) -> None:
+    def __init__(self, desk: QueueChannel, name: str, scope: Scope, kind: Any = ANYTHING) -> None:
         check_texts(queue=name)
         check_choice("scope", scope, get_args(Scope))
         if not name:
             raise InvalidInputError("expected the name of a queue, got none", where="queue")
-        self._channel = channel
+        self._channel = desk
         self._name = name
         self._scope: Scope = scope
         self._kind = kind
@@ -258,12 +258,12 @@ class Queue(Generic[T]):
 class Job(Generic[T]):
     """A delivered job. `attempt` is its delivery count, from 1."""
 
-    def __init__(self, channel: QueueChannel, take: Take, given: GivenJob, ends_at: float, payload: T) -> None:
+    def __init__(self, desk: QueueChannel, take: Take, given: GivenJob, ends_at: float, payload: T) -> None:
         self.payload = payload
         self.attempt = given.attempt - given.spared
         self.key = given.key
         self.given = given
-        self._channel = channel
+        self._channel = desk
         self._take = take
         self._ends_at = ends_at
         self._has_spoken = False  # the hub hears of this job anyway

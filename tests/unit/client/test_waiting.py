@@ -10,7 +10,9 @@ from mpreg_client.wire.frames import Ask, Done, Offer, Publish
 
 def test_the_first_answer_to_a_call_counts():
     told = []
-    call = waiting.Waiting(SimpleNamespace(done=lambda: bool(told), set_result=told.append), Offer(1, "s"), again=True)
+    call = waiting.PendingCall(
+        SimpleNamespace(done=lambda: bool(told), set_result=told.append), Offer(1, "s"), again=True
+    )
     for answer in (Done(1, id="first"), None, Done(1, id="late")):
         call.end(answer)
     assert (call.is_over, call.answer.id, told) == (True, "first", [None])
@@ -33,7 +35,7 @@ def test_each_next_hub_has_the_time_that_is_left(monkeypatch, message, at_once, 
     clock = SimpleNamespace(now_s=100.0)
     monkeypatch.setattr(waiting, "time", SimpleNamespace(monotonic=lambda: clock.now_s))
     sent = []
-    call = waiting.Waiting(None, message, again=True)
+    call = waiting.PendingCall(None, message, again=True)
     for clock.now_s in (100.0, 103.0, 109.0):
         call.send(SimpleNamespace(put=sent.append))
     assert sent == [at_once, after_3_s, after_9_s]
