@@ -225,7 +225,7 @@ class StateApi(KeysApi, Protocol):
     def iterate(
         self, prefix: str = "", *, scope: Scope | None = None, after: tuple[str, str] = ("", "")
     ) -> tuple[Iterator[StateEntry], int]:
-        """Return the entries of `list` as an iterator, from after a key and its scope. Each is read when it is reached."""
+        """Iterate over the entries of `list`, from after a key and its scope. Each is read when it is reached."""
 
     def changes(
         self, since: int, prefix: str = "", *, scope: Scope | None = None, most: int | None = None

@@ -30,7 +30,7 @@ EARTH_RADIUS_KM = 6371.0088
 
 
 def great_circle_km(a: Coordinates, b: Coordinates) -> float:
-    """Return the great-circle distance in km, by the haversine formula (Sinnott 1984); within 0.6 % of the ellipsoid."""
+    """Return the great-circle distance by the haversine formula (Sinnott 1984); within 0.6 % of the ellipsoid."""
     lat_a, lat_b = radians(a.latitude), radians(b.latitude)
     half_lat, half_lon = (lat_b - lat_a) / 2, radians(b.longitude - a.longitude) / 2
     h = sin(half_lat) ** 2 + cos(lat_a) * cos(lat_b) * sin(half_lon) ** 2

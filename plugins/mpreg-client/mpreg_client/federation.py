@@ -41,7 +41,7 @@ if hasattr(os, "register_at_fork"):
 
 @contextmanager
 def once(owner: object, worker: int, key: str, scope: Scope, places: int = 1) -> Iterator[None]:
-    """Detect self-deadlock: raise `InvalidInputError` if a task or thread already holds the lock, or all the permits."""
+    """Raise `InvalidInputError` on a self-deadlock: the task or thread holds the lock, or all the permits."""
     _check_number("places", places)
     mine = id(owner), worker, key, scope
     count = _held.get(mine, 0)

@@ -39,7 +39,7 @@ class ClientRegistrations:
         self._looks_left: dict[str, int] = {}
 
     async def run(self, hub: Registry, link_now: Callable[[], object | None]) -> None:
-        """Register lost clusters again, until cancelled. `link_now` returns the connection to the hub, if there is one."""
+        """Register lost clusters again, until cancelled. `link_now` returns the connection to the hub, or None."""
         before = link_now()
         while True:
             await anyio.sleep(LOOK_S)

@@ -141,7 +141,7 @@ class Client(_Blocking):
     def watch_services(
         self, name: str = "", *, tags: Sequence[str] = (), region: str = "", status: InstanceStatus | None = None
     ) -> AbstractContextManager[Iterator[Sequence[Service]]]:
-        """Yield the result of `services`, then again after each change. See `mpreg_client.Federation.watch_services`."""
+        """Yield the result of `services`, then again after each change. See `mpreg_client.Federation`."""
         return self._open(lambda client: client.watch_services(name, tags=tags, region=region, status=status))
 
     def events(self) -> AbstractContextManager[Iterator[Happening]]:

@@ -89,7 +89,7 @@ class Outgoing:
 
 
 class ReplyBody:
-    """A streamed reply. Iterate over its parts, in order. If the service replied with a plain payload, `reply` has it."""
+    """A streamed reply. Iterate over its parts, in order. If the reply is a plain payload, `reply` has it."""
 
     def __init__(self, reply: Reply, fetch: Callable[[int], Awaitable[Part]] | None, tasks: TaskGroup) -> None:
         self.reply = reply
