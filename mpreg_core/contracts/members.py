@@ -113,7 +113,7 @@ class Member(Struct, frozen=True, array_like=True, kw_only=True):
     network: NetworkCoordinates | None = None  # where it lies in the network, as it last said
     home: NodeId | None = None  # the hub in its configuration; it may be under another one now
     stands_by_for: NodeId | None = None  # if that hub fails, this one leads its pool; until then it leads none
-    proof: bytes = b""  # shows that the member itself says that it drains or leaves (`node/hearsay.py`)
+    proof: bytes = b""  # shows that the member itself says that it drains or leaves (`kernel/record_trust.py`)
 
     def leads(self, tier: PoolTier) -> bool:
         """True if this member leads a pool of this tier. A hub that only stands by leads none."""

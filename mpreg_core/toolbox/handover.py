@@ -1,4 +1,4 @@
-"""How a consensus engine ends: its last decision names the members that found the next engine together."""
+"""Handover between consensus engines: the old one's last decision names the voters that bootstrap the next one."""
 
 from collections.abc import Mapping, Sequence
 
@@ -8,10 +8,10 @@ from mpreg_core import NS_PER_MS, Closed, ConsensusContext, Decided, NodeId, Pro
 
 
 class Ending(Struct, frozen=True, array_like=True):
-    """The value of the last decision. `lives`: when each voter had started, ms.
+    """The value of an engine's last decision: the next engine's `number`, and its `voters`.
 
-    So a voter knows whether it has restarted since then. If it has lost its memory, too, it may have voted in the next
-    engine already.
+    `lives` has the start time of each voter's process run, in ms. So a voter knows whether it has restarted since. If
+    it has also lost its storage, it may have voted in the next engine already.
     """
 
     number: int
@@ -19,13 +19,13 @@ class Ending(Struct, frozen=True, array_like=True):
     lives: tuple[int, ...]
 
     def closed(self, me: NodeId, started_ms: int, reads: Sequence[str], *, has_memory: bool) -> Closed:
-        """What this member says of it. `has_memory`: it began with the records of its earlier lives."""
+        """Return this member's `Closed`. `has_memory`: it started with the records of its earlier process runs."""
         has_restarted = dict(zip(self.voters, self.lives, strict=False)).get(me, started_ms) != started_ms
         return Closed(self.number, self.voters, has_restarted and not has_memory, tuple(reads))
 
 
 def ending(number: int, voters: Sequence[NodeId], started_ms: Mapping[NodeId, int]) -> bytes:
-    """The value of the last decision, as a member knows the others."""
+    """Encode the value of the last decision, with the start times that this member knows."""
     return msgpack.encode(Ending(number, tuple(voters), tuple(started_ms.get(node, 0) for node in voters)))
 
 
@@ -40,7 +40,7 @@ def next_number(begun_ms: int, age_ns: int, last: int) -> int:
 
 
 def committed(proposal: Proposal, index: int) -> Decided:
-    """A decision, as the next engine gets it."""
+    """Convert a committed proposal to the decision that the next engine gets."""
     made = proposal.id, proposal.key, proposal.value, proposal.proposer
     return Decided(*made, "committed", {}, index, proposal.created_ms, proposal.gone)
 

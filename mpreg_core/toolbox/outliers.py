@@ -1,4 +1,4 @@
-"""For routers: the next hops that failed several times in a row."""
+"""Outlier detection for routers: ejects next hops after consecutive failures."""
 
 from collections.abc import Container
 
@@ -8,7 +8,7 @@ from mpreg_core.ids import NodeId
 
 
 class OutlierState(Struct):
-    """What a next hop did lately: failures and ejections in a row, and when its ejection ends, ns; 0 if it is none."""
+    """Consecutive failures and ejections of a next hop. `until_ns` is the end of its ejection, or 0."""
 
     failures: int = 0
     ejections: int = 0
@@ -20,7 +20,7 @@ class Outliers:
 
     After `after` failures in a row, a hop is ejected. The n-th ejection in a row lasts n times `time_ns`, at most
     `time_max_ns`. Afterwards one failure ejects the hop again, and one success clears it. Envoy's outlier detection
-    does the same. A router puts an ejected hop last but never leaves it out: it may be the only way.
+    does the same. A router puts an ejected hop last but never leaves it out: it may be the only route.
     """
 
     def __init__(self, after: int, time_ns: int, time_max_ns: int) -> None:
@@ -34,11 +34,11 @@ class Outliers:
         return outlier is not None and outlier.until_ns > 0
 
     def ejected(self) -> tuple[NodeId, ...]:
-        """Who is ejected now, by id."""
+        """Return the ejected hops, by id."""
         return tuple(sorted(peer for peer, outlier in self._failed.items() if outlier.until_ns))
 
     def record(self, now_ns: int, peer: NodeId, ok: bool) -> bool:
-        """A request handed to `peer` ended so. True when it was ejected or cleared by that."""
+        """Record the outcome of a request sent to `peer`. Return True if that ejected or cleared the peer."""
         if ok:
             cleared = self._failed.pop(peer, None)
             return cleared is not None and cleared.until_ns > 0
@@ -51,16 +51,16 @@ class Outliers:
         return True
 
     def expire(self, now_ns: int) -> bool:
-        """Readmit those whose time is over. True when there were any."""
+        """Readmit the hops whose ejection has ended. Return True if there were any."""
         over = [outlier for outlier in self._failed.values() if 0 < outlier.until_ns <= now_ns]
         for outlier in over:
             outlier.until_ns = 0
         return bool(over)
 
     def keep(self, members: Container[NodeId]) -> None:
-        """Forget everybody else: no more entries than members."""
+        """Drop the state of all but these members."""
         self._failed = {peer: outlier for peer, outlier in self._failed.items() if peer in members}
 
     def next_deadline(self) -> int | None:
-        """When the next ejection ends, ns."""
+        """Return when the next ejection ends, in ns."""
         return min((outlier.until_ns for outlier in self._failed.values() if outlier.until_ns), default=None)

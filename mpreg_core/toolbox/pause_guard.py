@@ -1,4 +1,4 @@
-"""For failure detectors: a node must not blame others for what it missed itself."""
+"""Local pause detection for failure detectors: a node must not suspect others for its own stall."""
 
 from mpreg_core import NS_PER_S
 
@@ -6,22 +6,22 @@ LATE_DECAY = 4
 """A node that was late forgets this after so many times its lateness."""
 
 ANSWER_TURNS = 2
-"""If the node is late, an answer takes so many turns of its event loop longer: one to send it, one to read it."""
+"""Turns of a late event loop that delay a response: one to send, and one to read."""
 
 REFUTATION_TURNS = 4
-"""The same for a refutation: two turns for the accusation, two for the answer to it."""
+"""Turns that delay a refutation: two for the suspicion, and two for the response."""
 
 
 class PauseGuard:
-    """Tells a detector that its own node was away, so that it does not blame others for silence.
+    """Detects pauses and lag of the local process, so that a detector does not suspect others for their silence.
 
-    The process was stopped, the machine suspended, or the clock jumped. If work comes much later than it was due, what
-    was pending then proves nothing (Cassandra's local-pause guard). Every wait starts anew at `resumed_ns`. The node
-    accuses nobody before `quiet_until_ns`: until somebody answers what it has sent since, or for one interval.
+    The process was stopped, the machine suspended, or the clock jumped. If work runs much later than it was due,
+    pending probes prove nothing (Cassandra's local-pause guard). Every wait restarts at `resumed_ns`. The node suspects
+    nobody before `quiet_until_ns`: until a message sent after the pause gets a response, or for one interval.
 
-    If the node's own timers are late by less than that, the node is busy, and often its whole machine is. `late_ns`
-    says how late they were recently. Add `answer_slack_ns` to each wait for an answer, and `refutation_slack_ns` to
-    each wait for a refutation.
+    If the node's own timers are late by less than that, the node is busy, and often its whole machine is. `late_ns` is
+    their recent lag. Add `answer_slack_ns` to each wait for a response, and `refutation_slack_ns` to each wait for a
+    refutation.
     """
 
     def __init__(self, interval_ns: int, now_ns: int) -> None:
@@ -47,19 +47,19 @@ class PauseGuard:
 
     @property
     def answer_slack_ns(self) -> int:
-        """How much longer to wait for an answer while this node is late, ns."""
+        """Extra time to wait for a response while this node lags, in ns."""
         return ANSWER_TURNS * self.late_ns
 
     @property
     def refutation_slack_ns(self) -> int:
-        """How much longer to wait for a suspect's refutation while this node is late, ns."""
+        """Extra time to wait for a suspect's refutation while this node lags, in ns."""
         return REFUTATION_TURNS * self.late_ns
 
     def answered(self, sent_ns: int) -> None:
-        """Somebody answered directly what this node sent at `sent_ns`."""
+        """Note a direct response to a message that this node sent at `sent_ns`."""
         if sent_ns >= self.resumed_ns:
             self.quiet_until_ns = self.resumed_ns
 
     def quiet(self, now_ns: int) -> bool:
-        """True while this node accuses nobody."""
+        """True while this node must suspect nobody."""
         return now_ns < self.quiet_until_ns

@@ -39,7 +39,7 @@ class Ways(Struct, frozen=True):
     """The members that lead to a target.
 
     Any member in `exits` is good; they are sorted by id. If none of them can be reached, try `last_resort`, best first.
-    `reason` tells people why.
+    `reason` explains the choice.
     """
 
     exits: tuple[NodeId, ...]
@@ -78,7 +78,7 @@ class Destinations:
             if view.tier == "global" and member.tier == "regional":
                 regions.setdefault(member.region, []).append(member.id)
         self.regions = {region: tuple(ids) for region, ids in regions.items()}
-        self._up = self._ways_up(view, others)
+        self._up = self._hops_up(view, others)
         # What lies below a leader is this pool itself: its claims would only add a hop.
         present = {m.id: view.below[m.id] for m in others if m.tier != view.tier and m.id in view.below}
         for hub in sorted(present.keys() | self._claims.keys()):
@@ -126,8 +126,8 @@ class Destinations:
     def _through(self, exits: tuple[NodeId, ...], reason: str) -> Ways:
         return Ways(exits, tuple(hub for hub in self._up if hub not in exits), reason)
 
-    def _ways_up(self, view: View, others: Iterable[Member]) -> tuple[NodeId, ...]:
-        """The hub above, then the pool's other leaders. A leader has none: the next pool is its way up."""
+    def _hops_up(self, view: View, others: Iterable[Member]) -> tuple[NodeId, ...]:
+        """The hub above, then the pool's other leaders. A leader has none: its route up is in the next pool."""
         if self._me is not None and self._me.leads(view.tier):
             return ()
         leaders = [member.id for member in others if member.leads(view.tier) and member.id != view.hub]
@@ -158,17 +158,17 @@ class Announcements:
         self._hops: dict[str, NodeId] = {}
 
     def changes(self, destinations: Destinations, route: Callable[[Target], Route]) -> list[Emit]:
-        """The next hops that differ from last time. If a way is gone, this comes once: as None, or as the way up."""
+        """The next hops that differ from last time. A lost route comes once: as None, or as the route up."""
         watched = {hub: Target(node=hub) for hub in destinations.hubs[:WATCHED_HUBS_MAX]}
         watched.update((region, Target(region=region)) for region in destinations.regions)
-        asked, self._watched = self._watched | watched, watched
-        told, self._hops = self._hops, {}
+        targets, self._watched = self._watched | watched, watched
+        announced, self._hops = self._hops, {}
         found: list[Emit] = []
-        for name in sorted(asked):
-            way = route(asked[name])
-            hop = way.next_hop if isinstance(way, Forward) else None
-            if hop != told.get(name):
-                found.append(Emit(RouteChanged(name, hop, reason_of(way))))
+        for name in sorted(targets):
+            found_route = route(targets[name])
+            hop = found_route.next_hop if isinstance(found_route, Forward) else None
+            if hop != announced.get(name):
+                found.append(Emit(RouteChanged(name, hop, reason_of(found_route))))
             if hop is not None and name in watched:
                 self._hops[name] = hop
         return found
@@ -199,7 +199,7 @@ def round_trip_ns(view: View, peer: NodeId) -> int:
 
 
 def standing(member: Member | None) -> int:
-    """How fit a member is to pass on requests: 0 alive, 1 suspect, 2 draining, 3 both, 4 unknown."""
+    """Rank a member as a next hop: 0 alive, 1 suspect, 2 draining, 3 both, 4 unknown."""
     if member is None:
         return 4
     return (member.status != "alive") + 2 * member.draining

@@ -145,7 +145,7 @@ def attack(fed, seed, frame_of):
                 source = forger.rng.choice(forger.ids)
                 machines = [place for place in node.core.pools.channels.values() if place[1].part.messages]
                 place = forger.rng.choice([None, *machines])
-                controls = node.core._intake._taken[CONTROL_CHANNEL].takes
+                controls = node.core._ingress._channels[CONTROL_CHANNEL].handlers
                 message = forger.message(tuple(controls) if place is None else place[1].part.messages)
                 if message is None:
                     continue

@@ -6,7 +6,7 @@ import pytest
 from bad_days import HUBS, LEAF, Connection, Day
 
 from mpreg_core.errors import InvalidInputError, UnavailableError
-from mpreg_node.api import watch_catchup as catching_up
+from mpreg_node.api import watch_catchup
 from mpreg_node.api import watches as watching
 from mpreg_node.crdt import tombstones
 
@@ -55,7 +55,7 @@ class Watching:
 @pytest.mark.parametrize("consistency", ["linearizable", "eventual"])
 @pytest.mark.parametrize("stale", [SECOND, LEAF])
 def test_a_node_that_returns_first_with_its_old_disk_waits_for_the_others(day, consistency, stale, monkeypatch):
-    monkeypatch.setattr(catching_up, "COMPARED_MAX", 2)
+    monkeypatch.setattr(watch_catchup, "COMPARED_MAX", 2)
     monkeypatch.setattr(watching, "SETTLED_MS", 0)
     keys, world, how = at(day, FIRST), day.world, {"scope": SCOPE, "consistency": consistency}
     for key in ("k/0", "k/1"):

@@ -121,7 +121,7 @@ class Process(SimDriver):
             if action.service == STATE_SERVICE:
                 answer = await self.keys.decided.act(msgspec.convert(call, StateCall), action.path[0])
             else:
-                answer = await self.keys.catching_up.answer(msgspec.convert(call, VersionsCall))
+                answer = await self.keys.catch_ups.answer(msgspec.convert(call, VersionsCall))
             payload = encode_payload(to_json(answer))
         except MpregError as error:
             code, message = error.code, error.message

@@ -8,7 +8,7 @@ from real_nodes import port_of, until
 
 from mpreg_client import Client, Cluster, InvalidInputError, NotFoundError, UnavailableError, sync
 from mpreg_client.wire.services import CATALOG_GATHER
-from mpreg_node.api import instance_fetch as gathering
+from mpreg_node.api import instance_fetch as fetcher
 
 pytestmark = pytest.mark.anyio
 
@@ -29,7 +29,7 @@ async def answer(request):
 @pytest.fixture
 def tree(node, monkeypatch):
     """`pay` has an application at `us-1`, a client at `eu-1`, and a handler at `leaf`."""
-    monkeypatch.setattr(gathering, "CACHE_NS", 0)
+    monkeypatch.setattr(fetcher, "CACHE_NS", 0)
 
     @asynccontextmanager
     async def opened():
@@ -106,7 +106,7 @@ async def test_filters_choose_instances_and_what_is_unknown_is_an_error(tree):
 
 
 async def test_a_large_catalog_comes_in_pages_and_parts(tree, monkeypatch):
-    monkeypatch.setattr(gathering, "PART_BYTES", 20_000)
+    monkeypatch.setattr(fetcher, "PART_BYTES", 20_000)
     async with tree() as (nodes, client):
         names = [f"s{number:03}" for number in range(600)]
         for start in range(0, 600, 100):
@@ -136,14 +136,14 @@ async def test_a_watch_tells_changes_and_not_traffic(tree):
 
 async def test_details_are_fetched_once_for_all_who_ask_within_a_moment(tree, monkeypatch):
     async with tree() as (nodes, _):
-        monkeypatch.setattr(gathering, "CACHE_NS", 60 * 10**9)
-        asked, gather = [], nodes["us-1"].gathering._from_pools
+        monkeypatch.setattr(fetcher, "CACHE_NS", 60 * 10**9)
+        asked, gather = [], nodes["us-1"].fetcher._from_pools
 
         async def counting(*arguments, **more):
             asked.append(arguments)
             return await gather(*arguments, **more)
 
-        monkeypatch.setattr(nodes["us-1"].gathering, "_from_pools", counting)
+        monkeypatch.setattr(nodes["us-1"].fetcher, "_from_pools", counting)
         async with anyio.create_task_group() as tasks:
             for name in ("leaf", "eu-1", "eu", "g") * 5:
                 tasks.start_soon(nodes[name].services, "pay")

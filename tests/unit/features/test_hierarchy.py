@@ -126,7 +126,7 @@ def test_a_hub_that_the_pool_above_has_forgotten_is_taken_back_below(federation)
     fed.world.run(1)
     core = fed.world.nodes["r-us"].core
     lower, old = core.state.stacks["regional:us"], replace(hubs(fed.world, "l-us-1", "regional:us")["g"], hub="old")
-    fed.world.command("r-us", lambda core: core.hierarchy._hand(lower, old, is_settled=False))
+    fed.world.command("r-us", lambda core: core.hierarchy._relay(lower, old, is_settled=False))
     fed.world.run(UNSEEN_NS / NS_PER_S - 5)
     assert hubs(fed.world, "l-us-1", "regional:us")["old"].status == "alive"
     fed.world.run(8)
@@ -222,7 +222,7 @@ def test_a_hub_has_the_last_word_on_other_hubs_below_it_as_soon_as_it_knows_them
     stack = core.state.own_pool()
     true = stack.summaries["g"]
     stack.summaries["g"] = replace(true, incarnation=true.incarnation + 5, zone="lie")
-    small.command("l-us-1", lambda core: core.hierarchy._hand(stack, true, is_settled=is_settled))
+    small.command("l-us-1", lambda core: core.hierarchy._relay(stack, true, is_settled=is_settled))
     assert (stack.summaries["g"].zone, stack.summaries["g"].incarnation) == (
         (true.zone, true.incarnation + 6) if is_settled else ("lie", true.incarnation + 5)
     )
@@ -233,7 +233,7 @@ def test_a_hub_tells_nothing_again_that_is_known_below_in_a_newer_version(small)
     stack = core.state.own_pool()
     true = stack.summaries["g"]
     stack.summaries["g"] = newer = replace(true, incarnation=true.incarnation + 5)
-    small.command("l-us-1", lambda core: core.hierarchy._hand(stack, true, is_settled=True))
+    small.command("l-us-1", lambda core: core.hierarchy._relay(stack, true, is_settled=True))
     assert stack.summaries["g"] == newer
 
 
@@ -244,7 +244,7 @@ def test_a_hub_that_fails_and_comes_back_without_a_new_summary_is_alive_again_be
     true = stack.summaries["g"]
     seen = []
     for change in ({"status": "failed"}, {}, {"sequence": true.sequence + 1}):
-        small.command("l-us-1", lambda core, change=change: core.hierarchy._hand(
+        small.command("l-us-1", lambda core, change=change: core.hierarchy._relay(
             stack, replace(true, **change), is_settled=True))  # fmt: skip
         told = decode_summary(stack.items.get("h/g").payload)
         assert told == stack.summaries["g"]

@@ -61,14 +61,14 @@ def node(federation):
 
 def test_it_says_who_it_is_to_whoever_asks_on_the_connection_that_asked(node):
     node.state.sender_plane = "membership"  # the question came there
-    ((to, answer),), _ = node.does(node.conflicts.on_question, Endpoint("asker", 9), WhoIsThere(7))
+    ((to, answer),), _ = node.does(node.conflicts.on_query, Endpoint("asker", 9), WhoIsThere(7))
     assert (to, answer.token, answer.member.id, answer.member.address.host) == ("asker:9", 7, "l-us-1", "l-us-1")
 
 
 def test_it_steps_aside_for_an_older_process_that_answers(node):
     token = node.asks(node.conflicts.on_seen, None, IdConflictSeen(node.older))
     assert node.does(node.conflicts.on_seen, None, IdConflictSeen(node.older)) == ([], []), "one question is enough"
-    _, (conflict,) = node.does(node.conflicts.on_answer, NodeHere(token, node.older))
+    _, (conflict,) = node.does(node.conflicts.on_response, NodeHere(token, node.older))
     assert (conflict.kept, conflict.refused, conflict.ours) == ("elsewhere:2", "l-us-1:2", True)
     assert (list(node.state.stacks), node.state.phase) == (["local:l-us-1"], "joining")
     assert node.core.joining.refusal == (
@@ -80,7 +80,7 @@ def test_it_steps_aside_for_an_older_process_that_answers(node):
 def test_a_node_that_drains_goes_on_draining_if_it_steps_aside(node):
     token = node.asks(node.conflicts.on_seen, None, IdConflictSeen(node.older))
     node.state.phase = "draining"
-    node.does(node.conflicts.on_answer, NodeHere(token, node.older))
+    node.does(node.conflicts.on_response, NodeHere(token, node.older))
     assert node.state.phase == "draining"
 
 
@@ -88,7 +88,7 @@ def test_a_node_that_drains_goes_on_draining_if_it_steps_aside(node):
 def test_it_stays_and_refutes_the_record_if_no_older_process_of_its_name_answers(node, change):
     token = node.asks(node.conflicts.on_seen, None, IdConflictSeen(node.older))
     answer = NodeHere(token + change.pop("token", 0), replace(node.older, **change))
-    assert node.does(node.conflicts.on_answer, answer) == ([], [])
+    assert node.does(node.conflicts.on_response, answer) == ([], [])
     assert node.conflicts.due_ns == node.now_ns + ANSWER_NS
     node.now_ns += ANSWER_NS - 1
     node.does(node.conflicts.on_deadline)
@@ -104,9 +104,9 @@ def test_a_member_that_no_detector_can_judge_is_asked_and_has_failed_if_it_does_
     stack = node.state.stacks["local:l-us-1"]
     entry = stack.table.get("c-us-1-1")
     entry.member = replace(entry.member, address=ELSEWHERE)
-    token = node.asks(node.conflicts.on_doubted, stack, MemberIdContested(entry.member))
+    token = node.asks(node.conflicts.on_contested, stack, MemberIdContested(entry.member))
     if answers:
-        node.does(node.conflicts.on_answer, NodeHere(token, entry.member))
+        node.does(node.conflicts.on_response, NodeHere(token, entry.member))
     node.now_ns += ANSWER_NS
     node.does(node.conflicts.on_deadline)
     assert entry.member.status == status
@@ -145,7 +145,7 @@ def test_a_member_has_moved_if_it_says_so_or_is_gone_from_where_it_was(node, hel
     false = replace(held, incarnation=held.incarnation + 1, home="other", **record)
     stack, token = moved(node, false)
     if answer is not None:
-        node.does(node.conflicts.on_answer, NodeHere(token, replace(held, **answer), pools))
+        node.does(node.conflicts.on_response, NodeHere(token, replace(held, **answer), pools))
         assert node.conflicts.due_ns == NEVER_NS
     node.now_ns += ANSWER_NS
     node.does(node.conflicts.on_deadline)
@@ -167,8 +167,8 @@ def test_a_node_that_it_has_forgotten_is_a_member_again_if_that_one_says_so(node
     """The hub takes in only a node that it would welcome."""
     stack = node.state.stacks["local:l-us-1"]
     other = replace(node.state.own_record("local"), id="c-old", address=ELSEWHERE, **{"tier": "cluster"} | change)
-    token = node.asks(node.conflicts.on_stranger, stack, NonMemberSeen("c-old", Endpoint("elsewhere", 2)))
-    node.does(node.conflicts.on_answer, NodeHere(token, other, (pool,), name))
+    token = node.asks(node.conflicts.on_non_member, stack, NonMemberSeen("c-old", Endpoint("elsewhere", 2)))
+    node.does(node.conflicts.on_response, NodeHere(token, other, (pool,), name))
     assert (stack.table.member("c-old") is not None) is is_member
 
 
@@ -185,7 +185,7 @@ def test_a_node_that_stops_neither_steps_aside_nor_refutes(node):
     token = node.asks(node.conflicts.on_seen, None, IdConflictSeen(node.older))
     node.does(node.core.leave, node.now_ns)
     before = node.state.incarnation
-    node.does(node.conflicts.on_answer, NodeHere(token, node.older))
+    node.does(node.conflicts.on_response, NodeHere(token, node.older))
     node.now_ns += ANSWER_NS
     node.does(node.conflicts.on_deadline)
     assert (node.state.phase, len(node.state.stacks), node.state.incarnation) == ("stopped", 2, before)

@@ -199,7 +199,7 @@ def test_who_holds_an_id_is_asked_if_no_detector_here_can_judge_it(world, monkey
     core, asked = world.nodes["l-us-1"].core, []
     stack = core.state.stack_of("local")
     monkeypatch.setattr(stack, "refused", {("c1", family): "another version"})
-    monkeypatch.setattr(core.id_conflicts, "_ask", lambda held, unanswered, _: asked.append((held.id, unanswered)))
+    monkeypatch.setattr(core.id_conflicts, "_query", lambda held, unanswered, _: asked.append((held.id, unanswered)))
     answer(world, "l-us-1", hello(replace(newcomer(world, "c1"), address=ELSEWHERE)))
     assert [id for id, _ in asked] == (["c1"] if family == "failure_detector" else [])
     for _, unanswered in asked:

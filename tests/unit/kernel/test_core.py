@@ -144,13 +144,13 @@ def test_a_node_wants_to_be_called_when_the_first_of_its_parts_does(fed):
     for hosted in stack.hosted:
         hosted.due_ns = NEVER_NS
     part = Part()
-    core._timers._parts = [core.joining, core.hierarchy, core._remembering, part]
-    core._remembering.due_ns = core.joining.due_ns = state.review_ns = far_ns
+    core._timers._parts = [core.joining, core.hierarchy, core._persist_round, part]
+    core._persist_round.due_ns = core.joining.due_ns = state.review_ns = far_ns
     assert core.next_deadline() == far_ns
     for set_ns, deadline_ns in (
         (lambda at: setattr(core.joining, "due_ns", at), far_ns - 1),
         (lambda at: setattr(stack.gossip, "due_ns", at), far_ns - 2),
-        (lambda at: setattr(core._remembering, "due_ns", at), far_ns - 3),
+        (lambda at: setattr(core._persist_round, "due_ns", at), far_ns - 3),
         (lambda at: setattr(part, "due_ns", at), far_ns - 4),
     ):
         set_ns(deadline_ns)

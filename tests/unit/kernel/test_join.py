@@ -56,7 +56,7 @@ class Seeker:
 
     def hears(self, *hubs):
         self.core.step(self.now_ns)
-        self.joining.book.hear(hubs)
+        self.joining.book.learn(hubs)
 
     def told(self, kind):
         return [event for event in self.events if isinstance(event, kind)]
@@ -273,7 +273,7 @@ def test_a_node_whose_hub_is_gone_asks_others_at_once_unless_one_stands_by(fed, 
     table.get("r-us").member = replace(table.member("r-us"), status="failed")
     if is_stood_in_for:
         table.get("l-us-2").member = replace(table.member("l-us-2"), tier="regional", stands_by_for="r-us")
-    core.joining.book.hear((hub("r-eu", "regional"),))
+    core.joining.book.learn((hub("r-eu", "regional"),))
     now_ns = core.joining.due_ns
     for waited_ns in (0, STAND_IN_NS - 1, STAND_IN_NS):
         core.step(now_ns + waited_ns)
@@ -352,7 +352,7 @@ def test_a_global_hub_asks_those_that_its_pool_lacks_a_few_at_a_time(federation)
     fed.grow(regions=("us",), hubs=0)
     fed.world.run_until(fed.complete, 10)
     core, asked = fed.world.nodes["g"].core, []
-    core.joining.book.hear([hub(f"g{number}", "global") for number in range(5)])
+    core.joining.book.learn([hub(f"g{number}", "global") for number in range(5)])
     core.joining.hurry()
     for _ in range(2):
         core.step(core.joining.due_ns)
@@ -438,7 +438,7 @@ def test_a_node_that_loses_its_hub_again_begins_with_the_best_other_one_again(fe
     core = fed.world.nodes["c-us-1-1"].core
     entry = core.state.own_pool().table.get("l-us-1")
     held = entry.member
-    core.joining.book.hear((hub("a"), hub("b")))
+    core.joining.book.learn((hub("a"), hub("b")))
     asked = []
     for status in ("failed", "failed", "alive", "failed"):
         entry.member = replace(held, status=status)

@@ -30,7 +30,7 @@ def names(hubs):
 
 
 def test_it_asks_first_whoever_runs_has_room_and_is_near(alone):
-    alone.hear(
+    alone.learn(
         (
             hub("a-left", status="left"),
             hub("b-draining", draining=True),
@@ -47,16 +47,16 @@ def test_it_asks_first_whoever_runs_has_room_and_is_near(alone):
 
 
 def test_hubs_of_higher_tiers_are_guides_and_the_nearest_tier_knows_most(alone):
-    alone.hear((hub("g", "global"), hub("r-eu", "regional", "eu"), hub("r-us", "regional"), hub("l")))
+    alone.learn((hub("g", "global"), hub("r-eu", "regional", "eu"), hub("r-us", "regional"), hub("l")))
     assert names(alone.guides()) == ["r-us", "r-eu", "g"]
     assert names(alone.to_join()) == ["l"]
 
 
 def test_the_book_is_bounded_and_keeps_the_home_hub_and_some_of_each_kind(alone):
-    alone.hear((hub("home", region="eu", status="failed"),))
+    alone.learn((hub("home", region="eu", status="failed"),))
     for start in range(0, 500, SIBLING_HUBS_MAX):
-        alone.hear([hub(f"l-{start + number}") for number in range(SIBLING_HUBS_MAX)])
-        alone.hear([hub(f"r-{start + number}", "regional") for number in range(SIBLING_HUBS_MAX)])
+        alone.learn([hub(f"l-{start + number}") for number in range(SIBLING_HUBS_MAX)])
+        alone.learn([hub(f"r-{start + number}", "regional") for number in range(SIBLING_HUBS_MAX)])
     kept = alone.remember()
     assert len(kept) == HUBS_REMEMBERED_MAX
     assert "home" in names(kept)
@@ -65,7 +65,7 @@ def test_the_book_is_bounded_and_keeps_the_home_hub_and_some_of_each_kind(alone)
 
 def test_as_long_as_there_is_room_the_book_keeps_all_whatever_their_tier(alone):
     for start in range(0, HUBS_REMEMBERED_MAX, SIBLING_HUBS_MAX):
-        alone.hear([hub(f"l-{start + number}") for number in range(SIBLING_HUBS_MAX)])
+        alone.learn([hub(f"l-{start + number}") for number in range(SIBLING_HUBS_MAX)])
     assert len(alone.remember()) == HUBS_REMEMBERED_MAX
 
 
@@ -84,7 +84,7 @@ def test_what_a_pool_says_of_a_hub_that_runs_beats_what_anybody_else_says(federa
     fed.world.run(2)
     hubs = fed.world.nodes["c-us-1-1"].core.joining.book
     assert "l-us-2" in hubs.in_pools()
-    hubs.hear((replace(hub("l-us-2"), incarnation=fed.world.wall_ms - 1000, address=Address("nowhere", 1, 2)),))
+    hubs.learn((replace(hub("l-us-2"), incarnation=fed.world.wall_ms - 1000, address=Address("nowhere", 1, 2)),))
     (found,) = [each for each in hubs.to_join() if each.hub == "l-us-2"]
     assert found.address.host == "l-us-2"
 
@@ -121,14 +121,14 @@ def test_of_a_hub_that_its_pool_has_lost_the_later_word_counts(federation):
     stack = core.state.stacks["regional:us"]
     stack.summaries["r-us"] = replace(hub("r-us", "regional"), incarnation=5, status="failed")
     for incarnation, status in ((4, "failed"), (5, "failed"), (6, "alive")):
-        core.joining.book.hear((replace(hub("r-us", "regional"), incarnation=incarnation),))
+        core.joining.book.learn((replace(hub("r-us", "regional"), incarnation=incarnation),))
         assert [each.status for each in core.joining.book.to_join()] == [status]
 
 
 def test_what_is_named_again_is_no_news_unless_it_moved(alone):
-    assert alone.hear((hub("l"),))
-    assert not alone.hear((hub("l"),))
-    assert alone.hear((replace(hub("l"), address=Address("elsewhere", 1, 2)),))
+    assert alone.learn((hub("l"),))
+    assert not alone.learn((hub("l"),))
+    assert alone.learn((replace(hub("l"), address=Address("elsewhere", 1, 2)),))
 
 
 @pytest.mark.parametrize(
@@ -145,7 +145,7 @@ def test_what_is_named_again_is_no_news_unless_it_moved(alone):
     ],
 )
 def test_what_cannot_be_a_hub_is_not_kept(alone, bad):
-    assert not alone.hear((bad,))
+    assert not alone.learn((bad,))
     assert not len(alone)
 
 
@@ -153,7 +153,7 @@ def test_of_hubs_that_run_the_nearest_of_the_own_zone_and_region_is_asked_first(
     fed = federation()
     here = fed.add("c", "cluster", "us", "home", tags={"zone": "a"}).core.joining.book
     new_york, boston, dallas = Coordinates(40.7, -74.0), Coordinates(42.4, -71.1), Coordinates(32.8, -96.8)
-    here.hear(
+    here.learn(
         (
             hub("abroad", region="eu", zone="a", coordinates=new_york),
             hub("far", zone="a", coordinates=dallas),
@@ -167,16 +167,16 @@ def test_of_hubs_that_run_the_nearest_of_the_own_zone_and_region_is_asked_first(
 
 def test_one_that_stands_by_asks_only_hubs_of_its_region(federation):
     book = federation().add("s", "regional", "us", "g", stands_by_for="r").core.joining.book
-    book.hear((hub("r-eu", "regional", "eu"), hub("r-us", "regional"), hub("g", "global")))
+    book.learn((hub("r-eu", "regional", "eu"), hub("r-us", "regional"), hub("g", "global")))
     assert names(book.to_join()) == ["r-us"]
 
 
 def test_a_configured_hub_is_asked_where_it_was_configured_and_where_it_was_heard_of(alone):
     configured = Address("home", 1, 2, 3, 4)
     assert alone.addresses_of("home", configured) == (configured,)
-    alone.hear((replace(hub("home"), address=Address("moved", 1, 2)),))
+    alone.learn((replace(hub("home"), address=Address("moved", 1, 2)),))
     assert alone.addresses_of("home", configured) == (configured, Address("moved", 1, 2))
-    alone.hear((replace(hub("home"), address=Address("home", 1, 2)),))
+    alone.learn((replace(hub("home"), address=Address("home", 1, 2)),))
     assert alone.addresses_of("home", configured) == (configured,), "one place, one question"
     assert alone.addresses_of("home", None) == alone.addresses_of(None, configured) == ()
 
@@ -199,7 +199,7 @@ def test_a_node_that_asks_is_told_of_its_home_hub_first_then_of_those_that_may_t
 
 
 def test_what_a_restart_needs_of_the_hubs_does_not_change_with_their_children(alone):
-    alone.hear((hub("l", children=3, capacity=9),))
+    alone.learn((hub("l", children=3, capacity=9),))
     before = alone.remember()
-    alone.hear((replace(hub("l", children=4, capacity=9), sequence=7, incarnation=8),))
+    alone.learn((replace(hub("l", children=4, capacity=9), sequence=7, incarnation=8),))
     assert alone.remember() == before

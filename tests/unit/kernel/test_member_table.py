@@ -282,16 +282,16 @@ def test_of_whom_one_connection_told_only_so_many_are_held_until_they_are_heard(
     table, liar, other = MemberTable("a"), Endpoint("liar", 1), Endpoint("other", 1)
     table.set_own(0, member("a", 1))
 
-    def tells(teller, node, status="alive"):
+    def tells(reporter, node, status="alive"):
         record = member(node, 1, status)
-        is_news = table.is_news(1, record, teller)
-        outcome = table.merge(1, record, "gossip", teller=teller)
+        is_news = table.is_news(1, record, reporter)
+        outcome = table.merge(1, record, "gossip", reporter=reporter)
         assert (outcome.change is not None) <= is_news
         return outcome.change is not None, outcome.forgotten and outcome.forgotten.id
 
     assert [tells(liar, node) for node in "bcd"] == [(True, None), (True, None), (False, None)]
     assert tells(other, "d") == (True, None)
-    table.hear(2, table.get("b"))
+    table.mark_heard(2, table.get("b"))
     assert [tells(liar, node) for node in "ef"] == [(True, None), (False, None)]
     table.merge(3, member("c", 1, "failed"), "probe", is_proven=True)
     assert tells(liar, "g", "left") == (False, None)

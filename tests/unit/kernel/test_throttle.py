@@ -35,7 +35,7 @@ def test_a_step_tells_if_all_its_frames_were_dropped(federation):
 
 
 def test_kinds_of_drops_are_told_apart_up_to_a_bound():
-    seldom = EventThrottle()
-    assert [seldom.add(0, number) for number in range(2 * REPEATS_MAX)] == [1] * 2 * REPEATS_MAX
-    assert len(seldom._told) == REPEATS_MAX
-    assert seldom.add(0, 2 * REPEATS_MAX - 1) == 0
+    throttle = EventThrottle()
+    assert [throttle.add(0, number) for number in range(2 * REPEATS_MAX)] == [1] * 2 * REPEATS_MAX
+    assert len(throttle._reported) == REPEATS_MAX
+    assert throttle.add(0, 2 * REPEATS_MAX - 1) == 0

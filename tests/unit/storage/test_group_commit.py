@@ -14,7 +14,7 @@ from full_disks import disk_with
 from mpreg_core.errors import StorageError
 from mpreg_node.kernel.actions import WriteRecord
 from mpreg_node.storage import group_commit as module
-from mpreg_node.storage import wal as segments
+from mpreg_node.storage import wal
 from mpreg_node.storage.group_commit import JournalWriter
 from mpreg_node.storage.wal import WriteAheadLog
 
@@ -48,8 +48,8 @@ async def run(journal, act, until, refused=None, done=None):
 
 async def test_many_records_share_a_sync_and_the_last_one_is_told(tmp_path, monkeypatch):
     syncs = []
-    real = segments._sync
-    monkeypatch.setattr(segments, "_sync", lambda file: (syncs.append(file), real(file)))
+    real = wal._sync
+    monkeypatch.setattr(wal, "_sync", lambda file: (syncs.append(file), real(file)))
     journal = JournalWriter(tmp_path / "n")
     assert journal.load() == {}
 
@@ -77,7 +77,7 @@ async def test_a_full_disk_is_told_once_and_the_record_is_written_when_there_is_
     before.append([b"zero"])
     before.close()
     attempts = []
-    real = segments._write_all
+    real = wal._write_all
 
     def full(file, data):
         attempts.append(data)
@@ -87,7 +87,7 @@ async def test_a_full_disk_is_told_once_and_the_record_is_written_when_there_is_
         real(file, data)
 
     monkeypatch.setattr(module, "RETRY_S", 0.01)
-    monkeypatch.setattr(segments, "_write_all", full)
+    monkeypatch.setattr(wal, "_write_all", full)
     journal = JournalWriter(tmp_path / "n")
     journal.load()
 
@@ -238,7 +238,7 @@ async def test_after_a_failed_sync_nothing_counts_as_durable_any_more(tmp_path, 
     def fail(file):
         raise OSError(errno.EIO, "sync failed")
 
-    monkeypatch.setattr(segments, "_sync", fail)
+    monkeypatch.setattr(wal, "_sync", fail)
     monkeypatch.setattr(module, "RETRY_S", None)  # an error if it is tried again
     journal = JournalWriter(tmp_path / "n")
     journal.load()

@@ -1,1 +1,1 @@
-"""A node inside a program: `mpreg_node.Node`, and the view of it that services get."""
+"""The embedding API: `Node` runs a node inside a program, and `RunningNode` is what programs and services call."""

@@ -1,4 +1,4 @@
-"""What a node tells its clients of itself, in answers that are not too large: keys, members and events."""
+"""Paged views of a node for its clients: keys, members and events."""
 
 import anyio
 
@@ -36,7 +36,7 @@ async def events(node: RunningNode, call: EventsCall) -> EventsAnswer:
     lost, kept = ring.after(number)
     if call.last.rpartition("-")[0] != ring.epoch:  # the client comes from another node
         lost, kept = 0, [entry for entry in kept if entry.at > call.at]
-    told = list(fitting(kept, lambda entry: len(entry.text)))
-    last = told[-1].number if told else ring.last
-    happenings = [entry.happening for entry in told]
+    page = list(fitting(kept, lambda entry: len(entry.text)))
+    last = page[-1].number if page else ring.last
+    happenings = [entry.happening for entry in page]
     return EventsAnswer(ring.wire_id(last), clock.wall_ms() / MS_PER_S, happenings, lost)

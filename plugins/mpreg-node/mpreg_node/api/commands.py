@@ -1,4 +1,4 @@
-"""The ways in which a command acts on a running node: it asks a service, writes what is kept, or has a pool decide."""
+"""Async commands on a running node: send a request, write to a journaled store, or propose a value."""
 
 from collections.abc import Awaitable, Callable
 from functools import partial
@@ -53,12 +53,12 @@ class Commands:
         trace: str = "",
         heard: Callable[[Outcome], None] | None = None,
     ) -> Reply:
-        """Ask a service. Raises the `RequestError` it ended with, `InvalidInputError`, `PayloadTooLargeError`.
+        """Send a request. Raises its `RequestError`, `InvalidInputError` or `PayloadTooLargeError`.
 
-        `heard` gets the outcome, whatever it is, before that.
+        `heard` is called with the outcome first, also on failure.
         """
         encoded = request_payload(service, payload, target, timeout_s, hedge_s, idempotent=idempotent)
-        asked: list[str] = []
+        request_ids: list[str] = []
 
         def ask(core: NodeCore, answer: Answer) -> None:
             node, cluster = core.registry.split_target(target, service)
@@ -74,13 +74,13 @@ class Commands:
                 hedge_ns=ns(hedge_s or 0),
                 trace=trace,
             )
-            asked.append(request_id)
+            request_ids.append(request_id)
 
         try:
             outcome: Outcome = await self._driver.perform(ask)
-        except BaseException:  # whoever asked was cancelled
+        except BaseException:  # the caller was cancelled
             with self._driver.step() as core:
-                for request_id in asked:
+                for request_id in request_ids:
                     core.requests.cancel(request_id)
             raise
         if heard is not None:
@@ -94,12 +94,12 @@ class Commands:
         return Reply(decode_payload(reply.payload), reply.where, reply.path, took_s, reply.instance)
 
     async def ask(self, node: NodeId, service: str, call: Struct, kind: type[ResultT], **how: Any) -> ResultT:
-        """Ask another node by one of the services that every node has; `how` is as in `request`."""
+        """Call an internal service of another node. `how` is as in `request`."""
         reply = await self.request(service, to_json(call), target=node, **how)
         return msgspec.convert(reply.payload, kind)
 
     async def ask_above(self, tier: PoolTier, service: str, call: Json, timeout_s: float) -> Any:
-        """Have the pool of a tier above decide, by one of the services that every node has. Raises what it raised."""
+        """Call an internal service in the pool of a higher tier. Raises what the service raised."""
         try:
             return (await self.request(service, call, timeout_s=timeout_s + 1.0, climb=tier)).payload
         except (ConflictError, InvalidInputError, NotFoundError, PayloadTooLargeError) as error:
@@ -109,15 +109,15 @@ class Commands:
     async def write(
         self, journal: str, change: Callable[[NodeCore], ResultT], timeout_s: float = DURABLE_TIMEOUT_S
     ) -> ResultT:
-        """Change what the node keeps in a journal; ends when a crash does not undo it. Raises what `change` raises."""
+        """Change a journaled store, and return when the change is durable. Raises what `change` raises."""
 
         def write(core: NodeCore, answer: Answer) -> None:
             if failure := self._driver.journal.failure_of(journal):
                 message = f"the disk takes no writes: {failure}; retry when it takes them again"
                 raise UnavailableError(message, where=core.state.id)
             result = change(core)
-            keeping = (core.replication if journal == STATE_JOURNAL else core.clusters).journaled
-            keeping.when_durable(partial(answer, result))
+            journaled = (core.replication if journal == STATE_JOURNAL else core.clusters).journaled
+            journaled.when_durable(partial(answer, result))
 
         return await self.durable(self._driver.perform(write), timeout_s)
 

@@ -1,4 +1,4 @@
-"""Instances as one node knows them without asking, and how `discover` lists instances."""
+"""Service instances from a node's local state, and their order for `discover`."""
 
 from collections.abc import Collection, Iterable, Iterator, Sequence
 
@@ -75,14 +75,14 @@ def _described(core: NodeCore, service: str, local: Local) -> Instance:
 
 
 def behind(instance: Instance, backend: Backend | None, at: NodeId) -> Instance:
-    """An instance with the circuit breaker that a node has for the way to it, unless its own says more."""
+    """Add this node's circuit breaker for the route to an instance, unless the instance's own is open or half open."""
     if backend is None or backend.state == "closed" or instance.breaker in ("open", "half_open"):
         return instance
     return structs.replace(instance, breaker=backend.state, breaker_reason=f"{backend.reason}, seen by {at}")
 
 
 def through(core: NodeCore, member: NodeId, instances: Iterable[Instance]) -> Iterator[Instance]:
-    """Instances that a member has told of, as this node reaches them: by that member, or by their own hub or node."""
+    """Add this node's round trips and circuit breakers to the instances that a member has reported."""
     state, breakers = core.state, core.requests.locating.planner.breakers
     rtts_ms = {
         entry.member.id: entry.rtt_ns / NS_PER_MS
@@ -98,7 +98,7 @@ def through(core: NodeCore, member: NodeId, instances: Iterable[Instance]) -> It
 
 
 def samples(service: str, offer: Offer, *, is_reached: bool = True) -> Iterator[tuple[Group, Instance]]:
-    """One instance of each group, for a member that is not asked for its details, or does not answer."""
+    """Yield one instance of each group, for a member that is not queried for details, or does not respond."""
     member = offer.member
     for group in offer.groups:
         status: InstanceStatus = "healthy" if group.healthy else "degraded" if group.live else "unhealthy"
@@ -147,7 +147,7 @@ def discover_here(
 
 
 def _age_s(core: NodeCore, instance: Instance) -> float | None:
-    """How long ago this node heard the nearest node on the way to an instance."""
+    """Return the time since the last frame from the first node on the route to an instance."""
     state = core.state
     if instance.node == state.id:
         return 0.0

@@ -1,4 +1,4 @@
-"""What a node logs of its own life: the facts an operator asks for first, one calm line each."""
+"""The node's log: one line for each event that an operator needs."""
 
 from collections.abc import Callable
 from logging import DEBUG, ERROR, INFO, WARNING, getLogger
@@ -39,10 +39,10 @@ _log = getLogger("mpreg.node")
 _discovery = getLogger("mpreg.discovery")
 
 DROPS_EVERY_NS = 60 * NS_PER_S
-"""Dropped frames of one plane and reason are told at most this often, and so are certificates of one host."""
+"""Minimum interval between lines on dropped frames of one plane and reason, or on certificates of one host."""
 
 ILL_EVERY_NS = 86_400 * NS_PER_S
-"""A check that stays ill is told again so often."""
+"""Interval at which a check that stays unhealthy is logged again."""
 
 Line = tuple[int, str]
 
@@ -56,14 +56,14 @@ class EventLogger:
     def __init__(self, node: NodeId = "") -> None:
         self._node = node
         self._drops, self._failures = EventThrottle(DROPS_EVERY_NS), EventThrottle()
-        self._health: dict[str, tuple[Health, int]] = {}  # check -> its status when it was told last, and when
+        self._health: dict[str, tuple[Health, int]] = {}  # check -> its status when it was logged last, and when
 
     def tell(self, occurrence: Occurrence, last_error: BaseException | None = None) -> None:
         """Log an event, if it has a line. `last_error` is what mpreg's own code raised last."""
         event = occurrence.event
         line = self.line_of(occurrence)
         if line is not None:
-            log = _discovery if type(event) in _FINDING else _log
+            log = _discovery if type(event) in _DISCOVERY_EVENTS else _log
             about = {"event": type(event).__name__, "node": occurrence.node}
             if occurrence.pool:
                 about["pool"] = occurrence.pool
@@ -72,7 +72,7 @@ class EventLogger:
             log.log(*line, exc_info=last_error if isinstance(event, CoreFailed) else None, extra=about)
 
     def line_of(self, occurrence: Occurrence) -> Line | None:
-        """The level and the words of the next event. None: the log says nothing of it."""
+        """Return the level and the text of an event's line, or None if it is not logged."""
         event = occurrence.event
         if isinstance(event, FrameDropped) and not self._drops.add(occurrence.at_ns, _kind(event)):
             return None
@@ -80,14 +80,14 @@ class EventLogger:
             is_failure = event.outcome != "ok" and not event.service.startswith(INTERNAL)  # a taken lock is none
             if not is_failure or not self._failures.add(occurrence.at_ns, event.outcome):
                 return None
-        words = LINES.get(type(event))
-        return words(occurrence.pool, event) if words is not None else None
+        format_line = LINES.get(type(event))
+        return format_line(occurrence.pool, event) if format_line is not None else None
 
     def tell_health(self, report: HealthReport, now_ns: int) -> None:
-        """Log each check whose status is another than the last time, and once a day each that is still not healthy."""
+        """Log each check whose status has changed, and once a day each that is still not healthy."""
         for name, check in report.checks.items():
-            status, told_ns = self._health.get(name, ("healthy", now_ns))
-            if check.status == status and (status == "healthy" or now_ns - told_ns < ILL_EVERY_NS):
+            status, logged_ns = self._health.get(name, ("healthy", now_ns))
+            if check.status == status and (status == "healthy" or now_ns - logged_ns < ILL_EVERY_NS):
                 continue
             self._health[name] = check.status, now_ns
             about = {"event": "HealthChanged", "node": self._node, "check": name}
@@ -122,7 +122,7 @@ def _join_refused(pool: str, event: JoinRefused) -> Line:
 
 
 def _kind(event: FrameDropped) -> tuple[str, str]:
-    """Drops of one kind are told together."""
+    """Return the key by which drops are throttled."""
     host, _, _ = event.source.rpartition(":")
     return (event.reason, host) if event.detail else (event.plane, event.reason)
 
@@ -158,8 +158,8 @@ def _core_failed(pool: str, event: CoreFailed) -> Line:
     return ERROR, f"{what}; the cause was dropped, the node goes on; please report the bug"
 
 
-_FINDING = frozenset((PoolJoined, PoolLeft, ParentChanged, JoinRefused, MemberChanged))
-"""How nodes find each other. These lines have the logger `mpreg.discovery`, so that `grep discovery` finds them."""
+_DISCOVERY_EVENTS = frozenset((PoolJoined, PoolLeft, ParentChanged, JoinRefused, MemberChanged))
+"""Events of peer discovery. They use the logger `mpreg.discovery`, so that `grep discovery` finds them."""
 
 LINES: dict[type, Callable[[str, Any], Line | None]] = {
     BreakerChanged: _breaker,
@@ -208,4 +208,4 @@ LINES: dict[type, Callable[[str, Any], Line | None]] = {
         f"{'leads' if event.leads else 'stands by in'} {pool} from now on: {event.reason}",
     ),
 }
-"""What an event says in the log, given its pool. Other events are not told."""
+"""Event type -> the function that makes its line from the pool and the event. Other events are not logged."""

@@ -1,4 +1,4 @@
-"""The node's latest events, kept for all event streams together: a reader holds a number, never a queue."""
+"""Ring buffer of the node's latest events. All event streams share it: a reader has a position, not a queue."""
 
 from collections import deque
 from collections.abc import Sequence
@@ -18,7 +18,7 @@ PAYLOAD_BYTES_MAX = 1024
 
 _BATCH_MAX = 256
 MEASUREMENTS = frozenset((RoundTrip, Delivered, RequestDone, RequestPassed, ReadDone))
-"""Each request or read has one, and people have no use for them."""
+"""Events that occur for each request, read or probe. They are not kept."""
 
 
 class Entry(Struct, frozen=True, dict=True):
@@ -44,7 +44,7 @@ REST_S_MAX = 10.0
 
 
 def rest_s(readers: int) -> float:
-    """How long a reader rests before it wants more, so that all together take a bounded part of the node's time."""
+    """Return a reader's pause between batches. It grows with the number of readers, which bounds their total cost."""
     return min(readers * REST_S, REST_S_MAX)
 
 
@@ -71,7 +71,7 @@ class EventRing:
         return self._last
 
     def add(self, occurrence: Occurrence, at: float) -> None:
-        """Keep an event and wake who waits for one."""
+        """Append an event, and wake the waiting readers."""
         event = occurrence.event
         if type(event) in MEASUREMENTS or (type(event) is Decided and "/" not in event.key):
             return
@@ -82,7 +82,7 @@ class EventRing:
             self._more, self._awaited = anyio.Event(), False
 
     def after(self, number: int) -> tuple[int, Sequence[Entry]]:
-        """How many events after `number` were lost to the bound, and the next ones that are still here."""
+        """Return how many events after `number` were overwritten, and the next batch of those that remain."""
         if number >= self._last:
             return 0, ()
         first = self._entries[0].number
@@ -105,7 +105,7 @@ class EventRing:
             self._readers -= 1
 
     def wire_id(self, number: int) -> str:
-        """What goes into an `id:` line."""
+        """Return the id of an event for the `id:` line of a server-sent event."""
         return f"{self.epoch}-{number}"
 
     def resume_from(self, wire_id: str) -> int:

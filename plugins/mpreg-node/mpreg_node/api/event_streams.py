@@ -1,4 +1,4 @@
-"""Events for all who listen in this process."""
+"""Fan-out of events to listeners in this process."""
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
@@ -8,7 +8,7 @@ from mpreg_core.contracts.events import Event, Occurrence
 
 
 class Broadcast:
-    """All who listen, each to some kinds of events, or to all."""
+    """The listeners, each with the event types that it wants. No types means all."""
 
     def __init__(self) -> None:
         self._feeds: dict[Feed[Occurrence], tuple[type[Event], ...]] = {}
@@ -18,7 +18,7 @@ class Broadcast:
         return len(self._feeds)
 
     def put(self, occurrence: Occurrence) -> None:
-        """To everyone who listens to this kind."""
+        """Pass an event to each listener of its type."""
         for feed, kinds in self._feeds.items():
             if not kinds or type(occurrence.event) in kinds:
                 feed.put(occurrence)

@@ -1,4 +1,4 @@
-"""Opens the features that distributions brought: makes what programs and other nodes use of them."""
+"""Creates the outer parts of plugins' features, which programs and other nodes call."""
 
 import logging
 from collections.abc import Iterable
@@ -12,7 +12,7 @@ logger = logging.getLogger("mpreg.node")
 
 
 def open_features(node: RunningNode, driver: Driver, specs: Iterable[AnyFeatureSpec]) -> None:
-    """From now on, `node.feature` gives them. One that raises is left out."""
+    """Make the features available by `node.feature`. One that raises is left out."""
 
     def serve(service: str, handler: Handler) -> None:
         assert service.startswith("mpreg."), f"expected a service whose name begins with 'mpreg.', got {service!r}"

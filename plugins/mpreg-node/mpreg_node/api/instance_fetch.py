@@ -1,7 +1,8 @@
-"""Fetches the details of instances on demand, along the tree. The directory says whom to ask.
+"""Fetches the details of instances on demand, by scatter-gather along the tree.
 
-A node asks the hub above it. A hub of the global pool asks those members of its pools that advertise the services, and
-each of these asks the members below it. Answers are cached for a moment, or until the directory changes.
+A node queries the hub above it. A hub of the global pool queries those members of its pools that advertise the services
+in the directory, and each of these queries the members below it. Responses are cached for a moment, or until the
+directory changes.
 """
 
 from collections import OrderedDict
@@ -32,15 +33,15 @@ T = TypeVar("T")
 
 TIMEOUT_S = 3.0
 LEFT_FOR_NEXT = 0.7
-"""The share of its time that a node gives the next one, so that its own answer is in time."""
+"""The share of its timeout that a node gives the next one, so that its own response is in time."""
 
 CACHE_NS = 500 * NS_PER_MS
 CACHED_MAX = 4_096
 ASKED_MAX = 64
-"""Members that are asked at once."""
+"""Limit of concurrent queries."""
 
 SERVICES_MAX = 2_000
-"""Services in one question."""
+"""Limit of services in one query."""
 
 PART_BYTES = 400 * 1024
 PARTS_NS, PARTS_BYTES_MAX = 10 * NS_PER_S, 64 * MIB
@@ -61,7 +62,7 @@ class GatherCall(Struct, frozen=True, omit_defaults=True):
 
 
 class Gathered(Struct):
-    """`lost` instances matter only if their region has no other. `hint` is for whoever asked for an unknown name.
+    """`lost` instances matter only if their region has no other. `hint` suggests names for an unknown one.
 
     If `next` is not empty, it is the last service of this answer, and more follow.
     """
@@ -83,24 +84,24 @@ class Cached(Struct):
 
 
 class InstanceFetcher:
-    """Asks other nodes, and answers them."""
+    """Client and server of the gather calls."""
 
     def __init__(self, core: NodeCore, commands: Commands) -> None:
         self._core = core
         self._commands = commands
         self._cache: OrderedDict[tuple[NodeId, GatherCall], Cached] = OrderedDict()
-        self._answers: BoundedCache[str, bytes] = BoundedCache(CACHED_MAX, PARTS_BYTES_MAX)
+        self._responses: BoundedCache[str, bytes] = BoundedCache(CACHED_MAX, PARTS_BYTES_MAX)
         self._numbers = 0
 
     async def gather(self, call: GatherCall) -> Gathered:
-        """What a call asks for. A node that does not answer is named, and nothing is raised."""
+        """Return the instances that a call selects. A node that does not respond is listed, and nothing is raised."""
         state = self._core.state
         if call.below is not None:
             return await self._from_pools(call, call.below, only_below=True)
         parent = state.parent if state.upper != "global" else None
         if parent is None:
             return await self._at_top(call)
-        above = await self._ask(parent, call, self._core.directory.version) if self._core.uplink.hub else None
+        above = await self._query(parent, call, self._core.directory.version) if self._core.uplink.hub else None
         if above is None:
             found = await self._at_top(structs.replace(call, timeout=call.timeout * (1 - LEFT_FOR_NEXT)))
             found.unreachable.append(parent)
@@ -111,7 +112,9 @@ class InstanceFetcher:
         return self._merged(parent, above, own)
 
     def _merged(self, parent: NodeId, above: Gathered, own: Gathered) -> Gathered:
-        """What is at and below this node is fresher here, but the hub above has its own circuit breakers for it."""
+        """Merge the parent's result with the local one. The local instances are fresher; the parent's breakers count,
+        too.
+        """
         nodes = {self._core.state.id, *(it.node for it in own.instances)}
         tripped = {(it.service, it.id): it for it in above.instances if it.node in nodes and it.breaker != "closed"}
         instances = list(through(self._core, parent, (it for it in above.instances if it.node not in nodes)))
@@ -167,7 +170,7 @@ class InstanceFetcher:
         if is_asked:
             async with limiter:
                 asked = GatherCall(below=tuple(offers), timeout=call.timeout)
-                answer = await self._ask(name, asked, tuple(offer.groups for offer in offers.values()))
+                answer = await self._query(name, asked, tuple(offer.groups for offer in offers.values()))
         if answer is None:
             answer = Gathered(unreachable=[name] if is_asked else [])
             for service, offer in offers.items():
@@ -182,7 +185,7 @@ class InstanceFetcher:
             found.instances += (it for it in instances_here(core, service) if it.id == name)
         for stack, member, _ in core.directory.holders(name):
             if has_tables(member) and (not only_below or stack.tier == core.state.lower):
-                answer = await self._ask(member.id, GatherCall(name, below=(name,), timeout=call.timeout), None)
+                answer = await self._query(member.id, GatherCall(name, below=(name,), timeout=call.timeout), None)
                 self._add(found, member.id, answer or Gathered(unreachable=[member.id]))
 
     def _add(self, found: Gathered, member: NodeId, answer: Gathered) -> None:
@@ -190,8 +193,8 @@ class InstanceFetcher:
         found.lost += answer.lost
         found.unreachable += answer.unreachable
 
-    async def _ask(self, node: NodeId, call: GatherCall, rows: Hashable) -> Gathered | None:
-        """The answer of another node, or None if there is none. Whoever asks meanwhile gets the same."""
+    async def _query(self, node: NodeId, call: GatherCall, rows: Hashable) -> Gathered | None:
+        """Return another node's response, or None if there is none. Concurrent equal queries share one request."""
         key, timeout_s = (node, structs.replace(call, timeout=0.0)), call.timeout * LEFT_FOR_NEXT
         while self._cache and self._is_stale(next(iter(self._cache.values()))):
             self._cache.popitem(last=False)
@@ -214,14 +217,14 @@ class InstanceFetcher:
         return len(self._cache) >= CACHED_MAX or (cached.until_ns <= clock.now_ns() and not cached.lock.locked())
 
     async def fetch(self, node: NodeId, service: str, call: Struct, kind: type[T], timeout_s: float) -> T:
-        """Another node's answer, from all its parts. Raises `MpregError`."""
+        """Call another node, and assemble its response from all parts. Raises `MpregError`."""
         return await fetch(partial(self._request, node, timeout_s), service, call, kind)
 
     async def _request(self, node: NodeId, timeout_s: float, service: str, call: Struct) -> object:
         reply = await self._commands.request(service, to_json(call), target=node, timeout_s=timeout_s, idempotent=True)
         return reply.payload
 
-    # answers in parts
+    # paged responses
 
     def in_parts(self, answer: Callable[[T], Awaitable[object]]) -> Callable[[T], Awaitable[bytes]]:
         """A service that gives the first part of its answer, and keeps the rest for `part`."""
@@ -231,14 +234,14 @@ class InstanceFetcher:
             if len(data) > PART_BYTES:
                 self._numbers += 1
                 name, now_ns = f"{self._core.state.id}/{self._numbers}", clock.now_ns()
-                self._answers.keep(now_ns, name, data, now_ns + PARTS_NS, len(data))
+                self._responses.keep(now_ns, name, data, now_ns + PARTS_NS, len(data))
             return msgpack.encode(Part(name, len(data), data[:PART_BYTES]))
 
         return first_part
 
     async def part(self, call: PartCall) -> bytes:
         """A later part of an answer. Raises `UnavailableError` if the answer is no longer kept."""
-        data = self._answers.get(clock.now_ns(), call.answer)
+        data = self._responses.get(clock.now_ns(), call.answer)
         if data is None:
             raise UnavailableError("this answer is no longer kept; ask again, for fewer services")
         return msgpack.encode(Part(call.answer, len(data), data[call.offset : call.offset + PART_BYTES]))

@@ -1,4 +1,4 @@
-"""The services that every node serves under the prefix `mpreg.`: how nodes ask each other for what only some can do."""
+"""Internal RPC services, which every node serves to other nodes and to clients under the prefix `mpreg.`."""
 
 from collections.abc import Awaitable, Callable
 from typing import Any
@@ -12,7 +12,7 @@ from mpreg_client.wire.services import ClustersCall, DiscoverCall, ProposeCall, 
 from mpreg_core.api.messages import Handler, Json, Request
 from mpreg_core.errors import InvalidInputError, NoQuorumError
 from mpreg_core.limits import NAME_CHARACTERS_MAX
-from mpreg_node.api import client_views as telling
+from mpreg_node.api import client_views
 from mpreg_node.api.discovery import as_cluster, caller_of
 from mpreg_node.api.instance_fetch import GatherCall
 from mpreg_node.api.linearizable import STATE_SERVICE, StateCall
@@ -59,7 +59,7 @@ def handlers(node: RunningNode, core: NodeCore) -> dict[str, Handler]:
             await node.registrations.deregister(call.id, passed=passed)
             return None
         if call.verb == "serving":  # from a node of an older release
-            found = await node.gathering.gather(GatherCall(call.id[:NAME_CHARACTERS_MAX], timeout=0.9))
+            found = await node.fetcher.gather(GatherCall(call.id[:NAME_CHARACTERS_MAX], timeout=0.9))
             best = caller_of(core.itself, call.near).rank(it for it in found.instances if it.status != "unknown")
             return to_json([as_cluster(instance) for instance in best[: min(call.limit, 100)]])
         raise InvalidInputError(
@@ -72,15 +72,15 @@ def handlers(node: RunningNode, core: NodeCore) -> dict[str, Handler]:
         calls.DISCOVER: discover,
         calls.CLUSTERS: clusters,
         STATE_SERVICE: state,
-        VERSIONS_SERVICE: answering(VersionsCall, node.keys.catching_up.answer),
+        VERSIONS_SERVICE: answering(VersionsCall, node.keys.catch_ups.answer),
         **for_clients(node, core.state),
         **for_catalog(node),
     }
 
 
 def for_catalog(node: RunningNode) -> dict[str, Handler]:
-    """These answer with bytes, in parts."""
-    in_parts = node.gathering.in_parts
+    """Return the catalog's services. They respond with bytes, in parts."""
+    in_parts = node.fetcher.in_parts
 
     async def hubs(_: GatherCall) -> object:
         return node.hubs()
@@ -93,14 +93,14 @@ def for_catalog(node: RunningNode) -> dict[str, Handler]:
 
     return {
         calls.CATALOG: handler(CatalogCall, in_parts(lambda call: node.catalog(**structs.asdict(call)))),
-        calls.CATALOG_GATHER: handler(GatherCall, in_parts(node.gathering.gather)),
+        calls.CATALOG_GATHER: handler(GatherCall, in_parts(node.fetcher.gather)),
         calls.CATALOG_HUBS: handler(GatherCall, in_parts(hubs)),
-        calls.CATALOG_PART: handler(PartCall, node.gathering.part),
+        calls.CATALOG_PART: handler(PartCall, node.fetcher.part),
     }
 
 
 def for_clients(node: RunningNode, state: NodeState) -> dict[str, Handler]:
-    """What clients ask their hub beside that."""
+    """Return the services that only clients call."""
     keys = node.keys
 
     async def watched(call: calls.WatchCall) -> object:
@@ -109,10 +109,10 @@ def for_clients(node: RunningNode, state: NodeState) -> dict[str, Handler]:
         return await keys.look(call)
 
     async def listed(call: calls.ListCall) -> object:
-        return telling.entries(node, call)
+        return client_views.entries(node, call)
 
     async def members(call: calls.MembersCall) -> object:
-        return telling.members(state, call)
+        return client_views.members(state, call)
 
     return {
         calls.GET: _method(calls.GetCall, keys.find),
@@ -123,7 +123,7 @@ def for_clients(node: RunningNode, state: NodeState) -> dict[str, Handler]:
         calls.WATCH: answering(calls.WatchCall, watched),
         calls.LIST: answering(calls.ListCall, listed),
         calls.MEMBERS: answering(calls.MembersCall, members),
-        calls.EVENTS: answering(calls.EventsCall, lambda call: telling.events(node, call)),
+        calls.EVENTS: answering(calls.EventsCall, lambda call: client_views.events(node, call)),
     }
 
 

@@ -1,8 +1,9 @@
-"""Linearizable accesses: what a pool decides about a key, for this node or for one below.
+"""Linearizable key operations, for this node or for one below it.
 
-A write with a condition is one decision. This node compares by what it knows, and proposes the write as the very next
-decision after the last one that it knows (`Proposal.after`). If it missed a decision, the engine refuses the proposal,
-and the node compares again. Only if the comparison fails, the node first asks the pool whether it missed something.
+A conditional write is a compare-and-swap in one decision. This node compares against its local state, and proposes the
+write as the direct successor of the last decision that it knows (`Proposal.after`). If it missed a decision, the engine
+rejects the proposal, and the node compares again. Only a failed comparison needs a linearizable read first, to rule out
+stale local state.
 """
 
 from collections.abc import Callable
@@ -36,11 +37,13 @@ STATE_SERVICE = "mpreg.state"
 
 
 class StateCall(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True):
-    """What only nodes ask each other: a linearizable access in the pool of a scope that the asked node is in.
+    """A linearizable operation that one node forwards to another, which is in the pool of the scope.
 
-    `verb` is put, take, get, delete or renew. `lease` goes with put and take: the asking node made it. A renewal names
-    the decision `index` that gave the key. `undecided`: `if_version` is what the asking node holds, and nobody has
-    decided it. `to_keeper`: the asked node keeps the line of the key, as far as the asking node knows.
+    - `verb`: put, take, get, delete or renew.
+    - `lease`: for put and take. The calling node made it.
+    - `index`: for renew, the decision that granted the key.
+    - `undecided`: `if_version` is the caller's local version, which was written without a decision.
+    - `to_keeper`: the callee has the key's wait queue, as far as the caller knows.
     """
 
     verb: str
@@ -56,7 +59,7 @@ class StateCall(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True):
 
 
 class LinearizableAccess:
-    """What one node has decided, or decides for others. `feature` gives what a distribution brought."""
+    """Executes or forwards linearizable operations. `feature` returns a plugin's feature, such as `locks`."""
 
     def __init__(self, driver: Driver, commands: Commands, feature: Callable[[str], Any]) -> None:
         self._driver = driver
@@ -65,9 +68,9 @@ class LinearizableAccess:
         self._core = driver.core.itself
 
     async def act(self, call: StateCall, caller: NodeId = "") -> Any:
-        """A linearizable access, for this node or one below: here if this node is in the pool that decides, else above.
+        """Execute an operation if this node is in the deciding pool, else forward it up the tree.
 
-        Gives the entry, for a removal the revision. `caller` is the node that asked, if it is another one.
+        Returns the entry, or the revision of a removal. `caller` is the node that forwarded it, if any.
         """
         above = self._core.replication.scopes.above(call.scope)
         if not caller and call.if_version is not None:
@@ -94,7 +97,7 @@ class LinearizableAccess:
         return self._core.replication.get(call.key, call.scope)
 
     async def _confirm(self, scope: Scope, timeout_s: float) -> None:
-        """Wait until all that was committed before is here. Raises `NoQuorumError`."""
+        """Read barrier: wait until all earlier commits are applied here. Raises `NoQuorumError`."""
         await self._driver.perform(lambda core, answer: core.decisions.read(answer, scope, ns(timeout_s)))
 
     async def _decide(self, call: StateCall, caller: NodeId) -> DecisionMade:
@@ -128,7 +131,7 @@ class LinearizableAccess:
     # conditions: each raises its error if it does not hold, as far as this node knows
 
     def _check_holder(self, call: StateCall, caller: NodeId) -> None:
-        """A removal without a version: of a key with a lease, only the lease's holder may ask for it."""
+        """Check an unconditional removal: only the holder may remove a key that has a lease."""
         version = self._core.replication.get(call.key, call.scope).version
         holder = self._holder(call)
         if holder not in ("", caller):

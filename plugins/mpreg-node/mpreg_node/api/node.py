@@ -47,7 +47,7 @@ from mpreg_node.security.tokens import check_of_files
 logger = logging.getLogger("mpreg.node")
 
 EXAMINE_S = 2.0
-"""How often a node looks at its own health, so that the rest of the federation hears of it."""
+"""Interval of the node's own health checks, whose results go to the rest of the federation."""
 
 OBSERVED_MAX = 256
 """Events that an observer gets in one turn, so that a flood of them does not hold up the node."""
@@ -87,7 +87,7 @@ class Node:
         self._exit = Teardown()
         self._events: Broadcast = Broadcast()
         self._serving = anyio.CancelScope()  # if it is cancelled, the services start anew
-        self._narrator = EventLogger(config.node.id)
+        self._event_log = EventLogger(config.node.id)
         self._node: RunningNode | None = None
         self.endpoints: Mapping[Plane, Endpoint] = {}
         self.served: dict[str, Endpoint] = {}
@@ -113,7 +113,7 @@ class Node:
         return await self._exit.__aexit__(*error)
 
     async def _undo(self, error: BaseException) -> BaseException:
-        """Stop what was started; gives the one error that says why, out of the groups that tasks wrap it in."""
+        """Stop what was started, and return the cause, unwrapped from the exception groups of tasks."""
         try:
             await self._exit.__aexit__(type(error), error, error.__traceback__)
         except BaseExceptionGroup as group:
@@ -151,7 +151,7 @@ class Node:
         return node
 
     def change(self, config: NodeConfig) -> None:
-        """Go on with another configuration. Options of strategies, connections and services change at once.
+        """Apply another configuration. Options of strategies, connections and services change at once.
 
         Raises `ConfigProblems` if the configuration is wrong, or if it changes what only a restart can change. Then
         everything stays as it is. The HTTP API starts anew if it has to listen elsewhere, or to ask for tokens.
@@ -160,7 +160,7 @@ class Node:
         after = self._planned(config)
         if reasons := waiting(self.driver, self._plan, after, owns_log=self._read is not None):
             raise ConfigProblems(refusals(config, reasons))
-        self._go_on_as(after, {})
+        self._apply(after, {})
 
     async def reload(self) -> Reloaded:
         """See `NodeApi`."""
@@ -170,26 +170,28 @@ class Node:
         try:
             after, waits = await anyio.to_thread.run_sync(self._read_again, self._read)
             changed = [dotted(path) for path in differing(self._config, after.config)]
-            self._go_on_as(after, waits)
+            self._apply(after, waits)
         except MpregError as error:
             text = "the configuration was read again, and is not used: %s"
             logger.error(text, error, extra={"event": "ReloadRefused"})
-            self._judge(Check("degraded", {"reasons": [f"the new configuration is wrong, and is not used: {error}"]}))
+            self._set_config_check(
+                Check("degraded", {"reasons": [f"the new configuration is wrong, and is not used: {error}"]})
+            )
             raise
-        self._judge(Check("healthy", {}))
+        self._set_config_check(Check("healthy", {}))
         text = "the configuration was read again; changed: %s"
         logger.info(text, ", ".join(changed) or "nothing", extra={"event": "Reloaded"})
         for key, reason in waits.items():
             logger.warning("%s changes when the node starts again: %s", key, reason, extra={"event": "RestartNeeded"})
         return Reloaded(changed, dict(waits))
 
-    def _judge(self, check: Check) -> None:
-        """From now on, the node's health says whether the last reload found a configuration that is right."""
+    def _set_config_check(self, check: Check) -> None:
+        """Set the health check `configuration` to the result of the last reload."""
         assert self._node is not None
         self._node.add_check("configuration", lambda _: check)
 
     def _watch_token_files(self) -> None:
-        """If the node has `keys_file` or `revoked_file`, its health says from now on whether they are understood."""
+        """Add the health check `tokens`, if the node has `keys_file` or `revoked_file`."""
         assert self._node is not None
         settings = self._config.security.authentication
         if settings is not None and (settings.keys_file or settings.revoked_file):
@@ -208,7 +210,7 @@ class Node:
             after = replace(self._planned(config), at_next_start=after)
         return after, {dotted(path): reason for path, reason in reasons.items()}
 
-    def _go_on_as(self, after: Plan, waits: Mapping[str, str]) -> None:
+    def _apply(self, after: Plan, waits: Mapping[str, str]) -> None:
         assert self.driver is not None, "the node does not run"
         assert self._node is not None
         before, config = self._plan, after.config
@@ -230,13 +232,13 @@ class Node:
             self._serving.cancel()
 
     async def finish(self, within_s: float) -> None:
-        """Take nothing new, and wait until the requests that run have ended, for `within_s` at most."""
+        """Drain the node, and wait for its running requests, for `within_s` at most."""
         assert self.driver is not None, "the node does not run"
         self.grace_s = 0.0  # they have had their time
         await finish(self.driver, within_s)
 
     async def leave(self) -> None:
-        """Tell the others that this node leaves. It takes part no more, and is to be stopped."""
+        """Announce that this node leaves. It no longer takes part, and is to be stopped."""
         assert self.driver is not None, "the node does not run"
         assert self._node is not None
         await self._node.keys.give_back()
@@ -280,19 +282,19 @@ class Node:
 
     def _on_occurrence(self, occurrence: Occurrence) -> None:
         if self.driver is not None and type(occurrence.event) in LINES:
-            self._narrator.tell(occurrence, self.driver.core.itself.state.core_errors.last)
+            self._event_log.tell(occurrence, self.driver.core.itself.state.core_errors.last)
         self._events.put(occurrence)
         if self._node is not None:
             self._node.on_occurrence(occurrence)
 
     async def _watch_health(self, node: RunningNode, tls: Certificates | None) -> None:
-        """Tell the federation of this node's health until it leaves: then its parts stop in good order.
+        """Run the health checks periodically until the node leaves.
 
-        Now and then, log what changed, and look for a renewed certificate.
+        At each `health_check_interval`, also log the changes, and look for a renewed certificate.
         """
         assert self.driver is not None, "the node does not run"
         overflows = DriverOverflows(self.driver, (self._events.drops, node.subscriptions.drops))
-        told_ns = clock.now_ns()
+        logged_ns = clock.now_ns()
         while True:
             interval_s = self._config.monitoring.health_check_interval
             await anyio.sleep(min(EXAMINE_S, interval_s))
@@ -301,11 +303,11 @@ class Node:
             overflows.report()
             self.driver.resolver.review_address()
             report = node.examine()
-            if clock.now_ns() - told_ns >= ns(interval_s):
-                told_ns = clock.now_ns()
+            if clock.now_ns() - logged_ns >= ns(interval_s):
+                logged_ns = clock.now_ns()
                 if tls is not None:
                     renew(tls, self._config)
-                self._narrator.tell_health(report, told_ns)
+                self._event_log.tell_health(report, logged_ns)
 
     async def wait_stopped(self) -> None:
         """Wait until somebody asks the node to stop."""
@@ -317,7 +319,7 @@ class Node:
 
 
 def _unless_failed(step: Callable[[], Awaitable[None]]) -> Callable[..., Awaitable[None]]:
-    """A step of an orderly end: for an `AsyncExitStack`, which goes on with the next one if this one is cancelled."""
+    """Wrap a step of a graceful shutdown for an `AsyncExitStack`. An exception or a cancellation skips it."""
 
     async def leaving(kind: type[BaseException] | None, error: object, trace: object) -> None:
         if kind is None:

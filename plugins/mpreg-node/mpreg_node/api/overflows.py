@@ -22,7 +22,7 @@ class DriverOverflows:
         self._reported: dict[object, int] = {}
 
     def report(self) -> None:
-        """Tell the node of the drops since the last call."""
+        """Report the drops since the last call to the node."""
         totals: dict[object, tuple[str, int]] = {each: ("EVENT_QUEUE_MAX", each.count) for each in self._listeners}
         for key, total in self._driver.core.itself.state.counters.items():
             name, labels = key

@@ -42,17 +42,17 @@ REPLICATED_S = 0.25
 class Registrations:
     """The methods of `NodeApi` for registered clusters. A call that another hub has passed on is not `passed` again."""
 
-    def __init__(self, driver: Driver, commands: Commands, gathering: InstanceFetcher) -> None:
+    def __init__(self, driver: Driver, commands: Commands, fetcher: InstanceFetcher) -> None:
         self._driver = driver
         self._core = driver.core.itself
         self._commands = commands
-        self._gathering = gathering
+        self._fetcher = fetcher
         self._at_hub: set[ClusterId] = set()  # what the program has registered, if this node is no hub
         self._under_way: list[ClusterId] = []
         self._doubtful: set[ClusterId] = set()  # new ones whose call was cancelled, until they are removed
 
     async def register_own(self, cluster: Cluster) -> Cluster:
-        """For the program of this node. If it is cancelled, an application that is new is removed again."""
+        """Register for this node's program. If the call is cancelled, a new registration is undone."""
         check_cluster(cluster)
         name, clusters = cluster.id, self._core.clusters
         is_known = name in self._at_hub or name in clusters.held_keys() or clusters.copies(name)
@@ -73,7 +73,7 @@ class Registrations:
         return kept
 
     async def _undo_register(self, cluster: Cluster) -> None:
-        """Not if the program has registered it since, or if another application has the id."""
+        """Deregister, unless the program has registered the id again, or another application has it."""
         name = cluster.id
         try:
             found = await self.heartbeat(name, None, None)
@@ -84,7 +84,7 @@ class Registrations:
                 self._doubtful.discard(name)
 
     async def deregister_own(self, cluster: ClusterId) -> None:
-        """For the program of this node. If it is cancelled, the node finishes the call by itself."""
+        """Deregister for this node's program. If the call is cancelled, the node finishes it in the background."""
         self._at_hub.discard(cluster)
         try:
             await self.deregister(cluster)
@@ -117,7 +117,7 @@ class Registrations:
         return await self._commands.write(CLUSTERS_JOURNAL, change)
 
     async def deregister(self, cluster: ClusterId, *, passed: bool = False) -> None:
-        """It also ends the report of a lost instance, at whichever node."""
+        """Remove a registration, or the report of a lost instance, at whichever node has it."""
         call = ClustersCall("deregister", id=cluster)
         with self._driver.step() as core:
             was_lost = core.directory.instances.forget_id(cluster)
@@ -125,7 +125,7 @@ class Registrations:
             if not await self._elsewhere(call, passed=passed):
                 borrowers = self._borrowers(cluster)
                 await self._commands.write(CLUSTERS_JOURNAL, lambda core: core.clusters.deregister(cluster))
-                await self._tell(borrowers, call)
+                await self._forward_all(borrowers, call)
         except NotFoundError:
             if not was_lost and not await self._forget_lost(call, passed=passed):
                 raise
@@ -139,22 +139,25 @@ class Registrations:
             return answers[0]
         with self._driver.step() as core:
             beating = core.clusters.heartbeat(cluster, load, status)
-        await self._tell(self._borrowers(cluster), call)
+        await self._forward_all(self._borrowers(cluster), call)
         return beating
 
     def _borrowers(self, cluster: ClusterId) -> list[NodeId]:
         return self._core.handoff.borrowers(cluster) if self._core.state.draining else []
 
-    async def _tell(self, nodes: list[NodeId], call: ClustersCall) -> bool:
-        """True if one of the nodes did it. The successor of a hub that fails begins a time to live anew."""
+    async def _forward_all(self, nodes: list[NodeId], call: ClustersCall) -> bool:
+        """Forward a call to each node, and return True if one succeeded. Errors are ignored.
+
+        A lost heartbeat does no harm: the successor of a failed hub restarts the time to live.
+        """
         is_done = False
         for node in nodes:
             with suppress(MpregError):
-                await self._ask(node, call)
+                await self._forward(node, call)
                 is_done = True
         return is_done
 
-    async def _ask(self, node: NodeId, call: ClustersCall) -> Cluster | None:
+    async def _forward(self, node: NodeId, call: ClustersCall) -> Cluster | None:
         kind: type[Cluster | None] = Cluster | None  # type: ignore[assignment]
         how = {"timeout_s": ANSWER_S, "idempotent": call.verb == "heartbeat"}
         return await self._commands.ask(node, CLUSTERS, call, kind, **how)
@@ -167,13 +170,13 @@ class Registrations:
         nodes: list[NodeId] = []
         with anyio.move_on_after(ANSWER_S):
             for service in self._with_lost(call.id):
-                found = await self._gathering.gather(GatherCall(service))
+                found = await self._fetcher.gather(GatherCall(service))
                 nodes = sorted({it.node for it in found.lost if it.id == call.id} - {state.id})
                 if nodes:
                     break
         if not nodes and not passed and state.upper != "global" and state.parent is not None:
             nodes = [state.parent]
-        return await self._tell(nodes, call)
+        return await self._forward_all(nodes, call)
 
     def _with_lost(self, instance: str) -> list[str]:
         """The services of which a living member advertises lost instances. Those that name this one come first."""
@@ -189,7 +192,7 @@ class Registrations:
         return list(dict.fromkeys(service for _, service in sorted(found)))
 
     async def _elsewhere(self, call: ClustersCall, *, passed: bool) -> list[Cluster | None]:
-        """The answer of the hub that has the cluster. Empty if that is this one, or none."""
+        """Forward a call to the hub that has the cluster, and return its reply. Empty if this hub has it, or none."""
         core = self._core
         kind: type[Cluster | None] = Cluster | None  # type: ignore[assignment]
         if core.state.settings.tier == "cluster":
@@ -200,7 +203,7 @@ class Registrations:
             hub, is_late = await self._holder(call.id, refused), anyio.current_time() >= until_s
             if hub is not None:
                 try:
-                    return [await self._ask(hub, call)]
+                    return [await self._forward(hub, call)]
                 except (NoRouteError, RequestTimeoutError, UnavailableError):
                     if is_late:
                         raise
@@ -216,7 +219,7 @@ class Registrations:
         return []
 
     async def _holder(self, cluster: ClusterId, refused: Collection[NodeId]) -> NodeId | None:
-        """A hub that neither drains nor has `refused` the call comes first.
+        """Return another hub that has the cluster, preferably one that neither drains nor has `refused` the call.
 
         A regional hub names only one of the hubs below it that have a cluster, and one of an older release names none.
         """
@@ -228,7 +231,7 @@ class Registrations:
         ]
         is_unknown = not holders and core.state.upper != "global" and not core.takeover.is_orphan(cluster)
         if is_unknown or (holders and min(holders)[0]):
-            found = await self._gathering.gather(GatherCall(cluster[:256]))
+            found = await self._fetcher.gather(GatherCall(cluster[:256]))
             nodes = (it.node for it in found.instances if (it.id, it.kind) == (cluster, "application"))
             holders += ((node in refused, False, node) for node in nodes)
         return next((node for _, _, node in sorted(holders) if node != core.state.id), None)

@@ -1,4 +1,4 @@
-"""Another configuration for a node that runs: what takes effect at once, and what needs a restart."""
+"""Configuration reload: which keys take effect at once, and which need a restart."""
 
 import socket
 from collections.abc import Iterator, Mapping
@@ -21,7 +21,7 @@ OPEN = "its ports are open"
 JOURNAL = "its journal is open"
 LOADED = "plugins are loaded once"
 PROMISED = "the engine must keep what it has promised to the other voters"
-STRANGERS = "the other members of the pool would not understand the new strategy"
+INCOMPATIBLE = "the other members of the pool would not understand the new strategy"
 CONNECTED = "connections that are open would stay as they are"
 MADE = "it is read when the node starts"
 LOGS = "the program in which this node runs decides about the log"
@@ -49,9 +49,9 @@ _TO_TRANSPORT = frozenset((section, key) for section, key, family, _ in HANDED_O
 
 
 def waiting(driver: Driver, before: Plan, after: Plan, *, owns_log: bool) -> dict[Path, str]:
-    """The keys that differ, and that only a restart can change: each with the reason. Changes nothing.
+    """Return the changed keys that need a restart, each with the reason. Changes nothing.
 
-    `owns_log`: the log of the process is that of the node.
+    `owns_log`: the node configures the log of the process.
     """
     reasons = {path: _why_fixed(driver, before, after, path) for path in differing(before.config, after.config)}
     if not owns_log:
@@ -60,7 +60,7 @@ def waiting(driver: Driver, before: Plan, after: Plan, *, owns_log: bool) -> dic
 
 
 def _why_fixed(driver: Driver, before: Plan, after: Plan, path: Path) -> str:
-    """Why a key cannot change while the node runs. Empty if it can."""
+    """Return why a key cannot change while the node runs, or an empty string."""
     section = path[2] if path[0] == "tiers" else path[0]
     swapped = driver.core.state.swapped  # these run what their pool has decided, whatever the configuration says
     if section == "transport" or path in _TO_TRANSPORT:
@@ -81,7 +81,7 @@ def _why_fixed(driver: Driver, before: Plan, after: Plan, path: Path) -> str:
         if family == "consensus":
             return PROMISED if any(old != new for old, new in pools) else ""
         speaks = [(old.spec.protocol or old.spec.name, new.spec.protocol or new.spec.name) for old, new in pools]
-        return STRANGERS if any(old != new for old, new in speaks) else ""
+        return INCOMPATIBLE if any(old != new for old, new in speaks) else ""
     if path[:2] == ("security", "gossip_keys"):
         is_switch = bool(before.config.security.gossip_keys) != bool(after.config.security.gossip_keys)
         return CONNECTED if is_switch else ""
@@ -95,7 +95,7 @@ def refusals(config: NodeConfig, reasons: Mapping[Path, str]) -> list[Problem]:
 
 
 def change(driver: Driver, before: Plan, after: Plan) -> None:
-    """Have the node go on as `after` says; nothing in it may need a restart.
+    """Apply the plan `after` to the running node. None of its changes may need a restart.
 
     Raises `ConfigProblems`, and changes nothing, if the new port for metrics is taken.
     """

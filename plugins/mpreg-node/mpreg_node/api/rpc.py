@@ -1,4 +1,4 @@
-"""How a node answers the services that every node has: calls and answers are Structs."""
+"""Helpers for internal services, whose calls and responses are Structs."""
 
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 from typing import Any, TypeAlias, TypeVar
@@ -13,11 +13,11 @@ Answering: TypeAlias = Callable[[Any], Awaitable[object]]
 T = TypeVar("T")
 
 ANSWER_BYTES_MAX = 200 * 1024
-"""An answer ends with the item that reaches this size. The largest item has 256 KiB, and an answer may have 512."""
+"""A page ends with the item that reaches this size. The largest item has 256 KiB, and a response may have 512."""
 
 
 def answering(kind: type[msgspec.Struct], answer: Answering) -> Handler:
-    """A handler for calls of this kind."""
+    """Return a handler that decodes calls of this type, and encodes the result of `answer`."""
 
     async def handler(request: Request) -> Json:
         return to_json(await answer(decode_call(request, kind)))
@@ -26,7 +26,7 @@ def answering(kind: type[msgspec.Struct], answer: Answering) -> Handler:
 
 
 def decode_call(request: Request, kind: type[Any]) -> Any:
-    """Raises `InvalidInputError`."""
+    """Decode a request's payload. Raises `InvalidInputError`."""
     try:
         return msgspec.convert(request.payload, kind)
     except msgspec.ValidationError as error:
@@ -36,7 +36,7 @@ def decode_call(request: Request, kind: type[Any]) -> Any:
 def fitting(
     items: Iterable[T], size_of: Callable[[T], int] = lambda item: len(msgspec.json.encode(item))
 ) -> Iterator[T]:
-    """The first items, as many as fit into an answer."""
+    """Yield the first items that fit into one response."""
     size = 0
     for item in items:
         yield item

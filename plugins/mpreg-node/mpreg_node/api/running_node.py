@@ -118,15 +118,15 @@ class RunningNode(Federation, NodeApi):
         self._tls = plan.tls
         self._traces = traces
         self.commands = Commands(driver)
-        self.gathering = InstanceFetcher(self._core, self.commands)
-        self.registrations = Registrations(driver, self.commands, self.gathering)
+        self.fetcher = InstanceFetcher(self._core, self.commands)
+        self.registrations = Registrations(driver, self.commands, self.fetcher)
         self._events = events
         self.subscriptions = Subscriptions()
         self._queues: dict[int, str] = {}  # the queue group of a subscriber, by its token
         self.keys = Keys(driver, self.commands, self.feature)
         self.recent = EventRing(f"{driver.core.state.id}/{driver.core.state.settings.started_ms:x}")
         self._added_checks: dict[str, AddedCheck] = {}
-        self.features: dict[str, Any] = {}  # what distributions brought; None if it failed
+        self.features: dict[str, Any] = {}  # the outer parts of plugins' features; None if one failed
 
     @property
     def state(self) -> Keys:
@@ -193,7 +193,7 @@ class RunningNode(Federation, NodeApi):
         return health(self._driver, self._tls, self.status(), self._added_checks)
 
     def examine(self) -> HealthReport:
-        """The node's health. Its features hear of it, too."""
+        """Run the health checks, and pass the report to the features."""
         report = self.health()
         with self._driver.step() as core:
             core.state.emit(None, Examined(report))
@@ -251,7 +251,7 @@ class RunningNode(Federation, NodeApi):
         trace: str = "",
         heard: Callable[[Outcome], None] | None = None,
     ) -> Any:
-        with self._spanning(service, trace) as told:
+        with self._span(service, trace) as told:
             came = await self.commands.request(
                 service,
                 payload,
@@ -264,7 +264,7 @@ class RunningNode(Federation, NodeApi):
             )
         return came if reply is None else read_reply(service, came.payload, reply, came.served_by)
 
-    def _spanning(self, service: str, trace: str) -> AbstractContextManager[str]:
+    def _span(self, service: str, trace: str) -> AbstractContextManager[str]:
         """A span around a request, if this node traces. Gives the `traceparent` that goes along with the request."""
         if trace:
             check_texts(trace=trace)
@@ -279,7 +279,7 @@ class RunningNode(Federation, NodeApi):
         self.add_handler(service, handler)
 
     def add_handler(self, service: str, handler: Handler) -> None:
-        """Have a service's requests handled, without a word to others."""
+        """Set the handler of a service without advertising the service."""
         handler = taking_requests(handler)
         self._driver.handlers.add(service, handler if self._traces is None else self._traces.handler(handler))
 
@@ -334,7 +334,7 @@ class RunningNode(Federation, NodeApi):
                 core.messages.unsubscribe(token)
 
     def on_occurrence(self, occurrence: Occurrence) -> None:
-        """From the driver: programs may wait for it."""
+        """Pass an event from the driver to the ring buffer, the watches and the subscriptions."""
         event = occurrence.event
         if type(event) in MEASUREMENTS:
             if isinstance(event, RequestPassed) and self._traces is not None:
@@ -413,7 +413,7 @@ class RunningNode(Federation, NodeApi):
         check_texts(service=service)
         if not isinstance(limit, int):
             raise InvalidInputError(f"expected a whole number, got {limit!r:.80}", where="limit")
-        found = await self.gathering.gather(GatherCall(service[:NAME_CHARACTERS_MAX])) if service else Gathered()
+        found = await self.fetcher.gather(GatherCall(service[:NAME_CHARACTERS_MAX])) if service else Gathered()
         return discover_here(self._core, service, near, limit, once_each(found.instances))
 
     async def catalog(
@@ -428,7 +428,7 @@ class RunningNode(Federation, NodeApi):
     ) -> Catalog:
         call = CatalogCall(name, (tags,) if isinstance(tags, str) else tuple(tags), region, status, after, limit)
         check_call(call)
-        found = await self.gathering.gather(GatherCall(name) if name else GatherCall(after=after, limit=limit))
+        found = await self.fetcher.gather(GatherCall(name) if name else GatherCall(after=after, limit=limit))
         regions = {hub.region for hub in self._state.summaries().values()}
         regions.update(entry.member.region for stack in self._state.lowest_first() for entry in stack.table)
         return catalog_of(call, found, caller_of(self._core), regions)
@@ -438,7 +438,7 @@ class RunningNode(Federation, NodeApi):
         if self._state.upper != "local" or parent is None:
             return hubs
         try:
-            told = await self.gathering.fetch(parent, CATALOG_HUBS, GatherCall(), list[HubView], HUB_TIMEOUT_S)
+            told = await self.fetcher.fetch(parent, CATALOG_HUBS, GatherCall(), list[HubView], HUB_TIMEOUT_S)
         except MpregError:
             return hubs
         below = {hub.id: {"clusters": hub.clusters, "services": hub.services} for hub in told}

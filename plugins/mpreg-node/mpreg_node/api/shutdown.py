@@ -1,4 +1,4 @@
-"""How a node leaves: it finishes what runs, then it tells the pools, and its voters go on without it."""
+"""Graceful shutdown: drain, announce the departure, and keep voting until the other voters can do without this node."""
 
 import logging
 from typing import Any
@@ -15,8 +15,7 @@ logger = logging.getLogger("mpreg.node")
 
 STAY_S = 5.0
 QUIET_S = 0.1
-"""A client may have asked just before it heard that the node stops. While clients are connected, the node waits until
-no request has run for so long."""
+"""Idle time that a draining node with clients waits for: a client may have sent a request just before the notice."""
 
 FLUSH_S = 1.0
 LOOK_S = 0.01
@@ -27,12 +26,12 @@ def remaining(driver: Driver) -> Remaining:
     core = driver.core
     state, tier = core.state, core.state.settings.tier
     others = [hub for hub in core.joining.book.in_pools().values() if hub.tier == tier and hub.is_usable]
-    lending = core.handoff.under_way()
+    in_flight = core.handoff.under_way()
     return Remaining(
-        requests=max(0, driver.under_way - len(lending)),
+        requests=max(0, driver.under_way - len(in_flight)),
         clients=len(core.clients),
         nodes=[member.id for member in children(state)] if others else [],
-        clusters=[*lending, *(cluster.id for cluster in core.handoff.left())],
+        clusters=[*in_flight, *(cluster.id for cluster in core.handoff.left())],
         leads=[stack.pool for stack in state.lowest_first() if _could_hand_over(stack)],
     )
 
@@ -47,7 +46,7 @@ def _could_hand_over(stack: PoolStack) -> bool:
 
 
 async def finish(driver: Driver, within_s: float) -> None:
-    """Take nothing new, and wait until what runs has ended, for `within_s` at most."""
+    """Drain the node, and wait for running requests and handoffs, for `within_s` at most."""
     core = driver.core
     driver.carry_out(core.drain(clock.now_ns()))
     if driver.under_way:
@@ -68,15 +67,10 @@ async def finish(driver: Driver, within_s: float) -> None:
         logger.warning(text, within_s, driver.under_way, extra={"event": "DrainTimedOut"})
 
 
-def is_busy(driver: Driver) -> bool:
-    """True while requests run, or clusters are on their way to another hub."""
-    return driver.under_way > 0 or not driver.core.handoff.is_over()
-
-
 async def leave(driver: Driver) -> None:
-    """Announce the departure, and let that leave the process.
+    """Announce the departure, and flush the outbox.
 
-    For at most `STAY_S` the node still votes, so that the pool's voters can go on without it.
+    The node still votes for at most `STAY_S`, until the other voters have reconfigured without it.
     """
     core = driver.core
     if core.state.phase == "stopped":  # it has said so

@@ -1,7 +1,7 @@
 """`node.state`: replicated keys as programs and services use them.
 
 An eventual access is a matter of this node alone. A linearizable one is decided by the pool that the scope means; if
-this node is not in that pool, it asks further up the tree. Whatever has a condition is linearizable.
+this node is not in that pool, it forwards the call up the tree. Whatever has a condition is linearizable.
 """
 
 from collections.abc import Callable, Iterator, Sequence
@@ -51,8 +51,8 @@ class Keys(KeyValueBase, StateApi):
         self._driver = driver
         self._commands = commands
         self._core = driver.core.itself
-        self.catching_up = CatchUp(driver, commands)
-        self.watchers = Watchers(driver.core.itself, self.catching_up)
+        self.catch_ups = CatchUp(driver, commands)
+        self.watchers = Watchers(driver.core.itself, self.catch_ups)
         self.decided = LinearizableAccess(driver, commands, feature)
         self._feature = feature
 
@@ -122,7 +122,7 @@ class Keys(KeyValueBase, StateApi):
         return msgspec.convert(await self.decided.act(StateCall("get", key, scope, timeout)), StateEntry)
 
     def _here(self, key: str, scope: Scope) -> StateEntry:
-        """The entry as it is here; the entry, or the error that there is none, says if its pool is out of reach."""
+        """Return the local entry. The entry, or the `NotFoundError`, has a note if the scope's pool is unreachable."""
         note = self._core.replication.scopes.cut_off(scope)
         try:
             return msgspec.structs.replace(self._core.replication.get(key, scope), note=note)
@@ -160,7 +160,7 @@ class Keys(KeyValueBase, StateApi):
         return await self.watchers.look(call)
 
     async def give_back(self) -> None:
-        """Remove the linearizable keys that end with this node: the pool that decides may not hear that it leaves."""
+        """Remove this node's ephemeral linearizable keys: the deciding pool may not see that it leaves."""
         with suppress(NotFoundError):  # without the feature, there are none
             await self._feature(LOCKS).give_back()
 
@@ -191,7 +191,7 @@ class Keys(KeyValueBase, StateApi):
             scope = self._core.state.default_scope
         replication = self._core.replication
         if not replication.first_revision - 1 <= revision <= replication.store.revision:
-            await self.catching_up.reach(Span(scope, replication.scopes.domain(scope), key, is_prefix))
+            await self.catch_ups.reach(Span(scope, replication.scopes.domain(scope), key, is_prefix))
 
     def pool(self, scope: Scope = DEFAULT_SCOPE) -> PoolId:
         if scope is DEFAULT_SCOPE:

@@ -182,18 +182,18 @@ class NodeViews:
         return [structs.replace(each, services=named(each.services)) for each in self._core.registry.clusters()]
 
     def route(self, to: str, policy: Policy = "optimal") -> RouteView:
-        """As a request goes that begins now, its failover policy included."""
+        """Return the route that a request would take now, including its failover policy."""
         state, requests = self._state, self._core.requests
         self._core.hierarchy.refresh_views()
-        frame, reason = self._asking(to, policy), ""
-        for place, way in requests.sending.ways(frame, frozenset(frame.path)):
-            if way is None:
+        frame, reason = self._request_to(to, policy), ""
+        for place, choice in requests.sending.ways(frame, frozenset(frame.path)):
+            if choice is None:
                 why = "this node is the target" if to == state.id else "it is served here"
                 return RouteView(to, None, state.lowest_first()[0].pool, 0.0, [], why)
-            if isinstance(way, str):
-                reason = way
+            if isinstance(choice, str):
+                reason = choice
                 continue
-            stack, route = way
+            stack, route = choice
             policied = place.frame.served_in if requests.locating.failover(frame) is not None else None
             why = f"region {policied} by the failover policy; " if policied else self._gone(to)
             is_known = place.target != Target(node=to) or state.member(to) is not None
@@ -203,7 +203,7 @@ class NodeViews:
             raise NoRouteError(requests.locating.why_not(frame, reason), where=state.id)
         raise NoRouteError(f"no way to {to!r} ({self._gone(to)}{reason})", where=state.id)
 
-    def _asking(self, to: str, policy: Policy) -> RequestFrame:
+    def _request_to(self, to: str, policy: Policy) -> RequestFrame:
         """A request to a service, a region, a cluster or a node of that name; to a node if nobody knows the name."""
         frame = beginning(self._state.id, to, policy)
         if self._state.member(to) is None:
@@ -216,7 +216,7 @@ class NodeViews:
         return msgspec.structs.replace(frame, node=node, cluster=cluster)
 
     def _gone(self, to: str) -> str:
-        """What the pools say of a node that does not run there any more; it may still be found elsewhere."""
+        """Return a note if a node has failed or left in this node's pools. It may still be found elsewhere."""
         member = self._state.member(to)
         return f"{to} {member.status}; " if member is not None and member.status in ("failed", "left") else ""
 
@@ -228,7 +228,7 @@ def all_members(state: NodeState) -> Iterator[MemberSeen]:
 
 
 def members_seen(state: NodeState, stack: PoolStack) -> list[MemberSeen]:
-    """The members of a pool, by id, as clients and other pools hear of them."""
+    """Return the members of a pool, by id, in the form for clients and other pools."""
     return [
         MemberSeen(
             id=entry.member.id,

@@ -1,4 +1,4 @@
-"""A node's own health and numbers."""
+"""Collects the inputs of a node's health checks, and its metrics."""
 
 from collections.abc import Iterable, Mapping
 from dataclasses import replace
@@ -15,7 +15,7 @@ from mpreg_node.runtime.driver import Driver
 from mpreg_node.security.certificates import Certificates, own_certificate
 
 TRANSPORT_GAUGES = frozenset(("connections_open", "partial_bytes"))
-"""What a transport counts as of now; all else it counts since its start."""
+"""The transport statistics that are gauges. All others are counters."""
 
 FOLLOWS_NS = 10 * NS_PER_S
 
@@ -34,7 +34,7 @@ def health(driver: Driver, tls: Certificates | None, status: Status, added: Mapp
 
 
 def observed_in(core: NodeCore, status: Status, now_ns: int) -> Observed:
-    """What the checks need of the node itself, without its driver. So the simulator can ask, too."""
+    """Collect the inputs that need no driver, so that the simulator can run the checks, too."""
     stacks, probes = core.state.lowest_first(), core.probes
     return Observed(
         status=status,
@@ -42,7 +42,7 @@ def observed_in(core: NodeCore, status: Status, now_ns: int) -> Observed:
         heard_age_s={stack.pool: _age_s(now_ns, max(it.heard_ns for it in stack.hosted), stack) for stack in stacks},
         quorums={stack.pool: _quorum(core, stack) for stack in stacks},
         undecided={stack.pool: why for stack in stacks if (why := stack.undecided())},
-        strangers=_strangers(stacks),
+        strangers=_incompatible(stacks),
         stopped={} if core.state.phase == "stopped" else _stopped(stacks),  # by itself
         is_stranded=core.uplink.is_stranded(),
         cut_off=core.state.cut_off,
@@ -78,7 +78,7 @@ def _quorum(core: NodeCore, stack: PoolStack) -> Quorum:
 
 
 def _age_s(now_ns: int, heard_ns: int, stack: PoolStack) -> float:
-    """Since something was heard; a pool entered a moment ago has not been silent for longer."""
+    """Return the time since the last frame, or since the node entered the pool if that is later."""
     return seconds(now_ns - max(heard_ns, stack.entered_ns))
 
 
@@ -115,10 +115,10 @@ def _stopped(stacks: Iterable[PoolStack]) -> Mapping[Family, list[str]]:
     return found
 
 
-def _strangers(stacks: Iterable[PoolStack]) -> Mapping[Family, list[str]]:
-    """The members that speak another protocol than this node, by the family in which they do.
+def _incompatible(stacks: Iterable[PoolStack]) -> Mapping[Family, list[str]]:
+    """Return the members with an incompatible protocol, by family.
 
-    A member that has just come may still follow what its pool has decided.
+    A member that has just joined is left out: it may still adopt the strategy that its pool has decided on.
     """
     found: dict[Family, list[str]] = {}
     for stack in stacks:

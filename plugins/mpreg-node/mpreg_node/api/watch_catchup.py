@@ -1,4 +1,4 @@
-"""Before a node goes on with a watch that began at another node, it makes sure that it is not behind that watch.
+"""Catch-up for watches: a node resumes a watch from another node only once it is not behind that watch.
 
 The node reads the watched keys at some other members, removed keys included, and merges them (read repair). It sends
 them the live keys that they lack, because their tombstones may no longer be listed. It is then up to date if one of
@@ -9,7 +9,7 @@ these holds:
 - Those members are a majority of the voters. If linearizable keys are concerned, a linearizable read must succeed, too.
   A node below the pool that decides has its hub prove this, and reads the keys there.
 
-Otherwise it refuses, and the watch asks again.
+Otherwise it refuses, and the watch retries.
 """
 
 from base64 import b64decode, b64encode
@@ -90,16 +90,19 @@ class VersionsAnswer(Struct, omit_defaults=True):
 
 
 class Proof(NamedTuple):
-    """What a round of reading showed: the processes that answered, and whether the node now has all that a majority
-    has, and all decisions."""
+    """The result of a round of reads.
 
-    lives: frozenset[str]
+    `runs` are the process runs that responded. `has_majority`: the node now has all that a majority has.
+    `has_decisions`: it has all committed decisions.
+    """
+
+    runs: frozenset[str]
     has_majority: bool
     has_decisions: bool
 
 
 def rank_of(payload: bytes) -> Rank:
-    """Where a version stands among those of its key."""
+    """Return the sort key of a version among those of its key."""
     version = decode(payload) if payload else None
     if version is None or isinstance(version.state, CounterState | First):  # a later state has no higher stamp
         return UNORDERED, 0, ""
@@ -109,7 +112,7 @@ def rank_of(payload: bytes) -> Rank:
 
 
 class CatchUp:
-    """Watches of the same keys that come at the same time share a round of reading."""
+    """Client and server of the catch-up reads. Concurrent watches of the same keys share a round."""
 
     def __init__(self, driver: Driver, commands: Commands) -> None:
         self._driver = driver
@@ -122,7 +125,7 @@ class CatchUp:
         self._proofs: dict[Span, tuple[int, Proof]] = {}
 
     def versions(self, span: Span, after: str = "") -> Iterator[tuple[FullKey, bytes]]:
-        """What this node holds of a span, by key, removed keys included."""
+        """Yield this node's versions of a span, by key, including tombstones."""
         store = self._core.replication.store
         if not span.is_prefix:
             found = [span.full] if not after and store.payload(span.full) else []
@@ -133,15 +136,15 @@ class CatchUp:
     def is_unrelated(self, span: Span, life: str, seen: Seen | None) -> bool:
         """True if a watch comes from other keys: those of another pool, or of a node that this one never met."""
         state = self._core.state
-        is_stranger = state.is_standalone() and life.rpartition("/")[0] != state.id
-        return is_stranger or (seen is not None and seen.pool != span.full.pool)
+        is_foreign = state.is_standalone() and life.rpartition("/")[0] != state.id
+        return is_foreign or (seen is not None and seen.pool != span.full.pool)
 
     async def reach(self, span: Span, life: str = "", seen: Seen | None = None) -> None:
-        """Get as far as a watch that has `seen` so much at the process `life`. Raises `UnavailableError`."""
+        """Catch up with a watch that has `seen` so much at the process run `life`. Raises `UnavailableError`."""
         if seen is not None and (not seen.key or (not span.is_prefix and self._holds(span, seen))):
             return
         proof = await self._shared_round(span, life.rpartition("/")[0])
-        if life in proof.lives or (seen is not None and seen.kinds == 1 << STAMPED and self._holds(span, seen)):
+        if life in proof.runs or (seen is not None and seen.kinds == 1 << STAMPED and self._holds(span, seen)):
             return
         if proof.has_majority and (proof.has_decisions or not self._concerns_decisions(span, seen)):
             return
@@ -200,16 +203,16 @@ class CatchUp:
             known = state.member(previous)
             for node in sorted({*peers, hub, previous if known and known.status == "alive" else ""} - {"", state.id}):
                 tasks.start_soon(read, node)
-        lives = frozenset(answer.life for answer in answers.values() if answer.life)
+        runs = frozenset(answer.life for answer in answers.values() if answer.life)
         if not is_top:
             above = answers.get(hub, VersionsAnswer(""))
-            return Proof(lives, above.has_majority, above.has_decisions)
+            return Proof(runs, above.has_majority, above.has_decisions)
         reached = sum(voter == state.id or voter in answers for voter in voters)
         # One of two is enough for eventual keys, unless this node has been alone since it started.
         is_survivor = 0 < 2 * reached == len(voters) and any(entry.heard_ns > 0 for entry in stack.table)
         has_majority = 2 * reached > len(voters) or reached >= PEERS_MAX or is_survivor
         is_sure = stack.pool != span.full.pool or (has_majority and await self._confirm(span.scope))
-        return Proof(lives, has_majority, is_sure)
+        return Proof(runs, has_majority, is_sure)
 
     async def _confirm(self, scope: Scope) -> bool:
         with suppress(MpregError):
@@ -218,13 +221,13 @@ class CatchUp:
         return False
 
     async def _read_at(self, node: NodeId, span: Span, *, catches_up: bool) -> VersionsAnswer:
-        """Merge what another node holds of a span. Gives its first answer."""
+        """Merge another node's versions of a span, and return its first response."""
         first, after = None, ""
         while True:
             mine = list(islice(self.versions(span, after), COMPARED_MAX))
             last = mine[-1][0].key if len(mine) == COMPARED_MAX else ""
             call = VersionsCall(span, after, last, _digest(mine), catches_up and first is None)
-            answer = await self._ask(node, call)
+            answer = await self._call(node, call)
             first = first or answer
             following = answer.versions[-1][0] if answer.versions else last
             if answer.differs:
@@ -238,10 +241,10 @@ class CatchUp:
     async def _offer(self, node: NodeId, span: Span, lacking: list[tuple[FullKey, bytes]]) -> None:
         alive = (it for it in lacking if decode(it[1]).state.alive())
         while part := _encoded(alive):
-            await self._ask(node, VersionsCall(span, "", "", 0, offered=part))
+            await self._call(node, VersionsCall(span, "", "", 0, offered=part))
 
-    async def _ask(self, node: NodeId, call: VersionsCall) -> VersionsAnswer:
-        """Merges the versions of the answer. Raises `UnavailableError` if the store refuses one."""
+    async def _call(self, node: NodeId, call: VersionsCall) -> VersionsAnswer:
+        """Make one call, and merge the versions in its response. Raises `UnavailableError` if the store refuses one."""
         timeout_s = HUB_S if call.catches_up else PEER_S
         answer = await self._commands.ask(node, VERSIONS_SERVICE, call, VersionsAnswer, timeout_s=timeout_s)
         refusals = self._core.replication.refusals

@@ -1,4 +1,4 @@
-"""Whoever watches a key at this node: each waits for its next change, and costs nothing while others change."""
+"""Server side of watches: long polls for the next change of a key or prefix."""
 
 from collections import Counter
 from collections.abc import Iterator
@@ -30,13 +30,14 @@ AHEAD_MS_MAX = 60_000
 NUMBER_MAX = (1 << 63) - 1
 
 CROWD_MIN = 100
-"""Fewer watchers of a key need no rest."""
+"""Number of watchers of one key from which they pause between polls."""
 
 
 class Watchers:
-    """`_waiting` has, by scope and key, who is to hear the revision of the next change, and `_below` by prefix.
+    """The pending long polls.
 
-    `_crowds` has how many watch a key. The more there are, the longer each rests after a change.
+    `_waiting` is (scope, key) -> the waiters for the revision of the next change, and `_below` the same by prefix.
+    `_crowds` counts the watchers of each key. The more there are, the longer each pauses after a change.
     """
 
     def __init__(self, core: NodeCore, catch_up: CatchUp) -> None:
@@ -63,7 +64,7 @@ class Watchers:
         is_unrelated = is_resumed and self._catch_up.is_unrelated(span, call.life, call.seen)
         if is_resumed and not is_unrelated:
             await self._catch_up.reach(span, call.life, call.seen)
-        answer = answer or self._as_it_is(call, span)
+        answer = answer or self._current(call, span)
         answer.pool, answer.is_unrelated = span.full.pool, is_unrelated
         answer.settled, answer.newest = store.epoch(span.full), NUMBER_MAX  # a restore removes keys without a trace
         if state.is_time_confirmed():
@@ -73,8 +74,8 @@ class Watchers:
             answer.settled = NUMBER_MAX
         return answer
 
-    def _as_it_is(self, call: WatchCall, span: Span) -> WatchAnswer:
-        """A key, or the next part of the keys of a prefix."""
+    def _current(self, call: WatchCall, span: Span) -> WatchAnswer:
+        """Return the current entry of a key, or the next page of a prefix."""
         store, life = self._core.replication.store, self._catch_up.life
         if not call.is_prefix:
             ranks = [rank_of(payload) for _, payload in self._catch_up.versions(span)]
@@ -89,7 +90,7 @@ class Watchers:
 
     @contextmanager
     def _in_crowd(self, call: WatchCall) -> Iterator[int]:
-        """Gives how many others watch the key."""
+        """Count this watcher, and yield the number of other watchers of its key."""
         key = call.scope, call.key
         self._crowds[key] += 1
         try:
@@ -136,19 +137,19 @@ class Watchers:
                 all_waiting.pop(key, None)
 
     def on_changed(self, event: StateChanged) -> None:
-        """A key changed here."""
+        """Wake the watchers of a changed key."""
         if self._waiting:
-            self._tell(self._waiting.get((event.scope, event.key), ()), event.revision)
+            self._wake(self._waiting.get((event.scope, event.key), ()), event.revision)
         for (scope, prefix), waiting in self._below.items():
             if scope == event.scope and event.key.startswith(prefix):
-                self._tell(waiting, event.revision)
+                self._wake(waiting, event.revision)
 
     def dismiss(self) -> None:
-        """The node drains: its watchers go on at another one."""
+        """End all polls because the node drains. The watchers resume at another node."""
         for waiting in (*self._waiting.values(), *self._below.values()):
-            self._tell(waiting, 0)
+            self._wake(waiting, 0)
 
-    def _tell(self, waiting: "list[OneShot[int]] | tuple[()]", revision: int) -> None:
+    def _wake(self, waiting: "list[OneShot[int]] | tuple[()]", revision: int) -> None:
         for waiter in waiting:
             if not waiter.done():
                 waiter.set_result(revision)

@@ -1,4 +1,4 @@
-"""What a node remembers for a while, in bounded size."""
+"""Cache with expiry times, bounded by count and by size."""
 
 from collections import OrderedDict
 from collections.abc import Sequence
@@ -9,16 +9,16 @@ T = TypeVar("T")
 
 
 class BoundedCache(Generic[KeyT, T]):
-    """If there are more than `count_max` things, or if they take more than `bytes_max`, the oldest ones go first.
+    """Entries that expire. Above `count_max` entries or `bytes_max` bytes, the oldest are evicted.
 
-    Until `incomplete_until_ns`, something is missing that had to go before its time. `was_too_many` says whether
-    their number was the reason, and not their size.
+    Until `incomplete_until_ns`, an entry is missing that was evicted before it expired. `was_too_many` is true if the
+    count caused the last such eviction, and false if the size did.
     """
 
     def __init__(self, count_max: int, bytes_max: int = 0) -> None:
         self._count_max = count_max
         self._bytes_max = bytes_max
-        self._things: OrderedDict[KeyT, tuple[int, int, T]] = OrderedDict()  # until when (ns), the size, the thing
+        self._things: OrderedDict[KeyT, tuple[int, int, T]] = OrderedDict()  # expiry in ns, size, value
         self._bytes = 0
         self.incomplete_until_ns = 0
         self.was_too_many = False
@@ -26,24 +26,24 @@ class BoundedCache(Generic[KeyT, T]):
     def __len__(self) -> int:
         return len(self._things)
 
-    def keep(self, now_ns: int, key: KeyT, thing: T, until_ns: int, size: int = 0) -> None:
-        """Remember a thing of so many bytes until then."""
+    def keep(self, now_ns: int, key: KeyT, value: T, until_ns: int, size: int = 0) -> None:
+        """Store a value of `size` bytes until `until_ns`."""
         held = self._things.pop(key, None)
         self._bytes += size - (held[1] if held is not None else 0)
-        self._things[key] = (until_ns, size, thing)
+        self._things[key] = (until_ns, size, value)
         self.expire(now_ns)
 
     def get(self, now_ns: int, key: KeyT) -> T | None:
-        """What is remembered under a key."""
+        """Return the value of a key, or None if it is missing or expired."""
         held = self._things.get(key)
         return held[2] if held is not None and held[0] > now_ns else None
 
     def things(self, now_ns: int) -> Sequence[T]:
-        """All whose time is not up, the oldest first."""
-        return [thing for until_ns, _, thing in self._things.values() if until_ns > now_ns]
+        """Return the unexpired values, oldest first."""
+        return [value for until_ns, _, value in self._things.values() if until_ns > now_ns]
 
     def expire(self, now_ns: int) -> None:
-        """Forget the oldest things as far as their time is up, or as there are too many."""
+        """Remove entries from the oldest on, while they are expired or a bound is exceeded."""
         while self._things:
             until_ns, size, _ = next(iter(self._things.values()))
             if until_ns > now_ns and len(self._things) <= self._count_max and self._bytes <= self._bytes_max:

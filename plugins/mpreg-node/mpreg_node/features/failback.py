@@ -1,8 +1,8 @@
-"""The way home: a node that another hub has taken in goes back to its home hub when that one is there again.
+"""Failback: a node that has failed over to another hub returns to its home hub when that one recovers.
 
-It asks the home hub now and then. If a pool tells that the home hub runs again, it asks as soon as that one takes in
-guests of others; the more children the home hub had, the longer they spread their questions. If the node loses its home
-hub again soon without a drain, it stays away for longer each time: a hub that fails often pulls nobody along.
+The node probes the home hub periodically. If a pool reports the recovery, it tries as soon as the hub has settled. The
+more children the hub had, the longer they spread their attempts. If the node soon loses its home hub again without a
+drain, its hold-down time doubles, so a flapping hub does not pull nodes along.
 """
 
 from mpreg_core.units import NEVER_NS, NS_PER_MS, NS_PER_S
@@ -16,28 +16,28 @@ from mpreg_node.kernel.uplink import MOVED_NS, Uplink
 PROBE_NS = 5 * NS_PER_S
 
 SETTLED_NS = MOVED_NS + 250 * NS_PER_MS
-"""A hub that is back takes in no node that has a hub until it is settled. Its pool may hear of it a bit earlier."""
+"""A recovered hub admits no attached node until it has settled. Its pool may see the recovery a bit earlier."""
 
 CHILD_NS = 10 * NS_PER_MS
-"""The children of a hub spread their questions over so long for each of them, over `PROBE_NS` at most."""
+"""Jitter of the attempts, per child of the hub. The total is at most `PROBE_NS`."""
 
 AWAY_NS = 10 * NS_PER_S
 AWAY_MAX_NS = 120 * NS_PER_S
-"""How long a node stays away when it loses its home hub for the second time, and at most."""
+"""Hold-down time after the second loss of the home hub, and its maximum."""
 
 CALM_NS = 300 * NS_PER_S
-"""A home hub that has served the node for so long counts as steady again."""
+"""The hold-down time is reset once the home hub has served the node for so long."""
 
 
 class Failback(Feature):
-    """When to ask the home hub for a place. Nothing at all at a node that is at home."""
+    """Schedules the attempts to rejoin the home hub. It is idle while the node is attached to that hub."""
 
     def __init__(self, state: NodeState, uplink: Uplink, joining: Joiner) -> None:
         self._state = state
         self._uplink = uplink
         self._joining = joining
         self._due_ns = 0
-        self._away_ns = 0  # how long to stay away when the home hub is lost next
+        self._away_ns = 0  # hold-down time after the next loss
         self._until_ns = 0
         self.timed = (self,)
         self.events = {HomeLost: self._on_lost, HubRecovered: self._on_back}
@@ -49,13 +49,13 @@ class Failback(Feature):
         return self._due_ns if is_guest and state.settings.goes_home and state.phase != "stopped" else NEVER_NS
 
     def on_deadline(self) -> None:
-        """Ask the home hub, unless this node has no hub at all: then it asks everybody."""
+        """Try the home hub. A node without any hub leaves that to the `Joiner`, which tries all hubs."""
         self._due_ns = self._state.now_ns + round(PROBE_NS * self._state.rng.uniform(0.8, 1.2))
         if self._uplink.attached():
             self._joining.ask_home()
 
     def _on_lost(self, _: None, event: HomeLost) -> None:
-        """Stay away for longer than the last time, unless the home hub was steady since then, or drains now."""
+        """Start the hold-down time and double the next one. It is reset if the home hub was stable, or drains."""
         home = self._state.member(self._state.home_hub or "")
         if event.stayed_ns >= CALM_NS or (home is not None and home.draining):
             self._away_ns = 0
@@ -64,8 +64,8 @@ class Failback(Feature):
         self._away_ns = min(max(2 * self._away_ns, AWAY_NS), AWAY_MAX_NS)
 
     def _on_back(self, _: PoolStack, event: HubRecovered) -> None:
-        """If it is the home hub, ask it as soon as it takes in guests of others."""
+        """Schedule an attempt for when a recovered home hub has settled."""
         if event.before.hub == self._state.home_hub:
             spread_ns = min(event.before.children * CHILD_NS, PROBE_NS)
             soon_ns = self._state.now_ns + SETTLED_NS + round(spread_ns * self._state.rng.random())
-            self._due_ns = max(self._until_ns, soon_ns)  # also if it was to ask earlier: that would be in vain
+            self._due_ns = max(self._until_ns, soon_ns)  # an earlier attempt would be ignored

@@ -1,7 +1,8 @@
-"""What only a hub does: it tells the pool above what is below it, and the pool below what it sees above.
+"""Aggregation along the tree: a hub publishes a summary in the pool above, and relays other summaries to the pool
+below.
 
-A hub looks soon after something has changed, and once each `REVIEW_NS`, because not every change has an event. It
-publishes only what is new. The views for the routers are made here, too.
+A hub recomputes soon after a change, and once each `REVIEW_NS`, because not every change has an event. It publishes
+only changes. This feature also builds the views of the routers, at every node.
 """
 
 from collections.abc import Sequence
@@ -44,31 +45,31 @@ VIEW_MEMBER_NS = NS_PER_MS // 10
 VIEW_REFRESH_NS = 5 * NS_PER_S
 
 UNSEEN_NS = 30 * NS_PER_S
-"""After a move, a hub hears of all hubs in its new pool within this time. Then it takes back what it said of others."""
+"""Time in which a hub learns of all hubs in a new pool. After it, the hub withdraws the others from the pool below."""
 
 HUBS_ROOM = TopicQuota(UNHEARD_HUBS_BYTES_MAX, is_for_members=False)
 
 
 class Services(Protocol):
-    """What summaries say of services."""
+    """Supplier of the service part of summaries."""
 
     def own(self, hubs: Sequence[HubSummary]) -> ServiceSummary | None:
-        """For this hub's summary, given those of the hubs below it."""
+        """Return the services of this hub's summary, given the summaries of the hubs below it."""
 
     def relayed(self, lower: PoolStack, upper: PoolStack, hub: HubSummary) -> HubSummary:
         """Another hub's summary, with what the pool below needs of its services."""
 
     def on_summary(self, stack: PoolStack, hub: HubSummary) -> None:
-        """A newer summary has come."""
+        """Handle a newer summary."""
 
 
 class Hierarchy(Feature):
-    """Summaries up, summaries down, views for the routers. `_told` is this hub's newest summary for the pool above."""
+    """Summaries up, summaries down, views for the routers. `_published` is this hub's newest summary."""
 
     def __init__(self, state: NodeState, services: Services) -> None:
         self._state = state
         self._services = services
-        self._told: HubSummary | None = None
+        self._published: HubSummary | None = None
         self._views_ns = 0
         self._refresh_ns = 0
         own = OwnRecord(lambda item: self._read(item).version[:2], lambda _: self._version(), self._refute, HUBS_ROOM)
@@ -97,8 +98,8 @@ class Hierarchy(Feature):
             state.review_ns = state.now_ns + round(usual_ns * state.rng.uniform(0.8, 1.2))
             lower, upper = state.stack_of(state.lower), state.upper_stack()
             if lower is not None and upper is not None:
-                self._sum_up(lower, upper)
-                self._hand_down(lower, upper)
+                self._publish_up(lower, upper)
+                self._relay_down(lower, upper)
 
     # views
 
@@ -134,7 +135,7 @@ class Hierarchy(Feature):
         return View(self._state.id, stack.tier, present, rtts, stack.hub, below)
 
     def hub_of(self, stack: PoolStack) -> NodeId | None:
-        """The way up from a pool: its leading hub, the parent if that leads it; None if this node leads the pool."""
+        """Return a pool's next hop upward: its leading hub, preferably the parent. None if this node leads the pool."""
         if self._state.settings.tier == stack.tier and not self._state.stands_by:
             return None
         leaders = [member for member in stack.table.present() if member.leads(stack.tier)]
@@ -143,7 +144,7 @@ class Hierarchy(Feature):
             return self._state.parent
         return ids[0] if ids else None
 
-    # what hubs say
+    # incoming summaries
 
     def _read(self, item: Item) -> HubSummary:
         summary = decode_summary(item.payload)
@@ -160,13 +161,13 @@ class Hierarchy(Feature):
             self._services.on_summary(stack, summary)
 
     def _version(self) -> Version:
-        return self._state.incarnation, self._told.sequence if self._told is not None else 0
+        return self._state.incarnation, self._published.sequence if self._published is not None else 0
 
     def _refute(self, stack: PoolStack, false: Version) -> None:
-        """Another node wrote a summary of this one. This node writes its own again, with a higher version."""
+        """Refute a summary that another node wrote for this one, by publishing a higher version."""
         state = self._state
         state.announce(above=false[0])
-        has_own = self._told is not None and stack is state.upper_stack()
+        has_own = self._published is not None and stack is state.upper_stack()
         if not has_own and state.settings.tier != "cluster":
             self._publish(stack, bare_member(state.own_record(stack.tier)))
 
@@ -182,7 +183,7 @@ class Hierarchy(Feature):
                 stack.unverified.forget(name)
 
     def _is_forgotten(self, stack: PoolStack, hub: HubSummary) -> bool:
-        """True if a hub is gone, is no member any more, and nobody has spoken of it for `REAP_AFTER_NS`."""
+        """True if a hub is gone, is no member, and its summary is older than `REAP_AFTER_NS`."""
         item = stack.items.get(f"{HUB}/{hub.hub}")
         return not hub.is_present and (stack.has_forgotten(item) if item else stack.table.get(hub.hub) is None)
 
@@ -192,16 +193,16 @@ class Hierarchy(Feature):
 
     # up
 
-    def _sum_up(self, lower: PoolStack, upper: PoolStack) -> None:
+    def _publish_up(self, lower: PoolStack, upper: PoolStack) -> None:
         """Publish this hub's summary above, when it changed."""
         sequence = self._version()[1]
         summary = structs.replace(self.summary(lower), sequence=sequence)
-        if summary != self._told:
-            self._told = structs.replace(summary, sequence=sequence + 1)
-            self._publish(upper, self._told)
+        if summary != self._published:
+            self._published = structs.replace(summary, sequence=sequence + 1)
+            self._publish(upper, self._published)
 
     def summary(self, lower: PoolStack) -> HubSummary:
-        """What lies below this hub, as of now."""
+        """Build this hub's current summary."""
         state, children = self._state, children_of(lower)
         alive = {member.id for member in children}
         hubs = [hub for _, hub in sorted(lower.summaries.items()) if hub.tier != state.settings.tier]
@@ -220,36 +221,36 @@ class Hierarchy(Feature):
 
     # down
 
-    def _hand_down(self, lower: PoolStack, upper: PoolStack) -> None:
-        """Tell the pool below what the pool above knows of hubs: their summaries, or only where they are.
+    def _relay_down(self, lower: PoolStack, upper: PoolStack) -> None:
+        """Relay the hubs of the pool above to the pool below: their summaries, or only their addresses.
 
-        So the nodes below know whom to ask if they lose this hub.
+        So the nodes below have candidates for a failover.
         """
         seen, is_settled = hubs_in(upper), self._state.now_ns - upper.entered_ns >= UNSEEN_NS
         for name, summary in sorted(seen.items()):
             if name != self._state.id:
-                self._hand(lower, self._services.relayed(lower, upper, summary.relayed()), is_settled=is_settled)
+                self._relay(lower, self._services.relayed(lower, upper, summary.relayed()), is_settled=is_settled)
         if is_settled:
             for name, held in sorted(lower.summaries.items()):
                 if name not in seen and held.is_present and lower.table.get(name) is None:
-                    self._hand(lower, structs.replace(held.bare(), status="left"), is_settled=is_settled)
+                    self._relay(lower, structs.replace(held.bare(), status="left"), is_settled=is_settled)
 
-    def _hand(self, lower: PoolStack, handed: HubSummary, *, is_settled: bool) -> None:
-        """Tell the pool below of a hub, if that is news there.
+    def _relay(self, lower: PoolStack, relayed: HubSummary, *, is_settled: bool) -> None:
+        """Publish a relayed summary in the pool below, if it changes anything there.
 
-        A member of the pool below may have lied about the other hub, and the other hub does not hear it. So this node
-        has the last word as soon as it knows the pool above.
+        A member below may have forged a summary, which the other hub cannot see and refute. So this node overrides it
+        once it knows the pool above.
         """
-        held = lower.summaries.get(handed.hub)
-        handed = handed.seen_as(lower.table.member(handed.hub))  # the pool below may know better
-        is_other = held is not None and (handed.status, handed.services) != (held.status, held.services)
-        if held is not None and handed.version[:2] == held.version[:2] and is_other:
-            handed = structs.replace(handed, word=min(held.word + 1, WORD_MAX))
-        if is_settled and held is not None and handed.version < held.version and not handed.is_same(held):
-            handed = structs.replace(handed, incarnation=held.incarnation + 1)
-        if held is None or handed.version > held.version:
-            lower.hold_hub(handed)
-            self._publish(lower, handed)
+        held = lower.summaries.get(relayed.hub)
+        relayed = relayed.seen_as(lower.table.member(relayed.hub))  # the pool below may know better
+        is_other = held is not None and (relayed.status, relayed.services) != (held.status, held.services)
+        if held is not None and relayed.version[:2] == held.version[:2] and is_other:
+            relayed = structs.replace(relayed, word=min(held.word + 1, WORD_MAX))
+        if is_settled and held is not None and relayed.version < held.version and not relayed.is_same(held):
+            relayed = structs.replace(relayed, incarnation=held.incarnation + 1)
+        if held is None or relayed.version > held.version:
+            lower.hold_hub(relayed)
+            self._publish(lower, relayed)
 
 
 def hub_item(summary: HubSummary, origin: NodeId, born_ms: int) -> Item:
@@ -258,7 +259,7 @@ def hub_item(summary: HubSummary, origin: NodeId, born_ms: int) -> Item:
 
 
 def _forget_gone(stack: PoolStack, new: HubSummary) -> None:
-    """A node that is no longer below a hub may have lived below another one, which failed. It did not fail there."""
+    """Remove the nodes that have left a hub from the summaries of failed hubs. They did not fail there."""
     held = stack.summaries.get(new.hub)
     gone = set(held.ids).difference(new.ids) if held is not None else set()
     for hub in list(stack.summaries.values()) if gone else ():
@@ -267,9 +268,10 @@ def _forget_gone(stack: PoolStack, new: HubSummary) -> None:
 
 
 def _is_newer(stack: PoolStack, summary: HubSummary) -> bool:
-    """True if a summary is news. Hubs that publish theirs in this pool are members of it: others do not exist.
+    """True if a summary is newer and plausible.
 
-    The hub above tells of all others. It leaves out what is below them.
+    A hub that publishes its own summary in this pool must be a member. The summaries of all other hubs are relayed, and
+    list no nodes.
     """
     held, member = stack.summaries.get(summary.hub), stack.table.member(summary.hub)
     is_possible = (

@@ -1,15 +1,16 @@
-"""Two processes with one id: the one that started later steps aside.
+"""Node id conflicts: of two processes with one id, the one that started later yields.
 
-If a record gives this node's id to another address, this node asks there. If an older process answers with this node's
-id, this node leaves the pool above it, without a good-bye, and asks to join again. The hubs refuse it and say why as
-long as the other process runs. If nobody answers, the record is refuted. No node stops because of what others say.
+If a record gives this node's id to another address, this node queries that address. If an older process responds with
+this id, this node leaves the pool above without a `Goodbye`, and tries to join again. The hubs refuse it, with the
+reason, as long as the other process runs. If nobody responds, the node refutes the record. A record alone never stops a
+node.
 
-A hub asks, too, if a newcomer wants the id of a member, and no detector here can say whether that member is alive. The
-answer proves more than a record does: that may be old, or forged.
+A hub also queries a member if a joiner claims its id, and no detector here can probe that member. A response proves
+more than a record, which may be old or forged.
 
-Every node asks a member if others say that the member has another place now. If the member is not there any more, or no
-longer in the pool, the record counts. Otherwise it counts only if the member says the same. If the record is of an
-older process, the node asks that one, because the older process keeps the id.
+Every node queries a member if a record moves it. If the member is no longer at its old address, or no longer in the
+pool, the record counts. Otherwise it counts only if the member confirms it. If the record is of an older process, the
+node queries that one, because the older process keeps the id.
 """
 
 from collections.abc import Callable
@@ -38,19 +39,17 @@ from mpreg_node.kernel.uplink import Uplink
 from mpreg_node.wire.channels import CONTROL_CHANNEL
 
 ANSWER_NS = NS_PER_S
-"""How long the other process has to answer. If two nodes with one id cannot reach each other, they refute each other no
-more often than this."""
+"""Timeout of a query. Two nodes with one id that cannot reach each other refute each other at most this often."""
 
 OPEN_MAX = 64
-"""Questions at a time."""
+"""Limit of pending queries."""
 
 NOBODY = ""
-"""The sender's id on these frames. Two processes may have the same id, and a node drops frames that claim to be its
-own."""
+"""Sender id of these frames. Two processes may have the same id, and a node drops frames that claim its own."""
 
 
 class PendingQuery(NamedTuple):
-    """`answered` says whether the answer of a node with this id is enough. If none is, `unanswered` is called."""
+    """A `WhoIsThere` for the node `id`. `answered` is true if a response ends it; `unanswered` is the timeout."""
 
     id: str
     due_ns: int
@@ -59,7 +58,7 @@ class PendingQuery(NamedTuple):
 
 
 class NodeIdConflicts(Feature):
-    """`_open` are the questions by their tokens, in the order of their time."""
+    """Sends and serves identity queries. `_open` is token -> pending query, in the order of their deadlines."""
 
     def __init__(
         self,
@@ -79,108 +78,108 @@ class NodeIdConflicts(Feature):
         self._encode = FrameEncoder(CONTROL_CHANNEL, NOBODY).encode
         self._open: dict[int, PendingQuery] = {}
         self.timed = (self,)
-        self.events = {IdConflictSeen: self.on_seen, MemberIdContested: self.on_doubted, MoveSeen: self.on_moved}
-        self.events[NonMemberSeen] = self.on_stranger
+        self.events = {IdConflictSeen: self.on_seen, MemberIdContested: self.on_contested, MoveSeen: self.on_moved}
+        self.events[NonMemberSeen] = self.on_non_member
         self.frames = {
             CONTROL: {
-                WhoIsThere: lambda _, asker, question: self.on_question(asker, question),
-                NodeHere: lambda source, endpoint, answer: self.on_answer(answer),
+                WhoIsThere: lambda _, source, query: self.on_query(source, query),
+                NodeHere: lambda source, endpoint, response: self.on_response(response),
             }
         }
 
     def on_seen(self, _: PoolStack, event: IdConflictSeen) -> None:
-        """A record gives this node's id to an older process."""
-        self._ask(event.record, partial(self._state.announce, above=event.record.incarnation), self._gives_way)
+        """Query the older process to which a record gives this node's id."""
+        self._query(event.record, partial(self._state.announce, above=event.record.incarnation), self._yield_id)
 
-    def on_doubted(self, stack: PoolStack, event: MemberIdContested) -> None:
-        """If the member does not answer, it has failed."""
+    def on_contested(self, stack: PoolStack, event: MemberIdContested) -> None:
+        """Query a member whose id is contested, and declare it failed if it does not respond."""
         held = event.member
         failed = Verdict(held.id, "failed", held.incarnation, "no_answer", self._state.id)
-        self._ask(held, partial(stack.on_verdict, failed), lambda answer: True)
+        self._query(held, partial(stack.on_verdict, failed), lambda response: True)
 
     def on_moved(self, stack: PoolStack, event: MoveSeen) -> None:
-        """A record gives a member another place."""
+        """Verify a record that moves a member."""
         record, held = event.record, stack.table.member(event.record.id)
         if held is None:
             return
         take = partial(stack.take, record, "moved", is_proven=True)
 
-        def is_so(answer: NodeHere) -> bool:
+        def is_so(response: NodeHere) -> bool:
             """A process keeps its protocols, so others are possible only after a new start."""
-            member = answer.member
+            member = response.member
             is_possible = record.speaks == held.speaks or member.started_ms != held.started_ms
             return is_possible and member.started_ms == record.started_ms and place_of(member) == place_of(record)
 
-        def answered(answer: NodeHere) -> bool:
-            if is_so(answer) or (not is_older and stack.pool not in answer.pools):
+        def answered(response: NodeHere) -> bool:
+            if is_so(response) or (not is_older and stack.pool not in response.pools):
                 take()
             return True
 
         is_older = record.started_ms < held.started_ms
-        self._ask(record if is_older else held, (lambda: None) if is_older else take, answered)
+        self._query(record if is_older else held, (lambda: None) if is_older else take, answered)
 
-    def on_stranger(self, stack: PoolStack, event: NonMemberSeen) -> None:
-        """A node may be a member that this one has forgotten. Then it says that it is in the pool."""
+    def on_non_member(self, stack: PoolStack, event: NonMemberSeen) -> None:
+        """Query a non-member, and readmit it if it is in the pool: this node had forgotten it."""
 
-        def answered(answer: NodeHere) -> bool:
-            if stack.pool in answer.pools:
-                self._admission.take_back(stack, answer)
+        def answered(response: NodeHere) -> bool:
+            if stack.pool in response.pools:
+                self._admission.take_back(stack, response)
             return True
 
-        self._ask_at(event.at, event.id, lambda: None, answered)
+        self._query_at(event.at, event.id, lambda: None, answered)
 
-    def _ask(self, about: Member, unanswered: Callable[[], object], answered: Callable[[NodeHere], bool]) -> None:
-        """Ask at the place of a record whether its node is there."""
-        self._ask_at(Endpoint(about.address.host, about.address.membership), about.id, unanswered, answered)
+    def _query(self, about: Member, unanswered: Callable[[], object], answered: Callable[[NodeHere], bool]) -> None:
+        """Query the address in a record."""
+        self._query_at(Endpoint(about.address.host, about.address.membership), about.id, unanswered, answered)
 
-    def _ask_at(
+    def _query_at(
         self,
         at: Endpoint,
         node: NodeId,
         unanswered: Callable[[], object],
         answered: Callable[[NodeHere], bool],
     ) -> None:
-        if len(self._open) < OPEN_MAX and all(question.id != node for question in self._open.values()):
+        if len(self._open) < OPEN_MAX and all(query.id != node for query in self._open.values()):
             token = self._state.rng.getrandbits(63)
             self._open[token] = PendingQuery(node, self._state.now_ns + ANSWER_NS, answered, unanswered)
             self._send(at, WhoIsThere(token), "membership")
 
-    def on_question(self, asker: Endpoint, question: WhoIsThere) -> None:
-        """Say who this is, on the connection that asked."""
-        self._reachability.expect_guest(question.token)
+    def on_query(self, source: Endpoint, query: WhoIsThere) -> None:
+        """Respond with this node's record, on the connection of the query."""
+        self._reachability.expect_guest(query.token)
         me = self._state.own_record(self._state.upper)
-        here = NodeHere(question.token, me, tuple(self._state.stacks), self._state.settings.federation)
-        self._send(asker, here, self._state.sender_plane or "membership")
+        here = NodeHere(query.token, me, tuple(self._state.stacks), self._state.settings.federation)
+        self._send(source, here, self._state.sender_plane or "membership")
 
-    def on_answer(self, answer: NodeHere) -> None:
-        """A node is there. Raises `FrameError` if the certificate is that of another node."""
-        self._state.check_owner(answer.member.id, answer.member)
-        self._joining.on_here(answer)
-        question = self._open.get(answer.token)
-        if question is None or answer.member.id != question.id or self._state.phase == "stopped":
+    def on_response(self, response: NodeHere) -> None:
+        """Handle a response. Raises `FrameError` if the certificate is that of another node."""
+        self._state.check_owner(response.member.id, response.member)
+        self._joining.on_here(response)
+        query = self._open.get(response.token)
+        if query is None or response.member.id != query.id or self._state.phase == "stopped":
             return
-        if question.answered(answer):
-            del self._open[answer.token]
+        if query.answered(response):
+            del self._open[response.token]
 
     @property
     def due_ns(self) -> int:
-        """When the oldest question has waited long enough."""
+        """The timeout of the oldest query."""
         return next(iter(self._open.values())).due_ns if self._open else NEVER_NS
 
     def on_deadline(self) -> None:
-        """Nobody answered."""
-        for token, question in list(self._open.items()):
-            if question.due_ns <= self._state.now_ns:
+        """End the queries that have timed out."""
+        for token, query in list(self._open.items()):
+            if query.due_ns <= self._state.now_ns:
                 del self._open[token]
                 if self._state.phase != "stopped":
-                    question.unanswered()
+                    query.unanswered()
 
     def _send(self, to: Endpoint, message: WhoIsThere | NodeHere, plane: Plane) -> None:
         self._state.actions.append(Transmit((to,), plane, "stream", self._encode(message)))
 
-    def _gives_way(self, answer: NodeHere) -> bool:
-        """True if the process that answered is older: this node has stepped aside for it."""
-        other, state, settings = answer.member, self._state, self._state.settings
+    def _yield_id(self, response: NodeHere) -> bool:
+        """Yield the id if the process that responded is older. Return True if this node did."""
+        other, state, settings = response.member, self._state, self._state.settings
         kept, refused = listens_at(other.address), listens_at(settings.address)
         if (other.started_ms, kept) >= (settings.started_ms, refused):
             return False

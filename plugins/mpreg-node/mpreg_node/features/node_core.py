@@ -1,4 +1,4 @@
-"""A node with all its features. Here, and nowhere else, each part gets the parts that it needs."""
+"""The composition root: the kernel with all features. Only this module wires parts to each other."""
 
 from collections.abc import Iterable
 from functools import partial
@@ -88,12 +88,13 @@ class NodeCore(Kernel):
         ):  # fmt: skip
             self.add(feature)
         self.plugin_features: dict[str, Feature] = {}
-        self.itself = self  # for whoever only reads, also if a feature watches all that goes in
+        self.itself = self  # for readers: it bypasses a proxy, such as the recorder's
 
     def add_plugin_features(self, specs: Iterable[AnyFeatureSpec], find: FindStrategy) -> None:
-        """Before the start: add the features of plugins. `brought` has them by name, but for those that raise.
+        """Create the features of plugins, before the start. `plugin_features` has them by name, except those that
+        raise.
 
-        `find` gives an installed strategy.
+        `find` returns an installed strategy.
         """
         context = FeatureContext(
             self.state, self.requests, self.clusters, self.replication, self.decisions,
@@ -107,7 +108,7 @@ class NodeCore(Kernel):
                 self.state.core_errors.add(f"making the feature {spec.name}", error)
 
     def _start_features(self) -> None:
-        """A feature of the core that cannot start stops the node. A brought one is left out."""
+        """Start all features. A built-in one that raises stops the node; a plugin's is left out."""
         super()._start_features()
         for name, feature in list(self.plugin_features.items()):
             if self.state.core_errors.attempt(f"the start of the feature {name}", self._start_plugin_feature, feature):

@@ -1,7 +1,8 @@
-"""Notices: what each node tells its pools of itself and of what lies behind it, one notice for each topic and pool.
+"""Notices: one gossiped record per node, topic and pool, about the node and everything behind it.
 
-A node that is in two pools tells each of them what the other one knows. So news crosses the whole tree. It leaves out
-what nodes say that are in both pools, for they tell it themselves. Otherwise news would go round for ever.
+A node in two pools includes the notices of each pool in its notice for the other, so they cross the whole tree. It
+leaves out the nodes that are in both pools, which publish there themselves (split horizon). Otherwise a notice would
+loop for ever.
 """
 
 from collections.abc import Callable, Iterator
@@ -25,9 +26,9 @@ Counts: TypeAlias = Callable[[PoolStack, NodeId], bool]
 
 
 class Notice(Struct, frozen=True, array_like=True):
-    """What all notices begin with. The node alone writes it: in one of its lives, by a sequence.
+    """Base of all notices. Only `node` writes it. `life` identifies its process run, and `sequence` grows within it.
 
-    What a topic adds has defaults, because the notice of a node that told nothing yet is empty.
+    The fields that a topic adds have defaults, because the notice of a node that has published nothing is empty.
     """
 
     node: Name
@@ -41,7 +42,7 @@ class Notice(Struct, frozen=True, array_like=True):
 
 
 class IndexedNotice(Protocol):
-    """A notice, ready for use."""
+    """A notice in the form in which a feature stores it."""
 
     @property
     def record(self) -> Notice:
@@ -55,7 +56,7 @@ HeldT = TypeVar("HeldT", bound=IndexedNotice)
 
 
 class Notices(Generic[NoticeT, HeldT]):
-    """The notices of one topic. `hold` prepares one for use. `changed` is called if others tell something else."""
+    """The notices of one topic. `hold` indexes an incoming notice, and `changed` is called after each change."""
 
     def __init__(
         self,
@@ -71,19 +72,22 @@ class Notices(Generic[NoticeT, HeldT]):
         self._hold = hold
         self._changed = changed
         self._decode = msgpack.Decoder(kind).decode
-        self._life = state.settings.started_ms
+        self._run = state.settings.started_ms
         self._sequence = 0
-        own = OwnRecord(lambda item: self._read(item).version, lambda stack: self._told_in(stack).version, self._refute)
+        own = OwnRecord(
+            lambda item: self._read(item).version, lambda stack: self._published_in(stack).version, self._refute
+        )
         self.items = {topic: Topic(self._on_notice, lambda stack, item: self._is_news(stack, self._read(item)), own)}
 
     def of(self, stack: PoolStack) -> dict[NodeId, HeldT]:
-        """What the members of a pool told."""
+        """Return the notices of a pool's members."""
         return stack.told[self._topic]
 
     def beyond(self, stack: PoolStack, counts: Counts) -> Iterator[HeldT]:
-        """What this node can tell a pool of its other pools: the notices there of the members that count.
+        """Yield the notices to relay into a pool: those of the members of this node's other pools that `counts`
+        selects.
 
-        Those of members that this node has heard come first. Others may not exist.
+        Verified members come first. The others may not exist.
         """
         for other in self._state.lowest_first():
             told = [(other.unverified.is_known(node), node, held) for node, held in self.of(other).items()]
@@ -92,16 +96,16 @@ class Notices(Generic[NoticeT, HeldT]):
                     yield held
 
     def tell(self, stack: PoolStack, compose: Callable[[NodeId, int, int], NoticeT]) -> None:
-        """Tell a pool, if that is news there. `compose` makes the notice of a node, a life and a sequence."""
-        told = self._told_in(stack)
-        notice = compose(self._state.id, self._life, told.sequence)
+        """Publish this node's notice if it changed. `compose` builds it from a node, a process run and a sequence."""
+        told = self._published_in(stack)
+        notice = compose(self._state.id, self._run, told.sequence)
         if notice != told:
             self._sequence += 1
             notice = structs.replace(notice, sequence=self._sequence)
             stack.publish(notice_item(self._topic, notice, self._state.wall_ms))
 
     def on_member(self, stack: PoolStack, node: NodeId, started_ms: int) -> bool:
-        """A member changed. If it has started anew, its notice is no longer true: forget it, and return True."""
+        """Drop the notice of a member that has restarted. Return True if there was one."""
         held = self.of(stack).get(node)
         if held is None or (held.record.life >= started_ms and self._is_possible(held.record)):
             return False
@@ -109,13 +113,13 @@ class Notices(Generic[NoticeT, HeldT]):
         del self.of(stack)[node]
         return True
 
-    def _told_in(self, stack: PoolStack) -> NoticeT:
-        """The newest notice of this node in a pool; an empty one if there is none."""
+    def _published_in(self, stack: PoolStack) -> NoticeT:
+        """Return this node's newest notice in a pool, or an empty one."""
         held = stack.items.get(f"{self._topic}/{self._state.id}")
-        return self._decode(held.payload) if held is not None else self._kind(self._state.id, self._life, 0)
+        return self._decode(held.payload) if held is not None else self._kind(self._state.id, self._run, 0)
 
     def _on_notice(self, stack: PoolStack, item: Item) -> None:
-        """A member tells something. Raises one of `UNREADABLE` for a notice that cannot be true."""
+        """Store a member's notice. Raises one of `UNREADABLE` for an invalid one."""
         notice = self._read(item)
         if self._is_news(stack, notice):
             stack.items.put(item)
@@ -132,14 +136,14 @@ class Notices(Generic[NoticeT, HeldT]):
         return notice
 
     def _is_possible(self, notice: Notice) -> bool:
-        """A life in the future is that of a member that started with a wrong clock, or it is false."""
+        """False for a process run in the future, unless its member started with a wrong clock."""
         if notice.life <= incarnation_limit(self._state.wall_ms + CLOCK_AHEAD_MS_MAX):
             return True
         member = self._state.member(notice.node)
         return member is not None and 0 <= notice.life - member.started_ms <= CLOCK_AHEAD_MS_MAX
 
     def _is_news(self, stack: PoolStack, notice: NoticeT) -> bool:
-        """True if a notice is newer than the one held, and not of an earlier life of its member."""
+        """True if a notice is newer than the stored one, and not of an earlier process run of its member."""
         member = stack.table.member(notice.node)
         if member is not None and notice.life < member.started_ms:
             return False
@@ -147,9 +151,9 @@ class Notices(Generic[NoticeT, HeldT]):
         return held is None or notice.version > held.record.version or not self._is_possible(held.record)
 
     def _refute(self, stack: PoolStack, false: Version) -> None:
-        """A pool was told something else in the name of this node: tell it again, in another life."""
+        """Refute a notice that was written in this node's name, by moving to a higher process run."""
         stack.items.put(notice_item(self._topic, self._kind(self._state.id, *false), self._state.wall_ms))
-        self._life = max(self._life, false[0] + 1)
+        self._run = max(self._run, false[0] + 1)
         self._changed()
 
 
@@ -164,6 +168,6 @@ def is_present(stack: PoolStack, node: NodeId) -> bool:
 
 
 def is_expected(stack: PoolStack, node: NodeId) -> bool:
-    """True for a member that is there, and for a failed hub: what is below it may live on, and come back with it."""
+    """True for a present member, and for a failed hub: the nodes below it may be alive, and return with it."""
     member = stack.table.member(node)
     return member is not None and (is_present(stack, node) or (member.status == "failed" and member.tier != "cluster"))

@@ -1,9 +1,9 @@
-"""The registered clusters of a hub that drains: other hubs serve them until it is back.
+"""Handoff of registered clusters: other hubs serve those of a draining hub until it is back.
 
-The hub that drains asks the successors of its clusters (`registry/takeover.py`) to take them in, a few at a time. Each
-such cluster has the hub as its `home`. When the home hub runs again, the other one gives the cluster back, also after a
-takeover. So an application stays reachable while its hub restarts, and belongs to the same hub as before. If the hub
-never comes back, the other one keeps the cluster.
+The draining hub lends each cluster to a successor (`registry/takeover.py`), a few at a time. The cluster keeps that hub
+as its `home`. When the home hub runs again, the successor returns the cluster, also after a takeover. So an application
+stays reachable while its hub restarts, and belongs to the same hub afterwards. If the hub never returns, the successor
+keeps the cluster.
 """
 
 from collections.abc import Iterator
@@ -31,19 +31,22 @@ from mpreg_node.kernel.state import NodeState
 LOOK_NS = NS_PER_S
 ANSWER_NS = 3 * NS_PER_S
 TRY_NS = 15 * NS_PER_S
-"""How often one guest tries a home hub of another region that seems to be away: this hub would not see it return."""
+"""Interval at which one guest is offered to a home hub in another region, whose recovery this hub would not see."""
 
 ASKED_MAX = 64
-"""So many clusters are on their way at once."""
+"""Limit of handoffs in flight."""
 
 RETURNED_MS = 3000
 """A home hub that has run for so long has got its clusters back from the hubs that ran meanwhile."""
 
 
 class RegistrationHandoff(Feature):
-    """`_lent` are the clusters that others serve now, each with its hub. `_refused`: how many hubs did not take one.
+    """Lends clusters while this hub drains, and returns the guests of hubs that are back.
 
-    `_changed` were registered anew after they were sent, and are sent again.
+    - `_lent`: cluster -> the hub that serves it now.
+    - `_refused`: cluster -> how many hubs refused it. It is the index of the next one to try.
+    - `_changed`: the clusters that were registered again after they were sent. They are sent again.
+    - `_in_flight`: the clusters with a pending request.
     """
 
     def __init__(self, state: NodeState, clusters: Clusters, takeover: Takeover, requests: Requests) -> None:
@@ -55,23 +58,23 @@ class RegistrationHandoff(Feature):
         self._lent: dict[ClusterId, NodeId] = {}
         self._changed: set[ClusterId] = set()
         self._refused: dict[ClusterId, int] = {}
-        self._asked: set[ClusterId] = set()
+        self._in_flight: set[ClusterId] = set()
         self._due_ns = self._try_ns = 0
         self.timed = (self,)
-        self.events = {NodeStateChanged: self._on_life}
+        self.events = {NodeStateChanged: self._on_phase}
 
     @property
     def due_ns(self) -> int:
         return self._due_ns if self._state.phase == "draining" or self._clusters.guests else NEVER_NS
 
-    def _on_life(self, _: PoolStack | None, event: NodeStateChanged) -> None:
+    def _on_phase(self, _: PoolStack | None, event: NodeStateChanged) -> None:
         self._lent.clear()
         self._changed.clear()
         self._refused.clear()
         self._due_ns = self._state.now_ns
 
     def _on_cluster(self, before: Cluster | None, after: Cluster | None, removal: Removal | None) -> None:
-        if after is None or (after.id not in self._lent and after.id not in self._asked):
+        if after is None or (after.id not in self._lent and after.id not in self._in_flight):
             return
         if (
             before is None
@@ -86,18 +89,20 @@ class RegistrationHandoff(Feature):
         return list(dict.fromkeys(filter(None, (self._lent.get(cluster), *hubs))))
 
     def on_deadline(self) -> None:
-        """Lend what is still here if this hub drains. Else give back what belongs to others."""
+        """Lend the remaining clusters if this hub drains. Else return the guests."""
         self._due_ns = self._state.now_ns + LOOK_NS
-        room = ASKED_MAX - len(self._asked)
+        room = ASKED_MAX - len(self._in_flight)
         if self._state.phase == "draining":
             for cluster in list(islice(self.left(), room)):
                 home = self._clusters.home_of(cluster)
                 self._changed.discard(cluster.id)
                 self._lent.pop(cluster.id, None)
-                self._ask("lend", self._others(cluster)[self._refused.get(cluster.id, 0)], replace(cluster, home=home))
+                self._request(
+                    "lend", self._others(cluster)[self._refused.get(cluster.id, 0)], replace(cluster, home=home)
+                )
             return
         self._drop_restored()
-        guests = [self._clusters.get(name) for name in sorted(self._clusters.guests - self._asked)]
+        guests = [self._clusters.get(name) for name in sorted(self._clusters.guests - self._in_flight)]
         back = {home for home in {each.home for each in guests} if self._is_usable(home)}
         going = [each for each in guests if each.home in back]
         if self._state.now_ns >= self._try_ns:
@@ -105,7 +110,7 @@ class RegistrationHandoff(Feature):
             going += {each.home: each for each in guests if each.home not in back and self._is_far(each.home)}.values()
         for cluster in going[:room]:
             verb = "heartbeat" if cluster.id in self._takeover.reported else "return"
-            self._ask(verb, cluster.home, replace(cluster, home=""))
+            self._request(verb, cluster.home, replace(cluster, home=""))
 
     def _drop_restored(self) -> None:
         """A guest from the journal is out of date if its home hub was back long before this one."""
@@ -118,21 +123,21 @@ class RegistrationHandoff(Feature):
                 self._clusters.release(name)
 
     def left(self) -> Iterator[Cluster]:
-        """The clusters that another hub may still take in."""
-        away = (self._lent.keys() - self._changed) | self._asked
+        """Yield the clusters that are still to be lent."""
+        away = (self._lent.keys() - self._changed) | self._in_flight
         here = (each for each in self._clusters.known() if each.id not in away)
         return (each for each in here if self._refused.get(each.id, 0) < len(self._others(each)))
 
     def under_way(self) -> list[ClusterId]:
         """The clusters for which a request to another hub is open."""
-        return sorted(self._asked)
+        return sorted(self._in_flight)
 
     def is_over(self) -> bool:
         """True if this hub has nothing to lend any more."""
-        return not self._asked and next(self.left(), None) is None
+        return not self._in_flight and next(self.left(), None) is None
 
     def _others(self, cluster: Cluster) -> list[NodeId]:
-        """The cluster's successors, and then the local hubs of an older release, which have no place among these."""
+        """Return the cluster's successors, then the local hubs of an older release, which are not among these."""
         state, stack = self._state, self._state.own_pool()
         me = stack.table.member(state.id) if stack is not None else None
         if me is None:
@@ -152,18 +157,18 @@ class RegistrationHandoff(Feature):
         known = self._state.member(hub) or self._state.summaries().get(hub)
         return known is None or known.region != self._state.settings.region
 
-    def _ask(self, verb: str, hub: NodeId, cluster: Cluster) -> None:
-        self._asked.add(cluster.id)
+    def _request(self, verb: str, hub: NodeId, cluster: Cluster) -> None:
+        self._in_flight.add(cluster.id)
         call = ClustersCall(verb, cluster)
         if verb in ("heartbeat", "deregister"):
             call = ClustersCall(verb, id=cluster.id, load=cluster.load, status=cluster.status)
-        answered = partial(self._answered, verb, hub, cluster, self._clusters.versions.get(cluster.id, 0))
-        self._requests.ask(answered, CLUSTERS, msgspec.json.encode(call), ANSWER_NS, idempotent=True, node=hub)
+        on_reply = partial(self._on_reply, verb, hub, cluster, self._clusters.versions.get(cluster.id, 0))
+        self._requests.ask(on_reply, CLUSTERS, msgspec.json.encode(call), ANSWER_NS, idempotent=True, node=hub)
 
-    def _answered(self, verb: str, hub: NodeId, cluster: Cluster, version: int, outcome: Outcome) -> None:
+    def _on_reply(self, verb: str, hub: NodeId, cluster: Cluster, version: int, outcome: Outcome) -> None:
         name, code = cluster.id, outcome.reply.code
-        self._asked.discard(name)
-        if not self._asked:
+        self._in_flight.discard(name)
+        if not self._in_flight:
             self._due_ns = self._state.now_ns  # for the next ones
         if verb == "deregister":
             return
@@ -173,7 +178,7 @@ class RegistrationHandoff(Feature):
             self._lent[name] = hub
             is_gone = name not in self._clusters.held_keys() and self._clusters.is_buried(name, cluster.home, version)
             if is_gone and not any(it.version > version for it in self._clusters.copies(name)):
-                self._ask("deregister", hub, cluster)  # it was deregistered on its way
+                self._request("deregister", hub, cluster)  # it was deregistered on its way
         elif code and (verb, code) != ("heartbeat", NotFoundError.code):  # the home hub drains still, or again
             self._due_ns = self._state.now_ns + LOOK_NS
         elif name in self._clusters.guests:

@@ -1,12 +1,12 @@
-"""Features that distributions bring: what they say of themselves, and what they get of their node.
+"""The plugin interface for features: their declaration, and what the node gives them.
 
-A brought feature works as those of the core do. Its inner part is a `Feature`, made by `create`: a pure machine in the
-kernel, which the simulator runs, too. Its outer part is any object, made by `api` when the node runs: what programs and
-the HTTP API use, as `node.feature(name)`. The outer part also answers other nodes and clients, by services whose names
+A plugin's feature works as a built-in one does. Its inner part is a `Feature`, made by `create`: a pure machine in the
+kernel, which the simulator runs, too. Its outer part is any object, made by `api` when the node runs. Programs and the
+HTTP API get that from `node.feature(name)`. The outer part also serves other nodes and clients, by services whose names
 begin with `mpreg.<name of the feature>`.
 
-If a feature raises, the node and all other features go on. If it raises in `create`, `start` or `api`, the node runs
-without it. The log says why.
+If a feature raises, the node and all other features continue. If it raises in `create`, `start` or `api`, the node runs
+without it, and logs why.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ FeatureT = TypeVar("FeatureT", bound=Feature)
 FindStrategy: TypeAlias = Callable[[Family, str], Any]
 
 Answer: TypeAlias = Callable[[Any], None]
-"""Takes the outcome of one call. If it is an `MpregError`, the call failed."""
+"""Completion callback of one call. An `MpregError` as the result means that the call failed."""
 
 _NOT_GIVEN: Any = None
 """A node gives all parts of a context. The test of a feature may make one without the later ones."""
@@ -51,19 +51,19 @@ _NOT_GIVEN: Any = None
 
 @dataclass(frozen=True, slots=True)
 class FeatureContext:
-    """What the inner part of a feature gets. It may use all of this, but only within a step of the node.
+    """The parts of the node for the inner part of a feature. It may use them only within a step of the node.
 
-    - `state`: who the node is, its time, its pools and its random numbers; it counts, sends, tells events and keeps
+    - `state`: the node's identity, time, pools and random numbers; it counts, sends, emits events and keeps
       journals.
-    - `requests`: asks services, of other nodes, too.
+    - `requests`: sends requests to services, also at other nodes.
     - `clusters`: the applications that are registered with this hub.
     - `replication`: the replicated keys.
-    - `decisions`: has the pool of a scope decide.
-    - `beside`: has a pool change to another strategy while it serves.
+    - `decisions`: proposals and linearizable reads in the pool of a scope.
+    - `beside`: migrates a pool to another strategy while it serves.
     - `find_strategy`: gives a strategy that is installed, by family and name. Raises `PluginError`.
-    - `directory`: behind which member each service is.
+    - `directory`: the member that leads to each service.
     - `takeover`: the registrations of other hubs.
-    - `tables`: what this node replicates to others by deltas.
+    - `tables`: the tables that this node replicates by deltas.
     - `messages`: publishes, subscribes, and knows the subscribers elsewhere.
     - `probes`: test the ports of members, gossip, the engines and the disk.
     """
@@ -84,7 +84,7 @@ class FeatureContext:
 
 @dataclass(frozen=True, slots=True)
 class FeatureAccess:
-    """What the outer part of a feature gets. It runs in the event loop, outside the steps of the node.
+    """Access to the node for the outer part of a feature, which runs in the event loop, outside the steps of the node.
 
     - `node`: the running node. `node.request` with a `target` asks another one.
     - `step`: `with access.step(): feature.act()` calls the inner part. The node then carries out what it wants done.
@@ -133,17 +133,17 @@ class FeatureSpec(Generic[FeatureT]):
 AnyFeatureSpec: TypeAlias = FeatureSpec[Any]
 
 OPERATIONS = "operations"
-"""What operators see of a federation. `NodeApi` has methods for it."""
+"""The feature that gives operators their view of a federation. `NodeApi` has methods for it."""
 
 LOCKS = "locks"
-"""Gives locks, and ends linearizable keys that have a lease."""
+"""The feature that grants locks, and expires linearizable keys that have a lease."""
 
 BUILT_IN = ("backup", LOCKS, OPERATIONS, "swap")
 """The features of this distribution that are plugins, and so can be blocked."""
 
 
 def missing(feature: str, installed: Collection[str]) -> NotFoundError:
-    """The error about a feature that the node does not have. `installed` are those that it should have."""
+    """Return the error for a feature that the node lacks. `installed` are the features that it should have."""
     if feature in installed:
         return NotFoundError(f"the feature {feature!r} failed when this node started: the log of the node says why")
     source = "mpreg-queues" if feature == "queues" else "the distribution that brings it"
@@ -152,7 +152,7 @@ def missing(feature: str, installed: Collection[str]) -> NotFoundError:
 
 
 def missing_service(service: str) -> str:
-    """What to say of a service that nobody here serves."""
+    """Return the error message for a service that has no handler here."""
     feature = service.removeprefix(INTERNAL).partition(".")[0]
-    is_brought = service.startswith(INTERNAL) and feature in (*BUILT_IN, "queues")
-    return missing(feature, ()).message if is_brought else f"no handler of {service!r} here"
+    is_of_plugin = service.startswith(INTERNAL) and feature in (*BUILT_IN, "queues")
+    return missing(feature, ()).message if is_of_plugin else f"no handler of {service!r} here"

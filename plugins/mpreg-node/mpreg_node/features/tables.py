@@ -81,7 +81,7 @@ class Page(Struct, frozen=True, array_like=True, tag=2):
 
 
 class Ack(Struct, frozen=True, array_like=True, tag=3):
-    """The answer to each `Delta` and `Page`, with the digest of the subscriber's copy."""
+    """The response to each `Delta` and `Page`, with the digest of the subscriber's copy."""
 
     topic: Name
     tier: PoolTier
@@ -228,7 +228,7 @@ class Table:
         self.due_ns = min(probes, default=NEVER_NS)
 
     def greet(self, stack: PoolStack, nodes: Iterable[NodeId]) -> None:
-        """These members may lack this node's table: they are new to it, have restarted, or were cut off."""
+        """Probe members that may lack this node's table: they are new to it, have restarted, or were cut off."""
         export = self._exports.get(stack.tier)
         if export is None:
             return
@@ -243,7 +243,7 @@ class Table:
                 self.due_ns = self._state.now_ns
 
     def push(self, stack: PoolStack, leader: Member) -> None:
-        """Send a small table unasked, which saves a round trip. While a hub moves, no way leads to what it has."""
+        """Push a small table to a new hub, which saves a round trip. Until it arrives, no route leads to its rows."""
         export = self._exports.get(stack.tier)
         if export is None or not self._is_subscriber(stack, self._me(stack), leader):
             return
@@ -252,7 +252,7 @@ class Table:
             self._send((leader,), Page(self._topic, stack.tier, self._state.settings.started_ms, rows, True, True))
 
     def on_ack(self, stack: PoolStack, source: Member, ack: Ack) -> None:
-        """Go on with a snapshot, begin one, or note that the subscriber is up to date."""
+        """Continue a snapshot, begin one, or note that the subscriber is up to date."""
         export = self._exports.get(ack.tier)
         if export is None or not self._is_subscriber(stack, self._me(stack), source):
             return
@@ -317,7 +317,7 @@ class Table:
             self._send((member,), Ack(self._topic, stack.tier, 0, "gap"))
 
     def on_rows(self, stack: PoolStack, source: Member, message: Delta | Page) -> None:
-        """Apply a delta or a page, and acknowledge it. A frame that is refused gets no answer: its writer lags."""
+        """Apply a delta or a page, and acknowledge it. A frame that is refused gets no `Ack`: its writer lags."""
         if not self._subscribes(stack.tier, source, self._me(stack)):
             return
         self.on_started(stack, source, message.started_ms)
@@ -403,7 +403,7 @@ class Tables(Feature):
                 table.on_member(stack, event.member)
 
     def _on_frame(self, source: NodeId, _: Endpoint, message: Delta | Page | Ack) -> None:
-        """Frames of a node that is no member are ignored. It repeats them until this node has heard of it."""
+        """Dispatch a frame to its table. Those of a non-member are ignored; it repeats them until it is known here."""
         table, stack = self._tables.get(message.topic), self._state.stack_of(message.tier)
         member = stack.table.member(source) if stack is not None else None
         if table is None or stack is None or member is None or member.status == "left":
@@ -415,7 +415,7 @@ class Tables(Feature):
 
 
 def has_tables(member: Member) -> bool:
-    """False for a node of a release without tables. It must be told in the old way."""
+    """False for a node of a release without tables, which needs the legacy gossip records."""
     return any((each.family, each.strategy) == (CORE_PROTOCOL.family, CORE_PROTOCOL.strategy) for each in member.speaks)
 
 

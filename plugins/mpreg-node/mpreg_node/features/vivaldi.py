@@ -1,7 +1,7 @@
-"""Network coordinates: where a node lies among the others by round trips, so that any two round trips can be estimated.
+"""Vivaldi network coordinates, from which the round trip between any two nodes can be estimated.
 
 Dabek, Cox, Kaashoek, Morris: "Vivaldi: A Decentralized Network Coordinate System" (SIGCOMM 2004): section 3.4 for the
-adaptive time step, 5.4 for the height, which stands for the way to the core of the network that all paths share.
+adaptive time step, 5.4 for the height, which models the access link that all paths of a node share.
 
 A node starts where its place on the earth would have it, so that estimates are of use before anything was measured.
 """
@@ -25,26 +25,26 @@ STEP = 0.25
 
 ERROR_MAX = 1.5
 ERROR_SEEDED = 0.5
-"""Of coordinates that come from a place on the earth."""
+"""Initial error of coordinates that are derived from a geographic position."""
 
 FAR_US = 10_000.0
-"""Nearer than this, an error counts as if the way were so long: neighbours must not shake what all else agrees on."""
+"""Floor of the divisor of the relative error, so that near neighbours do not destabilize the coordinates."""
 
 HEIGHT_US_MIN = 50.0
 EARTH_US = 63_757.0
 """The earth's radius as a round trip in fibre, µs."""
 
 MOVED_US = 5_000.0
-"""A move that the others are told of."""
+"""Smallest move that is published."""
 
 PUBLISH_NS = 60 * NS_PER_S
-"""At most so often."""
+"""Minimum interval between publications."""
 
 RTT_NS_MAX = 10 * NS_PER_S
 """A longer one is a broken measurement."""
 
 PUSH_US_MAX = 100_000.0
-"""What one sample moves a node at most: a forged place must not throw it across the world."""
+"""Largest move for one sample, so that forged coordinates cannot move a node far."""
 
 _BOUND = 100_000_000
 _Vector = tuple[float, float, float]
@@ -63,12 +63,12 @@ class Vivaldi:
         self.published = self.current()
 
     def current(self) -> NetworkCoordinates:
-        """Where the node is now."""
+        """Return the current coordinates."""
         x, y, z = (round(min(max(-_BOUND, each), _BOUND)) for each in self._position)
         return NetworkCoordinates(x, y, z, round(self._height), round(self._error * 1000))
 
     def sample(self, rtt_ns: int, peer: NetworkCoordinates) -> None:
-        """A round trip to a member that published where it is: move towards where the two agree."""
+        """Update the coordinates from a measured round trip to a peer."""
         if not 0 < rtt_ns <= RTT_NS_MAX:
             return
         rtt_us = max(rtt_ns / 1000, _EPSILON_US)
@@ -81,20 +81,22 @@ class Vivaldi:
         self._error = min(ERROR_MAX, wrong * ERROR_GAIN * weight + self._error * (1 - ERROR_GAIN * weight))
         force_us = min(max(-PUSH_US_MAX, STEP * weight * (rtt_us - estimate_us)), PUSH_US_MAX)
         # two nodes in one place have to part in some direction
-        way = away if apart_us > _EPSILON_US else (self._uniform(-1, 1), self._uniform(-1, 1), self._uniform(-1, 1))
-        length = hypot(*way)
-        dx, dy, dz = (each / length for each in way)
+        direction = (
+            away if apart_us > _EPSILON_US else (self._uniform(-1, 1), self._uniform(-1, 1), self._uniform(-1, 1))
+        )
+        length = hypot(*direction)
+        dx, dy, dz = (each / length for each in direction)
         self._position = (x + dx * force_us, y + dy * force_us, z + dz * force_us)
         if apart_us > _EPSILON_US:
             height = self._height + (self._height + peer.height_us) * force_us / apart_us
             self._height = min(max(HEIGHT_US_MIN, height), rtt_us)
 
     def should_publish(self, now_ns: int) -> bool:
-        """True if the others had better know where this node is now; it is `published` then."""
+        """True if the node has moved enough for a publication. It then updates `published`."""
         if now_ns < self._publish_ns:
             return False
-        current, told = self.current(), self.published
-        moved_us = current.apart_us(told) + abs(current.height_us - told.height_us)
+        current, published = self.current(), self.published
+        moved_us = current.apart_us(published) + abs(current.height_us - published.height_us)
         if moved_us < MOVED_US:
             return False
         self._publish_ns = now_ns + PUBLISH_NS
@@ -103,7 +105,7 @@ class Vivaldi:
 
 
 class RoundTrips(Feature):
-    """Learns from each round trip where this node lies, and tells the pools if the node lies elsewhere than it said."""
+    """Feeds measured round trips to `Vivaldi`, and announces the node's coordinates when they have moved."""
 
     def __init__(self, state: NodeState) -> None:
         self._state = state
@@ -123,7 +125,7 @@ class RoundTrips(Feature):
 
 
 def _on_earth(place: Coordinates) -> _Vector:
-    """As if the way went straight through the earth: for most pairs no worse an estimate than along its surface."""
+    """Map a geographic position to 3D. For most pairs, the chord estimates no worse than the great circle."""
     latitude, longitude = radians(place.latitude), radians(place.longitude)
     level = EARTH_US * cos(latitude)
     return (level * cos(longitude), level * sin(longitude), EARTH_US * sin(latitude))

@@ -1,11 +1,15 @@
-"""The kernel: a node as a pure machine, without features. To learn how it works, read the files in this order.
+"""The kernel: a node as a pure state machine, without features. Read the files in this order.
 
-1. `parts`, `actions`: what a node is made from, and what it asks its driver to do.
-2. `table`, `hearsay`: the members of a pool, which of two records of a member wins, and how much others are believed.
-3. `without_pools`, `state`: what all parts of a node share.
-4. `hosted`, `pool_stack`, `pools`: a strategy's machine at work, a pool with its four machines, all pools of a node.
-5. `kernel`: one step of a node. `intake` takes frames, `topics` takes gossip items, `timers` calls parts in time.
-6. `uplink`, `joining`, `admission`: the hub above a node, how a node finds one, and how a hub takes a node in.
-   `overcommit`: how many it takes.
-7. `feature`: how features (`features/`) take part. Read the other files when you need them.
+1. `bindings`, `actions`: the inputs from which a node is built, and the actions that it returns to its driver.
+2. `member_table`, `record_trust`: the members of a pool, the merge rule of their records, and which records need proof.
+3. `state`: the state that all parts of a node share. `context` is the part of it that a pool sees.
+4. `strategy_runner`, `pool_stack`, `pools`: one strategy's machine, a pool with its four machines, all pools of a node.
+5. `kernel`: one step of a node. `ingress` dispatches frames, `topics` gossip items, and `timers` deadlines.
+6. `uplink`, `join`, `admission`: the parent hub, how a node finds one, and how a hub admits a node. `known_hubs` and
+   `host_names` supply the candidates, and `overcommit` limits a hub's children.
+7. `feature`: the interface of the features in `features/`.
+
+For look-up: `frames` and `events` (the kernel's own messages), `item_store` (a pool's gossip replica), `pool_keys`
+(datagram authentication), `unverified_quota`, `migration` (changing a pool's strategy), `paths`, `core_errors` and
+`throttle`.
 """

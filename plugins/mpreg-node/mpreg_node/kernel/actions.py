@@ -1,4 +1,4 @@
-"""What a node asks its driver to do. The driver does it in this order, and the node does not wait for it."""
+"""Actions: the output of a step. The driver executes them in order, and the node does not wait for them."""
 
 from typing import TypeAlias
 
@@ -10,7 +10,7 @@ from mpreg_core.names import Endpoint
 
 
 class Transmit(Struct, frozen=True, gc=False):
-    """Put a frame on its way to each endpoint. Under pressure it may be dropped, by plane and lane, and counted."""
+    """Send a frame to each endpoint. Under pressure it may be dropped; drops are counted by plane and lane."""
 
     to: tuple[Endpoint, ...]
     plane: Plane
@@ -33,9 +33,9 @@ class WriteRecord(Struct, frozen=True):
 
 
 class Invoke(Struct, frozen=True):
-    """Run this node's handler of a service, then call `on_handled(call, ...)`. After `deadline_ns` nobody waits.
+    """Run this node's handler of a service, then call `on_handled(call, ...)`. Nobody waits after `deadline_ns`.
 
-    If there is an `endpoint`, post the request to this URL instead: it is a cluster that is no member.
+    If `endpoint` is set, post the request to that URL instead. It belongs to a registered cluster, which is no member.
     """
 
     call: str
@@ -50,10 +50,7 @@ class Invoke(Struct, frozen=True):
 
 
 class Abandon(Struct, frozen=True):
-    """Nobody waits for the outcome of a call any more. Stop its handler, and do not tell the outcome.
-
-    The same call may come again at once.
-    """
+    """Cancel the handler of a call, and do not report its outcome. The same call may be invoked again at once."""
 
     call: str
 
@@ -67,9 +64,9 @@ class CheckHealth(Struct, frozen=True):
 
 
 class AskOutside(Struct, frozen=True):
-    """Give a question to the companion of a pool's engine. Call `on_answer(pool, answer)` for each answer.
+    """Pass a request to the companion of a pool's consensus engine. Call `on_answer(pool, answer)` for each response.
 
-    None: the engine has ended. End its companion.
+    A `question` of None means that the engine has ended: stop its companion.
     """
 
     pool: PoolId
@@ -83,4 +80,4 @@ class Resolve(Struct, frozen=True):
 
 
 Action: TypeAlias = Transmit | WriteRecord | Occurrence | Invoke | Abandon | CheckHealth | AskOutside | Resolve
-"""All that a driver needs to carry out. It shows an `Occurrence` to observers."""
+"""Everything that a driver must execute. It passes an `Occurrence` to observers."""

@@ -1,4 +1,4 @@
-"""The other side of joining: whom this node welcomes into its pools, and what it answers."""
+"""The hub's side of the join protocol: admits a node to a pool with `Welcome`, or rejects it with `Refused`."""
 
 from msgspec import msgpack
 
@@ -17,14 +17,14 @@ from mpreg_node.kernel.state import NodeState
 from mpreg_node.kernel.uplink import Uplink
 
 PAGE_BYTES_MAX = FRAME_BYTES_MAX * 7 // 8
-"""Of the members in a `Welcome`. The rest of the frame is for its other fields."""
+"""Limit of the member records in a `Welcome`. The rest of the frame is for its other fields."""
 
 ASK_OTHERS = ("tier", "full", "draining", "bootstrap")
-"""These refusals name other hubs. For other reasons, those hubs would refuse the node as well."""
+"""Refusal codes that come with a list of other hubs. For any other code, those hubs would refuse the node as well."""
 
 
 class Admission:
-    """Answers `Hello`. Idempotent: a member that asks again is welcomed again."""
+    """Handler of `Hello`. It is idempotent: a member that sends another one is welcomed again."""
 
     def __init__(self, state: NodeState, uplink: Uplink, book: KnownHubs) -> None:
         self._state = state
@@ -33,9 +33,9 @@ class Admission:
         self._limit = ChildLimit(state, book.in_pools)
 
     def on_hello(self, hello: Hello) -> None:
-        """Welcome the node into the pool it wants, or say why not and whom to ask.
+        """Admit the node to the pool that it wants, or send the reason and other hubs to try.
 
-        Raises `FrameError` if the certificate is that of another node or tier. The node is told, too.
+        Raises `FrameError`, after refusing the node, if the certificate is that of another node or tier.
         """
         state, member = self._state, hello.member
         if not is_credible(member) or member.id == state.id:
@@ -47,7 +47,7 @@ class Admission:
             self._refuse(hello, "certificate", error.detail, "correct node.id, node.hub_tier or security.cert_file")
             raise
         if state.phase == "starting" or (hello.has_hub and not self._uplink.is_settled()):
-            return  # this node is in no pool yet, or the other is better off where it is; it asks again
+            return  # this node is in no pool yet, or the other is better off where it is; it retries
         stack = state.stack_of(hello.wants)
         refusal = self._refusal(hello, stack)
         if refusal is not None:
@@ -67,7 +67,7 @@ class Admission:
         state.tell((member.address,), welcome)
 
     def take_back(self, stack: PoolStack, here: NodeHere) -> None:
-        """A node says that it is a member already, but this one has forgotten it. A `Hello` must be as good."""
+        """Readmit a member that this node has forgotten. The checks are those of a `Hello`."""
         hello = Hello(here.federation, here.member, stack.tier, WIRE_VERSION)
         if is_credible(here.member) and self._refusal(hello, stack) is None:
             self._take(stack, here.member)
@@ -84,7 +84,7 @@ class Admission:
         self._state.tell((hello.member.address,), refused)
 
     def _refusal(self, hello: Hello, stack: PoolStack | None) -> tuple[str, str, str] | None:
-        """The code, the reason and a hint, if the node cannot be taken in."""
+        """Return the code, the reason and a hint if the node cannot be admitted."""
         settings, member, wants = self._state.settings, hello.member, hello.wants
         if hello.federation != settings.federation:
             reason = f"expected federation {settings.federation!r}, got {hello.federation!r}"
@@ -122,14 +122,14 @@ class Admission:
 
 
 def _page(stack: PoolStack, held: Member | None) -> list[Member]:
-    """The joiner's own old record first, so that it can raise its incarnation above it; then the pool's hubs."""
+    """Order the members for a `Welcome`. The joiner's old record is first, so it can refute it; live hubs are next."""
     first = [held] if held is not None else []
     others = (entry.member for entry in stack.table if held is None or entry.member.id != held.id)
     return first + sorted(others, key=lambda each: (each.status != "alive", not each.leads(stack.tier), each.id))
 
 
 def _fitting(members: list[Member]) -> tuple[Member, ...]:
-    """The first records, as many as fit into a `Welcome`. Tags can make them large."""
+    """Return the first records that fit into a `Welcome`. Tags can make them large."""
     page = members[:WELCOME_MEMBERS_MAX]
     while len(msgpack.encode(page)) > PAGE_BYTES_MAX:
         page = page[: len(page) * 3 // 4]
@@ -137,15 +137,15 @@ def _fitting(members: list[Member]) -> tuple[Member, ...]:
 
 
 def children(state: NodeState) -> list[Member]:
-    """The present members below this node, if it is a hub and does not stand by."""
+    """Return the present members below this node. Empty unless it is a hub that is not on standby."""
     lead = [stack for stack in state.stacks.values() if stack.tier == state.settings.tier and not state.stands_by]
     return [member for stack in lead for member in children_of(stack)]
 
 
 def children_of(stack: PoolStack) -> list[Member]:
-    """The present members of a pool below this hub, by id. Hubs that stand by for it are among them.
+    """Return the present members of a pool below this hub, by id, including its standby hubs.
 
-    Several hubs may lead the global pool. Each member says which one is its parent, once it has one.
+    Several hubs may lead the global pool. There, a member's record names its parent once it has one.
     """
     below = [member for member in stack.table.present() if not member.leads(stack.tier)]
     return [member for member in below if stack.tier != "global" or member.parent in (None, stack.state.id)]

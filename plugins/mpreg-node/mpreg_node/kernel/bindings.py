@@ -1,4 +1,4 @@
-"""What a node is made from: its settings, and its strategies with their options. `assembly.py` makes both."""
+"""The inputs from which a node is built: settings, strategy bindings and persistent state. See `assembly.py`."""
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -20,7 +20,7 @@ from mpreg_node.wire.hub_summary import HubSummary
 
 @dataclass(frozen=True, slots=True)
 class StrategyBinding:
-    """A strategy chosen for a family of a pool. `create` takes the family's context and returns its machine."""
+    """A strategy with its options, chosen for one family of a pool. `create` builds its machine from a context."""
 
     family: Family
     strategy: str
@@ -34,7 +34,7 @@ class StrategyBinding:
 
 
 class PoolBindings(NamedTuple):
-    """The four strategies of a pool. Detector first: a pool is watched before anything else runs in it."""
+    """The four strategies of a pool. The detector is first, so it watches the pool before anything else runs."""
 
     failure_detector: StrategyBinding
     gossip: StrategyBinding
@@ -51,12 +51,15 @@ class FailedMember(Struct, frozen=True, array_like=True):
 
 
 class PersistentState(Struct, frozen=True, array_like=True):
-    """What a node keeps over a restart beside its engines' journals. `keys` seal the datagrams of its pools.
+    """The record of the node's own journal: the state that survives a restart, beside that of engines and features.
 
-    `failed` are the members that failed in its pools. Without them, a pool that starts anew would miss nobody.
-
-    `data_scope` is the default scope of the earlier release that wrote this journal, and `hub_scope` the one that the
-    node's hub named last. Each is None if there is none.
+    - `incarnation`: the highest one written. A restart begins above it.
+    - `hubs`: the hubs that the node may join.
+    - `keys`: pool -> the keys that authenticate its datagrams.
+    - `failed`: the members that failed in its pools. Without them, a pool that restarts would miss nobody.
+    - `has_peers`: a pool had another member that had not left.
+    - `data_scope`: the default scope of the earlier release that wrote this journal, or None.
+    - `hub_scope`: the default scope that the node's hub named last, or None.
     """
 
     incarnation: int = 0
@@ -76,7 +79,7 @@ _SCOPE_OF_RELEASE: dict[int, Scope] = {2: "pool", 5: "federation"}
 
 
 def decode_remembered(records: Sequence[bytes]) -> PersistentState:
-    """What the node's own journal says. A damaged record is ignored: the pool knows the rest."""
+    """Decode the last record of the node's own journal. A damaged record is ignored: the pool knows the rest."""
     if not records:
         return PersistentState()
     try:
@@ -89,7 +92,7 @@ def decode_remembered(records: Sequence[bytes]) -> PersistentState:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NodeSettings:
-    """A node's own place in the federation."""
+    """A node's identity, its position in the federation, and its limits."""
 
     id: NodeId
     federation: str
@@ -110,17 +113,17 @@ class NodeSettings:
     version: str = ""
     tags: dict[str, str] = field(default_factory=dict)
     records: Mapping[str, tuple[bytes, ...]] = field(default_factory=dict)  # the journals that were found, by name
-    durable: bool = True  # there is a place for journals
+    durable: bool = True  # the node has a data directory
     is_new: bool = False  # nobody can have known the node before: the system has just chosen its ports
-    secured: bool = False  # the transport says who is at the other end of a connection
-    authenticator: Authenticator | None = None  # says who has a client's token
+    secured: bool = False  # the transport authenticates the peer of a connection
+    authenticator: Authenticator | None = None  # verifies the tokens of clients
     open_to_all: bool = False  # without an authenticator, take clients of other hosts, too
     check_commands: bool = False  # a cluster may be checked by a command on this host
     relays: Mapping[PoolTier, str] = field(
         default_factory=dict
     )  # the pools with a transport of their own, and its name
     merges: Mapping[str, MergeFunction] = field(default_factory=dict)  # the functions of `custom` policies, by name
-    cleanup_ns: int = 300 * NS_PER_S  # how often the node forgets what is long gone
+    cleanup_ns: int = 300 * NS_PER_S  # interval of garbage collection
     proposals_max: int = PROPOSALS_MAX  # how many proposals of this node may be open at once
     bootstrap_expect: int = 0  # how many global hubs must meet before the global pool first decides; 0: not set
     ip_versions: tuple[int, ...] = ()  # if the node chooses its address itself: the versions on which it listens
@@ -129,6 +132,6 @@ class NodeSettings:
 
 
 PartsOf = Callable[[PoolTier], PoolBindings]
-"""The strategies for a pool of a tier."""
+"""Returns the strategies for a pool of a tier."""
 
 NODE_JOURNAL = "node"

@@ -13,24 +13,24 @@ from mpreg_node.kernel.throttle import EventThrottle
 
 
 class CoreErrors:
-    """`last` is the latest error itself, with its traceback, for logs and tests."""
+    """Counter and reporter of unexpected exceptions. `last` is the latest one, for logs and tests."""
 
     def __init__(self, state: NodeContext) -> None:
         self._state = state
-        self._seldom = EventThrottle()
+        self._throttle = EventThrottle()
         self.last: Exception | None = None
 
     def add(self, work: str, error: Exception, cause: str = "") -> None:
-        """Core raised during some `work`. `cause` says who sent what caused it."""
+        """Count an exception raised during `work`, and report it unless throttled. `cause` names the input's sender."""
         state, place = self._state, place_of(error)
         self.last = error
         state.count("mpreg_core_errors_total")
-        count = self._seldom.add(state.now_ns, (work, place))
+        count = self._throttle.add(state.now_ns, (work, place))
         if count:
             state.notify("", CoreFailed(work, f"{in_words(error):.500} ({place})", cause, count))
 
     def attempt(self, work: str, act: Callable[..., object], *arguments: object) -> bool:
-        """Do something. False if it raised."""
+        """Call `act`, and contain its exception. Return False if it raised."""
         try:
             act(*arguments)
         except Exception as error:

@@ -1,4 +1,4 @@
-"""Events that only the parts of a node hear. Observers do not."""
+"""Internal events: the kernel and features receive them, observers do not."""
 
 from mpreg_core.api.node import HealthReport
 from mpreg_core.contracts.events import Event
@@ -13,13 +13,13 @@ class KernelEvent(Event, frozen=True):
 
 
 class Examined(KernelEvent, frozen=True):
-    """The node has looked at its own health, as it does every few seconds."""
+    """The node has run its health checks, as it does every few seconds."""
 
     report: HealthReport
 
 
 class HubRecovered(KernelEvent, frozen=True):
-    """A hub can take in nodes again. `before` is what a pool knew of it until now."""
+    """A hub can admit nodes again. `before` is its previous summary in the pool."""
 
     before: HubSummary
 
@@ -31,19 +31,19 @@ class HomeLost(KernelEvent, frozen=True):
 
 
 class VotersDue(KernelEvent, frozen=True):
-    """The voters of a pool are to be set then: they were set a moment ago, or this node does not know them yet."""
+    """The voters of a pool must be recomputed at `due_ns`: the update was rate-limited, or they are not known yet."""
 
     due_ns: int
 
 
 class MoveSeen(KernelEvent, frozen=True):
-    """A record gives a member that is here another place."""
+    """A record changes the address, position or protocols of a present member. It needs confirmation."""
 
     record: Member
 
 
 class NonMemberSeen(KernelEvent, frozen=True):
-    """A node that the pool's table does not have sent something, and this node may have forgotten it."""
+    """A frame came from a node that is not in the pool's table. This node may have forgotten it."""
 
     id: NodeId
     at: Endpoint
@@ -56,6 +56,6 @@ class IdConflictSeen(KernelEvent, frozen=True):
 
 
 class MemberIdContested(KernelEvent, frozen=True):
-    """Another process wants the id of a member, and no detector here can say whether that member is alive."""
+    """Another process claims the id of a member, and no detector here can probe that member."""
 
     member: Member

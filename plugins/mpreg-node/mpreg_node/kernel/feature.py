@@ -1,7 +1,7 @@
-"""What a feature of a node looks like to the kernel: tables of what it hears, and a few calls.
+"""The interface between the kernel and a feature: dispatch tables, and a few callbacks.
 
-The kernel knows no feature by name. `features/core.py` makes each feature of the core with what it needs, and adds it.
-Other features come from distributions (`features/brought.py`).
+The kernel knows no feature by name. `features/node_core.py` builds the built-in features and adds them. Plugins supply
+others (`features/spec.py`).
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -20,11 +20,11 @@ from mpreg_node.kernel.topics import Topic
 from mpreg_node.wire.channels import CONTROL_CHANNEL
 
 OnFrame: TypeAlias = Callable[[NodeId, Endpoint, Any], None]
-"""Arguments: the sender's id as the message says it, the connection on which it came, and the message."""
+"""Arguments: the sender's id as the frame claims it, the connection on which it came, and the message."""
 
 
 class Channel(NamedTuple):
-    """One of core's own channels: its number, the planes on which it is heard, and whether clients may use it."""
+    """A channel with a fixed number: the planes on which it is accepted, and whether clients may use it."""
 
     number: int
     planes: tuple[Plane, ...]
@@ -39,7 +39,7 @@ OnEvent: TypeAlias = Callable[[Any, Any], object]
 
 
 class Usage(Struct, frozen=True):
-    """How much of a store's bound is used. It is full if an entry of the `largest` size has no room."""
+    """Utilization of a store's bound. The store is full if an entry of the `largest` size does not fit."""
 
     store: str
     used: int
@@ -50,11 +50,14 @@ class Usage(Struct, frozen=True):
 
 
 class Feature:
-    """Base of all features. Each one has its own tables, and overrides the calls that it needs.
+    """Base class of features. A feature fills the tables, and overrides the callbacks, that it needs.
 
-    `frames` says who takes a message that comes to the node, by channel and type. `datagrams` are those that may come
-    by datagram, because a forged one does no harm. `items` says who takes a gossip item, by the prefix of its key.
-    `timed` are the parts that have a deadline. `at_end` is called at the end of each step, so it must be quick.
+    - `frames`: channel -> message type -> handler.
+    - `datagrams`: the message types that may come by datagram, because a forged one does no harm.
+    - `items`: key prefix -> handlers of those gossip items.
+    - `events`: event type -> handler.
+    - `timed`: the parts that have a deadline.
+    - `at_end`: called at the end of each step, so it must be quick.
     """
 
     frames: Mapping[Channel, Mapping[type[Struct], OnFrame]] = {}
@@ -65,30 +68,30 @@ class Feature:
     at_end: Callable[[], object] | None = None
 
     def start(self) -> None:
-        """The node starts: take in what an earlier life left on the disk. Raises `StorageError`."""
+        """Restore the state that an earlier process run left on the disk. Raises `StorageError`."""
 
     def on_pool(self, stack: PoolStack) -> None:
         """The node entered a pool."""
 
     def on_hub(self, stack: PoolStack) -> None:
-        """Another hub serves the node. It leads this pool."""
+        """The node has a new parent hub, which leads this pool."""
 
     def on_unreachable(self, endpoint: Endpoint) -> None:
         """The transport could not reach a port."""
 
     def on_unsent(self, to: Endpoint, envelope: Envelope, why: str) -> None:
-        """A frame of this node was dropped before it left: `why` its endpoint cannot be reached. Empty: it is full."""
+        """A frame of this node was dropped unsent. `why` is the error of its endpoint; empty if the outbox was full."""
 
     def on_closed(self, source: Endpoint) -> None:
         """A connection to the routing plane has ended."""
 
     def clean(self) -> None:
-        """Now and then: forget what is long gone."""
+        """Collect garbage. Called periodically."""
 
     def usage(self) -> Sequence[Usage]:
-        """How full the feature's stores are, for the health check `storage`."""
+        """Return the utilization of the feature's stores, for the health check `storage`."""
         return ()
 
     def gauges(self) -> Mapping[CounterKey, float]:
-        """The figures of a brought feature as of now, for the metrics: (name, sorted label pairs) -> value."""
+        """Return the current gauges of a plugin's feature, for the metrics: (name, sorted label pairs) -> value."""
         return {}

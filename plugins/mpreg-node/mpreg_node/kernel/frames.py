@@ -1,6 +1,6 @@
 """Messages of the kernel itself: joining a pool, leaving it, and the pool's keys.
 
-All ride on `CONTROL_CHANNEL` of the membership plane, by stream. Fields are only ever appended, with defaults. Tags 4,
+All use `CONTROL_CHANNEL` of the membership plane, by stream. Fields are only ever appended, with defaults. Tags 4,
 6 and 7 of this channel are in `features/messages/records.py`.
 """
 
@@ -22,10 +22,10 @@ Keys = Annotated[tuple[Key, ...], Meta(max_length=POOL_KEYS_MAX)]
 
 
 class Hello(Struct, frozen=True, array_like=True, tag=1):
-    """A node asks to become a member of the receiver's pool of a tier. `wire` is the envelope version it speaks.
+    """Join request for the receiver's pool of the tier `wants`. `wire` is the sender's envelope version.
 
-    `has_hub`: another hub serves the node, and the node asks its home hub whether it may come back. A home hub that is
-    not settled itself does not answer. The answer repeats `token`, so the node knows that it has asked.
+    `has_hub`: another hub serves the sender, which wants to fail back to its home hub. A home hub that is not settled
+    itself does not respond. The response repeats `token`, which ties it to this request.
     """
 
     federation: str
@@ -37,13 +37,13 @@ class Hello(Struct, frozen=True, array_like=True, tag=1):
 
 
 class Welcome(Struct, frozen=True, array_like=True, tag=2):
-    """Yes: the pool's id, its members (a bounded page; anti-entropy brings the rest) and what is known of hubs.
+    """Join response: the pool's id, a bounded page of its members, and known hubs. Anti-entropy supplies the rest.
 
-    It repeats the `token` of the node's `Hello`. Without the right token, the node ignores it.
-
-    `keys` seal the pool's datagrams (`wire/seal.py`). If `joins` is false, a member is only told what the pool knows
-    of it. `gone_s` says for each of the members how long ago it failed or left, so that all forget it at the same time.
-    `default_scope` is the sender's, if its configuration, its journal or its own hub names one.
+    - `keys`: authenticate the pool's datagrams (`wire/seal.py`).
+    - `joins`: if false, this is no response. It only shows a member the pool's record of it.
+    - `token`: that of the `Hello`. A node enters a pool only on the right token.
+    - `gone_s`: for each member, how long ago it failed or left, so that all nodes reap it at the same time.
+    - `default_scope`: the sender's, if its configuration, its journal or its own hub names one.
     """
 
     pool: PoolId
@@ -57,7 +57,7 @@ class Welcome(Struct, frozen=True, array_like=True, tag=2):
 
 
 class Refused(Struct, frozen=True, array_like=True, tag=3):
-    """No. `hubs` are others to ask.
+    """Negative join response. `hubs` are others to try.
 
     `code`: `certificate`, `federation`, `wire`, `tier`, `region`, `full`, `id_in_use`, `draining`, `bootstrap`.
     """
@@ -78,14 +78,13 @@ class Goodbye(Struct, frozen=True, array_like=True, tag=5):
 
 
 class WhoIsThere(Struct, frozen=True, array_like=True, tag=8):
-    """Which node listens here? The answer repeats `token`, so only a process that got the question can answer."""
+    """Identity query. The response repeats `token`, so only a process that received the query can respond."""
 
     token: int
 
 
 class NodeHere(Struct, frozen=True, array_like=True, tag=9):
-    """The answer to `WhoIsThere`, on the same connection: the record of the node that listens, its pools, and the name
-    of its federation."""
+    """Response to `WhoIsThere`, on the same connection: the node's record, its pools and its federation."""
 
     token: int
     member: Member
@@ -94,11 +93,11 @@ class NodeHere(Struct, frozen=True, array_like=True, tag=9):
 
 
 INTRODUCTIONS = (Hello, WhoIsThere, NodeHere)
-"""If these need a sender, it is in the message. Whoever takes them compares that one with the certificate."""
+"""Messages that name their sender in the body, if at all. Their handlers check it against the certificate."""
 
 
 class PoolKeys(Struct, frozen=True, array_like=True, tag=10):
-    """The keys that the sender has for a pool's datagrams. A receiver that has others answers with the same message."""
+    """The sender's keys for a pool's datagrams. A receiver that has other keys replies with the same message."""
 
     pool: PoolId
     keys: Keys
@@ -108,12 +107,12 @@ _answers = MessageDecoder((NodeHere,))
 
 
 def question_frame(token: int) -> bytes:
-    """The frame that asks which node listens on a gossip or membership port. For tools: it needs no membership."""
+    """Encode an identity query for a gossip or membership port. It needs no membership, so tools can send it."""
     return FrameEncoder(CONTROL_CHANNEL, "").encode(WhoIsThere(token))
 
 
 def member_in(frame: bytes, token: int) -> Member:
-    """The node that answered the question with this token. Raises `ProtocolError`, also for another wire version."""
+    """Decode the response to the query with this token. Raises `ProtocolError`, also for another wire version."""
     answer = _answers.decode(decode_frame(frame).body)
     assert isinstance(answer, NodeHere)
     if answer.token != token:

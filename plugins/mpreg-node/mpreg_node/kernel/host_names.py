@@ -1,6 +1,6 @@
-"""The host names of a node's seeds and home hub, and the addresses that they had when they were last resolved.
+"""DNS cache for the host names of a node's seeds and home hub.
 
-A name may stand for several nodes, as that of a headless service in Kubernetes does. So a node asks at each address.
+A name may stand for several nodes, as that of a headless service in Kubernetes does. So a node tries each address.
 """
 
 from collections.abc import Iterable
@@ -17,7 +17,7 @@ from mpreg_node.kernel.actions import Resolve
 from mpreg_node.kernel.state import NodeState
 
 RESOLVE_NS = NS_PER_S
-"""A node resolves the names again each time it asks for a place, but no more often than this."""
+"""A node resolves the names again for each join attempt, but no more often than this."""
 
 
 @lru_cache(maxsize=1024)
@@ -34,13 +34,13 @@ def is_address(host: str) -> bool:
 
 
 def is_loopback(host: str) -> bool:
-    """True if a host means another machine on each machine."""
+    """True for `localhost` and loopback addresses."""
     address = _parsed(host)
     return host == "localhost" if address is None else address.is_loopback
 
 
 class HostNames:
-    """If a name stops resolving, its last addresses stay: the name server may be down, and the hubs may run."""
+    """Name -> its last addresses. They stay if a lookup fails: the name server may be down while the hubs run."""
 
     def __init__(self, state: NodeState) -> None:
         self._state = state
@@ -58,7 +58,7 @@ class HostNames:
             state.actions.append(Resolve(hosts))
 
     def on_resolved(self, host: str, addresses: tuple[str, ...], error: str) -> bool:
-        """The driver's answer. True if the name has a new address."""
+        """Store the result of a lookup. Return True if the name has a new address."""
         self._errors[host] = error
         if not addresses:
             return False
@@ -72,7 +72,7 @@ class HostNames:
         return (host, *self._addresses.get(host, ()))
 
     def expand(self, configured: Iterable[Address]) -> tuple[Address, ...]:
-        """Where to ask, without this node itself.
+        """Return the addresses to contact, without this node's own.
 
         If the node chooses its own address, it first needs the route to the other end. So it waits for names to
         resolve, and never gives a loopback address to another machine. A broker knows nodes by their names.
@@ -90,7 +90,7 @@ class HostNames:
         return tuple(found.values())
 
     def trouble(self, address: Address) -> str:
-        """Why an address was not reached when that was last tried. Empty if that is not known."""
+        """Return why the last attempt to reach an address failed, or an empty string."""
         hosts = self.hosts_of(address.host)
         troubles = (self._state.troubles.get(Endpoint(host, address.membership)) for host in reversed(hosts))
         error = self._errors.get(address.host, "")

@@ -1,4 +1,4 @@
-"""The way of a frame into a node: who may send it, on which plane, and which machine or part takes its message."""
+"""Ingress: checks the sender and plane of each incoming frame, decodes it, and dispatches it to its handler."""
 
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
@@ -19,45 +19,45 @@ from mpreg_node.kernel.state import NodeState
 from mpreg_node.kernel.strategy_runner import StrategyRunner
 
 HEARD_NS = NS_PER_S
-"""How often a detector is told that a member was heard, at most."""
+"""Minimum interval at which a detector is notified of traffic from one member."""
 
 _UNKNOWN = FrameError("unknown_channel", "another federation, pool, strategy or key")
 """Made once: it is raised for each datagram of a flood."""
 
 
 class ChannelHandlers(NamedTuple):
-    """What the node itself takes on a channel, and who takes it."""
+    """The handlers of the kernel and features on one channel, by message type, and the decoder of those types."""
 
     channel: Channel
-    takes: Mapping[type[Struct], OnFrame]
+    handlers: Mapping[type[Struct], OnFrame]
     decoder: MessageDecoder
 
 
 class Ingress:
-    """Each way in raises `FrameError` for a frame that is dropped."""
+    """Frame dispatcher. Each entry point raises `FrameError` for a frame that is dropped."""
 
     def __init__(self, state: NodeState, pools: Pools, sealing: DatagramVerifier) -> None:
         self._state = state
         self._pools = pools
         self._sealing = sealing
-        self._taken: dict[int, ChannelHandlers] = {}
+        self._channels: dict[int, ChannelHandlers] = {}
         self._datagrams: tuple[type[Struct], ...] = ()
         self._secured = state.settings.secured
 
     def add(
         self, frames: Mapping[Channel, Mapping[type[Struct], OnFrame]], datagrams: Sequence[type[Struct]] = ()
     ) -> None:
-        """Have these messages taken, by channel and type. `datagrams` may also come by datagram."""
+        """Register handlers by channel and message type. The types in `datagrams` may also come by datagram."""
         self._datagrams += tuple(datagrams)
-        for channel, takes in frames.items():
-            known = self._taken.get(channel.number)
-            every = takes if known is None else {**known.takes, **takes}
-            self._taken[channel.number] = ChannelHandlers(channel, every, MessageDecoder(tuple(every)))
+        for channel, handlers in frames.items():
+            known = self._channels.get(channel.number)
+            every = handlers if known is None else {**known.handlers, **handlers}
+            self._channels[channel.number] = ChannelHandlers(channel, every, MessageDecoder(tuple(every)))
 
     def streamed(self, plane: Plane, endpoint: Endpoint, frame: bytes) -> None:
-        """A frame came on a connection."""
+        """Dispatch a frame that came on a connection."""
         envelope = decode_frame(frame)
-        own = self._taken.get(envelope.channel)
+        own = self._channels.get(envelope.channel)
         is_checked = self._secured and (own is None or not own.channel.for_clients)
         if is_checked:
             require_node(self._state.shown)
@@ -68,44 +68,44 @@ class Ingress:
             message = own.decoder.decode(envelope.body)
             if is_checked and not isinstance(message, INTRODUCTIONS):
                 self._check_owner(envelope.source)
-            own.takes[type(message)](envelope.source, endpoint, message)
-        elif (place := self._pools.channels.get(envelope.channel)) is not None:
-            check_plane(plane, (place[1].plane,))
+            own.handlers[type(message)](envelope.source, endpoint, message)
+        elif (target := self._pools.channels.get(envelope.channel)) is not None:
+            check_plane(plane, (target[1].plane,))
             self._check_source(envelope)
             if is_checked:
                 self._check_owner(envelope.source)
-            self._to_strategy(place, envelope, endpoint)
+            self._to_strategy(target, envelope, endpoint)
         else:
             raise _UNKNOWN.with_traceback(None)
 
     def datagram(self, plane: Plane, endpoint: Endpoint, frame: bytes) -> None:
-        """A datagram came. Its sender may be false, so members of a pool seal what they say to each other."""
-        place = self._sealing.open(plane, frame)
-        if place is None and self._sealing.is_one_of_many(self._state.now_ns, frame):
+        """Dispatch a datagram. Its source may be forged, so a strategy gets only those with the seal of its pool."""
+        target = self._sealing.open(plane, frame)
+        if target is None and self._sealing.is_one_of_many(self._state.now_ns, frame):
             raise _UNKNOWN.with_traceback(None)
         envelope = decode_frame(frame)
         self._check_source(envelope)
-        if place is not None:
-            self._to_strategy(place, envelope, endpoint)
-            if place[0].table.get(envelope.source) is None:
+        if target is not None:
+            self._to_strategy(target, envelope, endpoint)
+            if target[0].table.get(envelope.source) is None:
                 self._sealing.on_unknown(envelope.source, endpoint)
             else:
                 self._state.paths.heard[envelope.source, plane] = self._state.now_ns
         elif envelope.channel in self._pools.channels:
             self._pools.channels[envelope.channel][1].decoder.decode(envelope.body)  # no message: counted as such
             raise FrameError("not_sealed", "a datagram of a pool without the seal of its members")
-        elif (own := self._taken.get(envelope.channel)) is not None:
-            may_come = any(kind in self._datagrams for kind in own.takes)
+        elif (own := self._channels.get(envelope.channel)) is not None:
+            may_come = any(kind in self._datagrams for kind in own.handlers)
             message = own.decoder.decode(envelope.body) if may_come else None
             if not isinstance(message, self._datagrams):
                 raise FrameError("not_by_stream", "whose sender may be forged")
-            own.takes[type(message)](envelope.source, endpoint, message)
+            own.handlers[type(message)](envelope.source, endpoint, message)
         else:
             self._sealing.on_unknown(envelope.source, endpoint)
             raise _UNKNOWN.with_traceback(None)
 
     def _check_owner(self, source: NodeId) -> None:
-        """Also by what the pools say of the sender: it may have told them that it is of another tier."""
+        """Check the certificate against the sender's id, and against the tier in its member record."""
         shown = self._state.shown
         known = self._state.member(source) if shown is not None and shown.tier else None
         self._state.check_owner(source, known if known is not None and known.status in ("alive", "suspect") else None)
@@ -114,15 +114,15 @@ class Ingress:
         if envelope.source == self._state.id:
             raise FrameError("own_id", "a frame that claims to come from this node")
 
-    def _to_strategy(self, place: tuple[PoolStack, StrategyRunner], envelope: Envelope, endpoint: Endpoint) -> None:
-        stack, hosted = place
+    def _to_strategy(self, target: tuple[PoolStack, StrategyRunner], envelope: Envelope, endpoint: Endpoint) -> None:
+        stack, hosted = target
         hosted.receive(envelope.source, envelope.body)
         entry, now_ns = stack.table.get(envelope.source), self._state.now_ns
         if entry is not None and now_ns - entry.heard_ns >= HEARD_NS:
-            stack.table.hear(now_ns, entry)
+            stack.table.mark_heard(now_ns, entry)
             stack.unverified.forget(envelope.source)
             stack.detector.call("on_evidence", envelope.source, "heard")
-            if hosted.plane in ("gossip", "membership"):  # an answer goes back on this connection
+            if hosted.plane in ("gossip", "membership"):  # a reply goes back on this connection
                 stack.on_heard(entry, endpoint)
 
 
@@ -133,7 +133,7 @@ def check_plane(plane: Plane, expected: tuple[Plane, ...]) -> None:
 
 
 def require_node(shown: Identity | None) -> None:
-    """Raise `FrameError` if a client sends what only nodes may say."""
+    """Raise `FrameError` unless the certificate is that of a node."""
     if shown is None or not shown.is_node:
         who = f"{shown.subject[:100]!r}" if shown is not None else "who showed no certificate"
         raise FrameError("not_a_node", f"from {who}")

@@ -1,4 +1,4 @@
-"""The gossip items of a pool at this node: those that are kept, in a digest tree, and marks of those that passed."""
+"""A pool's gossip replica: the kept items in a digest (Merkle) tree, and the stamps of messages already seen."""
 
 from collections.abc import Callable, Mapping, Sequence
 from functools import lru_cache
@@ -15,7 +15,7 @@ STAMP_MASK = (1 << 63) - 1
 
 
 def make_stamp(payload: bytes, key: str) -> int:
-    """The stamp of a version: a 63-bit hash of what it is. Messages that may repeat must differ in their payload."""
+    """Return the stamp of an item version, a 63-bit hash. Messages that may repeat must differ in their payload."""
     return _hash63(key.encode(), payload)
 
 
@@ -37,10 +37,10 @@ def make_item(key: str, payload: bytes, origin: NodeId, born_ms: int, priority: 
 class ItemStore:
     """The `Replica` of one pool.
 
-    The hash of a key is its place in the tree, so all replicas have it in the same place. A digest is the exclusive or
-    of the stamps below it, which are hashes already. An update changes three digests. `judge` says whether an unknown
-    item would change anything here. Items are kept until it `is_full`, and between half of
-    `SEEN_ITEMS_MAX` and all of it stamps of other items are remembered, in two generations.
+    The hash of a key gives its leaf, so all replicas have it in the same leaf. A digest is the XOR of the stamps below
+    it, which are hashes already. An update changes three digests. `judge` returns whether an unknown item would change
+    anything here. Items are kept until the store `is_full`. The stamps of transient items are remembered in two
+    generations: between half of `SEEN_ITEMS_MAX` and all of it.
     """
 
     def __init__(self, judge: Callable[[Item], bool]) -> None:
@@ -59,7 +59,7 @@ class ItemStore:
 
     @property
     def is_full(self) -> bool:
-        """True if it takes no new key. The bound is above that of the store, with its tombstones and its spare room."""
+        """True if no new key fits. The bound is above that of the key store with its tombstones and spare room."""
         return len(self._items) >= ITEMS_PER_KEY * limits.STATE_KEYS_MAX
 
     def is_news(self, item: Item) -> bool:
@@ -73,7 +73,7 @@ class ItemStore:
         return is_new and item.stamp == make_stamp(item.payload, item.key) and self._judge(item)
 
     def put(self, item: Item) -> None:
-        """Hold a kept item in place of what its key held. Raises `UnavailableError` when a new key has no room."""
+        """Store a kept item, replacing the version of its key. Raises `UnavailableError` if a new key does not fit."""
         assert item.kept, f"{item.key} is a message: mark it seen"
         held = self._items.get(item.key)
         if held is None and self.is_full:
@@ -82,10 +82,10 @@ class ItemStore:
         self._items[item.key] = item
         if held is None:
             self._keys[place] = (*self._keys.get(place, ()), item.key)
-        self._turn(place, item.stamp if held is None else item.stamp ^ held.stamp)
+        self._update_digests(place, item.stamp if held is None else item.stamp ^ held.stamp)
 
     def remove(self, key: str) -> None:
-        """Hold the key no longer. Nothing happens if it was not held."""
+        """Remove a key, if it is stored."""
         held = self._items.pop(key, None)
         if held is None:
             return
@@ -93,10 +93,10 @@ class ItemStore:
         keys = tuple(each for each in self._keys.pop(place) if each != key)
         if keys:
             self._keys[place] = keys
-        self._turn(place, held.stamp)
+        self._update_digests(place, held.stamp)
 
     def mark_seen(self, stamp: int) -> bool:
-        """Remember a message by its stamp. True the first time."""
+        """Remember the stamp of a transient item. Return True the first time."""
         if stamp in self._seen or stamp in self._seen_before:
             return False
         self._seen.add(stamp)
@@ -111,19 +111,19 @@ class ItemStore:
         return tuple(self._branches)
 
     def leaves(self, branch: int) -> Sequence[int]:
-        """See `Replica`. Raises `InvalidInputError` for a branch that is none."""
+        """See `Replica`. Raises `InvalidInputError` for an index out of range."""
         first = _checked(branch, "branch") * DIGEST_FANOUT
         return tuple(self._leaves.get(first + leaf, 0) for leaf in range(DIGEST_FANOUT))
 
     def stamps(self, branch: int, leaf: int) -> Mapping[str, int]:
-        """See `Replica`. By key. Raises `InvalidInputError` for a branch or leaf that is none."""
+        """See `Replica`. By key. Raises `InvalidInputError` for an index out of range."""
         keys = self._keys.get(_checked(branch, "branch") * DIGEST_FANOUT + _checked(leaf, "leaf"), ())
         return {key: self._items[key].stamp for key in sorted(keys)}
 
     def get(self, key: str) -> Item | None:
         return self._items.get(key)
 
-    def _turn(self, place: int, change: int) -> None:
+    def _update_digests(self, place: int, change: int) -> None:
         leaf = self._leaves.pop(place, 0) ^ change
         if leaf:
             self._leaves[place] = leaf

@@ -1,12 +1,12 @@
-"""How a node joins the pool above, and finds another hub if its own one is gone.
+"""The node's side of the join protocol, and failover to another hub.
 
-A node asks with `Hello`, by stream, at the membership port of its home hub and of the seeds. If these do not answer, or
-the home hub is known to be gone, it also asks the hubs in its `KnownHubs`, one at a time: first those of the parent's
-tier, then hubs of higher tiers, which cannot take it in but name others. Attempts back off with jitter. Each attempt
-resolves the names again, and goes to all their addresses.
+A node sends `Hello`, by stream, to the membership port of its home hub and of the seeds. If these do not respond, or
+the home hub is known to be gone, it also tries its `KnownHubs`, one at a time: first those of the parent's tier, then
+guides. A guide is a hub of a higher tier, which cannot admit the node but names hubs that can. Attempts back off with
+jitter. Each attempt resolves the names again, and goes to all their addresses.
 
-If the hub fails or drains, a hub that stands by in the pool is given a moment to take over before the node asks
-elsewhere. `Homing` decides when the node goes back to its home hub.
+If the hub fails or drains, a standby hub in the pool gets a moment to take over before the node tries elsewhere.
+`features/failback.py` decides when the node returns to its home hub.
 """
 
 from collections.abc import Callable, Sequence
@@ -34,36 +34,38 @@ FIRST_WAIT_NS = 250 * NS_PER_MS
 WAIT_MAX_NS = 5 * NS_PER_S
 FEW = 32
 FEW_WAIT_NS = 1500 * NS_PER_MS
-"""If a pool of so few members has lost its hub, they ask it more often: a hub that has forgotten them must hear of one
-within `ALONE_NS`."""
+"""Backoff limit in a pool of at most `FEW` members: a hub that has forgotten them needs a `Hello` within `ALONE_NS`."""
 
 CHECK_NS = 2 * NS_PER_S
-"""How often a node looks whether its hub still serves it. It also looks as soon as the hub's record changes."""
+"""Interval at which a node checks that its hub still serves it. It also checks when the hub's record changes."""
 
 GUIDES_ASKED = 3
-"""How many hubs are asked at once that cannot take the node in, but may know who can."""
+"""Guides contacted in one attempt."""
 
 HOME_GUIDE_NS = 30 * NS_PER_S
-"""How often a node asks for what can wait: where its home hub is now, or whether another global hub is back."""
+"""Interval of lookups that can wait: where the home hub is now, or whether another global hub is back."""
 
 HOME_TRIES = 3
 REFUSED_LOG_NS = 30 * NS_PER_S
 
 PLAN_MAX = 3
-"""How many addresses a message to people names."""
+"""Addresses named in a log message."""
 
 STAND_IN_NS = 3 * NS_PER_S
-"""How long a node waits for a hub that stands by to take over, before it asks those of other pools."""
+"""Time that a standby hub has to take over, before a node tries the hubs of other pools."""
 
 UNREACHED_NS = 6 * NS_PER_S
-"""A hub answers `WhoIsThere` on the connection that asked, and `Hello` at the address that the node advertises. If for
-so long it answers only the first, it cannot use that address. Its transport tries again within 5 s."""
+"""Time after which a hub that responds to `WhoIsThere` but not to `Hello` cannot reach the advertised address.
+
+The first response uses the request's connection, and the second the advertised address. The hub's transport retries
+within 5 s.
+"""
 
 
 class Joiner:
-    """Whom to ask for a place, when, and what the answers mean.
+    """Join state machine: chooses the hubs to contact, schedules the attempts, and handles the responses.
 
-    `attached` is told of the pool of each new hub. `refusal` says to people why nobody takes this node in.
+    `attached` is called with the pool of each new hub. `refusal` is the latest reason why no hub admits this node.
     """
 
     def __init__(self, state: NodeState, pools: Pools, uplink: Uplink, attached: Callable[[PoolStack], None]) -> None:
@@ -79,46 +81,46 @@ class Joiner:
         self.due_ns = NEVER_NS
         self._attempts = 0
         self._turn = 0  # how many times others than the home hub and the seeds were asked
-        self._asked_ns = 0
-        self._token = state.stream("hello").getrandbits(63)  # whoever repeats it was asked
+        self._attempt_ns = 0
+        self._token = state.stream("hello").getrandbits(63)  # ties responses to this node's requests
         self._guides: frozenset[NodeId] = frozenset()  # the ones that were asked last
         self._guide_ns = self._seeds_ns = 0
-        self._said = ("", 0)  # the reason that was told last, and when
+        self._reported = ("", 0)  # the reason reported last, and when
 
     @property
     def needed(self) -> bool:
-        """False only for a global hub that has no seeds and never heard of another global hub."""
+        """False only for a global hub that has no seeds and knows no other global hub."""
         return self._state.parent_tier is not None or bool(self._state.settings.seeds or self.book)
 
     def start(self) -> None:
-        """Begin to ask at once, if there is anybody to ask."""
+        """Make the first attempt, if the node needs to join."""
         self._state.set_phase("joining" if self.needed else "ready")
         if self.needed:
             self.on_deadline()
 
     def start_anew(self) -> None:
-        """The node's place in the tree has changed: look for a hub there."""
+        """Restart the search, because the node's position in the tree has changed."""
         self._attempts = 0
         self._uplink.start_anew()
         if self._state.parent_tier is None:
             self._settle()
         self.hurry()
 
-    # when to ask
+    # scheduling
 
     def hurry(self) -> None:
-        """Look at once."""
+        """Make the next check due now."""
         self.due_ns = self._state.now_ns
 
     def on_member(self, stack: PoolStack, event: MemberChanged) -> None:
-        """Something happened to the hub, or another one may serve a node that has none, or the lost one is back."""
+        """Check at once if the parent changed, or if a hub appears while this node has none."""
         member, uplink = event.member, self._uplink
         is_parent = member.id == self._state.parent and event.change in ("failed", "left", "updated")
         if is_parent or (member.tier == stack.tier and (uplink.lost_ns is not None or not uplink.attached())):
             self.hurry()
 
     def on_deadline(self) -> None:
-        """Ask again, look for another hub, or check that all is well."""
+        """Check that the node is attached. If it is not, make the next attempt."""
         state, uplink = self._state, self._uplink
         if state.phase == "stopped":
             self.due_ns = NEVER_NS
@@ -131,15 +133,15 @@ class Joiner:
             wait_ns = CHECK_NS
         else:
             if uplink.mark_lost():
-                uplink.tell(None, f"it {uplink.why_lost()}; {self._plan()}")
+                uplink.report(None, f"it {uplink.why_lost()}; {self._plan()}")
             if self._attempts >= HOME_TRIES:
-                self._say_alone()
+                self._report_silence()
             self._hello(self._first(), self._others())
             wait_ns = self._backoff()
         self.due_ns = state.now_ns + round(wait_ns * state.rng.uniform(0.8, 1.2))
 
     def _follow(self) -> bool:
-        """If another hub leads this node's pool now, be served by it."""
+        """Attach to another hub if that one leads this node's pool now."""
         upper = self._state.upper_stack()
         if upper is None:
             return False
@@ -150,9 +152,10 @@ class Joiner:
         return False
 
     def _look_for_peers(self) -> int:
-        """A global hub that is alone in its pool asks its seeds; when none answers it leads the pool, and asks on.
+        """Contact the peers of a global hub, and return the time until the next attempt.
 
-        Once it is not alone it asks only the seeds and global hubs that its pool lacks, so that two halves meet.
+        A hub that is alone contacts its seeds. If none responds, it leads the pool and keeps trying. A hub with peers
+        contacts only the seeds and global hubs that its pool lacks, so that two halves merge.
         """
         state = self._state
         upper = state.upper_stack()
@@ -170,7 +173,7 @@ class Joiner:
             self._hello(seeds, missing[first : first + GUIDES_ASKED])
             return HOME_GUIDE_NS if missing else CHECK_NS
         if self._attempts >= HOME_TRIES:
-            self._say_alone()
+            self._report_silence()
             self._settle("no seed answers: it leads the pool alone")
         self._hello(state.settings.seeds, self._others())
         return self._backoff()
@@ -189,12 +192,12 @@ class Joiner:
         doubled: int = FIRST_WAIT_NS << min(self._attempts, 6)
         return min(doubled, FEW_WAIT_NS if are_few else WAIT_MAX_NS)
 
-    # whom to ask
+    # candidates
 
     def _hello(self, addresses: tuple[Address, ...], others: Sequence[HubSummary]) -> None:
         state = self._state
         self._attempts += 1
-        self._asked_ns = state.now_ns
+        self._attempt_ns = state.now_ns
         self._turn += bool(others)
         self._guides = frozenset(hub.hub for hub in others if hub.tier != (state.parent_tier or "global"))
         has_hub = state.parent_tier is not None and self._uplink.attached()
@@ -213,13 +216,13 @@ class Joiner:
         return self._names.expand(each for each in addresses if each.host in configured) + others
 
     def on_resolved(self, host: str, addresses: tuple[str, ...], error: str) -> None:
-        """If a name has a new address, ask there at once."""
+        """Retry at once if a name has a new address."""
         if self._names.on_resolved(host, addresses, error) and self.due_ns < NEVER_NS:
             self._attempts, self._seeds_ns = min(self._attempts, HOME_TRIES - 1), 0
             self.hurry()
 
     def ask_home(self) -> None:
-        """Ask the home hub for a place, and now and then others where it is now."""
+        """Send a `Hello` to the home hub, and now and then to guides, which may know its new address."""
         guides = self.book.guides() if self._guide_ns <= self._state.now_ns else []
         if guides:
             self._guide_ns = self._state.now_ns + HOME_GUIDE_NS
@@ -232,9 +235,9 @@ class Joiner:
         return self._home() + self._state.settings.seeds
 
     def _others(self) -> list[HubSummary]:
-        """Whom to ask beside the home hub and the seeds: first nobody, then hubs that may take it in, then others.
+        """Return the hubs to contact beside the home hub and the seeds: first none, then candidates, then guides.
 
-        The home hub is given some time to answer, unless it is known to be gone.
+        The home hub gets some attempts alone, unless it is known to be gone.
         """
         state, home_hub, lost_ns = self._state, self._state.home_hub, self._uplink.lost_ns
         home, upper = state.member(home_hub) if home_hub else None, state.upper_stack()
@@ -253,9 +256,10 @@ class Joiner:
         return [*asked, *guides[first : first + GUIDES_ASKED]]
 
     def _spread(self, hubs: list[HubSummary]) -> list[HubSummary]:
-        """The hubs to ask. If this node's pool has lost its hub, the one for this node's rank in the pool is first.
+        """Order the candidates. If this node's pool has lost its hub, the one for this node's rank in the pool is
+        first.
 
-        Members that have just left for another hub keep their ranks. A hub may refuse because it has not heard of the
+        Members that have just left for another hub keep their ranks. A hub may refuse because it does not know of the
         loss yet, so the second choices differ, too: the hubs as near as the first one follow it in a circle.
         """
         state, upper, lost_ns = self._state, self._state.upper_stack(), self._uplink.lost_ns
@@ -276,12 +280,12 @@ class Joiner:
         at = circle.index(first)
         return circle[at:] + circle[:at] + [hub for hub in hubs if hub not in circle]
 
-    # the answers
+    # responses
 
     def on_welcome(self, source: NodeId, sender: Endpoint, welcome: Welcome) -> None:
-        """A pool takes this node in, if the node has asked. `sender` is the other end of the connection.
+        """Merge a `Welcome`, and enter its pool if this node requested that. `sender` is the connection's other end.
 
-        Raises `FrameError` if the sender says that it is of another tier than its certificate.
+        Raises `FrameError` if the sender claims another tier than its certificate has.
         """
         state, tier = self._state, self._state.upper
         if state.phase == "stopped":
@@ -289,15 +293,15 @@ class Joiner:
         for member in welcome.members:
             if member.id == source:
                 state.check_owner(source, member)
-        self._hear(welcome)
+        self._learn_hubs(welcome)
         if welcome.token == self._token:
             if not self._welcomed_by:  # a move to another hub must not hide the keys of programs that run
                 state.inherit_scope(welcome.default_scope)
             self._welcomed_by = source
         stack = state.stacks.get(welcome.pool)
         if stack is None:
-            is_answer = welcome.joins and welcome.token == self._token
-            if not is_answer or not is_pool_id(welcome.pool, tier):
+            is_response = welcome.joins and welcome.token == self._token
+            if not is_response or not is_pool_id(welcome.pool, tier):
                 return
             if self._uplink.attached() and (self._uplink.at_home() or not self._leads_home(welcome)):
                 self._decline(sender, welcome.pool)
@@ -317,20 +321,20 @@ class Joiner:
                 self._pools.leave(stack, "no hub leads it")
 
     def _leads_home(self, welcome: Welcome) -> bool:
-        """True if the configured hub leads the pool that takes this node in, and does not drain."""
+        """True if the home hub is alive in the welcoming pool, and does not drain."""
         home = self._state.home_hub
         return any(each.id == home and each.status == "alive" and not each.draining for each in welcome.members)
 
     def _decline(self, sender: Endpoint, pool: PoolId) -> None:
-        """Another hub has taken this node in meanwhile: the pool must not count on it.
+        """Leave a pool that admitted this node after another one did.
 
-        The answer takes the connection of the welcome, because the addresses in a welcome may be false.
+        The `Goodbye` uses the connection of the `Welcome`, because the addresses in that may be forged.
         """
         gone = structs.replace(self._state.own_record(self._state.upper), status="left")
         self._state.tell((sender,), Goodbye(pool, gone))
 
     def attach(self, stack: PoolStack, to: NodeId) -> None:
-        """Be served by a hub, or by the hub that leads its pool. Leave other pools of this tier."""
+        """Attach to a hub, or to the leader of its pool. Leave other pools of this tier."""
         state, uplink = self._state, self._uplink
         hub = stack.table.member(to)
         if hub is None or not hub.leads(stack.tier):
@@ -348,43 +352,43 @@ class Joiner:
         self._settle()
 
     def _settle(self, reason: str = "") -> None:
-        """This node has found its place."""
+        """Go from the phase `joining` to `ready`."""
         if self._state.phase == "joining":
             self._state.set_phase("ready", reason)
 
     def on_refused(self, by: str, refused: Refused) -> None:
-        """A hub said no: keep its hint for people, and ask those that it names next."""
-        is_news = self._hear(refused)
-        if by not in self._guides or refused.code != "tier":  # a guide is asked for the way only
-            self._say(by, f"{refused.code}: {refused.reason}", refused.hint)
+        """Report a refusal, and try the hubs that it names next."""
+        is_news = self._learn_hubs(refused)
+        if by not in self._guides or refused.code != "tier":  # a guide always refuses
+            self._report(by, f"{refused.code}: {refused.reason}", refused.hint)
         if is_news and self.due_ns < NEVER_NS:
             self._turn = 0
-            self.due_ns = min(self.due_ns, max(self._state.now_ns, self._asked_ns + FIRST_WAIT_NS))
+            self.due_ns = min(self.due_ns, max(self._state.now_ns, self._attempt_ns + FIRST_WAIT_NS))
 
-    def on_here(self, answer: NodeHere) -> None:
-        """A node answers on the connection that asked. If no answer comes to this node's own address, say so."""
-        state, hub = self._state, answer.member.id
-        if answer.token != self._token or hub == state.id or self._attempts <= HOME_TRIES:
+    def on_here(self, response: NodeHere) -> None:
+        """Report that a hub responds on this node's connection, but cannot reach its advertised address."""
+        state, hub = self._state, response.member.id
+        if response.token != self._token or hub == state.id or self._attempts <= HOME_TRIES:
             return
         if self._here_ns is None:
             self._here_ns = state.now_ns
-        is_loopback_only = is_loopback(state.settings.address.host) and not is_loopback(answer.member.address.host)
+        is_loopback_only = is_loopback(state.settings.address.host) and not is_loopback(response.member.address.host)
         if state.now_ns - self._here_ns < UNREACHED_NS and not is_loopback_only:
             self.due_ns = min(self.due_ns, self._here_ns + UNREACHED_NS)
         else:
             reason = f"unreachable: {hub} answers, but does not reach this node at {listens_at(state.settings.address)}"
-            self._say(hub, reason, "set network.advertise_host to an address that it can use, or open the port")
+            self._report(hub, reason, "set network.advertise_host to an address that it can use, or open the port")
 
-    def _hear(self, answer: Welcome | Refused) -> bool:
-        """Write the hubs that an answer names into the book, if this node has asked. True if one of them is news."""
-        if answer.token == self._token:
+    def _learn_hubs(self, response: Welcome | Refused) -> bool:
+        """Store the hubs that a response to this node's `Hello` names. Return True if one of them is new."""
+        if response.token == self._token:
             self._here_ns = None
-        return answer.token == self._token and self.book.hear(answer.hubs)
+        return response.token == self._token and self.book.learn(response.hubs)
 
-    # for people
+    # diagnostics
 
     def trouble(self) -> list[str]:
-        """Why this node has no hub, and what it tries next. Empty if it has one, or needs none."""
+        """Return why this node has no hub, and what it tries next. Empty if it has one, or needs none."""
         uplink = self._uplink
         if uplink.attached() and self._state.phase != "joining":
             return []
@@ -392,7 +396,7 @@ class Joiner:
         return [each for each in (lost, self.refusal, self._plan()) if each]
 
     def alone(self) -> str:
-        """For a global hub with seeds: that it has met none of them, and no other global hub. Else empty."""
+        """Return a warning for a global hub that has seeds, but has met no seed and no other global hub. Else empty."""
         state, upper = self._state, self._state.upper_stack()
         seeds = state.settings.seeds
         if upper is None or not seeds or state.parent_tier is not None or state.settings.bootstrap_expect == 1:
@@ -407,40 +411,42 @@ class Joiner:
             is_seed = member.id == self._welcomed_by or (member.address.host, member.address.membership) in wanted
             if member.id != state.id and (is_seed or member.tier == "global"):
                 return ""
-        why = self.refusal or f"no other hub answers at {', '.join(map(self._place, seeds))}"
+        why = self.refusal or f"no other hub answers at {', '.join(map(self._describe, seeds))}"
         return f"this hub has seeds, and leads the global pool alone: {why}"
 
-    def _say(self, by: str, reason: str, hint: str) -> None:
-        """Tell why this node has no hub. Repeat the same reason only now and then."""
+    def _report(self, by: str, reason: str, hint: str) -> None:
+        """Report why this node has no hub. The same reason is repeated once in `REFUSED_LOG_NS`."""
         self.refusal = f"{reason} ({hint})" if hint else reason
-        last, said_ns = self._said
-        if last != reason or self._state.now_ns - said_ns >= REFUSED_LOG_NS:
-            self._said = (reason, self._state.now_ns)
+        last, reported_ns = self._reported
+        if last != reason or self._state.now_ns - reported_ns >= REFUSED_LOG_NS:
+            self._reported = (reason, self._state.now_ns)
             next_step = "" if self._uplink.attached() else self._plan()
             self._state.emit(None, JoinRefused(by, reason, "; ".join(filter(None, (hint, next_step)))))
 
-    def _say_alone(self) -> None:
-        """Say that nobody answers, unless somebody has just refused."""
-        last, said_ns = self._said
-        if last and self._state.now_ns - said_ns < REFUSED_LOG_NS:
+    def _report_silence(self) -> None:
+        """Report that no hub responds, unless one has just refused."""
+        last, reported_ns = self._reported
+        if last and self._state.now_ns - reported_ns < REFUSED_LOG_NS:
             return
-        places = ", ".join(map(self._place, self._first()))
+        places = ", ".join(map(self._describe, self._first()))
         if places:
             hint = "start it, compare the keys, or correct node.parent_hub, federation.peers or federation.seeds"
-            self._say(self._state.home_hub or places, f"no_answer: no hub answers at {places}", hint)
+            self._report(self._state.home_hub or places, f"no_answer: no hub answers at {places}", hint)
         elif not len(self.book):
             reason = f"no_hub: this node of tier {self._state.settings.tier} knows no hub to join"
-            self._say("nobody", reason, "set node.parent_hub or federation.seeds")
+            self._report("nobody", reason, "set node.parent_hub or federation.seeds")
         else:
-            self._say("nobody", "no_answer: none of the hubs that this node has heard of answers", "start one of them")
+            self._report(
+                "nobody", "no_answer: none of the hubs that this node has heard of answers", "start one of them"
+            )
 
-    def _place(self, address: Address) -> str:
-        """An address, and why the transport does not reach it."""
+    def _describe(self, address: Address) -> str:
+        """Format an address with the error of the transport, if there is one."""
         trouble = self._names.trouble(address)
         return f"{listens_at(address)} ({trouble})" if trouble else listens_at(address)
 
     def _plan(self) -> str:
-        """Whom this node asks next."""
+        """Describe the next attempt."""
         asked = [f"{hub.hub} at {listens_at(hub.address)}" for hub in self._others()]
         asked += [f"{self._state.home_hub} at {listens_at(address)}" for address in self._home()]
         asked += map(listens_at, self._state.settings.seeds)

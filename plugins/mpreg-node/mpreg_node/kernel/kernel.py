@@ -1,9 +1,9 @@
-"""The kernel of a node as one pure machine: its pools, its place in the tree, and the strategies that run in them.
+"""The kernel of a node as one pure state machine: its pools, its position in the tree, and their strategies.
 
-A driver (the anyio runtime or the simulator) tells it what happened and when, and carries out the actions it returns.
-`next_deadline` says when it wants to be called at the latest. Nothing here knows a clock, a socket or a disk.
+A driver (the anyio runtime or the simulator) passes in each input with the time, and executes the returned actions.
+`next_deadline` is the latest time for the next call. Nothing here uses a clock, a socket or a disk.
 
-The kernel knows no feature by name. `features/core.py` adds them.
+The kernel knows no feature by name. `features/node_core.py` adds them.
 """
 
 from collections import defaultdict
@@ -48,7 +48,7 @@ from mpreg_node.kernel.uplink import Uplink
 STILL_NS = 3 * NS_PER_S // 2  # a node that runs has a step each second
 REMEMBER_NS = 10 * NS_PER_S
 FAILED_NS = NS_PER_S
-"""If a member fails, this is written down so soon. Many may fail together."""
+"""Delay before a member's failure is persisted. Many members may fail together."""
 
 
 class Kernel:
@@ -65,37 +65,37 @@ class Kernel:
         self.joining = Joiner(state, self.pools, self.uplink, self._attached)
         self.admission = Admission(state, self.uplink, self.joining.book)
         self.sealing = DatagramVerifier(state)
-        self._remembering = Round(state, lambda: REMEMBER_NS, self._remember)
-        self._voting = Round(state, lambda: NEVER_NS, self._set_voters)
+        self._persist_round = Round(state, lambda: REMEMBER_NS, self._persist)
+        self._voter_round = Round(state, lambda: NEVER_NS, self._set_voters)
         self._timers = Scheduler(state)
-        self._timers.add((self.joining, self._remembering, self._voting))
+        self._timers.add((self.joining, self._persist_round, self._voter_round))
         self._timers.add((Round(state, lambda: state.settings.cleanup_ns, self._clean),))
         self._features: list[Feature] = []
         self._at_end: list[Callable[[], object]] = []
         self._events: defaultdict[type[Event], list[OnEvent]] = defaultdict(list)
-        self._intake = Ingress(state, self.pools, self.sealing)
+        self._ingress = Ingress(state, self.pools, self.sealing)
         self._remembered = state.remembered
         self.was_refused = False
         self._wire(self._own_events().items())
-        self._intake.add({CONTROL: self._own_frames()})
+        self._ingress.add({CONTROL: self._own_frames()})
         self.topics.add({MEMBER: Topic(PoolStack.take_item, PoolStack.would_take)})
 
     def add(self, feature: Feature) -> None:
-        """Have a feature take part. Features hear of an event in the order in which they were added."""
+        """Register a feature. Features receive an event in the order in which they were added."""
         self._features.append(feature)
         self._wire(feature.events.items())
-        self._intake.add(feature.frames, feature.datagrams)
+        self._ingress.add(feature.frames, feature.datagrams)
         self.topics.add(feature.items)
         self._timers.add(feature.timed)
         if feature.at_end is not None:
             self._at_end.append(feature.at_end)
 
     def _wire(self, events: Iterable[tuple[type[Event], OnEvent]]) -> None:
-        for kind, hears in events:
-            self._events[kind].append(hears)
+        for kind, handler in events:
+            self._events[kind].append(handler)
 
     def _own_events(self) -> Mapping[type[Event], OnEvent]:
-        """Which part hears which event. Features have such tables, too."""
+        """Return the kernel's event handlers."""
         return {
             Verdict: PoolStack.on_verdict,
             RoundTrip: PoolStack.on_round_trip,
@@ -103,19 +103,19 @@ class Kernel:
             MemberChanged: self._on_member,
             PoolJoined: lambda stack, _: self.pools.recall(stack),
             LeaderChanged: PoolStack.on_leader,
-            NodeStateChanged: lambda _, event: self._remembering.hurry(),
-            VotersDue: lambda _, event: self._voting.hurry(event.due_ns),
+            NodeStateChanged: lambda _, event: self._persist_round.hurry(),
+            VotersDue: lambda _, event: self._voter_round.hurry(event.due_ns),
         }
 
     def _on_member(self, stack: PoolStack, event: MemberChanged) -> None:
         self.joining.on_member(stack, event)
         if not self._remembered.has_peers:
-            self._remembering.hurry()
+            self._persist_round.hurry()
         if event.change == "failed":
-            self._remembering.hurry(self.state.now_ns + FAILED_NS)
+            self._persist_round.hurry(self.state.now_ns + FAILED_NS)
 
     def _own_frames(self) -> Mapping[type[Struct], OnFrame]:
-        """Who takes which of core's own messages."""
+        """Return the kernel's handlers of control messages."""
         return {
             Hello: lambda source, endpoint, hello: self.admission.on_hello(hello),
             Welcome: lambda source, endpoint, welcome: self.joining.on_welcome(source, endpoint, welcome),
@@ -124,10 +124,10 @@ class Kernel:
             PoolKeys: lambda source, endpoint, told: self.sealing.on_keys(source, endpoint, told),
         }
 
-    # life
+    # lifecycle
 
     def start(self, now_ns: int, wall_offset_ns: int) -> list[Action]:
-        """Begin: lead the pool below, join the one above. `wall_offset_ns` added to `now_ns` is the wall clock."""
+        """Lead the pool below, and join the one above. `wall_offset_ns` added to `now_ns` is the wall clock."""
         state = self.step(now_ns)
         state.wall_offset_ns = state.system_offset_ns = wall_offset_ns
         self._start_features()
@@ -139,7 +139,7 @@ class Kernel:
         if settings.tier == "global" and not state.stands_by:
             self.pools.enter("global", "global")
         self.joining.start()
-        self._remember()
+        self._persist()
         return self.finish()
 
     def _start_features(self) -> None:
@@ -147,7 +147,7 @@ class Kernel:
             feature.start()
 
     def drain(self, now_ns: int) -> list[Action]:
-        """Take no new requests, and tell the pools so that others send none."""
+        """Refuse new requests, and announce that so that others send none."""
         state = self.step(now_ns)
         if not state.draining:
             state.set_phase("draining")
@@ -176,7 +176,7 @@ class Kernel:
         """After `leave`: false while the other voters of an engine still need this node's vote."""
         return all(stack.may_leave() for stack in self.state.lowest_first())
 
-    # what happens
+    # inputs
 
     def on_frames(
         self,
@@ -191,7 +191,7 @@ class Kernel:
         state = self.step(now_ns)
         state.shown, state.sender, state.sender_plane = identity, source, plane if lane == "stream" else None
         refused: dict[tuple[str, str], int] = {}  # why -> how many
-        take = self._intake.datagram if lane == "datagram" else self._intake.streamed
+        take = self._ingress.datagram if lane == "datagram" else self._ingress.streamed
         for frame in frames:
             try:
                 take(plane, source, frame)
@@ -212,7 +212,7 @@ class Kernel:
         """A connection to a plane is gone. Only those of the routing plane have clients."""
         self.step(now_ns)
         if plane == "routing":
-            self._tell("the end of a connection", lambda feature: feature.on_closed(source))
+            self._notify_features("the end of a connection", lambda feature: feature.on_closed(source))
         return self.finish()
 
     def on_dropped(
@@ -224,28 +224,28 @@ class Kernel:
         return self.finish()
 
     def on_evidence(self, now_ns: int, endpoint: Endpoint, evidence: Trouble) -> list[Action]:
-        """The network said something of an endpoint: tell the detectors of the pools its node is in."""
+        """Pass a transport error to the detectors of the pools with a member at the endpoint, and to the features."""
         state = self.step(now_ns)
         for stack, member in state.members_at(endpoint):
             stack.detector.call("on_evidence", member.id, evidence)
-        self._tell("a peer that cannot be reached", lambda feature: feature.on_unreachable(endpoint))
+        self._notify_features("a peer that cannot be reached", lambda feature: feature.on_unreachable(endpoint))
         return self.finish()
 
     def on_unsent(self, now_ns: int, to: Endpoint, frame: bytes, why: str = "") -> list[Action]:
-        """A frame of this node was dropped: its endpoint cannot be reached, as `why` says, or too much waits for it."""
+        """A frame of this node was dropped: its endpoint is unreachable, as `why` says, or its outbox is full."""
         self.step(now_ns)
         envelope = decode_frame(frame)  # this node made it
-        self._tell("a frame without room", lambda feature: feature.on_unsent(to, envelope, why))
+        self._notify_features("a frame without room", lambda feature: feature.on_unsent(to, envelope, why))
         return self.finish()
 
     def on_deadline(self, now_ns: int) -> list[Action]:
-        """Time passed."""
+        """Run the timers that are due."""
         self.step(now_ns)
         self._timers.on_deadline()
         return self.finish()
 
     def next_deadline(self) -> int:
-        """When to call `on_deadline` at the latest."""
+        """Return the latest time for the next call of `on_deadline`."""
         return self._timers.next_deadline()
 
     def on_persisted(self, now_ns: int, journal: str, token: int) -> list[Action]:
@@ -261,7 +261,7 @@ class Kernel:
         return self.finish()
 
     def on_answer(self, now_ns: int, pool: PoolId, answer: Struct) -> list[Action]:
-        """The companion of a pool's engine answers."""
+        """Pass a response of its companion to a pool's consensus engine."""
         stack = self.step(now_ns).stacks.get(pool)
         if stack is not None and stack.consensus.part.companion is not None:
             stack.consensus.call("on_answer", answer)
@@ -296,7 +296,7 @@ class Kernel:
         return state
 
     def finish(self) -> list[Action]:
-        """The actions of the step, in order."""
+        """End a step: dispatch its events, run the callbacks of durable records, and return its actions in order."""
         state = self.state
         if state.events:
             self._drain_events()
@@ -314,11 +314,11 @@ class Kernel:
         return actions
 
     def _drain_events(self) -> None:
-        """Tell the events of this step, round by round. Machines that answer each other for ever are cut off."""
+        """Dispatch the queued events in rounds. A bound cuts off handlers that trigger each other for ever."""
         events, handled = self.state.events, 0
         for _ in range(WIRING_ROUNDS_MAX):
             for _ in range(min(len(events), EVENTS_PER_STEP_MAX - handled)):
-                if not events:  # whoever heard the last one has left a pool, which tells all others first
+                if not events:  # a handler left a pool, which drained the queue
                     break
                 self._on_event(*events.popleft())
                 handled += 1
@@ -333,22 +333,22 @@ class Kernel:
     def _on_event(self, stack: PoolStack | None, event: Event) -> None:
         if not isinstance(event, KernelEvent):
             self.state.notify(stack.pool if stack is not None else "", event)
-        for hears in self._events.get(type(event), ()):
+        for handler in self._events.get(type(event), ()):
             try:
-                hears(stack, event)
-            except Exception as error:  # the others must hear of it all the same
+                handler(stack, event)
+            except Exception as error:  # the other handlers must still run
                 self.state.core_errors.add(f"the event {type(event).__name__}", error)
 
-    def _tell(self, work: str, tell: Callable[[Feature], None]) -> None:
-        """Tell each feature, also if another one raises."""
+    def _notify_features(self, work: str, callback: Callable[[Feature], None]) -> None:
+        """Call each feature, also if another one raises."""
         for feature in self._features:
-            self.state.core_errors.attempt(work, tell, feature)
+            self.state.core_errors.attempt(work, callback, feature)
 
     def _entered(self, stack: PoolStack) -> None:
-        self._tell("a new pool", lambda feature: feature.on_pool(stack))
+        self._notify_features("a new pool", lambda feature: feature.on_pool(stack))
 
     def _attached(self, stack: PoolStack) -> None:
-        self._tell("a new hub", lambda feature: feature.on_hub(stack))
+        self._notify_features("a new hub", lambda feature: feature.on_hub(stack))
 
     def _set_voters(self) -> None:
         for stack in self.state.lowest_first():
@@ -357,12 +357,12 @@ class Kernel:
     # bounds
 
     def _clean(self) -> None:
-        """Forget what is long gone."""
+        """Reap old members, and let the features collect garbage."""
         self.pools.reap()
-        self._tell("cleaning up", lambda feature: feature.clean())
+        self._notify_features("cleaning up", lambda feature: feature.clean())
 
-    def _remember(self) -> None:
-        """Write down what a restart needs, if that has changed."""
+    def _persist(self) -> None:
+        """Write the `PersistentState`, if it has changed."""
         keys = {stack.pool: stack.keys for stack in self.state.lowest_first()}
         hubs, failed = self.joining.book.remember(), self.pools.failed()
         scopes = self.state.remembered.data_scope, self.state.hub_scope

@@ -1,7 +1,7 @@
-"""The hubs that a node has heard of: whom to ask for a place in the federation, also after a restart.
+"""The hubs that a node knows: its candidates for joining, also after a restart.
 
-A node hears of hubs as members of its pools, by their summaries there, and from hubs that welcome or refuse it. Its
-pools say what is true now. The rest is in a bounded book, for the day on which the node's own hub is gone.
+A node learns of hubs from the members and summaries of its pools, and from `Welcome` and `Refused`. The pools have the
+current state. The rest is in a bounded cache, the book, for the case that the node's own hub is gone.
 """
 
 from collections.abc import Iterable, Sequence
@@ -18,11 +18,11 @@ from mpreg_node.kernel.state import NodeState
 from mpreg_node.wire.hub_summary import HubSummary, bare_member
 
 NAMED_NS = NS_PER_S
-"""For so long, a hub names the same hubs to all who ask."""
+"""Time for which a hub caches the list of hubs that it names to joiners."""
 
 
 class KnownHubs:
-    """What the book and the pools of a node say of hubs."""
+    """Merged view of the hubs in the book and in the node's pools."""
 
     def __init__(self, state: NodeState) -> None:
         self._state = state
@@ -35,11 +35,11 @@ class KnownHubs:
 
     @property
     def _wanted(self) -> Tier:
-        """The tier of the hubs that could take this node in."""
+        """The tier of the hubs that could admit this node."""
         return self._state.parent_tier or "global"
 
-    def hear(self, hubs: Iterable[HubSummary]) -> bool:
-        """Another hub named these. True if that is news: a hub, or its address, that was not in the book."""
+    def learn(self, hubs: Iterable[HubSummary]) -> bool:
+        """Store hubs that another hub named. Return True if one is new, has a new address, or is present again."""
         is_news = False
         for hub in tuple(hubs)[:SIBLING_HUBS_MAX]:
             if hub.hub == self._state.id or not hub.is_credible(self._state.wall_ms):
@@ -51,7 +51,7 @@ class KnownHubs:
         return is_news
 
     def remember(self) -> tuple[HubSummary, ...]:
-        """Write what the pools say into the book. Gives what a restart needs of it, which changes rarely."""
+        """Copy the pools' hubs into the book, and return it for the journal, without the fields that change often."""
         self._book = {name: hub.bare() for name, hub in self._known().items()}
         self._bound()
         return tuple(
@@ -69,7 +69,7 @@ class KnownHubs:
         return known
 
     def named_to(self, member: Member) -> tuple[HubSummary, ...]:
-        """The hubs that a member is told of: its home hub, hubs that could take it in, and hubs that know more."""
+        """Return the hubs to name to a joiner: its home hub, hubs that could admit it, and guides."""
         wanted = member.tier if member.stands_by_for is not None else PARENT_TIER[member.tier] or "global"
 
         def order(hub: HubSummary) -> tuple[bool, int, bool]:
@@ -80,21 +80,21 @@ class KnownHubs:
         return tuple(nsmallest(SIBLING_HUBS_MAX, fitting, key=order))
 
     def _usable(self) -> Sequence[HubSummary]:
-        """The hubs of the pools that run, best first. The answer holds for a while, for many nodes may ask at once."""
+        """Return the usable hubs of the pools, best first. The list is cached, because many nodes may join at once."""
         if self._usable_until_ns <= self._state.now_ns:
             usable = [hub.bare() for hub in self.in_pools().values() if hub.is_usable]
             self._usable_until_ns, self._named = self._state.now_ns + NAMED_NS, self._best_first(usable)
         return self._named
 
     def addresses_of(self, hub: NodeId | None, configured: Address | None) -> tuple[Address, ...]:
-        """Where a configured hub may be. If it runs on another machine now, the pools or the book may know."""
+        """Return the addresses of a configured hub. If it has moved, the pools or the book may have the new one."""
         if hub is None or configured is None:
             return ()
         found = [configured, *(known[hub].address for known in (self.in_pools(), self._book) if hub in known)]
         return tuple({(each.host, each.membership): each for each in reversed(found)}.values())[::-1]
 
     def to_join(self) -> list[HubSummary]:
-        """The hubs that could take this node in, best first; at the end those that are not known to run."""
+        """Return the hubs that could admit this node, best first. Those not known to be usable are last."""
         state = self._state
         is_bound = state.stands_by and state.upper == "regional"
         return self._best_first(
@@ -104,9 +104,10 @@ class KnownHubs:
         )
 
     def guides(self) -> list[HubSummary]:
-        """The hubs that cannot take this node in, but may know who can, best first: a hub knows those one tier below.
+        """Return the hubs that cannot admit this node but may know one that can, best first.
 
-        Above the regional hubs there is only the global pool, and each of its members may welcome others to it.
+        A hub knows those one tier below. Above the regional hubs there is only the global pool, and each of its members
+        may admit others to it.
         """
         tiers = ("regional",) if self._wanted == "global" else TIERS[: TIERS.index(self._wanted)]
         found = self._best_first(hub for hub in self._known().values() if hub.tier in tiers)
@@ -121,7 +122,7 @@ class KnownHubs:
         return known
 
     def _best_first(self, hubs: Iterable[HubSummary]) -> list[HubSummary]:
-        """For this node: first the hubs that run, that have room, of its region, of its zone, near, idle."""
+        """Sort hubs by these keys in order: usable, not full, same region, same zone, distance, load."""
         settings = self._state.settings
         zone, here = settings.tags.get(ZONE, ""), settings.coordinates
 
@@ -133,7 +134,7 @@ class KnownHubs:
         return sorted(hubs, key=order)
 
     def _bound(self) -> None:
-        """Keep the home hub, and of the rest as many that could take this node in as of those that know more."""
+        """Trim the book. Keep the home hub, and equal numbers of candidates and guides."""
         if len(self._book) <= HUBS_REMEMBERED_MAX:
             return
         ordered = sorted(self._best_first(self._book.values()), key=lambda hub: hub.hub != self._state.home_hub)
@@ -144,7 +145,7 @@ class KnownHubs:
 
 
 def hubs_in(stack: PoolStack) -> dict[NodeId, HubSummary]:
-    """The hubs that a pool knows: by summary, or by name and place as its members. Some publish no summary there."""
+    """Return the hubs that a pool knows, from summaries or member records. Some publish no summary there."""
     others = (entry.member for entry in stack.table if entry.member.id not in stack.summaries)
     places = {each.id: bare_member(each) for each in others if each.tier != "cluster" and not each.stands_by_for}
     return places | stack.summaries

@@ -1,7 +1,7 @@
-"""The members of a pool as this node knows them, and which of two records of a member wins.
+"""A pool's membership list, and the rule that merges member records (SWIM, section 4.2).
 
-The table merges records and verdicts by incarnation and gravity, refutes false records of this node itself, and says
-what has changed. It does not decide when to probe, or whom to tell.
+The higher incarnation wins, and then the graver status. The table refutes false records of this node itself, and
+returns each change. It does not decide when to probe or gossip.
 """
 
 from collections import Counter
@@ -31,11 +31,11 @@ from mpreg_core.names import Endpoint, is_id
 from mpreg_node.kernel.record_trust import PROOF_BYTES, ProofVerifier, as_believed
 
 LATE_MAX = 64
-"""How many of the latest members are looked at to make room for a node that says hello."""
+"""Newest members examined for eviction when a full table gets a `Hello`."""
 
 
 def version(member: Member) -> tuple[int, int]:
-    """The order of a member's records: incarnation, then gravity."""
+    """Return the sort key of a member's records: incarnation, then status precedence."""
     return member.incarnation, GRAVITY[member.status]
 
 
@@ -45,7 +45,7 @@ def supersedes(new: Member, held: Member | None) -> bool:
 
 
 def listens_at(address: Address) -> str:
-    """As people write it: the host, and the port of the membership plane."""
+    """Format an address as the host and the port of the membership plane."""
     return str(Endpoint(address.host, address.membership))
 
 
@@ -78,9 +78,9 @@ def _shared(value: ValueT) -> ValueT:
 
 
 def compact(member: Member) -> Member:
-    """The same record, made of values that other records have, too: most members of a pool differ in little.
+    """Return an equal record whose values are shared with other records.
 
-    It saves a third of the memory, for each node of the process.
+    Most members of a pool differ in little. This saves a third of the memory, for each node of the process.
     """
     return structs.replace(
         member,
@@ -97,9 +97,15 @@ def compact(member: Member) -> Member:
 
 
 class MemberEntry(Struct, gc=False):
-    """A member with what this node keeps beside the record: last change and last frame (monotonic ns), the last two
-    round trips, and what proves that the member leaves. `teller` is the connection that told of a member, until the
-    member itself sends something. `former_ms` is `started_ms` of the member's previous process, if one was seen."""
+    """A member's record, and this node's local state about the member. Times are monotonic ns.
+
+    - `since_ns`: when its status last changed.
+    - `lock`: verifies its proofs that it drains or leaves.
+    - `rtt_ns`, `rtt_before_ns`: the last two measured round trips.
+    - `heard_ns`: when its last frame came. Negative if none has.
+    - `reporter`: the connection that gossiped the record. None once the member itself has sent a frame.
+    - `former_ms`: `started_ms` of its previous process run, if one was seen.
+    """
 
     member: Member
     since_ns: int
@@ -107,17 +113,20 @@ class MemberEntry(Struct, gc=False):
     rtt_ns: int | None = None
     rtt_before_ns: int | None = None
     heard_ns: int = -(1 << 62)
-    teller: Endpoint | None = None
+    reporter: Endpoint | None = None
     former_ms: int | None = None
 
 
 class MergeResult(Struct, frozen=True):
-    """What a merge did.
+    """The result of a merge, which the caller acts on.
 
-    `refute` asks the node to raise its incarnation above the given one. `twin` is a record that gives this node's id to
-    an older process at another address: the node is to ask there, and to refute the record if it is false. `moved` is a
-    record that gives a member that is here another place: the node is to ask the member. `forgotten` made room for the
-    new member.
+    - `change`: the member's record changed.
+    - `conflict`: two live processes have one id.
+    - `refute`: raise this node's incarnation above this one.
+    - `twin`: a record gives this node's id to an older process at another address. Query that address, and refute the
+      record if it is false.
+    - `forgotten`: the member that was evicted for the new one.
+    - `moved`: a record moves a present member. Query the member.
     """
 
     change: MemberChanged | None = None
@@ -135,13 +144,13 @@ _GONE: frozenset[Status] = frozenset(("failed", "left"))
 class MemberTable:
     """The members of a pool, this node included.
 
-    If the table is full, the member that is gone for longest makes room for one that is not. If all are there, a node
-    that says hello takes the place of a late one of which this node has only heard. One connection may tell of
-    `limits.MEMBERS_TOLD_MAX` members that this node never heard itself. So one that lies fills no pool.
+    If the table is full, a present member evicts the one that is gone for longest. If none is gone, a node that sends
+    `Hello` evicts a recent member that never sent this node a frame. One connection may report at most
+    `limits.MEMBERS_TOLD_MAX` such members, so a lying peer cannot fill the pool.
 
-    `understands` says whether this node speaks a protocol of a member in each family.
-    `rejected` counts records that were not credible, over the bound, or ahead of the wall clock, which `wall_ms` gives.
-    `forgets` is true once `reap` has removed a member. Until then, old records count: a new node must know all voters.
+    - `understands`: returns whether this node shares a protocol with a member in each family.
+    - `rejected`: counts records that were invalid, over the bound, or ahead of the wall clock `wall_ms`.
+    - `forgets`: true once `reap` has removed a member. Until then old records count: a new node must know all voters.
     """
 
     def __init__(self, me: NodeId, wall_ms: Callable[[], int] = lambda: 0) -> None:
@@ -149,9 +158,9 @@ class MemberTable:
         self._wall_ms = wall_ms
         self.understands: Callable[[Member], bool] = lambda member: False
         self._entries: dict[NodeId, MemberEntry] = {}
-        self.get = self._entries.get  # it is asked for each frame
+        self.get = self._entries.get  # called for each frame
         self._gone: dict[NodeId, None] = {}  # failed or left, the oldest first
-        self._told: dict[Endpoint, dict[NodeId, None]] = {}  # teller -> members, the oldest first
+        self._reported: dict[Endpoint, dict[NodeId, None]] = {}  # reporter -> members, the oldest first
         self.rejected = 0
         self.forgets = False
 
@@ -170,47 +179,47 @@ class MemberTable:
         return sorted((e.member for e in self if e.member.status not in _GONE), key=lambda member: member.id)
 
     def has_restarted(self, node: NodeId, started_ms: int) -> bool:
-        """True if another process has replaced this one of a member. Start times do not tell: clocks may go back."""
+        """True if a later run has replaced this run of a member. Start times are no order: clocks may go back."""
         entry = self._entries.get(node)
         if entry is None or entry.member.started_ms == started_ms:
             return False
         return node == self._me or entry.former_ms == started_ms
 
     def gone_ns(self, now_ns: int, node: NodeId) -> int:
-        """How long ago a member failed or left. It is 0 for the others."""
+        """Return how long ago a member failed or left, or 0 if it is present."""
         return max(0, now_ns - self._entries[node].since_ns) if node in self._gone else 0
 
     def counts(self) -> Counter[Status]:
-        """How many members have each status."""
+        """Count the members by status."""
         return Counter(entry.member.status for entry in self)
 
     def set_own(self, now_ns: int, me: Member) -> None:
-        """This node's own record, as it publishes it."""
+        """Store this node's own record."""
         held = self._entries.get(me.id)
         since_ns = held.since_ns if held and held.member.status == me.status else now_ns
         self._entries[me.id] = MemberEntry(me, since_ns, ProofVerifier(now_ns, me.proof))
 
-    def hear(self, now_ns: int, entry: MemberEntry) -> None:
-        """A member sent something."""
+    def mark_heard(self, now_ns: int, entry: MemberEntry) -> None:
+        """Note a frame from a member, which verifies that it exists."""
         entry.heard_ns = now_ns
-        self._forget_teller(entry)
+        self._forget_reporter(entry)
 
-    def is_news(self, now_ns: int, member: Member, teller: Endpoint | None = None) -> bool:
-        """True if merging the record would change anything or call for an answer."""
+    def is_news(self, now_ns: int, member: Member, reporter: Endpoint | None = None) -> bool:
+        """True if merging the record would change the table or require a reaction."""
         if not self._is_possible(member.incarnation):
             return False
         entry = self._entries.get(member.id)
         if entry is None:
-            return not self._has_told_enough(teller)
+            return not self._is_over_quota(reporter)
         if member.id == self._me:
             return version(member) >= version(entry.member) and member != entry.member
         believed = self._believed(now_ns, entry, member)
         return believed is None or supersedes(believed, entry.member)
 
     def merge(
-        self, now_ns: int, member: Member, cause: str, *, is_proven: bool = False, teller: Endpoint | None = None
+        self, now_ns: int, member: Member, cause: str, *, is_proven: bool = False, reporter: Endpoint | None = None
     ) -> MergeResult:
-        """Take over a record from the network if it wins. `is_proven`: the member was asked."""
+        """Merge a record from the network. `is_proven`: a query of the member has confirmed it."""
         held = self.member(member.id)
         if not is_credible(member) or not self._is_possible(member.incarnation):
             self.rejected += 1
@@ -220,9 +229,9 @@ class MemberTable:
         if not supersedes(member, held):
             return UNCHANGED
         forgotten = None
-        told = self._told_by(teller)
-        if held is None and (len(self._entries) >= MEMBERS_PER_POOL_MAX or len(told) >= MEMBERS_TOLD_MAX):
-            forgotten = self._least_useful(cause, teller) if member.status not in _GONE else None
+        reported = self._reported_by(reporter)
+        if held is None and (len(self._entries) >= MEMBERS_PER_POOL_MAX or len(reported) >= MEMBERS_TOLD_MAX):
+            forgotten = self._least_useful(cause, reporter) if member.status not in _GONE else None
             if forgotten is None:
                 self.rejected += 1
                 return UNCHANGED
@@ -236,31 +245,31 @@ class MemberTable:
                 return UNCHANGED
             member = believed
         change = self._put(now_ns, held, member, cause)
-        if held is None and teller is not None:
-            self._entries[member.id].teller = teller
-            self._told.setdefault(teller, {})[member.id] = None
+        if held is None and reporter is not None:
+            self._entries[member.id].reporter = reporter
+            self._reported.setdefault(reporter, {})[member.id] = None
         return MergeResult(change=change, conflict=conflict, forgotten=forgotten)
 
-    def _told_by(self, teller: Endpoint | None) -> dict[NodeId, None]:
-        return self._told.get(teller, {}) if teller is not None else {}
+    def _reported_by(self, reporter: Endpoint | None) -> dict[NodeId, None]:
+        return self._reported.get(reporter, {}) if reporter is not None else {}
 
-    def _has_told_enough(self, teller: Endpoint | None) -> bool:
-        """True if none of the members of which a connection told makes room for another one."""
-        told = self._told_by(teller)
-        return len(told) >= MEMBERS_TOLD_MAX and next(iter(told)) not in self._gone
+    def _is_over_quota(self, reporter: Endpoint | None) -> bool:
+        """True if a connection has used up its quota, and its oldest member cannot be evicted."""
+        reported = self._reported_by(reporter)
+        return len(reported) >= MEMBERS_TOLD_MAX and next(iter(reported)) not in self._gone
 
-    def _forget_teller(self, entry: MemberEntry) -> None:
-        if entry.teller is not None:
-            told = self._told[entry.teller]
-            del told[entry.member.id]
-            if not told:
-                del self._told[entry.teller]
-            entry.teller = None
+    def _forget_reporter(self, entry: MemberEntry) -> None:
+        if entry.reporter is not None:
+            reported = self._reported[entry.reporter]
+            del reported[entry.member.id]
+            if not reported:
+                del self._reported[entry.reporter]
+            entry.reporter = None
 
-    def _least_useful(self, cause: str, teller: Endpoint | None) -> Member | None:
-        told = self._told_by(teller)
-        if len(told) >= MEMBERS_TOLD_MAX:
-            return None if self._has_told_enough(teller) else self.member(next(iter(told)))
+    def _least_useful(self, cause: str, reporter: Endpoint | None) -> Member | None:
+        reported = self._reported_by(reporter)
+        if len(reported) >= MEMBERS_TOLD_MAX:
+            return None if self._is_over_quota(reporter) else self.member(next(iter(reported)))
         for node in self._gone:
             return self.member(node)
         if cause == "hello":
@@ -270,15 +279,14 @@ class MemberTable:
         return None
 
     def _remove(self, node: NodeId) -> None:
-        self._forget_teller(self._entries.pop(node))
+        self._forget_reporter(self._entries.pop(node))
         self._gone.pop(node, None)
 
     def conclude(self, now_ns: int, verdict: Verdict) -> MergeResult:
-        """Take over a detector's verdict about the incarnation that the table knows.
+        """Apply a detector's verdict about the incarnation that the table has.
 
-        If the verdict is about a higher incarnation, the record of that incarnation must come first: it says what else
-        has changed. `alive` changes nothing here: only the member itself can refute an accusation.
-        `PoolStack.on_verdict` tells the member that it is accused.
+        For a higher incarnation, the record must come first: it has the other changes. `alive` changes nothing here,
+        because only the member itself can refute a suspicion. `PoolStack.on_verdict` notifies the member.
         """
         held = self.member(verdict.peer)
         if held is None or held.status == "left":
@@ -303,7 +311,7 @@ class MemberTable:
         return sorted(old)
 
     def _about_myself(self, mine: Member, member: Member) -> MergeResult:
-        """A record of this node that came from elsewhere: an accusation, an older self, or another process."""
+        """Handle a foreign record of this node: a suspicion, an earlier run, or another process with this id."""
         if mine.status == "left" or version(member) < version(mine) or member == mine:
             return UNCHANGED
         conflict = _conflict(mine, member)
@@ -312,7 +320,7 @@ class MemberTable:
         return MergeResult(refute=member.incarnation, conflict=conflict)
 
     def _believed(self, now_ns: int, entry: MemberEntry, member: Member) -> Member | None:
-        """What counts of others' record of a member. None if the member has to be asked."""
+        """Return the trusted part of a second-hand record, or None if the member must confirm it."""
         if entry.member.status in _GONE or not supersedes(member, entry.member):
             return member
         held = entry.member
@@ -356,7 +364,7 @@ def _name_of(held: Member | None, member: Member) -> MemberChange:
 
 
 def _conflict(held: Member, new: Member) -> NameConflict | None:
-    """Two live processes with one id: the one that started later steps aside (ties: the higher address)."""
+    """Detect two live processes with one id. The one that started later yields; in a tie, the higher address."""
     if held.address == new.address or held.started_ms == new.started_ms or held.status != "alive":
         return None
     if new.status != "alive":

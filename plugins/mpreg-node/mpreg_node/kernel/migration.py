@@ -1,10 +1,10 @@
-"""Two strategies of one family at work in a pool, while the pool changes from one to the other.
+"""Live migration of a pool from one strategy to another of the same family.
 
-One of them leads: its word counts. Both hear of members, items and round trips, and each takes the messages of its own
-protocol. What both gossip strategies deliver counts, because the replica knows what is news. Nobody else but the
-`muted` function hears what a detector or router says that does not lead.
+Both run side by side, and one is active (it leads). Both get members, items and round trips, and each gets the messages
+of its own protocol. The deliveries of both gossip strategies count, because the replica drops duplicates. The events of
+a detector or router in shadow go only to its `muted` function.
 
-Pools decide themselves when they change. The feature `swap` does it.
+The feature `swap` decides when a pool migrates.
 """
 
 from collections.abc import Callable, Sequence
@@ -19,13 +19,13 @@ from mpreg_node.kernel.state import NodeState
 from mpreg_node.kernel.strategy_runner import StrategyRunner
 
 READ_NS = 5 * NS_PER_S
-"""A strict read that an engine did not answer may take so long in the next one. Whoever asked may give up before."""
+"""Timeout of a linearizable read that is retried in the next engine. The caller may give up before."""
 
 BOTH_COUNT: tuple[Family, ...] = ("gossip", "consensus")
 
 
 class StrategyMigration:
-    """The node tells its pools at once which protocols it speaks, whenever that changes."""
+    """The steps of a migration. After each one, the node announces its protocols if they have changed."""
 
     def __init__(self, state: NodeState, pools: Pools) -> None:
         self._state = state
@@ -40,25 +40,25 @@ class StrategyMigration:
         leading.beside = made
         self._pools.channels[made.channel] = stack, made
         stack.host((*stack.hosted, made))
-        self._tell(stack, part.family)
+        self._announce_protocols(stack, part.family)
         made.introduce()
 
     def lead(self, stack: PoolStack, family: Family) -> None:
-        """The second strategy leads from now on, and the first one goes on beside it."""
+        """Make the second strategy the active one. The first one keeps running in shadow."""
         old = stack.leading(family)
         new = old.beside
         assert new is not None
         old.beside, new.beside = None, old
         old.muted, new.muted = new.muted, None
         stack.host([{old: new, new: old}.get(hosted, hosted) for hosted in stack.hosted])
-        self._tell(stack, family)
+        self._announce_protocols(stack, family)
 
     def succeed(
         self, stack: PoolStack, part: StrategyBinding, closed: Closed, decided: Sequence[Decided] | None
     ) -> None:
-        """Have another consensus engine lead, which begins where the last one ended. That one helps others to close.
+        """Activate a consensus engine that begins where the last one closed. The old one runs on to help others close.
 
-        What the last one has not decided or answered is asked again. Raises what the new engine raises.
+        Pending proposals and reads are retried in the new engine. Raises what the new engine raises.
         """
         old, me = stack.consensus, self._state.id
         waiting = [] if old.stopped else [view.proposal for view in old.machine.proposals() if view.status == "pending"]
@@ -71,7 +71,7 @@ class StrategyMigration:
         self._pools.channels[new.channel] = stack, new
         stack.host([*(new if hosted is old else hosted for hosted in stack.hosted), old])
         self._state.engines[stack.pool] = part, closed
-        self._tell(stack, "consensus")
+        self._announce_protocols(stack, "consensus")
         new.introduce()
         new.call("on_voters", stack.voters)
         for proposal in waiting if decided is not None else ():
@@ -93,14 +93,14 @@ class StrategyMigration:
             leading.journal.when_durable(lambda: leads.when_durable(old.journal.end))
         del self._pools.channels[old.channel]
         stack.host([hosted for hosted in stack.hosted if hosted is not old])
-        self._tell(stack, family)
+        self._announce_protocols(stack, family)
 
     def replace(self, stack: PoolStack, part: StrategyBinding) -> None:
-        """Go on with other options, or with another strategy of the same protocol."""
+        """Replace a strategy in place: with other options, or by another one of the same protocol."""
         stack.leading(part.family).change(part)
-        self._tell(stack, part.family)
+        self._announce_protocols(stack, part.family)
 
-    def _tell(self, stack: PoolStack, family: Family) -> None:
+    def _announce_protocols(self, stack: PoolStack, family: Family) -> None:
         parts = tuple(hosted.part for hosted in stack.hosted if hosted.part.family == family)
         before = self._state.own_record(stack.tier)
         self._state.swapped[stack.tier, family] = parts

@@ -66,9 +66,9 @@ class ChildLimit:
         return ""
 
     def admit(self, member: Member, children: Sequence[Member]) -> None:
-        """A node is about to join these children, or is one of them already.
+        """Note that a node joins these children, or is one of them already.
 
-        A guest that comes straight from its home hub has lost it, also if this hub has not heard of that yet.
+        A guest that comes straight from its home hub is an orphan, also if this hub does not know of the loss yet.
         """
         self._orphans.intersection_update(each.id for each in children)
         if is_guest(self._state, member) and (member.parent == member.home or self._is_orphan(member, self._hubs())):

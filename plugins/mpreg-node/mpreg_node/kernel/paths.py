@@ -1,4 +1,4 @@
-"""What a node knows of the network paths to the members of its pools. `features/probes/reachability.py` tests them."""
+"""State of the network paths to the members of a node's pools. `features/probes/reachability.py` tests them."""
 
 from typing import NamedTuple
 
@@ -15,11 +15,11 @@ class Path(NamedTuple):
 
 
 class Paths:
-    """Filled by whoever sends and receives, and emptied by the probes every few seconds.
+    """Observations of senders and receivers. The probes consume them every few seconds.
 
     - `sent`, `heard`: when the first datagram went to a member's port, and when the last one came from it.
-    - `doubted`: paths on which something failed, in order.
-    - `by_stream`: the ports with which no datagrams can be exchanged. Their datagrams go by stream.
+    - `doubted`: the paths that had a failure, in order.
+    - `by_stream`: the ports that UDP does not reach. Their datagrams fall back to TCP.
     """
 
     def __init__(self) -> None:
@@ -29,5 +29,5 @@ class Paths:
         self.by_stream: set[Endpoint] = set()
 
     def doubt(self, node: NodeId, plane: Plane, lane: Lane = "stream") -> None:
-        """Have the path to a member tested soon."""
+        """Schedule a test of the path to a member."""
         self.doubted[Path(node, plane, lane)] = None

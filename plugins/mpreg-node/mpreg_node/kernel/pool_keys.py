@@ -1,8 +1,8 @@
-"""The keys of this node's pools: which datagrams come from members, and how members with different keys agree.
+"""Datagram authentication by pool keys, and key agreement between members.
 
-The hub that begins a pool makes its key, and each `Welcome` brings it. Two keys meet if a pool was begun twice: by two
-global hubs, or by a hub that came back without its disk. So a node keeps several keys, and the highest of them seals.
-If a datagram of a member cannot be opened, the two tell each other their keys, by stream.
+The hub that creates a pool generates its key, and each `Welcome` carries it. A pool has two keys if it was created
+twice: by two global hubs, or by a hub that restarted without its disk. So a node keeps several keys, and seals with the
+highest. If a member's datagram does not verify, the two nodes exchange their keys by stream.
 """
 
 from collections.abc import Sequence
@@ -22,22 +22,22 @@ DatagramT = TypeVar("DatagramT", bound=tuple[bytes, Any])
 
 TELL_NS = NS_PER_S
 TOLD_MAX = 8
-"""How many members are told the keys in this time. Each is told once, even if many datagrams come in its name."""
+"""Members that are sent the keys in `TELL_NS`. Each gets them once, however many datagrams claim its id."""
 
 LOOK_NS = 10 * NS_PER_MS
-"""Of the datagrams with another seal, `TOLD_MAX` are looked at in this time. A member with another key sends more."""
+"""In this time, `TOLD_MAX` datagrams with an unknown seal are decoded. A member with another key sends more."""
 
 
 class DatagramVerifier:
-    """Opens datagrams. `_told_ns` is when members were told the keys, within the last `TELL_NS`."""
+    """Verifies seals, and starts key exchanges. `_sent_ns` is member -> time of an exchange in the last `TELL_NS`."""
 
     def __init__(self, state: NodeState) -> None:
         self._state = state
-        self._told_ns: dict[NodeId, int] = {}
-        self._looks = dict.fromkeys((True, False), (0, 0))  # for a crowd or not: when they were counted, and how many
+        self._sent_ns: dict[NodeId, int] = {}
+        self._looks = dict.fromkeys((True, False), (0, 0))  # in a burst or not -> window start, count
 
     def open(self, plane: Plane, frame: bytes) -> tuple[PoolStack, StrategyRunner] | None:
-        """The machine that a datagram is for, if a member of the machine's pool sealed it."""
+        """Return the pool and the runner of a datagram, or None if no member sealed it."""
         for stack in self._state.lowest_first():
             for hosted in stack.by_plane[plane]:
                 if hosted.sealer.knows(frame):
@@ -45,7 +45,7 @@ class DatagramVerifier:
         return None
 
     def screen(self, now_ns: int, plane: Plane, datagrams: Sequence[DatagramT]) -> list[DatagramT]:
-        """A crowd of datagrams, each with its sender: those that members sealed, and a few others. This is no step."""
+        """Filter a burst of (datagram, sender) pairs: keep those that verify, and a few others. This is no step."""
         sealers = [hosted.sealer for stack in self._state.lowest_first() for hosted in stack.by_plane[plane]]
         kept = []
         for each in datagrams:
@@ -59,9 +59,9 @@ class DatagramVerifier:
         return kept
 
     def is_one_of_many(self, now_ns: int, frame: bytes, *, in_crowd: bool = False) -> bool:
-        """True if a datagram that could not be opened is not worth a look, because `TOLD_MAX` had one a moment ago.
+        """True if an unverified datagram is over the rate limit, and is to be dropped undecoded.
 
-        So a flood of forged ones costs little.
+        This keeps a flood of forged datagrams cheap.
         """
         since_ns, looks = self._looks[in_crowd]
         if now_ns - since_ns >= LOOK_NS:
@@ -70,28 +70,28 @@ class DatagramVerifier:
         return looks >= TOLD_MAX and is_sealed(frame)
 
     def on_unknown(self, source: NodeId, sender: Endpoint) -> None:
-        """A datagram has another seal, or a sender that its pool lacks. A member may have another key.
+        """Handle a datagram with an unknown seal or sender. If it is from a member, send that member the keys.
 
-        If this node came a moment ago, and leads a pool or knows nobody in it, it may have forgotten the member.
+        If this node entered the pool a moment ago, and leads it or is alone in it, it may have forgotten the sender.
         """
         now_ns = self._state.now_ns
-        self._told_ns = {node: at_ns for node, at_ns in self._told_ns.items() if now_ns - at_ns < TELL_NS}
-        if source in self._told_ns or len(self._told_ns) >= TOLD_MAX:
+        self._sent_ns = {node: at_ns for node, at_ns in self._sent_ns.items() if now_ns - at_ns < TELL_NS}
+        if source in self._sent_ns or len(self._sent_ns) >= TOLD_MAX:
             return
         led = self._state.settings.tier if self._state.member(source) is None else None
         for stack in self._state.lowest_first():
             member = stack.table.member(source)
             if member is not None and member.status != "left":
-                self._told_ns[source] = now_ns
+                self._sent_ns[source] = now_ns
                 self._state.tell((member.address,), PoolKeys(stack.pool, stack.keys))
             elif now_ns < stack.entered_ns + AWAY_NS and (len(stack.table) == 1 or stack.tier == led):
-                self._told_ns[source] = now_ns
+                self._sent_ns[source] = now_ns
                 self._state.emit(stack, NonMemberSeen(source, sender))
 
-    def on_keys(self, source: NodeId, sender: Endpoint, told: PoolKeys) -> None:
-        """A member has these keys: answer if this node has others. Nodes of other pools get no answer."""
-        stack = self._state.stacks.get(told.pool)
+    def on_keys(self, source: NodeId, sender: Endpoint, message: PoolKeys) -> None:
+        """Merge a member's keys, and reply if this node has more. Non-members get no reply."""
+        stack = self._state.stacks.get(message.pool)
         if stack is not None and stack.table.get(source) is not None:
-            stack.learn_keys(told.keys)
-            if set(stack.keys) - set(told.keys):
+            stack.learn_keys(message.keys)
+            if set(stack.keys) - set(message.keys):
                 self._state.tell((sender,), PoolKeys(stack.pool, stack.keys))

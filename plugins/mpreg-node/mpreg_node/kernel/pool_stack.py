@@ -1,6 +1,6 @@
-"""One pool at this node: its members, the hubs that it knows, its replica, and the four machines that work for it.
+"""One pool at this node: its members, its hub summaries, its gossip replica, and its four strategy machines.
 
-A record becomes truth here in two ways: another node tells it (`take`), or a machine concludes it (`on_verdict`).
+The member table has two sources: records from other nodes (`take`), and verdicts of the detector (`on_verdict`).
 """
 
 from collections import defaultdict
@@ -30,30 +30,32 @@ from mpreg_node.kernel.unverified_quota import UnverifiedQuota
 from mpreg_node.wire.hub_summary import HubSummary
 
 GOODBYES = 4
-"""Members that are told of a departure straight, by stream: the hubs of the pool, then who has been there longest.
+"""Members that get a `Goodbye` directly, by stream: the hubs of the pool, then the oldest members.
 
-Gossip alone is not enough if many leave at once, because those who hear it may be leaving, too. A member whose good-bye
-nobody heard counts as a dead voter.
+Gossip alone is not enough if many leave at once, because its receivers may be leaving, too. A member whose `Goodbye` is
+lost counts as a dead voter.
 """
 
 LEAVING_NS = 2 * NS_PER_S
-"""A member that has left may still be heard for so long: its last frames are on their way, or it votes."""
+"""Time for which a member that has left may still send frames: they are in flight, or it still votes."""
 
 ALONE_NS = 2 * NS_PER_S
 AWAY_NS = 7 * NS_PER_S
-"""If a node has no memory of a pool and knows nobody there, it may have forgotten the members. They call within
-`ALONE_NS`. If others remember the node, its members may be guests of another hub. These call within `AWAY_NS`."""
+"""Time for which a node that is alone, and has no journal of the pool, waits for members that it may have forgotten.
+
+They contact it within `ALONE_NS`. If others remember the node, its members may be guests of another hub. Those contact
+it within `AWAY_NS`.
+"""
 
 BOOTSTRAP_NS = NS_PER_S
-"""How often a hub that waits for others looks whether its engine has learned who votes."""
+"""Interval at which a hub that waits for `bootstrap_expect` checks whether its engine has learned the voters."""
 
 MANY = 256
 VOTER_NS = NS_PER_MS // 10
-"""If a pool has `MANY` members or more, this time for each passes until its voters are set again: thousands of members
-may come at once."""
+"""Minimum interval between voter updates, per member, in a pool of `MANY` or more. Thousands may join at once."""
 
 ELECTION_NS = 10 * NS_PER_S
-"""An engine that has had no voters or no leader for longer does not decide."""
+"""An engine without voters or a leader for longer than this is reported as unable to decide."""
 
 MEMBER = "m"
 """The topic of members' records."""
@@ -62,18 +64,27 @@ _members = msgpack.Decoder(Member)
 
 
 def member_item(member: Member, origin: NodeId, born_ms: int) -> Item:
-    """A member's record as an item; urgent."""
+    """Wrap a member's record as an urgent gossip item."""
     return make_item(f"{MEMBER}/{member.id}", msgpack.encode(member), origin, born_ms, URGENT)
 
 
 class PoolStack:
-    """`is_news` judges the items of its replica. `summaries` are those of the hubs that it knows; `hub` is the way up.
+    """This node's state of one pool, and the machines that run in it. `is_news` judges the items of its replica.
 
-    `entered_ns` is when this node entered it, `changed_ns` when a member last came or went.
-    `led_ns` is when its engine or leader last changed.
-    `told` is what features hold of what members told, by topic and member: one item each, `<topic>/<member>`.
-    `unheard` bounds what it takes.
-    `published` is the last kept item of this node, for the gossip probe. The engine probe sets `engine_failure`.
+    - `table`, `items`: the member table, and the gossip replica.
+    - `keys`: authenticate the pool's datagrams, highest first.
+    - `hosted`: the strategy runners. The first four are the active `detector`, `gossip`, `consensus` and `router`.
+    - `voters`: the voters last passed to the engine. Their epoch grows with each change.
+    - `refused`: (member, family) -> description of a protocol mismatch.
+    - `summaries`: the newest summary of each known hub. `hub` is the next hop towards the pool above.
+    - `told`: topic -> member -> a feature's decoded form of the item `<topic>/<member>`.
+    - `unverified`: bounds the items of nodes that never sent this node a frame.
+    - `capture`: returns the state that a checkpoint of the engine covers.
+    - `view_dirty`: the router needs a new view.
+    - `is_left`: this node has left the pool.
+    - `entered_ns`, `changed_ns`, `led_ns`: when this node entered, when a member last changed its status, and when the
+      engine or its leader last changed.
+    - `published`: this node's last kept item, for the gossip probe. The engine probe sets `engine_failure`.
     """
 
     unheard = renamed("unverified")
@@ -118,25 +129,25 @@ class PoolStack:
         self.table.understands = lambda member: not self.strange(member)
 
     def host(self, hosted: Sequence[StrategyRunner]) -> None:
-        """Have these machines: first the four that lead, by family, and then those beside them."""
+        """Set the runners: first the four active ones, by family, then those in shadow."""
         self.hosted, self.led_ns = tuple(hosted), self.state.now_ns
         self.detector, self.gossip, self.consensus, self.router = hosted[:4]
         self.by_plane = {each.plane: [other for other in hosted if other.plane == each.plane] for each in hosted[:4]}
 
     def leading(self, family: Family) -> StrategyRunner:
-        """The machine of a family whose word counts."""
+        """Return the active runner of a family."""
         return next(hosted for hosted in self.hosted if hosted.part.family == family)
 
     def has_forgotten(self, item: Item) -> bool:
-        """True for an old record of a node that is no member. Others still have it if they clean up later."""
+        """True for an old item of a non-member. Other nodes still have it if they reap later."""
         return self.age_ns(item) >= REAP_AFTER_NS and self.table.get(item.key.partition("/")[2]) is None
 
     def age_ns(self, item: Item) -> int:
-        """How long ago an item was written."""
+        """Return the time since an item was written."""
         return max(0, self.state.wall_ms - item.born_ms) * NS_PER_MS
 
     def strange(self, member: Member) -> dict[Family, tuple[str, str]]:
-        """The families in which a member and this node have no protocol in common: what each of the two speaks."""
+        """Return the families in which a member shares no protocol with this node: family -> (ours, theirs)."""
         common, strange = set[Family](), dict[Family, tuple[str, str]]()
         for theirs in member.speaks:
             for part in (hosted.part for hosted in self.hosted):
@@ -151,9 +162,10 @@ class PoolStack:
         return {family: words for family, words in strange.items() if family not in common}
 
     def as_told_to(self, family: Family, members: Sequence[Member]) -> Sequence[Member]:
-        """Tell detector and gossip that a member has left if it speaks another protocol: it cannot answer them.
+        """Return the members as the machine of a family is to see them.
 
-        An engine hears of all members. Otherwise two groups with different engines could both have a majority.
+        For detector and gossip, a member with another protocol has left: it cannot respond to them. An engine sees all
+        members. Otherwise two groups with different engines could both have a majority.
         """
         if not self.refused or family == "consensus":
             return members
@@ -163,7 +175,7 @@ class PoolStack:
         ]
 
     def learn_keys(self, keys: Iterable[bytes]) -> None:
-        """Other members seal the pool's datagrams with these. The highest key is used, so all come to use the same."""
+        """Merge other members' datagram keys. The highest key seals, so all members converge on one."""
         known = tuple(sorted({*self.keys, *keys}, reverse=True)[:POOL_KEYS_MAX])
         if known != self.keys:
             self.keys = known
@@ -171,7 +183,7 @@ class PoolStack:
                 hosted.sealer.use(known)
 
     def publish(self, item: Item) -> None:
-        """Hold an item if it is one to keep, and have it spread."""
+        """Gossip an item, and store it if it is a kept one."""
         if len(item.payload) > ITEM_BYTES_MAX:  # no member takes it
             self.state.exceeded("ITEM_BYTES_MAX")
         if item.kept:
@@ -181,31 +193,31 @@ class PoolStack:
             self.items.mark_seen(item.stamp)
         self.gossip.call("on_publish", item)
 
-    # what others say of members
+    # records from other nodes
 
     def take(
         self, member: Member, cause: str, *, spread: bool = True, is_proven: bool = False, age_ns: int = 0
     ) -> bool:
-        """Merge a record. If it changes something, `spread` tells the pool. True if the table has the record now.
+        """Merge a member's record, and gossip a change if `spread` is set. Return True if the table now has the record.
 
-        `is_proven`: the member was asked. Otherwise `hearsay` says how much of it counts. If this node hears
-        of a member only after it has gone, it has been gone for the `age_ns` of the record.
+        `is_proven`: the member confirmed it. Otherwise `record_trust` decides how much of it counts. `age_ns` backdates
+        the failure or departure of a member that this node did not know.
         """
         held, now_ns = self.table.member(member.id), self.state.now_ns
         if held is None and member.status in ("failed", "left"):
             now_ns -= age_ns
         if member.id == self.state.id and member.started_ms != self.state.settings.started_ms:
             self.state.is_remembered = True
-        teller = self.state.sender if cause == "gossip" else None
-        outcome = self.table.merge(now_ns, member, cause, is_proven=is_proven, teller=teller)
+        reporter = self.state.sender if cause == "gossip" else None
+        outcome = self.table.merge(now_ns, member, cause, is_proven=is_proven, reporter=reporter)
         is_doubted = outcome.change is not None and outcome.change.member.status == "suspect" != member.status
         self._act(outcome, spread=spread or is_doubted)
         if held is not None and member.id != self.state.id:
             if outcome.conflict is not None:
-                self.tell_of_itself(member, held.address)  # it gets above the record, or steps aside
+                self.tell_of_itself(member, held.address)  # it refutes the record, or yields
             elif outcome.change is None and held.status == "left" and member.started_ms > held.started_ms:
                 self.tell_of_itself(held, member.address)  # it does not remember that it left
-        if is_doubted:  # others say that it is gone: look for it at once
+        if is_doubted:  # others report it as gone: probe it at once
             self.detector.call("on_evidence", member.id, "unreachable")
         return outcome.change is not None and not is_doubted
 
@@ -216,7 +228,7 @@ class PoolStack:
                 self.items.put(self._item_of(member))
 
     def _item_of(self, member: Member) -> Item:
-        """The record of a member that is gone is as old as that news."""
+        """Build the item of a record. That of a failed or left member is dated at that change."""
         gone_ms = self.table.gone_ns(self.state.now_ns, member.id) // NS_PER_MS
         return member_item(member, member.id, self.state.wall_ms - gone_ms)
 
@@ -235,26 +247,26 @@ class PoolStack:
         return not is_over and self.table.is_news(self.state.now_ns, member, self.state.sender)
 
     def on_heard(self, entry: MemberEntry, sender: Endpoint) -> None:
-        """A member sent something. If the table says that it has left, the good-bye was false: tell the member.
+        """Handle a frame from a member. If the table has it as left, that record was false: let the member refute it.
 
-        It is told at the address from which it sends, because the address in the record may be false, too.
+        The record goes to the frame's source, because the address in the record may be false, too.
         """
         if entry.member.status == "left" and self.state.now_ns - entry.since_ns > LEAVING_NS:
             self.tell_of_itself(entry.member, sender)
 
     def tell_of_itself(self, known: Member, at: Address | Endpoint) -> None:
-        """Send a member what the pool holds of it, to where it is now. Or send this node's own record there."""
+        """Send a member the pool's record of it, together with this node's own, so that it can refute the record."""
         me = self.table.member(self.state.id)
         assert me is not None
         self.state.tell((at,), Welcome(self.pool, (known, me), keys=self.keys, joins=False))
 
-    # what machines conclude
+    # verdicts
 
     def on_verdict(self, verdict: Verdict) -> None:
-        """Merge what a detector says. If a member answers, but the table says that it is dead, tell the member.
+        """Merge a detector's verdict. If a suspect or failed member responds, send it its record to refute.
 
-        If a detector accuses an incarnation that the table does not know, it may have heard a lie. It gets the table's
-        record again. Otherwise it could never say that the member has failed.
+        A detector that suspects an incarnation above the table's may have received a forged one. It gets the table's
+        record again. Otherwise it could never declare the member failed.
         """
         self._act(self.table.conclude(self.state.now_ns, verdict), spread=True)
         held = self.table.member(verdict.peer)
@@ -266,7 +278,7 @@ class PoolStack:
             self.tell_of_itself(held, held.address)
 
     def on_round_trip(self, event: RoundTrip) -> None:
-        """A detector measured one."""
+        """Store a round trip that the detector measured, and pass it to gossip."""
         if (entry := self.table.get(event.peer)) is not None:
             entry.rtt_before_ns, entry.rtt_ns = entry.rtt_ns, event.rtt_ns
         self.gossip.call("on_round_trip", event.peer, event.rtt_ns)
@@ -290,7 +302,7 @@ class PoolStack:
                 self.publish(self._item_of(outcome.change.member))
 
     def _changed(self, change: MemberChanged) -> None:
-        """Tell of a member that came, went or changed: the machines, then the rest of the node."""
+        """Pass a membership change to the machines, then to the rest of the node."""
         member = change.member
         self._check_protocols(member)
         self.view_dirty = True
@@ -319,7 +331,7 @@ class PoolStack:
                 self.state.emit(self, ChannelRefused(member.id, family, ours, theirs))
 
     def review_protocols(self) -> None:
-        """This node speaks other protocols now: see who understands it, and tell the machines."""
+        """Recheck all members after this node's protocols have changed, and update the machines."""
         before = {*self.refused}
         for entry in self.table:
             self._check_protocols(entry.member)
@@ -327,17 +339,17 @@ class PoolStack:
         self.update_machines([entry.member for entry in self.table if entry.member.id in changed])
 
     def hold_hub(self, summary: HubSummary) -> None:
-        """Keep a hub's newest summary. Where the summary and the table differ, the table is right."""
+        """Store a hub's newest summary. Where it differs from the member table, the table wins."""
         held, new = self.summaries.get(summary.hub), summary.seen_as(self.table.member(summary.hub))
         self.summaries[summary.hub] = new
         self.view_dirty = True
         if held is not None and new.is_usable and not held.is_usable:
             self.state.emit(self, HubRecovered(held))
 
-    # what the machines are told
+    # input of the machines
 
     def update_machines(self, changed: Sequence[Member]) -> None:
-        """Members are new or changed."""
+        """Pass new or changed members to detector, gossip and consensus."""
         for hosted in (self.detector, self.gossip, self.consensus):
             hosted.call("on_members", self.as_told_to(hosted.part.family, changed))
 
@@ -350,10 +362,11 @@ class PoolStack:
             self.state.emit(self, VotersDue(due_ns))
 
     def set_voters(self) -> None:
-        """All members at home here vote until they leave, alive or not: a failure does not make a pool smaller.
+        """Compute the voters, and pass a change to the engine.
 
-        Guests do not vote. They all go when their own hub comes back, and the pool could lose its majority.
-        Nobody votes as long as this node may have forgotten all others: it would decide alone.
+        Members whose home is this pool vote until they leave, alive or not: a failure does not shrink the quorum.
+        Guests do not vote. They all leave when their own hub returns, and the pool could lose its majority. There are
+        no voters while this node may have forgotten all others: it would decide alone.
         """
         self._voters_ns = self.state.now_ns
         ids = tuple(sorted(entry.member.id for entry in self.table if self.is_to_vote(entry.member)))
@@ -370,9 +383,10 @@ class PoolStack:
             self.consensus.call("on_voters", self.voters)
 
     def awaited(self) -> int:
-        """How many more global hubs this one must meet before the pool first decides: `federation.bootstrap_expect`.
+        """Return how many more global hubs must join before the first decision: `federation.bootstrap_expect`.
 
-        None if the engine knows its voters, from its journal or from other members, or if something outside decides.
+        It is 0 if the engine knows its voters, from its journal or from other members, or if an external system
+        decides.
         """
         expected = self.state.settings.bootstrap_expect
         if not expected or self._has_had_voters or self.tier != "global" or self.state.stands_by:
@@ -383,7 +397,7 @@ class PoolStack:
         return max(0, expected - hubs)
 
     def is_to_vote(self, member: Member) -> bool:
-        """True for members at home here that did not leave, and for the hub whose name the pool has: it comes back."""
+        """True for members of this home pool that did not leave. The pool's own hub always votes: it returns."""
         place = self.pool.partition(":")[2]
         if self.tier == "local":
             return member.id == place or (member.status != "left" and member.home in (None, place))
@@ -392,21 +406,21 @@ class PoolStack:
         return member.status != "left" or (self.tier == "regional" and member.leads("regional"))
 
     def counted(self) -> Sequence[NodeId]:
-        """Who votes now, as the pool's engine says."""
+        """Return the current voters according to the engine."""
         return [] if self.consensus.stopped else list(self.consensus.machine.voters())
 
     def forgetful(self) -> Sequence[NodeId]:
-        """The voters that may not vote for now, because they lost their memory, if the engine tells that."""
+        """Return the voters that lost their storage and may not vote yet, if the engine reports them."""
         return [] if self.consensus.stopped else list(getattr(self.consensus.machine, "forgetful", list)())
 
     def trouble(self) -> str | None:
-        """Why the pool cannot decide now, if something outside decides for it. None if its voters decide."""
+        """Return the health error of the external system that decides for the pool. None if its voters decide."""
         if self.consensus.part.companion is None or self.consensus.stopped:
             return None
         return str(self.consensus.machine.health())
 
     def needs_voters(self) -> bool:
-        """False if something outside decides. Also if this node leads the pool and drains, and all others have gone."""
+        """False if an external system decides, or if this node leads the pool, drains, and is the last member."""
         is_left = self.state.draining and self.tier == self.state.lower and len(self.table.present()) < 2
         return self.trouble() is None and not is_left
 
@@ -416,7 +430,7 @@ class PoolStack:
         self.state.count("mpreg_leader_changes_total", pool=self.pool)
 
     def undecided(self) -> str:
-        """Why the pool decides nothing, by its engine or its probe, however many voters answer. Empty if it decides."""
+        """Return why the pool cannot decide, apart from a lack of reachable voters. Empty if it can."""
         if not self.needs_voters():
             return self.trouble() or ""
         if awaited := self.awaited():
@@ -433,12 +447,12 @@ class PoolStack:
         return "its voters have no leader" if getattr(self.consensus.machine.snapshot(), "leader", None) == "" else ""
 
     def drop_record(self, topic: str, node: NodeId) -> None:
-        """Keep what a member told of a topic no longer."""
+        """Remove a member's item of a topic."""
         self.items.remove(f"{topic}/{node}")
         self.told[topic].pop(node, None)
 
     def forget(self, node: NodeId) -> None:
-        """A member is long gone."""
+        """Remove all state of a reaped member."""
         for topic in (MEMBER, *self.told):
             self.drop_record(topic, node)
         self.unverified.forget(node)
@@ -447,7 +461,7 @@ class PoolStack:
     # this node
 
     def introduce(self) -> None:
-        """Tell the pool this node's own record."""
+        """Publish this node's current record in the pool."""
         me = self._proofs.sign(self.state.own_record(self.tier))
         self.table.set_own(self.state.now_ns, me)
         self.view_dirty = True
@@ -456,7 +470,7 @@ class PoolStack:
         self.publish(member_item(me, me.id, self.state.wall_ms))
 
     def say_goodbye(self) -> None:
-        """Tell the pool that this node leaves it."""
+        """Announce that this node leaves the pool."""
         state = self.state
         me = self._proofs.sign(structs.replace(state.own_record(self.tier), status="left"))
         self.table.set_own(state.now_ns, me)
@@ -468,7 +482,7 @@ class PoolStack:
         state.tell([member.address for member in staying[:GOODBYES]], Goodbye(self.pool, me))
 
     def vote_only(self) -> None:
-        """This node has left the pool: its engine alone goes on, as long as the others need it."""
+        """Stop all machines but the engine, whose vote the others may still need after this node has left."""
         for hosted in self.hosted:
             if hosted is not self.consensus:
                 hosted.stop()

@@ -1,7 +1,7 @@
-"""The pools that a node is in: entering and leaving them, and forgetting what is long gone.
+"""The set of a node's pools: entering, leaving, and reaping old members.
 
-A node remembers the members that failed, also while it is in another pool, and over a restart. When it is back, it
-tells the pool of those that nobody there knows any more.
+A node remembers the failed members of a pool, also while it is in another pool, and across a restart. When it is back,
+it gossips those that the pool no longer knows.
 """
 
 from collections.abc import Callable, Iterator
@@ -19,11 +19,11 @@ from mpreg_node.wire.seal import KEY_BYTES
 
 
 class Pools:
-    """`channels` are the machines of all pools by the channel of their frames. `_failed` are the members that failed in
-    pools that this node is to come back to.
+    """Lifecycle of pools.
 
-    `entered` is told of each new pool. `drain` tells the events of this step at once: a pool must hear the last ones
-    before the node leaves it.
+    `channels` is channel number -> pool and runner. `_failed` are the failed members of pools that this node may return
+    to. `entered` is called for each new pool. `drain` dispatches the queued events at once: a pool's last events must
+    be handled before the node leaves it.
     """
 
     def __init__(
@@ -37,7 +37,7 @@ class Pools:
         self._failed = list(state.remembered.failed)
 
     def enter(self, pool: PoolId, tier: PoolTier, via: NodeId = "", keys: tuple[bytes, ...] = ()) -> PoolStack:
-        """Be in a pool from now on. `keys` are those of its datagrams: a pool that this node begins gets one."""
+        """Enter a pool. `keys` authenticate its datagrams; a pool that this node creates gets a new key."""
         state = self._state
         assert len(state.stacks) < POOLS_MAX
         new_key = state.stream("key", pool, str(state.settings.started_ms)).randbytes(KEY_BYTES)
@@ -51,7 +51,7 @@ class Pools:
         return stack
 
     def leave(self, stack: PoolStack, reason: str) -> None:
-        """Say good-bye to a pool, and be in it no more."""
+        """Announce the departure from a pool, and leave it."""
         stack.say_goodbye()
         self._drain()
         self.withdraw(stack, reason)
@@ -63,7 +63,7 @@ class Pools:
             del self.channels[hosted.channel]
             hosted.stop()
         stack.is_left = True
-        left = ("pool", stack.pool)  # a node may see many pools in its life
+        left = ("pool", stack.pool)  # a process may enter many pools
         self._state.counters = {key: count for key, count in self._state.counters.items() if left not in key[1]}
         self._state.former = {entry.member.id: entry.member.address for entry in stack.table}
         self._state.set_stacks([other for other in self._state.stacks.values() if other is not stack])
@@ -86,7 +86,7 @@ class Pools:
         return self._state.now_ns + self._state.wall_offset_ns - failed.since_s * NS_PER_S
 
     def recall(self, stack: PoolStack) -> None:
-        """This node is in a pool now, and has heard of its members: add those that failed and that nobody named."""
+        """Add the remembered failed members that a pool does not know, after entering it."""
         here = [each for each in self._failed if each.pool == stack.pool]
         self._failed = [each for each in self._failed if each.pool != stack.pool]
         for each in here:
@@ -94,9 +94,9 @@ class Pools:
                 stack.take(each.member, "remembered", age_ns=self._age_ns(each))
 
     def reap(self) -> None:
-        """Forget members that are long gone. They vote no more.
+        """Remove the members that failed or left long ago. They no longer vote.
 
-        Without a majority, no voter is forgotten: the others may live behind a partition, and decide.
+        Without a majority, no voter is removed: the others may be alive behind a partition, and decide.
         """
         for stack in self._state.lowest_first():
             voters = stack.counted() or stack.voters.ids

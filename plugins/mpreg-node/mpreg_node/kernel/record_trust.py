@@ -1,15 +1,15 @@
-"""How much a record counts that came from others than its member. Any member of a pool can write one.
+"""Trust rules for second-hand member records. Any member of a pool can forge one.
 
-What would take something from a member that is here needs more than a record:
+A record that would harm a present member is not enough by itself:
 
-- **It failed**: it is suspected. If it does not refute this for `HEARD_OUT_NS`, others may say that it failed. The
-  detector of each node finds out, too.
-- **It drains, or it left**: only the member can prove this. Its records show a number that is hashed twice. When it
-  drains, it shows the number hashed once, and when it leaves, the number itself. This is Lamport's one-time password
-  (CACM 24, 1981), with two uses.
-- **It is at another place, or of another tier**: the node asks the member where it was (`features/twins.py`).
+- **Failed**: the member is only suspected. If it does not refute that within `HEARD_OUT_NS`, a failure report counts.
+  Each node's detector also finds out by itself.
+- **Draining or left**: only the member can prove this. Its records carry a secret that is hashed twice. To drain, it
+  reveals the secret hashed once, and to leave, the secret itself. This is Lamport's one-time password (CACM 24, 1981),
+  a hash chain with two uses.
+- **Another address or tier**: the node queries the member at its old address (`features/id_conflicts.py`).
 
-A true record of a member that is gone takes nothing, so it counts as it is.
+A record of a member that has already failed or left harms nobody, so it counts as it is.
 """
 
 from collections.abc import Callable
@@ -24,19 +24,19 @@ from mpreg_core.units import NS_PER_S
 PROOF_BYTES = 16
 
 SHOWN_NS = 5 * NS_PER_S
-"""A new number counts after this time. If another node made it up, the member has shown its own again by then."""
+"""Time after which a new hash chain is trusted. If it was forged, the member has refuted it by then."""
 
 HEARD_OUT_NS = NS_PER_S
-"""How long a suspect has to refute before others are believed that it failed."""
+"""Time that a suspect has to refute, before a second-hand failure report counts."""
 
 
 def hashed(proof: bytes) -> bytes:
-    """What a proof is checked against."""
+    """Return the next link of a hash chain."""
     return blake2b(proof, digest_size=PROOF_BYTES).digest()
 
 
 def place_of(member: Member) -> tuple[object, ...]:
-    """What a process keeps for its life, unless it stands in for a hub."""
+    """Return the fields that are fixed for a process run, unless a standby hub takes over."""
     return member.address, member.tier, member.region, member.home, member.stands_by_for
 
 
@@ -46,7 +46,7 @@ def is_elsewhere(new: Member, held: Member) -> bool:
 
 
 class ProofChain:
-    """What a node shows in one pool, to prove that it drains or leaves there. `draw` makes a secret number."""
+    """This node's hash chain in one pool, which proves that it drains or leaves. `draw` generates a secret."""
 
     def __init__(self, draw: Callable[[int], bytes]) -> None:
         self._draw = draw
@@ -55,7 +55,7 @@ class ProofChain:
 
     def sign(self, me: Member) -> Member:
         """This node's record with its proof."""
-        if self._has_drained and not me.draining:  # it works again, and all have seen the number
+        if self._has_drained and not me.draining:  # resumed: the revealed link is spent
             self._secret = self._draw(PROOF_BYTES)
         self._has_drained = me.draining
         proof = self._secret
@@ -65,33 +65,36 @@ class ProofChain:
 
 
 class ProofVerifier:
-    """What opens the records of a member: the last proof that has stood for `SHOWN_NS`, or that an older one opened."""
+    """Verifier of a member's hash chain.
 
-    __slots__ = ("_lock", "_shown", "_since_ns")
+    The anchor `_anchor` is the last link that has stood for `SHOWN_NS`, or that an older anchor verified.
+    """
+
+    __slots__ = ("_anchor", "_shown", "_since_ns")
 
     def __init__(self, now_ns: int = 0, shown: bytes = b"") -> None:
-        self._lock = self._shown = shown
+        self._anchor = self._shown = shown
         self._since_ns = now_ns
 
     def opens(self, now_ns: int, proof: bytes) -> bool:
-        """True if only the member can have shown this proof. Without a lock, there is nothing to prove."""
+        """True if the proof hashes to the anchor in one or two steps, or if there is no anchor."""
         if now_ns - self._since_ns >= SHOWN_NS:
-            self._lock = self._shown
+            self._anchor = self._shown
         once = hashed(proof)
-        return not self._lock or self._lock in (once, hashed(once))
+        return not self._anchor or self._anchor in (once, hashed(once))
 
     def show(self, now_ns: int, proof: bytes) -> None:
-        """The member's record has this proof now."""
+        """Note the proof in the member's current record."""
         if proof != self._shown:
             if self.opens(now_ns, proof):
-                self._lock = proof
+                self._anchor = proof
             self._shown, self._since_ns = proof, now_ns
 
 
 def as_believed(now_ns: int, new: Member, held: Member, since_ns: int, lock: ProofVerifier) -> Member | None:
-    """What counts of a record from others about a member that is here, and has its status since then.
+    """Return the trusted part of a second-hand record of a present member, or None if the member must confirm it.
 
-    None if the member has to be asked.
+    `since_ns` is when the member got its current status.
     """
     is_proven = lock.opens(now_ns, new.proof)
     if new.status == "left" and is_proven:

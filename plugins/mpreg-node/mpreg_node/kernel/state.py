@@ -50,32 +50,52 @@ IMPOSTOR = "impostor"
 """The reason for which a frame is dropped if its sender is not the owner of the certificate."""
 
 CORE_PROTOCOL = Speaks("transport", "mpreg.core", 2, 3)
-"""Says in a member's record that the node replicates tables (2), compares clocks and answers probes (3). Older nodes
-pass this entry on, but would drop a new field of the record."""
+"""Entry of a member's record: the node replicates tables (2), and compares clocks and answers probes (3).
+
+Older nodes relay this entry, but would drop a new field of the record.
+"""
 
 
 class NodeState:
-    """`life` is starting, joining, ready, draining or stopped. `parent` is the hub that serves the node now.
-    `network` is where the node says that it lies by round trips. `remembered` is what an earlier life left.
+    """The state that the kernel and all features share: identity, time, pools, counters, and the output of the step.
 
-    `is_remembered`: another node knows an earlier life of this one. `woke_ns`: when it last went on after a freeze.
+    Lifecycle and position:
 
-    `sender` is where the frames of this step came from, None if it has none. `sender_plane` is the plane of the
-    connection that an answer takes, None if the frames came by datagram: the source of those may be false.
+    - `phase`: starting, joining, ready, draining or stopped.
+    - `incarnation`: version of this node's member record. It only grows, by `announce`.
+    - `parent`: the hub that serves the node, or did so last.
+    - `stands_by`: the node is a standby hub that has not taken over.
+    - `network`: the Vivaldi coordinates that the node has published.
+    - `remembered`: the persistent state of the previous process run.
+    - `is_remembered`: another node has a record of an earlier run of this one.
+    - `default_scope`: the scope of calls that name none. It is the configured one, else that of the release that wrote
+      the journal, else `hub_scope`, else `federation`.
+    - `hub_scope`: the default scope of the first hub of this process run; until then, that of an earlier run.
 
-    `review_ns` is when a hub next looks whether its summary changed; never before the start. `shown` is the owner
-    of the certificate that came with the frames of this step. `lag_ns` is how late the event loop was of late.
+    Pools:
 
-    `default_scope` is the scope of calls that name none: the configured one, else that of the release that wrote the
-    journal, else `hub_scope`, else `federation`. `hub_scope` is what the first hub of this process run named as its
-    default; until then, what a hub named in an earlier run.
+    - `stacks`: the pools that the node is in, lowest tier first.
+    - `former`: the addresses of the members of the pool that it left last.
+    - `swapped`: the strategies that a pool runs instead of the configured one. The active one is first.
+    - `engines`: for each pool that has changed its consensus engine, the new one and how the previous one closed.
 
-    `swapped` has what a pool runs instead of what is configured: first the strategy that leads. `engines` has the
-    consensus engine of each pool that has changed it, and how the one before ended.
+    The current step:
 
-    The driver writes into these: `cut_off` says why a pool's transport reaches nobody, by tier. `troubles` says why an
-    endpoint was not reached when that was last tried. `system_offset_ns` added to `now_ns` is the system clock.
-    `features/state/clock.py` makes `wall_offset_ns` of it, and sets `has_majority_time`.
+    - `now_ns`: its monotonic time. It never decreases.
+    - `woke_ns`: the time of the last step that followed a process pause.
+    - `sender`: the source of its frames, or None.
+    - `sender_plane`: the plane of the connection for a reply. None for datagrams, whose source may be forged.
+    - `shown`: the identity in the certificate that came with its frames.
+    - `actions`, `events`: its output for the driver, and the events that the kernel has yet to dispatch.
+    - `review_ns`: when a hub next checks whether its summary changed. `NEVER_NS` before the start.
+
+    Set by the driver:
+
+    - `cut_off`: tier -> why the transport of that pool reaches nobody.
+    - `troubles`: endpoint -> why the last attempt to reach it failed.
+    - `lag_ns`: the recent lag of the event loop.
+    - `system_offset_ns`: the system clock minus `now_ns`. `features/state/clock.py` derives `wall_offset_ns` from it,
+      and sets `has_majority_time`.
     """
 
     life = renamed("phase")
@@ -89,7 +109,7 @@ class NodeState:
         self.engines: dict[PoolId, tuple[StrategyBinding, Closed]] = {}
         self._found = dict(settings.records)
         self._journals: dict[str, Journal] = {}
-        self.persisted: deque[tuple[str, int]] = deque()  # journals, and up to which record
+        self.persisted: deque[tuple[str, int]] = deque()  # journal, token of its last durable record
         self.remembered = decode_remembered(self.journal(NODE_JOURNAL).take())
         self.incarnation = self.remembered.incarnation
         self.hub_scope = self.remembered.hub_scope
@@ -133,11 +153,11 @@ class NodeState:
         self.default_scope = self.chosen_scope() or "federation"
 
     def new_id(self) -> str:
-        """A name that nothing else has in the federation, in no life of this node either."""
+        """Return an id that is unique in the federation, also across restarts of this node."""
         return f"{self.id}-{self.settings.started_ms:x}-{next(self._numbers)}"
 
     def stream(self, *names: str) -> Random:
-        """A random stream of its own for each use, from the node's seed."""
+        """Return an independent random stream for one use, derived from the node's seed."""
         return Random(f"{self.settings.seed}/{self.settings.id}/{'/'.join(names)}")
 
     def journal(self, name: str) -> Journal:
@@ -155,7 +175,7 @@ class NodeState:
             self.persisted.append((record.journal, record.token))
 
     def journals(self, beginning: str) -> Sequence[Journal]:
-        """The journals whose names begin so, those of an earlier life among them."""
+        """Return the journals whose names have this prefix, including those of an earlier process run."""
         return [self.journal(name) for name in sorted({*self._journals, *self._found}) if name.startswith(beginning)]
 
     @property
@@ -169,9 +189,10 @@ class NodeState:
         return self.phase in ("draining", "stopped")
 
     def refuses(self, service: str) -> bool:
-        """True if this node drains. But it takes the parts of an open body, because that work runs already.
+        """True if this node drains, and the service is new work.
 
-        It also tells other nodes of its instances, or the catalog would have a gap during each update.
+        A draining node still accepts the parts of an open body. It also still lists its instances for other nodes, or
+        the catalog would have a gap during each update.
         """
         return self.draining and not (self.phase == "draining" and (service.startswith(PARTS) or service in GATHERS))
 
@@ -182,11 +203,11 @@ class NodeState:
         return refusal
 
     def leading(self, tier: PoolTier) -> Sequence[StrategyBinding]:
-        """The strategies that lead in a pool of a tier, by family."""
+        """Return the active strategy of each family in the pool of a tier."""
         return [self.swapped.get((tier, part.family), (part,))[0] for part in self.parts_of(tier)]
 
     def own_record(self, tier: PoolTier) -> Member:
-        """This node's record, as of now, for its pool of a tier."""
+        """Build this node's current member record for its pool of a tier."""
         settings = self.settings
         parts = [each for part in self.parts_of(tier) for each in self.swapped.get((tier, part.family), (part,))]
         speaks = tuple(dict.fromkeys(Speaks(part.family, part.protocol, *part.wire) for part in parts))
@@ -212,7 +233,7 @@ class NodeState:
             stands_by_for=settings.stands_by_for if self.stands_by else None,
         )
 
-    # its place: a hub that stands by is a member of its pool like those below it
+    # position in the tree: a standby hub is an ordinary member of its primary's pool
 
     @property
     def upper(self) -> PoolTier:
@@ -245,13 +266,13 @@ class NodeState:
         self.counters[key] = self.counters.get(key, 0) + n
 
     def exceeded(self, limit: str, n: int = 1) -> None:
-        """So many things were dropped for a bound, and no caller hears of it. `limit` is its name in `limits`."""
+        """Count `n` drops at a bound that no caller sees as an error. `limit` is its name in `limits`."""
         self.count("mpreg_limit_exceeded_total", n, limit=limit)
 
     def check_owner(self, name: NodeId, member: Member | None = None) -> None:
         """Raise `FrameError` if the frames of this step came with the certificate of another node. Only with TLS.
 
-        `member` is what is said of the node: its tier must be that of the certificate, if that one names a tier.
+        `member` is the sender's claimed record. Its tier must be that of the certificate, if that names a tier.
         """
         if not self.settings.secured:
             return
@@ -263,7 +284,7 @@ class NodeState:
             raise FrameError(IMPOSTOR, why)
 
     def drop(self, plane: Plane, reason: str, source: Endpoint, count: int = 1, detail: str = "") -> None:
-        """So many frames were dropped."""
+        """Count dropped incoming frames, and report them unless throttled."""
         key = "mpreg_frames_dropped_total", (("plane", plane), ("reason", reason))  # `count` takes longer
         self.counters[key] = self.counters.get(key, 0) + count
         total = self._drops.add(self.now_ns, (plane, reason), count)
@@ -271,15 +292,15 @@ class NodeState:
             self.emit(None, FrameDropped(plane, reason, str(source), total, detail))
 
     def emit(self, stack: object, event: Event) -> None:
-        """Something happened in a pool, or to the whole node (None). The kernel tells the others later in this step."""
+        """Queue an event of a pool, or of the whole node (None). The kernel dispatches it later in this step."""
         self.events.append((stack, event))
 
     def notify(self, pool: PoolId, event: Event) -> None:
-        """Show an event to observers. `pool` is empty if the event is about the whole node."""
+        """Pass an event to observers only. `pool` is empty if the event is about the whole node."""
         self.actions.append(Occurrence(self.now_ns, self.id, pool, event))
 
     def review_by(self, due_ns: int) -> None:
-        """The summary for the pool above may have changed: look at it by then at the latest."""
+        """Schedule a check of the summary for the pool above, at `due_ns` at the latest."""
         if due_ns < self.review_ns:
             self.review_ns = due_ns
 
@@ -289,19 +310,19 @@ class NodeState:
             self.emit(None, NodeStateChanged(phase, reason))
 
     def announce(self, above: int = 0) -> None:
-        """This node's record changed: raise the incarnation, also above a given one. `NodeState` tells the pools."""
+        """Raise the incarnation, also past `above`, and publish this node's record in every pool."""
         self.incarnation = max(self.incarnation, above) + 1
         for stack in self._lowest_first:
             stack.introduce()
 
     def tell(self, to: Iterable[Address | Endpoint], message: Struct) -> None:
-        """Send one of the kernel's own messages, by stream."""
+        """Send a control message on the membership plane, by stream."""
         self.send(to, CONTROL_CHANNEL, "membership", message)
 
     def send(
         self, to: Iterable[Address | Endpoint], channel: int, plane: Plane, message: Struct, lane: Lane = "stream"
     ) -> None:
-        """Send one of core's own messages to nodes or connections."""
+        """Send a message of the kernel or a feature to node addresses or connections."""
         endpoints = [each if isinstance(each, Endpoint) else Endpoint(each.host, each.port(plane)) for each in to]
         if endpoints:
             self.send_to(tuple(endpoints), channel, plane, message, lane)
@@ -309,7 +330,7 @@ class NodeState:
     def send_to(
         self, to: tuple[Endpoint, ...], channel: int, plane: Plane, message: Struct, lane: Lane = "stream"
     ) -> None:
-        """Send one of core's own messages. One over the frame limit is dropped and counted."""
+        """Send a message to endpoints. One over the frame limit is dropped and counted."""
         encoder = self._encoders.get(channel)
         if encoder is None:
             encoder = self._encoders[channel] = FrameEncoder(channel, self.id)
@@ -322,13 +343,13 @@ class NodeState:
             return
         if lane == "datagram" and not self.paths.by_stream.isdisjoint(to):
             lane = "stream"
-        back = self.sender_plane if to == (self.sender,) else None  # an answer takes the connection of the question
+        back = self.sender_plane if to == (self.sender,) else None  # a reply uses the request's connection
         self.actions.append(Transmit(to, back or plane, lane, frame))
 
     # pools
 
     def on_goodbye(self, source: NodeId, goodbye: Goodbye) -> None:
-        """A member leaves a pool: have the rest of it told."""
+        """Merge the last record of a member that leaves, and gossip it."""
         stack, member = self.stacks.get(goodbye.pool), goodbye.member
         if stack is not None and member.id == source and member.status == "left":
             stack.take(member, "goodbye")
@@ -345,7 +366,7 @@ class NodeState:
         return None
 
     def change(self, tier: PoolTier, part: StrategyBinding) -> None:
-        """Go on with other options in the pool of a tier, unless the pool has decided what it runs."""
+        """Apply new options to a strategy of the pool of a tier, unless the pool has swapped that family."""
         if (stack := self.stack_of(tier)) is not None and (tier, part.family) not in self.swapped:
             stack.leading(part.family).change(part)
 
@@ -358,12 +379,12 @@ class NodeState:
         return self._lowest_first
 
     def set_stacks(self, stacks: Iterable[PoolStack]) -> None:
-        """The node is in these pools from now on."""
+        """Replace the set of pools that the node is in."""
         self._lowest_first = tuple(sorted(stacks, key=lambda stack: TIERS.index(stack.tier), reverse=True))
         self.stacks = {stack.pool: stack for stack in self._lowest_first}
 
     def has_peers(self) -> bool:
-        """True if a pool has another member that has not left. Until the node hears of one, its journal says so."""
+        """True if a pool has another member that has not left. Until the node knows one, its journal decides."""
         others = [entry.member for stack in self._lowest_first for entry in stack.table if entry.member.id != self.id]
         return any(member.status != "left" for member in others) if others else self.remembered.has_peers
 
@@ -376,7 +397,7 @@ class NodeState:
         return self.has_majority_time or self.is_standalone()
 
     def address_of(self, node: NodeId) -> Address | None:
-        """Where a member listens. Also one of the pool that this node left last: a reply may still go there."""
+        """Return the address of a member, also of the pool that this node left last: a reply may still go there."""
         member = self.member(node)
         return member.address if member is not None else self.former.get(node)
 

@@ -1,4 +1,4 @@
-"""A strategy's machine at work: the node calls it, does what it asks for, and replaces it if it breaks."""
+"""Runs a strategy's machine: calls it, executes its effects, and rebuilds it if it breaks its contract."""
 
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
@@ -28,7 +28,7 @@ REBUILDS_MAX = 3
 REBUILD_WINDOW_NS = 60 * NS_PER_S
 
 SHARED = frozenset(("on_members", "on_voters", "on_publish", "on_round_trip", "on_evidence", "on_view", "on_outcome"))
-"""What a machine beside another one is told, too."""
+"""Calls that also go to the machine in shadow."""
 
 
 class PoolContext(Protocol):
@@ -54,16 +54,18 @@ def _due_ns(machine: Any) -> int:
 
 
 class StrategyRunner:
-    """The machine of one family in a pool.
+    """The machine of one family in a pool, with its codecs and its deadline.
 
-    `sealer` makes its datagrams, `streamed` its frames on streams. `due_ns` is when it wants to be called,
-    `heard_ns` when a message for it last came in.
+    If a machine raises, its state is unknown, so it is rebuilt. A consensus engine is stopped instead, and so is a
+    machine that breaks more than `REBUILDS_MAX` times a minute.
 
-    If a machine raises, it has a bug. Its state is unknown then, so the node goes on with a new machine. But it stops a
-    consensus engine, and a machine that breaks more than `REBUILDS_MAX` times a minute. If an engine `follows` another,
-    it has frames and records of its own: some members may still close the one before.
-
-    `beside` is a second machine of the family (`node/beside.py`). If `muted` is set, it gets the events of this one.
+    - `sealer`, `streamed`: the frame encoders for datagrams and for streams.
+    - `due_ns`: the machine's next deadline. `NEVER_NS` once it is `stopped`.
+    - `heard_ns`: when its last message came.
+    - `follows`: how the previous engine closed. Each engine has its own channel and journal, because some members may
+      still be closing the previous one.
+    - `beside`: the second runner of the family during a migration (`kernel/migration.py`).
+    - `muted`: if set, it gets this machine's events instead of the node.
     """
 
     __slots__ = (
@@ -97,7 +99,7 @@ class StrategyRunner:
         self.build(decided)
 
     def build(self, decided: Sequence[Decided] | None = None) -> None:
-        """Have a new machine."""
+        """Create a new machine."""
         stack, state, part = self.stack, self._state, self.part
         me = stack.table.member(state.id)
         assert me is not None
@@ -139,7 +141,7 @@ class StrategyRunner:
             self.apply(effects)
 
     def receive(self, source: NodeId, body: Raw) -> None:
-        """A frame's body came in on the channel of the machine. Raises `FrameError` if it does not decode."""
+        """Decode a frame's body, and pass it to the machine. Raises `FrameError` if it does not decode."""
         if (source, self.part.family) in self.stack.refused:
             raise FrameError("channel_refused", f"{source} speaks another version of {self.part.family}")
         message = self.decoder.decode(body)
@@ -147,7 +149,7 @@ class StrategyRunner:
         self.call("on_message", source, message)
 
     def on_deadline(self) -> None:
-        """Call the machine if its time has come."""
+        """Call the machine if its deadline is due."""
         now_ns = self._state.now_ns
         if self.due_ns <= now_ns:
             self.call("on_deadline")
@@ -157,7 +159,7 @@ class StrategyRunner:
     # effects
 
     def apply(self, effects: Effects) -> None:
-        """Carry out effects in order; those behind a `Persist` wait for the disk."""
+        """Execute effects in order. Those after a `Persist` wait until its record is durable."""
         for index, effect in enumerate(effects):
             kind = type(effect)
             if kind is Send:
@@ -168,8 +170,8 @@ class StrategyRunner:
                 else:
                     self.muted(effect.event)  # type: ignore[union-attr]
             elif isinstance(effect, Persist) and self.part.family == "consensus":
-                go_on = partial(self._go_on, effect, effects[index + 1 :])
-                self.journal.append(effect.record, go_on, checkpoint=effect.checkpoint)
+                on_durable = partial(self._on_durable, effect, effects[index + 1 :])
+                self.journal.append(effect.record, on_durable, checkpoint=effect.checkpoint)
                 return
             elif isinstance(effect, Ask) and self.part.companion is not None:
                 self._state.actions.append(AskOutside(self.stack.pool, effect.question))
@@ -177,8 +179,8 @@ class StrategyRunner:
                 self._broke(f"expected Send, Emit or (consensus only) Persist, got {effect!r:.80}")
                 return
 
-    def _go_on(self, persist: Persist, rest: Sequence[Effect]) -> None:
-        """A record of the engine is durable: carry out what waited for it, and tell the engine."""
+    def _on_durable(self, persist: Persist, rest: Sequence[Effect]) -> None:
+        """Execute the effects that waited for a durable record, and notify the engine."""
         if not self.stack.is_left:
             self.apply(rest)
             self.call("on_persisted", persist.token)
@@ -201,7 +203,7 @@ class StrategyRunner:
             self._broke(f"message cannot be sent: {error}")
 
     def _by_datagram(self, to: Iterable[NodeId], endpoints: tuple[Endpoint, ...], body: bytes) -> tuple[Endpoint, ...]:
-        """The endpoints that datagrams reach. The others get the message by stream."""
+        """Return the endpoints that UDP reaches, and send the message to the others by stream."""
         state, paths = self._state, self._state.paths
         for node in to:
             paths.sent.setdefault((node, self.plane), state.now_ns)
@@ -224,14 +226,14 @@ class StrategyRunner:
                 found.append(Endpoint(address.host, address.port(plane)))
         return tuple(found)
 
-    # breaches
+    # contract violations
 
     def raised(self, name: str, error: Exception) -> None:
         """The machine raised in a call."""
         self._broke(f"{type(error).__name__} in {name}: {error} ({place_of(error)})")
 
     def _broke(self, error: str) -> None:
-        """The machine broke its contract. Go on with a new one, unless this happens too often."""
+        """Report a contract violation, and rebuild or stop the machine."""
         now_ns, part, stack = self._state.now_ns, self.part, self.stack
         self._breaks = [at for at in self._breaks if now_ns - at < REBUILD_WINDOW_NS][-REBUILDS_MAX:]
         self._breaks.append(now_ns)
@@ -243,14 +245,14 @@ class StrategyRunner:
             self.renew()
 
     def change(self, part: StrategyBinding) -> None:
-        """Go on with other options, or another strategy of the same protocol. Not for engines: they made promises."""
+        """Rebuild with other options, or another strategy of the same protocol. Not for engines: they made promises."""
         assert part.family != "consensus", "an engine keeps its options until the node starts again"
         self.part = part
         if not self.stopped:
             self.renew()
 
     def renew(self) -> None:
-        """Go on with a new machine, and tell it of the members of the pool."""
+        """Rebuild the machine, and give it the members of the pool."""
         stack, part = self.stack, self.part
         try:
             self.build()
@@ -262,7 +264,7 @@ class StrategyRunner:
         self.introduce()
 
     def introduce(self) -> None:
-        """Tell a new machine of the members of the pool."""
+        """Give a new machine the members of the pool."""
         stack, family = self.stack, self.part.family
         if family == "routing":
             stack.view_dirty = True

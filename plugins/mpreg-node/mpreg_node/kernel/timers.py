@@ -1,4 +1,4 @@
-"""When the parts of a node want to be called, and calling them. A part that raises rests, and the others go on."""
+"""Deadlines of a node's parts, and the scheduler that calls them. A part that raises is suspended briefly."""
 
 from collections.abc import Callable, Iterator, Sequence
 from typing import Protocol, TypeVar
@@ -10,7 +10,7 @@ from mpreg_node.kernel.state import NodeState
 from mpreg_node.kernel.strategy_runner import StrategyRunner
 
 REST_NS = NS_PER_S
-"""If a part raises, it is not called for so long. Otherwise the driver would call it again at once, for ever."""
+"""Suspension of a part that raised. Without it, the driver would call the part again at once, for ever."""
 
 
 STALE_MAX = 64
@@ -24,14 +24,14 @@ class Timed(Protocol):
 
     @property
     def due_ns(self) -> int:
-        """When to call `on_deadline`; `NEVER_NS` for never."""
+        """The time for `on_deadline`, or `NEVER_NS`."""
 
     def on_deadline(self) -> object:
-        """The time has come."""
+        """Do the work that is due."""
 
 
 class Round:
-    """Work that comes round after each `period_ns`, or sooner in a hurry."""
+    """Periodic timer: calls `work` after each `period_ns`, or earlier after `hurry`."""
 
     def __init__(self, state: NodeState, period_ns: Callable[[], int], work: Callable[[], None]) -> None:
         self._state = state
@@ -44,7 +44,7 @@ class Round:
         self._work()
 
     def hurry(self, by_ns: int | None = None) -> None:
-        """Do it by then at the latest; without a time, now."""
+        """Run the work at `by_ns` at the latest; by default now."""
         self.due_ns = min(self.due_ns, self._state.now_ns if by_ns is None else by_ns)
 
 
@@ -66,36 +66,36 @@ class TimerQueue(Timers[Key]):
 
 
 class Scheduler:
-    """The machines of the pools, then the parts in the order in which they were added."""
+    """Calls the machines of the pools, then the timed parts in the order in which they were added."""
 
     def __init__(self, state: NodeState) -> None:
         self._state = state
         self._parts: list[Timed] = []
-        self._rests: dict[Timed, int] = {}  # until when
+        self._suspended: dict[Timed, int] = {}  # part -> end of its suspension
 
     def add(self, parts: Sequence[Timed]) -> None:
         self._parts.extend(parts)
 
     def next_deadline(self) -> int:
-        """When to call `on_deadline` at the latest."""
+        """Return the earliest deadline of all machines and parts."""
         try:
             due = [part.due_ns for part in self._parts]
         except Exception:
             due = [self._due_ns(part) for part in self._parts]
-        if self._rests:
-            due = [max(due_ns, self._rests.get(part, 0)) for due_ns, part in zip(due, self._parts, strict=True)]
+        if self._suspended:
+            due = [max(due_ns, self._suspended.get(part, 0)) for due_ns, part in zip(due, self._parts, strict=True)]
         for stack in self._state.lowest_first():
             due += [hosted.due_ns for hosted in self._awake(stack)]
         return min(due, default=NEVER_NS)
 
     def _awake(self, stack: PoolStack) -> Sequence[StrategyRunner]:
-        """The pool's machines. If its transport reaches nobody, the failure detector rests: silence proves nothing."""
+        """Return the pool's runners, without the detector if the transport is down: silence proves nothing then."""
         if stack.tier not in self._state.cut_off:
             return stack.hosted
         return [hosted for hosted in stack.hosted if hosted.part.family != "failure_detector"]
 
     def on_deadline(self) -> None:
-        """Call all whose time has come."""
+        """Call everything that is due."""
         now_ns, errors = self._state.now_ns, self._state.core_errors
         for stack in self._state.lowest_first():
             for hosted in self._awake(stack):
@@ -106,10 +106,10 @@ class Scheduler:
                 due_ns = part.due_ns
             except Exception:
                 due_ns = self._due_ns(part)
-            if due_ns <= now_ns and self._rests.get(part, 0) <= now_ns:
-                self._rests.pop(part, None)
+            if due_ns <= now_ns and self._suspended.get(part, 0) <= now_ns:
+                self._suspended.pop(part, None)
                 if not errors.attempt(f"the timer {type(part).__name__}", self._call, part, due_ns):
-                    self._rests[part] = now_ns + REST_NS
+                    self._suspended[part] = now_ns + REST_NS
 
     def _call(self, part: Timed, due_ns: int) -> None:
         """Call a part. Raises if the driver would do so again at once, for ever."""
@@ -118,7 +118,7 @@ class Scheduler:
             raise RuntimeError(f"due_ns is still {due_ns} after on_deadline: set it to the next time, or to NEVER_NS")
 
     def _due_ns(self, part: Timed) -> int:
-        """The deadline of a part. One that cannot say it has none."""
+        """Return a part's deadline, or `NEVER_NS` if reading it raises."""
         try:
             return part.due_ns
         except Exception as error:

@@ -1,4 +1,4 @@
-"""Gossip items by topic: the first part of an item's key says who understands the payload and which version wins."""
+"""Dispatch of gossip items by topic. A key's first segment selects the handler and the version order."""
 
 from collections.abc import Callable, Mapping
 from typing import NamedTuple, TypeAlias
@@ -13,27 +13,27 @@ from mpreg_node.kernel.state import NodeState
 from mpreg_node.kernel.unverified_quota import TopicQuota
 
 UNREADABLE = (MsgspecError, RecursionError, UnicodeDecodeError, OverflowError, ValueError)
-"""What may be raised when an item of another node is read."""
+"""Exceptions that decoding another node's item may raise."""
 
 
 Version: TypeAlias = tuple[int, int]
-"""The version of a record: which life of its owner wrote it, and a number that counts up in that life."""
+"""Version of a record: its owner's process run, and a sequence number within that run."""
 
 
 class OwnRecord(NamedTuple):
-    """This node's own record of a topic in which each node writes one, under `<topic>/<its id>`.
+    """Handlers for this node's own record in a topic where each node writes one, under `<topic>/<its id>`.
 
-    If a record of this node is newer than what this node wrote, it is false, or an earlier life wrote it. All others
-    believe it, so this node writes its record again, with a higher life. `version` reads an item. It raises one of
-    `UNREADABLE` if the version cannot be true. Nobody believes such a record.
+    A record of this node that is newer than the one it has `written` is forged, or from an earlier process run. All
+    others accept it, so this node must `refute` it with a higher version. `version` reads an item, and raises one of
+    `UNREADABLE` for an impossible version. No node accepts such a record.
 
-    `unheard` is the room for records of nodes that this node never heard.
+    `quota` bounds the topic's records of unverified nodes.
     """
 
     version: Callable[[Item], Version]
     written: Callable[[PoolStack], Version]
     refute: Callable[[PoolStack, Version], None]
-    unheard: TopicQuota = TopicQuota()
+    quota: TopicQuota = TopicQuota()
 
     def is_news(self, stack: PoolStack, item: Item) -> bool:
         """True if the record is false, or newer than the one that this node holds for the pool."""
@@ -42,15 +42,15 @@ class OwnRecord(NamedTuple):
         return is_newer or self.is_false(stack, item)
 
     def is_false(self, stack: PoolStack, item: Item) -> bool:
-        """True if this node did not write the record, and others may believe it: newer, or another one as new."""
+        """True if this node did not write the record, and it would win: it is newer, or differs at the same version."""
         version, written, held = self.version(item), self.written(stack), stack.items.get(item.key)
         return version > written or (version == written and held is not None and held.stamp != item.stamp)
 
 
 class Topic(NamedTuple):
-    """What to do with the items of a topic. `is_news` judges a version of a kept item; other items only pass.
+    """Handlers of a topic. `take` applies an item. `is_news` judges a version of a kept item.
 
-    If there is an `own`, it gets the records of this node, and `take` and `is_news` do not.
+    Without `is_news`, the topic's items are transient. If `own` is set, it gets this node's records instead.
     """
 
     take: Callable[[PoolStack, Item], None]
@@ -69,12 +69,12 @@ class Topics:
         self._topics.update(topics)
 
     def topic(self, item: Item) -> Topic | None:
-        """The topic of an item. None if nobody knows it, or its items are kept and this one passes, or the reverse."""
+        """Return the topic of an item. None if it is unknown, or disagrees with the item on whether it is kept."""
         topic = self._topics.get(topic_of(item.key))
         return topic if topic is not None and (topic.is_news is not None) is item.kept else None
 
     def on_delivered(self, stack: PoolStack, event: Delivered) -> None:
-        """An item came in by gossip. One that does not decode is counted and forgotten."""
+        """Apply an item that gossip delivered. One that does not decode is counted and dropped."""
         item = Item(event.key, event.stamp, event.payload, event.origin, event.born_ms, event.priority, kept=event.kept)
         try:
             self.take(stack, item)
@@ -82,7 +82,7 @@ class Topics:
             self._state.count("mpreg_items_rejected_total", pool=stack.pool)
 
     def take(self, stack: PoolStack, item: Item) -> None:
-        """Have an item understood. Raises one of `UNREADABLE`."""
+        """Pass an item to its topic. Raises one of `UNREADABLE`."""
         topic = self.topic(item)
         if topic is None:
             raise ValueError(f"{item.key!r} has an unknown topic, or is kept though it should pass, or passes")
@@ -95,15 +95,15 @@ class Topics:
             stack.items.put(item)  # another node relays an old one: hold it, too, or the replicas never agree
 
     def _take(self, stack: PoolStack, topic: Topic, item: Item) -> None:
-        """Have a record of another node understood, or any item of a topic that has no such records."""
+        """Apply an item that is not this node's own record, within the quota for unverified nodes."""
         if topic.own is None:
             topic.take(stack, item)
         elif _has_room(stack, topic.own, item):
             topic.take(stack, item)
             if stack.items.get(item.key) is item:
                 name, _, node = item.key.partition("/")
-                for useless in stack.unverified.keep(name, node, len(item.payload), topic.own.unheard):
-                    stack.drop_record(name, useless)
+                for evicted in stack.unverified.keep(name, node, len(item.payload), topic.own.quota):
+                    stack.drop_record(name, evicted)
         else:
             raise ValueError("too many records of nodes that were never heard")
 
@@ -120,7 +120,7 @@ class Topics:
             own = self._own(topic, item)
             if own is not None:
                 return own.is_news(stack, item)
-            if topic.own is not None and topic.own.unheard.is_for_members and stack.has_forgotten(item):
+            if topic.own is not None and topic.own.quota.is_for_members and stack.has_forgotten(item):
                 return False
             return topic.is_news(stack, item) and (topic.own is None or _has_room(stack, topic.own, item))
         except UNREADABLE:
@@ -132,7 +132,7 @@ class Topics:
 
 def _has_room(stack: PoolStack, own: OwnRecord, item: Item) -> bool:
     topic, _, node = item.key.partition("/")
-    if stack.unverified.has_room(topic, node, len(item.payload), own.unheard):
+    if stack.unverified.has_room(topic, node, len(item.payload), own.quota):
         return True
-    stack.state.exceeded("UNHEARD_BYTES_MAX" if own.unheard.is_for_members else "UNHEARD_HUBS_BYTES_MAX")
+    stack.state.exceeded("UNHEARD_BYTES_MAX" if own.quota.is_for_members else "UNHEARD_HUBS_BYTES_MAX")
     return False

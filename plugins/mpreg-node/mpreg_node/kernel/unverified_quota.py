@@ -1,8 +1,8 @@
-"""How much a pool keeps in the names of nodes that this node never heard itself.
+"""Memory quota for the gossip records of unverified nodes: those that never sent this node a frame.
 
-Any member can write records in the name of others, also of nodes that do not exist. So these records share a bounded
-room for each topic. Members that this node has heard always have room, and so have those of which a hub told. If the
-room is full, the record of a node that is not there makes room for one that is.
+Any member can write records in the name of others, also of nodes that do not exist. So these records share a quota for
+each topic. Members that have sent a frame, and those that a hub reported, are exempt. If the quota is used up, the
+record of a present member evicts that of an absent node.
 """
 
 from collections import defaultdict
@@ -15,59 +15,59 @@ from mpreg_core.limits import UNHEARD_BYTES_MAX
 from mpreg_node.kernel.member_table import MemberTable
 
 RECORD_BYTES, TIMES = 512, 16
-"""What a record takes in memory: so much, and up to so many times what it takes on the wire. Short texts grow most."""
+"""Memory of a record: a fixed overhead, and the largest ratio to its size on the wire. Short texts grow most."""
 
 OLDEST_MAX = 64
-"""So many of the oldest records are looked at to make room."""
+"""Oldest records examined for eviction."""
 
 
 class TopicQuota(NamedTuple):
-    """The room of a topic. If only members tell there, a record of a node that is not there is of no use."""
+    """The quota of a topic. If only members write there, the record of an absent node may be evicted."""
 
     bytes_max: int = UNHEARD_BYTES_MAX
     is_for_members: bool = True
 
 
 class UnverifiedQuota:
-    """The rooms of one pool. `_taken` is what each node takes of them, by topic, and `_bytes` what all take."""
+    """The quota accounts of one pool. `_taken` is topic -> node -> bytes, and `_bytes` the sum for each topic."""
 
     def __init__(self, table: MemberTable) -> None:
         self._table = table
         self._taken: defaultdict[str, dict[NodeId, int]] = defaultdict(dict)
         self._bytes: defaultdict[str, int] = defaultdict(int)
 
-    def has_room(self, topic: str, node: NodeId, size: int, room: TopicQuota) -> bool:
+    def has_room(self, topic: str, node: NodeId, size: int, quota: TopicQuota) -> bool:
         """True if a record of so many bytes may be kept."""
-        if self.is_known(node) or self._bytes[topic] + self._more(topic, node, size) <= room.bytes_max:
+        if self.is_known(node) or self._bytes[topic] + self._more(topic, node, size) <= quota.bytes_max:
             return True
-        return room.is_for_members and self._is_there(node) and self._useless(topic) is not None
+        return quota.is_for_members and self._is_present(node) and self._evictable(topic) is not None
 
-    def keep(self, topic: str, node: NodeId, size: int, room: TopicQuota) -> Iterator[NodeId]:
-        """A record is kept. Gives the nodes whose records make room for it."""
+    def keep(self, topic: str, node: NodeId, size: int, quota: TopicQuota) -> Iterator[NodeId]:
+        """Charge a stored record, and yield the nodes whose records are evicted for it."""
         if self.is_known(node):
             return
         self._bytes[topic] += self._more(topic, node, size)
         self._taken[topic][node] = _cost(size)
-        while self._bytes[topic] > room.bytes_max and (useless := self._useless(topic)) is not None:
-            self._bytes[topic] -= self._taken[topic].pop(useless)
-            yield useless
+        while self._bytes[topic] > quota.bytes_max and (evicted := self._evictable(topic)) is not None:
+            self._bytes[topic] -= self._taken[topic].pop(evicted)
+            yield evicted
 
     def forget(self, node: NodeId) -> None:
-        """This node heard the other one, or keeps its records no longer."""
+        """Release a node's charges: it is verified now, or its records are gone."""
         for topic, taken in self._taken.items():
             self._bytes[topic] -= taken.pop(node, 0)
 
     def is_known(self, node: NodeId) -> bool:
-        """True if the node exists: this node has heard it, or a hub told of it."""
+        """True if the node is verified: it has sent a frame, or a hub reported it."""
         entry = self._table.get(node)
-        return entry is not None and entry.teller is None
+        return entry is not None and entry.reporter is None
 
-    def _useless(self, topic: str) -> NodeId | None:
-        """A node that has a record and is not there."""
+    def _evictable(self, topic: str) -> NodeId | None:
+        """Return an absent node that has a record, if there is one among the oldest."""
         oldest = islice(self._taken[topic], OLDEST_MAX)
-        return next((node for node in oldest if not self._is_there(node)), None)
+        return next((node for node in oldest if not self._is_present(node)), None)
 
-    def _is_there(self, node: NodeId) -> bool:
+    def _is_present(self, node: NodeId) -> bool:
         member = self._table.member(node)
         return member is not None and member.status in ("alive", "suspect")
 

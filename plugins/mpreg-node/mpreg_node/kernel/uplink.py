@@ -1,4 +1,4 @@
-"""Which hub serves this node, since when, and whether the node is on its way to another hub.
+"""The uplink: the node's attachment to its parent hub, and its state during a failover.
 
 A node is attached while a live hub of the parent tier leads its upper pool.
 """
@@ -11,10 +11,10 @@ from mpreg_node.kernel.events import HomeLost
 from mpreg_node.kernel.state import NodeState
 
 MOVING_NS = 10 * NS_PER_S
-"""If a node has lost its hub, it counts as on its way to another for so long."""
+"""Time for which a node that has lost its hub counts as failing over."""
 
 MOVED_NS = NS_PER_S
-"""How long a new pool needs to tell the node what it knows."""
+"""Time that a node needs to learn the state of a new pool."""
 
 
 class Uplink:
@@ -22,7 +22,7 @@ class Uplink:
 
     def __init__(self, state: NodeState) -> None:
         self._state = state
-        self._told: NodeId | None = None  # the hub that was stated last
+        self._reported: NodeId | None = None  # the hub that was stated last
         self._attached_ns = state.now_ns
         self._moving_until_ns = 0
         self.lost_ns: int | None = None
@@ -45,7 +45,7 @@ class Uplink:
         return home is None or home == self._state.parent
 
     def is_moving(self) -> bool:
-        """True between the loss of a hub and a moment after the next has taken this node in."""
+        """True from the loss of a hub until a moment after the next one has admitted this node."""
         return self._state.now_ns < self._moving_until_ns
 
     def is_settled(self) -> bool:
@@ -57,7 +57,7 @@ class Uplink:
         return self._state.lower is None and not self.attached() and not self.is_moving()
 
     def move(self, parent: NodeId | None, reason: str) -> None:
-        """Another hub serves this node, or none."""
+        """Set the parent hub, or None."""
         state, previous = self._state, self._state.parent
         if parent == previous:
             return
@@ -67,33 +67,33 @@ class Uplink:
                 state.emit(None, HomeLost(state.now_ns - self._attached_ns))
         state.parent = parent
         self._attached_ns = state.now_ns
-        self.tell(parent, reason)
+        self.report(parent, reason)
 
     def start_anew(self) -> None:
-        """This node has no hub yet, and is on its way to one."""
+        """Begin a search for a hub, without counting the last one as lost."""
         self.lost_ns = None
         self._moving_until_ns = self._state.now_ns + MOVING_NS
 
     def mark_lost(self) -> bool:
-        """The hub no longer serves this node. True if that is news."""
+        """Note that the hub no longer serves this node. Return True the first time."""
         if is_news := self.lost_ns is None and self._state.parent is not None:
             self.lost_ns, self._moving_until_ns = self._state.now_ns, self._state.now_ns + MOVING_NS
         return is_news
 
     def mark_back(self) -> None:
-        """The hub serves this node. If it was lost, it is back."""
+        """Note that the hub serves this node, and report it if it was lost."""
         if self.lost_ns is not None:
             self.lost_ns, self._moving_until_ns = None, self._state.now_ns + MOVED_NS
-            self.tell(self._state.parent, "it is back")
+            self.report(self._state.parent, "it is back")
 
-    def tell(self, hub: NodeId | None, reason: str) -> None:
-        """State which hub serves this node, if that is news."""
-        if hub != self._told:
-            previous, self._told = self._told, hub
+    def report(self, hub: NodeId | None, reason: str) -> None:
+        """Emit `ParentChanged`, unless this hub was reported last."""
+        if hub != self._reported:
+            previous, self._reported = self._reported, hub
             self._state.emit(None, ParentChanged(hub, previous, reason))
 
     def why_lost(self) -> str:
-        """For people: what happened to the hub."""
+        """Describe what happened to the hub."""
         parent = self._parent()
         if parent is None:
             return "is in no pool of this node any more"
@@ -107,5 +107,5 @@ class Uplink:
 
 
 def serves(hub: Member, tier: PoolTier) -> bool:
-    """True if a member of a pool of a tier leads it now, and goes on doing so."""
+    """True if a member is a present hub that leads the pool of a tier, and does not drain."""
     return hub.leads(tier) and hub.status in ("alive", "suspect") and not hub.draining

@@ -1,1 +1,1 @@
-"""The driver for real life: real clock, sockets, disk and tasks around a `NodeCore`. Runs on any anyio backend."""
+"""The production driver: the real clock, transports, disk and tasks around a `NodeCore`, on any anyio backend."""

@@ -1,4 +1,4 @@
-"""Speaks to registered applications through plugins: each address belongs to the plugin that knows its scheme."""
+"""Calls to registered applications. The scheme of an address selects the plugin that makes the call."""
 
 from collections.abc import Iterable, Sequence
 
@@ -12,7 +12,7 @@ from mpreg_core.errors import HandlerError, InvalidInputError, MpregError, Overl
 from mpreg_node.kernel.actions import Invoke
 
 CHECKS_MAX = 100
-"""Checks at once. Others wait."""
+"""Limit of concurrent health checks. Others wait."""
 
 
 class Callers:
@@ -25,7 +25,7 @@ class Callers:
         self._checks = anyio.CapacityLimiter(CHECKS_MAX)
 
     def need(self, addresses: Iterable[str]) -> None:
-        """Raise `InvalidInputError` if no plugin speaks to one of the addresses."""
+        """Raise `InvalidInputError` if no plugin supports the scheme of an address."""
         for address in addresses:
             if address.partition(":")[0] not in self._specs:
                 raise InvalidInputError(self._nobody(address))
@@ -39,7 +39,7 @@ class Callers:
         return self._made[spec.name]
 
     async def post(self, invoke: Invoke) -> Ran:
-        """Post a request to its endpoint. Whatever happens there, the request ends in words."""
+        """Post a request to its endpoint. Every failure is returned as an error code and a message."""
         media_type, content = to_content(invoke.payload)
         call = Call(invoke.endpoint, invoke.service, invoke.call, media_type, content, invoke.trace, invoke.idempotent)
         try:
@@ -55,14 +55,14 @@ class Callers:
             return "handler_failed", b"", sendable(why), True
 
     async def check(self, address: str, timeout_s: float) -> str:
-        """Ask an application how it is; gives what is wrong, or an empty text."""
+        """Run an application's health check. Return the error, or an empty string."""
         with anyio.move_on_after(timeout_s):
             try:
                 async with self._checks:
                     return await self._caller(address).check(address)
             except (MpregError, OSError) as error:
                 return str(error) or type(error).__name__
-            except Exception as error:  # whatever is at the other end, a check ends in words
+            except Exception as error:  # a check never raises
                 return in_words(error)
         return f"no answer within {timeout_s:g} s"
 

@@ -9,7 +9,7 @@ def now_ns() -> int:
 
 
 def wall_offset_ns() -> int:
-    """What to add to `now_ns` for the wall clock of this moment."""
+    """Return the wall clock minus `now_ns`."""
     return time.time_ns() - time.monotonic_ns()
 
 

@@ -1,4 +1,4 @@
-"""The companions of this node's engines: each runs from the first question of its engine until the engine ends."""
+"""Companion tasks of consensus engines. Each runs from its engine's first request until the engine ends."""
 
 from collections.abc import Callable
 
@@ -16,7 +16,7 @@ from mpreg_node.runtime.supervisor import supervise
 
 
 class Companions:
-    """By pool, with the questions that wait. If too many wait, further ones are dropped and counted."""
+    """The companion of each pool, with a bounded queue of requests. Requests over the bound are dropped and counted."""
 
     def __init__(self, tasks: TaskGroup, answered: Callable[[PoolId, Struct], None]) -> None:
         self._tasks = tasks
@@ -24,7 +24,7 @@ class Companions:
         self._running: dict[PoolId, tuple[MemoryObjectSendStream[Struct], anyio.CancelScope]] = {}
 
     def ask(self, core: NodeCore, action: AskOutside) -> None:
-        """Give a question to a companion, or end the companion."""
+        """Queue a request for a companion, or stop the companion."""
         pool, question = action.pool, action.question
         if question is None:
             if pool in self._running:

@@ -1,7 +1,7 @@
-"""The driver: tells a `NodeCore` what happens and carries out what it asks for.
+"""The driver: passes inputs to a `NodeCore`, and executes the actions that it returns.
 
 All calls into the core are made from the event loop, one after another. Frames go straight from the transport into the
-core and its answers straight out again: no queue lies between.
+core, and its replies straight out again, without a queue between.
 """
 
 import logging
@@ -53,7 +53,7 @@ Waiter: TypeAlias = OneShot[Any]
 """The outcome of one command."""
 
 Answer: TypeAlias = Callable[[Any], None]
-"""Takes the outcome of one command. If it is an `MpregError`, the command failed."""
+"""Completion callback of one command. An `MpregError` as the result means that the command failed."""
 
 AnswerBy: TypeAlias = Callable[[Endpoint, Plane, bytes], None]
 
@@ -61,12 +61,14 @@ logger = logging.getLogger("mpreg.node")
 
 LAG_EVERY_S, FROZEN_S = 1.0, 3.0
 BURST = 16
-"""Of the frames that came together, so many are dealt with before what they cause is written: then the nodes and
-clients along a way work side by side, not one after the other."""
+"""Frames of one batch that are handled before their output is written.
+
+So the nodes and clients along a route work in a pipeline, not one after the other.
+"""
 
 
 class Step:
-    """At the end of a command, what the node asks for is carried out, also if the command raises."""
+    """Context manager of a command's step. It executes the step's actions on exit, also if the command raises."""
 
     __slots__ = ("_driver",)
 
@@ -110,10 +112,10 @@ class Driver:
         self._on_occurrence = on_occurrence
         self._waiters: set[Waiter] = set()
         self._work: deque[Action] = deque()
-        self._said: deque[Transmit] = deque()  # by engines in this turn of the event loop
+        self._deferred: deque[Transmit] = deque()  # consensus frames of this turn of the event loop
         self._occurrences: deque[Occurrence] = deque()
-        self._carrying = self._in_turn = self._will_look = self._is_over = False
-        self._is_answered = False  # a program of this node, which is to go on first
+        self._carrying = self._in_turn = self._is_check_scheduled = self._is_over = False
+        self._is_answered = False  # a command has its result, and its task is to run first
         self._sleeping_until = 0
         self._one_shot: Callable[[], Waiter]
         self._alarm: Alarm
@@ -121,7 +123,7 @@ class Driver:
         self.outbox: Outbox  # this one and the handlers are there once `run` has started
         self.handlers: Handlers
         self.resolver: Resolver
-        self._ways: dict[type, Callable[[Any], object]]  # how each kind of action is carried out
+        self._executors: dict[type, Callable[[Any], object]]  # action type -> executor
 
     async def run(self, listen: Mapping[Plane, Endpoint], *, task_status: TaskStatus[Mapping[Plane, Endpoint]]) -> None:
         """Listen, start the node and drive it until cancelled. `started` gets the endpoints as bound."""
@@ -132,7 +134,7 @@ class Driver:
             bound = await tasks.start(self.transport.serve, listen, self)
             self.core, self._has_core = self._make_core(bound), True
             self.core.state.cut_off, self.core.state.troubles = self.cut_off, self.outbox.troubles
-            await tasks.start(self.journal.run, self._told("on_persisted"), self._on_storage_failed, self._on_refused)
+            await tasks.start(self.journal.run, self._input("on_persisted"), self._on_storage_failed, self._on_refused)
             self.carry_out(self.core.start(clock.now_ns(), clock.wall_offset_ns()))
             tasks.start_soon(self._keep_time)
             tasks.start_soon(self._measure_lag)
@@ -145,13 +147,13 @@ class Driver:
 
     def _prepare(self, tasks: TaskGroup) -> None:
         self._one_shot, self._alarm, self._later = one_shots(), Alarm(), end_of_turn(tasks)
-        self.outbox = Outbox(self.transport, tasks, self._on_outbox_dropped, self._told("on_unsent"))
-        self.handlers = Handlers(tasks, self._on_handled, self._told("on_checked"), self._callers)
-        companions = Companions(tasks, self._told("on_answer"))
-        self.resolver = Resolver(tasks, lambda: self.core.itself.state, self._told("on_resolved"), self._on_address)
-        self._ways = {
+        self.outbox = Outbox(self.transport, tasks, self._on_outbox_dropped, self._input("on_unsent"))
+        self.handlers = Handlers(tasks, self._on_handled, self._input("on_checked"), self._callers)
+        companions = Companions(tasks, self._input("on_answer"))
+        self.resolver = Resolver(tasks, lambda: self.core.itself.state, self._input("on_resolved"), self._on_address)
+        self._executors = {
             Resolve: self.resolver.start,
-            Transmit: lambda action: (self._said.append if action.plane == "consensus" else self._transmit)(action),
+            Transmit: lambda action: (self._deferred.append if action.plane == "consensus" else self._transmit)(action),
             Occurrence: self._occurrences.append,
             Invoke: self.handlers.start,
             Abandon: lambda action: self.handlers.abandon(action.call),
@@ -171,10 +173,10 @@ class Driver:
 
     @property
     def under_way(self) -> int:
-        """How many requests this node runs, passes on or waits for, or else how many commands wait for their end."""
+        """The number of requests that this node runs, forwards or awaits, or of pending commands if that is higher."""
         return max(len(self.core.requests), len(self._waiters))
 
-    # what happens
+    # inputs
 
     def on_frames(
         self,
@@ -211,9 +213,9 @@ class Driver:
     def opened(
         self, plane: Plane, source: Endpoint, sealed: Sequence[bytes], answer_by: AnswerBy | None = None
     ) -> Sequence[bytes]:
-        """What is in sealed frames, without those that are not to be believed. Without keys, these are plain frames.
+        """Decrypt sealed frames, and drop those that do not verify. Without keys, the frames are plain.
 
-        Answers to the sender go by datagram, or as `answer_by` does it.
+        Replies of the cipher go to the sender by datagram, or by `answer_by`.
         """
         if self.seals is None:
             return sealed
@@ -229,9 +231,11 @@ class Driver:
         return opened.frames
 
     def on_evidence(self, peer: Endpoint, evidence: Trouble) -> None:
-        """From the transport. If it has just failed to send, the node hears first which requests never left."""
+        """From the transport. It is deferred, so that after a failed send the node first learns which requests never
+        left.
+        """
         if self._has_core and not self._is_over:
-            self._later(partial(self._told("on_evidence"), peer, evidence))
+            self._later(partial(self._input("on_evidence"), peer, evidence))
 
     def on_closed(self, source: Endpoint, plane: Plane = "routing") -> None:
         """From the transport."""
@@ -256,9 +260,9 @@ class Driver:
         if self._has_core:
             self.carry_out([])  # other timers count now
 
-    def _told(self, name: str) -> Callable[..., None]:
-        """What tells the node, by the method of that name, that something happened."""
-        return lambda *what: self.carry_out(getattr(self.core, name)(clock.now_ns(), *what))
+    def _input(self, name: str) -> Callable[..., None]:
+        """Return a callback that runs this input method of the node as a step."""
+        return lambda *arguments: self.carry_out(getattr(self.core, name)(clock.now_ns(), *arguments))
 
     def _on_address(self, host: str, doubt: str) -> None:
         before = self.core.itself.state.settings.address.host
@@ -292,7 +296,7 @@ class Driver:
             raise UnavailableError("the node is stopping", where=self.core.state.id)
 
     async def perform(self, command: Callable[[NodeCore, Answer], object]) -> Any:
-        """Run a command, which gets the node and a function for the outcome; then wait for the outcome.
+        """Run a command, which gets the node and a completion callback, and wait for its result.
 
         Raises what the command raises, the `MpregError` that it ended with, or `UnavailableError` if the node stops.
         """
@@ -302,7 +306,7 @@ class Driver:
             command(core, partial(self._settle, waiter))
         self._waiters.add(waiter)
         try:
-            if waiter.done():  # a program that asks again at once must leave others their turn
+            if waiter.done():  # a caller in a tight loop must not starve other tasks
                 await anyio.lowlevel.checkpoint()
             result = await waiter
         finally:
@@ -319,9 +323,9 @@ class Driver:
     # actions
 
     def carry_out(self, actions: list[Action]) -> None:
-        """Do what the core asked for, in order. What an engine says and what happened may wait for the end of the turn.
+        """Execute actions in order. Consensus frames and events may be deferred to the end of the turn.
 
-        If an action or an observer raises, the others go on: most of what they are about was said by others.
+        If an action or an observer raises, the others continue: most of their input comes from other nodes.
         """
         if self._is_over:
             return
@@ -333,7 +337,7 @@ class Driver:
             while self._work:
                 action = self._work.popleft()
                 try:
-                    self._ways[type(action)](action)
+                    self._executors[type(action)](action)
                 except Exception as error:
                     self.core.state.core_errors.add(f"the action {type(action).__name__}", error)
         finally:
@@ -346,10 +350,10 @@ class Driver:
             self._end_turn()
 
     def _end_turn(self) -> None:
-        """Whoever asked for a decision has the answer. Now the other members hear of it, and then those who watch."""
+        """Send the deferred consensus frames, then pass events to observers. Commands have their results by now."""
         self._in_turn = self._is_answered = False
-        while self._said:
-            self.core.state.core_errors.attempt("sending what an engine says", self._transmit, self._said.popleft())
+        while self._deferred:
+            self.core.state.core_errors.attempt("sending what an engine says", self._transmit, self._deferred.popleft())
         self.outbox.write()
         while self._occurrences:
             shown = self._occurrences.popleft()
@@ -357,9 +361,9 @@ class Driver:
                 self._on_occurrence(shown)
             except Exception as error:
                 self.core.state.core_errors.add(f"showing {type(shown.event).__name__}", error)
-        if self._sleeping_until and not (self._will_look or self._is_over):
-            self._will_look = True
-            self._later(self._look_at_deadline)
+        if self._sleeping_until and not (self._is_check_scheduled or self._is_over):
+            self._is_check_scheduled = True
+            self._later(self._check_deadline)
 
     def _transmit(self, action: Transmit) -> None:
         sent, count = self.traffic.sent[action.plane], len(action.to)
@@ -380,9 +384,9 @@ class Driver:
 
     # time
 
-    def _look_at_deadline(self) -> None:
-        """The steps of a turn may have set an earlier deadline. To ask for it takes time, so this is done once."""
-        self._will_look = False
+    def _check_deadline(self) -> None:
+        """Wake the timer if the steps of this turn set an earlier deadline. Computing it is costly, so once a turn."""
+        self._is_check_scheduled = False
         if self._sleeping_until and not self._is_over:
             deadline, now_ns = self.core.next_deadline(), clock.now_ns()
             if deadline <= now_ns:

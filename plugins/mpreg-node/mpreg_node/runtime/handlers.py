@@ -1,4 +1,4 @@
-"""Handlers of services: user code, run beside the node, whose outcome goes back into it."""
+"""Runs the handlers of services, which are user code, outside the node's steps, and reports their results to it."""
 
 from collections.abc import Callable
 from functools import partial
@@ -17,13 +17,13 @@ from mpreg_node.runtime import clock
 from mpreg_node.runtime.callers import Callers
 
 Checked = Callable[[str, str], None]
-"""Told what a check found: cluster, what is wrong or empty."""
+"""Called with a cluster and the error of its health check, which is empty if the check passed."""
 
 
 class Handlers:
-    """The services of this node by name. `run` must run meanwhile; `abandon` ends the handler of a call if it runs.
+    """This node's handlers by service. `run` must be running; `abandon` cancels the handler of a call.
 
-    `callers` speak to registered applications.
+    `callers` make the calls to registered applications.
     """
 
     def __init__(self, tasks: TaskGroup, handled: Ended, checked: Checked, callers: Callers | None = None) -> None:
@@ -37,7 +37,7 @@ class Handlers:
         self.close = self.callers.close
 
     def add(self, service: str, handler: Handler) -> None:
-        """Serve from now on; a later handler of the same name takes over."""
+        """Set the handler of a service, replacing an earlier one."""
         self._by_name[service] = Served(handler)
 
     def start(self, invoke: Invoke) -> None:
@@ -61,7 +61,7 @@ class Handlers:
         self._calls.start(invoke.call, run, seconds(invoke.deadline_ns - clock.now_ns()), self._handled)
 
     def check(self, action: CheckHealth) -> None:
-        """Ask a cluster how it is, in a task of its own."""
+        """Run a cluster's health check in a new task."""
         self._tasks.start_soon(self._check, action)
 
     async def _check(self, action: CheckHealth) -> None:

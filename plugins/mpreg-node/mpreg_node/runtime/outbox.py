@@ -1,7 +1,7 @@
-"""Frames waiting for their streams: bounded, never waited for, written in batches.
+"""Outgoing stream frames: bounded queues that never block the sender, written in batches.
 
-One queue and one writer for an endpoint and plane that has to be waited for. The writer takes all that came since it
-last looked, so a burst of frames costs one write; it ends when nothing is left.
+An endpoint and plane that cannot be written at once gets a queue and a writer task. The writer sends all queued frames
+together, so a burst costs one write. It ends when the queue is empty.
 """
 
 import logging
@@ -25,17 +25,17 @@ TROUBLES_MAX = 256
 Destination = tuple[Endpoint, Plane]
 SendNow = Callable[[Endpoint, Plane, Sequence[bytes]], bool]
 Dropped = Callable[[Plane, str, int], None]
-"""Told of drops: plane, reason, how many frames."""
+"""Called with the plane, the reason and the number of dropped frames."""
 
 Unsent = Callable[[Endpoint, bytes, str], None]
-"""Told of a frame that certainly did not leave, where it was to go, and why it cannot: empty if it did not fit.
+"""Called with the destination, a frame that certainly did not leave, and the error; empty if the queue was full.
 
-May `put` others.
+It may `put` other frames.
 """
 
 
 class Queue:
-    """What waits for one endpoint on one plane. `bytes` also has the batch that the transport is sending."""
+    """The frames for one endpoint and plane. `bytes` includes the batch that the transport is sending."""
 
     __slots__ = ("bytes", "frames")
 
@@ -55,10 +55,10 @@ class Queue:
 
 
 class Outbox:
-    """All queues of a node.
+    """All outgoing queues of a node.
 
-    What the frames of one step need not wait for is written at its end, where the transport can do that; only what is
-    left has a queue. `troubles` says why an endpoint could not be reached when that was last tried.
+    The frames of a step are written at its end if the transport can do that without waiting. Only the rest is queued.
+    `troubles` is endpoint -> why the last attempt to reach it failed.
     """
 
     def __init__(
@@ -84,7 +84,7 @@ class Outbox:
         return max((queue.bytes for queue in self._queues.values()), default=0)
 
     def put(self, to: Endpoint, plane: Plane, frame: bytes) -> None:
-        """Take a frame in; `write` is to follow. One that does not fit is dropped and counted."""
+        """Add a frame for the next `write`. One that does not fit is dropped and counted."""
         destination = (to, plane)
         fresh = self._fresh.get(destination)
         if fresh is not None:
@@ -97,7 +97,7 @@ class Outbox:
             self._fresh[destination] = [frame]
 
     def write(self) -> None:
-        """Have all that was put written, now if that needs no waiting."""
+        """Write the added frames at once where possible, and queue the others."""
         if not self._fresh or self._writing:  # by an error that a write met: what it caused comes after the rest
             return
         self._writing = True
@@ -153,7 +153,7 @@ class Outbox:
             if len(self.troubles) >= TROUBLES_MAX:
                 del self.troubles[next(iter(self.troubles))]
             self.troubles[to] = error.message if isinstance(error, MpregError) else in_words(error)
-            # What waits behind it is for the same dead end. Requests can go another way; all else is lost.
+            # The queued frames have the same destination. Requests can take another route; all else is lost.
             unsent = [*(batch if isinstance(error, MpregError) and error.definite else ()), *queue.frames]
             self._dropped(plane, "unreachable", len(batch) + len(queue.frames))
             queue.frames.clear()

@@ -1,4 +1,4 @@
-"""Resolves the names that a node asks for, and keeps the address that it advertises up to date."""
+"""DNS lookups for a node, and the upkeep of the address that it advertises."""
 
 import socket
 from collections.abc import Callable, Sequence

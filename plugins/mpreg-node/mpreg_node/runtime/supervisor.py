@@ -1,4 +1,4 @@
-"""Runs services beside a node: each on its own, restarted with a growing delay as long as it fails soon."""
+"""Supervisor of the services beside a node: restarts each on its own, with exponential backoff."""
 
 import logging
 from collections.abc import Awaitable, Callable, Mapping
@@ -36,11 +36,10 @@ class _Started:
 async def supervise(
     name: str, run: Run, must_start: bool = True, *, task_status: TaskStatus[Mapping[str, Endpoint]]
 ) -> None:
-    """Run a service until cancelled. If it fails, it starts again: at first soon, then more and more seldom.
+    """Run a service until cancelled, and restart it with exponential backoff whenever it fails or ends.
 
-    After it has run for more than `DELAY_MAX_S`, the delay begins anew.
-
-    If it `must_start`, what it raises before its first start comes through.
+    The backoff is reset after a run of more than `DELAY_MAX_S`. If the service `must_start`, an exception before its
+    first start propagates.
     """
     started = _Started(task_status)
     delay_s = FIRST_DELAY_S

@@ -1,4 +1,4 @@
-"""How many frames and bytes came and went. Counted here: it is done for every frame."""
+"""Frame and byte counters. They are plain attributes, because every frame updates them."""
 
 from collections.abc import Iterator
 
@@ -7,7 +7,7 @@ from mpreg_node.kernel.context import CounterKey
 
 
 class Flow:
-    """Frames and bytes of one plane, one way."""
+    """Frames and bytes of one plane in one direction."""
 
     __slots__ = ("bytes", "frames")
 
@@ -16,16 +16,16 @@ class Flow:
 
 
 class Traffic:
-    """Both ways by plane."""
+    """The received and sent flows of each plane."""
 
     def __init__(self) -> None:
         self.received = {plane: Flow() for plane in PLANES}
         self.sent = {plane: Flow() for plane in PLANES}
 
     def counters(self) -> Iterator[tuple[CounterKey, int]]:
-        """As metrics have them."""
-        for way, planes in (("in", self.received), ("out", self.sent)):
+        """Yield the counters as metrics."""
+        for direction, planes in (("in", self.received), ("out", self.sent)):
             for plane, flow in planes.items():
                 labels = (("plane", plane),)
-                yield (f"mpreg_frames_{way}_total", labels), flow.frames
-                yield (f"mpreg_bytes_{way}_total", labels), flow.bytes
+                yield (f"mpreg_frames_{direction}_total", labels), flow.frames
+                yield (f"mpreg_bytes_{direction}_total", labels), flow.bytes

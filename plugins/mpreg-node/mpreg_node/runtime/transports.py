@@ -1,7 +1,7 @@
-"""A node's transports as one: the one over sockets, and those that some of its pools have as their own.
+"""Transport multiplexer: the socket transport, and the relays that some pools use instead.
 
-The second kind goes over something that everybody may write to, such as a broker. So the frames are sealed with the
-keys of the federation, and only nodes are heard there.
+A relay goes through a shared medium, such as a broker, to which anybody may write. So its frames are sealed with the
+keys of the federation, and only those of nodes are accepted.
 """
 
 from collections import Counter
@@ -58,7 +58,7 @@ class Transports:
         self.relays = list(relays)
         self._leading = [relay for relay in relays if relay.tiers]
         self._address_of = address_of
-        self._ways: dict[Endpoint, Transport] = {}
+        self._routes: dict[Endpoint, Transport] = {}
         self._driver: Driver  # these three are there while it serves
         self._known_as: Mapping[Plane, Endpoint]
         self.tasks: TaskGroup
@@ -74,16 +74,16 @@ class Transports:
         return self._send_now if self._leading else self.sockets.send_now
 
     def learn(self, changed: Member) -> None:
-        """Another way may lead to a member that has changed."""
+        """Drop the cached routes to a member whose record has changed."""
         address = changed.address
         for plane in PLANES:
-            self._ways.pop(Endpoint(address.host, address.port(plane)), None)
+            self._routes.pop(Endpoint(address.host, address.port(plane)), None)
 
     def way(self, to: Endpoint) -> Transport | None:
-        """What leads to an endpoint. None if no member is there: one that has gone may come back by another way."""
+        """Return the transport for an endpoint. None if no present member is there: it may return on another one."""
         if not self._leading:
             return self.sockets
-        found = self._ways.get(to)
+        found = self._routes.get(to)
         if found is None:
             for stack, member in self._driver.core.state.members_at(to):
                 if member.status not in ("alive", "suspect"):
@@ -96,9 +96,9 @@ class Transports:
         return found
 
     def _keep(self, to: Endpoint, way: Transport) -> None:
-        if len(self._ways) >= WAYS_MAX:
-            del self._ways[next(iter(self._ways))]
-        self._ways[to] = way
+        if len(self._routes) >= WAYS_MAX:
+            del self._routes[next(iter(self._routes))]
+        self._routes[to] = way
 
     async def serve(
         self, listen: Mapping[Plane, Endpoint], sink: FrameSink, *, task_status: TaskStatus[Mapping[Plane, Endpoint]]
@@ -119,12 +119,12 @@ class Transports:
         await self.tasks.start(relay.transport.serve, self._known_as, RelaySink(self._driver, self, relay))
 
     def assign(self, tier: PoolTier, own: Relay | None) -> None:
-        """The pool of a tier has this relay from now on, or none."""
+        """Set or clear the relay of the pool of a tier."""
         for relay in self.relays:
             others = tuple(each for each in relay.tiers if each != tier)
             relay.tiers = (*others, tier) if relay is own else others
         self._leading = [relay for relay in self.relays if relay.tiers]
-        self._ways.clear()
+        self._routes.clear()
         trouble = own.trouble if own is not None else ""
         self._driver.on_link(not trouble, trouble, (tier,))
 
@@ -154,7 +154,7 @@ class Transports:
         at_once: Callable[[Endpoint, Plane, Sequence[bytes]], bool] | None = getattr(way, "send_now", None)
         if at_once is None or not at_once(to, plane, frames if way is self.sockets else self.sealed(plane, frames)):
             return False
-        if to not in self._ways:  # a client: it is connected
+        if to not in self._routes:  # a client: it is connected
             self._keep(to, way)
         return True
 
@@ -177,7 +177,7 @@ class Transports:
 
 
 class TransportSink:
-    """The `FrameSink` of one transport among several. What it says of peers that it does not lead to is left out."""
+    """The `FrameSink` of one transport among several. It drops evidence about peers that use another transport."""
 
     def __init__(self, driver: "Driver", transports: Transports, transport: Transport) -> None:
         self._driver = driver
@@ -217,7 +217,7 @@ class RelaySink(TransportSink):
         lane: Lane = "stream",
         identity: Identity | None = None,
     ) -> None:
-        """Whoever could seal a frame is a node. Clients are refused: their address may be false."""
+        """Accept frames with a valid seal as those of nodes. Clients are refused: their address may be forged."""
         if lane == "datagram":
             return self._driver.on_frames(plane, source, frames, lane)
         is_sealed = self._driver.seals is not None
@@ -229,7 +229,7 @@ class RelaySink(TransportSink):
                 self._driver.on_dropped(plane, "not_a_node", source, len(tuple(own)))
 
     def _answer(self, to: Endpoint, plane: Plane, answer: bytes) -> None:
-        """What belongs to a stream must come by stream."""
+        """Send a reply of the cipher by stream, as its request came."""
         self._transports.tasks.start_soon(self._send, to, plane, answer)
 
     async def _send(self, to: Endpoint, plane: Plane, answer: bytes) -> None:

@@ -1,14 +1,12 @@
-"""Journals: what must survive a crash.
+"""Group commit: writes the records of all journals to their write-ahead logs in the data directory.
 
-Each journal is a folder, which `WriteAheadLog` writes and reads. All records that wait for one journal are written
-and synced together (group commit), in a thread, so that the event loop never waits for the disk. A checkpoint is synced
-and renamed into place before what it replaces is removed, so a crash leaves one or the other.
+All pending records of a journal are written with one sync, in a thread, so the event loop never waits for the disk.
 
-A full or read-only disk leaves what is written intact, and the records that wait are tried again; a failed sync is
-final, for nobody knows what it lost (Rebello et al., ATC 2020). An error stops only the journal that met it.
+A full or read-only disk leaves the log intact, and the pending records are retried. A failed sync is final, because
+nobody knows what it lost (Rebello et al., ATC 2020). An error stops only the journal that met it.
 
-If too much of a journal waits for the disk, the journal refuses a record, and then all later ones until a checkpoint: a
-journal never has a gap. A checkpoint is always taken, for it replaces what waits.
+If too many bytes of a journal are pending, it refuses a record, and then all later ones until a checkpoint. So a log
+never has a gap. A checkpoint is always accepted, because it replaces what is pending.
 """
 
 import errno
@@ -39,13 +37,13 @@ FULL = frozenset((errno.ENOSPC, errno.EDQUOT))
 RETRIABLE = FULL | {errno.EROFS, errno.EACCES, errno.EMFILE, errno.ENFILE, errno.EAGAIN}
 
 Persisted = Callable[[str, int], None]
-"""Told that a record is durable, and with it all before it in the same journal: journal, token."""
+"""Called with a journal and a token: that record and all before it are durable."""
 
 Failed = Callable[[str], None]
-"""Told why records are not written, once for each time that this begins."""
+"""Called with the reason when writes begin to fail."""
 
 Refused = Callable[[str], None]
-"""Told which journal refuses records until it gets a checkpoint, as soon as the disk is free for that."""
+"""Called with a journal that needs a checkpoint, as soon as its earlier records are written."""
 
 
 def _unusable(place: object, number: int | None) -> StorageError:
@@ -55,33 +53,33 @@ def _unusable(place: object, number: int | None) -> StorageError:
 
 
 class JournalWriter:
-    """All journals of a node below one folder; in memory only when `folder` is None."""
+    """Writer of all journals in one data directory. If `folder` is None, records are acknowledged and discarded."""
 
     def __init__(self, folder: Path | None) -> None:
         self._folder = folder
-        self._segments: dict[str, WriteAheadLog] = {}
+        self._logs: dict[str, WriteAheadLog] = {}
         self._waiting: dict[str, list[WriteRecord]] = {}
-        self._bytes: Counter[str] = Counter()  # of what waits, checkpoints aside
-        self._refusing: dict[str, bool] = {}  # journals that lack a record: was `refused` told?
-        self._later: Callable[[Callable[[], None]], object] | None = None  # there while it runs
-        self._threads: DiskThreads  # the same
+        self._bytes: Counter[str] = Counter()  # of the pending records, without checkpoints
+        self._refusing: dict[str, bool] = {}  # journals that lack a record: was `refused` called?
+        self._later: Callable[[Callable[[], None]], object] | None = None  # set while `run` runs
+        self._threads: DiskThreads  # set by `run`
         self._writing: set[str] = set()  # journals that are written now
-        self._persisted: Persisted  # these three are there once `run` has started
+        self._persisted: Persisted  # `run` sets these three
         self._failed: Failed
         self._refused: Refused
         self._lock: int = -1
-        self.room: tuple[int, int] | None = None  # how many bytes the disk has left, and how many it has
+        self.room: tuple[int, int] | None = None  # free and total bytes of the disk
         self._errors: dict[str, str] = {}  # by journal: why its records have to be tried again
         self._lost: dict[str, str] = {}  # by journal: why it takes no records any more
 
     @property
     def failure(self) -> str:
-        """Why records are not written now; empty if all are."""
+        """The reason why records are not written now, or an empty string."""
         reasons = (*self._errors.values(), *self._lost.values())
         return "; ".join(dict.fromkeys(reasons)) or self._too_slow(self._refusing)
 
     def failure_of(self, name: str) -> str:
-        """Why the records of one journal are not written now; empty if they are."""
+        """Return why the records of one journal are not written now, or an empty string."""
         full = next(iter(self._errors.values()), "")  # for one journal as for all
         return full or self._lost.get(name, "") or self._too_slow(self._refusing.keys() & {name})
 
@@ -91,7 +89,7 @@ class JournalWriter:
         return why if names else ""
 
     def check(self) -> None:
-        """Raise `StorageError` if `load` could not have its folder. Nothing is left there, and nothing is locked."""
+        """Raise `StorageError` if `load` could not use the data directory. Creates and locks nothing."""
         if self._folder is None:
             return
         folder = self._folder.absolute()
@@ -105,7 +103,7 @@ class JournalWriter:
                 raise _unusable(self._folder, error.errno) from error
 
     def load(self) -> dict[str, tuple[bytes, ...]]:
-        """The records of all journals by name. Raises `StorageError` naming the file when one is damaged or in use."""
+        """Lock the data directory, and return all records. Raises `StorageError` if it is damaged or in use."""
         if self._folder is None:
             return {}
         try:
@@ -114,17 +112,17 @@ class JournalWriter:
             found = {}
             for folder in sorted(path for path in self._folder.iterdir() if path.is_dir()):
                 name = unquote(folder.name)
-                self._segments[name] = WriteAheadLog(folder)
-                found[name] = tuple(self._segments[name].open())
+                self._logs[name] = WriteAheadLog(folder)
+                found[name] = tuple(self._logs[name].open())
                 if found[name] == (b"",):  # the node died while the journal ended
-                    self._segments.pop(name).remove()
+                    self._logs.pop(name).remove()
                     del found[name]
         except OSError as error:
             raise _unusable(error.filename or self._folder, error.errno) from error
         return found
 
     def append(self, record: WriteRecord) -> None:
-        """Take a record: `persisted` follows when it is durable; in memory that is at once."""
+        """Queue a record. `persisted` is called once it is durable; without a data directory, at once."""
         if self._folder is None:
             self._persisted(record.journal, record.token)
             return
@@ -142,7 +140,7 @@ class JournalWriter:
         self._begin(name)
 
     def _begin(self, name: str) -> None:
-        """Write a journal at the end of this turn, so that the records of the turn share a sync."""
+        """Schedule a commit for the end of this turn of the event loop, so that its records share a sync."""
         if self._later is not None and name not in self._writing:
             self._writing.add(name)
             self._later(partial(self._write_waiting, name))
@@ -150,7 +148,7 @@ class JournalWriter:
     async def run(
         self, persisted: Persisted, failed: Failed, refused: Refused, *, task_status: TaskStatus[None]
     ) -> None:
-        """Write what comes until cancelled."""
+        """Commit queued records until cancelled."""
         self._persisted, self._failed, self._refused = persisted, failed, refused
         async with anyio.create_task_group() as tasks, DiskThreads(tasks) as self._threads:
             self._later = end_of_turn(tasks)
@@ -163,7 +161,7 @@ class JournalWriter:
                 self._later = None
 
     async def _watch_room(self) -> None:
-        """Look now and then how full the disk is. If the disk hangs, only this task waits."""
+        """Poll the free disk space. If the disk hangs, only this task waits."""
         while self._folder is not None:
             with suppress(OSError):
                 usage = await anyio.to_thread.run_sync(shutil.disk_usage, self._folder, abandon_on_cancel=True)
@@ -172,18 +170,18 @@ class JournalWriter:
         await anyio.sleep_forever()
 
     async def close(self) -> None:
-        """Write what waits, let go of the files. If the disk refused a record, nothing that follows it is written."""
+        """Write the pending records, and close the logs. Nothing is written after a record that the disk refused."""
         for name in sorted(self._waiting.keys() - self._errors.keys()):
             with suppress(Exception):
                 await anyio.to_thread.run_sync(self._write, name, self._waiting.pop(name))
-        for segments in self._segments.values():
-            segments.close()
+        for log in self._logs.values():
+            log.close()
         if self._lock >= 0:
             os.close(self._lock)
             self._lock = -1
 
     def _write_waiting(self, name: str) -> None:
-        """Write one journal until nothing waits for it, and tell if it lacks a record."""
+        """Commit the next batch of a journal. If there is none, report a refused record."""
         if self._later is None:  # the node stops
             return
         if name in self._waiting:
@@ -217,7 +215,7 @@ class JournalWriter:
             self._commit(name, records)
 
     def _lose(self, name: str, error: Exception) -> None:
-        """Nobody knows what a journal has on the disk, or it cannot be there."""
+        """Fail a journal until the next restart: the state of its log is unknown, or the log cannot be created."""
         for by_journal in (self._errors, self._waiting, self._bytes, self._refusing):
             by_journal.pop(name, None)
         why = error.strerror if isinstance(error, OSError) else in_words(error)
@@ -232,17 +230,17 @@ class JournalWriter:
 
     def _write(self, name: str, records: list[WriteRecord]) -> None:
         assert self._folder is not None
-        segments = self._segments.get(name)
-        if segments is None:
-            segments = WriteAheadLog(self._folder / quote(name, safe=""))
-            segments.open()
-            self._segments[name] = segments
+        log = self._logs.get(name)
+        if log is None:
+            log = WriteAheadLog(self._folder / quote(name, safe=""))
+            log.open()
+            self._logs[name] = log
         if has_checkpoint := records[0].checkpoint:  # it replaced what waited, so it is the first
-            segments.checkpoint(records[0].record)
+            log.checkpoint(records[0].record)
         if rest := [record.record for record in records[has_checkpoint:]]:
-            segments.append(rest)
+            log.append(rest)
         elif not records[0].record:  # the journal has ended
-            self._segments.pop(name).remove()
+            self._logs.pop(name).remove()
 
 
 def _lock(folder: Path) -> int:

@@ -1,4 +1,4 @@
-"""A journal of a node: records that outlive a crash, and who waits until theirs is on the disk."""
+"""The pure side of a journal: record numbers, and the callbacks that wait for durability."""
 
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
@@ -7,13 +7,15 @@ from mpreg_core.units import NS_PER_S
 from mpreg_node.kernel.actions import WriteRecord
 
 SLOW_NS = NS_PER_S
-"""A record that takes longer to become durable is slow. etcd warns of its own at the same time."""
+"""Latency above which a write is slow. etcd warns of a slow sync at the same threshold."""
 
 
 class WriteTimes:
-    """Times one record of each journal at a time. `open` has its token, and when it was handed to the driver.
+    """Write latency, sampled with one record of each journal at a time.
 
-    `took_ns` is the time of the last one. All that ended from `slow_since_ns` to `slow_until_ns` were slow.
+    - `open`: journal -> token of the sampled record, and when it went to the driver.
+    - `took_ns`: latency of the last sample.
+    - `slow_since_ns`, `slow_until_ns`: all samples in this interval were slow. The first is None if the last was not.
     """
 
     def __init__(self) -> None:
@@ -37,9 +39,11 @@ class WriteTimes:
 class Journal:
     """One journal. Records become durable in the order in which they were appended.
 
-    It holds its records in memory, too: if the node leaves a pool and comes back, the new engine must know all promises
-    of the old one. Checkpoints keep the records few. A feature needs no such memory, so it takes its records.
-    `wants_all` is true while the disk refuses everything but a checkpoint.
+    It also holds its records in memory: if the node leaves a pool and returns, the new engine must know all promises of
+    the old one. Checkpoints keep the records few. A feature does not need that copy, so it calls `take`.
+
+    `_appended` and `_durable` are the tokens of the last appended and the last durable record. `wants_all` is true
+    while a checkpoint is required: the writer refuses everything else, or the owner wants a rewrite.
     """
 
     def __init__(self, name: str, records: Iterable[bytes], write: Callable[[WriteRecord], None]) -> None:
@@ -49,18 +53,18 @@ class Journal:
         self._records: list[bytes] | None = list(records)
         self._appended = 0
         self._durable = 0
-        self._waiting: deque[tuple[int, Callable[[], object]]] = deque()  # for which record, and what to do then
+        self._waiting: deque[tuple[int, Callable[[], object]]] = deque()  # token, callback
 
     def records(self) -> Sequence[bytes]:
         return tuple(self._records or ())
 
     def take(self) -> Sequence[bytes]:
-        """The records of an earlier life, for a feature that holds from now on what is in them."""
+        """Return the records of the previous process run, and stop holding records in memory."""
         records, self._records = self.records(), None
         return records
 
     def append(self, record: bytes, then: Callable[[], object] | None = None, *, checkpoint: bool = False) -> None:
-        """Have a record written, and do something once it is durable. A `checkpoint` replaces all records before."""
+        """Append a record, and call `then` once it is durable. A `checkpoint` replaces all records before it."""
         self._appended += 1
         if checkpoint:
             self.wants_all = False
@@ -73,19 +77,19 @@ class Journal:
             self._waiting.append((self._appended, then))
 
     def end(self) -> None:
-        """Nobody needs the records any more: they go from the disk, too."""
+        """Delete the journal, also from the disk."""
         self.append(b"", checkpoint=True)
         self._records = []
 
     def when_durable(self, act: Callable[[], object]) -> None:
-        """Do something as soon as all that was appended so far is durable."""
+        """Call `act` as soon as all records appended so far are durable."""
         if self._durable >= self._appended:
             act()
         else:
             self._waiting.append((self._appended, act))
 
     def persisted(self, token: int) -> Iterable[Callable[[], object]]:
-        """A record is durable, and with it all before. Gives what is to be done now, in order."""
+        """Mark the records up to `token` as durable, and yield their callbacks in order."""
         self._durable = max(self._durable, token)
         while self._waiting and self._waiting[0][0] <= self._durable:
             yield self._waiting.popleft()[1]

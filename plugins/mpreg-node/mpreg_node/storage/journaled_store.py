@@ -1,7 +1,7 @@
-"""What a node keeps over a restart, in a journal each: replicated keys, registered clusters, messages in custody.
+"""Persistence of a keyed store in a journal, with compaction: replicated keys, registered clusters, held messages.
 
-One record holds all that a step changed; now and then a record of everything replaces all records. Keys that an engine
-of this node decides are not among them: its own journal has them.
+One record holds all keys that a step changed. Now and then a checkpoint of all keys replaces the records. Keys that an
+engine of this node decides are not among them: its own journal has them.
 """
 
 from collections.abc import Callable, Collection, Iterable
@@ -17,30 +17,31 @@ CUSTODY_JOURNAL = "custody"
 KeyT = TypeVar("KeyT")
 
 CHECKPOINT_BYTES_MIN = 4 * 1024 * 1024
-"""The journal is written anew when what follows its checkpoint is larger than this, and than twice the checkpoint."""
+"""A journal is compacted when the records after its checkpoint exceed both this and twice the checkpoint."""
 
 
 class Journalable(Protocol[KeyT]):
-    """What has a journal: it names the keys that changed since the last record in `unsaved`."""
+    """A store that can be journaled. `unsaved` has the keys that changed since the last record."""
 
     unsaved: dict[KeyT, None]
 
     def held_keys(self) -> Collection[KeyT]: ...
 
     def excerpt(self, keys: Iterable[KeyT], /) -> bytes:
-        """A record of some keys."""
+        """Encode some keys as one record."""
 
 
 class JournaledStore:
-    """One journal. `without_it` says what the node lacks if an operator moves the journal away.
+    """Writes a store's changes to its journal, and compacts the journal.
 
-    `all_keys` gives the keys of a checkpoint, if these are more than the held ones.
+    `without_it` tells an operator what is lost if the journal is moved away. `all_keys` returns the keys of a
+    checkpoint, if these are more than the held ones.
     """
 
     def __init__(
         self,
         state: NodeState,
-        kept: Journalable[KeyT],
+        store: Journalable[KeyT],
         journal: str,
         without_it: str,
         all_keys: Callable[[], Collection[KeyT]] | None = None,
@@ -49,13 +50,13 @@ class JournaledStore:
         self._state = state
         self._journal = state.journal(journal)
         self._without_it = without_it
-        self._kept = kept
+        self._store = store
         self._bytes = 0
         self._checkpoint_bytes = 0
         self._waiting: list[Callable[[], object]] = []  # for the record of this step
 
     def restore(self, take: Callable[[bytes], None]) -> None:
-        """Have each record of an earlier life taken in. Raises `StorageError` for a record that is none."""
+        """Replay the records of the previous process run. Raises `StorageError` for an invalid record."""
         records = self._journal.take()
         for number, record in enumerate(records):
             try:
@@ -64,22 +65,22 @@ class JournaledStore:
                 advice = f"restore the journal, or move it away: {self._without_it}"
                 raise StorageError(f"{error}; {advice}", where=f"{self._journal.name}, record {number}") from error
         self._bytes = sum(map(len, records))
-        self._kept.unsaved.clear()
+        self._store.unsaved.clear()
 
     def when_durable(self, act: Callable[[], object]) -> None:
-        """Do something as soon as all that changed so far is durable."""
-        if self._kept.unsaved:
+        """Call `act` as soon as all changes so far are durable."""
+        if self._store.unsaved:
             self._waiting.append(act)
         else:
             self._journal.when_durable(act)
 
     def rewrite(self) -> None:
-        """Have a checkpoint replace all records at the end of this step."""
+        """Force a checkpoint at the end of this step."""
         self._journal.wants_all = self._state.settings.durable
 
     def write(self) -> None:
-        """At the end of a step: have what it changed written. Each frame is a step, and few change anything."""
-        if self._kept.unsaved or self._journal.wants_all:
+        """Append the changes of a step. It is called at the end of every step, and few steps change anything."""
+        if self._store.unsaved or self._journal.wants_all:
             self._write()
         if self._waiting:
             for act in self._waiting:
@@ -87,17 +88,17 @@ class JournaledStore:
             self._waiting.clear()
 
     def _write(self) -> None:
-        kept = self._kept
+        store = self._store
         if not self._state.settings.durable:
-            kept.unsaved.clear()
+            store.unsaved.clear()
             return
-        record = kept.excerpt(kept.unsaved)
-        kept.unsaved.clear()
+        record = store.excerpt(store.unsaved)
+        store.unsaved.clear()
         self._bytes += len(record)
-        needed = self._checkpoint_bytes if kept.held_keys() else 0  # of the checkpoint before
+        needed = self._checkpoint_bytes if store.held_keys() else 0  # of the checkpoint before
         is_large = self._bytes + self._checkpoint_bytes - needed > max(CHECKPOINT_BYTES_MIN, 2 * needed)
         if is_large or self._journal.wants_all:
-            record = kept.excerpt((self._all_keys or kept.held_keys)())
+            record = store.excerpt((self._all_keys or store.held_keys)())
             self._bytes, self._checkpoint_bytes = 0, len(record)
             self._journal.append(record, checkpoint=True)
         else:

@@ -1,4 +1,4 @@
-"""Threads for a node's disk: to hand a write over to `anyio.to_thread` takes longer than the write itself."""
+"""Thread pool for disk writes. A hand-over to `anyio.to_thread` takes longer than the write itself."""
 
 from collections.abc import Callable
 from contextlib import suppress
@@ -17,9 +17,9 @@ Call: TypeAlias = "tuple[Then, Callable[..., object], tuple[object, ...]]"
 
 
 class DiskThreads:
-    """Calls functions that block. Each call has a thread that is idle, or a new one.
+    """Runs blocking calls, each on an idle thread or a new one.
 
-    No task waits for a call, since a task takes longer than a short write. If what follows a call raises, `tasks` end.
+    A call ends with a callback, because a task costs more than a short write. If a callback raises, `tasks` ends.
     """
 
     def __init__(self, tasks: TaskGroup) -> None:
@@ -27,7 +27,7 @@ class DiskThreads:
         self._soon = from_any_thread()
         self._idle: list[SimpleQueue[Call | None]] = []
         self._busy = 0
-        self._rest = anyio.Event()  # set when no thread is busy any more
+        self._all_idle = anyio.Event()  # set when no thread is busy any more
 
     def call(self, then: Then, function: Callable[..., object], *arguments: object) -> None:
         """Call a function. Then call `then` in this event loop, with what the function raised, or None.
@@ -49,8 +49,8 @@ class DiskThreads:
         """Wait for the calls under way. This cannot be cancelled."""
         with anyio.CancelScope(shield=True):
             while self._busy:
-                self._rest = anyio.Event()
-                await self._rest.wait()
+                self._all_idle = anyio.Event()
+                await self._all_idle.wait()
         while self._idle:
             self._idle.pop().put(None)
 
@@ -79,7 +79,7 @@ class DiskThreads:
         except Exception as raised:
             self.tasks.start_soon(_raise, raised)
         if not self._busy:
-            self._rest.set()
+            self._all_idle.set()
 
 
 async def _raise(error: Exception) -> None:

@@ -1,11 +1,14 @@
-"""The files of one journal: `00000001.log` and so on.
+"""Write-ahead log (WAL) of one journal: a folder of segments, `00000001.log` and so on.
 
-A record is framed as length and CRC-32 (both little-endian u32), then its bytes. Each write begins with a mark, which
-says that all before it is on the disk. Room for the next writes is taken ahead, since it takes half as long again to
-sync a file that grows. So a file ends with zeros.
+A record is framed as length and CRC-32 (both little-endian u32), then its bytes. Each write begins with a sync mark,
+which states that everything before it is durable. Space is preallocated, because syncing a growing file takes half as
+long again. So a segment ends with zeros.
 
-After a power cut, any page of the last write can be missing. So what is damaged is cut off if no mark follows it:
-nobody was told that it is there. Any other damage refuses to start rather than guess.
+A checkpoint begins a segment named `*.base.log`. That is synced and renamed into place before the older segments are
+deleted, so a crash leaves one or the other.
+
+After a power cut, any page of the last write can be missing. So a torn tail, which is damage that no sync mark follows,
+is truncated: it was never acknowledged. Any other damage stops the node from starting.
 """
 
 import errno
@@ -25,21 +28,21 @@ _MARK = b"\0\0\0\0mpreg synced"
 
 
 class WriteAheadLog:
-    """Blocking; used from one thread at a time."""
+    """The segments of one journal. Its methods block, and one thread at a time may call them."""
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder
         self._number = 0
         self._file = -1
-        self._size = 0  # of what counts in the last file
-        self._room = 0  # of the last file
+        self._size = 0  # valid bytes of the last segment
+        self._allocated = 0  # allocated bytes of the last segment
 
     def open(self) -> list[bytes]:
-        """Read what is there, mend a torn tail, be ready to append. Raises `StorageError`."""
+        """Return the stored records, truncate a torn tail, and prepare for appending. Raises `StorageError`."""
         make_folder(self._folder)
         for stale in self._folder.glob("*.tmp"):
             stale.unlink()
-        names = self._current()
+        names = self._live_segments()
         records: list[bytes] = []
         for name in names:
             found, self._size = _read(name, is_last=name == names[-1])
@@ -47,73 +50,75 @@ class WriteAheadLog:
         if names:
             self._number = int(names[-1].name[:8])
             self._file = os.open(names[-1], os.O_RDWR)
-            self._cut()
+            self._truncate()
             _sync(self._file)  # what was read may not be on the disk yet
         return records
 
     def append(self, records: list[bytes]) -> None:
-        """Write and sync. On failure what was there before is intact and none of the records count."""
+        """Write records and sync them. After a failure, the earlier records are intact and none of these is
+        acknowledged.
+        """
         if self._file < 0 or self._size >= JOURNAL_SEGMENT_BYTES:
-            self._begin(b"", "log")
+            self._new_segment(b"", "log")
         data = _mark(self._size) + b"".join(map(_framed, records))
         end = self._size + len(data)
         try:
-            if end > self._room:
-                self._room = end + os.pwrite(self._file, bytes(JOURNAL_AHEAD_BYTES), end)
+            if end > self._allocated:
+                self._allocated = end + os.pwrite(self._file, bytes(JOURNAL_AHEAD_BYTES), end)
             _write_all(self._file, data)
         except OSError:
-            self._cut()
+            self._truncate()
             raise
         _sync(self._file)
         self._size = end
 
     def checkpoint(self, record: bytes) -> None:
-        """Replace all that is there by one record, at once or not at all."""
-        self._begin(_framed(record), "base.log")
-        self._current()
+        """Atomically replace the whole log by one record."""
+        self._new_segment(_framed(record), "base.log")
+        self._live_segments()
 
     def close(self) -> None:
-        """Let go of the file."""
+        """Close the last segment."""
         if self._file >= 0:
             os.close(self._file)
             self._file = -1
 
     def remove(self) -> None:
-        """Leave nothing on the disk."""
+        """Delete the log."""
         self.close()
         shutil.rmtree(self._folder)
 
-    def _cut(self) -> None:
-        """Leave only what counts in the last file."""
+    def _truncate(self) -> None:
+        """Truncate the last segment to its valid bytes."""
         os.ftruncate(self._file, self._size)
         os.lseek(self._file, self._size, os.SEEK_SET)
-        self._room = self._size
+        self._allocated = self._size
 
-    def _current(self) -> list[Path]:
-        """The segments that count, in order; what a checkpoint replaced is removed."""
+    def _live_segments(self) -> list[Path]:
+        """Return the live segments in order, and delete those that a checkpoint replaced."""
         names = sorted(self._folder.glob("*.log"))
         base = max((index for index, name in enumerate(names) if name.name.endswith(".base.log")), default=0)
         for name in names[:base]:
             name.unlink()
         return names[base:]
 
-    def _begin(self, data: bytes, kind: str) -> None:
-        """A new segment that holds these bytes, durable under its name."""
+    def _new_segment(self, data: bytes, kind: str) -> None:
+        """Create the next segment with these bytes, by a durable rename."""
         number = self._number + 1
-        beside = self._folder / f"{number:08d}.tmp"
-        file = os.open(beside, os.O_RDWR | os.O_CREAT | os.O_TRUNC, 0o600)
+        temporary = self._folder / f"{number:08d}.tmp"
+        file = os.open(temporary, os.O_RDWR | os.O_CREAT | os.O_TRUNC, 0o600)
         try:
             _write_all(file, data := data + _mark(len(data)))
             _sync(file)
-            beside.rename(self._folder / f"{number:08d}.{kind}")
+            temporary.rename(self._folder / f"{number:08d}.{kind}")
             _sync_folder(self._folder)
         except OSError:
             os.close(file)
-            beside.unlink(missing_ok=True)
+            temporary.unlink(missing_ok=True)
             raise
         self.close()
         self._file, self._number = file, number
-        self._size = self._room = len(data)
+        self._size = self._allocated = len(data)
 
 
 def make_folder(folder: Path) -> None:
@@ -133,7 +138,7 @@ def _framed(record: bytes) -> bytes:
 
 
 def _checksum(record: bytes) -> int:
-    """Seeded, so that a run of zeros is no record."""
+    """Return a seeded CRC-32, so that a run of zeros is no valid record."""
     return zlib.crc32(record, 0x6D70)
 
 
@@ -159,7 +164,7 @@ def _sync_folder(folder: Path) -> None:
 
 
 def _read(name: Path, *, is_last: bool) -> tuple[list[bytes], int]:
-    """The records of a segment, and where the good ones end. Raises `StorageError` for damage that is no torn tail."""
+    """Return a segment's records, and where they end. Raises `StorageError` for damage that is no torn tail."""
     data = name.read_bytes()
     records: list[bytes] = []
     at = 0

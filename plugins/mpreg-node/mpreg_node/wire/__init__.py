@@ -1,1 +1,1 @@
-"""What only nodes exchange: numbers of channels, seals, filters, summaries of hubs. The client has the frames."""
+"""Wire formats between nodes only: channel numbers, seals, Bloom filters, hub summaries. Frames are in the core."""

@@ -1,14 +1,14 @@
-"""A set of names in fixed size that may say yes to a few more (Bloom 1970, "Space/Time Trade-offs in Hash Coding")."""
+"""Bloom filter of names (Bloom 1970, "Space/Time Trade-offs in Hash Coding")."""
 
 from collections.abc import Iterator
 from hashlib import blake2b
 
 HASHES = 4
-"""With so many hashes, eight bits a name let one stranger in forty pass, thirteen bits one in two hundred."""
+"""With four hashes, the false positive rate is 1 in 40 at 8 bits per name, and 1 in 200 at 13 bits."""
 
 
 class Bloom:
-    """`size` bytes, from bytes that another one gave or empty. Nothing is taken out again."""
+    """A filter of `size` bytes, empty or with the `content` of another one. Names cannot be removed."""
 
     def __init__(self, size: int, content: bytes = b"") -> None:
         self._size = size
@@ -18,17 +18,17 @@ class Bloom:
         return all(self._bytes[bit >> 3] >> (bit & 7) & 1 for bit in self._places(name))
 
     def add(self, name: str) -> None:
-        """The name is inside."""
+        """Add a name."""
         for bit in self._places(name):
             self._bytes[bit >> 3] |= 1 << (bit & 7)
 
     def merge(self, content: bytes) -> None:
-        """So are those of another one of the same size."""
+        """Add the names of another filter of the same size."""
         both = int.from_bytes(self._bytes, "little") | int.from_bytes(content[: self._size], "little")
         self._bytes[:] = both.to_bytes(self._size, "little")
 
     def content(self) -> bytes:
-        """To send, without the zeros at the end."""
+        """Return the bits for the wire, without trailing zeros."""
         return bytes(self._bytes.rstrip(b"\0"))
 
     def _places(self, name: str) -> Iterator[int]:

@@ -10,13 +10,13 @@ from hashlib import blake2b
 from mpreg_core.ids import Family, PoolId
 
 CONTROL_CHANNEL = 0
-"""Core's own messages of the membership and gossip planes: joining, probes of the spread."""
+"""Control messages on the membership and gossip planes, such as those of joining."""
 
 REQUEST_CHANNEL = 1
-"""Core's own messages of the routing plane: requests and replies."""
+"""Requests and replies, on the routing plane."""
 
 CHECKUP_CHANNEL = 3
-"""Core's own messages of all planes: whether a port can be reached."""
+"""Reachability checks of ports, on all planes."""
 
 SWAP_CHANNEL = 4
 """Messages about the strategies of a pool, on the membership plane. All planes are tried with a new transport."""

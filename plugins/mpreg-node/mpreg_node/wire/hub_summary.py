@@ -1,4 +1,4 @@
-"""What a node knows of the rest of the federation: a bounded summary for each hub, never its members.
+"""Hub summaries: a node knows the rest of the federation by one bounded record per hub, not by member records.
 
 A hub publishes its summary into the pool above it. The hub that leads a pool relays the summaries of the pool above
 into its own, without the ids, so that every node knows the other hubs. Services are in a summary only for nodes of an
@@ -23,7 +23,7 @@ from mpreg_core.names import is_id
 from mpreg_node.wire.bloom import Bloom
 
 NAMES_BYTES = 16_384
-"""Size of the filter. With 10,000 services in it, it is wrong about one name in two hundred."""
+"""Size of the Bloom filter. With 10,000 services, its false positive rate is 1 in 200."""
 
 COUNT_MAX = 1 << 40
 """More clusters than there can be. The sum of many such counts still fits into a message."""
@@ -71,7 +71,7 @@ class ServiceLine(Struct, frozen=True, array_like=True):
 
 
 class ServiceSummary(Struct, frozen=True, array_like=True, kw_only=True):
-    """All that a hub tells of what is below it. Fields are only ever appended, with defaults.
+    """The services and clusters below a hub. Fields are only ever appended, with defaults.
 
     `services` are the lines by name, and `ids` are the ids of the clusters, sorted. If there are too many, some are
     missing, and `cut` is true: ask other hubs for them. `clusters` counts all. If services are missing, `names` is a
@@ -98,11 +98,11 @@ WORD_MAX = 1 << 31
 
 
 class HubSummary(Struct, frozen=True, array_like=True, kw_only=True):
-    """A hub and what lies below it. `ids` are the nodes that are present there. `failed` are those that failed there,
-    and neither left nor came back. A relayed summary has neither.
+    """A hub and the nodes below it.
 
-    `incarnation`, `sequence`, `word` and then the status's gravity order the versions. `word` counts how often the hub
-    that relays the summary has changed its word on this version.
+    `ids` are the present nodes. `failed` are those that failed there, and neither left nor recovered. A relayed summary
+    has neither. Versions are ordered by `incarnation`, `sequence`, `word`, and then status precedence. `word` counts
+    how often the relaying hub has revised this version.
     """
 
     hub: NodeId
@@ -148,7 +148,7 @@ class HubSummary(Struct, frozen=True, array_like=True, kw_only=True):
         return self == structs.replace(other, incarnation=self.incarnation, sequence=self.sequence, word=self.word)
 
     def is_credible(self, wall_ms: int) -> bool:
-        """True if what the network says at a time has usable names, a usable address and a possible version."""
+        """True if a summary from the network has valid names, a valid address and a possible version."""
         return (
             self.incarnation <= incarnation_limit(wall_ms)
             and is_id(self.hub)
@@ -161,19 +161,19 @@ class HubSummary(Struct, frozen=True, array_like=True, kw_only=True):
         )
 
     def seen_as(self, member: Member | None) -> "HubSummary":
-        """With what the hub's record as a member says: a dead hub cannot take its own summary back."""
+        """Return the summary corrected by the hub's member record. A dead hub cannot withdraw its own summary."""
         if member is None:
             return self
-        if member.incarnation < self.incarnation:  # the summary is the newer word on all but the status
+        if member.incarnation < self.incarnation:  # the summary is newer in all but the status
             return structs.replace(self, status=member.status)
         return structs.replace(self, status=member.status, draining=member.draining, address=member.address)
 
     def bare(self) -> "HubSummary":
-        """Who and where the hub is, without what lies below it."""
+        """Return the summary without the nodes and services below the hub."""
         return structs.replace(self, ids=(), failed=(), services=None)
 
     def relayed(self) -> "HubSummary":
-        """As it is handed down: without ids. A suspicion is not worth a message to every pool below."""
+        """Return the summary for the pool below: without ids, and without a suspicion, which is not worth a message."""
         services = structs.replace(self.services, ids=()) if self.services is not None else None
         status: Status = "alive" if self.is_present else self.status
         return structs.replace(self, ids=(), failed=(), services=services, status=status)
@@ -202,7 +202,7 @@ decode_summary = msgpack.Decoder(HubSummary).decode
 
 
 def bare_member(member: Member) -> HubSummary:
-    """Who and where a hub is that is known as a member of a pool."""
+    """Build a bare summary from a hub's member record."""
     return HubSummary(
         hub=member.id,
         tier=member.tier,

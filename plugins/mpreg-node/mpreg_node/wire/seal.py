@@ -1,8 +1,8 @@
-"""Seals on datagrams: only members of a pool can make them.
+"""Seals: message authentication codes (MACs) on the datagrams of a pool.
 
-Anybody can send a datagram under any name. So the datagrams of a pool's strategies have, in place of the channel's
-number, a keyed hash (BLAKE2b, 64 bits) of channel, sender and body. The key is the pool's own, and nodes tell it to
-each other by stream alone. A seal does not hide what is in the datagram.
+Anybody can send a datagram under any name. So the datagrams of a pool's strategies carry, in place of the channel
+number, a keyed hash (BLAKE2b, 64 bits) of channel, sender and body. The key is the pool's own, and nodes exchange it
+only by stream. A seal does not encrypt.
 """
 
 from collections.abc import Sequence
@@ -28,7 +28,7 @@ def is_sealed(frame: bytes) -> bool:
 
 
 class Sealer:
-    """Seals the datagrams of one channel from one node, and knows those of the others by the pool's keys."""
+    """Seals one node's datagrams on one channel, and verifies those of the other members."""
 
     __slots__ = ("_channel", "_hashes", "_source", "keys")
 
@@ -38,12 +38,12 @@ class Sealer:
         self.use(keys)
 
     def use(self, keys: Sequence[bytes]) -> None:
-        """The pool has these keys now: the first one seals, each of them is good for what arrives."""
+        """Set the pool's keys. The first one seals, and each of them verifies."""
         self.keys = keys
         self._hashes = [blake2b(self._channel, key=key, digest_size=SEAL_BYTES) for key in keys]
 
     def frame(self, body: bytes) -> bytes:
-        """A whole datagram around an encoded message."""
+        """Return the sealed datagram of an encoded message."""
         rest = self._source + body
         seal = self._hashes[0].copy()
         seal.update(rest)

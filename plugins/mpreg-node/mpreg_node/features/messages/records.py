@@ -1,6 +1,6 @@
 """What nodes say to each other about messages: by gossip, and straight on `CONTROL_CHANNEL`.
 
-Fields are only ever appended, with defaults. `node/frames.py` has the other tags of the channel.
+Fields are only ever appended, with defaults. `kernel/frames.py` has the other tags of the channel.
 """
 
 from typing import Annotated

@@ -1,4 +1,4 @@
-"""The messages that a node keeps in custody, also over a crash (`features/keeping.py`)."""
+"""The messages that a node keeps in custody, also over a crash (`storage/journaled_store.py`)."""
 
 from collections.abc import Iterable, Iterator
 from typing import TypeAlias

@@ -88,7 +88,7 @@ class Clusters(Feature):
 
     Ids are unique in a region: a second place that claims one is refused until the first is deregistered or expired.
     `unsaved` are the clusters whose registration or status changed since the journal's last record. A new load alone is
-    not worth a record. `guests` belong to other hubs (`takeover.py`, `features/lending.py`), and do not count against
+    not worth a record. `guests` belong to other hubs (`takeover.py`, `RegistrationHandoff`), and do not count against
     the capacity. `observers` hear of each change at once.
 
     `tombstones` has, by id and home hub, the version below which a registration is no longer valid. `on_buried` hears

@@ -4,7 +4,7 @@ If a hub fails, stops, or restarts without its disk, its registrations are orpha
 successors of an orphan alike (rendezvous hashing, Thaler and Ravishankar 1998). The first one takes it in at once,
 runs its check and serves its requests. If it does not, the next one does so a moment later.
 
-The successor holds the cluster as a guest, and `features/lending.py` returns it when its home hub is back. Two rules
+The successor holds the cluster as a guest, and `RegistrationHandoff` returns it when its home hub is back. Two rules
 keep a partition, in which both sides take the other for failed, from doing harm:
 
 - A guest never displaces a registration of a living hub. If a guest expires, only the guest is gone.
