@@ -48,13 +48,11 @@ class Timers(Generic[Key]):
 
     def cancel(self, key: Key) -> None:
         """Remove the deadline of a key, if it has one."""
-        if key in self._due:
-            del self._due[key]
-            if self._due:
-                self._is_top_live = False
-            else:
-                self._heap.clear()
-                self.due_ns = NEVER_NS
+        if self._due.pop(key, None) is not None:
+            self._is_top_live = False
+        if not self._due:
+            self._heap.clear()
+            self.due_ns = NEVER_NS
 
     def clear(self) -> None:
         """Remove all deadlines."""

@@ -132,7 +132,7 @@ def test_a_crash_between_a_checkpoint_and_the_removal_of_the_older_leaves_the_ch
     segments = WriteAheadLog(tmp_path)
     segments.open()
     segments.append([b"old"])
-    monkeypatch.setattr(WriteAheadLog, "_current", lambda self: [])
+    monkeypatch.setattr(WriteAheadLog, "_live_segments", lambda self: [])
     segments.checkpoint(b"base")
     monkeypatch.undo()
     segments.close()

@@ -140,7 +140,7 @@ def test_clusters_that_come_and_go_leave_nothing_behind() -> None:
             hub.clusters.deregister(f"c{n - 5}")
     assert len(hub.expired(1_000 + TTL_NS)) == 5
     assert hub.clusters._expiry.due_ns == NEVER_NS
-    assert not hub.clusters._expiry._entries
+    assert not hub.clusters._expiry._due
 
 
 Steps = st.lists(
