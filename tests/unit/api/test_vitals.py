@@ -7,7 +7,7 @@ import pytest
 from mpreg_core.units import NS_PER_S
 from mpreg_node import topology
 from mpreg_node.api.views import NodeViews
-from mpreg_node.api.vitals import _quorum, _strangers, counters, health
+from mpreg_node.api.vitals import _incompatible, _quorum, counters, health
 from mpreg_node.features.operations.census import count_known as _nodes
 from mpreg_node.features.operations.plugin import mpreg_features
 from mpreg_node.observe.health import Quorum
@@ -165,13 +165,13 @@ def test_members_that_speak_another_protocol_are_told_as_long_as_they_are_there(
     fed.world.run(20)
     (pool, _) = fed.world.nodes["l-us-1"].core.state.lowest_first()
     pool.refused = {("c-us-1-2", "gossip"): "b speaks x", ("c-us-1-1", "gossip"): "a speaks x"}
-    assert _strangers([pool]) == {"gossip": ["local:l-us-1: a speaks x", "local:l-us-1: b speaks x"]}
+    assert _incompatible([pool]) == {"gossip": ["local:l-us-1: a speaks x", "local:l-us-1: b speaks x"]}
     fed.world.crash("c-us-1-1")
     fed.world.run(20)
-    assert _strangers([pool]) == {"gossip": ["local:l-us-1: b speaks x"]}
+    assert _incompatible([pool]) == {"gossip": ["local:l-us-1: b speaks x"]}
     fed.world.start("c-us-1-1")
     fed.world.run(5)
     pool.refused["c-us-1-1", "gossip"] = "a speaks x"
-    assert _strangers([pool]) == {"gossip": ["local:l-us-1: b speaks x"]}, "it may follow the others"
+    assert _incompatible([pool]) == {"gossip": ["local:l-us-1: b speaks x"]}, "it may follow the others"
     fed.world.run(10)
-    assert len(_strangers([pool])["gossip"]) == 2
+    assert len(_incompatible([pool])["gossip"]) == 2

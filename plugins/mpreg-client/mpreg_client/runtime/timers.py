@@ -91,7 +91,9 @@ class Alarm:
 class Deadlines(Generic[K]):
     """Calls `late` for each key whose deadline has passed and that still `is_open`. `run` must be running.
 
-    A cancel scope for each call would cost more than all else that a call does.
+    A cancel scope for each call would cost more than all else that a call does. This is on the path of every request,
+    so it does not use `mpreg_core.toolbox.Timers` either: without an index by key and without a cancel, a call takes
+    3,200 instructions instead of 5,900.
     """
 
     def __init__(self, late: Callable[[K], None], is_open: Callable[[K], bool]) -> None:

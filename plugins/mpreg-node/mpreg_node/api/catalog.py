@@ -50,7 +50,7 @@ def catalog_of(call: CatalogCall, found: Gathered, caller: Caller, regions: Coll
         for tag in call.tags:
             _check_known("tag", tag.partition("=")[0], {name for instance in instances for name in instance.tags})
     services = (_service(name, caller.rank(each), call) for name, each in sorted(by_service.items()))
-    is_kept = bool(call.name)  # whoever names a service learns how it is, also if no instance passes the filters
+    is_kept = bool(call.name)  # a named service is listed with its status, also if no instance passes the filters
     return Catalog(tuple(it for it in services if it.instances or is_kept), found.next, unreachable)
 
 

@@ -125,7 +125,7 @@ class LinearizableAccess:
             if made.applied:
                 return made
             made.check(call.key, self._core.state.id)
-            # Another decision came first. It may have said only that a holder lives: look at the version again.
+            # Another decision came first. It may have been only a lease renewal: compare again.
             is_sure = False
 
     # conditions: each raises its error if it does not hold, as far as this node knows

@@ -144,7 +144,7 @@ class NodeViews:
     def proposals(self) -> list[Decision]:
         """Open and recent proposals of all pools, and those of this node that a pool above decided.
 
-        That the holder of an ephemeral key lives is decided every few seconds, and left out.
+        The lease renewals of ephemeral keys, which come every few seconds, are left out.
         """
         here = [
             self.decision(view, stack.pool, value)

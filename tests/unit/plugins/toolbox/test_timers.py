@@ -4,6 +4,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from mpreg_core.toolbox import Timers
+from mpreg_core.units import NEVER_NS
 
 STEPS = st.tuples(st.sampled_from("abcde"), st.sampled_from(["set", "set", "cancel", "pop"]), st.integers(0, 9))
 
@@ -43,6 +44,8 @@ def test_timers_do_what_a_table_of_deadlines_does_and_take_no_more_room(steps: l
             assert due.pop(at_ns) == expected
             if expected is not None:
                 del table[expected]
+        earliest_ns = min((at for at, _ in table.values()), default=NEVER_NS)
+        assert due.due_ns <= earliest_ns
         assert due.next() == min((at for at, _ in table.values()), default=None)
         assert (len(due), [each for each in "abcde" if each in due]) == (len(table), sorted(table))
     due.clear()
