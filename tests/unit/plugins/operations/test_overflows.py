@@ -103,7 +103,7 @@ def large_merge(fed, monkeypatch):
 
 def clock_far_ahead(fed, monkeypatch):
     monkeypatch.setattr(
-        fed.world.nodes[LEAF].core.plugin_features["operations"].findings._notices, "_life", 2 * fed.world.wall_ms
+        fed.world.nodes[LEAF].core.plugin_features["operations"].findings._notices, "_run", 2 * fed.world.wall_ms
     )
     fed.world.command(LEAF, lambda core: core.state.exceeded("QUESTIONS_MAX"))  # so it has a notice to tell
     found(fed)
