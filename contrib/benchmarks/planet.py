@@ -131,7 +131,7 @@ class Planet:
             self.at(hub, act)
 
             def is_known(is_served: bool = is_served) -> bool:
-                return all(bool(core.requests.locating.regions(name)) is is_served for core in others)
+                return all(bool(core.requests.locator.regions(name)) is is_served for core in others)
 
             known_s = max(known_s, self.world.run_until(is_known, 10))
             self.settle()

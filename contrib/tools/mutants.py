@@ -37,14 +37,14 @@ WHOLE_NODES = "tests/unit/[fk]*"  # `kernel` and `features`: the tests of both r
 # Folder or file -> its tests. No other tests count: a part's own tests should notice. The first match holds.
 PARTS = {
     f"{NODE}/features/swap": "tests/sim/test_swap.py",
-    **{f"{NODE}/features/{name}": f"tests/unit/plugins/{name}" for name in ("backup", "locks", "operations")},
+    **{f"{NODE}/features/{name}": f"tests/unit/features/{name}" for name in ("backup", "locks", "operations")},
     f"{NODE}/kernel": WHOLE_NODES,
     f"{NODE}/features": WHOLE_NODES,
     f"{NODE}/security/jwt.py": "tests/unit/tokens",
     f"{NODE}/security/token_files.py": "tests/unit/tokens",
     **{f"{NODE}/{name}": f"tests/unit/{name}" for name in ("config", "crdt", "observe", "runtime", "security", "wire")},
     f"{NODE}/storage": "tests/unit/[fkrs]*",  # its pure half runs in whole nodes
-    f"{NODE}/plugins": "tests/unit/plugin",
+    f"{NODE}/plugins": "tests/unit/discovery",
     f"{NODE}/api": "tests/unit/[af]*",  # a node's views of requests and clusters are tested beside those features
     "plugins/mpreg-client": "tests/unit/client",
     **{f"mpreg_core/{name}": "tests/unit/client" for name in ("api", "frames", "sockets", "errors.py", "names.py")},

@@ -14,7 +14,7 @@ import pytest
 from anyio import to_thread
 
 from mpreg_client import Client
-from mpreg_node.crdt.registers import Last, Register
+from mpreg_node.crdt.registers import LWWRegister, Register
 from mpreg_node.crdt.version import Version, encode
 
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(300)]
@@ -73,7 +73,7 @@ def routing(node):
 
 
 def version(number):
-    return encode(Version(0, Last(Register(1, "n", b"%d" % number))))
+    return encode(Version(0, LWWRegister(Register(1, "n", b"%d" % number))))
 
 
 def begin(node, *arguments):

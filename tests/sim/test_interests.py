@@ -94,12 +94,12 @@ def sent(fed, channel, act, seconds=2):
     return counted
 
 
-def audience(fed, node):
-    return fed.world.nodes[node].core.messages.audience
+def fanout(fed, node):
+    return fed.world.nodes[node].core.messages.fanout
 
 
 def rows(fed, node):
-    return sum(len(each) for pool in audience(fed, node).propagation.pools.values() for each in pool.sources.values())
+    return sum(len(each) for pool in fanout(fed, node).propagation.pools.values() for each in pool.sources.values())
 
 
 def records(fed):
@@ -133,7 +133,7 @@ def test_each_of_many_groups_gets_its_message_once(fleet, publisher, safely):
     assert came(fed, *fed.ids) == Counter(topics(2 * MANY))
     assert [each.receivers for each in told] == [1] * (2 * MANY * safely)
     assert records(fed) == set()
-    assert (rows(fed, HUB), rows(fed, A)) == (2 * MANY - len(audience(fed, HUB).local), 0)
+    assert (rows(fed, HUB), rows(fed, A)) == (2 * MANY - len(fanout(fed, HUB).local), 0)
 
 
 @pytest.mark.parametrize("at", [HUB, A])
@@ -143,7 +143,7 @@ def test_a_subscription_costs_the_same_however_many_there_are(fed, at):
         subscribe(fed, at, *groups(count, name))
         fed.world.run(2)
         costs.append(sent(fed, TABLE_CHANNEL, lambda name=name: subscribe(fed, at, (f"new.{name}", "workers"))))
-        assert audience(fed, "l-eu-1").groups(f"new.{name}") == {"workers"}
+        assert fanout(fed, "l-eu-1").groups(f"new.{name}") == {"workers"}
     assert costs[0] == costs[1]
     assert max(sum(size for link, size in costs[1].items() if node in link) for node in fed.ids) <= 500
     assert {link for link in costs[1] if link[0].startswith("c-")} <= {(A, HUB)}
@@ -242,7 +242,7 @@ def test_leaves_reach_each_other_while_their_hub_is_gone(pool, end):
     subscribe(pool, C, ("news", ""))
     pool.world.run(1)
     getattr(pool.world, end)(HUB)
-    assert pool.world.run_until(lambda: audience(pool, A).receivers("news"), 5) < 5
+    assert pool.world.run_until(lambda: fanout(pool, A).receivers("news"), 5) < 5
     subscribe(pool, B, ("late", "workers"))
     pool.world.run(1)
     names = (*topics(MANY), "late")
@@ -402,7 +402,7 @@ def test_old_and_new_nodes_reach_each_other(mixed, safely):
     for node in mixed.ids:
         assert came(mixed, node) == Counter(f"{node}.jobs.{publisher}" for publisher in mixed.ids)
         assert came(mixed, node, chosen=False)[f"{node}.news.7"] == len(mixed.ids)
-    assert audience(mixed, "g").receivers("nobody.wants") == 0, "a filter does not stand for all topics"
+    assert fanout(mixed, "g").receivers("nobody.wants") == 0, "a filter does not stand for all topics"
 
 
 @pytest.mark.parametrize(

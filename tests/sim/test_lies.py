@@ -77,7 +77,7 @@ def test_a_node_has_the_last_word_on_itself(fed, lie, about, pool, liar):
     world.run(3)
     assert is_refuted()
     assert world.nodes[about].core.state.incarnation <= world.wall_ms
-    assert world.nodes["r-eu"].core.requests.locating.regions("pay") == ["us"]
+    assert world.nodes["r-eu"].core.requests.locator.regions("pay") == ["us"]
     world.command("c-eu-1-2", lambda core: core.messages.publish("news", b"1"))
     world.run(1)
     came = [each.event for each in world.nodes["c-us-1-1"].events if isinstance(each.event, Published)]

@@ -136,7 +136,7 @@ def test_to_take_a_lock_again_and_to_give_it_back_are_one_round_trip_each(fleet,
         return float((fed.world.now_ns - begun_ns) / NS_PER_S)
 
     def take(core: Any, answer: Any) -> None:
-        core.plugin_features["locks"].lines.take(
+        core.plugin_features["locks"].wait_queues.take(
             answer, "federation", "lock", {"holder": "a program"}, lease, 5 * NS_PER_S
         )
 

@@ -175,7 +175,7 @@ def test_of_two_that_ask_at_once_the_one_that_loses_leads_nothing():
     fleet.world.run(0.4)
     candidates = ("us-east-b", "us-east-c")
     for name in candidates:
-        fleet.world.command(name, lambda core: core.succession._stand_up())
+        fleet.world.command(name, lambda core: core.succession._campaign())
     fleet.world.run(8)
     assert sorted(fleet.changes(name) for name in candidates) == [[], [True]]
 

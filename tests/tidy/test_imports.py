@@ -179,7 +179,7 @@ def plugin_complaints(source: str, module: str, *, is_package: bool = False, is_
         ("mpreg_node.wire.seal", "import mpreg_node.runtime.driver", "a layer above"),
         ("mpreg_node.wire.seal", "from ..plugins import discovery", "a layer above"),
         ("mpreg_node.kernel.join", "def f():\n    from mpreg_node.config import load", "a layer above"),
-        ("mpreg_node.kernel.join", "from mpreg_node.crdt.clock import HybridClock", "a layer above"),
+        ("mpreg_node.kernel.join", "from mpreg_node.crdt.clock import HybridLogicalClock", "a layer above"),
         ("mpreg_node.runtime.driver", "if TYPE_CHECKING:\n    import mpreg_node.assembly", "a layer above"),
         ("mpreg_node.features.node_core", "from mpreg_core.sockets import dial", "a layer above"),
         ("mpreg_node.features.node_core", "from mpreg_client.link import Link", "a layer above"),

@@ -34,7 +34,7 @@ from mpreg_node.config.load import load_config
 from mpreg_node.config.problems import ConfigProblems
 from mpreg_node.config.resolve import resolve
 from mpreg_node.plugins.discovery import load_plugins
-from mpreg_node.security.datagram_cipher import ANSWER, FRAME, QUESTION, Seals
+from mpreg_node.security.datagram_cipher import CHALLENGE, FRAME, RESPONSE, DatagramCipher
 from mpreg_node.security.jwt import Tokens
 from mpreg_node.storage.wal import WriteAheadLog
 
@@ -64,11 +64,11 @@ def client() -> Target:
 
 def seals() -> Target:
     """Sealed datagrams: the first byte says whether the rest comes as it is, or sealed, and as what."""
-    kinds = (None, FRAME, QUESTION, ANSWER)
+    kinds = (None, FRAME, CHALLENGE, RESPONSE)
     key, random = bytes(32), iter(range(1, 1 << 62))
 
-    def made() -> Seals:
-        return Seals([key], "test", random=lambda size: next(random).to_bytes(size, "big"))
+    def made() -> DatagramCipher:
+        return DatagramCipher([key], "test", random=lambda size: next(random).to_bytes(size, "big"))
 
     ours, theirs = made(), made()
 

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from rich.console import RenderableType
 
     from mpreg_core import Family, Member, Plane
-    from mpreg_node.security.datagram_cipher import Seals
+    from mpreg_node.security.datagram_cipher import DatagramCipher
 
 FAMILY_OF: "dict[Plane, Family]" = {
     "gossip": "gossip",
@@ -186,7 +186,7 @@ def _own_context(files: Files) -> ssl.SSLContext | None:
     return certificates.outgoing() if certificates is not None else None
 
 
-def _own_seals(config: str | None) -> "Seals | None":
+def _own_seals(config: str | None) -> "DatagramCipher | None":
     from mpreg_core import ConfigError
     from mpreg_node import load_config
     from mpreg_node.assembly import seals_of

@@ -7,14 +7,14 @@ from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from mpreg_core import Member, Plane
-    from mpreg_node.security.datagram_cipher import Seals
+    from mpreg_node.security.datagram_cipher import DatagramCipher
 
 TRIES = 5
 DATAGRAM_BYTES = 2048
 
 
 def udp_answers(
-    host: str, member: "Member", token: int, seals: "Seals | None", timeout_s: float
+    host: str, member: "Member", token: int, seals: "DatagramCipher | None", timeout_s: float
 ) -> "dict[Plane, bool]":
     """Whether each port answers. Empty for an older release. The node knows `token` from a question by TCP."""
     from mpreg_node.features.probes.messages import UDP_PLANES, answers_probes
@@ -24,7 +24,9 @@ def udp_answers(
     return {plane: _answers(host, member.address.port(plane), plane, token, seals, timeout_s) for plane in UDP_PLANES}
 
 
-def _answers(host: str, port: int, plane: "Plane", token: int, seals: "Seals | None", timeout_s: float) -> bool:
+def _answers(
+    host: str, port: int, plane: "Plane", token: int, seals: "DatagramCipher | None", timeout_s: float
+) -> bool:
     """Each address of a name is tried. The answer may come from another address of the node."""
     from mpreg_node.features.probes.messages import probe_frame
 
@@ -38,7 +40,9 @@ def _answers(host: str, port: int, plane: "Plane", token: int, seals: "Seals | N
     return False
 
 
-def _is_acknowledged(own: socket.socket, plane: "Plane", token: int, seals: "Seals | None", end_s: float) -> bool:
+def _is_acknowledged(
+    own: socket.socket, plane: "Plane", token: int, seals: "DatagramCipher | None", end_s: float
+) -> bool:
     """With keys, the two first prove their sessions to each other."""
     from mpreg_core import ProtocolError
     from mpreg_node.features.probes.messages import is_probe_ack

@@ -32,7 +32,7 @@ from mpreg_node.runtime.driver import Driver
 from mpreg_node.runtime.transports import Relay, Transports
 
 if TYPE_CHECKING:
-    from mpreg_node.security.datagram_cipher import Seals
+    from mpreg_node.security.datagram_cipher import DatagramCipher
 
 WILDCARDS = frozenset(("0.0.0.0", "::", ""))
 
@@ -78,14 +78,14 @@ def assemble(
     return driver, {plane: Endpoint(plan.host, port) for plane, port in ports.items()}
 
 
-def seals_of(config: NodeConfig) -> "Seals | None":
-    """Seals datagrams as configured. None if the federation has no keys."""
+def seals_of(config: NodeConfig) -> "DatagramCipher | None":
+    """DatagramCipher datagrams as configured. None if the federation has no keys."""
     security = config.security
     if not security.gossip_keys:
         return None
-    from mpreg_node.security.datagram_cipher import Seals  # it loads cryptography, which takes a while
+    from mpreg_node.security.datagram_cipher import DatagramCipher  # it loads cryptography, which takes a while
 
-    return Seals(security.keys(), config.federation.name, optional=security.gossip_keys_optional)
+    return DatagramCipher(security.keys(), config.federation.name, optional=security.gossip_keys_optional)
 
 
 def _transports(plan: Plan) -> Transports:

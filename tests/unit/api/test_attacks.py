@@ -13,7 +13,7 @@ from real_nodes import until
 from mpreg_core.frames.codec import encode_body, encode_frame
 from mpreg_core.limits import DATAGRAM_BYTES_MAX
 from mpreg_detector_swim.messages import Ack
-from mpreg_node.security.datagram_cipher import NUMBER, Seals
+from mpreg_node.security.datagram_cipher import NUMBER, DatagramCipher
 from mpreg_node.wire.channels import channel_id
 
 pytestmark = pytest.mark.anyio
@@ -32,7 +32,10 @@ HEARD = {
     "truncated": (lambda heard: heard[: len(heard) // 2], "forged"),
     "oversized": (lambda heard: heard + bytes(DATAGRAM_BYTES_MAX), "oversized"),
     "replayed": (lambda heard: heard, "repeated"),
-    "sealed with a wrong key": (lambda heard: Seals((OTHER,), "mpreg").seal("membership", swim("r")), "forged"),
+    "sealed with a wrong key": (
+        lambda heard: DatagramCipher((OTHER,), "mpreg").seal("membership", swim("r")),
+        "forged",
+    ),
     "downgraded to a plain frame": (lambda heard: swim("r"), "unsealed"),
 }
 """Attack -> what it makes of a datagram from `r` to `g`, and why `g` drops it."""
@@ -97,7 +100,7 @@ async def test_whoever_hears_datagrams_makes_nothing_of_them(node):
 async def test_whoever_has_the_key_of_the_federation_is_no_member_yet(node):
     async with pair(node) as (g, *_):
         for frame, reason in INSIDE.values():
-            seals = Seals((KEY,), "mpreg")
+            seals = DatagramCipher((KEY,), "mpreg")
             datagram = seals.seal("membership", frame)
             await dropped_by(g, datagram, reason, answer=lambda asked, by=seals: by.open("membership", [asked]).answers)
 

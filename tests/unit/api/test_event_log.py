@@ -81,7 +81,7 @@ def test_a_cluster_that_fails_its_check_is_told_once(caplog):
     hub = Registered()
     hub.clusters.register(Cluster(id="shop", services=("pay",), node="n"))
     for status, error in (("unhealthy", "refused"), ("unhealthy", "timed out"), ("healthy", "")):
-        hub.clusters.judge(replace(hub.clusters.get("shop"), status=status, check_error=error))
+        hub.clusters.record_check(replace(hub.clusters.get("shop"), status=status, check_error=error))
     for change in hub.told():
         EventLogger().tell(Occurrence(0, "hub", "", change))
     assert caplog.messages == ["cluster shop is unhealthy: refused", "cluster shop is healthy"]

@@ -6,7 +6,7 @@ from mpreg_client.wire.catalog import CatalogCall
 from mpreg_core.api.catalog import Instance
 from mpreg_node.api.catalog import catalog_of
 from mpreg_node.api.instance_fetch import Gathered
-from mpreg_node.features.registry.selection import Caller
+from mpreg_node.features.registry.selection import CallerLocation
 
 
 @pytest.mark.parametrize(
@@ -24,5 +24,7 @@ def test_an_ejected_instance_counts_as_unhealthy(instances, status):
         Instance(service="x", id=f"x-{n}", kind="client", node="h", hub="h", region="eu", status=it, breaker=breaker)
         for n, (it, breaker) in enumerate(instances)
     ]
-    (service,) = catalog_of(CatalogCall(name="x"), Gathered(found, [], [], ""), Caller(None, "eu"), {"eu"}).services
+    (service,) = catalog_of(
+        CatalogCall(name="x"), Gathered(found, [], [], ""), CallerLocation(None, "eu"), {"eu"}
+    ).services
     assert service.status == status

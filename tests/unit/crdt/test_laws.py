@@ -13,8 +13,8 @@ from hypothesis import strategies as st
 
 from mpreg_core.api.messages import Json
 from mpreg_core.api.state import StatePolicy
-from mpreg_node.crdt.causal import Custom
-from mpreg_node.crdt.registers import Decision, Last, Register
+from mpreg_node.crdt.causal import CustomMergeRegister
+from mpreg_node.crdt.registers import Decision, LWWRegister, Register
 from mpreg_node.crdt.value import GONE, Write
 from mpreg_node.crdt.version import STATES, AnyState, Version, decode, decode_checked, encode
 
@@ -85,7 +85,7 @@ class Replicas:
 
 def begun(policy: StatePolicy, replica: int) -> AnyState:
     """An empty state; replicas that begin a custom key at once may choose other functions."""
-    return Custom(name="max" if replica else "min") if policy == "custom" else STATES[policy]()
+    return CustomMergeRegister(name="max" if replica else "min") if policy == "custom" else STATES[policy]()
 
 
 @cache  # hypothesis looks through each new strategy, which takes longer than drawing from it
@@ -191,5 +191,5 @@ def test_the_bottom_changes_nothing(state: type[AnyState]) -> None:
 
 
 def test_even_versions_that_differ_in_nothing_but_their_text_have_one_winner() -> None:
-    a, b = (Version(0, Last(Register(1, "n", text))) for text in (b"1", b"2"))
+    a, b = (Version(0, LWWRegister(Register(1, "n", text))) for text in (b"1", b"2"))
     assert a.merge(b) == b.merge(a)

@@ -26,7 +26,7 @@ from mpreg_node.crdt import history
 from mpreg_node.crdt.clock import COUNTER_BITS, stamp_ms
 from mpreg_node.crdt.history import Change
 from mpreg_node.crdt.policies import entry_of
-from mpreg_node.crdt.registers import Last, Register
+from mpreg_node.crdt.registers import LWWRegister, Register
 from mpreg_node.crdt.sequences import START
 from mpreg_node.crdt.store import ABSENT, TOMBSTONE_MS
 from mpreg_node.crdt.version import AHEAD_MS_MAX, DECIDED_AHEAD_MS_MAX, STATES, Version, encode
@@ -663,7 +663,7 @@ def test_a_store_counts_the_bytes_of_live_keys_and_takes_all_of_its_own_journal(
 
 
 def _stamped(stamp: int, text: bytes = b"1") -> bytes:
-    return encode(Version(0, Last(Register(stamp, "x", text))))
+    return encode(Version(0, LWWRegister(Register(stamp, "x", text))))
 
 
 def _deep(levels: int) -> bytes:

@@ -170,5 +170,5 @@ def test_a_part_is_called_when_its_time_has_come_and_not_before(fed):
 
 def test_the_hub_above_hears_soon_of_what_members_serve(fed):
     fed.world.command("c-us-1-1", lambda core: core.registry.serve("pay"))
-    took_s = fed.world.run_until(lambda: fed.world.nodes["g"].core.requests.locating.regions("pay"), 5)
+    took_s = fed.world.run_until(lambda: fed.world.nodes["g"].core.requests.locator.regions("pay"), 5)
     assert took_s < 300 * NS_PER_MS / NS_PER_S

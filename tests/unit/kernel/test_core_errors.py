@@ -152,7 +152,7 @@ def test_a_bug_that_is_found_again_is_told_once_a_second_with_its_number(fed):
 def test_a_bug_of_one_feature_does_not_keep_a_fact_from_the_others(fed, monkeypatch):
     fed.world.allows_core_errors = True
     core, heard = fed.world.nodes["r-us"].core, []
-    monkeypatch.setattr(core.messages.audience.propagation, "_review", bug)
+    monkeypatch.setattr(core.messages.fanout.propagation, "_review", bug)
     monkeypatch.setattr(core.requests, "on_gone", heard.append)
     fed.world.crash("l-us-1")
     fed.world.run(10)

@@ -55,7 +55,7 @@ def test_messages_need_no_other_feature_but_tables(federation):
         core = Kernel(NodeState(settings, parts_of))
         tables = Tables(core.state)
         core.messages = Messages(core.state, tables)
-        for feature in (core.messages.audience.propagation, core.messages, tables):
+        for feature in (core.messages.fanout.propagation, core.messages, tables):
             core.add(feature)
         return core
 

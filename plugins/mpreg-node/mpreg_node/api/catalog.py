@@ -8,7 +8,7 @@ from mpreg_core.errors import InvalidInputError, NotFoundError, UnavailableError
 from mpreg_core.ids import Region
 from mpreg_core.limits import NAME_CHARACTERS_MAX
 from mpreg_node.api.instance_fetch import SERVICES_MAX, Gathered
-from mpreg_node.features.registry.selection import Caller
+from mpreg_node.features.registry.selection import CallerLocation
 
 NAMED_MAX = 12
 """An error names so many of the regions or tags that there are."""
@@ -29,7 +29,7 @@ def check_call(call: CatalogCall) -> None:
             raise InvalidInputError(f"expected a tag as NAME or NAME=VALUE, got {tag!r:.80}", where="tags")
 
 
-def catalog_of(call: CatalogCall, found: Gathered, caller: Caller, regions: Collection[Region]) -> Catalog:
+def catalog_of(call: CatalogCall, found: Gathered, caller: CallerLocation, regions: Collection[Region]) -> Catalog:
     """`regions` are those of the federation. Raises `NotFoundError`, or `UnavailableError` if that is not certain."""
     by_service: dict[str, list[Instance]] = {}
     for instance in once_each(found.instances):

@@ -10,10 +10,10 @@ from mpreg_core.ids import ZONE, NodeId
 from mpreg_core.names import BODY, PARTS
 from mpreg_core.units import NS_PER_MS, seconds
 from mpreg_node.features.node_core import NodeCore
-from mpreg_node.features.registry.directory import Offer
-from mpreg_node.features.registry.instances import Local
-from mpreg_node.features.registry.rows import Group
-from mpreg_node.features.registry.selection import Caller
+from mpreg_node.features.registry.directory import Advertisement
+from mpreg_node.features.registry.instances import LocalInstance
+from mpreg_node.features.registry.rows import InstanceGroup
+from mpreg_node.features.registry.selection import CallerLocation
 from mpreg_node.features.requests.breakers import Backend
 from mpreg_node.features.requests.locator import beginning
 
@@ -22,7 +22,7 @@ OUTSIDE = "in no region of its failover policy"
 
 def instances_here(core: NodeCore, service: str) -> list[Instance]:
     """The instances at this node. An application is one instance, whatever its endpoints."""
-    entries: dict[tuple[str, str], list[Local]] = {}
+    entries: dict[tuple[str, str], list[LocalInstance]] = {}
     for local in core.directory.instances.of(service):
         entries.setdefault((local.id, "" if local.kind == "application" else local.key), []).append(local)
     return [_instance(core, service, locals_) for locals_ in entries.values()]
@@ -34,9 +34,9 @@ def lost_here(core: NodeCore, service: str) -> list[Instance]:
     return [_described(core, service, each.local) for each in lost]
 
 
-def _instance(core: NodeCore, service: str, entries: Sequence[Local]) -> Instance:
+def _instance(core: NodeCore, service: str, entries: Sequence[LocalInstance]) -> Instance:
     """An application's breaker is that of its best endpoint."""
-    instance, breakers = _described(core, service, entries[0]), core.requests.locating.planner.breakers
+    instance, breakers = _described(core, service, entries[0]), core.requests.locator.planner.breakers
     if instance.kind == "application":
         cluster = core.clusters.get(instance.id)
         instance = structs.replace(
@@ -54,7 +54,7 @@ def _instance(core: NodeCore, service: str, entries: Sequence[Local]) -> Instanc
     return behind(instance, min(backends, key=lambda it: (it.is_ejected, it.state != "closed")), core.state.id)
 
 
-def _described(core: NodeCore, service: str, local: Local) -> Instance:
+def _described(core: NodeCore, service: str, local: LocalInstance) -> Instance:
     state, settings = core.state, core.state.settings
     return Instance(
         service=service,
@@ -83,7 +83,7 @@ def behind(instance: Instance, backend: Backend | None, at: NodeId) -> Instance:
 
 def through(core: NodeCore, member: NodeId, instances: Iterable[Instance]) -> Iterator[Instance]:
     """Add this node's round trips and circuit breakers to the instances that a member has reported."""
-    state, breakers = core.state, core.requests.locating.planner.breakers
+    state, breakers = core.state, core.requests.locator.planner.breakers
     rtts_ms = {
         entry.member.id: entry.rtt_ns / NS_PER_MS
         for stack in state.lowest_first()
@@ -97,7 +97,7 @@ def through(core: NodeCore, member: NodeId, instances: Iterable[Instance]) -> It
         yield behind(structs.replace(instance, rtt_ms=rtt_ms), breakers.find(instance.service, near), state.id)
 
 
-def samples(service: str, offer: Offer, *, is_reached: bool = True) -> Iterator[tuple[Group, Instance]]:
+def samples(service: str, offer: Advertisement, *, is_reached: bool = True) -> Iterator[tuple[InstanceGroup, Instance]]:
     """Yield one instance of each group, for a member that is not queried for details, or does not respond."""
     member = offer.member
     for group in offer.groups:
@@ -121,11 +121,13 @@ def samples(service: str, offer: Offer, *, is_reached: bool = True) -> Iterator[
             yield group, instance
 
 
-def caller_of(core: NodeCore, near: Coordinates | None = None) -> Caller:
+def caller_of(core: NodeCore, near: Coordinates | None = None) -> CallerLocation:
     """A caller at this node, or at another place."""
     settings = core.state.settings
     return (
-        Caller(near) if near is not None else Caller(settings.coordinates, settings.region, settings.tags.get(ZONE, ""))
+        CallerLocation(near)
+        if near is not None
+        else CallerLocation(settings.coordinates, settings.region, settings.tags.get(ZONE, ""))
     )
 
 
@@ -135,7 +137,7 @@ def discover_here(
     """The best `limit` of the instances, in the order in which requests from here prefer them, or from `near`."""
     caller, state = caller_of(core, near), core.state
     ranked, notes = caller.rank(instances), {}
-    policy = core.requests.locating.failover(beginning(state.id, service)) if near is None else None
+    policy = core.requests.locator.failover(beginning(state.id, service)) if near is None else None
     if policy is not None:
         order = policy.order({it.region for it in ranked}, state.settings.region, lambda: 0.5)
         turns = {region: turn for turn, region in enumerate(order)}

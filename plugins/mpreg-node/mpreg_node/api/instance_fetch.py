@@ -25,7 +25,7 @@ from mpreg_node.api.commands import Commands
 from mpreg_node.api.discovery import instances_here, lost_here, named, samples, through
 from mpreg_node.features.bounded_cache import BoundedCache
 from mpreg_node.features.node_core import NodeCore
-from mpreg_node.features.registry.directory import Offer
+from mpreg_node.features.registry.directory import Advertisement
 from mpreg_node.features.tables import has_tables
 from mpreg_node.runtime import clock
 
@@ -147,7 +147,7 @@ class InstanceFetcher:
         A name that is no service here may be an id.
         """
         core, found = self._core, Gathered()
-        offers: dict[NodeId, dict[str, Offer]] = {}
+        offers: dict[NodeId, dict[str, Advertisement]] = {}
         for name in names:
             found.instances += instances_here(core, name)
             found.lost += lost_here(core, name)
@@ -163,7 +163,12 @@ class InstanceFetcher:
         return found
 
     async def _add_member(
-        self, found: Gathered, name: NodeId, offers: dict[str, Offer], call: GatherCall, limiter: anyio.CapacityLimiter
+        self,
+        found: Gathered,
+        name: NodeId,
+        offers: dict[str, Advertisement],
+        call: GatherCall,
+        limiter: anyio.CapacityLimiter,
     ) -> None:
         member, answer = next(iter(offers.values())).member, None
         is_asked = member.status != "failed" and has_tables(member)

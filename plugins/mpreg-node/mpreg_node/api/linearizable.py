@@ -24,7 +24,7 @@ from mpreg_core.frames.numbers import Seconds
 from mpreg_core.ids import NodeId
 from mpreg_core.units import ns, seconds
 from mpreg_node.api.commands import Commands
-from mpreg_node.crdt.registers import Decision, First, Last, Lease, holder_of
+from mpreg_node.crdt.registers import Decision, FWWRegister, Lease, LWWRegister, holder_of
 from mpreg_node.crdt.store import ABSENT
 from mpreg_node.crdt.version import legacy_version_of, policy_of, version_of
 from mpreg_node.features.spec import LOCKS
@@ -158,7 +158,7 @@ class LinearizableAccess:
             return
         if expected == ABSENT:
             raise ExistsError(f"the key exists, with version {found}", where=call.key)
-        if state is not None and found != ABSENT and not isinstance(state, Decision | Last | First):
+        if state is not None and found != ABSENT and not isinstance(state, Decision | LWWRegister | FWWRegister):
             message = (
                 f"the key has the policy {policy_of(state)}, which merges all writes, so a write can have no "
                 "condition; leave out if_version, or delete the key first"
@@ -174,4 +174,7 @@ class LinearizableAccess:
     def _is_undecided(self, call: StateCall) -> bool:
         """True if this node holds the expected version, which was written without a decision."""
         full, store = self._core.replication.scopes.full(call.scope, call.key), self._core.replication.store
-        return isinstance(store.state(full), Last | First) and version_of(store.payload(full)) == call.if_version
+        return (
+            isinstance(store.state(full), LWWRegister | FWWRegister)
+            and version_of(store.payload(full)) == call.if_version
+        )

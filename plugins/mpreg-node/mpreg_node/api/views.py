@@ -186,7 +186,7 @@ class NodeViews:
         state, requests = self._state, self._core.requests
         self._core.hierarchy.refresh_views()
         frame, reason = self._request_to(to, policy), ""
-        for place, choice in requests.sending.ways(frame, frozenset(frame.path)):
+        for place, choice in requests.dispatcher.routes(frame, frozenset(frame.path)):
             if choice is None:
                 why = "this node is the target" if to == state.id else "it is served here"
                 return RouteView(to, None, state.lowest_first()[0].pool, 0.0, [], why)
@@ -194,20 +194,20 @@ class NodeViews:
                 reason = choice
                 continue
             stack, route = choice
-            policied = place.frame.served_in if requests.locating.failover(frame) is not None else None
+            policied = place.frame.served_in if requests.locator.failover(frame) is not None else None
             why = f"region {policied} by the failover policy; " if policied else self._gone(to)
             is_known = place.target != Target(node=to) or state.member(to) is not None
             alternatives, cost_ms = list(route.alternatives), route.cost_ns / NS_PER_MS
             return RouteView(to, route.next_hop, stack.pool, cost_ms, alternatives, why + route.reason, is_known)
         if frame.node is None:
-            raise NoRouteError(requests.locating.why_not(frame, reason), where=state.id)
+            raise NoRouteError(requests.locator.why_not(frame, reason), where=state.id)
         raise NoRouteError(f"no way to {to!r} ({self._gone(to)}{reason})", where=state.id)
 
     def _request_to(self, to: str, policy: Policy) -> RequestFrame:
         """A request to a service, a region, a cluster or a node of that name; to a node if nobody knows the name."""
         frame = beginning(self._state.id, to, policy)
         if self._state.member(to) is None:
-            if self._core.requests.locating.regions(to):
+            if self._core.requests.locator.regions(to):
                 return frame
             regions = {view.member.region for view in self.members()}
             if to in regions.union(hub.region for hub in self._state.summaries().values()):

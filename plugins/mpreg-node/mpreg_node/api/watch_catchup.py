@@ -30,9 +30,9 @@ from mpreg_core.units import ns
 from mpreg_node.api.commands import Commands
 from mpreg_node.api.rpc import fitting
 from mpreg_node.crdt.clock import COUNTER_BITS
-from mpreg_node.crdt.counter import Counter as CounterState
+from mpreg_node.crdt.counter import PNCounter
 from mpreg_node.crdt.keys import FullKey, full_key, read_path
-from mpreg_node.crdt.registers import Decision, First, Last
+from mpreg_node.crdt.registers import Decision, FWWRegister, LWWRegister
 from mpreg_node.crdt.version import decode
 from mpreg_node.kernel.item_store import make_stamp
 from mpreg_node.runtime.driver import Driver
@@ -104,11 +104,11 @@ class Proof(NamedTuple):
 def rank_of(payload: bytes) -> Rank:
     """Return the sort key of a version among those of its key."""
     version = decode(payload) if payload else None
-    if version is None or isinstance(version.state, CounterState | First):  # a later state has no higher stamp
+    if version is None or isinstance(version.state, PNCounter | FWWRegister):  # a later state has no higher stamp
         return UNORDERED, 0, ""
     if isinstance(version.state, Decision):
         return DECIDED, max(version.epoch, version.state.index << COUNTER_BITS), ""
-    return STAMPED, version.stamp(), version.state.register.node if isinstance(version.state, Last) else ""
+    return STAMPED, version.stamp(), version.state.register.node if isinstance(version.state, LWWRegister) else ""
 
 
 class CatchUp:

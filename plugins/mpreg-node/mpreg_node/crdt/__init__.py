@@ -1,5 +1,11 @@
-"""Keys that many replicas write at once, and that come out the same at each of them.
+"""CRDTs (conflict-free replicated data types), and the key-value store that holds them.
 
-`store.py` is one replica. `version.py` has what it holds of a key: a state of one of the policies. `value.py` says what
-all policies have in common, and `clock.py` stamps the writes. Nothing here knows a node, a network or a disk.
+Each policy of a key is a state-based CRDT:
+
+- `registers.py`: LWW register (`last_write_wins`), first-write-wins register, and the result of consensus.
+- `causal.py`: multi-value register (`vector_clock`, `custom`) and OR-set (`set`), both with version vectors.
+- `counter.py`: PN-counter. `maps.py`: nested map of LWW registers. `sequences.py`: RGA.
+
+`store.py` is one replica, `version.py` the stored form of a key, `value.py` the CRDT interface, and `clock.py` the
+hybrid logical clock. Nothing here depends on a node, a network or a disk.
 """

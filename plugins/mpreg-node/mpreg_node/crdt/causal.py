@@ -1,15 +1,13 @@
-"""Policies that know which writes a state contains, so that a merge can tell what is new from what was removed.
+"""Causal CRDTs: the multi-value register and the OR-set. A version vector tells a new write from a removed one.
 
-`vector_clock` keeps concurrent values as siblings until a write that saw them takes their place. It is a dotted version
-vector set (Preguiça et al. 2012, "Dotted Version Vectors: Efficient Causality Tracking for Distributed Key-Value
-Stores") whose actors are nodes, not clients: a write at a node saw all that the node holds. So there is at most one
-sibling for each actor, and the vector is as long as the writers of the key are many.
+`vector_clock` is a multi-value register. It keeps concurrent values as siblings until a write that saw them replaces
+them. It is a dotted version vector set (Preguiça et al. 2012, "Dotted Version Vectors: Efficient Causality Tracking for
+Distributed Key-Value Stores") whose actors are nodes, not clients: a write at a node has seen all that the node holds.
+So each actor has at most one sibling, and the vector has one entry for each writer of the key. `custom:<name>` also
+keeps siblings, and a plugin's function merges them.
 
-`custom:<name>` keeps siblings too; a plugin's function makes them one value.
-
-`set` has elements that come and go on many nodes at once; of an addition and a concurrent removal, the addition wins.
-It is an observed-remove set without tombstones (Bieniusa et al. 2012, "An Optimized Conflict-free Replicated Set"): an
-element stands on the dots of its additions, and a removal takes away the dots that the remover saw.
+`set` is an add-wins observed-remove set (OR-set) without tombstones (Bieniusa et al. 2012, "An Optimized Conflict-free
+Replicated Set"). Each element has the dots of its additions, and a removal deletes the dots that it observed.
 """
 
 from collections.abc import Iterable
@@ -24,16 +22,16 @@ from mpreg_node.crdt.clock import Actor, Stamp
 from mpreg_node.crdt.value import GONE, State, Write, decode_value, encode_value
 
 VersionVector: TypeAlias = dict[Actor, Stamp]
-"""actor -> stamp of the last write seen of it; that covers all its earlier ones. Absent: none seen."""
+"""Version vector: actor -> stamp of its last observed write, which covers its earlier ones."""
 
 Dots: TypeAlias = dict[Actor, Stamp]
-"""The writes that hold something in place: actor -> the stamp of its write."""
+"""The writes that keep a value present: actor -> stamp."""
 
 HeldT = TypeVar("HeldT")
 
 
-class Causal(State, Generic[HeldT], frozen=True, array_like=True):
-    """`seen`: all writes this state contains; `held`: what stands of them."""
+class CausalState(State, Generic[HeldT], frozen=True, array_like=True):
+    """Causal context `seen` and dot store `held`. Invariant: `seen` covers every dot in `held`."""
 
     seen: VersionVector = field(default_factory=dict)
     held: dict[str, HeldT] = field(default_factory=dict)
@@ -48,8 +46,8 @@ class Causal(State, Generic[HeldT], frozen=True, array_like=True):
         return max(self.seen.values(), default=0)
 
 
-class Siblings(Causal[tuple[Stamp, bytes]], frozen=True, array_like=True, tag=3):
-    """`held`: actor -> (stamp, text) of its value that nobody has replaced."""
+class MVRegister(CausalState[tuple[Stamp, bytes]], frozen=True, array_like=True, tag=3):
+    """Multi-value register. `held` maps an actor to the stamp and JSON text of its sibling."""
 
     policy: ClassVar[StatePolicy] = "vector_clock"
 
@@ -87,8 +85,8 @@ class Siblings(Causal[tuple[Stamp, bytes]], frozen=True, array_like=True, tag=3)
             raise ValueError("expected no removed value among the siblings")
 
 
-class Custom(Siblings, frozen=True, array_like=True, tag=9):
-    """Siblings, and the name of what merges them. Of two names chosen concurrently the higher one wins whole."""
+class CustomMergeRegister(MVRegister, frozen=True, array_like=True, tag=9):
+    """Multi-value register with the name of a merge function. Of two concurrent names, the higher wins entirely."""
 
     policy: ClassVar[StatePolicy] = "custom"
     name: str = ""
@@ -105,13 +103,13 @@ class Custom(Siblings, frozen=True, array_like=True, tag=9):
 
 
 EXISTS = ""
-"""Stands beside the elements (no text is empty) for the set itself: so an empty set can be told from none."""
+"""Sentinel element that tells an empty set from a missing one. No JSON text is empty."""
 
 EXPECTED = 'expected {"add": [...], "remove": [...]} or one of the two for a set'
 
 
-class AddWins(Causal[Dots], frozen=True, array_like=True, tag=5):
-    """`held`: an element's JSON text -> the dots of its additions."""
+class ORSet(CausalState[Dots], frozen=True, array_like=True, tag=5):
+    """Add-wins OR-set. `held` maps an element's JSON text to the dots of its additions, at least one."""
 
     policy: ClassVar[StatePolicy] = "set"
 
@@ -151,17 +149,17 @@ def _changes(value: Json) -> tuple[set[str], set[str]]:
 
 
 def join(a: VersionVector, b: VersionVector) -> VersionVector:
-    """What has been seen by either."""
+    """Return the pointwise maximum of two version vectors."""
     return a | {actor: stamp for actor, stamp in b.items() if stamp > a.get(actor, 0)}
 
 
 def covers(seen: VersionVector, dots: Dots) -> bool:
-    """True if all the writes have been seen."""
+    """Return True if the version vector includes all the dots."""
     return all(stamp <= seen.get(actor, 0) for actor, stamp in dots.items())
 
 
 def surviving(a: Dots, seen_by_a: VersionVector, b: Dots, seen_by_b: VersionVector) -> Dots:
-    """The dots that stand after a merge: those both sides have, and those the other side never saw.
+    """Return the dots that survive a merge: those both sides have, and those the other side never saw.
 
     A dot that the other side saw and no longer has was removed there. Almeida, Shoker, Baquero 2018, "Delta State
     Replicated Data Types", section 7 (causal data types).

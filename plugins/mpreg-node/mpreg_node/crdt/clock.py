@@ -1,4 +1,4 @@
-"""The hybrid logical clock that stamps writes."""
+"""Hybrid logical clock (HLC) for the timestamps of writes."""
 
 from typing import TypeAlias
 
@@ -18,7 +18,7 @@ LEAP_MS = 3600 * 1000
 LEAPS_MAX = 16
 
 Actor: TypeAlias = str
-"""Who wrote: a node in one of its lives. A node that forgot its writes must not pass for one that removed them."""
+"""A writer: one process run of a node. A node that lost its writes must not look as if it had removed them."""
 
 
 def stamp_ms(stamp: int) -> int:
@@ -26,13 +26,13 @@ def stamp_ms(stamp: int) -> int:
     return stamp >> COUNTER_BITS
 
 
-class HybridClock:
-    """A clock that follows wall time and stays ahead of all it saw. Only `set_back` makes it go back.
+class HybridLogicalClock:
+    """Follows wall time and stays ahead of all observed stamps. Only `set_back` moves it backwards.
 
-    Kulkarni et al. 2014, "Logical Physical Clocks", figure 5. A counter that runs over carries into the milliseconds.
+    Kulkarni et al. 2014, "Logical Physical Clocks", figure 5. A counter overflow carries into the milliseconds.
 
-    `highest` is the highest stamp that it ever showed. `before_leaps` are its last stamps before it went on by more
-    than `LEAP_MS` at once, in earlier processes: if wall time went wrong there, these are the last right ones.
+    `last` is the current stamp, and `highest` the highest that it ever was. `before_leaps` are the last stamps before
+    jumps of more than `LEAP_MS` in earlier process runs. If wall time went wrong there, they are the last correct ones.
     """
 
     def __init__(self) -> None:
@@ -51,20 +51,20 @@ class HybridClock:
         self.last = max(self.last, saved)
 
     def set_back(self, wall_ms: int) -> None:
-        """Wall time may have been corrected: give up a lead that only a wrong one explains."""
+        """Drop a lead over wall time that only a wrong wall clock explains."""
         if stamp_ms(self.last) > wall_ms + LEAD_MS_MAX:
             self._highest, self.last = self.highest, wall_ms << COUNTER_BITS
 
     def forget_highest(self) -> None:
-        """No key has a stamp from before `set_back` that others refuse."""
+        """Reset `highest`, once no key has a stamp from before `set_back` that other replicas refuse."""
         self._highest = 0
 
     def now(self, wall_ms: int, after: int = 0) -> int:
-        """A new stamp: above the earlier ones and above `after`, which by itself does not move the clock."""
+        """Return a new stamp above all earlier ones and above `after`. `after` does not advance the clock."""
         self.last = max(self.last + 1, wall_ms << COUNTER_BITS)
         return max(self.last, after + 1)
 
     def observe(self, remote: int, wall_ms: int) -> None:
-        """Follow a remote stamp, unless it is over `OFFSET_MS_MAX` ahead: one bad clock stays one."""
+        """Advance to a remote stamp, unless it is over `OFFSET_MS_MAX` ahead. So clock skew does not spread."""
         if stamp_ms(remote) <= wall_ms + OFFSET_MS_MAX:
             self.last = max(self.last, remote)

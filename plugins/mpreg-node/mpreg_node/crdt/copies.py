@@ -1,4 +1,4 @@
-"""The copy of a pool's keys, and how a store goes back to one. `restored` has the rule that makes this safe.
+"""Backup and restore of a pool's keys. `restore.py` has the epoch rule that makes a restore safe.
 
 A pool has the keys that name it as their `pool`: those of its own scope, and also those of the federation if it is the
 global pool, or those of its region. What the pool decided is among them. The keys `PRESENT` are in no copy: a pool that
@@ -23,32 +23,32 @@ from mpreg_node.crdt.version import decode, version_of
 CopyEntry: TypeAlias = tuple[Scope, str, bytes]
 """The scope, the path and the version of a key."""
 
-Held: TypeAlias = Iterable[tuple[FullKey, bytes]]
-Told: TypeAlias = list[tuple[FullKey, Change | None]]
+EncodedKeys: TypeAlias = Iterable[tuple[FullKey, bytes]]
+WrittenKeys: TypeAlias = list[tuple[FullKey, Change | None]]
 """Keys that were written, with what watchers see of them."""
 
 PART_KEYS = 500
 PART_BYTES = 256 * 1024
-"""A part of a copy ends here, so that no node is busy with one for long."""
+"""Size at which a chunk ends, so that no node is busy with one for long."""
 
 
 class Copies:
-    """Copies of one store's keys, pool by pool. `wall_ms` is wall-clock milliseconds."""
+    """Reads and restores backups of one store, pool by pool. `wall_ms` is wall-clock milliseconds."""
 
     def __init__(self, store: StateStore) -> None:
         self._store = store
 
-    def held(self, pool: str) -> Held:
-        """All keys of a pool as they are now. Later writes do not change this. It can be read once."""
+    def held(self, pool: str) -> EncodedKeys:
+        """Return a single-use snapshot of all keys of a pool."""
         everything = self._store.frozen()
         return (each for each in everything if each[0].pool == pool)
 
     def parts(self, pool: str) -> Iterator[list[CopyEntry]]:
-        """A copy of a pool as it is now: the keys that are not removed, in parts."""
+        """Return a backup of the pool's live keys, in chunks."""
         return _parts(self.held(pool))
 
     def digests(self, pool: str) -> Iterator[int]:
-        """A number for each key and value. All of them joined by `^` are the same for the same keys in any order."""
+        """Return a hash for each key and value. Their XOR is independent of the order."""
         return (_digest(full, payload) for full, payload in self.held(pool) if full.key not in PRESENT)
 
     def newest_ms(self, pool: str) -> int:
@@ -71,13 +71,13 @@ class Copies:
         """The epoch of a restore that begins now."""
         return epoch_above((payload for _, payload in self.held(pool)), self._store.clock.now(wall_ms))
 
-    def put_back(self, pool: str, epoch: Stamp, part: Iterable[CopyEntry], wall_ms: int) -> tuple[Told, int]:
+    def put_back(self, pool: str, epoch: Stamp, part: Iterable[CopyEntry], wall_ms: int) -> tuple[WrittenKeys, int]:
         """Put a part of a copy in the place of what is held. Gives the keys, and how many others do not take it yet.
 
         Those hold a decision, and the copy has none. They take it after `end`. Raises `InvalidInputError` if the copy
         is of another pool, `ProtocolError` if it has no versions, and as `StateStore.merge`.
         """
-        store, told, missed = self._store, list[tuple[FullKey, Change | None]](), 0
+        store, written, missed = self._store, list[tuple[FullKey, Change | None]](), 0
         for scope, path, payload in part:
             full = _read(scope, path)
             if full.pool != pool:
@@ -87,18 +87,18 @@ class Copies:
                 continue
             change = store.merge(full, moved(payload, epoch), wall_ms=wall_ms)
             if decode(store.payload(full)).epoch >= epoch:
-                told.append((full, change))
+                written.append((full, change))
             else:
                 missed += 1
-        return told, missed
+        return written, missed
 
-    def end(self, pool: str, epoch: Stamp, source: Json, wall_ms: int) -> Told:
-        """From now on, nothing older than the restore counts in the pool. `source` says what it was restored from."""
+    def end(self, pool: str, epoch: Stamp, source: Json, wall_ms: int) -> WrittenKeys:
+        """Finish a restore: versions of earlier epochs no longer count in the pool. `source` describes the backup."""
         marks = [mark(scope, domain, epoch, source) for scope, domain in _domains(pool)]
         return [(full, self._store.merge(full, payload, wall_ms=wall_ms)) for full, payload in marks]
 
 
-def _parts(found: Held) -> Iterator[list[CopyEntry]]:
+def _parts(found: EncodedKeys) -> Iterator[list[CopyEntry]]:
     part: list[CopyEntry] = []
     size = 0
     for full, payload in found:

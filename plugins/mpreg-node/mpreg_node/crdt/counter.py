@@ -1,4 +1,4 @@
-"""Policy `counter`: a sum that nodes add to and take from at once, none of it lost."""
+"""PN-counter, the CRDT of the policy `counter`."""
 
 from typing import Annotated, ClassVar, Self, TypeAlias
 
@@ -14,11 +14,11 @@ TOTAL_MAX = (1 << 62) - 1
 Total: TypeAlias = Annotated[int, Meta(ge=0, le=TOTAL_MAX)]
 
 
-class Counter(State, frozen=True, array_like=True, tag=4):
+class PNCounter(State, frozen=True, array_like=True, tag=4):
     """A PN-counter (Shapiro et al. 2011, "Conflict-free Replicated Data Types", specification 7).
 
-    `totals`: actor -> (sum of what it added, sum of what it took away); each only grows and only its actor moves it.
-    A removal ends the count for all: what others add before they learn of it goes with it.
+    `totals` maps an actor to its sums of increments and decrements. Each only grows, and only its actor changes it.
+    A removal begins a new epoch, so it also discards concurrent increments.
     """
 
     policy: ClassVar[StatePolicy] = "counter"

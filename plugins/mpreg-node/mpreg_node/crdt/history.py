@@ -1,4 +1,4 @@
-"""The last changes of a store, so that a watcher can resume from the revision it saw, or is told that it cannot."""
+"""Bounded change log of a store, from which a watch resumes at a revision."""
 
 from collections import deque
 from collections.abc import Iterator
@@ -11,7 +11,7 @@ from mpreg_core.errors import CompactedError
 from mpreg_node.crdt.keys import FullKey
 
 HISTORY_BYTES_MAX = 16 * 1024 * 1024
-"""The kept changes hold on to at most this much of replaced payloads."""
+"""Bound on the payload bytes in the log."""
 
 
 class Change(Struct, frozen=True, gc=False):
@@ -33,7 +33,7 @@ class History:
         self._bytes = 0
 
     def record(self, full: FullKey, deleted: bool, payload: bytes) -> Change:
-        """The next revision."""
+        """Append a change at the next revision."""
         self.revision += 1
         change = Change(self.revision, full, deleted, payload)
         self._changes.append(change)
@@ -43,7 +43,7 @@ class History:
         return change
 
     def skip_to(self, revision: int) -> None:
-        """Go on from a revision that an earlier life of the store reached; what was recorded before is compacted."""
+        """Advance to a revision that an earlier process run reached, and compact all changes before it."""
         if revision > self.revision:
             self.revision = revision
             self._changes.clear()

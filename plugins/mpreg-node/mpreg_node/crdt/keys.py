@@ -1,4 +1,4 @@
-"""Names of replicated keys: what a user writes, and the domain in which it is meant."""
+"""Names of replicated keys: the user's key, qualified by its scope and domain."""
 
 from collections.abc import Mapping
 from typing import get_args
@@ -21,7 +21,7 @@ class FullKey(Struct, frozen=True, order=True, gc=False):
 
     @property
     def domain(self) -> str:
-        """What the scope means here."""
+        """The pool or region that the scope resolved to; empty for the federation."""
         return self.path.partition("/")[0]
 
     @property
@@ -31,13 +31,13 @@ class FullKey(Struct, frozen=True, order=True, gc=False):
 
     @property
     def pool(self) -> str:
-        """The pool that the domain is named after in answers: its engine decides about the domain's keys."""
+        """The pool whose consensus engine decides the domain's keys. Responses name the domain by it."""
         if self.scope == "pool":
             return self.path.partition("/")[0]
         return pool_id("regional", self.domain) if self.scope == "region" else pool_id("global", "")
 
     def is_within(self, beginnings: Mapping[Scope, str]) -> bool:
-        """True if the path begins as the mapping has it for its scope."""
+        """Return True if the path has the prefix that `beginnings` gives for its scope."""
         beginning = beginnings.get(self.scope)
         return beginning is not None and self.path.startswith(beginning)
 
@@ -48,7 +48,7 @@ def full_key(scope: Scope, domain: str, key: str) -> FullKey:
 
 
 def read_path(scope: Scope, path: str) -> FullKey:
-    """The key of a path that came from outside. Raises `ValueError` if it is none."""
+    """Parse an untrusted path. Raises `ValueError`."""
     if "/" not in path or len(path.encode()) > KEY_BYTES_MAX:
         raise ValueError(f"expected a domain, '/' and a key in at most {KEY_BYTES_MAX} bytes, got {path!r:.80}")
     return FullKey(scope, path)

@@ -1,9 +1,8 @@
-"""Policy `map`: an object whose fields, at any depth, are written independently; of two writes to one, the last wins.
+"""Nested map of LWW registers, the CRDT of the policy `map`. Fields at any depth are written independently.
 
-A flat table from path to register. A register at a path also speaks for all below it: what it is newer than is gone.
-So replacing or removing a whole branch is one register, the removal of the whole map is the register at the root, and
-merging is the pointwise maximum followed by dropping what a newer ancestor covers. A register only ever grows, so what
-is covered once stays covered, and the order of merges does not matter.
+The state is a flat table from path to register. A register shadows all older registers below its path. So replacing or
+removing a subtree writes one register, and removing the map writes the root. A merge takes the pointwise maximum, then
+drops what a newer ancestor shadows. Registers only grow, so a shadowed one stays shadowed, and merges commute.
 """
 
 from collections.abc import Iterable, Iterator
@@ -21,8 +20,8 @@ ROOT = ""
 """Paths are JSON pointers (RFC 6901): `/a/b` is field b of field a, with `~` and `/` in names as `~0` and `~1`."""
 
 
-class Fields(State, frozen=True, array_like=True, tag=6):
-    """`registers`: path -> what was last written there. Empty objects and lists are leaves, other objects are not."""
+class LWWMap(State, frozen=True, array_like=True, tag=6):
+    """`registers` maps a path to its last write. Empty objects and lists are leaves; other objects are not."""
 
     policy: ClassVar[StatePolicy] = "map"
     registers: dict[str, Register] = field(default_factory=dict)

@@ -1,4 +1,4 @@
-"""The keys of a store in the order of their names, so that a page of a long list does not cost the whole list."""
+"""Sorted index of a store's keys, so that listing one page does not cost a sort of all keys."""
 
 from bisect import bisect_right, insort
 from collections.abc import Collection, Iterator
@@ -7,17 +7,17 @@ from typing import TypeAlias
 
 from mpreg_node.crdt.keys import FullKey
 
-Place: TypeAlias = tuple[str, str]
-"""A key and its scope."""
+Cursor: TypeAlias = tuple[str, str]
+"""Position in a listing: a key and its scope."""
 
-FIRST: Place = ("", "")
+FIRST: Cursor = ("", "")
 
 NEW_MAX = 1_000
-"""If there are more new keys, all are sorted anew. Else each new one is put where it belongs."""
+"""Above this many new keys the index is sorted again. Fewer are inserted one by one."""
 
 
-class Order:
-    """`keys` are those of the store. They are sorted when somebody lists them, so this costs nothing before."""
+class KeyIndex:
+    """Lazily sorted view of the store's `keys`. It costs nothing until the first listing."""
 
     def __init__(self, keys: Collection[FullKey]) -> None:
         self._keys = keys
@@ -25,19 +25,19 @@ class Order:
         self._new: list[FullKey] = []
 
     def add(self, full: FullKey) -> None:
-        """The store has a new key."""
+        """Record a new key of the store."""
         if self._sorted:
             self._new.append(full)
 
     def remove(self, gone: Collection[FullKey]) -> None:
-        """The store has forgotten these keys."""
+        """Drop keys that the store no longer holds."""
         if self._sorted and gone:
             gone = frozenset(gone)
             self._sorted = [full for full in self._sorted if full not in gone]
             self._new = [full for full in self._new if full not in gone]
 
-    def since(self, prefix: str, after: Place = FIRST) -> Iterator[FullKey]:
-        """The keys that begin with `prefix`, from the one after a place on."""
+    def since(self, prefix: str, after: Cursor = FIRST) -> Iterator[FullKey]:
+        """Yield the keys with `prefix` that follow the cursor `after`."""
         if not self._sorted or len(self._new) > NEW_MAX:
             self._sorted = sorted(self._keys, key=_order)
         else:

@@ -1,6 +1,6 @@
-"""The policies that a node offers for its keys, and what a reader gets of a key.
+"""Maps policy names to CRDTs, and stored versions to the entries that readers get.
 
-There are those of `version.py`, and `custom:<name>` for each merge function that a plugin gives.
+The policies are those of `version.py`, and `custom:<name>` for each merge function of a plugin.
 """
 
 from collections.abc import Callable, Iterable, Mapping
@@ -10,23 +10,25 @@ from typing import Any, TypeAlias
 from mpreg_core.api.messages import Json
 from mpreg_core.api.state import PolicyName, StateEntry
 from mpreg_core.errors import ConflictError, InvalidInputError, did_you_mean, in_words
-from mpreg_node.crdt.causal import Custom
+from mpreg_node.crdt.causal import CustomMergeRegister
 from mpreg_node.crdt.keys import FullKey
-from mpreg_node.crdt.registers import Decision, Last
+from mpreg_node.crdt.registers import Decision, LWWRegister
 from mpreg_node.crdt.value import decode_value, encode_value
 from mpreg_node.crdt.version import PREFIX, STATES, AnyState, decode, policy_of, version_of
 
 Merge: TypeAlias = Callable[[Any, Any], Json]
-"""Makes one value of two that were written at the same time."""
+"""Merges two concurrently written values."""
 
 
 class Policies:
-    """What a node offers. `merges` are the functions that it has, by name."""
+    """The policies of a node. `merges` are the custom merge functions by name."""
 
     def __init__(self, merges: Mapping[str, Merge]) -> None:
         self._merges = merges
-        begun: dict[PolicyName, AnyState] = {name: state() for name, state in STATES.items() if state is not Custom}
-        self._begun = begun | {PREFIX + name: Custom(name=name) for name in sorted(merges)}
+        begun: dict[PolicyName, AnyState] = {
+            name: state() for name, state in STATES.items() if state is not CustomMergeRegister
+        }
+        self._begun = begun | {PREFIX + name: CustomMergeRegister(name=name) for name in sorted(merges)}
 
     def begun(self, key: str, held: AnyState | None, policy: PolicyName | None) -> AnyState:
         """An empty state of the policy that a write goes to. Raises `InvalidInputError`, `ConflictError`."""
@@ -41,20 +43,20 @@ class Policies:
             raise ConflictError(message, where=key)
         return self._begun[wanted]
 
-    def merged(self, key: str, held: Custom, value: Json) -> Json:
-        """A value with those that are held. Raises `InvalidInputError` if the function raises."""
+    def merged(self, key: str, held: CustomMergeRegister, value: Json) -> Json:
+        """Merge a new value with the stored siblings. Raises `InvalidInputError` if the function raises."""
         try:
             return self._merge(held.name, [*held.texts(), encode_value(value)])
-        except Exception as error:  # a stranger's function
+        except Exception as error:  # plugin code
             text = f"{policy_of(held)} does not merge this value: {in_words(error)}"
             raise InvalidInputError(text, where=key) from error
 
     def read(self, state: AnyState) -> tuple[Json, list[Json]]:
         """The value of a state that is alive, and those that were written concurrently with it."""
-        if type(state) is Custom and len(state.held) > 1 and state.name in self._merges:
+        if type(state) is CustomMergeRegister and len(state.held) > 1 and state.name in self._merges:
             try:
                 return self._merge(state.name, state.texts()), []
-            except Exception:  # a stranger's function; who gave it counts what it raises, and readers see the conflict
+            except Exception:  # plugin code; `Replication` counts the error, and readers see the conflict
                 return state.read(), state.siblings()
         return state.read(), state.siblings()
 
@@ -67,11 +69,11 @@ class Policies:
 
 
 def entry_of(full: FullKey, payload: bytes, revision: int, policies: Policies) -> StateEntry:
-    """What a reader gets of a version that is alive."""
+    """Return the entry that readers get for a live version."""
     version = decode(payload)
     state = version.state
     value, conflicts = policies.read(state)
-    lease = state.lease if type(state) is Decision or type(state) is Last else None
+    lease = state.lease if type(state) is Decision or type(state) is LWWRegister else None
     return StateEntry(
         key=full.key,
         value=value,

@@ -1,4 +1,4 @@
-"""Policies that keep one value of several: the last written, the first written, the one decided."""
+"""Single-value registers: last-write-wins (LWW register), first-write-wins, and the result of consensus."""
 
 from collections.abc import Iterable
 from typing import ClassVar, Self
@@ -14,13 +14,13 @@ from mpreg_node.crdt.clock import Stamp
 from mpreg_node.crdt.value import GONE, State, Write, decode_value, encode_value
 
 LAPSED: str = ""
-"""Who removes a value whose lease ended. It is below all ids: a write with the same stamp wins."""
+"""Writer id of the tombstone of an expired lease. It sorts below all ids, so a write with the same stamp wins."""
 
 
 class Register(Struct, frozen=True, order=True, array_like=True, gc=False):
     """A value's text (`GONE` when removed) with the write that put it there.
 
-    The order is by time. The writer's id and the text only part what would else be equal.
+    Registers are ordered by stamp. The writer's id and the text break ties.
     """
 
     stamp: Stamp = 0
@@ -29,22 +29,21 @@ class Register(Struct, frozen=True, order=True, array_like=True, gc=False):
 
 
 class Lease(Struct, frozen=True, array_like=True, gc=False):
-    """What ends a value by itself: a time, or the end of its holder's life as a member of a pool, or either.
-
-    `expires_ms` is wall-clock milliseconds, 0 for never; `pool` is empty when the value outlives its holder.
-    `started_ms` names the holder's life, as `Member.started_ms` does. `ttl_ms` is the same time as a duration, 0 for
-    none: whoever ends a decided key measures it by a clock of its own.
-    """
+    """Ends a value after a TTL, or when its holder's process run leaves a pool, or at the first of both."""
 
     holder: str
     started_ms: int
+    """Identifies the holder's process run, as `Member.started_ms` does."""
     expires_ms: Natural = 0
+    """Wall-clock expiry; 0 for never."""
     pool: str = ""
+    """The pool that watches the holder. Empty if the value outlives its holder."""
     ttl_ms: Natural = 0
+    """The expiry as a duration, 0 for none. Voters measure it on their own clocks."""
 
 
-class OneWrite(State, frozen=True, array_like=True):
-    """One write of all: the policies differ in which one."""
+class SingleValueRegister(State, frozen=True, array_like=True):
+    """Base of the registers that keep one write. Subclasses choose which."""
 
     register: Register = Register()
 
@@ -61,10 +60,10 @@ class OneWrite(State, frozen=True, array_like=True):
         return (self.register.text,)
 
 
-class Last(OneWrite, frozen=True, array_like=True, tag=1):
-    """`last_write_wins`: the write with the highest stamp. A removal is a write like others: a newer write revives.
+class LWWRegister(SingleValueRegister, frozen=True, array_like=True, tag=1):
+    """LWW register, `last_write_wins`: the highest stamp wins. A tombstone is a write, so a newer write replaces it.
 
-    A `lease` belongs to the write that brought it.
+    `lease` belongs to the winning write.
     """
 
     policy: ClassVar[StatePolicy] = "last_write_wins"
@@ -77,11 +76,11 @@ class Last(OneWrite, frozen=True, array_like=True, tag=1):
         return (self.register, astuple(self.lease) if self.lease is not None else ())
 
     def lapse(self) -> Self:
-        """What is left when the lease ended: the same at every replica, and older than any later write."""
+        """Return the tombstone of an expired lease. All replicas derive the same, and any later write replaces it."""
         return type(self)(Register(self.register.stamp + 1, LAPSED, GONE))
 
     def has_lapsed(self) -> bool:
-        """True if a lease's end removed the value, and nobody."""
+        """Return True if lease expiry removed the value, and not a user."""
         return self.register.node == LAPSED
 
     def write(self, value: Json, by: Write) -> Self:
@@ -91,7 +90,7 @@ class Last(OneWrite, frozen=True, array_like=True, tag=1):
         return type(self)(Register(by.stamp, by.node, GONE))
 
 
-class First(OneWrite, frozen=True, array_like=True, tag=2):
+class FWWRegister(SingleValueRegister, frozen=True, array_like=True, tag=2):
     """`first_write_wins`: the write with the lowest stamp; later ones change nothing and see the first one's value."""
 
     policy: ClassVar[StatePolicy] = "first_write_wins"
@@ -111,10 +110,10 @@ class First(OneWrite, frozen=True, array_like=True, tag=2):
 
 
 class Decision(State, frozen=True, array_like=True, tag=7):
-    """`consensus`: what the engine decided last, by the index of the decision. Only a decision writes or removes it.
+    """`consensus`: the last committed value; the highest index wins. Only a decision writes or removes it.
 
-    A `lease` belongs to the decision that brought it. `renewed` is the index of the last decision that only said that
-    the holder lives; it changes nothing that users see.
+    `lease` belongs to that decision. `renewed` is the index of the last lease renewal, which users do not see as a
+    change.
     """
 
     policy: ClassVar[StatePolicy] = "consensus"
@@ -153,7 +152,7 @@ class Decision(State, frozen=True, array_like=True, tag=7):
 
 
 def holder_of(state: State | None) -> str:
-    """The node that took a key with a lease, by a decision. Empty if the key has no such lease."""
+    """Return the node that holds the lease of a decided key, or an empty string."""
     if not isinstance(state, Decision) or state.lease is None or not state.alive():
         return ""
     return state.lease.holder

@@ -1,14 +1,14 @@
-"""New stamps for a version that was written by a clock so far ahead that no other replica takes it."""
+"""Restamps a version whose writer's clock was so far ahead that other replicas refuse it."""
 
 from collections.abc import Callable, Sequence
 
 from msgspec.structs import replace
 
 from mpreg_node.crdt import sequences
-from mpreg_node.crdt.causal import AddWins, Siblings
+from mpreg_node.crdt.causal import MVRegister, ORSet
 from mpreg_node.crdt.clock import COUNTER_BITS, Stamp, stamp_ms
-from mpreg_node.crdt.maps import Fields
-from mpreg_node.crdt.registers import First, Last
+from mpreg_node.crdt.maps import LWWMap
+from mpreg_node.crdt.registers import FWWRegister, LWWRegister
 from mpreg_node.crdt.version import AHEAD_MS_MAX, AnyState, Version
 
 
@@ -42,7 +42,7 @@ def restamped(version: Version, wall_ms: int, corrections_ms: Sequence[int], flo
         new[stamp] = last
     version = _mapped(version, new.__getitem__)
     state = version.state
-    if isinstance(state, Last) and state.lease is not None and state.lease.ttl_ms:
+    if isinstance(state, LWWRegister) and state.lease is not None and state.lease.ttl_ms:
         lease = replace(state.lease, expires_ms=min(state.lease.expires_ms, wall_ms + state.lease.ttl_ms))
         return replace(version, state=replace(state, lease=lease))
     return version
@@ -56,21 +56,21 @@ def _mapped_state(state: AnyState, new: Callable[[Stamp], Stamp]) -> AnyState:
     def dots(old: dict[str, Stamp]) -> dict[str, Stamp]:
         return {actor: new(stamp) for actor, stamp in old.items()}
 
-    def place(old: sequences.Place) -> sequences.Place:
+    def place(old: sequences.ElementId) -> sequences.ElementId:
         return new(old[0]), old[1], old[2]
 
     match state:
-        case Last() | First():
+        case LWWRegister() | FWWRegister():
             return replace(state, register=replace(state.register, stamp=new(state.register.stamp)))
-        case Fields():
-            return Fields({path: replace(it, stamp=new(it.stamp)) for path, it in state.registers.items()})
-        case Siblings():
+        case LWWMap():
+            return LWWMap({path: replace(it, stamp=new(it.stamp)) for path, it in state.registers.items()})
+        case MVRegister():
             held = {actor: (new(stamp), text) for actor, (stamp, text) in state.held.items()}
             return replace(state, seen=dots(state.seen), held=held)
-        case AddWins():
+        case ORSet():
             return replace(state, seen=dots(state.seen), held={name: dots(it) for name, it in state.held.items()})
-        case sequences.Sequence():
+        case sequences.RGA():
             elements = (sequences.Element(place(it.id), place(it.after), it.text) for it in state.elements)
-            return sequences.Sequence(new(state.written), tuple(elements))
+            return sequences.RGA(new(state.written), tuple(elements))
         case _:  # counters and decisions have no stamps
             return state

@@ -1,9 +1,9 @@
-"""How a domain goes back to an older copy, so that no replica brings newer state back.
+"""Restore epochs: they keep a stale replica from undoing the restore of a backup.
 
-Each version has an epoch, and the higher epoch wins whole. A restore puts what is in the copy into a new epoch, above
-all others of the domain. At last it writes the key `RESTORED` with this epoch. A store that has this key takes no
-version of an earlier epoch any more, and drops those that it holds. So a replica that was away for long, and has keys
-of which nobody else knows, loses them as soon as it is back.
+Each version has an epoch, and the higher epoch wins entirely. A restore writes the backup's keys in a new epoch, above
+all others of the domain, and finally writes the key `RESTORED` in that epoch. A store with this key drops and refuses
+versions of earlier epochs. So a replica that was offline loses its keys as soon as it returns, even those that no other
+replica knows.
 """
 
 from collections.abc import Iterable
@@ -13,15 +13,15 @@ from mpreg_core.api.state import Scope
 from mpreg_core.errors import InvalidInputError
 from mpreg_node.crdt.clock import COUNTER_BITS, Stamp
 from mpreg_node.crdt.keys import FullKey, full_key
-from mpreg_node.crdt.registers import Decision, Last, Register
+from mpreg_node.crdt.registers import Decision, LWWRegister, Register
 from mpreg_node.crdt.value import encode_value
 from mpreg_node.crdt.version import Version, decode, decode_checked, encode
 
 RESTORED = "mpreg.restored"
-"""The key that every restored domain has. Its value says from which copy."""
+"""Marker key of a restored domain. Its value describes the backup."""
 
 PRESENT = {"mpreg.lead": "a hub that stands by", "mpreg.strategies": "`mpreg strategy swap`"}
-"""Keys that say how a pool is at present -> who writes them. No copy has them, and a restore changes none."""
+"""Keys that describe a pool's current operation, with their writers. Backups and restores skip them."""
 
 _WRITERS = {RESTORED: "`mpreg restore`", **PRESENT}
 """Users can neither write nor remove these keys."""
@@ -30,9 +30,9 @@ AHEAD_MS = 3600 * 1000
 
 
 class Epochs:
-    """Since which epoch the versions of each domain count: that of its last restore, 0 if there was none.
+    """The lowest valid epoch of each domain: that of its last restore, else 0.
 
-    `are_used`: some key had a version of an epoch above 0.
+    `are_used` is true once any key has had an epoch above 0.
     """
 
     def __init__(self) -> None:
@@ -46,7 +46,7 @@ class Epochs:
         return self._since.get((full.scope, full.domain), 0)
 
     def begin(self, full: FullKey, epoch: Stamp) -> bool:
-        """A key was written in an epoch above 0. True if it says that its domain was restored."""
+        """Record a write in an epoch above 0. Return True if it is the marker of a new restore."""
         self.are_used = True
         if not full.path.endswith(RESTORED) or full.key != RESTORED or epoch <= self.since(full):
             return False
@@ -75,10 +75,12 @@ def epoch_above(payloads: Iterable[bytes], now: Stamp) -> Stamp:
 
 
 def moved(payload: bytes, epoch: Stamp) -> bytes:
-    """A version of a copy in another epoch. Raises `ProtocolError`."""
+    """Return a backed-up version in another epoch. Raises `ProtocolError`."""
     return encode(Version(epoch, decode_checked(payload).state))
 
 
 def mark(scope: Scope, domain: str, epoch: Stamp, value: Json) -> tuple[FullKey, bytes]:
     """The key that ends a restore, and its version."""
-    return full_key(scope, domain, RESTORED), encode(Version(epoch, Last(Register(epoch, "", encode_value(value)))))
+    return full_key(scope, domain, RESTORED), encode(
+        Version(epoch, LWWRegister(Register(epoch, "", encode_value(value))))
+    )

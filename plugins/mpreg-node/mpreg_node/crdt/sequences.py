@@ -1,8 +1,9 @@
-"""Policy `sequence`: a list that many nodes edit at once; what was inserted at one place stays together, in one order.
+"""RGA (replicated growable array), the CRDT of the policy `sequence`.
 
-A replicated growable array (Roh et al. 2011, "Replicated abstract data types"): an element stands after the one that it
-was inserted behind; of several behind the same one, the newest comes first. A removed element keeps its place, without
-its value, for what stands behind it. A write is the whole list: what differs from the list before are its edits.
+Roh et al. 2011, "Replicated abstract data types". An element follows the element that it was inserted after. Elements
+with the same predecessor are ordered newest first, so concurrent insertions do not interleave. A removed element stays
+as a tombstone, because others refer to it. A write gives the whole list, and its diff against the current list is the
+edit.
 """
 
 from collections.abc import Iterable
@@ -18,24 +19,24 @@ from mpreg_node.crdt.clock import Actor, Stamp
 from mpreg_node.crdt.value import GONE, State, Write, decode_value, encode_value
 
 COMPARED_MAX = 200
-"""Up to so many elements between the ends that did not change are compared for what stays; more are replaced."""
+"""The changed middle of a list is diffed up to this length. A longer one is replaced as a whole."""
 
-Place: TypeAlias = tuple[Stamp, int, Actor]
-"""An element's id: the write that inserted it, which one of that write's, and by whom."""
+ElementId: TypeAlias = tuple[Stamp, int, Actor]
+"""Stamp of the inserting write, sequence number within that write, and actor."""
 
-START: Place = (0, 0, "")
+START: ElementId = (0, 0, "")
 
 
 class Element(Struct, frozen=True, array_like=True):
-    """One element: its id, the id it stands behind, and its JSON text; `GONE` once it is removed."""
+    """An element: its id, its predecessor's id, and its JSON text, which is `GONE` in a tombstone."""
 
-    id: Place
-    after: Place
+    id: ElementId
+    after: ElementId
     text: bytes
 
 
-class Sequence(State, frozen=True, array_like=True, tag=8):
-    """`elements` by id, removed ones included; `written` is the last write's stamp, 0 for never."""
+class RGA(State, frozen=True, array_like=True, tag=8):
+    """`elements` are sorted by id and include tombstones. `written` is the last write's stamp, 0 for none."""
 
     policy: ClassVar[StatePolicy] = "sequence"
     written: Stamp = 0
@@ -62,8 +63,8 @@ class Sequence(State, frozen=True, array_like=True, tag=8):
             after = shown[first - 1].id if first else START
             for text in texts:
                 number += 1
-                after, behind = (by.stamp, number, by.actor), after
-                elements[after] = Element(after, behind, text)
+                after, previous = (by.stamp, number, by.actor), after
+                elements[after] = Element(after, previous, text)
         return type(self)(by.stamp, _sorted(elements))
 
     def alive(self) -> bool:
@@ -88,29 +89,29 @@ class Sequence(State, frozen=True, array_like=True, tag=8):
             last = element.id
 
     def _shown(self) -> list[Element]:
-        """The elements that are there, in the list's order: each before what stands behind it, newest first."""
-        behind: dict[Place, list[Element]] = {}
+        """Return the live elements in list order: depth first, newest successor first."""
+        successors: dict[ElementId, list[Element]] = {}
         for element in self.elements:  # oldest first, so the newest is on top of the stack
-            behind.setdefault(element.after, []).append(element)
-        found, waiting = [], behind.get(START, []).copy()
+            successors.setdefault(element.after, []).append(element)
+        found, waiting = [], successors.get(START, []).copy()
         while waiting:
             element = waiting.pop()
             if element.text != GONE:
                 found.append(element)
-            waiting += behind.get(element.id, ())
+            waiting += successors.get(element.id, ())
         return found
 
 
-def _sorted(elements: dict[Place, Element]) -> tuple[Element, ...]:
-    return tuple(elements[place] for place in sorted(elements))
+def _sorted(elements: dict[ElementId, Element]) -> tuple[Element, ...]:
+    return tuple(elements[at] for at in sorted(elements))
 
 
 def _edits(before: list[bytes], after: list[bytes]) -> list[tuple[int, int, list[bytes]]]:
-    """What becomes of one list to make it the other: (from, to, texts in their place), with places of the first."""
+    """Return the diff of two lists as (start, end, replacement), with indexes into `before`."""
     shorter = min(len(before), len(after))
-    head = next((place for place in range(shorter) if before[place] != after[place]), shorter)
+    head = next((at for at in range(shorter) if before[at] != after[at]), shorter)
     left = shorter - head
-    tail = next((place for place in range(left) if before[-1 - place] != after[-1 - place]), left)
+    tail = next((at for at in range(left) if before[-1 - at] != after[-1 - at]), left)
     old, new = before[head : len(before) - tail], after[head : len(after) - tail]
     if not old and not new:
         return []

@@ -1,4 +1,4 @@
-"""A store as bytes: what its journal, other replicas and an engine's checkpoint hold."""
+"""Snapshot format of a store, used by its journal, other replicas and consensus checkpoints."""
 
 from collections.abc import Sequence
 

@@ -1,4 +1,4 @@
-"""The store: one node's replica of all keys of all its scopes, as encoded versions that merge."""
+"""State store: one node's replica of the keys of all its scopes, as encoded CRDT versions."""
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Literal, TypeAlias
@@ -17,13 +17,13 @@ from mpreg_core.errors import (
     PayloadTooLargeError,
     UnavailableError,
 )
-from mpreg_node.crdt.causal import Custom
-from mpreg_node.crdt.clock import HybridClock, Stamp, stamp_ms
+from mpreg_node.crdt.causal import CustomMergeRegister
+from mpreg_node.crdt.clock import HybridLogicalClock, Stamp, stamp_ms
 from mpreg_node.crdt.history import Change, History
 from mpreg_node.crdt.keys import FullKey
-from mpreg_node.crdt.order import FIRST, Order, Place
+from mpreg_node.crdt.order import FIRST, Cursor, KeyIndex
 from mpreg_node.crdt.policies import Merge, Policies, entry_of
-from mpreg_node.crdt.registers import Decision, Last, Lease
+from mpreg_node.crdt.registers import Decision, Lease, LWWRegister
 from mpreg_node.crdt.restore import Epochs, check_free
 from mpreg_node.crdt.snapshots import Snapshot, read_entries, read_snapshot
 from mpreg_node.crdt.tombstones import ROUNDS_MIN, Kind, Tombstones, kind_of
@@ -52,9 +52,9 @@ members of a pool have to take them. Removals, and versions no larger than what 
 
 
 class Slot(Struct, gc=False):
-    """A key's place: its encoded version, the revision that last changed it, whether it is alive.
+    """A stored key: its encoded version, the revision of its last change, and whether it is live.
 
-    `born` is `Tombstones.absences` as of when the store first held the key.
+    `born` is the value of `Tombstones.absences` when the store first held the key.
     """
 
     payload: bytes
@@ -64,22 +64,22 @@ class Slot(Struct, gc=False):
 
 
 class StateStore:
-    """What a node holds. `Change` is what watchers see of a call, None if they see nothing.
+    """One replica. Mutating methods return the `Change` that watchers see, or None if there is none.
 
-    `life` parts this start of the node from its earlier ones (`Member.started_ms` does): writes of a node that lost
-    its memory must not look like old ones, and revisions of an earlier life are not given out again, for they begin
-    at `life * REVISIONS_PER_MS`. `wall_ms` is wall-clock milliseconds throughout. `merges` are for `custom` policies.
+    `life` identifies the process run, as `Member.started_ms` does. It keeps the writes of a node that lost its state
+    apart from its old ones. Revisions begin at `life * REVISIONS_PER_MS`, so none is reused. `wall_ms` is wall-clock
+    milliseconds throughout. `merges` are the functions of `custom` policies.
     """
 
     def __init__(self, node: str, life: int, merges: Mapping[str, Merge]) -> None:
-        self.clock = HybridClock()
+        self.clock = HybridLogicalClock()
         self.policies = Policies(merges)
         self.history = History(node, life * REVISIONS_PER_MS)
         self._node = node
         self._actor = f"{node}~{life:x}"
         self._slots: dict[FullKey, Slot] = {}  # also of removed keys that are still remembered
         self.held_keys = self._slots.keys
-        self._order = Order(self._slots.keys())
+        self._order = KeyIndex(self._slots.keys())
         self.keys_since = self._order.since
         self.bytes = 0  # of the paths and payloads of live keys
         self._removed: dict[FullKey, None] = {}  # eventual keys, in the order of their removal
@@ -89,9 +89,9 @@ class StateStore:
         """The tombstone of a decided version, if the key's engine knows that it was removed."""
         self.refuted: dict[FullKey, Version] = {}  # tombstones against stale versions that came; see `wake`
         self.unsaved: dict[FullKey, None] = {}
-        self.leased: dict[FullKey, Last | Decision] = {}
+        self.leased: dict[FullKey, LWWRegister | Decision] = {}
         self._epochs = Epochs()
-        self.dropped: list[Change] = []  # by a restore; whoever tells watchers and other replicas clears it
+        self.dropped: list[Change] = []  # by a restore; cleared by the caller that notifies watchers
 
     @property
     def revision(self) -> int:
@@ -134,8 +134,10 @@ class StateStore:
         # A removed key forgets its policy. What is decided once stays decided.
         governing = held.state if held is not None and (alive or isinstance(held.state, Decision)) else None
         begun = self.policies.begun(full.key, governing, policy)
-        if isinstance(begun, Custom):
-            value = self.policies.merged(full.key, governing if isinstance(governing, Custom) else begun, value)
+        if isinstance(begun, CustomMergeRegister):
+            value = self.policies.merged(
+                full.key, governing if isinstance(governing, CustomMergeRegister) else begun, value
+            )
         stamp = self.clock.now(wall_ms, after=held.stamp() if held else 0)
         if held is None:
             base = Version(self._epochs.since(full), begun)
@@ -145,7 +147,7 @@ class StateStore:
             base = Version(stamp, begun)
         state: AnyState = base.state.write(value, Write(stamp, self._node, self._actor))
         if lease is not None:
-            if not isinstance(state, Last):
+            if not isinstance(state, LWWRegister):
                 message = f"expected policy last_write_wins for a key that ends by itself, got {policy_of(state)}"
                 raise InvalidInputError(message, where=full.key)
             state = structs.replace(state, lease=lease)
@@ -190,7 +192,7 @@ class StateStore:
     def lapse(self, full: FullKey) -> Change | None:
         """Remove a key whose lease ended. Replicas that do so make the same of it."""
         version = decode(self._slots[full].payload)
-        assert isinstance(version.state, Last)
+        assert isinstance(version.state, LWWRegister)
         return self._keep(full, Version(version.epoch, version.state.lapse()))
 
     def replace(self, full: FullKey, version: Version) -> Change | None:
@@ -211,10 +213,10 @@ class StateStore:
         slot = self._slots.get(full)
         return entry_of(full, slot.payload, slot.revision, self.policies) if slot is not None and slot.alive else None
 
-    def entries(self, prefix: str, beginnings: Mapping[Scope, str], after: Place = FIRST) -> Iterator[StateEntry]:
+    def entries(self, prefix: str, beginnings: Mapping[Scope, str], after: Cursor = FIRST) -> Iterator[StateEntry]:
         """The entries whose key begins with `prefix` and whose path as `beginnings` has it for their scope.
 
-        They come by key and scope, from the one after a place on. Each is read when its turn comes.
+        They come by key and scope, after the cursor `after`, and are read lazily.
         """
         for full in self._order.since(prefix, after):
             slot = self._slots.get(full)
@@ -236,15 +238,15 @@ class StateStore:
         return self._slots[full].revision
 
     def frozen(self) -> Iterator[tuple[FullKey, bytes]]:
-        """The versions of all keys as they are now. Later writes do not change them."""
+        """Return a snapshot of the versions of all keys."""
         return zip(list(self._slots), [slot.payload for slot in self._slots.values()], strict=True)
 
-    # what other replicas send
+    # replication and garbage collection
 
     def merge(self, full: FullKey, payload: bytes, *, wall_ms: int) -> Change | None:
-        """Take in another replica's version; the same twice changes nothing.
+        """Merge another replica's version. This is idempotent.
 
-        A remembered removal that is over `TOMBSTONE_MS` old changes nothing either. Raises `ProtocolError` for bytes
+        A tombstone that is over `TOMBSTONE_MS` old changes nothing either. Raises `ProtocolError` for bytes
         that are no version or are stamped too far ahead, `PayloadTooLargeError` where both sides together are over
         the limit, `UnavailableError` when the store is full; then nothing has changed.
         """
@@ -273,7 +275,7 @@ class StateStore:
         return merged is not None
 
     def collect(self, wall_ms: int) -> Sequence[FullKey]:
-        """Forget removed keys whose time is over, the longest known first; these are to leave the pools' items too."""
+        """Garbage-collect expired tombstones, oldest first. Return their keys, which must leave gossip too."""
         forgotten = []
         for full in self._removed:
             if not _forgettable(decode(self._slots[full].payload), wall_ms):
@@ -282,7 +284,9 @@ class StateStore:
         return self._forget(forgotten)
 
     def trim(self, may_forget: Callable[[FullKey], bool]) -> Sequence[FullKey]:
-        """Forget the tombstones that have no room, as `collect` does. Call it every few seconds while they are busy."""
+        """Garbage-collect tombstones over their bound, as `collect` does. Call it every few seconds while they are
+        busy.
+        """
         return self._forget(self.tombstones.trim(may_forget))
 
     def _forget(self, removed: Sequence[FullKey]) -> Sequence[FullKey]:
@@ -294,7 +298,7 @@ class StateStore:
         return removed
 
     def on_absence(self) -> None:
-        """A replica may be away from now on: the keys that it may hold get dormant tombstones when they are removed."""
+        """Record that a replica may be offline. Keys that it may hold get dormant tombstones when they are removed."""
         for full in self.tombstones.on_absence():
             slot = self._slots.get(full)
             if slot is not None and not slot.alive:
@@ -302,14 +306,14 @@ class StateStore:
                 self.unsaved[full] = None
 
     def wake(self) -> Sequence[FullKey]:
-        """Make the tombstones active that stale versions have met. They are to be published."""
+        """Reactivate the tombstones for which stale versions arrived. Return their keys, to be published."""
         refuted, self.refuted = self.refuted, {}
         woken = [full for full in refuted if full not in self._slots]
         for full in woken:
             self._keep(full, refuted[full], rounds=WOKEN_ROUNDS)
         return woken
 
-    # over a restart
+    # persistence
 
     def known_keys(self) -> Sequence[FullKey]:
         """The keys of a checkpoint: those with a dormant tombstone, oldest first, and all that are held."""
@@ -317,14 +321,14 @@ class StateStore:
         return [*dormant, *(full for full in self._slots if full not in dormant)]
 
     def excerpt(self, keys: Iterable[FullKey]) -> bytes:
-        """What `restore` takes, of some keys; those that are forgotten are left out."""
+        """Return a snapshot of some keys for `restore`. Unknown keys are skipped."""
         keys, asleep = list(keys), self.tombstones.dormant
         entries = [(full.scope, full.path, slot.payload) for full in keys if (slot := self._slots.get(full))]
         dormant = [(full.scope, full.path, asleep[full]) for full in keys if full in asleep] if asleep else []
         return msgspec.msgpack.encode(Snapshot(self.revision, self.clock.highest, entries, dormant))
 
     def restore(self, data: bytes, *, wall_ms: int) -> None:
-        """Take in a snapshot, of an earlier life or another replica; what is newer here stays. Raises `ProtocolError`.
+        """Merge a snapshot of an earlier process run or another replica. Raises `ProtocolError`.
 
         All is checked before anything changes; too many keys, and a value over its limit, raise as in `merge`.
         """
@@ -340,7 +344,7 @@ class StateStore:
         self.dropped.clear()
 
     def _held(self, full: FullKey, wall_ms: int) -> Version | None:
-        """The version of a key; None also for a removal whose time is over."""
+        """Return the version of a key, or None if it is unknown or an expired tombstone."""
         slot = self._slots.get(full)
         if slot is None:
             return None
@@ -359,18 +363,18 @@ class StateStore:
         self,
         full: FullKey,
         version: Version,
-        came: bytes,
+        received: bytes,
         wall_ms: int,
         spare: Spare | None = None,
         *,
         is_committed: bool = False,
     ) -> Change | None:
-        """Keep what a version that came makes of the key, if that is something else than before.
+        """Merge a received version, and store the result if it differs.
 
-        Without `spare`, the store takes it even if it is over its bounds. A version that `is_committed` is from the
+        Without `spare`, the store's bounds are not checked. `is_committed` means that the version is from the consensus
         engine or the journal, not from another replica.
         """
-        merged = self._merged(full, version, came, wall_ms, is_committed=is_committed)
+        merged = self._merged(full, version, received, wall_ms, is_committed=is_committed)
         if merged is None:
             return None
         if spare is not None and merged[0].state.alive():
@@ -378,20 +382,20 @@ class StateStore:
         return self._keep(full, *merged)
 
     def _merged(
-        self, full: FullKey, version: Version, came: bytes, wall_ms: int, *, is_committed: bool = False
+        self, full: FullKey, version: Version, received: bytes, wall_ms: int, *, is_committed: bool = False
     ) -> tuple[Version, bytes] | None:
-        """What is held together with a version that came, also as bytes; None if that is what is held."""
+        """Return the merge of the stored and a received version with its encoding, or None if nothing changes."""
         if version.epoch < self._epochs.since(full):
             return None
         held = self._held(full, wall_ms)
         if not is_committed and self._is_stale(full, version, held):
             return None
         if held is None:
-            return None if _forgettable(version, wall_ms) else (version, came)
+            return None if _forgettable(version, wall_ms) else (version, received)
         merged = held.merge(version)
         # Bytes stay as they came if they can: a later release may have appended something.
         is_theirs = merged.state is version.state and merged.epoch == version.epoch
-        payload = came if is_theirs else encode(merged)
+        payload = received if is_theirs else encode(merged)
         return (merged, payload) if payload != self._slots[full].payload else None
 
     def _is_stale(self, full: FullKey, version: Version, held: Version | None) -> bool:
@@ -446,7 +450,7 @@ class StateStore:
                 self.dropped.append(self.history.record(full, True, b""))
 
     def _keep(self, full: FullKey, version: Version, payload: bytes = b"", rounds: int = ROUNDS_MIN) -> Change | None:
-        """Put a version in its place; a tombstone is active for so many `rounds`. Raises if it is too large."""
+        """Store a version. A tombstone stays active for at least `rounds`. Raises if the version is too large."""
         payload, state = payload or encode(version), version.state
         self._check_size(full, payload)
         slot, alive = self._slots.get(full), state.alive()
@@ -456,7 +460,7 @@ class StateStore:
         elif not slot.alive:
             self.tombstones.discard(full)
         if not alive:
-            self._bury(full, version, payload, slot, rounds)
+            self._add_tombstone(full, version, payload, slot, rounds)
         if alive and type(state) is Decision:
             self.decided[full] = state.newest
         self.bytes += _size(full, payload) * alive - _size(full, slot.payload) * slot.alive
@@ -467,7 +471,7 @@ class StateStore:
         self.unsaved[full] = None
         self._removed.pop(full, None)
         self.leased.pop(full, None)
-        if (type(state) is Decision or type(state) is Last) and state.lease is not None:
+        if (type(state) is Decision or type(state) is LWWRegister) and state.lease is not None:
             self.leased[full] = state
         if not alive and not isinstance(state, Decision):
             self._removed[full] = None
@@ -479,7 +483,7 @@ class StateStore:
         slot.revision = change.revision
         return change
 
-    def _bury(self, full: FullKey, version: Version, payload: bytes, before: Slot, rounds: int) -> None:
+    def _add_tombstone(self, full: FullKey, version: Version, payload: bytes, before: Slot, rounds: int) -> None:
         kind = self._kind(full, version)
         self.decided.pop(full, None)
         self.tombstones.add(full, version, kind, rounds)
@@ -496,7 +500,7 @@ def _missing(full: FullKey) -> NotFoundError:
 
 
 def _forgettable(version: Version, wall_ms: int) -> bool:
-    """True for a removal whose time is over. Removals by decision have no such time."""
+    """Return True for an expired tombstone. Tombstones of decisions do not expire by time."""
     if version.state.alive() or isinstance(version.state, Decision):
         return False
     return stamp_ms(version.stamp()) + TOMBSTONE_MS < wall_ms

@@ -1,4 +1,4 @@
-"""Which tombstones a store keeps: the newest of each domain, and dormant ones for replicas that are away.
+"""Tombstone retention: the newest of each domain stay active, and dormant ones cover replicas that are offline.
 
 An **active** tombstone is replicated like a value. Each domain keeps those with the highest stamps, so all replicas
 come to the same set. A replica that has forgotten one does not take it again from a replica that forgets it later.
@@ -19,7 +19,7 @@ from msgspec import Struct
 from mpreg_core import limits
 from mpreg_core.api.state import Scope
 from mpreg_node.crdt.keys import FullKey
-from mpreg_node.crdt.registers import Decision, Last
+from mpreg_node.crdt.registers import Decision, LWWRegister
 from mpreg_node.crdt.version import Version
 
 Kind: TypeAlias = Literal["decided", "last", "merging"]
@@ -39,15 +39,15 @@ SKIPPED_MAX = 1_000
 """A round skips at most so many old tombstones that cannot be forgotten yet. The next one goes on after them."""
 
 
-class Active(Struct, frozen=True, order=True, gc=False):
-    """`rank` is the stamp or the index of the removal. The tombstone stays active until a round."""
+class ActiveTombstone(Struct, frozen=True, order=True, gc=False):
+    """`rank` is the stamp or the index of the removal. The tombstone stays active at least until the round `until`."""
 
     rank: int
     full: FullKey
     until: int = 0
 
 
-class Group:
+class TombstoneGroup:
     """The active tombstones of one kind in one domain, by key and in a heap. The heap may have outdated entries.
 
     `horizon` is the highest one that was forgotten for room. `lowest` is the lowest one that has room, if it is full.
@@ -55,22 +55,22 @@ class Group:
 
     def __init__(self, kind: Kind) -> None:
         self.kind = kind
-        self.active: dict[FullKey, Active] = {}
-        self._heap: list[Active] = []
-        self._skipped: list[Active] = []  # out of the heap until `trim` has come through all that have no room
-        self.horizon = self.lowest = Active(-1, FullKey("pool", ""))
+        self.active: dict[FullKey, ActiveTombstone] = {}
+        self._heap: list[ActiveTombstone] = []
+        self._skipped: list[ActiveTombstone] = []  # out of the heap until `trim` has come through all that have no room
+        self.horizon = self.lowest = ActiveTombstone(-1, FullKey("pool", ""))
 
     @property
     def room(self) -> int:
         return limits.STATE_KEYS_MAX // SHARES[self.kind]
 
-    def add(self, active: Active) -> None:
+    def add(self, active: ActiveTombstone) -> None:
         self.active[active.full] = active
         heappush(self._heap, active)
         if len(self._heap) > 2 * len(self.active) + SKIPPED_MAX:
             self._heap, self._skipped = sorted(self.active.values()), []
 
-    def trim(self, is_due: Callable[[Active], bool]) -> list[FullKey]:
+    def trim(self, is_due: Callable[[ActiveTombstone], bool]) -> list[FullKey]:
         """The keys of the lowest tombstones beyond the room, but for those that are not due."""
         heap, skipped, due = self._heap, self._skipped, list[FullKey]()
         excess, most = len(self.active) - self.room - len(skipped), len(skipped) + SKIPPED_MAX
@@ -93,10 +93,10 @@ class Group:
 
 
 class Tombstones:
-    """`absences` counts how often a replica went away. `dropped` counts dormant tombstones that had no room."""
+    """A store's tombstones. `absences` counts replica outages, `dropped` the evicted dormant tombstones."""
 
     def __init__(self) -> None:
-        self._groups: dict[tuple[Scope, str, Kind], Group] = {}
+        self._groups: dict[tuple[Scope, str, Kind], TombstoneGroup] = {}
         self._round = self._busy_until = 0
         self._recent: deque[tuple[int, FullKey]] = deque()  # removals since the last absence, with their rounds
         self.dormant: OrderedDict[FullKey, bytes] = OrderedDict()
@@ -114,31 +114,35 @@ class Tombstones:
         return sum(min(len(group.active), group.room) for group in self._groups.values())
 
     def add(self, full: FullKey, version: Version, kind: Kind, rounds: int = ROUNDS_MIN) -> None:
-        """A key is removed."""
+        """Add the active tombstone of a removed key."""
         name = full.scope, full.domain, kind
-        group = self._groups.get(name) or self._groups.setdefault(name, Group(kind))
-        group.add(Active(_rank(version), full, self._round + rounds))
+        group = self._groups.get(name) or self._groups.setdefault(name, TombstoneGroup(kind))
+        group.add(ActiveTombstone(_rank(version), full, self._round + rounds))
         self._busy_until = max(self._busy_until, self._round + rounds)
         if kind != "merging":
             self._recent.append((self._round, full))
 
     def discard(self, full: FullKey) -> None:
-        """A key has no active tombstone any more."""
+        """Drop the active tombstone of a key."""
         for group in self._groups.values():
             group.active.pop(full, None)
 
     def is_forgotten(self, full: FullKey, version: Version, kind: Kind) -> bool:
         """True for a tombstone that is no newer than one that was forgotten here for room."""
         group = self._groups.get((full.scope, full.domain, kind))
-        return group is not None and Active(_rank(version), full) <= group.horizon
+        return group is not None and ActiveTombstone(_rank(version), full) <= group.horizon
 
     def has_no_room(self, full: FullKey, version: Version, kind: Kind) -> bool:
         """True for a tombstone that would be the first to be forgotten."""
         group = self._groups.get((full.scope, full.domain, kind))
-        return group is not None and len(group.active) >= group.room and Active(_rank(version), full) < group.lowest
+        return (
+            group is not None
+            and len(group.active) >= group.room
+            and ActiveTombstone(_rank(version), full) < group.lowest
+        )
 
     def trim(self, may_forget: Callable[[FullKey], bool]) -> list[FullKey]:
-        """The next round. Gives the tombstones to forget. One of a decision stays unless `may_forget` agrees."""
+        """Start the next round, and return the tombstones to drop. One of a decision also needs `may_forget`."""
         self._round += 1
         while self._recent and self._recent[0][0] + ROUNDS_MIN <= self._round:
             self._recent.popleft()
@@ -151,7 +155,7 @@ class Tombstones:
         return due
 
     def on_absence(self) -> list[FullKey]:
-        """A replica may be away. Gives the keys that were removed so lately that it may not have heard of it."""
+        """Record that a replica may be offline. Return the recent removals that it may have missed."""
         self.absences += 1
         recent, self._recent = self._recent, deque()
         return [full for _, full in recent]
@@ -169,7 +173,7 @@ def kind_of(version: Version, first_epoch: int) -> Kind:
     """The kind of a version. A key that the store does not hold begins in `first_epoch`."""
     if isinstance(version.state, Decision):
         return "decided"
-    return "last" if isinstance(version.state, Last) and version.epoch == first_epoch else "merging"
+    return "last" if isinstance(version.state, LWWRegister) and version.epoch == first_epoch else "merging"
 
 
 def _rank(version: Version) -> int:

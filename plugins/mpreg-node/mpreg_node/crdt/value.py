@@ -1,4 +1,4 @@
-"""What the states of all policies have in common, and how a JSON value is kept inside them: as canonical JSON text."""
+"""Interface of the state-based CRDTs, and the canonical JSON encoding of the values in them."""
 
 from collections.abc import Iterable
 from typing import ClassVar, NamedTuple, Self
@@ -13,10 +13,10 @@ from mpreg_core.errors import InvalidInputError
 from mpreg_node.crdt.clock import Actor
 
 NESTING_MAX = 64
-"""How deep lists and objects may lie in one another in a value."""
+"""Greatest nesting depth of lists and objects in a value."""
 
 GONE = b""
-"""In place of a value's text: removed. No JSON text is empty."""
+"""Text of a removed value. No JSON text is empty."""
 
 _canonical = msgspec.json.Encoder(order="deterministic").encode
 _FLAT = frozenset((str, int, bool, type(None)))
@@ -31,24 +31,24 @@ class Write(NamedTuple):
 
 
 class State(Struct, frozen=True, array_like=True):
-    """One key's state under one policy. The instance without arguments is the bottom: nothing was ever written.
+    """A state-based CRDT: one key's state under one policy. The default instance is the bottom, with no writes.
 
-    `merge` is commutative, associative and idempotent, so replicas that saw the same writes hold the same, whatever
-    way and order the writes came in. Two replicas' equal states have equal bytes once encoded.
+    `merge` is commutative, associative and idempotent, so replicas that saw the same writes converge, in any order of
+    delivery. Equal states have equal encodings.
     """
 
     policy: ClassVar[StatePolicy]
 
     def merge(self, other: Self) -> Self:
-        """What both sides know, together."""
+        """Return the least upper bound of both states."""
         raise NotImplementedError
 
     def write(self, value: Json, by: Write) -> Self:
-        """With a local write; may be self when the write changes nothing. Raises `InvalidInputError`."""
+        """Return the state after a local write, perhaps self. Raises `InvalidInputError`."""
         raise NotImplementedError
 
     def erase(self, by: Write) -> Self:
-        """With all that is here removed. The bottom if a state cannot tell that: then the key begins a new epoch."""
+        """Return the tombstone of this state. A CRDT without one returns the bottom, and the key begins a new epoch."""
         return type(self)()
 
     def alive(self) -> bool:
@@ -99,7 +99,7 @@ def decode_value(text: bytes) -> Json:
 
 
 def nesting(value: Json, text: bytes) -> int:
-    """How many lists and objects lie in one another, or an upper bound of it that is small enough."""
+    """Return the nesting depth of a value, or an upper bound that is within `NESTING_MAX`."""
     bound = text.count(b"[") + text.count(b"{")
     if bound <= NESTING_MAX:
         return bound

@@ -1,4 +1,4 @@
-"""A version of a key: a state of one of the policies, as it travels between replicas and lies in a store."""
+"""Version of a key: a CRDT state with its epoch, as it is stored and replicated."""
 
 from hashlib import blake2b
 from typing import TypeAlias, get_args
@@ -9,15 +9,17 @@ from msgspec import Struct, structs
 from mpreg_core import limits
 from mpreg_core.api.state import PolicyName, StatePolicy
 from mpreg_core.errors import ProtocolError
-from mpreg_node.crdt.causal import AddWins, Custom, Siblings
+from mpreg_node.crdt.causal import CustomMergeRegister, MVRegister, ORSet
 from mpreg_node.crdt.clock import Stamp, stamp_ms
-from mpreg_node.crdt.counter import Counter
-from mpreg_node.crdt.maps import Fields
-from mpreg_node.crdt.registers import Decision, First, Last
-from mpreg_node.crdt.sequences import Sequence
+from mpreg_node.crdt.counter import PNCounter
+from mpreg_node.crdt.maps import LWWMap
+from mpreg_node.crdt.registers import Decision, FWWRegister, LWWRegister
+from mpreg_node.crdt.sequences import RGA
 from mpreg_node.crdt.value import Write
 
-AnyState: TypeAlias = Last | First | Siblings | Counter | AddWins | Fields | Sequence | Custom | Decision
+AnyState: TypeAlias = (
+    LWWRegister | FWWRegister | MVRegister | PNCounter | ORSet | LWWMap | RGA | CustomMergeRegister | Decision
+)
 
 STATES: dict[StatePolicy, type[AnyState]] = {state.policy: state for state in get_args(AnyState)}
 
@@ -32,26 +34,26 @@ DECIDED_AHEAD_MS_MAX = 100 * 365 * 24 * 3600 * 1000
 
 def policy_of(state: AnyState) -> PolicyName:
     """The policy as users name it."""
-    return PREFIX + state.name if type(state) is Custom else state.policy
+    return PREFIX + state.name if type(state) is CustomMergeRegister else state.policy
 
 
 _RANK = {state: rank for rank, state in enumerate(STATES.values())}
 
 
 class Version(Struct, frozen=True, array_like=True):
-    """A key's state, and the epoch it belongs to: the stamp at which the key was last begun anew, 0 for never.
+    """A key's state and its epoch: the stamp at which the key was last recreated, or 0.
 
-    Merging is lexicographic, which keeps its laws. A decision wins whole over all else: no eventual write takes a lock
-    away. Then the higher epoch wins whole; decisions get a new one only by a restore (`restored`). Within an epoch, of
-    two policies that were chosen concurrently the later one in `AnyState` wins whole; within one policy the states
-    merge.
+    Versions merge lexicographically, which preserves the CRDT laws. A decision wins over all other states, so no
+    eventual write can remove a lock. Then the higher epoch wins; decisions get a new one only by a restore
+    (`restore.py`). Within an epoch, of two concurrently chosen policies the later one in `AnyState` wins. Within one
+    policy the states merge.
     """
 
     epoch: Stamp
     state: AnyState
 
     def merge(self, other: "Version") -> "Version":
-        """What both sides know, together."""
+        """Return the least upper bound of both versions."""
         ours, theirs = self._order(), other._order()
         if ours != theirs:
             return self if ours > theirs else other
@@ -62,7 +64,7 @@ class Version(Struct, frozen=True, array_like=True):
         return isinstance(self.state, Decision), self.epoch, _RANK[type(self.state)]
 
     def erase(self, by: Write) -> "Version":
-        """With all that is here removed."""
+        """Return the tombstone of this version."""
         state = self.state.erase(by)
         return Version(self.epoch if state.stamp() else by.stamp, state)
 
@@ -76,7 +78,7 @@ _decoder = msgspec.msgpack.Decoder(Version)
 
 
 def encode(version: Version) -> bytes:
-    """Its bytes: equal versions, equal bytes."""
+    """Encode a version. Equal versions give equal bytes."""
     return memoryview(_encoder.encode(version)).tobytes()  # the encoder leaves up to half as much again of unused room
 
 
@@ -96,7 +98,7 @@ def decode_checked(payload: bytes) -> Version:
 
 
 def arrived(payload: bytes, wall_ms: int) -> Version:
-    """A version from another replica. Raises `ProtocolError`."""
+    """Decode and validate a version from another replica. Raises `ProtocolError`."""
     if len(payload) > limits.ITEM_BYTES_MAX:
         raise ProtocolError(f"expected at most {limits.ITEM_BYTES_MAX} bytes in a version, got {len(payload)}")
     version = decode_checked(payload)
@@ -111,7 +113,7 @@ def arrived(payload: bytes, wall_ms: int) -> Version:
 
 
 def version_of(payload: bytes, version: Version | None = None) -> str:
-    """The opaque version of an entry: the same wherever the key holds the same. That its holder lives is no change.
+    """The opaque version of an entry: the same wherever the key holds the same. A lease renewal does not change it.
 
     `version` is the payload decoded, if the caller has it.
     """

@@ -19,16 +19,16 @@ from mpreg_node.features.registry.instances import Instances
 from mpreg_node.features.registry.legacy import LegacySummaries
 from mpreg_node.features.registry.registry import NodeRegistry
 from mpreg_node.features.registry.takeover import Takeover
-from mpreg_node.features.requests.hold_policy import Holding
-from mpreg_node.features.requests.locator import Locating
+from mpreg_node.features.requests.hold_policy import HoldPolicy
+from mpreg_node.features.requests.locator import Locator
 from mpreg_node.features.requests.requests import Requests
 from mpreg_node.features.spec import AnyFeatureSpec, FeatureContext, FindStrategy
 from mpreg_node.features.standby.succession import Succession
 from mpreg_node.features.state.clock import ClockSync
-from mpreg_node.features.state.compaction import Reclaiming
+from mpreg_node.features.state.compaction import Compaction
 from mpreg_node.features.state.decisions import Decisions
 from mpreg_node.features.state.future_writes import FutureWrites
-from mpreg_node.features.state.leases import Leases
+from mpreg_node.features.state.leases import EventualLeases
 from mpreg_node.features.state.replication import Replication
 from mpreg_node.features.tables import Tables
 from mpreg_node.features.vivaldi import RoundTrips
@@ -63,12 +63,12 @@ class NodeCore(Kernel):
         self.replication = Replication(state)
         future_writes = FutureWrites(state, self.clock, self.replication)
         self.clock.on_corrected, self.clock.on_polled = future_writes.on_corrected, future_writes.repair
-        locating = Locating(state, self.directory, self.uplink, self.replication.failover)
+        locator = Locator(state, self.directory, self.uplink, self.replication.failover)
         services = ClientServices(state, self.registry)
-        self.requests = Requests(state, locating, Holding(state, self.uplink, self.directory), services)
+        self.requests = Requests(state, locator, HoldPolicy(state, self.uplink, self.directory), services)
         self.decisions = Decisions(state, self.replication)
-        self.reclaiming = Reclaiming(state, self.replication, self.decisions)
-        self.leases = Leases(state, self.replication)
+        self.compaction = Compaction(state, self.replication, self.decisions)
+        self.leases = EventualLeases(state, self.replication)
         self.messages = Messages(state, self.tables)
         self.clients = Clients(state, self.requests, self.registry, services, self.messages)
         self.succession = Succession(state, self.joining, self.pools, self.decisions)
@@ -80,9 +80,9 @@ class NodeCore(Kernel):
         )
         self.handoff = RegistrationHandoff(state, self.clusters, self.takeover, self.requests)
         for feature in (
-            self.clock, self.hierarchy, self.replication, self.decisions, self.reclaiming, self.leases,
+            self.clock, self.hierarchy, self.replication, self.decisions, self.compaction, self.leases,
             self.clusters, self.directory, self.registry, self.takeover,
-            self.messages.audience.propagation, self.messages, self.requests,
+            self.messages.fanout.propagation, self.messages, self.requests,
             self.clients, self.succession, self.round_trips, self.failback, self.id_conflicts,
             self.handoff, self.tables, self.probes,
         ):  # fmt: skip

@@ -176,7 +176,9 @@ class RegistrationHandoff(Feature):
             self._refused[name] = self._refused.get(name, 0) + 1
         elif verb == "lend":
             self._lent[name] = hub
-            is_gone = name not in self._clusters.held_keys() and self._clusters.is_buried(name, cluster.home, version)
+            is_gone = name not in self._clusters.held_keys() and self._clusters.is_tombstoned(
+                name, cluster.home, version
+            )
             if is_gone and not any(it.version > version for it in self._clusters.copies(name)):
                 self._request("deregister", hub, cluster)  # it was deregistered on its way
         elif code and (verb, code) != ("heartbeat", NotFoundError.code):  # the home hub drains still, or again

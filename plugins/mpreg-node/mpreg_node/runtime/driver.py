@@ -47,7 +47,7 @@ from mpreg_node.runtime.traffic import Traffic
 from mpreg_node.storage.group_commit import JournalWriter
 
 if TYPE_CHECKING:  # most nodes have no keys, and need no cryptography
-    from mpreg_node.security.datagram_cipher import Seals
+    from mpreg_node.security.datagram_cipher import DatagramCipher
 
 Waiter: TypeAlias = OneShot[Any]
 """The outcome of one command."""
@@ -96,7 +96,7 @@ class Driver:
         transport: Transport,
         journal: JournalWriter,
         on_occurrence: Callable[[Occurrence], None],
-        seals: "Seals | None" = None,
+        seals: "DatagramCipher | None" = None,
         callers: Callers | None = None,
     ) -> None:
         self._make_core = make_core

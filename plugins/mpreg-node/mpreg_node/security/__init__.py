@@ -1,1 +1,1 @@
-"""Who may do what: tokens, certificates, and the roles they give."""
+"""Authentication and encryption: JWT bearer tokens, TLS certificates, and the AEAD cipher of datagrams."""

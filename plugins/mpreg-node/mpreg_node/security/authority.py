@@ -1,4 +1,4 @@
-"""Certificates, ECDSA P-256: an authority, and what it signs. No file is read or written here."""
+"""Certificate authority: creates and signs X.509 certificates with ECDSA P-256. It does no file I/O."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -11,24 +11,24 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 BACKDATED = timedelta(minutes=5)
-"""So that a host whose clock is behind takes a new certificate."""
+"""Backdating of a new certificate, for hosts whose clock is behind."""
 
 
 @dataclass(frozen=True, slots=True)
 class Authority:
-    """A certificate that signs others, and its key."""
+    """A CA certificate and its private key."""
 
     certificate: x509.Certificate
     key: ec.EllipticCurvePrivateKey
 
     @property
     def federation(self) -> str:
-        """Whose it is."""
+        """The federation's name, from the common name."""
         return str(self.certificate.subject.get_attributes_for_oid(NameOID.COMMON_NAME)[0].value)
 
     @property
     def ends(self) -> datetime:
-        """When it expires, and with it all that it has signed."""
+        """Expiry of the CA, and so of all certificates that it has signed."""
         return self.certificate.not_valid_after_utc
 
 
@@ -50,7 +50,7 @@ def create_authority(
 def issue(
     authority: Authority, uri: str, now: datetime, days: int, hosts: Sequence[str] = ()
 ) -> tuple[x509.Certificate, ec.EllipticCurvePrivateKey]:
-    """A certificate for who is called `uri`, with its new key. `hosts` are names and addresses for HTTPS."""
+    """Return a certificate for the identity `uri`, and its new key. `hosts` are names and addresses for HTTPS."""
     key = ec.generate_private_key(ec.SECP256R1())
     names = x509.SubjectAlternativeName([x509.UniformResourceIdentifier(uri), *map(_host, hosts)])
     return sign(authority, names, key.public_key(), now, days), key
@@ -66,7 +66,7 @@ def _host(text: str) -> x509.GeneralName:
 def sign(
     authority: Authority, names: x509.SubjectAlternativeName, key: ec.EllipticCurvePublicKey, now: datetime, days: int
 ) -> x509.Certificate:
-    """A certificate that is good on both sides of a connection."""
+    """Return a certificate for both server and client authentication."""
     issuer = authority.certificate
     identifier = issuer.extensions.get_extension_for_class(x509.SubjectKeyIdentifier).value
     builder = (

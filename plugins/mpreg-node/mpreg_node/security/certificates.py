@@ -1,4 +1,4 @@
-"""A node's certificates, from its files or from the keys of the federation."""
+"""Loads and reloads a node's TLS certificates, from files or derived from the federation's keys."""
 
 import logging
 
@@ -14,7 +14,7 @@ logger = logging.getLogger("mpreg.node")
 
 
 def certificates_of(config: NodeConfig) -> Certificates | None:
-    """As configured; None if the node has neither a certificate nor a key. Raises `ConfigError`."""
+    """Load the configured certificates. Return None without a certificate and a key. Raises `ConfigError`."""
     security, federation, node = config.security, config.federation.name, config.node.id
     version = _version_of(config)  # before the files are read: they may change meanwhile
     if security.tls_enabled:
@@ -43,7 +43,7 @@ def certificates_of(config: NodeConfig) -> Certificates | None:
 
 
 def renew(tls: Certificates, config: NodeConfig) -> None:
-    """If the files have changed, use them for new connections. If they are no good, nothing changes but the log."""
+    """Reload changed files for new connections. Invalid files are logged and ignored."""
     security = config.security
     version = _version_of(config)
     if version == tls.version:
@@ -68,7 +68,7 @@ def _version_of(config: NodeConfig) -> Version:
 
 
 def own_certificate(tls: Certificates, now_ms: int) -> Certificate | None:
-    """The node's own one, as its health checks look at it. None if it follows from a key: it never ends."""
+    """Return the own certificate's state for health checks, or None for a derived one, which never expires."""
     if not tls.ends_ms:
         return None
     return Certificate((now_ms - tls.begins_ms) / MS_PER_S, (tls.ends_ms - now_ms) / MS_PER_S, tls.refused)

@@ -1,10 +1,10 @@
-"""Sealed datagrams: without a key of the federation, nobody can read, forge or repeat one.
+"""AEAD for datagrams: without a key of the federation, nobody can read, forge or replay one.
 
-Each life of a sender is a session with a random number. The session's key comes from the federation's key and this
-number, so a counter is enough as AES-GCM's nonce. A window refuses what came before (RFC 4303, 3.4.3).
+Each process run of a sender begins a session with a random number. The session key is derived from the federation's key
+and this number, so a counter is a safe AES-GCM nonce. A replay window rejects duplicates (RFC 4303, 3.4.3).
 
-If a receiver does not know a session, it drops the datagram and asks the sender for it again. The question has a proof
-that the answer must repeat. So nobody can make a node that has restarted believe what was sent before.
+A receiver that does not know a session drops the datagram and sends a challenge. The response repeats the challenge's
+proof and carries the dropped frame. So old datagrams cannot be replayed to a node that has restarted.
 """
 
 import os
@@ -28,7 +28,7 @@ SEALED_USES_MAX = 1 << 32
 SEALED_SESSIONS_MAX = 16_384
 """Senders whose datagrams a node can open at once."""
 
-FRAME, QUESTION, ANSWER = 1, 2, 3
+FRAME, CHALLENGE, RESPONSE = 1, 2, 3
 """The first byte. A plain frame begins with another one: it is a list in msgpack."""
 
 _KINDS = (b"\x01", b"\x02", b"\x03")
@@ -42,17 +42,17 @@ RECENT, RECENT_BYTES_MAX = 64, 64 * 1024
 """So many of the last frames can be asked for again, if they are not larger."""
 
 CIPHERS_MAX = 64
-"""Of so many sessions that are not known, the ciphers are kept."""
+"""Unknown sessions whose ciphers are cached."""
 
-STRANGERS_MAX = 32
-"""In a crowd, so many datagrams of sessions that are not known are looked at in one turn."""
+UNKNOWN_SESSIONS_MAX = 32
+"""Datagrams of unknown sessions that `screen` tries to decrypt in one batch."""
 
-WINDOW = 256
-"""A datagram may be so many behind the newest one of its session."""
+REPLAY_WINDOW = 256
+"""Size of the replay window: how far a datagram may be behind the newest one of its session."""
 
 
 class Opened(NamedTuple):
-    """What came of datagrams: frames for the node, answers for the sender, and why others were dropped."""
+    """Result of `open`: frames for the node, challenges and responses for the sender, and drop counts by reason."""
 
     frames: list[bytes]
     answers: list[bytes]
@@ -67,34 +67,34 @@ def cipher_of(key: bytes, number: bytes) -> AESGCM:
     return AESGCM(blake2b(number, key=key, digest_size=32, person=b"mpreg datagram").digest())
 
 
-class Session:
-    """One life of a sender, as those know it who have the federation's key."""
+class PeerSession:
+    """Receive state of one sender's session: its cipher and its replay window."""
 
     __slots__ = ("_newest", "_seen", "cipher")
 
     def __init__(self, cipher: AESGCM, count: int) -> None:
-        """Nothing up to this count is news."""
+        """All counts up to `count` are treated as seen."""
         self.cipher = cipher
-        self._newest, self._seen = count, (1 << WINDOW) - 1
+        self._newest, self._seen = count, (1 << REPLAY_WINDOW) - 1
 
-    def is_news(self, count: int) -> bool:
-        """False if a datagram with this count came before, or may have."""
+    def accept(self, count: int) -> bool:
+        """Mark a count as seen. Return False for a replay, or a count that is older than the window."""
         ahead = count - self._newest
         if ahead > 0:
             self._newest = count
-            self._seen = (self._seen << min(ahead, WINDOW) | 1) & ((1 << WINDOW) - 1)
+            self._seen = (self._seen << min(ahead, REPLAY_WINDOW) | 1) & ((1 << REPLAY_WINDOW) - 1)
             return True
         bit = 1 << -ahead
-        if -ahead >= WINDOW or self._seen & bit:
+        if -ahead >= REPLAY_WINDOW or self._seen & bit:
             return False
         self._seen |= bit
         return True
 
 
-class Seals:
-    """Seals the datagrams of one node under the first key, and opens those that are sealed under any of them.
+class DatagramCipher:
+    """Encrypts a node's datagrams under the first key, and decrypts datagrams under any of the keys.
 
-    `optional` is for the time in which the nodes get their keys: it takes plain datagrams, too.
+    With `optional` it also accepts plaintext, for the rollout of keys.
     """
 
     def __init__(
@@ -106,13 +106,13 @@ class Seals:
         random: Callable[[int], bytes] = os.urandom,
     ) -> None:
         self.optional = optional
-        self._about = {plane: f"{federation}\0{plane}\0{WIRE_VERSION}".encode() for plane in PLANES}
+        self._associated_data = {plane: f"{federation}\0{plane}\0{WIRE_VERSION}".encode() for plane in PLANES}
         self._random = random
         self._secret = random(32)
         self._keys = keys
-        self._known: dict[tuple[bytes, Plane], Session] = {}  # each plane has its own order
-        self._genuine: dict[bytes, None] = {}  # numbers of sessions that were asked for a proof
-        # A flood repeats what it has heard, or makes up a few numbers: to make ciphers takes longer than to try them.
+        self._known: dict[tuple[bytes, Plane], PeerSession] = {}  # each plane has its own order
+        self._challenged: dict[bytes, None] = {}  # numbers of sessions that were asked for a proof
+        # A flood often reuses a few session numbers, and deriving a cipher costs more than trying it.
         self._ciphers_of = lru_cache(CIPHERS_MAX)(lambda number: tuple(cipher_of(key, number) for key in keys))
         self._begin()
 
@@ -134,13 +134,13 @@ class Seals:
             self._begin()
         self._count += 1
         head = bytes((kind,)) + self._number + self._count.to_bytes(6, "big")
-        return head + self._own.encrypt(head[-12:], content, head + self._about[plane])
+        return head + self._own.encrypt(head[-12:], content, head + self._associated_data[plane])
 
     def open(self, plane: Plane, datagrams: Sequence[bytes]) -> Opened:
         """Open what came from one sender."""
         opened = Opened([], [], {})
         for datagram in datagrams:
-            if datagram[0] in (FRAME, QUESTION, ANSWER):
+            if datagram[0] in (FRAME, CHALLENGE, RESPONSE):
                 self._open(plane, datagram, opened)
             elif self.optional:
                 opened.frames.append(datagram)
@@ -149,11 +149,12 @@ class Seals:
         return opened
 
     def screen(self, plane: Plane, datagrams: Sequence[DatagramT]) -> list[DatagramT]:
-        """A crowd of datagrams, each with its sender, without the forged ones. `open` finds out which came before.
+        """Filter the forged datagrams out of a large batch. `open` detects replays later.
 
-        Of sessions that are not known, only the first `STRANGERS_MAX` are looked at: a flood may make up one for each.
+        Only the first `UNKNOWN_SESSIONS_MAX` of unknown sessions are tried, because a flood may invent a session for
+        each.
         """
-        kept, strangers, known = [], 0, self._known
+        kept, unknown, known = [], 0, self._known
         for each in datagrams:
             datagram = each[0]
             if datagram[:1] not in _KINDS:
@@ -161,11 +162,11 @@ class Seals:
                     kept.append(each)
                 continue
             number = datagram[NUMBER]
-            if (number, plane) not in known and number not in self._genuine:
-                strangers += 1
-                if strangers > STRANGERS_MAX:
+            if (number, plane) not in known and number not in self._challenged:
+                unknown += 1
+                if unknown > UNKNOWN_SESSIONS_MAX:
                     continue
-            if self._read(plane, datagram, self._ciphers(plane, number)) is not None:
+            if self._decrypt(plane, datagram, self._ciphers(plane, number)) is not None:
                 kept.append(each)
         return kept
 
@@ -179,50 +180,50 @@ class Seals:
             opened.drop("own_id")
             return
         known = self._known.get((number, plane))
-        found = self._read(plane, datagram, self._ciphers(plane, number))
+        found = self._decrypt(plane, datagram, self._ciphers(plane, number))
         if found is None:
             opened.drop("forged")
             return
         cipher, content = found
-        if known is not None and not known.is_news(int.from_bytes(count, "big")):
+        if known is not None and not known.accept(int.from_bytes(count, "big")):
             opened.drop("repeated")
-        elif kind == QUESTION:
+        elif kind == CHALLENGE:
             proof, asked, missed = content[:8], content[8:16], content[16:]
             if asked == self._number:
-                opened.answers.append(self._seal(ANSWER, plane, proof + self._recent.pop(missed, b"")))
-        elif kind == ANSWER and content[:PROOF_BYTES] != self._proof(number):
+                opened.answers.append(self._seal(RESPONSE, plane, proof + self._recent.pop(missed, b"")))
+        elif kind == RESPONSE and content[:PROOF_BYTES] != self._proof(number):
             opened.drop("repeated")
-        elif kind == ANSWER:
+        elif kind == RESPONSE:
             if known is None:
-                self._meet((number, plane), Session(cipher, int.from_bytes(count, "big")))
+                self._add_session((number, plane), PeerSession(cipher, int.from_bytes(count, "big")))
             if content[PROOF_BYTES:]:
                 opened.frames.append(content[PROOF_BYTES:])
         elif known is not None:
             opened.frames.append(content)
         else:
             self._expect(number)
-            opened.answers.append(self._seal(QUESTION, plane, self._proof(number) + number + count))
+            opened.answers.append(self._seal(CHALLENGE, plane, self._proof(number) + number + count))
 
     def _expect(self, number: bytes) -> None:
-        """Somebody with a key began a session of this number, and is asked for a proof: let the answer in."""
-        if len(self._genuine) >= CIPHERS_MAX:
-            del self._genuine[next(iter(self._genuine))]
-        self._genuine[number] = None
+        """Remember a challenged session, so that `screen` lets its response through."""
+        if len(self._challenged) >= CIPHERS_MAX:
+            del self._challenged[next(iter(self._challenged))]
+        self._challenged[number] = None
 
-    def _read(self, plane: Plane, datagram: bytes, ciphers: Sequence[AESGCM]) -> tuple[AESGCM, bytes] | None:
+    def _decrypt(self, plane: Plane, datagram: bytes, ciphers: Sequence[AESGCM]) -> tuple[AESGCM, bytes] | None:
         head = datagram[:HEAD_BYTES]
         for cipher in ciphers:
             try:
-                return cipher, cipher.decrypt(head[-12:], datagram[HEAD_BYTES:], head + self._about[plane])
+                return cipher, cipher.decrypt(head[-12:], datagram[HEAD_BYTES:], head + self._associated_data[plane])
             except (InvalidTag, ValueError):  # ValueError: it is too short
                 continue
         return None
 
     def _proof(self, number: bytes) -> bytes:
-        """What a sender can only know if it has heard from this node in its present life."""
+        """Return the challenge for a session. Only this process run can compute it."""
         return blake2b(number, key=self._secret, digest_size=PROOF_BYTES).digest()
 
-    def _meet(self, sender: tuple[bytes, Plane], session: Session) -> None:
+    def _add_session(self, sender: tuple[bytes, Plane], session: PeerSession) -> None:
         if len(self._known) >= SEALED_SESSIONS_MAX:  # the oldest one proves itself again
             del self._known[next(iter(self._known))]
         self._known[sender] = session

@@ -1,4 +1,4 @@
-"""Certificates that follow from the keys of a federation, for nodes that have no certificate files.
+"""Certificates derived from the keys of a federation, for nodes that have no certificate files.
 
 Each key in `security.gossip_keys` is an authority: the authority's private key is a hash of it. So a node that has the
 key signs a certificate for itself when it starts, and all others that have the key accept it. Nobody else can make one.
@@ -28,7 +28,7 @@ IN_MEMORY = "/dev/shm"
 
 
 def authority_of(key: bytes) -> Authority:
-    """The authority that follows from a key. It is the same in every federation: certificates name theirs."""
+    """Derive the CA of a key. It is the same in every federation: certificates name theirs."""
     digest = blake2b(key=key, digest_size=64, person=b"mpreg authority").digest()
     secret = int.from_bytes(digest, "big") % (ORDER - 1) + 1
     return create_authority("gossip_keys", BEGINS, DAYS, ec.derive_private_key(secret, ec.SECP256R1()))

@@ -1,4 +1,4 @@
-"""Bearer tokens: JSON Web Tokens (RFC 7519), checked as RFC 8725 asks.
+"""Bearer tokens: JWT (JSON Web Tokens, RFC 7519), checked as RFC 8725 asks.
 
 Each key has one algorithm, whatever a token says of itself: the secret has HS256, and a public key that of its type. No
 keys or addresses of keys are taken out of a token. Times have a little leeway.
@@ -27,14 +27,14 @@ MS_PER_S = 1_000
 WITH_SECRET = "HS256"
 WITH_PUBLIC_KEY = ("RS256", "ES256", "EdDSA", "Ed25519")
 TYPES = ("jwt", "at+jwt", "application/at+jwt")
-"""What the header may call a token (RFC 8725, 3.11): others are made for other uses."""
+"""Accepted `typ` headers (RFC 8725, 3.11). Other types are issued for other uses."""
 
 TOKEN_BYTES_MAX = 8 * 1024
 LEEWAY_S = 30
 """How far the clocks of the issuer and of this host may differ."""
 
 REMEMBERED_MAX = 1_024
-"""Tokens whose signature was checked already; over that, all are checked anew."""
+"""Size of the cache of verified tokens. It is cleared when full."""
 
 
 class Tokens:
@@ -117,9 +117,9 @@ class Tokens:
         return jwt.encode({"alg": WITH_SECRET, "typ": "at+jwt"}, claims, self._secret, algorithms=[WITH_SECRET])
 
     def identify(self, token: str, wall_ms: int) -> Identity:
-        """Whose this token is at the wall-clock time `wall_ms`.
+        """Return the identity of a token at the wall-clock time `wall_ms`.
 
-        Raises `UnauthenticatedError` if nobody's, and `ForbiddenError` if it gives no role.
+        Raises `UnauthenticatedError` if it is invalid, and `ForbiddenError` if it gives no role.
         """
         self._read_again(wall_ms)
         identity = self._known.get(token)
@@ -155,7 +155,7 @@ class Tokens:
         return max(roles, key=ROLES.index)
 
     def _claims(self, token: str, now_s: int) -> dict[str, Any]:
-        """What a token says, once its signature and times are right."""
+        """Verify a token's signature and registered claims, and return its claims."""
         if not token:
             raise UnauthenticatedError("expected a bearer token, got none; `mpreg token issue` makes one")
         if len(token) > TOKEN_BYTES_MAX or not token.isascii() or token.count(".") != 2:
@@ -180,7 +180,7 @@ class Tokens:
         except ExpiredTokenError:
             raise UnauthenticatedError("the token has expired; get another one") from None
         except (JoseError, ValueError, TypeError, RecursionError, OverflowError) as error:
-            # Bytes of a stranger: whatever is wrong with them, it says no more than that they are no token of ours.
+            # Untrusted input: any failure to parse it means only that the token is invalid.
             raise UnauthenticatedError(f"expected a token that {self._issuer} signed: {_reason(error)}") from None
         return found.claims
 

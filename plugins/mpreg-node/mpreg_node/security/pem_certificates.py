@@ -1,4 +1,4 @@
-"""TLS from PEM files: the node's own certificate, whom others' certificates name, and which were revoked."""
+"""TLS from PEM files: the node's own certificate, the identities in peers' certificates, and revocation (CRL)."""
 
 import re
 import ssl
@@ -70,7 +70,7 @@ class Certificates:
 def _revoked_in(crl_file: str, ca_file: str) -> frozenset[int]:
     """The serial numbers in a file with a CRL (RFC 5280) of each authority. Raises `ConfigError`.
 
-    OpenSSL could check them, too, but only for new connections. A thief keeps the old ones open.
+    OpenSSL could check them, too, but only for new connections. A stolen key would keep its open ones.
     """
     from cryptography import x509  # takes long to import
 
@@ -93,9 +93,9 @@ def _revoked_in(crl_file: str, ca_file: str) -> frozenset[int]:
 
 
 def check_own(tls: Certificates, node: str, tier: Tier, cert_file: str) -> None:
-    """Raise `ConfigError` if other nodes would refuse this node's certificate: the node shows it to itself.
+    """Raise `ConfigError` if other nodes would refuse this node's certificate, by an in-memory handshake.
 
-    So it also finds out when the certificate is valid.
+    It also sets the validity period in `tls`.
     """
     to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
     server = tls.incoming("membership").wrap_bio(to_server, to_client, server_side=True)

@@ -1,4 +1,4 @@
-"""Files that a node reads again if they change: who may sign tokens, and which tokens are revoked."""
+"""Parsers of the files that a node reloads: the JSON Web Key Set, and the list of revoked tokens."""
 
 import json
 import re
@@ -38,7 +38,7 @@ _WHOLE_TOKEN = re.compile(r"eyJ[\w-]+\.[\w-]+\.[\w-]*")
 
 
 class DoubtfulNameError(ConfigError):
-    """A line counts as it is written, and probably revokes nobody."""
+    """A line is applied as written, but probably revokes nothing."""
 
 
 def public_keys(file: str | None) -> KeySet:
@@ -59,7 +59,7 @@ def public_keys(file: str | None) -> KeySet:
 
 
 def revocations(file: str | None) -> frozenset[tuple[str, str]]:
-    """What is revoked: `jti ID` ends one token, `sub NAME` all tokens and certificates of a client. One a line.
+    """Read revocations, one a line: `jti ID` for one token, `sub NAME` for a client's tokens and certificates.
 
     Raises `ConfigError`, but not for a `DoubtfulNameError`.
     """
@@ -110,7 +110,7 @@ def _listed(numbers: list[int]) -> str:
 
 
 def _entries(line: str) -> tuple[set[tuple[str, str]], bool]:
-    """What a line revokes, nothing if it cannot be understood; and whether its name is doubtful.
+    """Return the revocations of a line, none if it is invalid, and whether its name is doubtful.
 
     A name may contain spaces and `#`. So `sub agent #3` has two readings, and both are revoked. Quotes leave only one.
     """

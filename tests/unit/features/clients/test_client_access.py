@@ -13,7 +13,7 @@ from mpreg_core.frames.codec import CLIENT_CHANNEL, FrameEncoder, FrameError
 from mpreg_core.limits import CLIENTS_MAX, WIRE_VERSION
 from mpreg_core.names import Endpoint
 from mpreg_node.features.clients.access import admit, require
-from mpreg_node.features.clients.session import Session
+from mpreg_node.features.clients.session import ClientSession
 from mpreg_node.kernel.ingress import require_node
 from mpreg_node.wire.channels import CONTROL_CHANNEL, REQUEST_CHANNEL
 
@@ -33,7 +33,7 @@ def test_a_viewer_hears_messages_but_takes_none_out_of_a_queue():
 
 
 def test_clients_without_a_name_share_their_room_with_those_of_their_host():
-    unknown, known = (Session(HERE, "c", who, 0, to_renew=False) for who in (ANYBODY, BILL))
+    unknown, known = (ClientSession(HERE, "c", who, 0, to_renew=False) for who in (ANYBODY, BILL))
     assert (unknown.publisher, known.publisher) == ("127.0.0.1", "bill")
 
 

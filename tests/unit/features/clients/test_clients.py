@@ -356,7 +356,11 @@ def test_a_request_goes_on_with_all_that_its_client_said(hub, said, hedge_ms):
     (sent,) = [each for each in actions if isinstance(each, Transmit)]
     frame = FRAMES.decode(decode_frame(sent.frame).body)
     assert (frame.service, frame.payload, frame.budget_ms, frame.node) == ("far", b"1", 900, "r-us")
-    assert (frame.idempotent, frame.client, hub.core.requests._room.get(frame.id).hedge_ms) == (True, str(ME), hedge_ms)
+    assert (frame.idempotent, frame.client, hub.core.requests._admission.get(frame.id).hedge_ms) == (
+        True,
+        str(ME),
+        hedge_ms,
+    )
 
 
 def test_a_client_may_send_the_largest_request_and_wait_for_the_longest_time(hub):
@@ -538,9 +542,9 @@ def test_clients_that_went_leave_nothing_behind(hub):
     clients = hub.core.clients
     for part in (clients, clients.subscriptions, clients._services):
         kept = {name: value for name, value in vars(part).items() if isinstance(value, dict) and value}
-        kept = {name: value for name, value in kept.items() if name not in ("events", "frames", "_hears")}  # tables
+        kept = {name: value for name, value in kept.items() if name not in ("events", "frames", "_handlers")}  # tables
         assert kept == {}, part
-    assert (len(hub.core.requests), len(hub.core.messages.audience.local)) == (0, 0)
+    assert (len(hub.core.requests), len(hub.core.messages.fanout.local)) == (0, 0)
 
 
 def test_what_another_node_publishes_reaches_clients_too(hub):

@@ -9,7 +9,7 @@ from mpreg_core.limits import INTEREST_GROUPS_MAX
 from mpreg_core.names import matches
 from mpreg_node.features.messages import interests
 from mpreg_node.features.messages import subscribers as local_subscribers
-from mpreg_node.features.messages.interests import FILTER_BYTES, Wants, check_row, key_of, record_of
+from mpreg_node.features.messages.interests import FILTER_BYTES, MemberInterests, check_row, key_of, record_of
 from mpreg_node.features.messages.records import TOPIC_CHARACTERS_MAX, InterestRecord
 from mpreg_node.features.messages.routes import Routes
 from mpreg_node.features.messages.subscribers import Subscribers
@@ -35,7 +35,7 @@ def test_whoever_hears_a_record_knows_who_wants_a_topic(named, here, beyond):
         patch.setattr(interests, "INTEREST_PATTERNS_MAX", named)
         heard = record_of("far", 1, 1, beyond, b"")
         told = [*here, *heard.groups, *((pattern, "") for pattern in heard.patterns)]
-        rows = Wants(record_of("n", 1, 1, told, heard.bits)).rows
+        rows = MemberInterests(record_of("n", 1, 1, told, heard.bits)).rows
     routes = Routes()
     routes.apply("n", rows, rows)
     for topic in TOPICS:
@@ -78,7 +78,7 @@ def test_a_row_that_no_node_writes_is_refused(key, row):
 
 
 def test_what_is_no_pattern_in_a_record_does_not_get_into_tables():
-    assert Wants(InterestRecord("n", 1, 1, ("a", "", "a b"), (("a..b", "q"), ("b", "q")))).rows == {
+    assert MemberInterests(InterestRecord("n", 1, 1, ("a", "", "a b"), (("a..b", "q"), ("b", "q")))).rows == {
         "a": b"",
         "b q": b"",
     }

@@ -10,7 +10,7 @@ from mpreg_core.limits import INTEREST_PATTERNS_MAX
 from mpreg_core.names import matches
 from mpreg_core.units import NS_PER_S
 from mpreg_node.features.messages.interests import Filter, record_of
-from mpreg_node.features.messages.messages import FRESH_NS, STRAIGHT_MAX
+from mpreg_node.features.messages.messages import DIRECT_MAX, FRESH_NS
 
 SETTLED_S = FRESH_NS / NS_PER_S + 1
 
@@ -90,7 +90,7 @@ def test_wishes_do_not_live_on_between_two_hubs_of_a_region(federation):
     for node in fed.ids:
         core = fed.world.nodes[node].core
         for stack in core.state.stacks.values():
-            assert not core.messages.audience.propagation.pools[stack.pool].routes.wanting("a.b", ""), node
+            assert not core.messages.fanout.propagation.pools[stack.pool].routes.wanting("a.b", ""), node
 
 
 def test_messages_of_a_publisher_come_in_their_order(fed):
@@ -102,7 +102,7 @@ def test_messages_of_a_publisher_come_in_their_order(fed):
 
 def test_where_many_want_it_gossip_brings_it_to_each_once(federation):
     fed = federation()
-    fed.grow(regions=("us",), hubs=1, clusters=STRAIGHT_MAX + 5)
+    fed.grow(regions=("us",), hubs=1, clusters=DIRECT_MAX + 5)
     fed.world.run_until(fed.complete, 10)
     fed.world.run(SETTLED_S)
     nodes = [node for node in fed.ids if node.startswith("c-")]
@@ -173,10 +173,10 @@ def test_a_group_is_wanted_until_its_last_member_is_gone(fed):
     tokens = [subscribe(fed, node, "jobs.*", "w") for node in ("c-eu-1-1", "c-eu-1-1", "c-eu-2-1")]
     for node, token in zip(("c-eu-1-1", "c-eu-1-1", "c-eu-2-1"), tokens, strict=True):
         fed.world.run(0.5)
-        assert fed.world.nodes["l-us-1"].core.messages.audience.groups("jobs.1") == {"w"}
+        assert fed.world.nodes["l-us-1"].core.messages.fanout.groups("jobs.1") == {"w"}
         fed.world.command(node, lambda core, token=token: core.messages.unsubscribe(token))
     fed.world.run(0.5)
-    assert fed.world.nodes["l-us-1"].core.messages.audience.groups("jobs.1") == set()
+    assert fed.world.nodes["l-us-1"].core.messages.fanout.groups("jobs.1") == set()
 
 
 def test_a_filter_stands_for_many_patterns_and_lets_few_others_pass():

@@ -37,7 +37,7 @@ def test_a_cluster_that_fails_its_checks_becomes_unhealthy_and_comes_back(fed):
     assert fed.world.run_until(lambda: shop(fed).status == "degraded", 20) < 12
     assert shop(fed).check_error == "connection refused"
     assert fed.world.run_until(lambda: shop(fed).status == "unhealthy", 20) < 12
-    assert hub.core.requests.locating.regions("pay") == []
+    assert hub.core.requests.locator.regions("pay") == []
     del hub.checks["shop"]
     assert fed.world.run_until(lambda: shop(fed).status == "healthy", 20) < 12
     assert shop(fed).check_error == ""

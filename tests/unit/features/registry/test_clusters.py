@@ -188,7 +188,7 @@ def test_a_check_changes_status_and_error_and_says_which(hub: Registered) -> Non
     sick = replace(held, status="degraded", check_error="refused")
     hub.told()
     for judged in (sick, sick, replace(sick, check_error="timeout")):
-        hub.clusters.judge(judged)
+        hub.clusters.record_check(judged)
     assert hub.told() == [ClusterChanged("c1", "updated", "degraded", "refused"), ClusterChanged("c1", "updated")]
     assert hub.clusters.get("c1").check_error == "timeout"
 

@@ -6,7 +6,7 @@ from services import Services
 from mpreg_core.api.clusters import Cluster
 from mpreg_core.limits import REAP_AFTER_NS
 from mpreg_node.features.registry import registry
-from mpreg_node.features.registry.instances import Local
+from mpreg_node.features.registry.instances import LocalInstance
 
 
 @pytest.fixture
@@ -54,7 +54,7 @@ def test_hubs_know_how_many_clusters_and_which_services_are_below_the_others(pay
 
 
 def serve(pay, node, name):
-    pay.world.command(node, lambda core: core.registry.serve("pay", Local(f"host:{name}", name, "client")))
+    pay.world.command(node, lambda core: core.registry.serve("pay", LocalInstance(f"host:{name}", name, "client")))
     pay.world.run(0.5)
 
 

@@ -47,7 +47,7 @@ def test_a_cluster_stays_registered_until_it_is_deregistered(fed):
         restart(fed)
         assert registered(fed) == before
         assert list(before) == ["shop"]
-    assert fed.world.run_until(lambda: fed.world.nodes["g"].core.requests.locating.regions("pay"), 20) < 10
+    assert fed.world.run_until(lambda: fed.world.nodes["g"].core.requests.locator.regions("pay"), 20) < 10
     fed.world.run(1)  # in which nothing expires that is gone
 
 

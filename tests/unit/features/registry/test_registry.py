@@ -9,7 +9,7 @@ from mpreg_core.errors import ConflictError, InvalidInputError, NotFoundError
 from mpreg_core.units import NEVER_NS
 from mpreg_node.api.views import NodeViews
 from mpreg_node.features.registry import registry as registry_module
-from mpreg_node.features.registry.instances import Local
+from mpreg_node.features.registry.instances import LocalInstance
 from mpreg_node.features.registry.registry import ClusterRecord, cluster_item, read_cluster
 from mpreg_testkit.sim.world import address_of
 
@@ -46,7 +46,7 @@ def shop(**more):
 
 def test_a_service_ends_when_neither_the_node_nor_its_clients_serve_it(fed):
     do(fed, NODE, "serve", "pay")
-    do(fed, NODE, "serve", "pay", Local("host:1", "billing", "client"))
+    do(fed, NODE, "serve", "pay", LocalInstance("host:1", "billing", "client"))
     fed.world.run(1)
     assert live(fed) == 2
     do(fed, NODE, "unserve", "pay")
@@ -88,7 +88,7 @@ def test_a_node_serves_named_services_up_to_a_bound(fed, monkeypatch, node, boun
         do(fed, node, "serve", f"s{number:03}")
     with pytest.raises(InvalidInputError, match=refusal):
         registry(fed, node).serve("more")
-    do(fed, node, "serve", "s001", Local("host:1", "billing", "client"))
+    do(fed, node, "serve", "s001", LocalInstance("host:1", "billing", "client"))
     do(fed, node, "unserve", "s002")
     do(fed, node, "serve", "more")
     fed.world.run(1)
@@ -181,7 +181,7 @@ def test_a_name_is_located_at_the_node_that_serves_it_or_below_its_hub(fed):
     assert way(HUB, "shop") == (None, True)
     assert way(HUB, "bill") == (NODE, True)
     assert not way(HUB, "nothing")[1]
-    assert fed.world.nodes["g"].core.requests.locating.regions("pay") == ["eu", "us"]
+    assert fed.world.nodes["g"].core.requests.locator.regions("pay") == ["eu", "us"]
     assert way("g", "shop") == ("r-us", True)
     assert way("r-eu", "pay") == (None, True)
 

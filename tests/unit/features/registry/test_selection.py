@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from mpreg_core.api.catalog import Instance
 from mpreg_core.api.clusters import Coordinates
 from mpreg_core.contracts.members import EARTH_RADIUS_KM, great_circle_km
-from mpreg_node.features.registry.selection import Caller
+from mpreg_node.features.registry.selection import CallerLocation
 
 FRANKFURT, PARIS, TOKYO = Coordinates(50.11, 8.68), Coordinates(48.86, 2.35), Coordinates(35.68, 139.69)
 Places = st.builds(Coordinates, st.floats(-90, 90), st.floats(-180, 180))
@@ -43,7 +43,7 @@ BASE = Instance(
     service="web", id="m", kind="node", node="m", hub="h", region="us", status="healthy", load=0.5, rtt_ms=50.0,
     coordinates=FRANKFURT,
 )  # fmt: skip
-CALLER = Caller(PARIS, "eu", "a")
+CALLER = CallerLocation(PARIS, "eu", "a")
 
 
 @pytest.mark.parametrize(
@@ -70,7 +70,10 @@ def test_the_better_one_comes_first(better, worse):
 
 def test_from_another_place_the_distance_decides_and_not_the_round_trip_from_here_or_the_load():
     near = replace(BASE, id="near", coordinates=TOKYO, load=0.9, rtt_ms=200.0)
-    assert [(each.id, each.rtt_ms) for each in Caller(TOKYO).rank([BASE, near])] == [("near", None), ("m", None)]
+    assert [(each.id, each.rtt_ms) for each in CallerLocation(TOKYO).rank([BASE, near])] == [
+        ("near", None),
+        ("m", None),
+    ]
 
 
 def test_a_candidate_carries_what_ranked_it():
@@ -81,5 +84,5 @@ def test_a_candidate_carries_what_ranked_it():
         "round trip 50.0 ms, 478 km away"
     )
     assert (candidate.cluster, candidate.endpoints, candidate.breaker) == ("m", ("http://m/",), "half_open")
-    blind = Caller().candidate(Caller().rank([BASE])[0])
+    blind = CallerLocation().candidate(CallerLocation().rank([BASE])[0])
     assert blind.why == "healthy, load 0.50, round trip unknown, distance unknown"

@@ -7,12 +7,12 @@ import pytest
 
 from mpreg_core import limits
 from mpreg_core.contracts.members import Address
-from mpreg_node.features.registry.rows import Group, Holder, decode_groups, down, encode
+from mpreg_node.features.registry.rows import Holder, InstanceGroup, decode_groups, down, encode
 from mpreg_node.features.registry.summary import SUMMARY_BYTES_MAX, rows_of, summary_of
 from mpreg_node.wire.hub_summary import HubSummary, ServiceLine, ServiceSummary
 
 DECODER = msgspec.msgpack.Decoder(ServiceSummary)
-EU, US = Group("eu", 2, 6.0, 6.0, "eu-1", "h1"), Group("us", 1, 3.0, 3.0, "us-1", "h2")
+EU, US = InstanceGroup("eu", 2, 6.0, 6.0, "eu-1", "h1"), InstanceGroup("us", 1, 3.0, 3.0, "us-1", "h2")
 
 
 def summary(rows, **more):
@@ -29,7 +29,7 @@ def hub(services):
 
 
 def test_a_line_adds_up_the_groups_and_names_the_regions_that_take_requests():
-    sick = down(Group("ap", sample="ap-1"), "refused", unhealthy=4)
+    sick = down(InstanceGroup("ap", sample="ap-1"), "refused", unhealthy=4)
     line = summary({"sweb": (sick, EU, US)}).services["web"]
     assert (line.clusters, line.healthy, line.best, line.hub, line.status) == (7, 3, "eu-1", "h1", "healthy")
     assert (line.regions, [best.cluster for best in line.elsewhere]) == (("eu", "us"), ["us-1"])
@@ -60,7 +60,7 @@ def test_a_service_that_has_lost_its_line_is_still_asked_for_at_the_right_hub(mo
 
 
 def test_the_longest_names_still_fit_in_one_item():
-    group = Group("r" * 63, sample="c" * 63, hub="h" * 63)
+    group = InstanceGroup("r" * 63, sample="c" * 63, hub="h" * 63)
     rows = {f"s{number:063}": (group,) for number in range(2_500)}
     one = summary(rows | {f"i{number:063}": Holder("r", "node") for number in range(2_500)}, hub="h" * 63)
     assert SUMMARY_BYTES_MAX * 0.6 < len(msgspec.msgpack.encode(one)) <= SUMMARY_BYTES_MAX

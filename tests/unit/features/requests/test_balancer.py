@@ -107,14 +107,14 @@ def test_an_instance_with_many_requests_in_flight_gets_fewer(pay):
     assert pay.stream("l-us-2", 3, rate=300)[slow] < 0.29
     assert pay.breakers() == []
     assert [
-        it.active for it in pay.core("l-us-1").requests.locating.planner.breakers.services["pay"].backends.values()
+        it.active for it in pay.core("l-us-1").requests.locator.planner.breakers.services["pay"].backends.values()
     ] == [0] * 3
 
 
 def test_what_a_node_remembers_of_services_is_bounded_and_ends(pay, monkeypatch):
     monkeypatch.setattr(planner, "PLANS_MAX", 4)
     pay.place("l-us-1")
-    made = pay.core("l-us-1").requests.locating.planner
+    made = pay.core("l-us-1").requests.locator.planner
     for number in range(10):
         pay.fed.request("l-us-1", f"nothing-{number}")
         pay.fed.request("l-us-1", "pay")

@@ -89,7 +89,7 @@ def test_a_breaker_closes_by_itself_if_no_request_comes_and_goes_with_its_instan
     for name in names[:2]:
         sicken(pay, name, "refuses")
     pay.stream("l-us-1", 0.3)
-    breakers = pay.core("l-us-1").requests.locating.planner.breakers
+    breakers = pay.core("l-us-1").requests.locator.planner.breakers
     assert {each.name for each in breakers.tripped()} == set(names[:2])
     pay.world.run(0.1)
     assert [(it.healthy, it.ejected, it.weight) for it in pay.core("r-eu").directory.groups("pay")] == [(1, 2, 1.0)]
@@ -128,7 +128,7 @@ def test_no_more_than_half_are_ejected_for_being_slow(pay):
     pay.start("l-us-1", 10)
     for _ in range(100):
         pay.world.run(0.1)
-        assert sum(it.is_ejected for it in pay.core("l-us-1").requests.locating.planner.breakers.tripped()) <= 2
+        assert sum(it.is_ejected for it in pay.core("l-us-1").requests.locator.planner.breakers.tripped()) <= 2
     assert pay.breakers()
 
 

@@ -91,7 +91,7 @@ def test_a_policy_reaches_each_of_many_regions(federation):
         made.world.command(region, lambda core: core.registry.serve("pay"))
     made.world.run_until(made.complete, 10)
     made.world.run(3)
-    assert made.world.nodes["g"].core.requests.locating.regions("pay") == regions
+    assert made.world.nodes["g"].core.requests.locator.regions("pay") == regions
     policy = {"groups": [{regions[-1]: 1}]}
     made.world.command("g", lambda core: core.replication.put("mpreg.failover/pay", policy, "federation", None, None))
     made.world.run(1)

@@ -7,12 +7,12 @@ import pytest
 
 from mpreg_core.contracts.events import SuccessionChanged
 from mpreg_core.units import NS_PER_S
-from mpreg_node.features.standby.succession import FORMING_NS, LEAD_KEY, PATIENCE_NS, RETURNED_NS
+from mpreg_node.features.standby.succession import FAILOVER_DELAY_NS, FORMING_NS, LEAD_KEY, RETURNED_NS
 from mpreg_testkit.sim.world import address_of
 
 POOL = "regional:us"
 LOCAL = ("a-1", "a-2", "a-3")
-PATIENCE_S, RETURNED_S, FORMING_S = PATIENCE_NS / NS_PER_S, RETURNED_NS / NS_PER_S, FORMING_NS / NS_PER_S
+FAILOVER_DELAY_S, RETURNED_S, FORMING_S = FAILOVER_DELAY_NS / NS_PER_S, RETURNED_NS / NS_PER_S, FORMING_NS / NS_PER_S
 
 
 def stand_by(fed, name, primary="r", tier="regional", **more):
@@ -55,7 +55,7 @@ def test_the_first_that_stands_by_leads_after_its_patience_until_the_hub_has_bee
     assert fed.world.nodes["s-1"].core.state.own_pool().hub == "r"
     lose(fed)
     took_s = fed.world.run_until(lambda: leading(fed) == ["s-1"], 5)
-    assert PATIENCE_S - 0.1 <= took_s < 2 * PATIENCE_S, "the second one has not asked"
+    assert FAILOVER_DELAY_S - 0.1 <= took_s < 2 * FAILOVER_DELAY_S, "the second one has not asked"
     core = fed.world.nodes["s-1"].core
     assert core.replication.get(LEAD_KEY, "region").value == {"hub": "s-1", "instead_of": "r"}
     fed.world.run(3)
@@ -101,7 +101,7 @@ def test_a_hub_that_returns_for_moments_only_does_not_take_the_pool_to_and_fro(f
 def test_it_asks_for_its_hub_where_that_one_was_configured_though_nobody_else_would_tell_it(fed):
     """The hub left for good, so no detector asks for it. It comes back without its disk, and begins its pool anew."""
     fed.world.leave("r")
-    assert fed.world.run_until(lambda: leading(fed) == ["s-1"], 10) < 3 * PATIENCE_S
+    assert fed.world.run_until(lambda: leading(fed) == ["s-1"], 10) < 3 * FAILOVER_DELAY_S
     fed.world.run(2)
     for name in (*LOCAL, "s-2"):
         fed.world.crash(name)
@@ -113,14 +113,14 @@ def test_it_asks_for_its_hub_where_that_one_was_configured_though_nobody_else_wo
 def test_it_leads_while_its_hub_drains(fed):
     hub = fed.world.nodes["r"]
     fed.world._do(hub, hub.core.drain(fed.world.now_ns))
-    assert fed.world.run_until(lambda: leading(fed) == ["s-1"], 5) < 3 * PATIENCE_S
+    assert fed.world.run_until(lambda: leading(fed) == ["s-1"], 5) < 3 * FAILOVER_DELAY_S
 
 
 def test_one_that_drains_itself_does_not_take_over(fed):
     node = fed.world.nodes["s-1"]
     fed.world._do(node, node.core.drain(fed.world.now_ns))
     lose(fed)
-    assert fed.world.run_until(lambda: leading(fed), 5) < 4 * PATIENCE_S
+    assert fed.world.run_until(lambda: leading(fed), 5) < 4 * FAILOVER_DELAY_S
     assert leading(fed) == ["s-2"]
 
 
@@ -137,7 +137,7 @@ def test_each_time_it_waits_for_as_long(fed):
     hub = fed.world.nodes["r"]
     for _ in range(3):
         fed.world._do(hub, hub.core.drain(fed.world.now_ns))
-        fed.world.run(PATIENCE_S * 0.8)
+        fed.world.run(FAILOVER_DELAY_S * 0.8)
         fed.world._do(hub, hub.core.resume(fed.world.now_ns))
         fed.world.run(1)
     assert told(fed, "s-1") == []
@@ -156,7 +156,7 @@ def test_half_of_a_pool_gets_no_new_hub(fed):
 def test_of_two_that_ask_at_once_the_one_that_loses_leads_nothing(fed):
     lose(fed)
     for name in ("s-1", "s-2"):
-        fed.world.command(name, lambda core: core.succession._stand_up())
+        fed.world.command(name, lambda core: core.succession._campaign())
     fed.world.run(3)
     assert len(leading(fed)) == 1
 
@@ -169,7 +169,7 @@ def test_while_its_question_is_open_it_asks_no_second_time_and_afterwards_it_doe
     decisions.propose = lambda *args, **more: asked.append(args) or propose(*args, **more)
     fed.world.pause("a-1")
     lose(fed)
-    fed.world.run(PATIENCE_S * 4)
+    fed.world.run(FAILOVER_DELAY_S * 4)
     assert len(asked) == 1
     fed.world.run(8)
     assert len(asked) == 2
@@ -188,7 +188,7 @@ def test_it_tries_again_if_its_engine_takes_no_proposal(fed):
     fed.world.run(3)
     assert leading(fed) == []
     consensus.stopped = False
-    assert fed.world.run_until(lambda: leading(fed) == ["s-1"], 5) < 2 * PATIENCE_S
+    assert fed.world.run_until(lambda: leading(fed) == ["s-1"], 5) < 2 * FAILOVER_DELAY_S
 
 
 def test_a_young_pool_waits_for_a_hub_that_was_never_seen(federation):
@@ -205,7 +205,7 @@ def test_a_young_pool_waits_for_a_hub_that_was_never_seen(federation):
     fed.world.crash("r-0")
     fed.world.run(FORMING_S - 5)
     assert leading(fed) == []
-    assert fed.world.run_until(lambda: leading(fed) == ["s-1"], 10) < 5 + PATIENCE_S
+    assert fed.world.run_until(lambda: leading(fed) == ["s-1"], 10) < 5 + FAILOVER_DELAY_S
     fed.world.run(1)
     assert {fed.world.nodes[name].core.state.parent for name in LOCAL} == {"s-1"}
 

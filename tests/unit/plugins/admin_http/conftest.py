@@ -70,7 +70,7 @@ from mpreg_node.api.catalog import catalog_of, check_call
 from mpreg_node.api.event_ring import EventRing
 from mpreg_node.api.instance_fetch import Gathered
 from mpreg_node.features.locks.views import LockSeen, Waiting
-from mpreg_node.features.registry.selection import Caller
+from mpreg_node.features.registry.selection import CallerLocation
 
 __all__ = ["files", "others"]
 
@@ -274,7 +274,9 @@ class FakeNode:
         page = set(names[:limit])
         found = [it for it in self.instances if (name in (it.service, it.id) if name else it.service in page)]
         last = names[limit - 1] if len(names) > limit and not name else ""
-        return catalog_of(call, Gathered(found, [], list(self.unreachable), last), Caller(None, "eu"), {"eu", "us"})
+        return catalog_of(
+            call, Gathered(found, [], list(self.unreachable), last), CallerLocation(None, "eu"), {"eu", "us"}
+        )
 
     def gossip_stats(self) -> Json:
         return {POOL: {"messages": 1}}

@@ -1,1 +1,1 @@
-"""Copies the state of a pool, brings a pool back to a copy, and recovers a pool without a quorum."""
+"""Backup and restore of a pool's state, and recovery of a pool that has lost its quorum."""

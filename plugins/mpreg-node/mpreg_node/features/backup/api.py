@@ -1,6 +1,6 @@
-"""The outer part: `node.feature("backup")`, which the HTTP API uses.
+"""Async API of the feature `backup`: `node.feature("backup")`, which the HTTP API uses.
 
-A copy is lines of JSON. The first one is a header, then come parts with keys, and the last one has the SHA-256 of all
+A backup is JSON Lines. The first line is a header, then come chunks of keys, and the last has the SHA-256 of all
 lines before. `docs/how-to/backup.md` describes the format.
 """
 
@@ -26,7 +26,7 @@ FORMAT = 1
 """The version of the format. A reader refuses a higher one."""
 
 CONTENT = "mpreg.backup.content"
-"""Tells other members what this node holds of a pool."""
+"""Internal service that returns the digest of this node's replica of a pool."""
 
 UNABLE = "unable"
 """Instead of a reason, if a member has no part in restores, because it runs an older version or lacks this plugin."""
@@ -34,14 +34,14 @@ UNABLE = "unable"
 ASK_S = 5.0
 TURN_KEYS = 500
 CONTENT_S = 10.0
-"""What is known of removed keys can change without a new revision. So a node reads all of its keys again after this."""
+"""Lifetime of a cached digest. Tombstones can change without a new revision."""
 
 REST = 12
-"""A node that is copied has so many times longer for requests than it works for the copy."""
+"""Throttle: a backup sleeps this many times as long as it works."""
 
 
-class Content(NamedTuple):
-    """What a node held at a revision."""
+class ContentDigest(NamedTuple):
+    """Cached digest of a pool's keys at a revision."""
 
     revision: int
     at_s: float
@@ -49,18 +49,18 @@ class Content(NamedTuple):
 
 
 class BackupApi:
-    """One running node. All calls raise `NotFoundError` if the node is not in the pool."""
+    """Backup operations of a running node. All raise `NotFoundError` if the node is not in the pool."""
 
     def __init__(self, backup: Backup, access: FeatureAccess) -> None:
         self._backup = backup
         self._access = access
-        self._contents: dict[PoolId, Content] = {}
-        access.serve(CONTENT, self._tell_content)
+        self._digests: dict[PoolId, ContentDigest] = {}
+        access.serve(CONTENT, self._on_digest_request)
 
-    # a copy
+    # backup
 
     async def copy(self, pool: PoolId) -> AsyncIterator[bytes]:
-        """The lines of a copy of this moment."""
+        """Yield the lines of a point-in-time backup."""
         is_complete = await self._has_quorum(pool)
         memory, jobs = await self._jobs(pool)
         with self._access.step():
@@ -90,7 +90,7 @@ class BackupApi:
         yield json.dumps({**counts, "sha256": digest.hexdigest()}).encode()
 
     async def _jobs(self, pool: PoolId) -> tuple[str, Iterator[Sequence[Any]]]:
-        """What the feature `queues` copies, if the node has it."""
+        """Return the backup of the feature `queues`, if the node has it."""
         try:
             queues: Any = self._access.node.feature("queues")
         except NotFoundError:
@@ -99,7 +99,7 @@ class BackupApi:
         return found
 
     async def _has_quorum(self, pool: PoolId) -> bool:
-        """True if the pool decides. Then all that it decided before is here, too."""
+        """Return True if a linearizable read succeeds. All earlier commits are then applied here."""
         self._backup.stack(pool)
         try:
             await self._access.perform(lambda core, answer: self._backup.read(pool, answer))
@@ -108,7 +108,7 @@ class BackupApi:
         return True
 
     def _refuse_outside(self, pool: PoolId) -> None:
-        """Raise `ConflictError` if something outside decides for the pool, and does not now."""
+        """Raise `ConflictError` if the pool uses an external consensus service that is failing."""
         if why := self._backup.stack(pool).trouble():
             raise ConflictError(f"{why}. Repair that: `recover` is only for pools whose members vote", where=pool)
 
@@ -120,7 +120,7 @@ class BackupApi:
             return self._backup.begin(pool)
 
     async def put_back(self, pool: PoolId, epoch: int, part: Sequence[CopyEntry]) -> int:
-        """Take a part of a copy. Gives how many keys have to be put back again after `end`."""
+        """Restore one chunk. Return how many keys must be restored again after `end`."""
         missed: int = await self._access.perform(lambda core, answer: self._backup.put_back(pool, epoch, part, answer))
         return missed
 
@@ -134,7 +134,7 @@ class BackupApi:
         The reason is `differs`, `failed`, `unable` or an error. A voter that is away counts as failed, also if this
         node has not seen it since it started.
         """
-        ours, me = await self._content(pool), self._access.node.status().node.id
+        ours, me = await self._digest(pool), self._access.node.status().node.id
         with self._access.step():
             stack = self._backup.stack(pool)
             away = set(stack.counted()) - {member.id for member in stack.table.present()}
@@ -159,14 +159,14 @@ class BackupApi:
                     tasks.start_soon(ask, member.id)
         return dict(sorted(found.items()))
 
-    async def _tell_content(self, request: Request) -> Json:
-        return await self._content(str(request.payload))
+    async def _on_digest_request(self, request: Request) -> Json:
+        return await self._digest(str(request.payload))
 
-    async def _content(self, pool: PoolId) -> Json:
-        """A number for all that this node holds of a pool. If nothing changes, it is the one found lately."""
+    async def _digest(self, pool: PoolId) -> Json:
+        """Return a digest of this node's replica of a pool, cached while the revision is unchanged."""
         with self._access.step():
             copies, revision, at_s = self._backup.copies(pool), self._backup.revision, monotonic()
-            found = self._contents.get(pool)
+            found = self._digests.get(pool)
             if found is not None and found.revision == revision and at_s - found.at_s < CONTENT_S:
                 return found.content
             digests = copies.digests(pool)
@@ -175,8 +175,8 @@ class BackupApi:
             total, keys = total ^ each, keys + 1
             if keys % TURN_KEYS == 0:
                 await anyio.sleep(0)
-        self._contents[pool] = Content(revision, at_s, f"{keys} {total:x}")
-        return self._contents[pool].content
+        self._digests[pool] = ContentDigest(revision, at_s, f"{keys} {total:x}")
+        return self._digests[pool].content
 
     async def put_jobs_back(self, pool: PoolId, memory: str, jobs: Sequence[Any]) -> None:
         """Take jobs of a copy."""
@@ -197,7 +197,7 @@ class BackupApi:
         return {"pool": pool, "decides": decides, "voters": voters, "newest_ms": newest_ms}
 
     async def recover(self, pool: PoolId) -> dict[str, Any]:
-        """Have a pool decide again that lost its quorum for good. Raises `ConflictError` if it decides."""
+        """Force a new quorum in a pool that has lost its own for good. Raises `ConflictError` if it has a quorum."""
         self._refuse_outside(pool)
         if await self._has_quorum(pool):
             raise ConflictError(f"pool {pool} decides, so there is nothing to recover", where=pool)

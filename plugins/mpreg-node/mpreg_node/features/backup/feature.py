@@ -1,4 +1,4 @@
-"""The inner part: what a node does with the copy of a pool, and with a pool that decides nothing any more."""
+"""State machine of the feature `backup`: restores keys, and recovers a pool without a quorum."""
 
 from collections.abc import Sequence
 from functools import partial
@@ -29,7 +29,7 @@ from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_node.wire.channels import CONTROL_CHANNEL
 
 READ_S = 3.0
-"""So long a pool has to say what it decided last. Otherwise it has no quorum."""
+"""Time-out of the linearizable read that tests for a quorum."""
 
 SCOPES: dict[str, Scope] = {"global": "federation", "regional": "region", "local": "pool"}
 """Tier of a pool -> the scope in which its members ask it for decisions."""
@@ -39,9 +39,9 @@ NAMED = 3
 
 
 class PutBack(Struct, frozen=True, array_like=True, tag=11):
-    """Keys of a pool that a restore has put back at the sender: the key of each gossip item, and its payload.
+    """Keys that a restore has written at the sender: the key and payload of each gossip item.
 
-    The sender tells all members at once, because gossip is made for few keys at a time. It finds what gets lost.
+    They go directly to all members, because gossip is made for few keys at a time. Anti-entropy repairs losses.
     """
 
     pool: Name
@@ -59,7 +59,7 @@ class Backup(Feature):
         self.frames = {CONTROL: {PutBack: lambda source, _, message: self._on_put_back(source, message)}}
 
     def stack(self, pool: PoolId) -> PoolStack:
-        """What the node has of a pool."""
+        """Return this node's stack of a pool."""
         stack = self._state.stacks.get(pool)
         if stack is None:
             pools = " and ".join(sorted(self._state.stacks)) or "no pool yet"
@@ -77,7 +77,7 @@ class Backup(Feature):
         return self._replication.store.revision
 
     def read(self, pool: PoolId, answer: Answer) -> None:
-        """Answer once all is here that the pool decided before, or with an error if it has no quorum."""
+        """Answer after a linearizable read of the pool, or with an error if it has no quorum."""
         self._decisions.read(answer, SCOPES[self.stack(pool).tier], ns(READ_S))
 
     def begin(self, pool: PoolId) -> int:
@@ -86,10 +86,10 @@ class Backup(Feature):
 
     def put_back(self, pool: PoolId, epoch: int, part: Sequence[CopyEntry], answer: Answer) -> None:
         """Take a part of a copy. Answers when it is durable: how many keys have to be put back again at the end."""
-        told, missed = self.copies(pool).put_back(pool, epoch, part, self._state.wall_ms)
+        written, missed = self.copies(pool).put_back(pool, epoch, part, self._state.wall_ms)
         stack, replication, state = self.stack(pool), self._replication, self._state
-        keys = tuple((item_key(full), replication.store.payload(full)) for full, _ in told)
-        for (full, change), (key, payload) in zip(told, keys, strict=True):
+        keys = tuple((item_key(full), replication.store.payload(full)) for full, _ in written)
+        for (full, change), (key, payload) in zip(written, keys, strict=True):
             stack.items.put(make_item(key, payload, state.id, state.wall_ms, NORMAL))
             replication.tell(full, change, stack)
         others = [member.address for member in stack.table.present() if member.id != state.id]
@@ -113,7 +113,7 @@ class Backup(Feature):
         self._replication.journaled.when_durable(partial(answer, 0))
 
     def recover(self, pool: PoolId) -> None:
-        """Have this node be the only voter of a pool; the others come to it.
+        """Make this node the only voter of a pool. The others then rejoin it.
 
         Raises `InvalidInputError`, and `ConflictError` if the engine has lost its memory here.
         """

@@ -1,1 +1,1 @@
-"""Clients: programs that are connected to a node and are no members."""
+"""Sessions of clients: programs that are connected to a node without being members."""

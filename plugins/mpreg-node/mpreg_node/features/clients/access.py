@@ -1,4 +1,4 @@
-"""Whom a node takes as a client, and what each may say: as over HTTP, by token and role."""
+"""Authentication and authorization of clients, by token and role as over HTTP."""
 
 from ipaddress import ip_address
 
@@ -21,19 +21,19 @@ from mpreg_core.names import Endpoint
 from mpreg_core.units import MS_PER_S
 from mpreg_node.kernel.state import NodeState
 
-_TAKES: dict[type[Struct], tuple[Role, str]] = {
+_REQUIRED_ROLES: dict[type[Struct], tuple[Role, str]] = {
     Ask: ("operator", "asking a service"),
     Offer: ("operator", "serving"),
     Publish: ("operator", "publishing"),
     Subscribe: ("viewer", "subscribing"),
 }
-"""Which role a message takes, and what it is called; the others are about what these began."""
+"""Required role and description of each message. Other messages only continue what these began."""
 
 
 def admit(state: NodeState, source: Endpoint, hello: ClientHello, shown: Identity | None, connected: int) -> Identity:
-    """Who says hello, while so many are `connected`; `shown` is who that is by certificate.
+    """Authenticate a hello and return the identity. `shown` is the identity in the client's certificate.
 
-    Raises the `MpregError` to refuse it with.
+    `connected` counts the existing sessions. Raises the `MpregError` to refuse the client with.
     """
     federation = state.settings.federation
     if hello.wire != WIRE_VERSION:
@@ -73,20 +73,20 @@ def check_request(state: NodeState, ask: Ask) -> None:
 
 def require(identity: Identity, message: Struct, state: NodeState) -> None:
     """Raise `ForbiddenError` unless a client may say `message`, `UnauthenticatedError` if its token has expired."""
-    takes = _TAKES.get(type(message))
-    if takes is None:
+    required = _REQUIRED_ROLES.get(type(message))
+    if required is None:
         return
     if isinstance(message, Ask) and message.service in READS:
-        takes = ("viewer", "reading")
+        required = ("viewer", "reading")
     elif isinstance(message, Subscribe) and message.queue:
-        takes = ("operator", "subscribing with a queue")  # it takes work from the others
+        required = ("operator", "subscribing with a queue")  # it takes work from the others
     if identity.expires_ms and identity.expires_ms <= state.wall_ms:
         raise expired()
-    identity.require(*takes)
+    identity.require(*required)
 
 
 def expired() -> UnauthenticatedError:
-    """What a client hears whose token has expired."""
+    """Return the error for an expired token."""
     return UnauthenticatedError("the token of this connection has expired; connect with another one")
 
 
@@ -97,7 +97,7 @@ def is_revoked(state: NodeState, identity: Identity) -> bool:
 
 
 def revoked() -> UnauthenticatedError:
-    """What a client hears if the operator has ended its access."""
+    """Return the error for a revoked client."""
     return UnauthenticatedError("the access of this client was revoked; ask the operator of this node")
 
 

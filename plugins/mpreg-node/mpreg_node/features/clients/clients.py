@@ -1,7 +1,7 @@
-"""Clients of this node: programs that ask, serve, publish and subscribe over a connection, without being a member.
+"""Client sessions: programs that send requests, serve, publish and subscribe over a connection.
 
-A client is its connection: it begins with a hello, and ends with the connection, when nothing was heard of it for
-long, or when its token expires. What it serves this node serves.
+A session begins with a hello. It ends with its connection, after an idle time-out, or when its token expires. The node
+serves whatever its clients serve.
 """
 
 from collections.abc import Callable
@@ -37,7 +37,7 @@ from mpreg_core.units import MS_PER_S, NEVER_NS, NS_PER_MS, NS_PER_S
 from mpreg_node.features.clients.access import admit, check_request, expired, is_revoked, require, revoked
 from mpreg_node.features.clients.messages import ClientMessages
 from mpreg_node.features.clients.services import ClientServices
-from mpreg_node.features.clients.session import Session, tell
+from mpreg_node.features.clients.session import ClientSession, send_to_client
 from mpreg_node.features.messages.messages import Messages
 from mpreg_node.features.registry.registry import NodeRegistry
 from mpreg_node.features.requests.frames import ReplyFrame
@@ -51,19 +51,19 @@ from mpreg_node.kernel.timers import Round
 CLIENTS = Channel(CLIENT_CHANNEL, ("routing",), for_clients=True)
 
 SILENT_NS = 60 * NS_PER_S
-"""A client that said nothing for so long is gone; clients ping several times in that time."""
+"""Idle time-out of a session. Clients ping several times within it."""
 
 RENEW_MS = 5 * MS_PER_S
 """How long before its token expires a client is asked to connect anew."""
 
-LOOK_NS = NS_PER_S
-"""How often a node looks which of its clients are silent, and whose tokens expire."""
+CHECK_NS = NS_PER_S
+"""Interval between checks for idle sessions and expired or revoked tokens."""
 
 _sent = MessageDecoder(TO_CLIENT)
 
 
 class Clients(Feature):
-    """The sessions by where their connections come from."""
+    """Client sessions by remote endpoint."""
 
     def __init__(
         self, state: NodeState, requests: Requests, registry: NodeRegistry, services: ClientServices, messages: Messages
@@ -72,18 +72,18 @@ class Clients(Feature):
         self._requests = requests
         self._registry = registry
         self._services = services
-        self._sessions: dict[Endpoint, Session] = {}
+        self._sessions: dict[Endpoint, ClientSession] = {}
         self.subscriptions = ClientMessages(state, messages, self._sessions)
-        self._round = Round(state, lambda: LOOK_NS, self._look)
+        self._round = Round(state, lambda: CHECK_NS, self._check_sessions)
         self.timed = (self._round,)
-        self._hears: dict[type[Struct], Callable[[Session, Any], None]] = {
-            Ask: self._ask,
-            Handled: self._handled,
-            Offer: self._offer,
+        self._handlers: dict[type[Struct], Callable[[ClientSession, Any], None]] = {
+            Ask: self._on_request,
+            Handled: self._on_handled,
+            Offer: self._on_offer,
             Publish: self.subscriptions.on_publish,
             Subscribe: self.subscriptions.on_subscribe,
             Took: self.subscriptions.on_took,
-            Ping: lambda session, _: tell(state, session.source, Pong()),
+            Ping: lambda session, _: send_to_client(state, session.source, Pong()),
             Forget: lambda session, forget: requests.cancel(session.asked.pop(forget.number, "")),
         }
         self.frames = {CLIENTS: dict.fromkeys(FROM_CLIENT, self.on_message)}
@@ -95,26 +95,26 @@ class Clients(Feature):
     def __len__(self) -> int:
         return len(self._sessions)
 
-    # what a client says
+    # messages from clients
 
     def on_message(self, name: str, source: Endpoint, message: Struct) -> None:
-        """A frame came in on the client channel; `name` is how the client signs it."""
+        """Handle a frame on the client channel. `name` is the sender's name in it."""
         session = self._sessions.get(source)
         if isinstance(message, ClientHello):
-            self._welcome(source, name if is_id(name) else str(source), message)
+            self._on_hello(source, name if is_id(name) else str(source), message)
         elif session is None:
             self._state.count("mpreg_client_strangers_total")
-            tell(self._state, source, Pong(False))
+            send_to_client(self._state, source, Pong(False))
         else:
             session.heard_ns = self._state.now_ns
             try:
                 require(session.identity, message, self._state)
-                self._hears[type(message)](session, message)
+                self._handlers[type(message)](session, message)
             except MpregError as error:
                 self._refuse(session, message, error)
 
-    def _refuse(self, session: Session, message: Struct, error: MpregError) -> None:
-        """Only what has a number can be refused."""
+    def _refuse(self, session: ClientSession, message: Struct, error: MpregError) -> None:
+        """Send an error response. Only messages with a `number` can fail."""
         if isinstance(error, ForbiddenError | UnauthenticatedError):
             self._state.count("mpreg_clients_forbidden_total")
         number: int = message.number  # type: ignore[attr-defined]
@@ -122,9 +122,9 @@ class Clients(Feature):
         if isinstance(message, Ask):
             me, retry_after_ms = self._state.id, round(error.retry_after_s * MS_PER_S)
             refusal = Answer(number, error.code, b"", me, (me,), error.message, retry_after_ms=retry_after_ms)
-        tell(self._state, session.source, refusal)
+        send_to_client(self._state, session.source, refusal)
 
-    def _welcome(self, source: Endpoint, name: str, hello: ClientHello) -> None:
+    def _on_hello(self, source: Endpoint, name: str, hello: ClientHello) -> None:
         state = self._state
         try:
             if name == state.id:
@@ -132,25 +132,25 @@ class Clients(Feature):
             identity = admit(state, source, hello, state.shown, len(self._sessions))
         except MpregError as error:
             state.count("mpreg_clients_refused_total", code=error.code)
-            tell(state, source, ClientWelcome(state.id, error.code, error.message))
+            send_to_client(state, source, ClientWelcome(state.id, error.code, error.message))
             return
         self.on_closed(source)  # an earlier one from there is gone
         to_renew = identity.expires_ms - state.wall_ms <= RENEW_MS
-        self._sessions[source] = Session(source, name, identity, state.now_ns, to_renew)
-        self._round.hurry(state.now_ns + LOOK_NS)
-        self._look_by(identity.expires_ms)
-        tell(state, source, ClientWelcome(state.id, default_scope=state.default_scope))
+        self._sessions[source] = ClientSession(source, name, identity, state.now_ns, to_renew)
+        self._round.hurry(state.now_ns + CHECK_NS)
+        self._check_by(identity.expires_ms)
+        send_to_client(state, source, ClientWelcome(state.id, default_scope=state.default_scope))
 
-    def _ask(self, session: Session, ask: Ask) -> None:
+    def _on_request(self, session: ClientSession, ask: Ask) -> None:
         def answered(outcome: Outcome) -> None:
             if self._sessions.get(session.source) is session:
                 session.asked.pop(ask.number, None)
-                tell(self._state, session.source, answer_of(ask.number, outcome.reply))
+                send_to_client(self._state, session.source, answer_of(ask.number, outcome.reply))
 
         check_request(self._state, ask)
         node, cluster = self._registry.split_target(ask.target, ask.service)
         if ask.target is None and ask.service.startswith(INTERNAL):
-            node = self._state.id  # what it says is the answer: no other node is to be asked as well
+            node = self._state.id  # this node is authoritative, so the request is not retried elsewhere
         request_id = self._requests.ask(
             answered,
             ask.service,
@@ -167,8 +167,8 @@ class Clients(Feature):
         if self._requests.is_open(request_id):
             session.asked[ask.number] = request_id
 
-    def _handled(self, session: Session, outcome: Handled) -> None:
-        """A client says how a call ended; only the one that was called is believed."""
+    def _on_handled(self, session: ClientSession, outcome: Handled) -> None:
+        """Handle the result of a call. It counts only from the client that was called."""
         if outcome.call not in session.calls:
             return
         if outcome.delivered:
@@ -179,65 +179,65 @@ class Clients(Feature):
     def _refused(self, call: str, by: Endpoint, code: str, why: str) -> None:
         self._requests.on_handled(call, code, b"", why, delivered=False, client=str(by))
 
-    def _offer(self, session: Session, offer: Offer) -> None:
+    def _on_offer(self, session: ClientSession, offer: Offer) -> None:
         if offer.until_further_notice:
             self._services.offer(session, offer.service)
         else:
             self._services.withdraw(session, offer.service)
-        tell(self._state, session.source, Done(offer.number))
+        send_to_client(self._state, session.source, Done(offer.number))
 
-    # what happens
+    # session lifecycle
 
     def dismiss(self) -> None:
-        """This node is about to stop: the clients are to go to another, in their time."""
+        """Ask all clients to move to another node, because this one is draining."""
         if self._sessions:
-            tell(self._state, tuple(self._sessions), MoveOn())
+            send_to_client(self._state, tuple(self._sessions), MoveOn())
 
     def on_unsent(self, to: Endpoint, envelope: Envelope, why: str) -> None:
-        """A call goes to another client. A client that waits for an answer hears at once that it is lost."""
+        """Handle a frame that was not sent: retry a call elsewhere, or replace a response by a short error."""
         message = _sent.decode(envelope.body) if envelope.channel == CLIENT_CHANNEL else None
         if isinstance(message, Call):
             self._refused(message.call, to, FULL.code, why or "too many bytes wait for the client that serves it")
         elif isinstance(message, Answer) and message.payload and not why:
-            tell(self._state, to, answer_of(message.number, no_room("", self._state.id)))
+            send_to_client(self._state, to, answer_of(message.number, no_room("", self._state.id)))
 
-    def _look(self) -> None:
-        """Forget who said nothing for long, part with those whose token has expired."""
+    def _check_sessions(self) -> None:
+        """Close idle sessions and those with an expired or revoked token, and ask for renewals."""
         now_ns, wall_ms = self._state.now_ns, self._state.wall_ms
         for source, session in tuple(self._sessions.items()):
             expires_ms = session.identity.expires_ms
             if now_ns - session.heard_ns >= SILENT_NS:
                 self.on_closed(source)
             elif is_revoked(self._state, session.identity):
-                self._part(source, revoked())
+                self._disconnect(source, revoked())
             elif expires_ms and wall_ms >= expires_ms:
                 self._expire(session)
             elif expires_ms and wall_ms >= expires_ms - RENEW_MS and not session.to_renew:
                 session.to_renew = True
-                tell(self._state, source, MoveOn())  # it can come with another token meanwhile
-            self._look_by(expires_ms)
+                send_to_client(self._state, source, MoveOn())  # it can come with another token meanwhile
+            self._check_by(expires_ms)
         if not self._sessions:
             self._round.due_ns = NEVER_NS
 
-    def _look_by(self, expires_ms: int) -> None:
-        """Look when a token expires, at the latest: from then on its client gets nothing new."""
+    def _check_by(self, expires_ms: int) -> None:
+        """Schedule a check no later than a token's expiry."""
         left_ms = expires_ms - self._state.wall_ms
         if left_ms > 0:
             self._round.hurry(self._state.now_ns + left_ms * NS_PER_MS)
 
-    def _expire(self, session: Session) -> None:
-        """The token of a client has expired: it may begin nothing, and is parted with when all it began has ended."""
+    def _expire(self, session: ClientSession) -> None:
+        """Drain a session whose token has expired: it starts nothing new, and closes when its work has ended."""
         self.subscriptions.retire(session)
         self._services.retire(session, "its token has expired")
         if session.publishing == 0 and not session.calls and not session.asked:
-            self._part(session.source, expired())
+            self._disconnect(session.source, expired())
 
-    def _part(self, source: Endpoint, why: MpregError) -> None:
-        tell(self._state, source, ClientWelcome(self._state.id, why.code, why.message))
+    def _disconnect(self, source: Endpoint, why: MpregError) -> None:
+        send_to_client(self._state, source, ClientWelcome(self._state.id, why.code, why.message))
         self.on_closed(source)
 
     def on_closed(self, source: Endpoint) -> None:
-        """A client is gone, and its handlers with it."""
+        """End a session: cancel its requests, deregister its services and fail its calls."""
         session = self._sessions.pop(source, None)
         if session is None:
             return
@@ -251,7 +251,7 @@ class Clients(Feature):
 
 
 def answer_of(number: int, reply: ReplyFrame) -> Answer:
-    """What a client is told of the reply to its request: all of it, under the client's own number."""
+    """Convert a reply to the response for a client's request `number`."""
     return Answer(
         number,
         reply.code,

@@ -1,4 +1,4 @@
-"""Messages of clients: what they publish, and to which clients a message goes."""
+"""Publish/subscribe for clients: their publications, subscriptions and deliveries."""
 
 from collections.abc import Mapping
 from functools import lru_cache
@@ -10,7 +10,7 @@ from mpreg_core.errors import MpregError, OverloadedError
 from mpreg_core.limits import CLIENT_SUBSCRIPTIONS_MAX
 from mpreg_core.names import Endpoint
 from mpreg_core.units import NS_PER_MS
-from mpreg_node.features.clients.session import Session, tell
+from mpreg_node.features.clients.session import ClientSession, send_to_client
 from mpreg_node.features.messages.fanout import TOPICS_REMEMBERED_MAX
 from mpreg_node.features.messages.messages import Messages
 from mpreg_node.features.messages.records import TookCustody
@@ -22,7 +22,7 @@ from mpreg_node.kernel.state import NodeState
 class ClientMessages:
     """The subscriptions of the clients in `sessions`."""
 
-    def __init__(self, state: NodeState, messages: Messages, sessions: Mapping[Endpoint, Session]) -> None:
+    def __init__(self, state: NodeState, messages: Messages, sessions: Mapping[Endpoint, ClientSession]) -> None:
         self._state = state
         self._messages = messages
         self._sessions = sessions
@@ -30,7 +30,7 @@ class ClientMessages:
         self._plain: TopicTrie[dict[Endpoint, None]] = TopicTrie()  # who subscribed outside of queue groups
         self._receivers = lru_cache(TOPICS_REMEMBERED_MAX)(self._wanting)
 
-    def retire(self, session: Session) -> None:
+    def retire(self, session: ClientSession) -> None:
         """Send a client no more messages."""
         is_in_groups = any(queue for _, queue in session.wants)
         for pattern, queue in list(session.wants):
@@ -39,15 +39,15 @@ class ClientMessages:
         if is_in_groups:
             self._messages.custody.on_gone(str(session.source))
 
-    def on_took(self, session: Session, took: Took) -> None:
-        """A client is done with a message of a queue group."""
+    def on_took(self, session: ClientSession, took: Took) -> None:
+        """Handle a client's acknowledgement of a queue group's message."""
         self._messages.custody.on_taken(str(session.source), TookCustody(CLIENT, took.id, took.queue))
 
-    def on_publish(self, session: Session, publish: Publish) -> None:
-        """Answered once the message is on its way, or once it is safe here if it is to arrive at least once."""
+    def on_publish(self, session: ClientSession, publish: Publish) -> None:
+        """Publish for a client. The response follows once the message is sent, or durable if it is at-least-once."""
         number, topic, payload = publish.number, publish.topic, publish.payload
 
-        def told(outcome: Taken | MpregError) -> None:
+        def on_result(outcome: Taken | MpregError) -> None:
             session.publishing -= 1
             if self._sessions.get(session.source) is not session:
                 return  # the client has gone
@@ -55,23 +55,23 @@ class ClientMessages:
                 done = Done(number, outcome.code, outcome.message)
             else:
                 done = Done(number, id=outcome.id, receivers=outcome.receivers)
-            tell(self._state, session.source, done)
+            send_to_client(self._state, session.source, done)
 
         if publish.at_least_once:
             self._messages.publish_to_receivers(
                 topic,
                 payload,
-                told,
+                on_result,
                 allow_no_receivers=publish.allow_no_receivers,
                 wait_ns=publish.wait_ms * NS_PER_MS,
                 publisher=session.publisher,
             )
-            session.publishing += 1  # `told` may have been called already: then nothing waits
+            session.publishing += 1  # `on_result` may have been called already: then nothing waits
         else:
-            tell(self._state, session.source, Done(number, id=self._messages.publish(topic, payload)))
+            send_to_client(self._state, session.source, Done(number, id=self._messages.publish(topic, payload)))
 
-    def on_subscribe(self, session: Session, subscribe: Subscribe) -> None:
-        """A client wants messages, or wants them no longer. Raises `MpregError`."""
+    def on_subscribe(self, session: ClientSession, subscribe: Subscribe) -> None:
+        """Add or remove a subscription. Raises `MpregError`."""
         key = (subscribe.pattern, subscribe.queue)
         if not subscribe.until_further_notice:
             if key in session.wants:
@@ -90,11 +90,11 @@ class ClientMessages:
                 sources[session.source] = None
                 for record in self._messages.custody.missed(subscribe.pattern) if subscribe.again else ():
                     delivery = Delivery(record.id, record.topic, record.payload, record.origin)
-                    tell(self._state, session.source, delivery)
+                    send_to_client(self._state, session.source, delivery)
         self._receivers.cache_clear()
-        tell(self._state, session.source, Done(subscribe.number))
+        send_to_client(self._state, session.source, Done(subscribe.number))
 
-    def _unsubscribe(self, session: Session, pattern: str, queue: str) -> None:
+    def _unsubscribe(self, session: ClientSession, pattern: str, queue: str) -> None:
         token = session.wants.pop((pattern, queue))
         if queue:
             del self._in_groups[token]
@@ -110,7 +110,7 @@ class ClientMessages:
         return tuple(sorted({source for sources in self._plain.match(topic) for source in sources}))
 
     def on_published(self, event: Published) -> None:
-        """A message came here: it goes to each client at most once."""
+        """Deliver a message to the subscribed clients, at most once each."""
         if not self._sessions:
             return
         receivers = self._receivers(event.topic) if event.plain else ()
@@ -118,7 +118,9 @@ class ClientMessages:
         for token in event.chosen:
             if token in self._in_groups:
                 source, queue = self._in_groups[token]
-                tell(self._state, source, QueueDelivery(delivery, (queue,), source in receivers, not event.plain))
+                send_to_client(
+                    self._state, source, QueueDelivery(delivery, (queue,), source in receivers, not event.plain)
+                )
                 receivers = tuple(each for each in receivers if each != source)
         if receivers:
-            tell(self._state, receivers, delivery)
+            send_to_client(self._state, receivers, delivery)

@@ -1,4 +1,4 @@
-"""A client of this node, and how the node speaks to its clients."""
+"""State of one client session."""
 
 from collections.abc import Sequence
 
@@ -11,17 +11,16 @@ from mpreg_core.names import Endpoint
 from mpreg_node.kernel.state import NodeState
 
 
-class Session(Struct, eq=False):
-    """One client, by its connection. `name` is how it signs, `source` where it comes from.
-
-    `to_renew` says that it was told to connect anew, or came too late to be told; nothing if its token never expires.
-    """
+class ClientSession(Struct, eq=False):
+    """One client connection. `name` is the client's own name, and `source` its remote endpoint."""
 
     source: Endpoint
     name: str
     identity: Identity
     heard_ns: int
+    """When its last frame arrived."""
     to_renew: bool
+    """True once it was asked to reconnect with a new token, or if it connected too late for that."""
     asked: dict[int, str] = field(default_factory=dict)  # number -> the request's id
     services: dict[str, None] = field(default_factory=dict)
     calls: dict[str, None] = field(default_factory=dict)  # that it runs
@@ -30,10 +29,10 @@ class Session(Struct, eq=False):
 
     @property
     def publisher(self) -> str:
-        """Who shares the room for messages with others: the owner of its token or certificate, else its host."""
+        """The key of its share of the spool: the subject of its token or certificate, else its host."""
         return self.source.host if self.identity is ANYBODY else self.identity.subject
 
 
-def tell(state: NodeState, to: Endpoint | Sequence[Endpoint], message: Struct) -> None:
+def send_to_client(state: NodeState, to: Endpoint | Sequence[Endpoint], message: Struct) -> None:
     """Send to one client or to several. A message over the frame limit is dropped and counted."""
     state.send_to((to,) if isinstance(to, Endpoint) else tuple(to), CLIENT_CHANNEL, "routing", message)

@@ -1,1 +1,1 @@
-"""Locks and leaders: linearizable keys that programs take in their turn, and that end with their holder."""
+"""Distributed locks and leader election: linearizable keys with leases, wait queues and fencing tokens."""

@@ -1,6 +1,6 @@
-"""How the node's `state`, and other nodes, reach the locks of a node.
+"""Async API of the feature `locks`, for the node's `state` and for other nodes.
 
-One hub keeps the line of a lock. If this node is not that hub, it passes on who wants the lock, and who gives it back.
+One hub owns the wait queue of a lock. Other nodes forward acquire and release calls to that owner.
 """
 
 import logging
@@ -26,21 +26,21 @@ from mpreg_node.api.linearizable import STATE_SERVICE, StateCall
 from mpreg_node.api.rpc import answering, fitting
 from mpreg_node.crdt.registers import Lease
 from mpreg_node.features.locks.feature import Locks
-from mpreg_node.features.locks.views import LockSeen, LookCall, Waiting, seen, told
+from mpreg_node.features.locks.views import LockSeen, LocksQuery, Waiting, seen, waiting_of
 from mpreg_node.features.spec import Answer
 from mpreg_node.features.state.decisions import DecisionMade
 
 logger = logging.getLogger("mpreg.node")
 
 LOCKS = "mpreg.locks"
-"""The service that tells who has the locks."""
+"""Internal service that lists locks and their holders."""
 
 SCOPES: tuple[Scope, ...] = get_args(Scope)
-KEEPER_S = 1.0
-"""How long a node waits for another one that keeps a line, beside the time that the other one is to wait."""
+OWNER_TIMEOUT_S = 1.0
+"""Time-out of a call to a wait queue's owner, in addition to the time that the caller waits for the lock."""
 
 GIVE_BACK_S = 1.0
-"""How long a node that leaves waits until its ephemeral linearizable keys are removed."""
+"""Time that a leaving node allows for releasing its ephemeral linearizable keys."""
 
 
 class LocksApi:
@@ -49,27 +49,27 @@ class LocksApi:
     def __init__(self, locks: Locks, access: FeatureAccess) -> None:
         self._locks = locks
         self._access = access
-        access.serve(LOCKS, answering(LookCall, self._look))
+        access.serve(LOCKS, answering(LocksQuery, self._on_query))
 
     async def act(self, call: StateCall) -> Any:
-        """Take a key in turn: gives the entry. Or renew its lease. This node is in the pool that decides."""
+        """Acquire a key and return its entry, or renew its lease. This node is in the deciding pool."""
         if call.verb == "renew":
             return await self._renew(call)
-        if keeper := self._keeper(call):
+        if owner := self._owner(call):
             try:
-                return await self._pass_on(keeper, call, call.timeout)
+                return await self._forward(owner, call, call.timeout)
             except (ConflictError, NoQuorumError, NotFoundError):
                 raise
             except MpregError:
-                pass  # the keeper is lost, or of an older release: this node can do the same
+                pass  # the owner is lost, or of an older release: this node can do the same
         return await self._take(call)
 
     async def release(self, call: StateCall, remove: Callable[[], Awaitable[object]]) -> None:
-        """Give back a key: the next program in the line has it then. `remove` does so at this node."""
+        """Release a key to the next waiter. `remove` does that locally, if no other node owns the wait queue."""
         may_be_gone = False
-        if keeper := self._keeper(call):
+        if owner := self._owner(call):
             try:
-                await self._pass_on(keeper, call)
+                await self._forward(owner, call)
                 return
             except (ConflictError, NoQuorumError, NotFoundError):
                 raise
@@ -81,28 +81,28 @@ class LocksApi:
             if not may_be_gone:
                 raise
 
-    def _keeper(self, call: StateCall) -> NodeId:
-        return "" if call.to_keeper else self._locks.keeper(call.scope, call.key)
+    def _owner(self, call: StateCall) -> NodeId:
+        return "" if call.to_keeper else self._locks.owner(call.scope, call.key)
 
-    async def _pass_on(self, keeper: NodeId, call: StateCall, wait_s: float = 0.0) -> Any:
-        """Ask the keeper of a line, which passes the call on to nobody."""
+    async def _forward(self, owner: NodeId, call: StateCall, wait_s: float = 0.0) -> Any:
+        """Forward a call to the wait queue's owner, which does not forward it again."""
         call.to_keeper = True
-        return await self._access.ask(keeper, STATE_SERVICE, call, Any, timeout_s=KEEPER_S + wait_s)
+        return await self._access.ask(owner, STATE_SERVICE, call, Any, timeout_s=OWNER_TIMEOUT_S + wait_s)
 
     async def _take(self, call: StateCall) -> StateEntry:
-        """Wait in this node's line for the key."""
-        lines, answers = self._locks.lines, list[Answer]()
+        """Acquire the key through this node's wait queue."""
+        queues, answers = self._locks.wait_queues, list[Answer]()
 
         def take(_: object, answer: Answer) -> None:
             answers.append(answer)
-            lines.take(answer, call.scope, call.key, call.value, call.lease, ns(call.timeout))
+            queues.take(answer, call.scope, call.key, call.value, call.lease, ns(call.timeout))
 
         try:
             made: DecisionMade = await self._access.perform(take)
-        except BaseException:  # whoever asked was cancelled, or had its time
+        except BaseException:  # the caller was cancelled or timed out
             with self._access.step():
                 for answer in answers:
-                    lines.leave(answer, call.scope, call.key, call.value)
+                    queues.leave(answer, call.scope, call.key, call.value)
             raise
         made.check(call.key, self._locks.node)
         if not made.applied:
@@ -116,7 +116,7 @@ class LocksApi:
         if not made.applied:
             raise UnavailableError("the renewal was not decided; ask again", where=call.key)
 
-    # who has them
+    # listing
 
     async def all(self) -> list[LockSeen]:
         """The locks of all pools that this node is in, or that decide for it. One out of reach is left out."""
@@ -131,38 +131,40 @@ class LocksApi:
         """The locks of a scope, and who waits for them; as many as fit into an answer."""
         above = self._locks.scopes.above(scope)
         if above is not None:
-            found: list[LockSeen] = await self._access.ask(None, LOCKS, LookCall(scope), list[LockSeen], climb=above)
+            found: list[LockSeen] = await self._access.ask(None, LOCKS, LocksQuery(scope), list[LockSeen], climb=above)
             return found
         pool = self._locks.scopes.full(scope)
-        held, lines = self._locks.held(pool.pool, scope), self._lines(scope)
+        held, lines = self._locks.held(pool.pool, scope), self._waiters(scope)
 
-        async def ask(keeper: NodeId) -> None:
-            with suppress(MpregError):  # its line is lost
-                call = LookCall(scope, lines=True)
-                lines.update(await self._access.ask(keeper, LOCKS, call, dict[str, list[Waiting]], timeout_s=KEEPER_S))
+        async def ask(owner: NodeId) -> None:
+            with suppress(MpregError):  # its wait queue is lost
+                call = LocksQuery(scope, lines=True)
+                lines.update(
+                    await self._access.ask(owner, LOCKS, call, dict[str, list[Waiting]], timeout_s=OWNER_TIMEOUT_S)
+                )
 
         async with anyio.create_task_group() as tasks:
-            for keeper in {self._locks.keeper(scope, full.key) for full in held} - {""}:
-                tasks.start_soon(ask, keeper)
+            for owner in {self._locks.owner(scope, full.key) for full in held} - {""}:
+                tasks.start_soon(ask, owner)
         return list(fitting(seen(pool, held, lines)))
 
-    def _lines(self, scope: Scope) -> dict[str, list[Waiting]]:
-        waiting = self._locks.lines.waiting(self._locks.scopes.full(scope).pool, scope)
-        return {key: [told(value) for value in line] for key, line in waiting.items()}
+    def _waiters(self, scope: Scope) -> dict[str, list[Waiting]]:
+        waiting = self._locks.wait_queues.waiting(self._locks.scopes.full(scope).pool, scope)
+        return {key: [waiting_of(value) for value in line] for key, line in waiting.items()}
 
-    async def _look(self, call: LookCall) -> object:
-        return self._lines(call.scope) if call.lines else await self.seen(call.scope)
+    async def _on_query(self, call: LocksQuery) -> object:
+        return self._waiters(call.scope) if call.lines else await self.seen(call.scope)
 
-    # the keys that end with this node
+    # ephemeral keys of this node
 
     def hold(self, entry: StateEntry, lease: Lease, asked_ns: int) -> None:
-        """This node asked for a key at `asked_ns`, and got it as `entry`. Renew it, if it is to end with the node."""
+        """Keep renewing the lease of `entry`, requested at `asked_ns`, if the key is ephemeral."""
         if lease.pool:
             with self._access.step():
                 self._locks.leases.hold(entry, lease, asked_ns)
 
     async def give_back(self) -> None:
-        """Remove them, because this node leaves. It takes `GIVE_BACK_S` at most. What is still there ends by itself."""
+        """Release this node's ephemeral keys before it leaves, within `GIVE_BACK_S`. The rest expire."""
         with anyio.move_on_after(GIVE_BACK_S):
             async with anyio.create_task_group() as tasks:
                 for entry in self._locks.leases.mine():

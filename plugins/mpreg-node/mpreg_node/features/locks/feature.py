@@ -4,24 +4,24 @@ from mpreg_core import NodeId, PoolId, Scope, StateChanged
 from mpreg_node import Feature, FeatureContext
 from mpreg_node.crdt.keys import FullKey
 from mpreg_node.crdt.registers import Decision, holder_of
-from mpreg_node.features.locks.leases import Leases
-from mpreg_node.features.locks.wait_queues import Lines
+from mpreg_node.features.locks.leases import LockLeases
+from mpreg_node.features.locks.wait_queues import WaitQueues
 from mpreg_node.features.state.scopes import Scopes
 
 
 class Locks(Feature):
-    """Who waits for a lock, and when a lock ends by itself."""
+    """Wait queues and leases of the locks at this node."""
 
     def __init__(self, context: FeatureContext) -> None:
         self._context = context
-        self.leases = Leases(context)
-        self.lines = Lines(context, self.leases)
-        self.events = {StateChanged: self.lines.on_changed}
-        self.timed = (self.leases, self.lines.overdue)
+        self.leases = LockLeases(context)
+        self.wait_queues = WaitQueues(context, self.leases)
+        self.events = {StateChanged: self.wait_queues.on_changed}
+        self.timed = (self.leases, self.wait_queues.overdue)
 
     @property
     def scopes(self) -> Scopes:
-        """Which pool a scope means here."""
+        """Resolves scopes to pools."""
         return self._context.replication.scopes
 
     @property
@@ -37,8 +37,8 @@ class Locks(Feature):
             if (full.pool, full.scope) == (pool, scope) and isinstance(state, Decision) and state.alive()
         }
 
-    def keeper(self, scope: Scope, key: str) -> NodeId:
-        """The node that keeps the line of a key, if there may be one and it is another node; else empty."""
+    def owner(self, scope: Scope, key: str) -> NodeId:
+        """Return the owner of a leased key's wait queue. Empty if that is this node, or there is no lease."""
         replication = self._context.replication
         full = replication.scopes.full(scope, key)
         if not holder_of(replication.store.state(full)):

@@ -1,12 +1,11 @@
-"""Leases of linearizable keys: decisions renew and end them, as they make every other change of these keys.
+"""Leases of linearizable keys. Renewal and expiry go through consensus, like every other change of these keys.
 
-The voters of the pool that decides measure a lease, each by its own clock and from the moment when it learned of the
-last decision about the key. No clocks are compared, and a holder that counts from before it asked is always the first
-to see its time end (Gray and Cheriton 1989, "Leases"). When the time is over, a voter proposes to remove the key, as
-the very next decision after the one that it knows: if the holder renewed meanwhile, or another one has the key, that
-proposal changes nothing.
+Each voter of the deciding pool measures a lease on its own clock, from the moment when it learned the key's last
+decision. No clocks are compared. A holder counts from before its request, so it always sees the expiry first (Gray and
+Cheriton 1989, "Leases"). On expiry a voter proposes the removal as a compare-and-swap on the last index that it knows.
+That proposal has no effect if the holder has renewed, or the key has a new holder.
 
-An ephemeral key has a lease of `SESSION_NS`, which its node renews while it lives, as sessions do in Chubby and Consul.
+An ephemeral key has a lease of `SESSION_NS` that its node keeps renewing, like a session in Chubby or Consul.
 """
 
 from functools import partial
@@ -33,37 +32,37 @@ TRY_NS = 3 * NS_PER_S
 """How long a renewal or a removal may take, before it is tried again."""
 
 TURN_NS = NS_PER_S
-"""The voters look in turn: a second one removes a key only if the first one does not do it."""
+"""Stagger between voters, so that the second proposes an expiry only if the first did not."""
 
 
-class Mine(NamedTuple):
-    """An ephemeral key of this node: the entry that it got, when to renew it, and when it ends in any case."""
+class OwnLease(NamedTuple):
+    """An ephemeral key of this node: its entry, the next renewal, and the end of its TTL if it has one."""
 
     entry: StateEntry
     renew_ns: int
     end_ns: int | None
 
 
-class Leases:
-    """What ends by decision here, and the ephemeral keys that this node renews."""
+class LockLeases:
+    """Expires leases as a voter, and renews the ephemeral keys of this node."""
 
     def __init__(self, context: FeatureContext) -> None:
         self._state = context.state
         self._replication = context.replication
-        self._mine: dict[FullKey, Mine] = {}
+        self._mine: dict[FullKey, OwnLease] = {}
         self._decisions = context.decisions
         self._requests = context.requests
         self._known: dict[FullKey, tuple[int, int]] = {}  # the last decision about a key, and when it was new here
         self._ending: set[FullKey] = set()
         self._due_ns = 0
-        context.decisions.on_leased = self._learned
+        context.decisions.on_leased = self._on_leased
 
     @property
     def due_ns(self) -> int:
         return self._due_ns if self._mine or self._replication.store.leased else NEVER_NS
 
     def on_deadline(self) -> None:
-        """End what is over, as a voter; renew what this node holds. If a lease ends sooner, look again then."""
+        """Propose the removal of expired keys, and renew own leases that are due."""
         now_ns = self._state.now_ns
         self._due_ns = now_ns + CHECK_NS
         known, self._known = self._known, {}
@@ -85,7 +84,7 @@ class Leases:
 
     # the voters' side
 
-    def _learned(self, full: FullKey, newest: int) -> None:
+    def _on_leased(self, full: FullKey, newest: int) -> None:
         self._known[full] = newest, self._state.now_ns
 
     def _left_ns(self, full: FullKey, held: Decision, age_ns: int) -> int:
@@ -116,16 +115,16 @@ class Leases:
         return [mine.entry for mine in self._mine.values()]
 
     def hold(self, entry: StateEntry, lease: Lease, asked_ns: int) -> None:
-        """This node asked for an ephemeral key at `asked_ns`, and got it as `entry`."""
+        """Start to renew the ephemeral key `entry`, which this node requested at `asked_ns`."""
         end_ns = asked_ns + lease.ttl_ms * NS_PER_MS if lease.ttl_ms else None
         full = self._replication.scopes.full(entry.scope, entry.key)
         held = self._mine.get(full)
         # If the index is lower, this node has written the key again, and heard of that first.
         if held is None or held.entry.index <= entry.index:
-            self._go_on(full, Mine(entry, 0, end_ns), asked_ns)
+            self._schedule_renewal(full, OwnLease(entry, 0, end_ns), asked_ns)
 
     def renew(self, answer: Answer, scope: Scope, key: str, index: int) -> None:
-        """Have it decided that the holder of a key lives: `DecisionMade` follows, as by `Decisions.propose`.
+        """Propose a lease renewal: `DecisionMade` follows, as by `Decisions.propose`.
 
         Raises `ConflictError` if the key is no longer what decision `index` made it; `UnavailableError` if this node is
         not in the pool that decides, or has not heard of that decision yet.
@@ -138,7 +137,7 @@ class Leases:
             raise ConflictError("the lease is over: the key is gone, or somebody else wrote it", where=key)
         self._decisions.follow(answer, full, held, TRY_NS, gone=False)
 
-    def _renew_mine(self, full: FullKey, mine: Mine) -> None:
+    def _renew_mine(self, full: FullKey, mine: OwnLease) -> None:
         now_ns = self._state.now_ns
         self._mine[full] = mine._replace(renew_ns=now_ns + TRY_NS)
         scope, key, index = full.scope, full.key, mine.entry.index
@@ -153,7 +152,7 @@ class Leases:
         except MpregError as error:
             done(error)
 
-    def _renewed(self, full: FullKey, mine: Mine, asked_ns: int, outcome: Struct | MpregError) -> None:
+    def _renewed(self, full: FullKey, mine: OwnLease, asked_ns: int, outcome: Struct | MpregError) -> None:
         held = self._mine.get(full)
         if held is None or held.entry.index != mine.entry.index:
             return  # this node wrote the key anew meanwhile: the answer is about the write before
@@ -163,9 +162,9 @@ class Leases:
         if code == "conflict":
             self._mine.pop(full, None)
         elif not code:
-            self._go_on(full, mine, asked_ns)
+            self._schedule_renewal(full, mine, asked_ns)
 
-    def _go_on(self, full: FullKey, mine: Mine, asked_ns: int) -> None:
+    def _schedule_renewal(self, full: FullKey, mine: OwnLease, asked_ns: int) -> None:
         """Renew again in time, so that the last lease ends when the key is to end."""
         renew_ns = asked_ns + RENEW_NS
         if mine.end_ns is not None:
@@ -177,6 +176,6 @@ class Leases:
 
 
 def term_ns(lease: Lease) -> int:
-    """How long after the last decision about it a key ends."""
+    """Return the lease term, counted from the key's last decision."""
     ttl_ns = lease.ttl_ms * NS_PER_MS
     return min(ttl_ns or SESSION_NS, SESSION_NS) if lease.pool else ttl_ns

@@ -1,4 +1,4 @@
-"""Who has the locks, the places of semaphores and the leaderships of a pool, and who waits for them."""
+"""Listing of a pool's locks, semaphores, barriers and leaders, with their holders and waiters."""
 
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
@@ -13,7 +13,7 @@ from mpreg_node.crdt.registers import Decision
 KINDS = {
     "mpreg.locks": "lock", "mpreg.leaders": "leader", "mpreg.semaphores": "semaphore", "mpreg.barriers": "barrier",
 }  # fmt: skip
-"""How the keys begin that the client library makes, before the first `/`."""
+"""Key prefixes of the client library, up to the first `/`."""
 
 
 SINCE_S_MAX = 1e12
@@ -28,9 +28,9 @@ class Waiting(Struct, frozen=True):
 
 
 class LockSeen(Struct, frozen=True):
-    """A lock that a program holds since a wall-clock time, and who waits for it, the next one first.
+    """A lock, its holder since a wall-clock time, and its waiters in order. `token` is the fencing token.
 
-    Each place of a semaphore is an entry of its own. A barrier has no holder.
+    Each permit of a semaphore is an entry of its own. A barrier has no holder.
     """
 
     name: str
@@ -43,15 +43,15 @@ class LockSeen(Struct, frozen=True):
     waiting: list[Waiting] = []
 
 
-class LookCall(Struct, forbid_unknown_fields=True):
-    """The locks of a scope; or with `lines`, who waits for them at the asked node, by key."""
+class LocksQuery(Struct, forbid_unknown_fields=True):
+    """Query for the locks of a scope, or with `lines` for the receiver's wait queues by key."""
 
     scope: Scope
     lines: bool = False
 
 
 def seen(pool: FullKey, held: Mapping[FullKey, Decision], lines: Mapping[str, Sequence[Waiting]]) -> Iterator[LockSeen]:
-    """The locks of a pool. `pool` is any key there; `held` has the keys with a lease, `lines` who waits for them."""
+    """Yield the locks of a pool. `pool` is any key in it, `held` has the leased keys, and `lines` their waiters."""
     groups: dict[tuple[str, str], tuple[list[LockSeen], list[Waiting]]] = {}
     for full, decision in sorted(held.items()):
         prefix, _, name = full.key.partition("/")
@@ -61,8 +61,8 @@ def seen(pool: FullKey, held: Mapping[FullKey, Decision], lines: Mapping[str, Se
         if not kind or part == "gate":
             continue
         holders, waiting = groups.setdefault((kind, name), ([], []))
-        by = told(decision.read())
-        if kind == "barrier" or part == "line":  # the holder of a semaphore's line gets the next place
+        by = waiting_of(decision.read())
+        if kind == "barrier" or part == "line":  # the holder of a semaphore's key `line` gets the next permit
             waiting.append(by)
         else:
             since = given_at(decision) or by.since
@@ -73,8 +73,8 @@ def seen(pool: FullKey, held: Mapping[FullKey, Decision], lines: Mapping[str, Se
         yield from holders or [LockSeen(name, kind, pool.scope, pool.pool, "", waiting[0].since, 0, waiting)]
 
 
-def told(value: Any) -> Waiting:
-    """What the value of a lock says of its program. Any program may write such a key, with any value."""
+def waiting_of(value: Any) -> Waiting:
+    """Read the program and the time from a lock's value. Any program may write such a key, with any value."""
     known = value if isinstance(value, dict) else {}
     since: Any = known.get("since")
     is_time = isinstance(since, int | float) and 0 <= since <= SINCE_S_MAX

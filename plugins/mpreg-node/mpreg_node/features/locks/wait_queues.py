@@ -1,10 +1,10 @@
-"""Lines of programs that wait until a key is gone, and then create it in their turn. Locks are made of this.
+"""FIFO wait queues of locks: programs wait until a key is gone, then create it in order.
 
-One hub of the pool that decides keeps the line of a key: the one that made the last decision about it. So nobody races
-for a key that is free. If the holder gives the key back, the same decision gives it to the next program in the line.
+One hub of the deciding pool owns a key's wait queue: the proposer of the last decision about the key. So waiters do not
+race for a free key. When the holder releases the key, the same decision grants it to the next waiter.
 
-A line is in memory alone. If its hub fails, the programs ask another one, and wait there in a new order. The engine
-sees to it that no two programs have the key: each decision here counts only as the very next one (`Proposal.after`).
+A wait queue is only in memory. If its hub fails, the programs retry at another hub, in a new order. Mutual exclusion
+rests on the consensus engine alone: each proposal here is a compare-and-swap (`Proposal.after`).
 """
 
 from functools import partial
@@ -28,7 +28,7 @@ from mpreg_node import FeatureContext
 from mpreg_node.crdt.keys import FullKey
 from mpreg_node.crdt.registers import Decision, Lease
 from mpreg_node.crdt.value import encode_value
-from mpreg_node.features.locks.leases import Leases
+from mpreg_node.features.locks.leases import LockLeases
 from mpreg_node.features.spec import Answer
 from mpreg_node.features.state.decisions import DecisionMade
 from mpreg_node.kernel.pool_stack import PoolStack
@@ -41,37 +41,37 @@ TRY_NS = 2 * NS_PER_S
 """How long a decision may take."""
 
 SOON_NS = NS_PER_S // 2
-"""Whoever asks while a decision about the key is under way waits at least so long for its end."""
+"""Least wait of a caller that arrives while a proposal for the key is in flight."""
 
 KEEP_NS = NS_PER_S
-"""Whoever asks again after so long has its old place in the line."""
+"""A waiter that timed out keeps its position if it retries within this time."""
 
 
-class Place(NamedTuple):
-    """One program in a line. `answer` is None while it has not asked again.
+class Waiter(NamedTuple):
+    """A program in a wait queue. `answer` is None between its time-out and its retry.
 
-    `given` is the index of the decision that gave it the key meanwhile, else 0.
+    `granted` is the index of a decision that granted it the key in that interval, else 0.
     """
 
     value: Json
     lease: Lease | None
     answer: Answer | None
-    given: int = 0
+    granted: int = 0
 
 
-class Lines:
-    """The lines that this node keeps. The text of its value names a program, so no two may write the same value."""
+class WaitQueues:
+    """The wait queues that this node owns. A waiter is identified by its encoded value, which must be unique."""
 
-    def __init__(self, context: FeatureContext, leases: Leases) -> None:
+    def __init__(self, context: FeatureContext, leases: LockLeases) -> None:
         self._state = context.state
         self._replication = context.replication
         self._decisions = context.decisions
         self._leases = leases
-        self._lines: dict[FullKey, dict[bytes, Place]] = {}
+        self._queues: dict[FullKey, dict[bytes, Waiter]] = {}
         self._deciding: set[FullKey] = set()
         self.overdue: TimerQueue[tuple[FullKey, bytes]] = TimerQueue(self.on_deadline)
         self._waiting = 0
-        context.decisions.hand_on = self.hand_on
+        context.decisions.hand_on = self.hand_over
 
     def take(self, answer: Answer, scope: Scope, key: str, value: Json, lease: Lease | None, timeout_ns: int) -> None:
         """Create a key as soon as it is this program's turn. `answer` gets `DecisionMade` or an error.
@@ -85,7 +85,7 @@ class Lines:
             self._drop(full, text)
             self._leases.renew(answer, scope, key, held.index)
             return
-        before = self._lines.get(full, {}).get(text)
+        before = self._queues.get(full, {}).get(text)
         if before is not None:  # this node may have missed that the key is gone
             self._decisions.read(lambda _: None, scope, timeout_ns)
             if before.answer is not None:
@@ -95,47 +95,47 @@ class Lines:
             raise OverloadedError(message, where=self._state.id)
         else:
             self._waiting += 1
-        self._lines.setdefault(full, {})[text] = Place(value, lease, answer)
+        self._queues.setdefault(full, {})[text] = Waiter(value, lease, answer)
         self.overdue.set((full, text), self._state.now_ns + timeout_ns)
-        self._next(full)
+        self._grant_if_free(full)
         if timeout_ns < SOON_NS and full in self._deciding:
             self.overdue.set((full, text), self._state.now_ns + SOON_NS)
 
     def leave(self, answer: Answer, scope: Scope, key: str, value: Json) -> None:
-        """Whoever was to get `answer` waits no longer. If the program has asked again meanwhile, it keeps its place."""
+        """Remove the waiter with the callback `answer`. If the program has retried meanwhile, it stays queued."""
         full, text = self._replication.scopes.full(scope, key), encode_value(value)
-        place = self._lines.get(full, {}).get(text)
-        if place is not None and place.answer is answer:
+        waiter = self._queues.get(full, {}).get(text)
+        if waiter is not None and waiter.answer is answer:
             self._drop(full, text)
 
-    def hand_on(self, answer: Answer, full: FullKey, timeout_ns: int) -> bool:
-        """Give a key to the next program in the line, instead of removing it. False if there is none."""
-        return full not in self._deciding and self._give(full, answer, timeout_ns)
+    def hand_over(self, answer: Answer, full: FullKey, timeout_ns: int) -> bool:
+        """Grant a released key to the next waiter instead of removing it. Return False if that is not possible."""
+        return full not in self._deciding and self._grant(full, answer, timeout_ns)
 
     def on_deadline(self) -> None:
-        """Tell whoever waited long enough; forget whoever did not ask again."""
+        """Fail the waiters that timed out, and drop those that did not retry."""
         for full, text in self.overdue.pop_due(self._state.now_ns):
-            place = self._lines[full][text]
-            if place.answer is None:
+            waiter = self._queues[full][text]
+            if waiter.answer is None:
                 self._drop(full, text)
-                self._pass_over(full, place.given)
+                self._revoke_unclaimed(full, waiter.granted)
                 continue
-            self._lines[full][text] = place._replace(answer=None)
+            self._queues[full][text] = waiter._replace(answer=None)
             self.overdue.set((full, text), self._state.now_ns + KEEP_NS)
-            place.answer(self._why(full))
+            waiter.answer(self._blocked_error(full))
 
     def waiting(self, pool: PoolId, scope: Scope) -> dict[str, list[Json]]:
-        """Who waits here for the keys of a scope: their values, in their order."""
+        """Return the waiters' values for each key of a scope, in order."""
         return {
-            full.key: [place.value for place in line.values()]
-            for full, line in self._lines.items()
+            full.key: [waiter.value for waiter in queue.values()]
+            for full, queue in self._queues.items()
             if (full.pool, full.scope) == (pool, scope)
         }
 
     # steps
 
-    def _why(self, full: FullKey) -> MpregError:
-        """What keeps a program from a key."""
+    def _blocked_error(self, full: FullKey) -> MpregError:
+        """Return the error that explains why a waiter did not get the key."""
         entry = self._replication.store.entry(full)
         if entry is None:
             return NoQuorumError("the key is free, but the pool has not decided in time who gets it", where=full.key)
@@ -143,65 +143,65 @@ class Lines:
         return ExistsError(f"{holder or 'another program'} holds it", where=full.key)
 
     def on_changed(self, _: PoolStack | None, event: StateChanged) -> None:
-        if self._lines:
+        if self._queues:
             for full in self._replication.scopes.everywhere(event.key):
                 if full.scope == event.scope:
-                    self._next(full) if event.deleted else self._dismiss(full)
+                    self._grant_if_free(full) if event.deleted else self._redirect_waiters(full)
 
-    def _dismiss(self, full: FullKey) -> None:
-        """If another hub gave the key to somebody, it keeps the line: whoever asks again gets there."""
-        if full in self._lines and full not in self._deciding and self._decisions.decider(full) != self._state.id:
-            for text, place in list(self._lines[full].items()):
-                if place.answer is not None:
+    def _redirect_waiters(self, full: FullKey) -> None:
+        """Fail the waiters if another hub now owns the queue. Their retries go to that hub."""
+        if full in self._queues and full not in self._deciding and self._decisions.decider(full) != self._state.id:
+            for text, waiter in list(self._queues[full].items()):
+                if waiter.answer is not None:
                     self._drop(full, text)
-                    place.answer(self._why(full))
+                    waiter.answer(self._blocked_error(full))
 
-    def _next(self, full: FullKey) -> None:
-        """If the key is free, the first program in the line gets it."""
-        if full in self._lines and full not in self._deciding and self._replication.store.entry(full) is None:
+    def _grant_if_free(self, full: FullKey) -> None:
+        """Grant a free key to the first waiter."""
+        if full in self._queues and full not in self._deciding and self._replication.store.entry(full) is None:
             try:
-                self._give(full, lambda _: None, TRY_NS)
+                self._grant(full, lambda _: None, TRY_NS)
             except MpregError as error:
-                for text, place in list(self._lines[full].items()):
+                for text, waiter in list(self._queues[full].items()):
                     self._drop(full, text)
-                    if place.answer is not None:
-                        place.answer(error)
+                    if waiter.answer is not None:
+                        waiter.answer(error)
 
-    def _give(self, full: FullKey, answer: Answer, timeout_ns: int) -> bool:
-        """Propose that the first program that waits has the key. False if there is none."""
-        for text, place in self._lines.get(full, {}).items():
-            if place.answer is not None:
-                ttl_ms = place.lease.ttl_ms if place.lease is not None else 0
-                lease = place.lease and structs.replace(place.lease, expires_ms=self._state.wall_ms + ttl_ms)
-                given = partial(self._given, full, text, answer)
+    def _grant(self, full: FullKey, answer: Answer, timeout_ns: int) -> bool:
+        """Propose the first active waiter as the holder. Return False if there is none."""
+        for text, waiter in self._queues.get(full, {}).items():
+            if waiter.answer is not None:
+                ttl_ms = waiter.lease.ttl_ms if waiter.lease is not None else 0
+                lease = waiter.lease and structs.replace(waiter.lease, expires_ms=self._state.wall_ms + ttl_ms)
+                granted = partial(self._on_granted, full, text, answer)
                 self._decisions.propose(
-                    given, full.scope, full.key, place.value, timeout_ns, exactly_next=True, lease=lease
+                    granted, full.scope, full.key, waiter.value, timeout_ns, exactly_next=True, lease=lease
                 )
                 self._deciding.add(full)
                 return True
         return False
 
-    def _given(self, full: FullKey, text: bytes, answer: Answer, outcome: Struct | MpregError) -> None:
-        """The decision is made, or not. `answer` is that of the program that gave the key back."""
+    def _on_granted(self, full: FullKey, text: bytes, answer: Answer, outcome: Struct | MpregError) -> None:
+        """Handle the outcome of a grant. `answer` is the callback of the program that released the key."""
         self._deciding.discard(full)
-        place = self._lines.get(full, {}).get(text)
+        waiter = self._queues.get(full, {}).get(text)
         made = outcome if isinstance(outcome, DecisionMade) else None
         if made is not None and made.overtaken:
-            pass  # the program keeps its place
-        elif place is not None and place.answer is not None:
+            pass  # the program keeps its position
+        elif waiter is not None and waiter.answer is not None:
             self._drop(full, text)
-            place.answer(outcome)
+            waiter.answer(outcome)
         elif made is not None and made.applied:
-            if place is not None:  # it may ask again in a moment
-                self._lines[full][text] = place._replace(given=made.decided.index)
+            if waiter is not None:  # it may ask again in a moment
+                self._queues[full][text] = waiter._replace(granted=made.decided.index)
             else:
-                self._pass_over(full, made.decided.index)
+                self._revoke_unclaimed(full, made.decided.index)
         answer(outcome)
-        self._next(full)
-        self._dismiss(full)
+        self._grant_if_free(full)
+        self._redirect_waiters(full)
 
-    def _pass_over(self, full: FullKey, index: int) -> None:
-        """No program was told of decision `index`, which gave it the key. If it is the last one, nobody has the key."""
+    def _revoke_unclaimed(self, full: FullKey, index: int) -> None:
+        """Remove a key whose grant at `index` never reached its waiter, unless a later decision changed it."""
         held = self._replication.store.state(full)
         if not isinstance(held, Decision) or held.newest != index:
             return
@@ -211,9 +211,9 @@ class Lines:
             self._state.count("mpreg_state_refused_total", code="not_given_back")  # it ends with its lease
 
     def _drop(self, full: FullKey, text: bytes) -> None:
-        line = self._lines.get(full, {})
-        if line.pop(text, None) is not None:
+        queue = self._queues.get(full, {})
+        if queue.pop(text, None) is not None:
             self._waiting -= 1
             self.overdue.cancel((full, text))
-            if not line:
-                del self._lines[full]
+            if not queue:
+                del self._queues[full]

@@ -1,1 +1,1 @@
-"""Messages: who wants them, and how they get there, also over the loss of nodes."""
+"""Publish/subscribe: interest propagation, fan-out, queue groups, and store and forward for at-least-once delivery."""

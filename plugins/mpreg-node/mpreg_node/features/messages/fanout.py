@@ -1,4 +1,4 @@
-"""Who gets a message: subscribers of this node, and the members of its pools behind which there are some.
+"""Fan-out of a message: the local subscribers, and the pool members that lead to other subscribers.
 
 `propagation.py` keeps the routes. A leaf whose gateway is alive uses none: it sends all messages there.
 """
@@ -11,7 +11,7 @@ from mpreg_core.contracts.events import Published
 from mpreg_core.errors import OverloadedError
 from mpreg_core.ids import NodeId
 from mpreg_node.features.messages.propagation import Propagation
-from mpreg_node.features.messages.queries import Answers
+from mpreg_node.features.messages.queries import ReceiverCache
 from mpreg_node.features.messages.records import MessageRecord, Receivers
 from mpreg_node.features.messages.subscribers import Subscribers
 from mpreg_node.features.notices import Counts, is_expected, is_present
@@ -22,29 +22,29 @@ from mpreg_node.kernel.state import NodeState
 TOPICS_REMEMBERED_MAX = 4_096
 
 
-class Share(NamedTuple):
-    """Who gets a message for the queue groups: subscribers of this node by group, and other nodes with their groups."""
+class GroupAssignment(NamedTuple):
+    """Receivers of a message for its queue groups: local subscriber tokens by group, and groups by next hop."""
 
     here: dict[str, int]
     elsewhere: dict[NodeId, set[str]]
 
 
-class Audience:
-    """Answers from the subscribers of this node and from the routes.
+class Fanout:
+    """Computes the receivers of a topic from the local subscribers and the routes.
 
-    `on_told` is called when subscribers came or went, once the pools have been told.
+    `on_announced` is called after a change of subscribers has been announced to the pools.
     """
 
-    def __init__(self, state: NodeState, tables: Tables, on_told: Callable[[], None]) -> None:
+    def __init__(self, state: NodeState, tables: Tables, on_announced: Callable[[], None]) -> None:
         self._state = state
         self.local = Subscribers()
-        self.answers = Answers(state)
-        self.propagation = Propagation(state, tables, self.local, self._changed, on_told)
+        self.answers = ReceiverCache(state)
+        self.propagation = Propagation(state, tables, self.local, self._changed, on_announced)
         self.wanting = lru_cache(TOPICS_REMEMBERED_MAX)(self._wanting)
         self._known = lru_cache(TOPICS_REMEMBERED_MAX)(self._count_known)
 
     def subscribe(self, pattern: str, queue: str = "", client: str = "") -> int:
-        """Somebody at this node wants messages, of a `queue` group its share; gives a token. Raises `MpregError`."""
+        """Add a local subscriber, perhaps to the queue group `queue`, and return its token. Raises `MpregError`."""
         try:
             token = self.local.add(pattern, queue, client)
         except OverloadedError:  # a client that renews its subscriptions here waits for no answer
@@ -79,10 +79,10 @@ class Audience:
             return set()
         return {node for node in self.propagation.pools[stack.pool].routes.wanting(topic, queue) if counts(stack, node)}
 
-    # how many
+    # receiver counts
 
     def receivers(self, topic: str) -> int:
-        """How many wait for a topic, as far as this node knows.
+        """Count the receivers of a topic, as far as this node knows.
 
         Each of its own subscribers, each other node behind which there are some, and each queue group counts as one.
         """
@@ -129,9 +129,11 @@ class Audience:
                     found.setdefault(queue, set()).add(node)
         return found
 
-    def share(self, topic: str, stacks: Sequence[PoolStack], served: Sequence[str], but: NodeId = "") -> Share:
-        """Choose who gets a message of each queue group that is not `served`: a member here, else a node by chance."""
-        share = Share({}, {})
+    def share(
+        self, topic: str, stacks: Sequence[PoolStack], served: Sequence[str], but: NodeId = ""
+    ) -> GroupAssignment:
+        """Assign each queue group that is not `served` to a local subscriber, else to a random next hop."""
+        share = GroupAssignment({}, {})
         behind = self._behind(stacks, topic, is_present, but)
         for queue in sorted(self.local.queues(topic).union(behind).difference(served)):
             token = self.local.choose(queue, topic)
@@ -144,23 +146,24 @@ class Audience:
     def serving(
         self, stacks: Sequence[PoolStack], group: str, topic: str, but: NodeId
     ) -> tuple[PoolStack, NodeId] | None:
-        """A member of one of some pools behind which there is somebody of a queue group. Else the gateway.
+        """Return a next hop in `stacks` for a queue group, else the gateway.
 
-        One that is there before a failed hub, else by chance.
+        It is chosen at random. A failed hub is chosen only if no present member qualifies.
         """
         behind = [
             (stack, node) for stack in stacks for node in sorted(self._routed(stack, topic, group, is_expected) - {but})
         ]
-        best = [place for place in behind if is_present(*place)] or behind
+        best = [candidate for candidate in behind if is_present(*candidate)] or behind
         if best:
             return self._state.rng.choice(best)
         gateway = self.propagation.gateway
         return (stacks[0], gateway.id) if stacks and gateway is not None else None
 
     def give(self, record: MessageRecord, group: str) -> str | None:
-        """Give a message to the member of a queue group here whose turn it is, if there is one.
+        """Deliver a message to the next local member of a queue group, in round-robin order.
 
-        Gives the client that is to acknowledge it; empty for a member in this process, which has it.
+        Return the client that must acknowledge it, an empty string for an in-process member, or None if there is no
+        member.
         """
         token = self.local.choose(group, record.topic)
         if token is None:

@@ -48,10 +48,10 @@ def check_row(key: str, row: bytes) -> None:
 
 
 class Filter(Bloom):
-    """What patterns begin with, up to their first `*` or `#`, in bounded size.
+    """Bloom filter of the literal prefixes of patterns, up to their first `*` or `#`.
 
-    A topic may be wanted if one of its beginnings is inside. With 5,000 patterns about two of a hundred topics that
-    nobody wants pass; a message then crosses a link for nothing.
+    A topic may be wanted if one of its prefixes is in the filter. With 5,000 patterns the false-positive rate is about
+    2 %. A false positive costs one needless transmission.
     """
 
     def __init__(self, content: bytes = b"") -> None:
@@ -68,8 +68,8 @@ class Filter(Bloom):
         return any(".".join(words[:length]) in self for length in range(len(words) + 1))
 
 
-class Wants:
-    """The record of a member."""
+class MemberInterests:
+    """The interest record of a member, with its rows cached."""
 
     def __init__(self, record: InterestRecord) -> None:
         self.record = record
@@ -88,14 +88,16 @@ class Wants:
         return rows | {FILTER_KEY: record.bits[:FILTER_BYTES]} if record.bits else rows
 
 
-def record_of(node: NodeId, life: int, sequence: int, interests: Iterable[Interest], bits: bytes) -> InterestRecord:
+def record_of(
+    node: NodeId, started_ms: int, sequence: int, interests: Iterable[Interest], bits: bytes
+) -> InterestRecord:
     """The record of some interests and of a filter, which may be empty."""
     ordered = sorted(set(interests))
     patterns = tuple(pattern for pattern, queue in ordered if not queue)
     groups = tuple(interest for interest in ordered if interest[1])[:INTEREST_GROUPS_MAX]
     if len(patterns) <= INTEREST_PATTERNS_MAX and not bits:
-        return InterestRecord(node, life, sequence, patterns, groups)
+        return InterestRecord(node, started_ms, sequence, patterns, groups)
     merged = Filter(bits)
     for pattern in patterns:
         merged.want(pattern)
-    return InterestRecord(node, life, sequence, (), groups, merged.content())
+    return InterestRecord(node, started_ms, sequence, (), groups, merged.content())

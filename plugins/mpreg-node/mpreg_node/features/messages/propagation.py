@@ -1,8 +1,8 @@
-"""Interest propagation: each node tells its pools which messages are wanted at it and beyond it.
+"""Interest propagation: each node announces to its pools the subscriptions at it and behind it.
 
 **Hubs** replicate tables, by deltas. A hub's table for a pool has its own subscribers' interests, and those of the
-members of its other pool. It leaves out members that are in both pools: they tell both themselves, and their interests
-would go round for ever.
+members of its other pool. It leaves out members that are in both pools: they announce to both, and their interests
+would loop.
 
 **Leaves**, the nodes of the tier `cluster`, send their table to their hub, and get none. They have a default route:
 they send each message to that hub, the gateway (as leaf nodes do in NATS).
@@ -25,7 +25,15 @@ from mpreg_core.contracts.members import GRAVITY, Member
 from mpreg_core.ids import NodeId, PoolId, PoolTier
 from mpreg_core.limits import INTEREST_GROUPS_MAX
 from mpreg_core.units import NEVER_NS, NS_PER_MS
-from mpreg_node.features.messages.interests import FILTER_KEY, Filter, Wants, check_row, key_of, read_key, record_of
+from mpreg_node.features.messages.interests import (
+    FILTER_KEY,
+    Filter,
+    MemberInterests,
+    check_row,
+    key_of,
+    read_key,
+    record_of,
+)
 from mpreg_node.features.messages.records import INTEREST, INTEREST_TABLE, InterestRecord
 from mpreg_node.features.messages.routes import Routes
 from mpreg_node.features.messages.subscribers import Subscribers
@@ -35,7 +43,7 @@ from mpreg_node.kernel.feature import Feature
 from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_node.kernel.state import NodeState
 
-TELL_NS = 5 * NS_PER_MS
+ANNOUNCE_DELAY_NS = 5 * NS_PER_MS
 """Changes within this time go in one record."""
 
 NO_ROWS: Mapping[str, bytes] = MappingProxyType({})
@@ -46,7 +54,7 @@ class PoolInterests:
 
     `sources` are the rows that `routes` has of each member: the copy of its table itself, or its record. `exported` are
     the members whose rows go into this node's table for its other pool. `old` are the expected members without tables.
-    `hubs` are the members that are no cluster nodes. `groups_told` is how many interests with a queue group this node
+    `hubs` are the members of a hub tier. `groups_announced` counts the queue group interests that this node
     had for its last record.
     """
 
@@ -59,14 +67,14 @@ class PoolInterests:
         self.hubs: set[NodeId] = set()
         self.has_record = False
         self.is_record_stale = False
-        self.groups_told = 0
+        self.groups_announced = 0
 
 
 class Propagation(Feature):
     """Keeps the routes of each pool, and this node's tables and records.
 
     `gateway` is the hub of a leaf's default route. It may have failed. It is None at a hub, and if the hub has left or
-    has no tables. `changed` is called at once if routes or subscribers change, and `on_told` a moment later.
+    has no tables. `changed` is called at once if routes or subscribers change, and `on_announced` a moment later.
     """
 
     def __init__(
@@ -75,14 +83,14 @@ class Propagation(Feature):
         tables: Tables,
         local: Subscribers,
         changed: Callable[[], None],
-        on_told: Callable[[], None],
+        on_announced: Callable[[], None],
     ) -> None:
         self._state = state
         self._local = local
         self._notify = changed
-        self._on_told = on_told
+        self._on_announced = on_announced
         self.table = tables.open(INTEREST_TABLE, self._subscribes, check_row, self._on_rows)
-        self._notices = Notices(state, INTEREST, InterestRecord, Wants, self._changed)
+        self._notices = Notices(state, INTEREST, InterestRecord, MemberInterests, self._changed)
         self._topic = self._notices.items[INTEREST]
         assert self._topic.own is not None
         self._own = self._topic.own
@@ -113,10 +121,10 @@ class Propagation(Feature):
         keys = chain.from_iterable(rows for each in self.pools.values() for rows in each.sources.values())
         known = {*self._local.interests(), *(read_key(key) for key in keys if key != FILTER_KEY)}
         hubs = pool.hubs if sum(1 for _, queue in known if queue) > INTEREST_GROUPS_MAX else set()
-        own = [self._state.id] if pool.groups_told > INTEREST_GROUPS_MAX else []
+        own = [self._state.id] if pool.groups_announced > INTEREST_GROUPS_MAX else []
         return own + [node for node in old if node in hubs or (node in records and records[node].is_full)]
 
-    # what changes
+    # inputs
 
     def on_local(self, pattern: str, queue: str) -> None:
         """A subscriber of this node came or went."""
@@ -180,12 +188,12 @@ class Propagation(Feature):
 
     def _changed(self) -> None:
         self._notify()
-        self.due_ns = min(self.due_ns, self._state.now_ns + TELL_NS)
+        self.due_ns = min(self.due_ns, self._state.now_ns + ANNOUNCE_DELAY_NS)
 
-    # what members tell
+    # interests of members
 
     def _review(self, pool: PoolInterests, nodes: Iterable[NodeId]) -> None:
-        """Bring all that is held of some members up to date."""
+        """Recompute the routes and exports of some members."""
         stack = pool.stack
         for node in nodes:
             member = stack.table.member(node)
@@ -233,7 +241,7 @@ class Propagation(Feature):
             self.gateway = hub if hub is not None and has_tables(hub) else None
         self._changed()
 
-    # what this node tells
+    # interests of this node
 
     def _subscribes(self, tier: PoolTier, writer: Member, reader: Member) -> bool:
         return reader.tier != "cluster" or writer.id != self._state.id or self._is_table_for_all
@@ -279,19 +287,19 @@ class Propagation(Feature):
             is_needed = is_on_its_own or bool(pool.old)
             if pool.is_record_stale or is_needed != pool.has_record:
                 pool.has_record, pool.is_record_stale = is_needed, False
-                self._tell(pool)
+                self._announce(pool)
             was_for_all = self._is_table_for_all
-            self._is_table_for_all = is_on_its_own and pool.groups_told >= INTEREST_GROUPS_MAX
+            self._is_table_for_all = is_on_its_own and pool.groups_announced >= INTEREST_GROUPS_MAX
             if self._is_table_for_all and not was_for_all:
                 self.table.greet(pool.stack, [member.id for member in pool.stack.table.present()])
-        self._on_told()
+        self._on_announced()
 
-    def _tell(self, pool: PoolInterests) -> None:
+    def _announce(self, pool: PoolInterests) -> None:
         interests, bits = set(), b""
         if pool.has_record:
             interests = {*self._local.interests(), *(read_key(key) for key in self._beyond(pool) if key != FILTER_KEY)}
             bits = self._filter_beyond(pool)
-        pool.groups_told = sum(1 for _, queue in interests if queue)
+        pool.groups_announced = sum(1 for _, queue in interests if queue)
         self._notices.tell(pool.stack, partial(record_of, interests=interests, bits=bits))
 
 

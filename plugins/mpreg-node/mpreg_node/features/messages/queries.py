@@ -20,22 +20,22 @@ from mpreg_node.wire.channels import CONTROL_CHANNEL
 
 LEASE_MS = 5_000
 RENEW_NS = 3 * NS_PER_S
-"""A new message needs a lease of this length: while it lingers, the leaf must hear of new subscribers."""
+"""A new message needs a lease of this length: while it lingers, the leaf must learn of new subscribers."""
 
 REVIEW_NS = 50_000
-"""After a review, so long for each lease passes until the next one. So reviews take a bounded share of a hub's time."""
+"""Pause per lease between two reviews, so that reviews take a bounded share of a hub's time."""
 
 
 class Leased(NamedTuple):
-    """An answer. It is true until `until_ns`, and good for new messages until `renew_ns`."""
+    """A cached response: valid until `until_ns`, and usable for new messages until `renew_ns`."""
 
     answer: Receivers
     until_ns: int
     renew_ns: int
 
 
-class Answers:
-    """The answers that a leaf has from its gateway, by topic."""
+class ReceiverCache:
+    """A leaf's cache of its gateway's responses, by topic."""
 
     def __init__(self, state: NodeState) -> None:
         self._state = state
@@ -73,8 +73,8 @@ class Answers:
         return True
 
 
-class Leases:
-    """The answers that a hub has given. `answer` makes one for a topic and a leaf, without a lease."""
+class ReceiverLeases:
+    """The leased responses that a hub has sent. `answer` computes one for a topic and a leaf."""
 
     def __init__(self, state: NodeState, answer: Callable[[str, NodeId], Receivers]) -> None:
         self._state = state

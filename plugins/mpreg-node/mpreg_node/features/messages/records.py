@@ -1,4 +1,4 @@
-"""What nodes say to each other about messages: by gossip, and straight on `CONTROL_CHANNEL`.
+"""Wire messages of publish/subscribe, sent by gossip or directly on `CONTROL_CHANNEL`.
 
 Fields are only ever appended, with defaults. `kernel/frames.py` has the other tags of the channel.
 """
@@ -40,7 +40,7 @@ Queue = Annotated[str, Meta(min_length=1, max_length=TOPIC_CHARACTERS_MAX)]
 
 
 class InterestRecord(Notice, frozen=True, array_like=True):
-    """Which messages are wanted at a member and beyond it.
+    """The subscriptions at a member and behind it.
 
     `groups` are pattern and name of queue groups; `bits` a filter (`interests.Filter`) in place of too many patterns.
     """
@@ -51,9 +51,9 @@ class InterestRecord(Notice, frozen=True, array_like=True):
 
 
 class Deliver(Struct, frozen=True, array_like=True, tag=6):
-    """Straight: a published message for a member of a pool that wants it, as a message's item of that pool.
+    """A published message, sent directly to an interested member in the form of the pool's gossip item.
 
-    `served` are the queue groups that have it, or will have it by another way. A message that is to arrive at least
+    `served` are the queue groups that have it, or will have it by another route. A message that is to arrive at least
     once comes for the plain subscribers, or for one `group`.
 
     `relay`: a leaf sends it by its default route, so the hub also routes it within the pool. `unconfirmed`: the leaf
@@ -71,10 +71,7 @@ class Deliver(Struct, frozen=True, array_like=True, tag=6):
 
 
 class TookCustody(Struct, frozen=True, array_like=True, tag=7):
-    """Straight: the sender has taken on a message that is to arrive at least once, for plain subscribers or a `group`.
-
-    Nobody needs to send it the message again.
-    """
+    """Acknowledges an at-least-once message, for plain subscribers or a `group`. Retransmission may stop."""
 
     pool: Name
     id: Name
@@ -82,13 +79,13 @@ class TookCustody(Struct, frozen=True, array_like=True, tag=7):
 
 
 class ReceiversQuery(Struct, frozen=True, array_like=True, tag=16):
-    """Straight: a leaf asks its hub who subscribes to a topic."""
+    """A leaf's query to its hub for the subscribers of a topic."""
 
     topic: Name
 
 
 class Receivers(Struct, frozen=True, array_like=True, tag=17):
-    """Straight: the answer. So many other `nodes` have plain subscribers. The hub updates it for `lease_ms`."""
+    """Response to `ReceiversQuery`. `nodes` other nodes have plain subscribers. The hub updates it for `lease_ms`."""
 
     topic: Name
     nodes: Natural
@@ -97,14 +94,14 @@ class Receivers(Struct, frozen=True, array_like=True, tag=17):
 
 
 class InterestsQuery(Struct, frozen=True, array_like=True, tag=18):
-    """Straight: a hub asks another one for its copy of the table of a `node` that has failed."""
+    """A hub's query to another hub for its replica of the table of the failed `node`."""
 
     pool: Name
     node: Name
 
 
 class InterestsCopy(Struct, frozen=True, array_like=True, tag=19):
-    """Straight: a page of that copy. `started_ms` names the process run of the node that wrote the table."""
+    """A page of the response to `InterestsQuery`. `started_ms` identifies the process run that wrote the table."""
 
     pool: Name
     node: Name

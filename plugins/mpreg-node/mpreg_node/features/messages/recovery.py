@@ -24,7 +24,7 @@ TRIES = 6
 PAGE_ROWS = 256
 
 
-class Recovery:
+class InterestRecovery:
     """Asks for copies, and answers such queries."""
 
     def __init__(self, state: NodeState, table: Table) -> None:

@@ -1,4 +1,4 @@
-"""The messages that a node keeps in custody, also over a crash (`storage/journaled_store.py`)."""
+"""Spool of the at-least-once messages that a node holds, and its journal records."""
 
 from collections.abc import Iterable, Iterator
 from typing import TypeAlias
@@ -14,10 +14,10 @@ Key: TypeAlias = tuple[str, str]
 """A message's id and a queue group, which is empty for the plain subscribers."""
 
 
-class Kept(Struct, frozen=True, array_like=True, tag=1):
-    """A message that was taken on, for a queue group or (an empty one) for all plain subscribers.
+class SpooledMessage(Struct, frozen=True, array_like=True, tag=1):
+    """A stored message for one queue group, or for the plain subscribers if `group` is empty.
 
-    `came` is the pool that it came from, `served` are the groups that others know of and serve.
+    `came` is its source pool. `served` are the groups that other nodes deliver to.
     """
 
     record: MessageRecord
@@ -33,74 +33,77 @@ class Kept(Struct, frozen=True, array_like=True, tag=1):
 
 
 class Released(Struct, frozen=True, array_like=True, tag=2):
-    """A message that is kept no longer."""
+    """Journal record of a message that has left the spool."""
 
     id: str
     group: str
 
 
-class Share(Struct, frozen=True, gc=False):
-    """What the messages of one publisher take."""
+class PublisherUsage(Struct, frozen=True, gc=False):
+    """Spool capacity that one publisher uses."""
 
     messages: int = 0
     bytes: int = 0
 
 
-NOTHING = Share()
+NOTHING = PublisherUsage()
 
-_changes = msgpack.Decoder(list[Kept | Released])
+_changes = msgpack.Decoder(list[SpooledMessage | Released])
 
 
-class Entry(Struct):
-    """A message in custody. `waiting` and `taken` are the next nodes by pool. Before `open_ns` it is not done.
+class SpoolEntry(Struct):
+    """A spooled message with its delivery state. Only `kept` is journaled."""
 
-    Until `client_ns` a client has it, and may say that it is done with it. `size` are the bytes that it came with.
-    `publisher` is the client that it came from, as `Session.publisher` names it; empty for nodes, and after a restart.
-    `is_unconfirmed`: a leaf took the message without knowing a receiver, and none has been found since.
-    `since_ns` is when this process got it: from the journal if `is_restored`.
-    """
-
-    kept: Kept
+    kept: SpooledMessage
     open_ns: int = 0
+    """The entry is kept at least until then, for subscribers that are not known yet."""
     tries: int = 0
+    """Transmissions that count towards the back-off."""
     client_ns: int = 0
+    """Acknowledgement deadline of the client that has the message."""
     waiting: set[tuple[PoolId, NodeId]] = field(default_factory=set)
+    """Next hops that have not acknowledged."""
     taken: set[tuple[PoolId, NodeId]] = field(default_factory=set)
+    """Next hops that have acknowledged."""
     size: int = 0
+    """Bytes counted against the spool's bound."""
     publisher: str = ""
+    """The publishing client, as `Session.publisher` names it. Empty for nodes and after a restart."""
     is_unconfirmed: bool = False
+    """True if a leaf accepted the message without knowing a receiver, and none has been found since."""
     since_ns: int = 0
+    """When this process got the message; from the journal if `is_restored`."""
     is_restored: bool = False
 
 
-class KeptMessages:
-    """The entries, oldest first. `unsaved` are those that changed since the last record of the journal.
+class Spool:
+    """Spooled messages, oldest first. `unsaved` are those that changed since the last journal record.
 
-    A client may take only as much room as it leaves free, as with requests (`features/requests/room.py`). Else one that
-    publishes for a queue whose members never take a message would stop the messages of everybody.
+    A client may use only as much capacity as it leaves free, as in `features/requests/admission.py`. Otherwise a
+    publisher to a stalled queue group would block all others.
     """
 
     def __init__(self) -> None:
         self.unsaved: dict[Key, None] = {}
-        self._entries: dict[Key, Entry] = {}
+        self._entries: dict[Key, SpoolEntry] = {}
         self._in_journal: set[Key] = set()
         self._bytes = 0
-        self._shares: dict[str, Share] = {}  # by publisher
+        self._shares: dict[str, PublisherUsage] = {}  # by publisher
         self.get, self.held_keys = self._entries.get, self._entries.keys
 
     def __len__(self) -> int:
         return len(self._entries)
 
-    def __iter__(self) -> Iterator[Entry]:
+    def __iter__(self) -> Iterator[SpoolEntry]:
         return iter(list(self._entries.values()))
 
     def has_room(self, size: int, publisher: str = "") -> bool:
-        places, room = CUSTODY_MESSAGES_MAX - len(self), CUSTODY_BYTES_MAX - self._bytes
+        free_messages, free_bytes = CUSTODY_MESSAGES_MAX - len(self), CUSTODY_BYTES_MAX - self._bytes
         share = self._shares.get(publisher, NOTHING)
-        return share.messages < places and share.bytes + size <= room
+        return share.messages < free_messages and share.bytes + size <= free_bytes
 
-    def put(self, entry: Entry) -> None:
-        """Keep a message, or what more is known of it."""
+    def put(self, entry: SpoolEntry) -> None:
+        """Add or update an entry."""
         key, size = entry.kept.key, len(entry.kept.record.payload) + sum(map(len, entry.kept.served))
         held = self._entries.get(key)
         if held is not None:
@@ -118,17 +121,17 @@ class KeptMessages:
         else:
             self.unsaved.pop(key, None)
 
-    def _count(self, entry: Entry, sign: int) -> None:
+    def _count(self, entry: SpoolEntry, sign: int) -> None:
         self._bytes += sign * entry.size
         if entry.publisher:
             held = self._shares.pop(entry.publisher, NOTHING)
-            share = Share(held.messages + sign, held.bytes + sign * entry.size)
+            share = PublisherUsage(held.messages + sign, held.bytes + sign * entry.size)
             if share.messages:
                 self._shares[entry.publisher] = share
 
     def excerpt(self, keys: Iterable[Key]) -> bytes:
         """A record of some messages, for the journal."""
-        changes: list[Kept | Released] = []
+        changes: list[SpooledMessage | Released] = []
         for key in keys:
             entry = self._entries.get(key)
             if entry is not None:
@@ -140,14 +143,14 @@ class KeptMessages:
         return msgpack.encode(changes)
 
     def restore(self, record: bytes) -> None:
-        """Take in a record of an earlier life. Raises `ProtocolError`."""
+        """Replay a journal record of an earlier process run. Raises `ProtocolError`."""
         try:
             changes = _changes.decode(record)
         except MsgspecError as error:
             raise ProtocolError(f"expected a record of messages, got bytes that are none: {error}") from None
         for change in changes:
-            if isinstance(change, Kept):
-                self.put(Entry(change))
+            if isinstance(change, SpooledMessage):
+                self.put(SpoolEntry(change))
                 self._in_journal.add(change.key)
             elif (key := (change.id, change.group)) in self._entries:
                 self._in_journal.discard(key)

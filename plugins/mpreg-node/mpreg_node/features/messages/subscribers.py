@@ -36,7 +36,7 @@ class Subscribers:
         return len(self._by_token)
 
     def add(self, pattern: str, queue: str, client: str = "") -> int:
-        """One more, perhaps at a client; gives its token. Raises `InvalidInputError`, `OverloadedError`."""
+        """Add a subscriber and return its token. Raises `InvalidInputError`, `OverloadedError`."""
         check_pattern(pattern)
         if len(pattern) > TOPIC_CHARACTERS_MAX or len(queue) > TOPIC_CHARACTERS_MAX:
             expected = f"a pattern and a queue of at most {TOPIC_CHARACTERS_MAX} characters each"
@@ -51,7 +51,7 @@ class Subscribers:
         return token
 
     def remove(self, token: int) -> Interest:
-        """One less; gives what it had subscribed to."""
+        """Remove a subscriber and return its interest."""
         pattern, queue, _ = self._by_token.pop(token)
         queues = self._by_pattern.get(pattern, {})
         del queues[queue][token]
@@ -82,7 +82,7 @@ class Subscribers:
         return {queue for queues in self._by_pattern.match(topic) for queue in queues if queue}
 
     def choose(self, queue: str, topic: str) -> int | None:
-        """The member of a group whose turn it is, of those that want the topic."""
+        """Return the next member of a queue group that matches the topic, in round-robin order."""
         wanting = [queues[queue] for queues in self._by_pattern.match(topic) if queue in queues]
         if not wanting:
             return None

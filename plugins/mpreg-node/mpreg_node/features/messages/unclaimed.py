@@ -1,4 +1,4 @@
-"""Messages that are to arrive at least once, until this node knows a receiver of them.
+"""Holds at-least-once messages until this node knows a receiver for them.
 
 Subscribers restart, and they move from hub to hub. So such a message is held for a moment if nobody waits for it. If a
 subscriber comes meanwhile, the message is published. If none comes, the message is given up, and its publisher is told.
@@ -18,7 +18,7 @@ from mpreg_core.errors import MpregError, NoReceiversError, OverloadedError
 from mpreg_core.ids import NodeId
 from mpreg_core.limits import CUSTODY_BYTES_MAX, CUSTODY_MESSAGES_MAX, UNCLAIMED_MESSAGES_MAX
 from mpreg_core.units import NEVER_NS, NS_PER_MS, NS_PER_S
-from mpreg_node.features.messages.fanout import Audience
+from mpreg_node.features.messages.fanout import Fanout
 from mpreg_node.features.messages.records import MessageRecord, Receivers
 from mpreg_node.kernel.state import NodeState
 
@@ -29,46 +29,46 @@ QUERY_AGAIN_NS = 250 * NS_PER_MS
 
 
 class Taken(Struct, frozen=True):
-    """A message is safe at this node, which keeps it for so many `receivers`: see `Audience.receivers`."""
+    """Confirms that a message is durable at this node, for this many `receivers`: see `Fanout.receivers`."""
 
     id: str
     receivers: int
 
 
-Told: TypeAlias = Callable[[Taken | MpregError], None]
+PublishCallback: TypeAlias = Callable[[Taken | MpregError], None]
 
 
-class Held(Struct, frozen=True):
+class HeldMessage(Struct, frozen=True):
     """A message that is not published yet. `publisher` is the client that it came from."""
 
     record: MessageRecord
     since_ns: int
     until_ns: int
-    told: Told
+    done: PublishCallback
     publisher: str
     allow_no_receivers: bool
 
 
-class Unclaimed:
-    """`send` publishes a message. It gets the number of receivers, or None if a leaf could not find out."""
+class UnclaimedMessages:
+    """Messages without a known receiver. `send` publishes one, with the number of receivers or None if unknown."""
 
-    def __init__(self, state: NodeState, audience: Audience, send: Callable[[Held, int | None], None]) -> None:
+    def __init__(self, state: NodeState, fanout: Fanout, send: Callable[[HeldMessage, int | None], None]) -> None:
         self._state = state
-        self._audience = audience
+        self._fanout = fanout
         self._send = send
-        self._held: list[Held] = []  # by the time at which they are given up
-        self._asking: dict[str, list[Held]] = {}  # those that wait for the gateway's answer, by topic
+        self._held: list[HeldMessage] = []  # by the time at which they are given up
+        self._asking: dict[str, list[HeldMessage]] = {}  # those that wait for the gateway's answer, by topic
         self._asking_count = self._asking_bytes = 0
         self._query_ns = NEVER_NS
         self.due_ns = NEVER_NS
 
-    def add(self, held: Held) -> None:
+    def add(self, held: HeldMessage) -> None:
         """Publish a message, hold it or refuse it."""
-        topic, propagation = held.record.topic, self._audience.propagation
-        if self._audience.answers.is_due(topic):
+        topic, propagation = held.record.topic, self._fanout.propagation
+        if self._fanout.answers.is_due(topic):
             self._ask(held)
             return
-        receivers = self._audience.receivers(topic)
+        receivers = self._fanout.receivers(topic)
         if not receivers and propagation.gateway is not None and not propagation.is_gateway_alive:
             self._send(held, None)
         elif receivers or held.allow_no_receivers:
@@ -83,7 +83,7 @@ class Unclaimed:
 
     def on_changed(self) -> None:
         """Subscribers came or went, or the gateway did: publish what somebody waits for now."""
-        if not self._audience.propagation.is_gateway_alive:
+        if not self._fanout.propagation.is_gateway_alive:
             for topic in list(self._asking):
                 self._resume(topic)
         elif self._held:
@@ -91,7 +91,7 @@ class Unclaimed:
         self._release(list(self._held))
 
     def on_answer(self, source: NodeId, answer: Receivers) -> None:
-        if self._audience.answers.on_answer(source, answer):
+        if self._fanout.answers.on_answer(source, answer):
             self._release([held for held in self._held if held.record.topic == answer.topic])
             self._resume(answer.topic)
 
@@ -105,36 +105,36 @@ class Unclaimed:
             for topic in list(self._asking):
                 self._time_out(topic)
             topics = dict.fromkeys((*self._asking, *(held.record.topic for held in self._held)))
-            for topic in filter(self._audience.answers.is_due, topics):
-                self._audience.answers.ask(topic)
-            if topics and self._audience.propagation.is_gateway_alive:
+            for topic in filter(self._fanout.answers.is_due, topics):
+                self._fanout.answers.ask(topic)
+            if topics and self._fanout.propagation.is_gateway_alive:
                 self._query_by(now_ns + QUERY_AGAIN_NS)
         self.due_ns = min(self._query_ns, self._held[0].until_ns if self._held else NEVER_NS)
 
-    def _release(self, candidates: list[Held]) -> None:
+    def _release(self, candidates: list[HeldMessage]) -> None:
         for held in candidates:
-            if receivers := self._audience.receivers(held.record.topic):
+            if receivers := self._fanout.receivers(held.record.topic):
                 self._held.remove(held)
                 self._send(held, receivers)
 
-    def _give_up(self, held: Held) -> None:
+    def _give_up(self, held: HeldMessage) -> None:
         why = f"no subscriber of {held.record.topic!r} is known here; the message was not published"
-        held.told(NoReceiversError(why, where=self._state.id))
+        held.done(NoReceiversError(why, where=self._state.id))
 
     # at a leaf
 
-    def _ask(self, held: Held) -> None:
+    def _ask(self, held: HeldMessage) -> None:
         topic, size = held.record.topic, len(held.record.payload)
         if self._asking_count >= CUSTODY_MESSAGES_MAX or self._asking_bytes + size > CUSTODY_BYTES_MAX:
             why = f"{self._asking_count} messages wait at this node for an answer of its hub; publish more slowly"
-            held.told(OverloadedError(why, where=self._state.id))
+            held.done(OverloadedError(why, where=self._state.id))
             return
         if topic not in self._asking:
-            self._audience.answers.ask(topic)
+            self._fanout.answers.ask(topic)
         self._wait(held)
         self._query_by(self._state.now_ns + QUERY_AGAIN_NS)
 
-    def _wait(self, held: Held) -> None:
+    def _wait(self, held: HeldMessage) -> None:
         self._asking.setdefault(held.record.topic, []).append(held)
         self._asking_count += 1
         self._asking_bytes += len(held.record.payload)
@@ -144,7 +144,7 @@ class Unclaimed:
         self._query_ns = min(self._query_ns, due_ns)
         self.due_ns = min(self.due_ns, due_ns)
 
-    def _pop(self, topic: str) -> list[Held]:
+    def _pop(self, topic: str) -> list[HeldMessage]:
         waiting = self._asking.pop(topic, [])
         self._asking_count -= len(waiting)
         self._asking_bytes -= sum(len(held.record.payload) for held in waiting)
@@ -160,7 +160,7 @@ class Unclaimed:
             if now_ns < min(held.until_ns, held.since_ns + ANSWER_NS):
                 self._wait(held)
                 continue
-            receivers = self._audience.receivers(topic)
+            receivers = self._fanout.receivers(topic)
             if receivers or held.allow_no_receivers or now_ns >= held.since_ns + ANSWER_NS:
                 self._send(held, receivers or None)
             else:

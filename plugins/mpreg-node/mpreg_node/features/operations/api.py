@@ -19,7 +19,7 @@ from mpreg_node.features.operations.registrations import CLUSTER, ClusterCall, R
 from mpreg_node.features.operations.sources import settings
 from mpreg_node.features.operations.tracing import ENDED, EndedCall, Endings, trace_of
 from mpreg_node.features.requests.pending import Outcome
-from mpreg_node.features.requests.request_log import Past
+from mpreg_node.features.requests.request_log import LoggedRequest
 from mpreg_node.kernel.events import Examined
 
 
@@ -63,7 +63,7 @@ class Api(OperationsApi):
             if not heard:
                 raise
         reply = await self._endings.follow(heard[0].reply)
-        return trace_of(Past(service, at_ms, heard[0].duration_ns, reply, trace=trace))
+        return trace_of(LoggedRequest(service, at_ms, heard[0].duration_ns, reply, trace=trace))
 
     async def gossip_test(self, *, timeout: float = 5.0) -> dict[str, Any]:
         """See `NodeApi`."""
@@ -90,4 +90,4 @@ class Api(OperationsApi):
 
     def traces(self) -> Sequence[TraceView]:
         """See `NodeApi`."""
-        return [trace_of(past) for past in reversed(self._operations.requests.notes.past)]
+        return [trace_of(past) for past in reversed(self._operations.requests.log.past)]

@@ -23,7 +23,7 @@ class FailingServices:
 
     def __init__(self, context: FeatureContext) -> None:
         self._state = context.state
-        self._breakers = context.requests.locating.planner.breakers
+        self._breakers = context.requests.locator.planner.breakers
         self._waiting: list[str] = []
         self._found: dict[str, Finding] = {}
 

@@ -15,7 +15,7 @@ from mpreg_node import FeatureContext
 from mpreg_node.features.operations.failing_services import FailingServices
 from mpreg_node.features.operations.findings import Finding, listed, shortened, summed_up
 from mpreg_node.features.operations.service_index import ServiceIndex, counts_of
-from mpreg_node.features.registry.rows import Group
+from mpreg_node.features.registry.rows import InstanceGroup
 from mpreg_node.features.requests.breakers import Backend
 from mpreg_node.kernel.context import CounterKey
 
@@ -51,7 +51,7 @@ class ServiceFindings:
     def __init__(self, context: FeatureContext) -> None:
         self._state = context.state
         self._tables = context.tables
-        self._breakers = context.requests.locating.planner.breakers
+        self._breakers = context.requests.locator.planner.breakers
         self.index = ServiceIndex(context.state, context.directory, self._on_service)
         self._failing = FailingServices(context)
         self._problems: dict[str, Problem] = {}
@@ -59,7 +59,7 @@ class ServiceFindings:
         self._worded_ns = 0
         self._cuts, self._cut_until_ns = 0.0, 0
 
-    def _on_service(self, service: str, groups: Sequence[Group]) -> None:
+    def _on_service(self, service: str, groups: Sequence[InstanceGroup]) -> None:
         found, held, now_ns = (
             _judge(service, groups, self._state.wall_ms),
             self._problems.get(service),
@@ -72,7 +72,7 @@ class ServiceFindings:
         else:
             self._problems[service] = Problem(found, now_ns + SETTLE_NS, held.at(now_ns) if held is not None else None)
 
-    def _is_only_drained(self, service: str, groups: Sequence[Group]) -> bool:
+    def _is_only_drained(self, service: str, groups: Sequence[InstanceGroup]) -> bool:
         """A hub that drains still has the applications that it has lent to another. The finding `draining` says so."""
         counts = counts_of(groups)
         return bool(counts.healthy) and not (counts.unhealthy or counts.lost or self.index.has_degraded(service))
@@ -128,7 +128,7 @@ class ServiceFindings:
             yield ("mpreg_breakers_open", (("reason", reason),)), by_reason[reason]
 
 
-def _judge(service: str, groups: Sequence[Group], wall_ms: int) -> Finding | None:
+def _judge(service: str, groups: Sequence[InstanceGroup], wall_ms: int) -> Finding | None:
     """The worst that is wrong with a service. Ejected instances alone are left to the node whose breaker is open."""
     counts = counts_of(groups)
     if counts.status == "healthy":
@@ -149,7 +149,7 @@ def _judge(service: str, groups: Sequence[Group], wall_ms: int) -> Finding | Non
     return Finding("service_degraded", service, shortened(what), wall_ms)
 
 
-def _reasons(groups: Sequence[Group]) -> str:
+def _reasons(groups: Sequence[InstanceGroup]) -> str:
     """A row names one instance, and only if none of its group is healthy."""
     served = {group.region for group in groups if group.instances}
     counted = (it for it in groups if not it.healthy and it.reason and (it.instances or it.region not in served))
@@ -157,7 +157,7 @@ def _reasons(groups: Sequence[Group]) -> str:
     return f": {'; '.join(reasons)}" if reasons else ""
 
 
-def _named(group: Group) -> str:
+def _named(group: InstanceGroup) -> str:
     """The node that lost an instance. If that has failed, the reason names it."""
     is_lost = not group.instances and group.hub and not group.reason.endswith(" has failed")
     return f"{group.sample}, lost at {group.hub}" if is_lost else group.sample

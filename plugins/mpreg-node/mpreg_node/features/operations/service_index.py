@@ -16,7 +16,7 @@ from mpreg_core.units import NEVER_NS
 from mpreg_node.features.notices import is_present
 from mpreg_node.features.operations.findings import OTHER_SERVICES
 from mpreg_node.features.registry.directory import Directory
-from mpreg_node.features.registry.rows import Group
+from mpreg_node.features.registry.rows import InstanceGroup
 from mpreg_node.features.requests.breakers import Backend
 from mpreg_node.kernel.context import CounterKey
 from mpreg_node.kernel.state import NodeState
@@ -48,7 +48,7 @@ class Counts(NamedTuple):
         return "degraded" if self.healthy or self.degraded else "unhealthy"
 
 
-def counts_of(groups: Sequence[Group]) -> Counts:
+def counts_of(groups: Sequence[InstanceGroup]) -> Counts:
     """Lost instances count only in a region that has no other: else they were replaced, or taken over."""
     served = {group.region for group in groups if group.instances}
     rows = [(it.healthy, it.degraded, it.unhealthy, it.ejected, 0 if it.region in served else it.lost) for it in groups]
@@ -59,7 +59,7 @@ class ServiceIndex:
     """`on_change` gets a service and its groups. They are empty if it is gone, or if this node cannot judge it."""
 
     def __init__(
-        self, state: NodeState, directory: Directory, on_change: Callable[[str, Sequence[Group]], None]
+        self, state: NodeState, directory: Directory, on_change: Callable[[str, Sequence[InstanceGroup]], None]
     ) -> None:
         self._state = state
         self._directory = directory
@@ -126,12 +126,12 @@ class ServiceIndex:
         """True for the services by which the client library sends large bodies."""
         return service.startswith(PARTS) or (service.startswith(BODY) and bool(self._groups(service[len(BODY) :])))
 
-    def _groups(self, service: str) -> list[Group]:
+    def _groups(self, service: str) -> list[InstanceGroup]:
         offers = self._directory.offers(service) if self._knows_all else ()
         offered = (group for offer in offers if not offer.is_uplink for group in offer.groups)
         return [*self._local_groups(service), *offered]
 
-    def _local_groups(self, service: str) -> Sequence[Group]:
+    def _local_groups(self, service: str) -> Sequence[InstanceGroup]:
         states = self._ejected.get(service, {})
         if "half_open" not in states.values():
             return self._directory.local_groups(service)
@@ -140,7 +140,7 @@ class ServiceIndex:
         is_probed = "open" not in states.values()
         return [replace(it, reason=words) if is_probed and it.ejected and not it.degraded else it for it in groups]
 
-    def _all_down(self, service: str, local: Sequence[Group]) -> Sequence[Group]:
+    def _all_down(self, service: str, local: Sequence[InstanceGroup]) -> Sequence[InstanceGroup]:
         """The groups of a service if this local hub has ejected its own instances, and knows of no other that serves.
 
         The hubs above cannot report that while a breaker is half-open.

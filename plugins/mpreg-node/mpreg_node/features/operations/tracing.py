@@ -16,7 +16,7 @@ from mpreg_core import HopView, MpregError, TraceView, seconds
 from mpreg_core.names import Name
 from mpreg_core.units import MS_PER_S
 from mpreg_node.features.requests.frames import Hop, ReplyFrame
-from mpreg_node.features.requests.request_log import Past
+from mpreg_node.features.requests.request_log import LoggedRequest
 from mpreg_node.features.requests.requests import Requests
 from mpreg_node.kernel.state import NodeState
 
@@ -60,7 +60,7 @@ class Endings:
         with anyio.move_on_after(timeout_s / 2):
             while requests.is_open(call.id):
                 await anyio.sleep(POLL_S)
-        reply = requests.notes.lost.get(self._state.now_ns, call.id)
+        reply = requests.log.lost.get(self._state.now_ns, call.id)
         if reply is None:
             return Ended()
         whole = await self.follow(reply, timeout_s * LEFT_FOR_NEXT)
@@ -81,7 +81,7 @@ class Endings:
         return reply
 
 
-def trace_of(past: Past) -> TraceView:
+def trace_of(past: LoggedRequest) -> TraceView:
     """What each hop took. Only times of one clock are compared, because the clocks of two nodes differ.
 
     If the last node handed the request on and got no answer, the silent node is a hop, too.

@@ -1,1 +1,1 @@
-"""Probes: a node proves its health by a little real work."""
+"""Active health probes of ports, gossip, consensus engines and the disk."""

@@ -1,4 +1,4 @@
-"""The probe of the disk: records become durable in time. A disk that hangs or crawls reports no error."""
+"""Disk probe: checks that records become durable in time. A hung or slow disk reports no error by itself."""
 
 from mpreg_core.units import NS_PER_S, seconds
 from mpreg_node.kernel.state import NodeState
@@ -30,7 +30,7 @@ class DiskProbe:
             state.journal(JOURNAL).append(b"1", checkpoint=True)
 
     def failure(self) -> str:
-        """For people: that the disk is late. Empty if it is not. A freeze of this node does not count."""
+        """Describe a slow disk, or return an empty string. A pause of this process does not count."""
         writes, now_ns, woke_ns = self._state.writes, self._state.now_ns, self._state.woke_ns
         waited_ns = now_ns - max(woke_ns, min((at_ns for _, at_ns in writes.open.values()), default=now_ns))
         if waited_ns >= FAILING_NS:

@@ -1,4 +1,4 @@
-"""The probe of a pool's gossip: a member acknowledges, by stream, that gossip has brought it an item of this node.
+"""Gossip probe: a member acknowledges, by stream, that gossip has brought it an item of this node.
 
 The item is one that the node has published anyway. A pool at rest gets a small message for the purpose.
 """
@@ -36,8 +36,8 @@ PROBED_BYTES_MAX = 16 * 1024
 
 
 @dataclass(slots=True)
-class Asked:
-    """A probe under way. `lacks` counts the answers that said no."""
+class PendingProbe:
+    """A probe in progress. `lacks` counts the negative responses."""
 
     token: int
     member: Member
@@ -49,38 +49,38 @@ class Asked:
 
 
 class GossipProbe:
-    """For one pool."""
+    """Probe of one pool's gossip."""
 
     def __init__(self, state: NodeState, stack: PoolStack) -> None:
         self._state = state
         self._stack = stack
         self._rng = state.stream("gossip probe", stack.pool)
-        self._asked: Asked | None = None
+        self._pending: PendingProbe | None = None
         self._next_ns = 0
         self._rest_ns = state.now_ns
         self._turn = self._rng.uniform(0.5, 1.5)
 
     def look(self) -> None:
-        """Choose an item in one look, and ask for it in the next ones."""
-        asked, stack, now_ns = self._asked, self._stack, self._state.now_ns
-        if asked is None:
+        """Choose an item in one round, and query a member for it in the following rounds."""
+        pending, stack, now_ns = self._pending, self._stack, self._state.now_ns
+        if pending is None:
             if self._next_ns <= now_ns:
                 self._choose()
             return
-        member = stack.table.member(asked.member.id)
-        is_gone = member is None or member.status != "alive" or member.started_ms != asked.member.started_ms
-        is_void = asked.item.kept and stack.items.get(asked.item.key) is None
-        if is_gone or is_void or now_ns - asked.answered_ns > SILENT_NS or not self._speaks(asked.member):
-            self._asked = None
+        member = stack.table.member(pending.member.id)
+        is_gone = member is None or member.status != "alive" or member.started_ms != pending.member.started_ms
+        is_void = pending.item.kept and stack.items.get(pending.item.key) is None
+        if is_gone or is_void or now_ns - pending.answered_ns > SILENT_NS or not self._can_probe(pending.member):
+            self._pending = None
             return
-        if asked.is_waiting:
-            self._state.paths.doubt(asked.member.id, "gossip")
-        self._ask(asked, is_whole=bool(asked.lacks) or not asked.item.kept)
+        if pending.is_waiting:
+            self._state.paths.doubt(pending.member.id, "gossip")
+        self._send_probe(pending, is_whole=bool(pending.lacks) or not pending.item.kept)
 
-    def _ask(self, asked: Asked, *, is_whole: bool) -> None:
-        asked.is_waiting, item = True, asked.item
-        probe = ItemProbe(asked.token, self._stack.pool, item.key, item.stamp, item if is_whole else None)
-        self._state.send((asked.member.address,), PROBE_CHANNEL, "gossip", probe)
+    def _send_probe(self, pending: PendingProbe, *, is_whole: bool) -> None:
+        pending.is_waiting, item = True, pending.item
+        probe = ItemProbe(pending.token, self._stack.pool, item.key, item.stamp, item if is_whole else None)
+        self._state.send((pending.member.address,), PROBE_CHANNEL, "gossip", probe)
 
     def _choose(self) -> None:
         stack, now_ns = self._stack, self._state.now_ns
@@ -95,10 +95,10 @@ class GossipProbe:
         if not others or stack.gossip.stopped:
             return
         member = self._rng.choice(others)
-        if self._speaks(member) and (item is not None or all(map(answers_probes, stack.table.present()))):
-            self._asked = Asked(self._rng.getrandbits(31), member, item or self._message(), now_ns, now_ns)
+        if self._can_probe(member) and (item is not None or all(map(answers_probes, stack.table.present()))):
+            self._pending = PendingProbe(self._rng.getrandbits(31), member, item or self._message(), now_ns, now_ns)
 
-    def _speaks(self, member: Member) -> bool:
+    def _can_probe(self, member: Member) -> bool:
         return answers_probes(member) and (member.id, "gossip") not in self._stack.refused
 
     def _message(self) -> Item:
@@ -108,26 +108,26 @@ class GossipProbe:
         return item
 
     def on_ack(self, source: NodeId, ack: ItemAck) -> None:
-        """A member answers."""
-        asked = self._asked
-        if asked is None or (asked.member.id, asked.token) != (source, ack.token):
+        """Handle a member's response."""
+        pending = self._pending
+        if pending is None or (pending.member.id, pending.token) != (source, ack.token):
             return
         if ack.has_item is None:
-            self._ask(asked, is_whole=True)
+            self._send_probe(pending, is_whole=True)
             return
         if ack.has_item:
-            self._asked = None
+            self._pending = None
             return
-        asked.lacks, asked.answered_ns, asked.is_waiting = asked.lacks + 1, self._state.now_ns, False
+        pending.lacks, pending.answered_ns, pending.is_waiting = pending.lacks + 1, self._state.now_ns, False
         self._state.paths.doubt(source, "gossip", "datagram")
         self._state.paths.doubt(source, "gossip")
-        if not asked.item.kept:  # gossip does not repair a lost message for long
-            asked.item = self._message()
+        if not pending.item.kept:  # gossip does not repair a lost message for long
+            pending.item = self._message()
 
     def failure(self) -> str:
-        """For people: that gossip does not arrive. Empty if it does, or if that is not known."""
-        asked = self._asked
-        if asked is None or asked.lacks < LACKS or asked.answered_ns - asked.begun_ns < LATE_NS:
+        """Describe a gossip failure, or return an empty string if none is known."""
+        pending = self._pending
+        if pending is None or pending.lacks < LACKS or pending.answered_ns - pending.begun_ns < LATE_NS:
             return ""
-        late_s = seconds(asked.answered_ns - asked.begun_ns)
-        return f"{asked.member.id} answers, but has not taken gossip of this node for {late_s:.0f} s"
+        late_s = seconds(pending.answered_ns - pending.begun_ns)
+        return f"{pending.member.id} answers, but has not taken gossip of this node for {late_s:.0f} s"

@@ -29,7 +29,7 @@ OPEN_MAX = 8
 
 
 @dataclass(slots=True)
-class Watched:
+class WatchedMember:
     """`sent` is when each open probe left, by token. `round_trip_ns` is that of the last answer, if there was one."""
 
     since_ns: int
@@ -38,20 +38,20 @@ class Watched:
     round_trip_ns: int = 0
 
 
-class Latency:
-    """`member_of` gives a member that is present and answers probes."""
+class LatencyProbe:
+    """Measures the round trips of unresponsive members. `member_of` returns a present member that supports probes."""
 
     def __init__(self, state: NodeState, member_of: Callable[[NodeId], Member | None]) -> None:
         self._state = state
         self._member_of = member_of
         self._rng = state.stream("latency")
-        self._watched: dict[NodeId, Watched] = {}
+        self._watched: dict[NodeId, WatchedMember] = {}
 
     def watch(self, member: Member, since_ns: int) -> bool:
-        """A probe has had no answer since then. True if the member was not watched before."""
+        """Watch a member with a probe unanswered since `since_ns`. Return True if this starts a watch."""
         if member.id in self._watched or len(self._watched) >= PATH_TESTS_MAX:
             return False
-        self._watched[member.id] = Watched(since_ns, member.started_ms)
+        self._watched[member.id] = WatchedMember(since_ns, member.started_ms)
         self._probe(member)
         return True
 
@@ -88,7 +88,7 @@ class Latency:
                 del self._watched[source]
 
     def late(self) -> Iterator[tuple[NodeId, str, int]]:
-        """Each member, what it does, and since when. The time for which this node stood still does not count."""
+        """Yield each late member, a description and the start time. A pause of this process does not count."""
         state = self._state
         for node, watched in self._watched.items():
             since_ns = max(watched.since_ns, state.woke_ns)

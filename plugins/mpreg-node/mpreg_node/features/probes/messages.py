@@ -33,7 +33,7 @@ class ProbeAck(Struct, frozen=True, array_like=True, tag=2):
 
 
 class PathDoubted(Struct, frozen=True, array_like=True, tag=3):
-    """The sender has trouble with a port of the receiver, which is to test the way back. `is_closed`: it is certain."""
+    """Reports trouble with a port of the receiver, which then tests the reverse path. `is_closed`: it is certain."""
 
     plane: Plane
     lane: Lane

@@ -17,8 +17,8 @@ from mpreg_node.kernel.state import NodeState
 from mpreg_node.kernel.topics import Topic
 from mpreg_node.wire.channels import PROBE_CHANNEL
 
-LOOK_NS_MIN, LOOK_NS_MAX = 1_500 * NS_PER_MS, 2_200 * NS_PER_MS
-"""Between two looks. If the detector measures a round trip in this span, the node is awake anyway, and looks then."""
+ROUND_NS_MIN, ROUND_NS_MAX = 1_500 * NS_PER_MS, 2_200 * NS_PER_MS
+"""Interval between probe rounds. A round starts early if the detector wakes the node in this span anyway."""
 
 
 def _on_message(stack: PoolStack, item: Item) -> None:
@@ -26,7 +26,7 @@ def _on_message(stack: PoolStack, item: Item) -> None:
 
 
 class Probes(Feature):
-    """`gossip` and `_engines` have a probe for each pool."""
+    """Runs all probes in rounds. `gossip` and `_engines` have one probe for each pool."""
 
     def __init__(self, state: NodeState, decisions: Decisions) -> None:
         self._state = state
@@ -65,13 +65,13 @@ class Probes(Feature):
         self._engines.pop(stack, None)
 
     def _on_round_trip(self, stack: PoolStack, _: RoundTrip) -> None:
-        if self._state.now_ns - self._looked_ns >= LOOK_NS_MIN:
+        if self._state.now_ns - self._looked_ns >= ROUND_NS_MIN:
             self.on_deadline()
 
     def on_deadline(self) -> None:
-        """Have each probe look."""
+        """Run one round of all probes."""
         state = self._state
-        self._looked_ns, self.due_ns = state.now_ns, state.now_ns + LOOK_NS_MAX
+        self._looked_ns, self.due_ns = state.now_ns, state.now_ns + ROUND_NS_MAX
         if state.phase != "stopped":
             for gossip in self.gossip.values():
                 gossip.look()

@@ -22,7 +22,7 @@ from mpreg_core.ids import Lane, NodeId, Plane
 from mpreg_core.limits import PATH_TESTS_MAX
 from mpreg_core.names import Endpoint
 from mpreg_core.units import NEVER_NS, NS_PER_MS, NS_PER_S
-from mpreg_node.features.probes.latency import Latency
+from mpreg_node.features.probes.latency import LatencyProbe
 from mpreg_node.features.probes.messages import UDP_PLANES, PathDoubted, Probe, ProbeAck, answers_probes
 from mpreg_node.kernel.actions import Transmit
 from mpreg_node.kernel.paths import Path
@@ -57,8 +57,8 @@ RECOVERY_ACKS = 8
 REPORT_NS = 3 * NS_PER_S
 """Blocked UDP is reported once it has lasted so long: a burst of losses is no firewall."""
 
-TOLD_NS = 6 * NS_PER_S
-"""How long it counts that a member says that a port of this node is closed. It repeats that every few seconds."""
+CLOSED_REPORT_NS = 6 * NS_PER_S
+"""Lifetime of a member's report that a port of this node is closed. It repeats the report every few seconds."""
 
 GUEST_NS, GUESTS_MAX = 60 * NS_PER_S, 16
 """For how long, and for how many tools at once, a token of `WhoIsThere` allows probes by UDP."""
@@ -68,7 +68,7 @@ NAMED_MAX = 3
 
 
 class PathFailure(NamedTuple):
-    """For people: blocked UDP (`datagram`) at this node, or trouble by TCP (`stream`) with the node `where`."""
+    """Blocked UDP (`datagram`) at this node, or a TCP failure (`stream`) with the node `where`."""
 
     lane: Lane
     where: NodeId
@@ -94,22 +94,24 @@ class PathTest:
 
 
 class Reachability:
-    """`_open` are the tests under way, `_broken` those that failed: they go on until an answer comes."""
+    """Tests network paths. `_open` are the tests in progress; `_broken` have failed, and repeat until they pass."""
 
     def __init__(self, state: NodeState) -> None:
         self._state = state
         self._paths = state.paths
         self._rng = state.stream("paths")
         self._encode = FrameEncoder(PROBE_CHANNEL, state.id).encode
-        self._waiting: dict[Path, bool] = {}  # whether the member is to test the way back
+        self._waiting: dict[Path, bool] = {}  # whether the member is to test the reverse path
         self._open: dict[Path, PathTest] = {}
         self._broken: dict[Path, PathTest] = {}
         self._tokens: dict[int, Path] = {}
         self._proved_ns: dict[Path, int] = {}
-        self._told: dict[Path, tuple[int, int]] = {}  # who finds a port of this node closed: since, and lately
-        self._guests: dict[int, int] = {}
+        self._reported_closed: dict[
+            Path, tuple[int, int]
+        ] = {}  # who finds a port of this node closed: since, and lately
+        self._tool_tokens: dict[int, int] = {}
         self._quiet_ns = 0
-        self.latency = Latency(state, self._member)
+        self.latency = LatencyProbe(state, self._member)
         self.due_ns = NEVER_NS
 
     # which paths to test
@@ -121,8 +123,10 @@ class Reachability:
         self.latency.look()
         if self._proved_ns:
             self._proved_ns = {path: at_ns for path, at_ns in self._proved_ns.items() if now_ns - at_ns < PROVED_NS}
-        if self._told:
-            self._told = {path: times for path, times in self._told.items() if now_ns - times[1] < TOLD_NS}
+        if self._reported_closed:
+            self._reported_closed = {
+                path: times for path, times in self._reported_closed.items() if now_ns - times[1] < CLOSED_REPORT_NS
+            }
         for path in list(islice(self._broken, PATH_TESTS_MAX)):
             self._retry(path)
         if paths.doubted:
@@ -158,13 +162,13 @@ class Reachability:
         while self._waiting and len(self._open) < PATH_TESTS_MAX:
             path = next(iter(self._waiting))
             is_mutual, member = self._waiting.pop(path), self._member(path.node)
-            is_strict = is_mutual and path.lane == "datagram"
-            is_known = path in self._open or path in self._broken or (path in self._proved_ns and not is_strict)
+            needs_all_acks = is_mutual and path.lane == "datagram"
+            is_known = path in self._open or path in self._broken or (path in self._proved_ns and not needs_all_acks)
             if is_known or member is None or not member.address.port(path.plane):
                 continue
             token = 2 * self._rng.getrandbits(30)
             test = self._open[path] = PathTest(token, _port(member, path.plane), now_ns, now_ns + STEP_NS)
-            self._tokens[token], test.acks_needed = path, DOUBTED_ACKS if is_strict else 1
+            self._tokens[token], test.acks_needed = path, DOUBTED_ACKS if needs_all_acks else 1
             self._send(test.port, path.plane, path.lane, Probe(token, path.plane))
             if is_mutual:
                 self._control(member, path, PathDoubted(path.plane, path.lane))
@@ -239,9 +243,9 @@ class Reachability:
 
     def expect_guest(self, token: int) -> None:
         """A tool such as `mpreg network-test` has asked by stream who is here. It may probe UDP with that token."""
-        self._guests[token] = self._state.now_ns + GUEST_NS
-        if len(self._guests) > GUESTS_MAX:
-            del self._guests[next(iter(self._guests))]
+        self._tool_tokens[token] = self._state.now_ns + GUEST_NS
+        if len(self._tool_tokens) > GUESTS_MAX:
+            del self._tool_tokens[next(iter(self._tool_tokens))]
 
     def on_probe(self, source: NodeId, sender: Endpoint, probe: Probe) -> None:
         """The sender of a datagram may be forged, so a member gets the answer at its own address."""
@@ -250,7 +254,7 @@ class Reachability:
             self._send(sender, state.sender_plane, "stream", ack)
         elif (member := state.member(source)) is not None:
             self._send(_port(member, probe.plane), probe.plane, "datagram", ack)
-        elif self._guests.get(probe.token, 0) > state.now_ns:
+        elif self._tool_tokens.get(probe.token, 0) > state.now_ns:
             self._send(sender, probe.plane, "datagram", ack)
 
     def on_ack(self, source: NodeId, _: Endpoint, ack: ProbeAck) -> None:
@@ -273,13 +277,13 @@ class Reachability:
                 self._retry(next(iter(self._broken)))
             self._begin()
 
-    def on_doubted(self, source: NodeId, _: Endpoint, told: PathDoubted) -> None:
-        """A member has trouble on its way here."""
+    def on_doubted(self, source: NodeId, _: Endpoint, report: PathDoubted) -> None:
+        """Test the reverse path of a member that reports trouble reaching this node."""
         if self._state.sender_plane is None or self._member(source) is None:
             return
-        path, now_ns = Path(source, told.plane, told.lane), self._state.now_ns
-        if told.is_closed and told.lane == "stream":
-            self._told[path] = self._told.get(path, (now_ns,))[0], now_ns
+        path, now_ns = Path(source, report.plane, report.lane), self._state.now_ns
+        if report.is_closed and report.lane == "stream":
+            self._reported_closed[path] = self._reported_closed.get(path, (now_ns,))[0], now_ns
         self._waiting.setdefault(path, False)
         self._begin()
 
@@ -296,11 +300,13 @@ class Reachability:
             elif state.now_ns - test.broken_ns >= REPORT_NS and path._replace(lane="stream") not in self._broken:
                 blocked.append(path)
         found = [self._closed(node, paths) for node, paths in closed.items()]
-        if self._told:
-            own, planes = state.settings.address, sorted({path.plane for path in self._told})
+        if self._reported_closed:
+            own, planes = state.settings.address, sorted({path.plane for path in self._reported_closed})
             ports = ", ".join(f"{Endpoint(own.host, own.port(plane))} ({plane})" for plane in planes)
-            what = f"{_listed(path.node for path in self._told)} cannot reach node {state.id} at {ports}"
-            found.append(PathFailure("stream", state.id, what, min(since_ns for since_ns, _ in self._told.values())))
+            what = f"{_listed(path.node for path in self._reported_closed)} cannot reach node {state.id} at {ports}"
+            found.append(
+                PathFailure("stream", state.id, what, min(since_ns for since_ns, _ in self._reported_closed.values()))
+            )
         if blocked:
             ports = ", ".join(
                 sorted({f"{self._broken[path].port.port} ({path.plane})" for path in blocked})[:NAMED_MAX]

@@ -1,1 +1,1 @@
-"""The registry: application clusters, their health, and what hubs tell of them."""
+"""Service registry: registered applications, their health checks, and the directory that hubs replicate."""

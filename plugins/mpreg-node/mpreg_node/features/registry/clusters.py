@@ -1,8 +1,7 @@
-"""The clusters that registered with this hub: which it takes, how it hears that they live, and how it checks them.
+"""Clusters registered with this hub: admission, TTL heartbeats, health checks and tombstones.
 
-The driver asks what a check names. One that does not pass once makes a cluster degraded, twice in a row unhealthy, and
-one that passes makes it healthy again. The times are drawn, so that a thousand clusters that registered at once are not
-asked at once.
+The driver performs the health checks. One failure makes a cluster degraded, two in a row unhealthy, and one success
+healthy again. Check times have jitter, so that clusters that registered together are not checked together.
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -30,7 +29,7 @@ from mpreg_node.wire.hub_summary import HubSummary
 UNBOUNDED = 1_000_000
 SIBLINGS_NAMED = 3
 NEARER_KM = 500.0
-"""A hub that is nearer to a cluster by more than this, and at less than half the way, is the better one for it."""
+"""Another hub suits a cluster better if it is nearer by more than this, and at less than half the distance."""
 
 FIRST_WITHIN_NS = NS_PER_S
 TIMEOUT_S_MAX = 10.0
@@ -43,16 +42,16 @@ VERSION_MAX = 1 << 62
 NO_COMMANDS = "this hub runs no commands for others; set hubs.check_commands in its configuration to allow it"
 
 Removal: TypeAlias = Literal["deregistered", "expired", "released"]
-"""Why a cluster is gone. `released`: this hub has given its copy up, and another one has the last word."""
+"""Reason for a removal. `released`: this hub dropped its copy, and another hub is authoritative."""
 
 Observer: TypeAlias = Callable[[Cluster | None, Cluster | None, Removal | None], None]
-"""Arguments: a cluster before and after a change, and why it is gone, if it is."""
+"""Called with a cluster before and after a change, and the reason if it was removed."""
 
 
-class Record(Struct, frozen=True, array_like=True):
-    """A record of the journal: clusters as they are now, and those that are registered no longer.
+class RegistrationRecord(Struct, frozen=True, array_like=True):
+    """Journal record: the current state of some clusters, and the ids that are `gone`.
 
-    `versions` and `tombstones` are those of the same ids.
+    `versions` and `tombstones` cover the same ids.
     """
 
     clusters: tuple[Cluster, ...]
@@ -61,7 +60,7 @@ class Record(Struct, frozen=True, array_like=True):
     tombstones: dict[ClusterId, dict[NodeId, int]] = {}
 
 
-class Copy(NamedTuple):
+class RemoteRegistration(NamedTuple):
     """A registration that another hub replicates. `home` is the hub with which it registered.
 
     `is_near`: the hub is of this one's region. `is_reachable`: the cluster's addresses mean the same here as there.
@@ -80,19 +79,22 @@ class Copy(NamedTuple):
         return self.is_reachable and place(self.cluster) == place(cluster)
 
 
-_records = msgpack.Decoder(Record)
+_records = msgpack.Decoder(RegistrationRecord)
 
 
 class Clusters(Feature):
-    """At most as many as the hub's capacity. Those with a time to live expire unless they are heard of.
+    """The clusters registered here, up to the hub's capacity. One with a TTL expires without heartbeats.
 
-    Ids are unique in a region: a second place that claims one is refused until the first is deregistered or expired.
-    `unsaved` are the clusters whose registration or status changed since the journal's last record. A new load alone is
-    not worth a record. `guests` belong to other hubs (`takeover.py`, `RegistrationHandoff`), and do not count against
-    the capacity. `observers` hear of each change at once.
+    Ids are unique in a region: a registration from another address is refused until the first is deregistered or
+    expires.
 
-    `tombstones` has, by id and home hub, the version below which a registration is no longer valid. `on_buried` hears
-    of each new one. `copies` gives what other hubs have under an id. `restored` are the guests from an earlier life.
+    - `unsaved`: clusters whose registration or status changed since the last journal record. A load change alone is not
+      journaled.
+    - `guests`: clusters of other hubs that are served here for a while (see `takeover.py`). They do not count against
+      the capacity. `restored` are the guests from an earlier process run.
+    - `tombstones`: by id and home hub, the version below which a registration is invalid. `on_tombstone_added` is
+      called for each new one.
+    - `observers` are called at once for each change. `copies` returns other hubs' registrations of an id.
     """
 
     keeping = renamed("journaled")
@@ -106,8 +108,8 @@ class Clusters(Feature):
         self.restored: set[ClusterId] = set()
         self.versions: dict[ClusterId, int] = {}
         self.tombstones: dict[ClusterId, dict[NodeId, int]] = {}
-        self.on_buried: Callable[[ClusterId, NodeId], None] = lambda cluster, home: None
-        self.copies: Callable[[ClusterId], list[Copy]] = lambda cluster: []
+        self.on_tombstone_added: Callable[[ClusterId, NodeId], None] = lambda cluster, home: None
+        self.copies: Callable[[ClusterId], list[RemoteRegistration]] = lambda cluster: []
         self._expiry: TimerQueue[ClusterId] = TimerQueue(self.on_deadline)
         self.unsaved: dict[ClusterId, None] = {}
         self.checks = HealthChecks(state, self)
@@ -119,7 +121,7 @@ class Clusters(Feature):
         self.timed = (self.checks.due, self._expiry)
 
     def start(self) -> None:
-        """Take in the clusters that registered with this hub in an earlier life. Raises `StorageError`."""
+        """Restore the registrations of an earlier process run. Raises `StorageError`."""
         if self._state.settings.tier == "cluster":
             return
         self.journaled.restore(self.restore)
@@ -134,7 +136,7 @@ class Clusters(Feature):
         return self._state.settings.check_commands or not cluster.check.startswith("command:")
 
     def known(self) -> Sequence[Cluster]:
-        """All of them, by id."""
+        """Return all clusters, sorted by id."""
         return [self._clusters[cluster] for cluster in sorted(self._clusters)]
 
     def get(self, cluster: ClusterId) -> Cluster:
@@ -145,7 +147,7 @@ class Clusters(Feature):
         return held
 
     def register(self, cluster: Cluster) -> Cluster:
-        """Take a cluster in, or a new description of one from the same place; gives it as the hub knows it.
+        """Register a cluster, or update one from the same place, and return it as stored.
 
         The place is the member that serves it or, without one, its endpoints. If another hub of the region has the
         cluster, it moves here. Its `ttl` is how long it lives without a heartbeat, None for until it is deregistered.
@@ -155,16 +157,16 @@ class Clusters(Feature):
         cluster = replace(cluster, home="")  # a program may pass on what it read from the list of clusters
         name, home = cluster.id, self._state.id
         known = self.copies(name)
-        rivals = [it for it in known if it.is_near and not self.is_buried(name, it.home, it.version)]
+        rivals = [it for it in known if it.is_near and not self.is_tombstoned(name, it.home, it.version)]
         if name not in self._clusters and not any(it.is_present and it.is_same(cluster) for it in rivals):
             for rival in (it for it in rivals if it.is_present):
-                raise _taken(rival.cluster, cluster, rival.hub)
+                raise _id_conflict(rival.cluster, cluster, rival.hub)
         earlier = (self.versions.get(name, 0), *self.tombstones.get(name, {}).values(), *(it.version for it in known))
         version = self._version_after(*earlier)
         kept = self._admit(cluster, version)
         for rival in rivals:
             if rival.home != home and (rival.is_same(cluster) or not rival.is_present):
-                self.bury(name, rival.home, version)
+                self.add_tombstone(name, rival.home, version)
         return kept
 
     def _version_after(self, *versions: int) -> int:
@@ -185,7 +187,7 @@ class Clusters(Feature):
                 )
             self._check_room(is_guest=bool(cluster.home))
         elif place(held) != place(cluster):
-            raise _taken(held, cluster, state.id)
+            raise _id_conflict(held, cluster, state.id)
         self.versions[cluster.id] = version
         self.unsaved[cluster.id] = None
         self.restored.discard(cluster.id)
@@ -194,7 +196,7 @@ class Clusters(Feature):
             for observer in self.observers:
                 observer(held, kept, None)
         elif held is not None and held.home not in ("", self.home_of(kept)):
-            self.bury(kept.id, held.home, version)
+            self.add_tombstone(kept.id, held.home, version)
         state.emit(None, ClusterChanged(kept.id, "registered" if held is None else "updated"))
         if not kept.home:
             self._look_for_nearer(kept)
@@ -211,20 +213,20 @@ class Clusters(Feature):
             return held
         if version is None:
             version = self._replicated_version(cluster.id, home, self._state.wall_ms)
-        if self.is_buried(cluster.id, home, version):
+        if self.is_tombstoned(cluster.id, home, version):
             raise ConflictError(f"cluster {cluster.id!r} was deregistered, or has moved", where=f"hub {self._state.id}")
         return self._admit(replace(cluster, home="" if home == self._state.id else home), version)
 
     def take_back(self, cluster: Cluster) -> Cluster:
-        """A cluster comes back from a hub that served it meanwhile. If this one knows no less, that is as a heartbeat.
+        """Take a cluster back from the hub that served it meanwhile. Unless that copy is newer, this is a heartbeat.
 
-        One that was deregistered or has moved meanwhile is dropped. Raises what `register` raises.
+        One that was deregistered or has moved meanwhile is dropped. Raises as `register`.
         """
         held, me = self._clusters.get(cluster.id), self._state.id
         version = self._replicated_version(cluster.id, me, 0)
         if held is not None and not held.home and version <= self.versions[held.id]:
             return self.heartbeat(held.id, cluster.load, cluster.status)
-        if self.is_buried(cluster.id, me, version):
+        if self.is_tombstoned(cluster.id, me, version):
             return cluster
         return self._admit(cluster, version or self._state.wall_ms)
 
@@ -235,24 +237,24 @@ class Clusters(Feature):
         """The hub with which a cluster of this one registered."""
         return cluster.home or self._state.id
 
-    def is_buried(self, cluster: ClusterId, home: NodeId, version: int) -> bool:
+    def is_tombstoned(self, cluster: ClusterId, home: NodeId, version: int) -> bool:
         """True if a tombstone says that this registration is no longer valid."""
         return version < self.tombstones.get(cluster, {}).get(home, 0)
 
-    def bury(self, cluster: ClusterId, home: NodeId, version: int) -> None:
-        """What registered with `home` under this id is no longer valid below `version`, here or at any other hub."""
+    def add_tombstone(self, cluster: ClusterId, home: NodeId, version: int) -> None:
+        """Invalidate, at all hubs, the registrations of this id with `home` that are below `version`."""
         version = min(version, VERSION_MAX)
         if version <= self.tombstones.get(cluster, {}).get(home, 0):
             return
         self.tombstones.setdefault(cluster, {})[home] = version
         self.unsaved[cluster] = None
         held = self._clusters.get(cluster)
-        if held is not None and self.is_buried(cluster, self.home_of(held), self.versions[cluster]):
+        if held is not None and self.is_tombstoned(cluster, self.home_of(held), self.versions[cluster]):
             self.release(cluster)
-        self.on_buried(cluster, home)
+        self.on_tombstone_added(cluster, home)
 
     def drop_tombstone(self, cluster: ClusterId, home: NodeId) -> None:
-        """It is needed no longer."""
+        """Garbage-collect a tombstone."""
         del self.tombstones[cluster][home]
         if not self.tombstones[cluster]:
             del self.tombstones[cluster]
@@ -304,7 +306,7 @@ class Clusters(Feature):
         versions = [it.version for it in self.copies(cluster) if it.home == home]
         self._drop(cluster, "deregistered")
         if held.home or versions or self._state.draining or (held.ttl is not None and self.is_sibling_away()):
-            self.bury(cluster, home, self._version_after(version, *versions))
+            self.add_tombstone(cluster, home, self._version_after(version, *versions))
 
     def is_sibling_away(self, within_ns: int = 0) -> bool:
         """True if another hub of the region is out of reach, or was so lately. It may have taken over clusters."""
@@ -322,7 +324,7 @@ class Clusters(Feature):
         self._drop(cluster, "released")
 
     def heartbeat(self, cluster: ClusterId, load: float | None = None, status: str | None = None) -> Cluster:
-        """It lives: begin its time to live anew. Raises `NotFoundError`, `InvalidInputError`."""
+        """Restart a cluster's TTL, and update its load and status. Raises `NotFoundError`, `InvalidInputError`."""
         held = self.get(cluster)
         beating = replace(held, load=held.load if load is None else load, status=status or held.status)
         check_cluster(beating)
@@ -333,8 +335,8 @@ class Clusters(Feature):
             self._state.emit(None, ClusterChanged(cluster, "updated"))
         return beating
 
-    def judge(self, cluster: Cluster) -> None:
-        """What a check found of a registered cluster, by its `status` and `check_error`."""
+    def record_check(self, cluster: Cluster) -> None:
+        """Store the result of a health check, given in the cluster's `status` and `check_error`."""
         held = self._clusters[cluster.id]
         self._set(cluster)
         if cluster.status != held.status:
@@ -343,7 +345,7 @@ class Clusters(Feature):
             self._state.emit(None, ClusterChanged(cluster.id, "updated"))
 
     def on_deadline(self) -> None:
-        """Drop the clusters whose time is over. A hub that was stalled heard no heartbeats, so the time begins anew."""
+        """Expire clusters. A paused hub could not receive heartbeats, so TTLs restart after a pause."""
         state = self._state
         for cluster in self._expiry.pop_due(state.now_ns):
             until_ns = state.woke_ns + ns(self._clusters[cluster].ttl or 0)
@@ -352,21 +354,21 @@ class Clusters(Feature):
             else:
                 self._drop(cluster, "expired")
 
-    # over a restart
+    # persistence
 
     def excerpt(self, clusters: Iterable[ClusterId]) -> bytes:
-        """What `restore` takes, of some clusters."""
+        """Return a journal record of some clusters."""
         names = sorted(clusters)
         known = tuple(self._clusters[name] for name in names if name in self._clusters)
         gone = tuple(name for name in names if name not in self._clusters)
         versions = {cluster.id: self.versions[cluster.id] for cluster in known}
         tombstones = {name: self.tombstones[name] for name in names if name in self.tombstones}
-        return msgpack.encode(Record(known, gone, versions, tombstones))
+        return msgpack.encode(RegistrationRecord(known, gone, versions, tombstones))
 
     def restore(self, record: bytes) -> None:
-        """Take in a record of an earlier life, whatever the limit is now. Raises `ProtocolError`.
+        """Replay a journal record, whatever the capacity is now. Raises `ProtocolError`.
 
-        Nobody could hear a heartbeat while the hub was away, so a time to live begins anew.
+        TTLs restart, because the hub could not receive heartbeats while it was down.
         """
         try:
             found = _records.decode(record)
@@ -379,13 +381,13 @@ class Clusters(Feature):
         for name in found.gone:
             self.versions.pop(name, None)
             self.tombstones.pop(name, None)
-            self._tell(self._clusters.pop(name, None), None, "released")
+            self._notify(self._clusters.pop(name, None), None, "released")
             self.guests.discard(name)
             self._expiry.cancel(name)
         self.tombstones.update(found.tombstones)
 
     def _put(self, cluster: Cluster) -> Cluster:
-        """Hold it. Its time to live begins now."""
+        """Store a cluster and start its TTL."""
         if cluster.ttl is None:
             self._expiry.cancel(cluster.id)
         else:
@@ -401,7 +403,7 @@ class Clusters(Feature):
         (self.guests.add if cluster.home else self.guests.discard)(cluster.id)
         if held is None or replace(cluster, load=held.load, check_error=held.check_error) != held:
             self.unsaved[cluster.id] = None
-        self._tell(held, cluster, None)
+        self._notify(held, cluster, None)
 
     def _drop(self, cluster: ClusterId, why: Removal) -> None:
         self.unsaved[cluster] = None
@@ -411,16 +413,16 @@ class Clusters(Feature):
         self.guests.discard(cluster)
         self._expiry.cancel(cluster)
         self.checks.forget(cluster)
-        self._tell(held, None, why)
+        self._notify(held, None, why)
         self._state.emit(None, ClusterChanged(cluster, "expired" if why == "expired" else "deregistered"))
 
-    def _tell(self, before: Cluster | None, after: Cluster | None, why: Removal | None) -> None:
+    def _notify(self, before: Cluster | None, after: Cluster | None, why: Removal | None) -> None:
         for observer in self.observers if before != after else ():
             observer(before, after, why)
 
 
 class HealthChecks:
-    """The clusters that registered with a check: how often in a row it failed, and when the next one is due."""
+    """Active health checks: the consecutive failures and the next check time of each cluster."""
 
     def __init__(self, state: NodeState, clusters: Clusters) -> None:
         self._state = state
@@ -430,27 +432,27 @@ class HealthChecks:
         self.due: TimerQueue[ClusterId] = TimerQueue(self.on_deadline)
 
     def watch(self, cluster: Cluster) -> None:
-        """A cluster registered, perhaps once more or in an earlier life of the hub: ask it soon, if it has a check."""
+        """Schedule the first check of a newly registered or restored cluster, if it has a check."""
         self.forget(cluster.id)
         if cluster.check:
             self._failures[cluster.id] = BY_FAILURES.index(cluster.status)
-            self._plan(cluster.id, self._rng.randrange(FIRST_WITHIN_NS))
+            self._schedule(cluster.id, self._rng.randrange(FIRST_WITHIN_NS))
 
     def forget(self, cluster: ClusterId) -> None:
-        """A cluster is gone."""
+        """Stop checking a cluster."""
         self.due.cancel(cluster)
         self._failures.pop(cluster, None)
 
     def on_deadline(self) -> None:
-        """Ask whoever is due."""
+        """Start the checks that are due."""
         for name in self.due.pop_due(self._state.now_ns):
             cluster = self._clusters.get(name)
             timeout_ns = ns(min(cluster.check_interval, TIMEOUT_S_MAX))
             self._state.actions.append(CheckHealth(cluster.id, cluster.check, timeout_ns))
-            self._plan(cluster.id, round(ns(cluster.check_interval) * self._rng.uniform(0.9, 1.1)))
+            self._schedule(cluster.id, round(ns(cluster.check_interval) * self._rng.uniform(0.9, 1.1)))
 
     def on_checked(self, name: ClusterId, error: str) -> None:
-        """The answer, empty when it passed. It may come after the cluster is gone."""
+        """Handle a check's result; `error` is empty if it passed. The cluster may be gone by now."""
         if name not in self._failures:
             return
         failures = self._failures[name] = self._failures[name] + 1 if error else 0
@@ -459,13 +461,13 @@ class HealthChecks:
             self._clusters.heartbeat(name)
         status = BY_FAILURES[min(failures, len(BY_FAILURES) - 1)]
         held = self._clusters.get(name)
-        self._clusters.judge(replace(held, status=status, check_error=error[:ERROR_CHARACTERS_MAX]))
+        self._clusters.record_check(replace(held, status=status, check_error=error[:ERROR_CHARACTERS_MAX]))
 
-    def _plan(self, cluster: ClusterId, in_ns: int) -> None:
+    def _schedule(self, cluster: ClusterId, in_ns: int) -> None:
         self.due.set(cluster, self._state.now_ns + in_ns)
 
 
-def _taken(held: Cluster, cluster: Cluster, hub: NodeId) -> ConflictError:
+def _id_conflict(held: Cluster, cluster: Cluster, hub: NodeId) -> ConflictError:
     machine = " on another machine" if place(held) == place(cluster) else ""
     message = (
         f"cluster id {cluster.id!r} is taken by {place(held)}{machine}, got it from {place(cluster)}; "

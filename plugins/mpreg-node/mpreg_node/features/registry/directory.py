@@ -1,4 +1,4 @@
-"""The service directory: behind which member of this node's pools each service and each instance is.
+"""Service directory: maps each service and instance to the members of this node's pools that lead to it.
 
 Each hub advertises a table of `rows.py` to the other hubs of its pools, by deltas (`features/tables.py`):
 
@@ -23,9 +23,9 @@ from mpreg_node.features.registry.rows import (
     COUNT,
     INSTANCE,
     SERVICE,
-    Group,
     Groups,
     Holder,
+    InstanceGroup,
     check_row,
     decode_count,
     decode_groups,
@@ -45,14 +45,14 @@ from mpreg_node.wire.hub_summary import COUNT_MAX
 TOPIC, DERIVED, REMAINING = "services", "derived services", "remaining services"
 
 ADVERTISE_NS = 2 * NS_PER_MS
-"""Rows are computed so long after a change, because changes come in bursts."""
+"""Debounce delay before rows are recomputed, because changes come in bursts."""
 
 REPLACED_NS = 5 * NS_PER_S
 """A lost instance is forgotten if its region has another one after this time. Earlier, that one may be lost, too."""
 
 
-class Offer(NamedTuple):
-    """What one member of a pool advertises of a service."""
+class Advertisement(NamedTuple):
+    """One member's instances of a service."""
 
     stack: PoolStack
     member: Member
@@ -65,10 +65,10 @@ class Offer(NamedTuple):
 
 
 class Directory(Feature):
-    """Each of the `observers` hears of each service whose offers have changed, or None if all may have.
+    """This node's view of all services. `observers` get each service whose rows changed, or None if all may have.
 
-    `ejected` has, by service, the local instances and the members whose circuit breaker is open at this node. They are
-    advertised as ejected. `on_local` hears that an instance at this node has changed.
+    `_ejected` has, by service, the local instances and the members whose circuit breaker is open here. They are
+    advertised as ejected. `on_local` is called when a local instance changes.
     """
 
     def __init__(self, state: NodeState, tables: Tables, instances: Instances) -> None:
@@ -88,7 +88,7 @@ class Directory(Feature):
         roles = (NodeStateChanged, PoolJoined, PoolLeft, SuccessionChanged)
         self.events = {MemberChanged: self._on_member, **dict.fromkeys(roles, self._on_role)}
 
-    # what is known
+    # queries
 
     def tables(self, stack: PoolStack) -> Iterator[tuple[Member, Mapping[str, bytes]]]:
         """The rows of each member of a pool that has not left, by id. Of those who lead it, only the parent counts."""
@@ -102,7 +102,7 @@ class Directory(Feature):
                 yield member, rows
 
     def rows_of(self, stack: PoolStack, member: Member) -> Mapping[str, bytes]:
-        """What a member advertised last, whatever has become of it. Of a failed hub, only what is not replaced."""
+        """Return a member's last rows, whatever its status. For a failed hub, only those that are not replaced."""
         if member.status == "failed" and member.id in stack.told[REMAINING]:
             remaining: Mapping[str, bytes] = stack.told[REMAINING][member.id]
             return remaining
@@ -112,17 +112,17 @@ class Directory(Feature):
         replica = self._table.replicas(stack).get(member.id)
         return replica.rows if replica is not None else {}
 
-    def offers(self, service: str) -> list[Offer]:
-        """What the members of this node's pools advertise of a service, the lowest pool first."""
+    def offers(self, service: str) -> list[Advertisement]:
+        """Return the advertisements of a service by the members of this node's pools, the lowest pool first."""
         key = SERVICE + service
         return [
-            Offer(stack, member, _as_member_is(member, decode_groups(rows[key])))
+            Advertisement(stack, member, _as_member_is(member, decode_groups(rows[key])))
             for stack in self._state.lowest_first()
             for member, rows in self.tables(stack)
             if key in rows
         ]
 
-    def groups(self, service: str) -> list[Group]:
+    def groups(self, service: str) -> list[InstanceGroup]:
         """All instances of a service that this node knows of, with its circuit breakers applied."""
         offered = (group for offer in self.offers(service) for group in self._ejecting(service, offer[1], offer[2]))
         return [*self.local_groups(service), *offered]
@@ -170,7 +170,7 @@ class Directory(Feature):
         return not any(name == hub.hub or name in hub.ids for hub in state.summaries().values())
 
     def below(self, hub: NodeId) -> tuple[int | None, list[str]]:
-        """How many clusters are below a hub, and their services. None if this node is not told."""
+        """How many clusters are below a hub, and their services. The count is None if it is not known here."""
         state = self._state
         for stack in state.lowest_first():
             member = stack.table.member(hub)
@@ -187,17 +187,17 @@ class Directory(Feature):
         names = sorted(name for name, groups in offered if any(group.region == summary.region for group in groups))
         return decode_count(rows[COUNT + hub]) if COUNT + hub in rows else 0, names
 
-    # what changes
+    # updates
 
     def derive(self, stack: PoolStack, node: NodeId, rows: Mapping[str, bytes]) -> None:
-        """These rows stand for what a member without a table gossips."""
+        """Set the rows that are derived from the gossip of a member without a table."""
         before = stack.told[DERIVED].pop(node, {})
         if rows:
             stack.told[DERIVED][node] = rows
         self._on_rows(stack, node, difference(before, rows))
 
     def eject(self, service: str, key: str, *, is_ejected: bool) -> None:
-        """The circuit breaker of a local instance or of a member has opened, or lets requests through again."""
+        """Record that the circuit breaker of a local instance or member has opened, or is no longer open."""
         keys = self._ejected.setdefault(service, set())
         (keys.add if is_ejected else keys.discard)(key)
         if not keys:
@@ -224,7 +224,7 @@ class Directory(Feature):
             self._on_rows(stack, event.member.id, (*(replica.rows if replica is not None else ()), *derived))
 
     def _on_role(self, *_: object) -> None:
-        """This node drains, or has other pools or another place in them."""
+        """Recompute all rows after this node began to drain, or its pools or roles changed."""
         self._touch(list(self.keys()))
         self._touch(sorted(self._table.exported("regional") | self._table.exported(self._state.upper)))
         self._notify(None)
@@ -234,7 +234,7 @@ class Directory(Feature):
         self._notify(None)
 
     def clean(self) -> None:
-        """Members that are long gone were forgotten, and their rows with them."""
+        """Recompute all rows, because reaped members take their rows with them."""
         self._on_role()
 
     def keys(self) -> Iterator[str]:
@@ -263,7 +263,7 @@ class Directory(Feature):
             observer(service)
 
     def _forget_replaced(self, keys: Iterable[str]) -> None:
-        """Miss the instances of a failed hub no longer, once their region has others, as after a takeover."""
+        """Stop reporting a failed hub's instances as lost once their region has others, as after a takeover."""
         for stack in self._state.lowest_first():
             for member, rows in self.tables(stack):
                 if member.status != "failed" or member.tier == "cluster":
@@ -284,7 +284,7 @@ class Directory(Feature):
             if age_ns >= REAP_AFTER_NS or (age_ns >= REPLACED_NS and is_replaced):
                 self.instances.forget(service)
 
-    # what this node advertises
+    # advertising
 
     def on_deadline(self) -> None:
         """Compute the rows that may have changed."""
@@ -331,12 +331,12 @@ class Directory(Feature):
         stack = self._state.stack_of(tier)
         return [each for each in self.tables(stack) if not _leads(stack, each[0])] if stack is not None else []
 
-    def _offered(self, key: str, sources: Iterable[tuple[Member, Mapping[str, bytes]]]) -> Iterator[Group]:
+    def _offered(self, key: str, sources: Iterable[tuple[Member, Mapping[str, bytes]]]) -> Iterator[InstanceGroup]:
         for member, rows in sources:
             if key in rows:
                 yield from self._ejecting(key[1:], member, _as_member_is(member, decode_groups(rows[key])))
 
-    def _ejecting(self, service: str, member: Member, groups: Groups) -> Iterable[Group]:
+    def _ejecting(self, service: str, member: Member, groups: Groups) -> Iterable[InstanceGroup]:
         if member.id not in self._ejected.get(service, ()):
             return groups
         reason = f"the circuit breaker of {member.id} is open at {self._state.id}"
@@ -356,7 +356,7 @@ def _subscribes(tier: PoolTier, writer: Member, member: Member) -> bool:
 
 
 def _leads(stack: PoolStack, member: Member) -> bool:
-    """True if a member is the way up from a pool. The global pool has none."""
+    """Return True if a member is the pool's uplink. The global pool has none."""
     return stack.tier != "global" and member.leads(stack.tier)
 
 

@@ -1,7 +1,7 @@
 """Failover policies: which regions serve a service, in which order, and in which shares.
 
 A policy is a replicated key of the whole federation, `mpreg.failover/<service>`, so that it is one for all callers, as
-a prepared query of Consul's is. Its value names groups of regions; the first with somebody alive is used:
+a prepared query of Consul's is. Its value names groups of regions; the first with a live instance is used:
 
     {"groups": [{"local": 1}, {"eu-west": 9, "us-east": 1}]}
 
@@ -23,20 +23,19 @@ LOCAL = "local"
 
 _Name: TypeAlias = Annotated[Region, Meta(pattern=r"^[A-Za-z0-9][A-Za-z0-9._-]{0,62}$")]
 _Weight: TypeAlias = Annotated[float, Meta(gt=0, le=1e6)]
-Group: TypeAlias = Annotated[dict[_Name, _Weight], Meta(min_length=1, max_length=64)]
+RegionWeights: TypeAlias = Annotated[dict[_Name, _Weight], Meta(min_length=1, max_length=64)]
 
 
 class Failover(Struct, frozen=True, forbid_unknown_fields=True):
     """The value of a policy."""
 
-    groups: Annotated[tuple[Group, ...], Meta(min_length=1, max_length=8)]
+    groups: Annotated[tuple[RegionWeights, ...], Meta(min_length=1, max_length=8)]
 
     def order(self, alive: Collection[Region], here: Region, draw: Callable[[], float]) -> Sequence[Region]:
-        """The regions to try, of those where somebody is alive: by group, in each by chance in proportion to weight.
+        """Return the live regions in the order to try: by group, and within a group by weighted random draw.
 
-        `draw` gives a number from 0 to 1 (excluded) by chance, all equally likely.
-        Drawing by the largest u^(1/weight) gives each the chance of its weight at every place (Efraimidis and Spirakis
-        2006, "Weighted random sampling with a reservoir").
+        `draw` returns a uniform number in [0, 1). Sorting by u^(1/weight) is weighted sampling without replacement
+        (Efraimidis and Spirakis 2006, "Weighted random sampling with a reservoir").
         """
         found: list[Region] = []
         for group in self.groups:
@@ -47,7 +46,7 @@ class Failover(Struct, frozen=True, forbid_unknown_fields=True):
 
 
 def check_failover(key: str, value: Json, scope: Scope) -> None:
-    """Raises `InvalidInputError` for a policy's key with a value that is none, or of a scope where it says nothing."""
+    """Raise `InvalidInputError` if a policy's key gets an invalid value, or a scope other than `federation`."""
     if not key.startswith(PREFIX):
         return
     read_failover(value, key)

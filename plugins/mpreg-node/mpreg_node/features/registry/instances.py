@@ -1,6 +1,6 @@
-"""The instances to which this node itself hands requests: its handlers, its clients, and registered applications.
+"""Local instances of services: this node's handlers, its clients, and the applications registered here.
 
-All three kinds are the same to the directory and to the load balancer. An application has one entry for each endpoint.
+The directory and the load balancer treat all three kinds alike. An application has one entry for each endpoint.
 """
 
 from collections.abc import Callable, Collection, Iterable, Iterator
@@ -12,7 +12,7 @@ from mpreg_core.api.clusters import Cluster, ClusterStatus
 from mpreg_core.ids import ZONE
 from mpreg_core.limits import LOST_INSTANCES_MAX
 from mpreg_node.features.registry.clusters import Removal
-from mpreg_node.features.registry.rows import Group, Groups, Holder, down, merged
+from mpreg_node.features.registry.rows import Groups, Holder, InstanceGroup, down, merged
 from mpreg_node.kernel.state import NodeState
 
 HANDLER = "."
@@ -23,7 +23,7 @@ OVERLOAD_MAX = 8
 """An instance that reports a load of 1 keeps this part of its weight, one that reports 2 half of that, and so on."""
 
 
-class Local(Struct, frozen=True):
+class LocalInstance(Struct, frozen=True):
     """An instance at this node. `key` is unique here: a client's connection, or an endpoint of an application.
 
     `node` is set for an application that was registered as served by a member. `reason` says why it is not healthy.
@@ -51,25 +51,25 @@ class Local(Struct, frozen=True):
         return self.capacity if self.load < 1 else self.capacity * FULL_WEIGHT / min(int(self.load), OVERLOAD_MAX)
 
 
-class Lost(Struct, frozen=True):
+class LostInstance(Struct, frozen=True):
     """An instance that is gone without a deregistration."""
 
-    local: Local
+    local: LocalInstance
     at_ns: int
 
 
 class Instances:
-    """The instances by service and by id. `on_change` hears of each service and id whose row may have changed.
+    """Local instances by service and by id. `on_change` gets each service and id whose row may have changed.
 
-    `lost` has those that are gone without a deregistration, by service and id. Without it, a service would vanish with
-    its last instance, and nobody would miss it.
+    `lost` has the instances that disappeared without a deregistration, by service and id. Without it, a service would
+    vanish with its last instance, and no health check would report it.
     """
 
     def __init__(self, state: NodeState) -> None:
         self._state = state
-        self._by_service: dict[str, dict[str, Local]] = {}
+        self._by_service: dict[str, dict[str, LocalInstance]] = {}
         self._services_of: dict[str, dict[tuple[str, str], None]] = {}  # id -> its services and keys
-        self.lost: dict[str, dict[str, Lost]] = {}
+        self.lost: dict[str, dict[str, LostInstance]] = {}
         self.on_change: Callable[[str, str], None] = lambda service, instance: None
 
     def services(self) -> Collection[str]:
@@ -82,7 +82,7 @@ class Instances:
     def has(self, service: str, key: str) -> bool:
         return key in self._by_service.get(service, ())
 
-    def of(self, service: str) -> list[Local]:
+    def of(self, service: str) -> list[LocalInstance]:
         """The instances of a service, by key. While this node drains, none is better than degraded."""
         found = [self._zoned(local) for _, local in sorted(self._by_service.get(service, {}).items())]
         if not self._state.draining:
@@ -90,11 +90,11 @@ class Instances:
         reason = f"{self._state.id} is draining"
         return [structs.replace(it, status="degraded", reason=reason) if it.status == "healthy" else it for it in found]
 
-    def _zoned(self, local: Local) -> Local:
+    def _zoned(self, local: LocalInstance) -> LocalInstance:
         zone = self._state.settings.tags.get(ZONE, "")
         return structs.replace(local, zone=zone) if zone and not local.zone else local
 
-    def named(self, instance: str) -> Iterator[tuple[str, Local]]:
+    def named(self, instance: str) -> Iterator[tuple[str, LocalInstance]]:
         """The services of the instance with an id, each with its entry."""
         for service, key in self._services_of.get(instance, ()):
             yield service, self._by_service[service][key]
@@ -105,7 +105,7 @@ class Instances:
 
     def groups(self, service: str, ejected: Collection[str] = ()) -> Groups:
         """The instances of a service as rows have them. `ejected` are the keys whose circuit breaker is open."""
-        endpoints: dict[tuple[str, str], list[Local]] = {}
+        endpoints: dict[tuple[str, str], list[LocalInstance]] = {}
         for local in self.of(service):
             endpoints.setdefault((local.id, "" if local.kind == "application" else local.key), []).append(local)
         groups = [self._group(parts, ejected) for parts in endpoints.values()]
@@ -113,12 +113,12 @@ class Instances:
             groups.append(down(self._group([self._zoned(lost.local)], ()), lost.local.reason, lost=1))
         return merged(groups)
 
-    def _group(self, endpoints: list[Local], ejected: Collection[str]) -> Group:
+    def _group(self, endpoints: list[LocalInstance], ejected: Collection[str]) -> InstanceGroup:
         """One instance as a group."""
         first, state = endpoints[0], self._state
         capacity = sum(local.capacity for local in endpoints if local.takes_requests)
         weight = sum(local.weight for local in endpoints if local.takes_requests and local.key not in ejected)
-        group = Group(state.settings.region, 1, float(capacity), float(weight), first.id, state.id, first.zone)
+        group = InstanceGroup(state.settings.region, 1, float(capacity), float(weight), first.id, state.id, first.zone)
         reason = first.reason or f"it reports that it is {first.status}"
         if first.status != "healthy":
             return down(group, reason, **{first.status: 1})
@@ -126,7 +126,7 @@ class Instances:
 
     # changes
 
-    def add(self, service: str, local: Local) -> None:
+    def add(self, service: str, local: LocalInstance) -> None:
         """Add an instance, or replace the one with its key. It stands in for the lost ones of its service."""
         entries = self._by_service.setdefault(service, {})
         before, entries[local.key] = entries.get(local.key), local
@@ -148,19 +148,19 @@ class Instances:
             del self._services_of[local.id]
         if lost_because and service not in self._by_service:
             gone = structs.replace(local, status="unhealthy", reason=lost_because)
-            self.lost.setdefault(service, {})[local.id] = Lost(gone, self._state.now_ns)
+            self.lost.setdefault(service, {})[local.id] = LostInstance(gone, self._state.now_ns)
             if len(self.lost) > LOST_INSTANCES_MAX:
                 self._state.exceeded("LOST_INSTANCES_MAX")
                 self.forget(next(iter(self.lost)))
         self.on_change(service, local.id)
 
     def forget(self, service: str) -> None:
-        """Miss the lost instances of a service no longer."""
+        """Stop reporting the lost instances of a service."""
         for instance in self.lost.pop(service, ()):
             self.on_change(service, instance)
 
     def forget_id(self, instance: str) -> bool:
-        """Miss a lost instance no longer. False if there is none with this id."""
+        """Stop reporting a lost instance. Return False if there is none with this id."""
         services = [service for service, lost in self.lost.items() if instance in lost]
         for service in services:
             self.forget(service)
@@ -177,12 +177,12 @@ class Instances:
             self.remove(service, key, lost_because)
 
 
-def _entries(cluster: Cluster | None) -> Iterable[tuple[tuple[str, str], Local]]:
+def _entries(cluster: Cluster | None) -> Iterable[tuple[tuple[str, str], LocalInstance]]:
     if cluster is None:
         return
     endpoints = ("",) if cluster.node else cluster.endpoints or ("",)
     for number, endpoint in enumerate(endpoints):
-        local = Local(
+        local = LocalInstance(
             key=f"{cluster.id}#{number + 1}" if number else cluster.id,
             id=cluster.id,
             kind="application",

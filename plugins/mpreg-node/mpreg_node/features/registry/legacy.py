@@ -1,4 +1,4 @@
-"""Services in a federation that still has nodes of a release without tables. These speak in summaries."""
+"""Compatibility with releases without tables, which exchange services in hub summaries."""
 
 from collections.abc import Sequence
 

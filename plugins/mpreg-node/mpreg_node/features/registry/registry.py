@@ -1,4 +1,4 @@
-"""What this node serves, and which clusters it knows in full: its own, its hub's, and those of its pools' members.
+"""Node registry: this node's services, and the clusters that it knows in full: its own, its hub's, and its peers'.
 
 A node of a local pool gossips what it serves there, as one record. A hub advertises a table instead (`directory.py`).
 """
@@ -21,14 +21,14 @@ from mpreg_core.units import NEVER_NS
 from mpreg_node.features.hierarchy import SOON_NS
 from mpreg_node.features.registry.clusters import Clusters
 from mpreg_node.features.registry.directory import ADVERTISE_NS, Directory
-from mpreg_node.features.registry.instances import HANDLER, Local
+from mpreg_node.features.registry.instances import HANDLER, LocalInstance
 from mpreg_node.features.registry.legacy import has_older
 from mpreg_node.features.registry.rows import (
     COUNT,
     INSTANCE,
     SERVICE,
-    Group,
     Holder,
+    InstanceGroup,
     check_row,
     decode_groups,
     encode,
@@ -48,7 +48,7 @@ CLUSTER = "c"
 
 
 class ClusterRecord(Struct, frozen=True, array_like=True):
-    """What a member serves. The member alone writes it: `incarnation` and `sequence` order the versions.
+    """The services of a member. Only the member writes it: `incarnation` and `sequence` order the versions.
 
     Each service of the `cluster` stands for one healthy handler. `rows` has the directory's rows that say otherwise.
     """
@@ -75,10 +75,10 @@ class NodeRegistry(Feature):
         self._state = state
         self._registered = registered
         self._directory = directory
-        self._life = 0
+        self._min_incarnation = 0
         self._sequence = 0
         self._names_bytes = 0
-        self._told: tuple[Cluster | None, dict[str, bytes]] = None, {}
+        self._published: tuple[Cluster | None, dict[str, bytes]] = None, {}
         self.served: dict[str, set[str]] = {}
         own = OwnRecord(lambda item: self._read(item).version, self._written, self._refute)
         self.items = {CLUSTER: Topic(self._on_record, lambda stack, item: self._is_news(stack, self._read(item)), own)}
@@ -90,7 +90,7 @@ class NodeRegistry(Feature):
 
     # this node's own services
 
-    def serve(self, service: str, client: Local | None = None) -> None:
+    def serve(self, service: str, client: LocalInstance | None = None) -> None:
         """This node's handler, or a client, serves a service from now on. Raises `InvalidInputError`."""
         state = self._state
         if not service or service.startswith(INTERNAL) or len(service) > SERVICE_CHARACTERS_MAX:
@@ -106,7 +106,7 @@ class NodeRegistry(Feature):
                 )
                 raise InvalidInputError(message, where=state.id)
             self._names_bytes += _size(service)
-        local = client or Local(HANDLER, state.id, "node")
+        local = client or LocalInstance(HANDLER, state.id, "node")
         self.served.setdefault(service, set()).add(local.key)
         self._directory.instances.add(service, local)
 
@@ -119,7 +119,7 @@ class NodeRegistry(Feature):
         self._directory.instances.remove(service, key, lost_because)
 
     def _on_change(self) -> None:
-        """Nodes of an older release learn of it from a summary."""
+        """Schedule the publication of a change. Nodes of an older release learn it from a summary."""
         state, upper = self._state, self._state.upper_stack()
         if state.settings.tier in ("cluster", "global"):
             self._announcing.hurry(state.now_ns + ADVERTISE_NS)
@@ -131,13 +131,13 @@ class NodeRegistry(Feature):
             self._on_change()
 
     def on_hub(self, stack: PoolStack) -> None:
-        """What this node serves is below another hub now."""
+        """Publish the record again, because it names this node's hub."""
         self._publish(stack)
 
     def split_target(self, target: str | None, service: str = "") -> tuple[NodeId | None, str | None]:
-        """A target is an instance where one of that name is known that is no node, else a node: node, instance.
+        """Resolve a target name to (node, instance): an instance if a non-node of that name is known, else a node.
 
-        Only nodes serve what every node has. So no application can answer in the name of a node.
+        Internal services always resolve to a node, so that no application can answer for one.
         """
         if target is None or service.startswith(INTERNAL) or not self._directory.is_instance(target):
             return target, None
@@ -159,7 +159,7 @@ class NodeRegistry(Feature):
 
     def _announce(self) -> None:
         upper = self._state.upper_stack()
-        if upper is not None and self._content(upper) != self._told:
+        if upper is not None and self._content(upper) != self._published:
             self._publish(upper)
 
     def _content(self, stack: PoolStack) -> tuple[Cluster | None, dict[str, bytes]]:
@@ -173,7 +173,7 @@ class NodeRegistry(Feature):
             return structs.replace(whole, coordinates=settings.coordinates) if fitting else None, {}
         if settings.tier != "cluster":
             return None, {}
-        rows, usual = {}, (Group(settings.region, sample=settings.id, hub=settings.id),)
+        rows, usual = {}, (InstanceGroup(settings.region, sample=settings.id, hub=settings.id),)
         for service in sorted(directory.instances.services()):
             groups = tuple(structs.replace(group, zone="") for group in directory.local_groups(service))
             if groups != usual:
@@ -184,11 +184,13 @@ class NodeRegistry(Feature):
 
     def _publish(self, stack: PoolStack) -> None:
         """Tell the pool what this node serves. If the rows do not fit, each service counts as one instance there."""
-        cluster, rows = self._told = self._content(stack)
+        cluster, rows = self._published = self._content(stack)
         if cluster is None and not rows and not self._sequence:
             return
         self._sequence += 1
-        record = ClusterRecord(self._state.id, max(self._state.incarnation, self._life), self._sequence, cluster, rows)
+        record = ClusterRecord(
+            self._state.id, max(self._state.incarnation, self._min_incarnation), self._sequence, cluster, rows
+        )
         if len(msgpack.encode(record)) > ITEM_BYTES_MAX:
             self._state.count("mpreg_service_records_cut_total")
             record = structs.replace(record, rows={})
@@ -199,9 +201,9 @@ class NodeRegistry(Feature):
         return read_cluster(held.payload).version if held is not None else (-1, 0)  # others say something, all the same
 
     def _refute(self, stack: PoolStack, false: Version) -> None:
-        """A pool was told something else of what this node serves: tell it again, in another life."""
-        self._life = false[0] + 1
-        self._sequence += 1  # it is told also if this node never served anything
+        """Refute a false record about this node by publishing the true one at a higher incarnation."""
+        self._min_incarnation = false[0] + 1
+        self._sequence += 1  # so it is published even if this node never served anything
         self._publish(stack)
 
     # what members announce
@@ -231,7 +233,7 @@ class NodeRegistry(Feature):
             placed = {"zone": zone, "hub": cluster.hub if cluster is not None else node}
             rows[key] = encode([structs.replace(group, **placed) for group in decode_groups(rows[key])])
         if cluster is not None:
-            usual = encode((Group(cluster.region, sample=node, hub=cluster.hub, zone=zone),))
+            usual = encode((InstanceGroup(cluster.region, sample=node, hub=cluster.hub, zone=zone),))
             rows = {SERVICE + service: usual for service in cluster.services} | rows
             rows |= {INSTANCE + node: encode(Holder(node, "node")), COUNT: encode(1)}
         return rows
@@ -246,18 +248,18 @@ class NodeRegistry(Feature):
             raise ValueError(f"a record of what {record.node!r:.80} serves that cannot be true")
         return record
 
-    # what is known
+    # queries
 
     def clusters(self) -> list[Cluster]:
         """The clusters this node knows in full, by id: registered here, announced in its pools, its own."""
-        known = {cluster.id: cluster for cluster in self._living()}
+        known = {cluster.id: cluster for cluster in self._member_clusters()}
         known.update((cluster.id, cluster) for cluster in self._registered.known())
         own = self.own_cluster()
         if own is not None:
             known[own.id] = own
         return [known[name] for name in sorted(known)]
 
-    def _living(self) -> Iterable[Cluster]:
+    def _member_clusters(self) -> Iterable[Cluster]:
         """Clusters of members that live; a member's failure makes its cluster unhealthy, not unknown."""
         for stack in self._state.lowest_first():
             for node, cluster in sorted(_announced(stack).items()):
@@ -271,12 +273,12 @@ class NodeRegistry(Feature):
 
 
 def _announced(stack: PoolStack) -> dict[NodeId, Cluster]:
-    """What the members of a pool serve, as they told it."""
+    """Return the clusters that the members of a pool have announced."""
     return stack.told[CLUSTER]
 
 
 def read_cluster(payload: bytes) -> ClusterRecord:
-    """What a member says that it serves. Raises one of `topics.UNREADABLE`."""
+    """Decode and validate a member's record. Raises one of `topics.UNREADABLE`."""
     record = _clusters.decode(payload)
     cluster = record.cluster
     if cluster is not None and (not cluster.id == cluster.node == record.node or any(wrong_numbers(cluster))):
@@ -290,10 +292,10 @@ def read_cluster(payload: bytes) -> ClusterRecord:
 
 
 def _size(service: str) -> int:
-    """What a name takes in a record."""
+    """Return the encoded size of a service name in a record."""
     return len(service.encode(errors="replace")) + 3
 
 
 def cluster_item(record: ClusterRecord, born_ms: int) -> Item:
-    """What a member serves as an item."""
+    """Return a member's record as a gossip item."""
     return make_item(f"{CLUSTER}/{record.node}", msgpack.encode(record), record.node, born_ms, NORMAL)

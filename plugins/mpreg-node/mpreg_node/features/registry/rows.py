@@ -2,7 +2,7 @@
 
 | key | row |
 |---|---|
-| `s<service>` | its instances, as one `Group` for each region and zone |
+| `s<service>` | its instances, as one `InstanceGroup` for each region and zone |
 | `i<instance id>` | the instance's `Holder` |
 | `#` | how many clusters there are |
 | `#<hub>` | the same of another region's hub, in what a regional hub advertises downwards |
@@ -27,7 +27,7 @@ CAPACITY_MAX = 1e24
 Capacity: TypeAlias = Annotated[float, Meta(ge=0, le=CAPACITY_MAX)]
 
 
-class Group(Struct, frozen=True, array_like=True, omit_defaults=True, gc=False):
+class InstanceGroup(Struct, frozen=True, array_like=True, omit_defaults=True, gc=False):
     """The instances of one service in one region and zone. Fields are only ever appended, with defaults.
 
     - `healthy`, `degraded`, `unhealthy`: how many have that status. `ejected` would be healthy, but their circuit
@@ -68,7 +68,7 @@ class Holder(Struct, frozen=True, array_like=True, gc=False):
     kind: InstanceKind
 
 
-Groups: TypeAlias = tuple[Group, ...]
+Groups: TypeAlias = tuple[InstanceGroup, ...]
 
 encode = msgpack.Encoder().encode
 decode_groups = msgpack.Decoder(Groups).decode
@@ -86,15 +86,15 @@ def check_row(key: str, row: bytes) -> None:
         decode_count(row)
 
 
-def merged(groups: Iterable[Group]) -> Groups:
+def merged(groups: Iterable[InstanceGroup]) -> Groups:
     """One group for each region and zone, sorted by these."""
-    places: dict[tuple[str, str], list[Group]] = {}
+    by_locality: dict[tuple[str, str], list[InstanceGroup]] = {}
     for group in groups:
-        places.setdefault((group.region, group.zone), []).append(group)
-    return tuple(parts[0] if len(parts) == 1 else total(parts) for _, parts in sorted(places.items()))
+        by_locality.setdefault((group.region, group.zone), []).append(group)
+    return tuple(parts[0] if len(parts) == 1 else total(parts) for _, parts in sorted(by_locality.items()))
 
 
-def total(groups: Iterable[Group]) -> Group:
+def total(groups: Iterable[InstanceGroup]) -> InstanceGroup:
     """The sum of groups. The region, the zone and the sample are those of the group with the best instance."""
     parts = list(groups)
     best = min(parts, key=lambda part: (not part.healthy, not part.live, not part.instances, part.sample, part.hub))
@@ -104,35 +104,37 @@ def total(groups: Iterable[Group]) -> Group:
     )
     capacity = min(CAPACITY_MAX, sum(part.capacity for part in parts))
     weight = min(CAPACITY_MAX, sum(part.weight for part in parts))
-    return Group(
+    return InstanceGroup(
         best.region, healthy, capacity, weight, best.sample, best.hub, best.zone,
         degraded, unhealthy, ejected, lost, best.reason,
     )  # fmt: skip
 
 
-def down(group: Group, reason: str, *, degraded: int = 0, unhealthy: int = 0, ejected: int = 0, lost: int = 0) -> Group:
+def down(
+    group: InstanceGroup, reason: str, *, degraded: int = 0, unhealthy: int = 0, ejected: int = 0, lost: int = 0
+) -> InstanceGroup:
     """A group in the same place, none of whose instances is healthy."""
     capacity = group.capacity if degraded or unhealthy or ejected else 0.0
-    return Group(
+    return InstanceGroup(
         group.region, 0, capacity, 0.0, group.sample, group.hub, group.zone,
         degraded, unhealthy, ejected, lost, reason[:REASON_CHARACTERS_MAX],
     )  # fmt: skip
 
 
-def outline(groups: Iterable[Group]) -> Groups:
+def outline(groups: Iterable[InstanceGroup]) -> Groups:
     """For each region only the best status that an instance has there. It changes far less often than the counts."""
-    regions: dict[str, Group] = {}
+    regions: dict[str, InstanceGroup] = {}
     for group in groups:
         if group.healthy:
-            regions[group.region] = Group(group.region)
+            regions[group.region] = InstanceGroup(group.region)
         elif group.degraded and not regions.get(group.region, group).healthy:
-            regions[group.region] = down(Group(group.region), "", degraded=1)
+            regions[group.region] = down(InstanceGroup(group.region), "", degraded=1)
         elif group.ejected:
-            regions.setdefault(group.region, down(Group(group.region), "", ejected=1))
+            regions.setdefault(group.region, down(InstanceGroup(group.region), "", ejected=1))
     return tuple(regions[region] for region in sorted(regions))
 
 
-def unavailable(groups: Iterable[Group]) -> str:
+def unavailable(groups: Iterable[InstanceGroup]) -> str:
     """Why no instance of a service takes a request, for people. Empty if one may, or if there is none."""
     parts = sorted(groups, key=lambda group: (not group.instances, group.sample))
     if not parts or any(group.live for group in parts):

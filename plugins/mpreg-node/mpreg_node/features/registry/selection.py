@@ -23,8 +23,8 @@ KM_STEP = 100.0
 HEALTH_ORDER = {status: order for order, status in enumerate(INSTANCE_STATUSES)}
 
 
-class Caller(NamedTuple):
-    """Who asks. If that is not this node, only `near` is known, and round trips from here do not count."""
+class CallerLocation(NamedTuple):
+    """Location of the caller. For a remote caller only `near` is known, and round trips from here do not count."""
 
     near: Coordinates | None = None
     region: Region | None = None

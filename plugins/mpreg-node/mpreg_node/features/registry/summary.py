@@ -16,8 +16,8 @@ from mpreg_node.features.registry.rows import (
     COUNT,
     INSTANCE,
     SERVICE,
-    Group,
     Holder,
+    InstanceGroup,
     decode_count,
     decode_groups,
     decode_holder,
@@ -57,23 +57,23 @@ def _is_readable(key: str, row: bytes) -> bool:
         return False
 
 
-def _groups(line: ServiceLine, region: Region, zone: str) -> tuple[Group, ...]:
+def _groups(line: ServiceLine, region: Region, zone: str) -> tuple[InstanceGroup, ...]:
     """A line has counts for all its regions together. Each further region is taken to have one instance."""
     first, *others = (line.first(region), *line.elsewhere)
     healthy = max(1, line.healthy - len(others))
     capacity = max(line.capacity, 1.0) / max(line.clusters, 1)
     groups = []
     for best, count in ((first, healthy), *((best, 1) for best in others)):
-        group = Group(best.region, count, capacity * count, capacity * count, best.cluster, best.hub, zone)
-        is_well = best.status == "healthy"
-        groups.append(group if is_well else down(group, f"it is {best.status}", **{best.status: count}))
+        group = InstanceGroup(best.region, count, capacity * count, capacity * count, best.cluster, best.hub, zone)
+        is_healthy = best.status == "healthy"
+        groups.append(group if is_healthy else down(group, f"it is {best.status}", **{best.status: count}))
     return tuple(groups)
 
 
 def summary_of(
     rows: Mapping[str, bytes], *, hub: NodeId, region: Region, names: Sequence[bytes] = ()
 ) -> ServiceSummary:
-    """What an older release understands of a hub's rows. `names` are the filters of cut summaries below the hub."""
+    """Convert a hub's rows to a summary for older releases. `names` are the filters of truncated summaries below it."""
     lines = {key[1:]: _line(decode_groups(row), region) for key, row in rows.items() if key.startswith(SERVICE)}
     ids = (key[1:] for key, row in rows.items() if key.startswith(INSTANCE) and decode_holder(row).kind != "client")
     summary = ServiceSummary(
@@ -87,8 +87,8 @@ def summary_of(
     return _bounded(summary, names)
 
 
-def _line(groups: Iterable[Group], region: Region) -> ServiceLine | None:
-    regions: dict[Region, list[Group]] = {}
+def _line(groups: Iterable[InstanceGroup], region: Region) -> ServiceLine | None:
+    regions: dict[Region, list[InstanceGroup]] = {}
     for group in groups:
         if group.instances:
             regions.setdefault(group.region, []).append(group)
@@ -115,7 +115,7 @@ def _line(groups: Iterable[Group], region: Region) -> ServiceLine | None:
     )
 
 
-def _status(group: Group) -> ClusterStatus:
+def _status(group: InstanceGroup) -> ClusterStatus:
     return "healthy" if group.healthy else "degraded" if group.live else "unhealthy"
 
 

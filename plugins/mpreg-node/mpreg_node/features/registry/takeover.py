@@ -1,4 +1,4 @@
-"""Registrations outlive their hub: each hub replicates them to the other hubs of its region, and these take over.
+"""Failover of registrations: each hub replicates them to the other hubs of its region, and these take over.
 
 If a hub fails, stops, or restarts without its disk, its registrations are orphans. All hubs rank the possible
 successors of an orphan alike (rendezvous hashing, Thaler and Ravishankar 1998). The first one takes it in at once,
@@ -30,7 +30,7 @@ from mpreg_core.ids import ClusterId, NodeId, PoolTier
 from mpreg_core.limits import REAP_AFTER_NS
 from mpreg_core.names import Name
 from mpreg_core.units import NS_PER_MS, NS_PER_S
-from mpreg_node.features.registry.clusters import VERSION_MAX, Clusters, Copy, Removal
+from mpreg_node.features.registry.clusters import VERSION_MAX, Clusters, RemoteRegistration, Removal
 from mpreg_node.features.registry.directory import Directory
 from mpreg_node.features.tables import Tables, has_tables
 from mpreg_node.kernel.feature import Feature
@@ -57,14 +57,14 @@ Version: TypeAlias = Annotated[int, Meta(ge=0, le=VERSION_MAX)]
 
 
 class Tombstone(Struct, frozen=True, array_like=True):
-    """What registered with `home` under this id is no longer valid below `version`."""
+    """Invalidates the registrations of an id with `home` that are below `version`."""
 
     home: Name
     version: Version
 
 
 class Versioned(Struct, frozen=True):
-    """What a row has beside the fields of its cluster."""
+    """The part of a row that is not a field of its cluster."""
 
     version: Version = 0
 
@@ -98,23 +98,23 @@ class Takeover(Feature):
         self._state = state
         self._clusters = clusters
         clusters.observers.append(self._on_cluster)
-        clusters.copies, clusters.on_buried = self._copies, self._on_buried
+        clusters.copies, clusters.on_tombstone_added = self._copies, self._on_tombstone_added
         self._table = tables.open(TOPIC, _subscribes, _check_row, self._on_rows)
         self._tier: PoolTier = "regional" if state.settings.tier == "regional" else state.upper  # the region's pool
         self._orphans: dict[ClusterId, Orphan] = {}
         self._orphaned: dict[NodeId, int] = {}
         self._adopted: dict[ClusterId, Orphan] = {}
         self.reported: set[ClusterId] = set()
-        self._is_hearing = False  # of another hub's tombstone
+        self._is_remote_tombstone = False
         self._turns: TimerQueue[ClusterId] = TimerQueue(self._adopt)
-        self._burials: TimerQueue[tuple[ClusterId, NodeId]] = TimerQueue(self._drop_tombstones)
-        self.timed = (self._turns, self._burials)
+        self._tombstone_timers: TimerQueue[tuple[ClusterId, NodeId]] = TimerQueue(self._drop_tombstones)
+        self.timed = (self._turns, self._tombstone_timers)
         self.events = {MemberChanged: self._on_member, PoolLeft: self._on_left}
 
     def start(self) -> None:
-        """Replicate the tombstones of an earlier life."""
-        for name, home in self._buried():
-            self._on_buried(name, home)
+        """Replicate the tombstones of an earlier process run."""
+        for name, home in self._tombstoned():
+            self._on_tombstone_added(name, home)
 
     def unclaimed(self, stack: PoolStack, hub: NodeId) -> list[ClusterId] | None:
         """The registrations of a failed hub that nobody has taken over. None if they were not replicated here."""
@@ -144,24 +144,24 @@ class Takeover(Feature):
     def _on_cluster(self, before: Cluster | None, after: Cluster | None, removal: Removal | None) -> None:
         name = (after or before or _UNSET).id
         self._table.put(self._tier, name, _encode(after, self._clusters.versions[name]) if after is not None else None)
-        self._claimed(name)
+        self._drop_orphan(name)
         if after is None or not after.home:
             self._adopted.pop(name, None)
             self.reported.discard(name)
 
-    def _buried(self) -> list[tuple[ClusterId, NodeId]]:
+    def _tombstoned(self) -> list[tuple[ClusterId, NodeId]]:
         return [(name, home) for name, homes in self._clusters.tombstones.items() for home in homes]
 
-    def _on_buried(self, cluster: ClusterId, home: NodeId) -> None:
+    def _on_tombstone_added(self, cluster: ClusterId, home: NodeId) -> None:
         orphan, member = self._orphans.get(cluster), self._state.member(home)
-        if orphan is not None and self._clusters.is_buried(cluster, orphan.home, orphan.version):
-            self._claimed(cluster)
-        if not self._is_hearing or member is None or member.status != "alive":
+        if orphan is not None and self._clusters.is_tombstoned(cluster, orphan.home, orphan.version):
+            self._drop_orphan(cluster)
+        if not self._is_remote_tombstone or member is None or member.status != "alive":
             self._publish(cluster, home)
-        self._burials.set((cluster, home), self._state.now_ns + TOMBSTONE_NS)
+        self._tombstone_timers.set((cluster, home), self._state.now_ns + TOMBSTONE_NS)
 
     def _publish(self, cluster: ClusterId, home: NodeId) -> None:
-        """Replicate a tombstone, or that it is gone. A global hub only hears of it in the pool above."""
+        """Replicate a tombstone, or that it is gone. A global hub only receives it in the pool above."""
         version, key = self._clusters.tombstones.get(cluster, {}).get(home), f"{TOMBSTONE}{cluster}/{home}"
         row = msgpack.encode(Tombstone(home, version)) if version is not None else None
         self._table.put(self._tier, key, row)
@@ -175,7 +175,7 @@ class Takeover(Feature):
         The home hub itself keeps it while another hub is away, which may come back with a guest.
         """
         state, is_sibling_away = self._state, self._clusters.is_sibling_away(TOMBSTONE_NS)
-        for name, home in self._burials.pop_due(state.now_ns):
+        for name, home in self._tombstone_timers.pop_due(state.now_ns):
             entries = filter(None, (stack.table.get(home) for stack in state.lowest_first()))
             is_back = any(
                 it.member.status == "alive" and not it.member.draining and state.now_ns - it.since_ns > TOMBSTONE_NS
@@ -185,13 +185,13 @@ class Takeover(Feature):
             if is_back or (state.wall_ms - self._clusters.tombstones[name][home]) * NS_PER_MS > REAP_AFTER_NS:
                 self._clusters.drop_tombstone(name, home)
             else:
-                self._burials.set((name, home), state.now_ns + TOMBSTONE_NS)
+                self._tombstone_timers.set((name, home), state.now_ns + TOMBSTONE_NS)
             self._publish(name, home)
 
     # what other hubs replicate
 
-    def _copies(self, cluster: ClusterId) -> list[Copy]:
-        """What other hubs have under an id, also those that are gone."""
+    def _copies(self, cluster: ClusterId) -> list[RemoteRegistration]:
+        """Return other hubs' registrations of an id, including those of absent hubs."""
         return [
             self._copy(stack, member, replica.rows[cluster])
             for stack in self._state.lowest_first()
@@ -199,9 +199,9 @@ class Takeover(Feature):
             if cluster in replica.rows and (member := stack.table.member(hub)) is not None
         ]
 
-    def _copy(self, stack: PoolStack, hub: Member, row: bytes) -> Copy:
+    def _copy(self, stack: PoolStack, hub: Member, row: bytes) -> RemoteRegistration:
         cluster, me = _clusters.decode(row), stack.table.member(self._state.id) or hub
-        return Copy(
+        return RemoteRegistration(
             cluster,
             _versions.decode(row).version,
             hub.id,
@@ -228,21 +228,21 @@ class Takeover(Feature):
 
     def _on_tombstone(self, stack: PoolStack, cluster: ClusterId, tombstone: Tombstone) -> None:
         is_mine = tombstone.home == self._state.id
-        if is_mine and not self._clusters.is_buried(cluster, tombstone.home, tombstone.version - 1):
+        if is_mine and not self._clusters.is_tombstoned(cluster, tombstone.home, tombstone.version - 1):
             self._directory.instances.forget_id(cluster)  # it may have expired here while another hub served it
         if is_mine or stack.tier == self._tier or cluster in self._clusters.guests or cluster in self._orphans:
-            self._is_hearing = True
+            self._is_remote_tombstone = True
             try:
-                self._clusters.bury(cluster, tombstone.home, tombstone.version)
+                self._clusters.add_tombstone(cluster, tombstone.home, tombstone.version)
             finally:
-                self._is_hearing = False
+                self._is_remote_tombstone = False
 
-    def _on_copy(self, hub: Member, theirs: Copy) -> None:
-        """Another hub has a cluster that is an orphan, or that this hub has, too."""
+    def _on_copy(self, hub: Member, theirs: RemoteRegistration) -> None:
+        """Resolve another hub's registration of a cluster that is an orphan, or is also registered here."""
         clusters, name, me = self._clusters, theirs.cluster.id, self._state.member(self._state.id)
-        if clusters.is_buried(name, theirs.home, theirs.version):
+        if clusters.is_tombstoned(name, theirs.home, theirs.version):
             return
-        self._claimed(name)
+        self._drop_orphan(name)
         if name not in clusters.held_keys() or me is None:
             return
         mine = clusters.get(name)
@@ -253,9 +253,9 @@ class Takeover(Feature):
                 clusters.release(name)
         elif theirs.is_near and theirs.is_same(mine):
             (older, loser), (newer, _) = sorted(((clusters.versions[name], home), (theirs.version, theirs.home)))
-            clusters.bury(name, loser, max(newer, older + 1))
+            clusters.add_tombstone(name, loser, max(newer, older + 1))
 
-    def _claimed(self, cluster: ClusterId) -> None:
+    def _drop_orphan(self, cluster: ClusterId) -> None:
         if self._orphans.pop(cluster, None) is not None:
             self._turns.cancel(cluster)
 
@@ -279,12 +279,12 @@ class Takeover(Feature):
         if stack.tier == self._tier:
             self._adopt()
             for name in list(self._orphans):
-                self._claimed(name)
+                self._drop_orphan(name)
 
     def _on_recovered(self, hub: Member) -> None:
-        """A hub was only cut off, so it knows best. But it may have missed heartbeats, and those guests go back."""
+        """Yield to a hub that was only partitioned, but hand back guests whose heartbeats it may have missed."""
         for name in [name for name, orphan in self._orphans.items() if orphan.holder.id == hub.id]:
-            self._claimed(name)
+            self._drop_orphan(name)
         for name, orphan in [each for each in self._adopted.items() if each[1].holder.id == hub.id]:
             guest = self._clusters.get(name)
             if guest.home == hub.id and guest.ttl is not None:
@@ -299,7 +299,7 @@ class Takeover(Feature):
             if row is None or key.startswith(TOMBSTONE) or self._is_held(key, holder.id):
                 continue
             orphan = Orphan(_clusters.decode(row), holder, _versions.decode(row).version)
-            if self._clusters.is_buried(key, orphan.home, orphan.version):
+            if self._clusters.is_tombstoned(key, orphan.home, orphan.version):
                 continue
             self._orphans[key] = orphan
             successors = self.successors(orphan.cluster, holder)
@@ -309,16 +309,16 @@ class Takeover(Feature):
     def _is_held(self, cluster: ClusterId, but: NodeId) -> bool:
         """True if this hub or another one that is present has the cluster."""
         return cluster in self._clusters.held_keys() or any(
-            it.hub != but and it.is_present and not self._clusters.is_buried(cluster, it.home, it.version)
+            it.hub != but and it.is_present and not self._clusters.is_tombstoned(cluster, it.home, it.version)
             for it in self._copies(cluster)
         )
 
     def _adopt(self) -> None:
-        """It is this hub's turn. If it cannot take a cluster in, the orphan is left to the next one."""
+        """Adopt the orphans for which it is this hub's turn. One that is refused is left to the next successor."""
         for name in self._turns.pop_due(self._state.now_ns):
             orphan = self._orphans[name]
             if self._directory.holders(name):  # a regional hub replicates what it took from a global one only below
-                self._claimed(name)
+                self._drop_orphan(name)
                 continue
             with suppress(MpregError):
                 guest = self._clusters.take_in(structs.replace(orphan.cluster, home=orphan.home), orphan.version)
@@ -331,7 +331,7 @@ class Takeover(Feature):
         known = self._state.member
         self._orphaned = {hub: started_ms for hub, started_ms in self._orphaned.items() if known(hub) is not None}
         for name in [name for name, orphan in self._orphans.items() if known(orphan.holder.id) is None]:
-            self._claimed(name)
+            self._drop_orphan(name)
 
 
 def _is_present(stack: PoolStack, hub: NodeId) -> bool:

@@ -1,1 +1,1 @@
-"""Requests: how a request finds a handler, and how its answer comes back."""
+"""Request routing: admission control, load balancing, circuit breakers, retries, hedged requests and replies."""

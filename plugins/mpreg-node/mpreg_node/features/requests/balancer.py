@@ -1,11 +1,11 @@
-"""The load balancer: which backend of a service gets the next request from this node.
+"""Load balancer: picks the backend of a service that gets the next request from this node.
 
 Backends are in priority levels, as in Envoy: the caller's zone, the rest of its region, then the other regions by round
 trip. A level takes all requests while half of its capacity is available. Below that, it takes a share in proportion,
 and the rest spills to the next level. Degraded and ejected backends get requests only if no other one is left.
 
 Within a level, backends take turns by weight. A member weighs as much as the instances behind it, so each hub on the
-way makes a part of one fair choice. Turns follow the golden ratio, a low-discrepancy sequence: they are as even as
+path makes a part of one fair choice. Turns follow the golden ratio, a low-discrepancy sequence: they are as even as
 round robin, and need no state that a change of the weights would upset. If the backend whose turn it is has far more
 requests in flight than another one, that one takes the request (the power of two choices, Mitzenmacher 2001).
 """
@@ -21,35 +21,35 @@ from msgspec import Struct
 from mpreg_core.contracts.router import Target
 from mpreg_core.ids import Region
 from mpreg_core.units import NS_PER_MS
-from mpreg_node.features.registry.instances import Local
+from mpreg_node.features.registry.instances import LocalInstance
 from mpreg_node.features.requests.breakers import SLOW_TIMES, Backend, Caller, ServiceHealth
 
 GOLDEN = 0.6180339887498949
 MIXING = 1009
-"""Makes a second choice of a turn that has nothing to do with the first."""
+"""Multiplier that derives a second, uncorrelated draw from a turn."""
 
 OVERPROVISIONING = 2.0
 
 BUSIER = 2
-"""A backend loses its turn if it has more than so many times the requests in flight that another would have."""
+"""A backend loses its turn if it has more than this many times the weighted requests in flight of another."""
 
 OTHERS_COMPARED = 3
 STALLED_NS = 100 * NS_PER_MS
-"""It also loses its turn if it has given no reply for so much longer than another backend takes for one."""
+"""Margin over another backend's latency after which a backend without replies also loses its turn."""
 
 SAME_RTT_NS = 2 * NS_PER_MS
-"""Round trips that differ by no more are the same: then the distance on the globe decides."""
+"""Round-trip times within this margin count as equal. The great-circle distance then decides."""
 
 Priority: TypeAlias = tuple[int, float, float]
-"""Less is nearer: a rank, the round trip in ns, the distance in km."""
+"""Rank, round-trip time in ns and distance in km. Lower is preferred."""
 
 
-class Choice(Struct):
-    """A backend as a plan has it: an instance here, or the instances of a region and zone behind `target`.
+class BackendChoice(Struct):
+    """A backend in a plan: a local instance, or the instances of one region and zone behind `target`.
 
-    `key` names it among the ways that a request has tried. `weight` is what it can take of its `capacity`, and 0 if it
-    is only a last resort. Unless it `is_live`, it gets no request, and only its capacity counts. `backend` is None if
-    this node keeps no account of it. `is_known` is false for a hub that only may know more.
+    `key` identifies it in `PendingRequest.tried`. `weight` is the available part of its `capacity`, and 0 for a last
+    resort. Unless it `is_live`, it gets no request and only its capacity counts. `backend` is None if this node tracks
+    no health for it. `is_known` is false for a hub that is only a default route.
     """
 
     key: str
@@ -58,7 +58,7 @@ class Choice(Struct):
     zone: str = ""
     capacity: float = 0.0
     weight: float = 0.0
-    local: Local | None = None
+    local: LocalInstance | None = None
     target: Target | None = None
     is_uplink: bool = False
     is_degraded: bool = False
@@ -67,21 +67,27 @@ class Choice(Struct):
     backend: Backend | None = None
 
 
-class Plan:
-    """The choices for one kind of request, as of a moment. If `is_strict`, nothing spills while a level has a backend.
+class BalancerPlan:
+    """Snapshot of the priority levels and traffic shares for one kind of request.
 
-    `fallbacks` are tried, in their order, after all others. `shares` has the part of the requests for each of `picks`.
+    With `no_spill`, a level takes all requests while it has an available backend. `fallbacks` are tried in order after
+    all others. `shares[i]` is the fraction of requests for `picks[i]`.
     """
 
     def __init__(
-        self, choices: Iterable[Choice], fallbacks: Sequence[Choice], now_ns: int, *, is_strict: bool = False
+        self,
+        choices: Iterable[BackendChoice],
+        fallbacks: Sequence[BackendChoice],
+        now_ns: int,
+        *,
+        no_spill: bool = False,
     ) -> None:
-        self.levels: list[list[Choice]] = []
-        self.picks: list[Choice] = []
+        self.levels: list[list[BackendChoice]] = []
+        self.picks: list[BackendChoice] = []
         self.shares: list[float] = []
-        self._level_of: list[list[Choice]] = []
-        self._probes: list[Choice] = []
-        last_resort: list[Choice] = []
+        self._level_of: list[list[BackendChoice]] = []
+        self._probes: list[BackendChoice] = []
+        last_resort: list[BackendChoice] = []
         left = 1.0
         for level in _levels(choices):
             weights = [it.weight * (it.backend.share(now_ns) if it.backend is not None else 1.0) for it in level]
@@ -93,7 +99,7 @@ class Plan:
                 continue
             self.levels.append(available)
             total, capacity = sum(weights), sum(choice.capacity for choice in level)
-            share = left if is_strict or not capacity else min(left, OVERPROVISIONING * total / capacity)
+            share = left if no_spill or not capacity else min(left, OVERPROVISIONING * total / capacity)
             if share > 0:
                 left -= share
                 self.picks += available
@@ -108,8 +114,8 @@ class Plan:
         accounts = (it.backend.service for level in self.levels for it in level if it.backend is not None)
         self._health: ServiceHealth | None = next(accounts, None)
 
-    def choices(self, caller: Caller | None, now_ns: int) -> Iterator[Choice]:
-        """All choices for one request, the pick first. Without a `caller`, nobody takes a turn."""
+    def choices(self, caller: Caller | None, now_ns: int) -> Iterator[BackendChoice]:
+        """Yield all choices for one request, the pick first. Without a `caller`, the turn does not advance."""
         health, turn, first = self._health, 0.0, None
         if health is not None and caller is not None:
             turn = health.turn = (health.turn + GOLDEN) % 1
@@ -122,7 +128,7 @@ class Plan:
                 if choice is not first:
                     yield choice
 
-    def _pick(self, health: ServiceHealth, caller: Caller, turn: float, now_ns: int) -> Choice | None:
+    def _pick(self, health: ServiceHealth, caller: Caller, turn: float, now_ns: int) -> BackendChoice | None:
         for choice in self._probes:
             assert choice.backend is not None
             if not choice.backend.is_probed and not health.fails_elsewhere(caller):
@@ -156,8 +162,8 @@ def _is_busier(backend: Backend, weight: float, other: Backend, other_weight: fl
     return is_working and now_ns - backend.progress_ns > patience_ns
 
 
-def _levels(choices: Iterable[Choice]) -> Iterator[list[Choice]]:
-    """Choices that are equally near, the nearest first."""
+def _levels(choices: Iterable[BackendChoice]) -> Iterator[list[BackendChoice]]:
+    """Group choices into priority levels, the nearest first."""
     ordered = sorted(choices, key=lambda choice: choice.priority)
     while ordered:
         rank, rtt_ns, _ = ordered[0].priority

@@ -1,13 +1,13 @@
-"""Circuit breakers and outlier ejection: which backends of a service this node avoids, and when it tries them again.
+"""Circuit breakers and outlier ejection for the backends of each service, and the retry budget.
 
-A backend is whatever a node can hand a request to: an instance at the node, or a member with instances behind it.
+A backend is a destination of requests: an instance at the node, or a member with instances behind it.
 
     closed --outlier--> open --after 1, 2, 4 .. 30 s--> half_open --probe passes--> recovering --after 10 s--> closed
                           ^------------------------------ probe fails
 
 A bad outcome is an error, a time-out, or a reply that takes three times as long as those of the backend's peers. Bad
 outcomes alone prove nothing, because the payload may be the cause. So a backend is ejected only as an outlier: it keeps
-failing a caller, while witnesses, other backends, answer that same caller without fault, or so much better that chance
+failing a caller, while other backends (witnesses) answer that same caller without fault, or so much better that chance
 cannot explain it (Fisher's exact test). Hence a working backend is always left, and a caller whose payloads fail
 everywhere ejects nobody. If the others get no traffic, some of the caller's requests go to one of them as canaries.
 Only a refused connection needs no witness.
@@ -28,11 +28,12 @@ from mpreg_node.kernel.state import NodeState
 from mpreg_node.kernel.timers import TimerQueue
 
 Result: TypeAlias = Literal["ok", "rejected", "error", "timeout", "refused", "abandoned"]
-"""`rejected`: the answer blames the request, so its time says nothing. `refused`: the endpoint took no connection.
-`abandoned`: nobody waited any more, so only the time counts."""
+"""Outcome of an attempt. `rejected`: the response blames the request, so its latency is ignored. `refused`: the
+endpoint accepted no connection. `abandoned`: the caller stopped waiting, so only the latency counts.
+"""
 
 Caller: TypeAlias = tuple[str, str]
-"""The node at which a request began, and the client there."""
+"""Origin of a request: the first node, and the client at that node."""
 
 EVERYBODY: Caller = ("", "")
 """All callers as one. Many callers with few requests each can show an outlier only together."""
@@ -41,32 +42,35 @@ SCORE_TO_EJECT, SCORE_MAX, SCORE_OF_SUCCESS, SCORE_PER_OUTCOME_MAX = 8.0, 16.0, 
 """A bad outcome adds 1 to a score, and more if it took long: eight errors eject, or three time-outs (a CUSUM test)."""
 
 SCORED_NS = 250 * NS_PER_MS
-"""A slow outcome counts once more for each such time that it took."""
+"""A slow outcome adds 1 to the score for each such interval that it took."""
 
 WITNESSED = 4
 CLEAN_RUN = 32
-"""Witnesses must have answered so many requests. One that has failed the caller needs a longer run of successes."""
+"""Witnesses must have answered `WITNESSED` requests. One that has failed the caller first needs `CLEAN_RUN` successes
+in a row.
+"""
 
 CHANCE_MAX, GAP_MIN = 1e-6, 0.25
 COMPARED_MAX = 128
-"""Else the share of bad outcomes must be so much above that of the witnesses, and so unlikely if both were equal. A
-comparison begins anew after so many outcomes."""
+"""Without faultless witnesses, the failure rate must be `GAP_MIN` above that of the witnesses, with a p-value of at
+most `CHANCE_MAX`. A comparison restarts after `COMPARED_MAX` outcomes.
+"""
 
 SHARED_SCORE_MAX = 3.0
 """One caller adds no more to the score of `EVERYBODY`."""
 
 CANARY_SHARE, CANARIES, CANARY_SHARE_MIN = 0.5, 16, 0.01
-"""The part of a failing caller's requests that goes elsewhere. It is less once so many have done no better."""
+"""Fraction of a failing caller's requests sent as canaries. It drops to the minimum if `CANARIES` do no better."""
 
 REFUSALS_TO_EJECT = 3
 
 SLOW_TIMES, SLOW_MARGIN_NS = 3, 5 * NS_PER_MS
 SLOW_FOR_NS = 500 * NS_PER_MS
-"""A reply is slow if it takes so many times the peers' latency, and the margin. A shorter pause ejects nobody."""
+"""A reply is slow if it takes `SLOW_TIMES` the peers' latency plus the margin. Ejection needs `SLOW_FOR_NS` of that."""
 
 EJECT_NS, EJECT_NS_MAX = NS_PER_S, 30 * NS_PER_S
 HALF_OPEN_NS = 30 * NS_PER_S
-"""If no request comes to probe a backend for so long, it recovers without one."""
+"""A half-open backend that gets no probe request within this time recovers without one."""
 
 SLOW_START_NS, SLOW_START_SHARE = 10 * NS_PER_S, 0.1
 
@@ -74,7 +78,7 @@ FORGET_NS = 60 * NS_PER_S
 """After this time, a node forgets a caller's failures, a backend's earlier ejections, and a backend without traffic."""
 
 CALLERS_MAX = 64
-"""Failing callers that are told apart for each service. The oldest gives way."""
+"""Failing callers that are tracked for each service. The oldest is evicted."""
 
 RETRY_SHARE, RETRIES_PER_S, RETRIES_MAX = 0.2, 10.0, 100.0
 """The retry budget: a fifth of the requests, and ten a second in any case (Finagle's defaults)."""
@@ -84,8 +88,8 @@ LATENCY_SMOOTHING = 0.125
 REASON_CHARACTERS_MAX = 200
 
 
-class Window(Struct):
-    """The outcomes of one backend since `began_ns`."""
+class TrafficWindow(Struct):
+    """Error count and latency histogram of one backend since `began_ns`."""
 
     began_ns: int
     errors: int = 0
@@ -93,42 +97,47 @@ class Window(Struct):
 
 
 class Backend(Struct, eq=False):
-    """What a node has seen of one backend of one service. `name` is the id of the instance or member.
-
-    `active` counts its requests in flight; none of them has had a reply since `progress_ns`.
-    `latency_ns` is a moving average, 0 before the first reply. `changed_ns` is
-    when the `state` began. `is_probed`: its probe is in flight. Backends with the same `locality` are peers.
-    """
+    """Circuit breaker and statistics of one backend of one service. `name` is the id of the instance or member."""
 
     service: "ServiceHealth"
     key: str
     name: str
     used_ns: int
-    windows: tuple[Window, Window] | None
+    windows: tuple[TrafficWindow, TrafficWindow] | None
+    """The previous and the current traffic window. None unless the instance is local."""
     locality: str = ""
+    """Backends with the same locality are peers, whose latencies are compared."""
     active: int = 0
+    """Attempts in flight."""
     progress_ns: int = 0
+    """Time of the last reply, or of the first attempt after an idle period."""
     latency_ns: float = 0.0
+    """Exponentially weighted moving average. 0 before the first reply."""
     refusals: int = 0
+    """Refused connections since the last reply or ejection."""
     state: BreakerState = "closed"
     changed_ns: int = 0
+    """When `state` was entered."""
     ejections: int = 0
+    """Recent ejections. Each doubles the next ejection time, up to `EJECT_NS_MAX`."""
     reason: str = ""
     is_probed: bool = False
+    """True while the probe request of the half-open state is in flight."""
     is_gone: bool = False
+    """True once the backend is forgotten. Late outcomes are then ignored."""
 
     @property
     def is_ejected(self) -> bool:
         return self.state == "open" or self.state == "half_open"
 
     def share(self, now_ns: int) -> float:
-        """The part of its weight that it has now."""
+        """Return the fraction of its weight that the backend has now: 0 if ejected, rising during slow start."""
         if self.state == "recovering":
             return min(1.0, max(SLOW_START_SHARE, (now_ns - self.changed_ns) / SLOW_START_NS))
         return 0.0 if self.is_ejected else 1.0
 
     def traffic(self, now_ns: int) -> Traffic:
-        """The requests of an instance at this node."""
+        """Return the request rate, error rate and latencies of a local instance."""
         windows = [window for window in self.windows or () if now_ns - window.began_ns < 2 * WINDOW_NS]
         latencies = [bucket for window in windows for bucket in window.latencies.items()]
         if not latencies:
@@ -149,21 +158,21 @@ class Tally(NamedTuple):
         return self.good + self.bad
 
     def is_worse(self, other: "Tally") -> bool:
-        """True if clearly more of these outcomes are bad."""
+        """Return True if this failure rate is at least `GAP_MIN` above the other."""
         return bool(self.total and other.total) and self.bad / self.total - other.bad / other.total >= GAP_MIN
 
     def chance(self, other: "Tally") -> float:
-        """How likely it is that at least so many of all bad outcomes are among these, if both are alike."""
+        """Return the one-sided p-value of Fisher's exact test that this failure rate is above the other."""
         both, bad = self.total + other.total, self.bad + other.bad
         ways = (comb(self.total, it) * comb(other.total, bad - it) for it in range(self.bad, min(bad, self.total) + 1))
         return sum(ways) / comb(both, bad)
 
 
 class Evidence(Struct):
-    """How one backend has answered one caller since that caller's first bad outcome.
+    """Outcomes of one backend for one caller since that caller's first bad outcome.
 
-    `run` counts the good outcomes in a row. The `score` has been above 0 since `since_ns`. `before` has what each
-    backend had answered then, because only later answers can be compared.
+    `run` counts consecutive successes. `score` has been above 0 since `since_ns`. `before` has each backend's tally at
+    the start of the comparison, because only later outcomes are comparable.
     """
 
     score: float = 0.0
@@ -181,14 +190,14 @@ class Evidence(Struct):
         return Tally(self.good - before.good, self.bad - before.bad) if before else Tally(self.good, self.bad)
 
 
-class Failing(Struct):
-    """A caller that had a bad outcome lately, with the evidence by backend."""
+class CallerFailures(Struct):
+    """A caller with a recent bad outcome, last at `failed_ns`, and the evidence by backend."""
 
     failed_ns: int
     evidence: dict[Backend, Evidence] = field(default_factory=dict)
 
     def compared(self, backend: Backend) -> tuple[Tally, Tally, int]:
-        """Since a backend began to fail: its outcomes, those of the witnesses, and the answers of faultless ones."""
+        """Return, since a backend began to fail: its tally, the witnesses' tally, and their faultless replies."""
         own = self.evidence[backend]
         good = bad = faultless = 0
         for other, evidence in self.evidence.items():
@@ -209,8 +218,8 @@ class Failing(Struct):
         return own.chance(Tally(int(others.good / scale), ceil(others.bad / scale))) <= CHANCE_MAX
 
 
-class Ledger(dict[Caller, Failing]):
-    """The callers that had one kind of bad outcome lately, the latest last."""
+class OutlierDetector(dict[Caller, CallerFailures]):
+    """Outlier detection for one kind of bad outcome. Maps callers to their evidence, most recent last."""
 
     def good(self, backend: Backend, caller: Caller) -> None:
         for failing in (self.get(caller), self.get(EVERYBODY)):
@@ -221,7 +230,7 @@ class Ledger(dict[Caller, Failing]):
                 evidence.good += 1
 
     def bad(self, backend: Backend, caller: Caller, now_ns: int, sent_ns: int, score: float) -> int | None:
-        """Note a bad outcome. If the backend is an outlier now, gives since when it has been failing."""
+        """Record a bad outcome. If the backend is now an outlier, return the time when it began to fail."""
         own = self._note(backend, caller, now_ns, sent_ns, score)
         self._note(backend, EVERYBODY, now_ns, sent_ns, score if own.score <= SHARED_SCORE_MAX else 0.0)
         for failing in (self[caller], self[EVERYBODY]):
@@ -231,7 +240,7 @@ class Ledger(dict[Caller, Failing]):
         return None
 
     def _note(self, backend: Backend, caller: Caller, now_ns: int, sent_ns: int, score: float) -> Evidence:
-        failing = self.pop(caller, None) or Failing(now_ns)
+        failing = self.pop(caller, None) or CallerFailures(now_ns)
         self[caller], failing.failed_ns = failing, now_ns
         if len(self) > CALLERS_MAX:
             del self[next(iter(self))]
@@ -255,17 +264,17 @@ class Ledger(dict[Caller, Failing]):
 
 
 class ServiceHealth:
-    """The backends of one service at this node. `turn` is the balancer's.
+    """Backends and retry budget of one service at this node. `turn` is the load balancer's position in [0, 1).
 
-    `failing` has the evidence of errors and time-outs, and `waiting` that of slow replies. They are apart, because a
-    backend that was slow once is still a good witness against one that fails.
+    `failing` tracks errors and time-outs, `waiting` slow replies. They are separate because a backend that was slow
+    once is still a good witness against one that fails. `retries` is the balance of the retry budget.
     """
 
     def __init__(self, name: str, turn: float) -> None:
         self.name = name
         self.turn = turn
         self.backends: dict[str, Backend] = {}
-        self.failing, self.waiting = Ledger(), Ledger()
+        self.failing, self.waiting = OutlierDetector(), OutlierDetector()
         self.retries = RETRIES_PER_S
         self._retried_ns = 0
         self._baselines: dict[Backend, float] = {}
@@ -294,7 +303,7 @@ class ServiceHealth:
         return [it for it in self.backends.values() if it.locality == backend.locality and it is not backend]
 
     def can_spare(self, backend: Backend) -> bool:
-        """True if half of the peers stay without it. Fewer might become slower than it is."""
+        """Return True if half of the peer group remains after an ejection. Fewer might be overloaded."""
         peers = self.peers(backend)
         return 2 * (1 + sum(peer.is_ejected for peer in peers)) <= 1 + len(peers)
 
@@ -315,14 +324,14 @@ class ServiceHealth:
         return 0.0
 
     def fails_elsewhere(self, caller: Caller, but: Backend | None = None) -> bool:
-        """True if a backend that is not ejected fails much of what a caller asks. That is no good as a probe."""
+        """Return True if the caller often fails at a backend that is not ejected. Its requests are poor probes."""
         failing = self.failing.get(caller)
         evidence = failing.evidence.items() if failing is not None else ()
         return any(it.score > SHARED_SCORE_MAX and not other.is_ejected and other is not but for other, it in evidence)
 
 
-class Breakers:
-    """The health of the services that this node has balanced lately. `on_change` hears of each new breaker state."""
+class CircuitBreakers:
+    """Circuit breakers of the services that this node has balanced recently. `on_change` gets each transition."""
 
     def __init__(self, state: NodeState, on_change: Callable[[Backend], None]) -> None:
         self._state = state
@@ -332,13 +341,13 @@ class Breakers:
         self.due: TimerQueue[Backend] = TimerQueue(self._on_deadline)
 
     def backend(self, service: str, key: str, name: str, *, is_local: bool) -> Backend:
-        """A backend, which is made at its first use."""
+        """Return a backend, creating it at first use."""
         health, now_ns = self.services.get(service), self._state.now_ns
         if health is None:
             health = self.services[service] = ServiceHealth(service, self._rng.random())
         backend = health.backends.get(key)
         if backend is None:
-            windows = (Window(now_ns), Window(now_ns)) if is_local else None
+            windows = (TrafficWindow(now_ns), TrafficWindow(now_ns)) if is_local else None
             backend = health.backends[key] = Backend(health, key, name, now_ns, windows)
         backend.used_ns = now_ns
         return backend
@@ -352,9 +361,9 @@ class Breakers:
         return [it for health in self.services.values() for it in health.backends.values() if it.state != "closed"]
 
     def record(self, backend: Backend, caller: Caller | None, sent_ns: int, result: Result, message: str = "") -> None:
-        """A request that went to a backend has ended.
+        """Record the outcome of an attempt.
 
-        It has no `caller` if it is no fair sample: it named the backend, or has failed at another one before.
+        `caller` is None for a biased sample: the request named the backend, or has already failed at another one.
         """
         if backend.is_gone:
             return
@@ -400,7 +409,7 @@ class Breakers:
                 self._eject(backend, reason)
 
     def _on_probe(self, backend: Backend, sent_ns: int, reason: str, latency_ns: int) -> None:
-        """An ejected backend has answered. Requests from before its ejection say nothing new."""
+        """Handle an outcome of an ejected backend. Attempts from before its last transition are ignored."""
         if sent_ns < backend.changed_ns:
             return
         if not reason:
@@ -437,7 +446,7 @@ class Breakers:
                 self._enter(backend, "closed")
 
     def forget(self, backend: Backend) -> None:
-        """A backend is gone. If it comes back, it is a new one."""
+        """Drop a backend that is gone. If it returns, it starts with a closed breaker."""
         if backend.is_gone:
             return
         backend.is_gone, health = True, backend.service
@@ -464,7 +473,7 @@ def _count(backend: Backend, now_ns: int, took_ns: int, *, is_failed: bool) -> N
     assert backend.windows is not None
     window = backend.windows[1]
     if now_ns - window.began_ns >= WINDOW_NS:
-        backend.windows = window, Window(now_ns)
+        backend.windows = window, TrafficWindow(now_ns)
         window = backend.windows[1]
     bucket = int(BUCKETS_PER_DOUBLING * log2(took_ns // 1000 or 1))
     window.latencies[bucket] = window.latencies.get(bucket, 0) + 1
@@ -472,7 +481,7 @@ def _count(backend: Backend, now_ns: int, took_ns: int, *, is_failed: bool) -> N
 
 
 def _reason(result: Result, message: str, took_ns: int, baseline_ns: float) -> str:
-    """It begins with a word for the metrics."""
+    """Describe a bad outcome. The word before the colon is the metric's label."""
     if result == "error":
         return f"errors: {message or 'its handler fails'}"
     if result == "refused":

@@ -12,17 +12,21 @@ from mpreg_core.names import Name
 
 
 class RequestFrame(Struct, frozen=True, array_like=True, tag=1, kw_only=True, gc=False):
-    """A request on its way.
+    """A request between nodes.
 
-    `id` is unique in the federation and stays the same over all hops. `path` are the nodes visited, the caller first.
-    `hops_left` and `budget_ms` are what may still be spent. `node`, `cluster`, `hub` and `region` narrow the target;
-    `climb` asks for the nearest member of the global or regional pool above instead. After `hedge_ms` without an answer
-    the node that knows the places sends an idempotent one to another as well, 0 = never. `other_way` marks that second
-    one: a node that has the request already refuses it, for it is to end at another place. `client` is the client of
-    the first node that asked, by its name. `trace` is the caller's `traceparent` (W3C Trace Context), empty = no trace.
-    `served_in` is the region to try first: by the service's failover policy, or the caller's own. None = the region of
-    the hub that gets the request. `zone` is the zone to try first. `beyond_pool`: a local hub has given the instances
-    in its regional pool their share, and this request is for those beyond. `is_retry`: a handler has failed it already.
+    - `id` is unique in the federation and the same on all hops. `path` lists the visited nodes, the caller first.
+    - `hops_left` and `budget_ms` are the remaining hop limit and time.
+    - `node`, `cluster`, `hub` and `region` narrow the target. `climb` instead targets the nearest member of the global
+      or regional pool above.
+    - `hedge_ms` is the delay after which the node that knows the candidates hedges an idempotent request; 0 is never.
+    - `other_way` marks the hedged request. A node that already has the request refuses it, because it must reach
+      another instance.
+    - `client` names the calling client of the first node. `trace` is its `traceparent` (W3C Trace Context), or empty.
+    - `served_in` is the region to try first, by the service's failover policy or the caller's own. None means the
+      region of the receiving hub. `zone` is the zone to try first.
+    - `beyond_pool`: a local hub has given the instances of its regional pool their share, and this request is for the
+      others.
+    - `is_retry`: a handler has already failed it.
     """
 
     id: Name
@@ -49,11 +53,11 @@ class RequestFrame(Struct, frozen=True, array_like=True, tag=1, kw_only=True, gc
 
 
 class Hop(Struct, frozen=True, array_like=True, gc=False):
-    """What a node noted of a request that it had. Times are in microseconds.
+    """Timing of a request at one node, in microseconds.
 
-    `stay_us` is the time from the coming of the request to its answer. `before_us` is the part of it until the request
-    went on, or to a handler: before, it waited for a way, or another way failed. `requests` is how many others were at
-    the node when the answer came, and `lag_us` how late its event loop was. `to` is the node that it went to last.
+    `stay_us` is the time from arrival to reply. `before_us` is the part before the last attempt began, spent waiting
+    for a route or on failed attempts. `requests` counts the other requests in flight at the time of the reply, and
+    `lag_us` is the event loop's lag. `to` is the next hop of the last attempt.
     """
 
     node: Name
@@ -65,13 +69,14 @@ class Hop(Struct, frozen=True, array_like=True, gc=False):
 
 
 class ReplyFrame(Struct, frozen=True, array_like=True, tag=2, kw_only=True, gc=False):
-    """The outcome, walking the path back. `code` is empty for a success, else an error's code.
+    """A reply, sent back along the request's path. `code` is empty for a success, else an error code.
 
-    `where` is the node that served or gave up. `delivered` tells whether the request may have taken effect, as
-    `endings.py` says. A node that is overloaded says after how long another try makes sense.
-    `instance` is the client or the registered cluster that answered for `where`. `hops` has notes, the last node's
-    first, if somebody follows the request or if it is slow. `was_retried`: a node has tried a second instance, or had
-    no retry budget left, so the nodes before must not try again.
+    - `where` is the node that served the request or gave up. `instance` is the client or registered cluster that
+      answered there.
+    - `delivered` is true if the request may have taken effect.
+    - `retry_after_ms` is set by an overloaded node.
+    - `hops` has timings, the last node's first, if the request is traced or slow.
+    - `was_retried`: a node has tried a second instance or had no retry budget left, so earlier nodes must not retry.
     """
 
     id: Name
@@ -88,6 +93,6 @@ class ReplyFrame(Struct, frozen=True, array_like=True, tag=2, kw_only=True, gc=F
 
 
 class CancelFrame(Struct, frozen=True, array_like=True, tag=3):
-    """Whoever handed a request on waits for it no longer: stop working for it. It walks the request's way."""
+    """Cancels a request whose sender stopped waiting. It follows the request's path."""
 
     id: Name

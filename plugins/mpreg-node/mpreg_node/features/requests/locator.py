@@ -1,7 +1,7 @@
-"""Where a request can be served, as far as this node knows: candidate places, best first.
+"""Lists the candidates that can serve a request, best first.
 
-A request for a service goes where the load balancer says (`balancer.py`). If that is another hub, the request is
-narrowed to that hub, which chooses among the instances behind it. A request with a target goes there.
+The load balancer (`balancer.py`) orders the candidates of a service. If it picks another hub, the request is narrowed
+to that hub, which picks among the instances behind it. A request with an explicit target goes to that target.
 """
 
 from collections.abc import Callable, Iterator
@@ -16,26 +16,26 @@ from mpreg_core.names import INTERNAL
 from mpreg_core.units import NS_PER_MS
 from mpreg_node.features.registry.directory import Directory
 from mpreg_node.features.registry.failover import PREFIX, Failover
-from mpreg_node.features.registry.instances import HANDLER, Local
+from mpreg_node.features.registry.instances import HANDLER, LocalInstance
 from mpreg_node.features.registry.rows import unavailable
-from mpreg_node.features.requests.balancer import Choice, Plan
+from mpreg_node.features.requests.balancer import BackendChoice, BalancerPlan
 from mpreg_node.features.requests.breakers import Backend
 from mpreg_node.features.requests.frames import RequestFrame
-from mpreg_node.features.requests.planner import Demand, Planner, Scope
+from mpreg_node.features.requests.planner import Demand, InstanceScope, Planner
 from mpreg_node.kernel.state import NodeState
 from mpreg_node.kernel.uplink import Uplink
 
 
-class Place(Struct, frozen=True, gc=False):
-    """A place to try. `target` None means here: at the instance `local`, or else by this node's handler.
+class Candidate(Struct, frozen=True, gc=False):
+    """A destination to try. If `target` is None, it is local: the instance `local`, or else this node's handler.
 
-    `frame` is the request as it goes there, narrowed to what is known: nothing, if it only goes up to ask further.
-    `key` names the place among those that a request has tried. `backend` keeps account of it.
+    `frame` is the request narrowed to this destination. `is_known` is false for the default route to the parent hub.
+    `key` identifies the candidate in `PendingRequest.tried`. `backend` tracks its health.
     """
 
     frame: RequestFrame
     target: Target | None = None
-    local: Local | None = None
+    local: LocalInstance | None = None
     is_known: bool = True
     key: str = ""
     backend: Backend | None = None
@@ -45,8 +45,8 @@ POLICY_NS = 100 * NS_PER_MS
 POLICIES_MAX = 1_024
 
 
-class Locating:
-    """Answers from the directory, the pools' tables and the summaries."""
+class Locator:
+    """Finds candidates in the service directory, the member tables and the hub summaries."""
 
     def __init__(
         self, state: NodeState, directory: Directory, uplink: Uplink, policy_of: Callable[[str], Failover | None]
@@ -57,8 +57,8 @@ class Locating:
         self._directory = directory
         self.planner = Planner(state, directory)
 
-    def places(self, frame: RequestFrame, avoid: frozenset[NodeId]) -> Iterator[Place]:
-        """Candidates, best first; none that `avoid` names. For a frame without an id, nothing changes here."""
+    def candidates(self, frame: RequestFrame, avoid: frozenset[NodeId]) -> Iterator[Candidate]:
+        """Yield candidates, best first, except those in `avoid`. A frame without an id is a dry run."""
         is_open = frame.node is None and frame.cluster is None and frame.climb is None
         is_mine = frame.hub == self._state.id or (frame.hub is None and frame.region is None)
         if is_open and is_mine and not frame.service.startswith(INTERNAL):
@@ -66,7 +66,7 @@ class Locating:
         return self._to_target(frame, avoid)
 
     def why_not(self, frame: RequestFrame, reason: str = "") -> str:
-        """Why there was no place; or if there was one, why there was no way to it: `reason` is the last router's."""
+        """Explain why a request has no candidate, or no route to one. `reason` is that of the last router."""
         is_open = frame.node is None and frame.cluster is None and frame.climb is None
         if is_open and (why := unavailable(self._directory.groups(frame.service))):
             return f"{frame.service!r} cannot be served: {why}"
@@ -88,13 +88,13 @@ class Locating:
         return f"nobody serves {frame.service!r}, as far as this node knows"
 
     def regions(self, service: str) -> list[Region]:
-        """Where instances serve it: an instance is in its own region, whatever hub it is below."""
+        """Return the regions with live instances. An instance counts in its own region, whichever hub it is below."""
         return sorted({group.region for group in self._directory.groups(service) if group.live})
 
     def failover(self, frame: RequestFrame) -> Failover | None:
-        """The policy of the service, for a request that is not sent anywhere in particular yet.
+        """Return the service's failover policy, unless the request is already narrowed to a cluster or hub.
 
-        None at a node that has lost all hubs above it: any cluster that it can reach is better than none.
+        A node that has lost all hubs above it ignores the policy: any reachable cluster is better than none.
         """
         if frame.cluster is not None or frame.hub is not None:
             return None
@@ -106,13 +106,13 @@ class Locating:
 
     # to a target
 
-    def _to_target(self, frame: RequestFrame, avoid: frozenset[NodeId]) -> Iterator[Place]:
+    def _to_target(self, frame: RequestFrame, avoid: frozenset[NodeId]) -> Iterator[Candidate]:
         me = self._state.id
         if frame.climb is not None:
             if self._state.stack_of(frame.climb) is not None:
-                yield Place(frame)
+                yield Candidate(frame)
             elif self._state.parent is not None:
-                yield Place(frame, Target(node=self._state.parent))
+                yield Candidate(frame, Target(node=self._state.parent))
         elif frame.node == me:
             yield from self._here(frame, avoid)
         elif frame.node is not None:
@@ -121,34 +121,34 @@ class Locating:
             else:
                 yield from self._to_node(frame, frame.node)
         elif frame.hub is not None and frame.hub != me:
-            yield Place(frame, Target(hub=frame.hub, region=frame.region))
+            yield Candidate(frame, Target(hub=frame.hub, region=frame.region))
         elif frame.hub is None and frame.region is not None:
-            yield Place(frame, Target(region=frame.region))
+            yield Candidate(frame, Target(region=frame.region))
         elif frame.cluster is not None and frame.cluster != me:
             yield from self._to_instance(frame, avoid)
         else:
             yield from self._here(frame, avoid)
 
-    def _here(self, frame: RequestFrame, avoid: frozenset[NodeId]) -> Iterator[Place]:
-        """The request names this node. If nobody serves it here, the driver says so."""
+    def _here(self, frame: RequestFrame, avoid: frozenset[NodeId]) -> Iterator[Candidate]:
+        """Yield the local candidates of a request that names this node. The driver reports a missing handler."""
         if frame.service.startswith(INTERNAL) or not self._directory.instances.of(frame.service):
             if HANDLER not in avoid:
-                yield Place(frame, key=HANDLER)
+                yield Candidate(frame, key=HANDLER)
         else:
             yield from self._planned(frame, avoid, self._plan(frame, Demand("here", self._state.settings.region)))
 
-    def _to_node(self, frame: RequestFrame, node: NodeId) -> Iterator[Place]:
+    def _to_node(self, frame: RequestFrame, node: NodeId) -> Iterator[Candidate]:
         for hub in self._state.summaries().values():
-            if hub.status == "left":  # what is below it is found by its news elsewhere
+            if hub.status == "left":  # its nodes appear in the summaries of their new hubs
                 continue
             if node in hub.ids and hub.hub != self._state.id:
-                yield Place(frame, Target(node=node, hub=hub.hub, region=hub.region))
+                yield Candidate(frame, Target(node=node, hub=hub.hub, region=hub.region))
             elif hub.hub == node:
-                yield Place(frame, Target(node=node, hub=node, region=hub.region))
-        yield Place(frame, Target(node=node))
+                yield Candidate(frame, Target(node=node, hub=node, region=hub.region))
+        yield Candidate(frame, Target(node=node))
 
-    def _to_instance(self, frame: RequestFrame, avoid: frozenset[NodeId]) -> Iterator[Place]:
-        """An application gets any request that names it, whatever its services and its health are."""
+    def _to_instance(self, frame: RequestFrame, avoid: frozenset[NodeId]) -> Iterator[Candidate]:
+        """Yield the candidates for a named instance. An application qualifies whatever its services and health."""
         state, name = self._state, frame.cluster or ""
         for service, local in self._directory.instances.named(name):
             is_asked = service == frame.service or local.kind == "application"
@@ -156,25 +156,25 @@ class Locating:
                 breakers = self.planner.breakers
                 is_counted = frame.id and service == frame.service
                 backend = breakers.backend(service, local.key, name, is_local=True) if is_counted else None
-                yield _local_place(frame, local, backend)
+                yield _local_candidate(frame, local, backend)
         is_narrowed = frame.hub == state.id
         for stack, member, _ in self._directory.holders(name):
             if member.id in avoid or (is_narrowed and stack.tier != state.lower):
                 continue
             if member.id == name:
-                yield Place(structs.replace(frame, node=name), Target(node=name), key=name)
+                yield Candidate(structs.replace(frame, node=name), Target(node=name), key=name)
             else:
                 target = Target(hub=member.id, region=member.region)
-                yield Place(structs.replace(frame, hub=member.id, region=member.region), target, key=member.id)
+                yield Candidate(structs.replace(frame, hub=member.id, region=member.region), target, key=member.id)
         if state.parent is not None and not is_narrowed:
-            yield Place(frame, Target(node=state.parent), is_known=False)
+            yield Candidate(frame, Target(node=state.parent), is_known=False)
 
     # to a service
 
-    def _to_service(self, frame: RequestFrame, avoid: frozenset[NodeId]) -> Iterator[Place]:
+    def _to_service(self, frame: RequestFrame, avoid: frozenset[NodeId]) -> Iterator[Candidate]:
         state = self._state
         here, policy = state.settings.region, self.failover(frame)
-        scope: Scope = "all"
+        scope: InstanceScope = "all"
         if frame.hub is not None:
             scope = "below"
         elif frame.beyond_pool:
@@ -189,21 +189,21 @@ class Locating:
 
     def _with_policy(
         self, frame: RequestFrame, avoid: frozenset[NodeId], demand: Demand, policy: Failover
-    ) -> Iterator[Place]:
-        """The first hub on the way decides on the region; the hubs above it keep to that."""
+    ) -> Iterator[Candidate]:
+        """Yield candidates under a failover policy. The first hub picks the region, and the hubs above keep it."""
         state, scope, zone, here = self._state, demand.scope, demand.zone, self._state.settings.region
         if state.upper == "local":  # it serves its own callers, and its hub decides for the rest
-            places = self._planned(frame, avoid, self._plan(frame, demand), demand)
-            yield from (place for place in places if place.target is None or not place.is_known)
+            candidates = self._planned(frame, avoid, self._plan(frame, demand), demand)
+            yield from (candidate for candidate in candidates if candidate.target is None or not candidate.is_known)
         else:
             if scope == "own" and HANDLER not in avoid:
-                places = self._planned(frame, avoid, self._plan(frame, Demand("here", here)))
-                yield from (place for place in places if place.key == HANDLER)
+                candidates = self._planned(frame, avoid, self._plan(frame, Demand("here", here)))
+                yield from (candidate for candidate in candidates if candidate.key == HANDLER)
             for region in self._by_policy(frame, policy):
                 confined = Demand(scope, region, zone, is_confined=True)
                 yield from self._planned(frame, avoid, self._plan(frame, confined), confined)
             if not self._is_top():  # the hub above may know of more
-                yield Place(frame, Target(node=state.parent), is_known=False)
+                yield Candidate(frame, Target(node=state.parent), is_known=False)
 
     def _by_policy(self, frame: RequestFrame, policy: Failover) -> list[Region]:
         """The regions to try. Those in which all instances are ejected come last."""
@@ -215,24 +215,24 @@ class Locating:
         order = sorted(policy.order(live, state.settings.region, draw), key=lambda region: region not in usable)
         return list(dict.fromkeys((*chosen, *order)))
 
-    def _plan(self, frame: RequestFrame, demand: Demand) -> Plan:
+    def _plan(self, frame: RequestFrame, demand: Demand) -> BalancerPlan:
         return self.planner.plan(frame.service, demand) if frame.id else self.planner.preview(frame.service, demand)
 
     def _planned(
-        self, frame: RequestFrame, avoid: frozenset[NodeId], plan: Plan, demand: Demand | None = None
-    ) -> Iterator[Place]:
+        self, frame: RequestFrame, avoid: frozenset[NodeId], plan: BalancerPlan, demand: Demand | None = None
+    ) -> Iterator[Candidate]:
         for choice in plan.choices((frame.path[0], frame.client) if frame.id else None, self._state.now_ns):
             if choice.key in avoid:
                 continue
             if choice.local is not None:
-                yield _local_place(frame, choice.local, choice.backend)
+                yield _local_candidate(frame, choice.local, choice.backend)
             else:
                 assert demand is not None, "other plans have only the instances here"
                 sent = self._narrowed(frame, choice, demand)
-                yield Place(sent, choice.target, None, choice.is_known, choice.key, choice.backend)
+                yield Candidate(sent, choice.target, None, choice.is_known, choice.key, choice.backend)
 
-    def _narrowed(self, frame: RequestFrame, choice: Choice, demand: Demand) -> RequestFrame:
-        """The request as the next node needs it to go on with this node's choice."""
+    def _narrowed(self, frame: RequestFrame, choice: BackendChoice, demand: Demand) -> RequestFrame:
+        """Return the request with this node's choice filled in for the next hop."""
         target = choice.target
         assert target is not None
         if choice.is_uplink:
@@ -245,15 +245,15 @@ class Locating:
         return structs.replace(frame, hub=target.hub, region=target.region, served_in=choice.region, zone=choice.zone)
 
 
-def _local_place(frame: RequestFrame, local: Local, backend: Backend | None) -> Place:
+def _local_candidate(frame: RequestFrame, local: LocalInstance, backend: Backend | None) -> Candidate:
     if local.node:
         sent = structs.replace(frame, node=local.node, cluster=None)
-        return Place(sent, Target(node=local.node), local, True, local.key, backend)
-    return Place(frame, None, local, True, local.key, backend)
+        return Candidate(sent, Target(node=local.node), local, True, local.key, backend)
+    return Candidate(frame, None, local, True, local.key, backend)
 
 
 def beginning(me: NodeId, service: str, policy: Policy = "optimal") -> RequestFrame:
-    """A request that begins here, to see where it would go."""
+    """Return a request without an id, for a dry run of routing from this node."""
     return RequestFrame(
         id="", service=service, payload=b"", path=(me,), hops_left=HOPS_MAX, budget_ms=0, policy=policy
     )  # fmt: skip

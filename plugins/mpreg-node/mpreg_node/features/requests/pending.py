@@ -1,16 +1,16 @@
-"""A request at a node: the ways that it goes, and what its caller gets.
+"""State of a request at a node: its attempts and its outcome.
 
-A request is at a node until it is answered or refused, its time is up, or nobody waits for it any more. It goes one
-way, to a handler here or to the next node, or two after a hedge (Dean and Barroso 2013, "The Tail at Scale"). If it has
-no way, it is held: one may come soon, and the node looks again after a moment.
+A request stays until it is answered, refused, timed out or cancelled. It has one attempt, at a local handler or a next
+hop, or two if it is a hedged request (Dean and Barroso 2013, "The Tail at Scale"). Without a route it may be held, and
+the node looks up a route again after a moment.
 
-A way is open until it brings the answer or fails: the next node refuses the request or is lost, or no handler began.
-Two rules follow:
+An attempt is open until it returns the reply or fails: the next hop refuses the request or is lost, or no handler
+started. Two rules follow:
 
-- The first answer counts, and only the last way that fails moves the request on. Then the request goes another way, if
-  it is idempotent or if certainly no handler began; else it is over.
-- `doubt` is set by the first way on which a handler may have begun, and stays set. So an error is definite only if
-  no try can have taken effect. `mpreg_client/wire/outcomes.py` says for each ending whether that is certain.
+- The first reply wins, and only the failure of the last open attempt causes a retry. A request is retried only if it is
+  idempotent or certainly no handler started.
+- `doubt` is set by the first attempt in which a handler may have started, and stays set. So an error is definite only
+  if no attempt can have taken effect. Each `Ending` says whether that is certain.
 """
 
 from collections.abc import Callable
@@ -25,13 +25,14 @@ from mpreg_node.features.requests.breakers import Backend
 from mpreg_node.features.requests.frames import ReplyFrame, RequestFrame
 
 HERE: NodeId = ""
-"""Where a way leads that ends at a handler of this node."""
+"""Value of `Attempt.to` for a local handler."""
 
 
-class Way(Struct, frozen=True, gc=False):
-    """An open way of a request: to a neighbour in `pool`, or to a handler `HERE`, maybe in a `cluster` or `client`.
+class Attempt(Struct, frozen=True, gc=False):
+    """One open attempt: sent to the next hop `to` in `pool`, or to a handler `HERE`, perhaps of a `cluster` or
+    `client`.
 
-    `backend` keeps account of it. If it is a probe that may be given up, that happens at `expires_ns`.
+    `backend` tracks the destination's health. `expires_ns` is the per-try deadline of a probe, 0 for none.
     """
 
     to: NodeId
@@ -43,67 +44,72 @@ class Way(Struct, frozen=True, gc=False):
     expires_ns: int = 0
 
     def release(self) -> None:
-        """The request is no longer in flight on this way."""
+        """Remove the attempt from its backend's count of requests in flight."""
         if self.backend is not None:
             self.backend.active -= 1
             self.backend.is_probed = self.backend.is_probed and self.sent_ns < self.backend.changed_ns
 
 
-class Pending(Struct):
-    """A request of which this node knows. `previous` is who waits for the reply, or `answer` a caller here.
-
-    `host` is where it came from, empty if this node's own program asks. `endpoint` is the far end of the connection on
-    which `previous` sent it.
-
-    If there is no answer `hedge_ms` after it was sent, that is at `hedge_ns`, it goes a second way as well; 0 = never.
-    While it is held, `why` says why there is no way; `holds` counts; `is_known` says that it is known where to. `doubt`
-    is how a way ended on which a handler may have begun, or empty. `failed` is the last way that failed since a hold.
-    `error` is what the first handler raised, while the request is tried at another instance. `overloads` counts the
-    backends that were full.
-    """
+class PendingRequest(Struct):
+    """A request in flight at this node. Times are on the monotonic clock."""
 
     frame: RequestFrame
     deadline_ns: int
     started_ns: int
     previous: NodeId | None
+    """The previous hop, which waits for the reply. None if the request began here."""
     answer: Callable[["Outcome"], None] | None
+    """Callback of the local caller. None if there is a previous hop."""
     host: str = ""
+    """Source host, for admission control. Empty for this node's own program."""
     endpoint: Endpoint | None = None
-    ways: tuple[Way, ...] = ()
+    """Remote end of the connection on which `previous` sent it."""
+    attempts: tuple[Attempt, ...] = ()
+    """Open attempts: none while held, two while hedged."""
     tried: frozenset[NodeId] = frozenset()
+    """Next hops and candidate keys tried since the last hold."""
     doubt: str = ""
+    """Error of the first attempt that may have run a handler, or empty. Never cleared."""
     hedge_ms: int = 0
+    """Hedge delay. 0 if the request is not hedged, or the hedge is spent."""
     hedge_ns: int = 0
+    """When to send the hedged request."""
     why: str = ""
+    """While held: why there is no route."""
     holds: int = 0
+    """How often it was held."""
     is_known: bool = False
-    failed: Way | None = None
+    """True if a known candidate had no route."""
+    failed: Attempt | None = None
+    """The last attempt that failed since the last hold."""
     error: ReplyFrame | None = None
+    """Error of the first handler, kept while another instance is tried."""
     overloads: int = 0
+    """Backends that refused it as overloaded."""
 
-    def close(self, way: Way, reply: ReplyFrame) -> bool:
-        """A way failed. True if it was the last one."""
-        way.release()
+    def close(self, attempt: Attempt, reply: ReplyFrame) -> bool:
+        """Close a failed attempt. Return True if no attempt remains open."""
+        attempt.release()
         if reply.delivered and not self.doubt:
             self.doubt = reply.message or reply.code
-        self.ways, self.failed = tuple([each for each in self.ways if each is not way]), way
-        return not self.ways
+        self.attempts, self.failed = tuple([each for each in self.attempts if each is not attempt]), attempt
+        return not self.attempts
 
-    def way_to(self, node: NodeId) -> Way | None:
-        for way in self.ways:
-            if way.to == node:
-                return way
+    def attempt_to(self, node: NodeId) -> Attempt | None:
+        for attempt in self.attempts:
+            if attempt.to == node:
+                return attempt
         return None
 
     def refusal(self, where: NodeId, ending: Ending, message: str, retry_after_ms: int = 0) -> ReplyFrame:
-        """The reply that tells of an end without an answer, as of this node."""
+        """Return an error reply to this request from the node `where`."""
         return refusal(self.frame.id, self.frame.path, where, ending, message, retry_after_ms)
 
 
 def refusal(
     request_id: str, path: tuple[NodeId, ...], where: NodeId, ending: Ending, message: str, retry_after_ms: int = 0
 ) -> ReplyFrame:
-    """The reply that tells of an end without an answer. A message that no frame may carry is cut."""
+    """Return an error reply. The message is truncated to fit the frame."""
     return ReplyFrame(
         id=request_id,
         code=ending.code,
@@ -117,7 +123,7 @@ def refusal(
 
 
 class Outcome(Struct, frozen=True):
-    """What the caller at this node gets."""
+    """Result for a local caller: the reply and the total duration."""
 
     reply: ReplyFrame
     duration_ns: int

@@ -1,4 +1,4 @@
-"""Makes the load balancer's plans from the service directory, and keeps each until it is out of date."""
+"""Builds the load balancer's plans from the service directory, and caches them."""
 
 from collections.abc import Iterator
 from math import inf
@@ -8,32 +8,32 @@ from mpreg_core.contracts.members import Member, great_circle_km
 from mpreg_core.contracts.router import Target
 from mpreg_core.ids import Region
 from mpreg_core.units import NEVER_NS, NS_PER_MS
-from mpreg_node.features.registry.directory import Directory, Offer
+from mpreg_node.features.registry.directory import Advertisement, Directory
 from mpreg_node.features.registry.instances import HANDLER
-from mpreg_node.features.registry.rows import Group, total
-from mpreg_node.features.requests.balancer import Choice, Plan, Priority
-from mpreg_node.features.requests.breakers import FORGET_NS, Backend, Breakers
+from mpreg_node.features.registry.rows import InstanceGroup, total
+from mpreg_node.features.requests.balancer import BackendChoice, BalancerPlan, Priority
+from mpreg_node.features.requests.breakers import FORGET_NS, Backend, CircuitBreakers
 from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_node.kernel.state import NodeState
 from mpreg_node.kernel.timers import Round
 
 PLAN_NS = 250 * NS_PER_MS
-"""Round trips and the weights of recovering backends change without an event, so a plan holds no longer."""
+"""Lifetime of a cached plan. Round-trip times and slow-start weights change without an event."""
 
 PLANS_MAX = 16_384
-"""Services with plans. If there are more, all plans are made anew."""
+"""Bound on services with cached plans, and on plans of one service. Reaching it clears the cache."""
 
 RTT_NS_PER_KM = 15_000
-"""While a round trip is not measured: light in fibre, on a route half as long again as the direct one."""
+"""Estimate until a round trip is measured: light in fibre, over 1.5 times the direct distance."""
 
 LOAD_BIAS = 0.75
-"""Among the applications at one hub, a nearly full one weighs so much less than an idle one."""
+"""Fraction of its weight that a fully loaded application loses against idle ones at the same hub."""
 
 OWN, ZONE, REGION, ABROAD, SEEN = range(5)
 """The ranks of priorities. `SEEN` are the members that the node before has considered already."""
 
-Scope: TypeAlias = Literal["own", "all", "beyond", "below", "here"]
-"""Which instances a request may go to.
+InstanceScope: TypeAlias = Literal["own", "all", "beyond", "below", "here"]
+"""The instances that a request may go to.
 
 - `all`: any. `own`: the same, but this node's own handler comes first, because the node's own program asks.
 - `beyond`: any, but a local hub has given the members of its pool their share already.
@@ -44,7 +44,7 @@ Scope: TypeAlias = Literal["own", "all", "beyond", "below", "here"]
 class Demand(NamedTuple):
     """A kind of request. `region` and `zone` come first; if `is_confined`, no other region may serve it."""
 
-    scope: Scope
+    scope: InstanceScope
     region: Region
     zone: str = ""
     is_confined: bool = False
@@ -57,13 +57,13 @@ class Planner:
         self._state = state
         self._directory = directory
         directory.observers.append(self._on_service)
-        self.breakers = Breakers(state, self._on_breaker)
-        self._plans: dict[str, dict[Demand, tuple[int, Plan]]] = {}
+        self.breakers = CircuitBreakers(state, self._on_breaker)
+        self._plans: dict[str, dict[Demand, tuple[int, BalancerPlan]]] = {}
         self._expiring = Round(state, lambda: FORGET_NS if self.breakers.services else NEVER_NS, self._expire)
         self.timed = (self.breakers.due, self._expiring)
 
-    def plan(self, service: str, demand: Demand) -> Plan:
-        """The plan for a request that is about to go."""
+    def plan(self, service: str, demand: Demand) -> BalancerPlan:
+        """Return the plan for a request that is about to be sent."""
         now_ns, plans = self._state.now_ns, self._plans.get(service)
         known = plans.get(demand) if plans is not None else None
         if known is not None and known[0] > now_ns:
@@ -75,12 +75,12 @@ class Planner:
         self._expiring.hurry(now_ns + FORGET_NS)
         return plan
 
-    def preview(self, service: str, demand: Demand) -> Plan:
-        """The same for whoever only looks: nothing changes."""
+    def preview(self, service: str, demand: Demand) -> BalancerPlan:
+        """Return a plan for a dry run, without caching it or creating breakers."""
         return self._make(service, demand, is_used=False)
 
     def _on_service(self, service: str | None) -> None:
-        """A backend that is gone takes its breaker along."""
+        """Invalidate the plans of a changed service, and drop the breakers of backends that are gone."""
         if service is None:
             self._plans.clear()
             return
@@ -100,14 +100,14 @@ class Planner:
 
     # making a plan
 
-    def _make(self, service: str, demand: Demand, *, is_used: bool) -> Plan:
+    def _make(self, service: str, demand: Demand, *, is_used: bool) -> BalancerPlan:
         state = self._state
         offers = [] if demand.scope == "here" else self._directory.offers(service)
         if demand.scope == "below":
             offers = [offer for offer in offers if offer.stack.tier == state.lower and not offer.is_uplink]
         choices = list(self._local(service, demand))
         members = [choice for offer in offers for choice in self._remote(offer, demand)]
-        fallbacks = [] if demand.scope == "here" else list(self._maybe(service, demand))
+        fallbacks = [] if demand.scope == "here" else list(self._truncated_summaries(service, demand))
         parent = state.parent if demand.scope not in ("here", "below") and not demand.is_confined else None
         up = [] if parent is None else [self._default_route(parent, demand)]
         is_leaf = state.upper == "local"
@@ -119,10 +119,12 @@ class Planner:
             choices = [choice for choice in choices if choice.region == demand.region]
         if len(choices) > 1 or any(choice.local is not None for choice in choices):
             for choice in choices:
-                self._account(service, choice, is_used=is_used)
-        return Plan(choices, fallbacks, state.now_ns, is_strict=is_leaf or demand.scope in ("here", "below", "own"))
+                self._attach_backend(service, choice, is_used=is_used)
+        return BalancerPlan(
+            choices, fallbacks, state.now_ns, no_spill=is_leaf or demand.scope in ("here", "below", "own")
+        )
 
-    def _account(self, service: str, choice: Choice, *, is_used: bool) -> None:
+    def _attach_backend(self, service: str, choice: BackendChoice, *, is_used: bool) -> None:
         if not is_used:
             choice.backend = self.breakers.find(service, choice.key)
             return
@@ -131,7 +133,7 @@ class Planner:
         is_far = choice.priority[0] == ABROAD or choice.is_uplink
         choice.backend.locality = choice.key if is_far else ""
 
-    def _local(self, service: str, demand: Demand) -> Iterator[Choice]:
+    def _local(self, service: str, demand: Demand) -> Iterator[BackendChoice]:
         region, found = self._state.settings.region, self._directory.instances.of(service)
         found = [local for local in found if local.takes_requests]
         healthy = [local for local in found if local.status == "healthy"]
@@ -139,7 +141,7 @@ class Planner:
         scale = sum(local.weight for local in healthy) / (sum(biased.values()) or 1.0)
         for local in found:
             is_own = self._state.upper == "local" or (demand.scope == "own" and local.key == HANDLER)
-            yield Choice(
+            yield BackendChoice(
                 local.key,
                 (OWN, 0.0, 0.0) if is_own else _priority(demand, region, local.zone, 0.0, 0.0),
                 region,
@@ -151,24 +153,24 @@ class Planner:
                 is_live=local.status != "unhealthy",
             )
 
-    def _remote(self, offer: Offer, demand: Demand) -> Iterator[Choice]:
+    def _remote(self, offer: Advertisement, demand: Demand) -> Iterator[BackendChoice]:
         """One choice for each region behind a member, and for each zone if that matters to the caller."""
         stack, member, groups = offer
-        places: dict[tuple[Region, str], list[Group]] = {}
+        by_locality: dict[tuple[Region, str], list[InstanceGroup]] = {}
         for group in groups:
             is_zoned = bool(demand.zone) and group.region == demand.region
             if group.capacity:
-                places.setdefault((group.region, group.zone if is_zoned else ""), []).append(group)
+                by_locality.setdefault((group.region, group.zone if is_zoned else ""), []).append(group)
         is_node = offer.is_uplink or member.tier in ("cluster", "global") or member.stands_by_for is not None
         target = Target(hub=member.id, region=member.region)
         if is_node:
             target = Target(node=member.id, hub=member.parent if member.tier == "cluster" else None)
         rtt_ns, km = (inf, inf) if offer.is_uplink else self._distance(stack, member)
-        for (region, zone), parts in places.items():
+        for (region, zone), parts in by_locality.items():
             group, priority = total(parts), _priority(demand, region, zone, rtt_ns, km)
             if demand.scope == "beyond" and stack.tier == self._state.lower:
                 priority = (SEEN, *priority[1:])
-            yield Choice(
+            yield BackendChoice(
                 member.id,
                 priority,
                 region,
@@ -182,21 +184,21 @@ class Planner:
             )
 
     def _distance(self, stack: PoolStack, member: Member) -> tuple[float, float]:
-        """The round trip and the kilometres. Of the last two round trips the lower counts: a busy host delays one."""
+        """Return the round-trip time and the distance in km. The lower of two samples counts, to skip a delayed one."""
         here, entry = self._state.settings.coordinates, stack.table.get(member.id)
         km = great_circle_km(here, member.coordinates) if here and member.coordinates else inf
         measured = [rtt_ns for rtt_ns in (entry.rtt_ns, entry.rtt_before_ns) if rtt_ns is not None] if entry else []
         return min(measured, default=km * RTT_NS_PER_KM), km
 
-    def _default_route(self, parent: str, demand: Demand) -> Choice:
-        """The hub above. It is all that a node of a local pool needs, and the last resort of other hubs."""
+    def _default_route(self, parent: str, demand: Demand) -> BackendChoice:
+        """Return the parent hub: the only route of a node in a local pool, and the last resort of other hubs."""
         is_leaf, target = self._state.upper == "local", Target(node=parent)
         weight = 1.0 if is_leaf else 0.0
-        return Choice(
+        return BackendChoice(
             parent, (SEEN, inf, inf), "", "", weight, weight, target=target, is_uplink=True, is_known=False
         )  # fmt: skip
 
-    def _maybe(self, service: str, demand: Demand) -> Iterator[Choice]:
+    def _truncated_summaries(self, service: str, demand: Demand) -> Iterator[BackendChoice]:
         """The hubs of an older release whose summary was cut, and may lack the service."""
         for stack in self._state.lowest_first():
             if demand.scope == "below" and stack.tier != self._state.lower:
@@ -207,7 +209,7 @@ class Planner:
                     continue
                 assert hub.services is not None
                 if hub.services.may_have(service) and (not demand.is_confined or hub.region == demand.region):
-                    yield Choice(name, (SEEN, inf, inf), hub.region, target=Target(hub=name, region=hub.region))
+                    yield BackendChoice(name, (SEEN, inf, inf), hub.region, target=Target(hub=name, region=hub.region))
 
 
 def _priority(demand: Demand, region: Region, zone: str, rtt_ns: float, km: float) -> Priority:

@@ -1,4 +1,4 @@
-"""How an answer goes back to the caller at this node, or to the node that handed the request on."""
+"""Delivers a reply to the local caller or to the previous hop."""
 
 from mpreg_client.wire.outcomes import ERRORS, HANDLER_FAILED, NO_ROOM
 from mpreg_client.wire.services import UNCOUNTED
@@ -6,16 +6,16 @@ from mpreg_core.contracts.events import RequestDone
 from mpreg_core.ids import NodeId
 from mpreg_core.names import Endpoint
 from mpreg_node.features.requests.frames import ReplyFrame
-from mpreg_node.features.requests.pending import Outcome, Pending, refusal
+from mpreg_node.features.requests.pending import Outcome, PendingRequest, refusal
 from mpreg_node.kernel.state import NodeState
 from mpreg_node.wire.channels import REQUEST_CHANNEL
 
 OVERHEAD_BYTES = 600
-"""What an answer takes beside its payload and its texts, about."""
+"""Approximate size of a reply without its payload and strings."""
 
 
-def give(state: NodeState, pending: Pending, reply: ReplyFrame) -> None:
-    """A request has its answer. Those of this node's own callers are counted."""
+def deliver_reply(state: NodeState, pending: PendingRequest, reply: ReplyFrame) -> None:
+    """Deliver the reply of a request. Requests of local callers are counted in the metrics."""
     if pending.previous is not None:
         send_back(state, pending.previous, pending.endpoint, reply)
     elif pending.answer is not None:
@@ -41,11 +41,11 @@ def send_back(state: NodeState, to: NodeId, endpoint: Endpoint | None, reply: Re
 
 
 def no_room(request_id: str, where: NodeId) -> ReplyFrame:
-    """What comes in place of an answer that was dropped. It has nothing of the answer, so it is always short."""
+    """Return the error that replaces a dropped reply. It copies nothing from that reply, so it is always short."""
     return refusal(request_id, (where,), where, NO_ROOM, NO_ROOM.when)
 
 
 def size_of(reply: ReplyFrame) -> int:
-    """The bytes that an answer takes, about."""
+    """Return the approximate size of a reply in bytes."""
     texts = len(reply.id) + len(reply.message) + sum(map(len, reply.path))
     return len(reply.payload) + texts + OVERHEAD_BYTES

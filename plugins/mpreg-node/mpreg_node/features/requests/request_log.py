@@ -1,7 +1,7 @@
-"""What a node notes of requests: how long they were here, and which of them were slow or failed.
+"""Log of slow and failed requests, and the per-hop timings in replies.
 
-Only slow requests and those that somebody follows are noted on their way, so the others cost nothing. Each node adds
-its note to the reply. The node where the request began has them all.
+Only slow and sampled requests are timed, so the others cost nothing. Each node appends its `Hop` to the reply, so the
+first node gets all of them.
 """
 
 from collections import deque
@@ -13,25 +13,25 @@ from mpreg_core.limits import PATH_NODES_MAX
 from mpreg_core.units import NS_PER_MS, NS_PER_S
 from mpreg_node.features.bounded_cache import BoundedCache
 from mpreg_node.features.requests.frames import Hop, ReplyFrame
-from mpreg_node.features.requests.pending import Pending
+from mpreg_node.features.requests.pending import PendingRequest
 from mpreg_node.kernel.state import NodeState
 from mpreg_node.kernel.throttle import EventThrottle
 
 SLOW_NS = 500 * NS_PER_MS
-"""A request that takes so long is slow. If it is slow at one node, it is slow at all nodes before."""
+"""Threshold of a slow request. One that is slow at a node is also slow at all earlier hops."""
 
 PAST_MAX = 256
-"""So many slow and failed requests are kept."""
+"""Capacity of the log."""
 
 LOST_NS = 30 * NS_PER_S
-"""So long a node can be asked for a reply that may have been lost."""
+"""Retention of a reply that may not have reached the previous hop."""
 
 _SAMPLED = frozenset("13579bdf")
 """The last digits of a `traceparent` whose trace is recorded (W3C Trace Context, 3.2.2.5.1)."""
 
 
-class Past(Struct, frozen=True):
-    """A request that began at this node, `at_ms` by the wall clock. `times` is how many ended so since the last one."""
+class LoggedRequest(Struct, frozen=True):
+    """A request that began here at wall-clock `at_ms`. `times` counts equal outcomes since the previous entry."""
 
     service: str
     at_ms: int
@@ -41,41 +41,40 @@ class Past(Struct, frozen=True):
     trace: str = ""
 
 
-class Notes:
-    """`past` has the slow and the failed requests that began here, the oldest first.
+class RequestLog:
+    """Recent slow and failed requests.
 
-    If many end the same way, one a second is kept: a service that always fails must not push out all others.
-
-    `lost` has the replies of this node that may not have reached the node before, because it gave up first.
+    `past` has those that began here, oldest first. Equal outcomes are logged once a second, so that one failing service
+    cannot evict all others. `lost` has replies that may not have reached the previous hop because it timed out first.
     """
 
     def __init__(self, state: NodeState) -> None:
         self._state = state
-        self._seldom = EventThrottle()
-        self.past: deque[Past] = deque(maxlen=PAST_MAX)
+        self._throttle = EventThrottle()
+        self.past: deque[LoggedRequest] = deque(maxlen=PAST_MAX)
         self.lost: BoundedCache[str, ReplyFrame] = BoundedCache(PAST_MAX)
 
-    def add(self, pending: Pending, reply: ReplyFrame, others: int) -> ReplyFrame:
-        """A request has its answer, while so many `others` are here. Gives the answer with this node's note."""
+    def add(self, pending: PendingRequest, reply: ReplyFrame, others: int) -> ReplyFrame:
+        """Log a finished request, and return its reply with this node's `Hop`. `others` are still in flight."""
         state, frame = self._state, pending.frame
         stay_ns = state.now_ns - pending.started_ns
-        is_slow, is_followed = stay_ns >= SLOW_NS, frame.trace[-1:] in _SAMPLED
-        if (is_slow or is_followed) and len(reply.hops) < PATH_NODES_MAX:
-            last = pending.ways[-1] if pending.ways else pending.failed  # None: the request is still here
-            way = pending.way_to(reply.hops[-1].node if reply.hops else "") or last  # by which the answer came
-            before_ns = way.sent_ns - pending.started_ns if way is not None else 0
-            to = way.to if way is not None else ""
+        is_slow, is_sampled = stay_ns >= SLOW_NS, frame.trace[-1:] in _SAMPLED
+        if (is_slow or is_sampled) and len(reply.hops) < PATH_NODES_MAX:
+            last = pending.attempts[-1] if pending.attempts else pending.failed  # None: the request is still here
+            attempt = pending.attempt_to(reply.hops[-1].node if reply.hops else "") or last  # by which the answer came
+            before_ns = attempt.sent_ns - pending.started_ns if attempt is not None else 0
+            to = attempt.to if attempt is not None else ""
             hop = Hop(state.id, stay_ns // 1000, before_ns // 1000, others, state.lag_ns // 1000, to)
             reply = structs.replace(reply, hops=(*reply.hops, hop))
             if reply.code or is_slow:
                 self.lost.keep(state.now_ns, reply.id, structs.replace(reply, payload=b""), state.now_ns + LOST_NS)
         if pending.previous is None and (is_slow or reply.code):
-            times = self._seldom.add(state.now_ns, (frame.service, reply.code, reply.where))
+            times = self._throttle.add(state.now_ns, (frame.service, reply.code, reply.where))
             if times:
                 at_ms = state.wall_ms - stay_ns // NS_PER_MS
                 kept = structs.replace(reply, payload=b"")
-                self.past.append(Past(frame.service, at_ms, stay_ns, kept, times, frame.trace))
+                self.past.append(LoggedRequest(frame.service, at_ms, stay_ns, kept, times, frame.trace))
         is_own = reply.where == state.id and not reply.instance  # its handler has a span, or nobody served it
-        if is_followed and not is_own and (pending.previous is not None or pending.host):
+        if is_sampled and not is_own and (pending.previous is not None or pending.host):
             state.notify("", RequestPassed(frame.service, reply.code or "ok", stay_ns, frame.trace))
         return reply

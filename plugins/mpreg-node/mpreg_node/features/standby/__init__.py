@@ -1,1 +1,1 @@
-"""Standby hubs: who leads a pool when its hub is gone."""
+"""Standby hubs: failover of a pool's leadership when its hub is gone."""

@@ -1,8 +1,8 @@
-"""A hub that stands by for another: a member of the other's pool, and its leader when the other is gone.
+"""Standby hub: a member of the primary hub's pool that becomes its leader when the primary is gone.
 
-Who takes over is decided by the pool's consensus engine, as a decision under `LEAD_KEY` that must be the very next one
-for it: of several that stand by, or of two halves of a pool, one at most is chosen. When the hub it stood in for is
-back, it stands by again. A pool whose majority is gone decides nothing, and its members look for other hubs.
+The pool's consensus engine elects the successor by a compare-and-swap on `LEAD_KEY`. So at most one of several
+standbys, or of two sides of a partition, is promoted. When the primary returns, the standby steps down. A pool without
+a quorum elects none, and its members look for other hubs.
 """
 
 from msgspec import Struct
@@ -27,16 +27,16 @@ from mpreg_node.kernel.uplink import serves
 LEAD_KEY = "mpreg.lead"
 """The replicated key, of the pool's region or the federation, that says who took over last."""
 
-LOOK_NS = 250 * NS_PER_MS
-PATIENCE_NS = 500 * NS_PER_MS
-"""How long a pool is without a hub before another stands up; those that stand by take turns by their ids."""
+CHECK_NS = 250 * NS_PER_MS
+FAILOVER_DELAY_NS = 500 * NS_PER_MS
+"""Time without a hub before the first standby campaigns. The others wait multiples of it, in order of id."""
 
 DECIDE_NS = 5 * NS_PER_S
 FORMING_NS = 10 * NS_PER_S
-"""A hub that was never seen may still come: a node stands up in its stead no sooner after it entered the pool."""
+"""If the primary was never seen, a standby waits this long after joining the pool before it campaigns."""
 
 RETURNED_NS = 3 * NS_PER_S
-"""How long the other must be back before this one steps down: its members go home first."""
+"""Time that the primary must be back before the standby steps down, so that its members return first."""
 
 PROBE_NS = 5 * NS_PER_S
 
@@ -44,7 +44,7 @@ SCOPES: dict[PoolTier, Scope] = {"regional": "region", "global": "federation"}
 
 
 class Succession(Feature):
-    """Nothing at all at a node that does not stand by for another."""
+    """Promotes and demotes this hub. It is inactive unless the node is a standby."""
 
     def __init__(self, state: NodeState, joining: Joiner, pools: Pools, decisions: Decisions) -> None:
         self._state = state
@@ -54,42 +54,42 @@ class Succession(Feature):
         self._decisions = decisions
         self._since_ns: int | None = None  # the pool has no hub since then, or the other one is back
         self._probe_ns = 0
-        self._stands_up = False
-        self.timed = (Round(state, lambda: LOOK_NS, self._look),) if state.settings.stands_by_for else ()
+        self._is_campaigning = False
+        self.timed = (Round(state, lambda: CHECK_NS, self._check),) if state.settings.stands_by_for else ()
 
-    def _look(self) -> None:
-        """Look whether the pool has its hub."""
+    def _check(self) -> None:
+        """Check whether the pool has its primary."""
         state = self._state
         stack = state.stack_of(self._tier)
         if stack is None or state.phase == "stopped":
             return
         if state.stands_by:
-            self._stand_by(stack)
+            self._check_as_standby(stack)
         else:
-            self._stand_in(stack)
+            self._check_as_active(stack)
 
-    def _stand_by(self, stack: PoolStack) -> None:
+    def _check_as_standby(self, stack: PoolStack) -> None:
         state, present = self._state, stack.table.present()
         has_hub = any(serves(member, stack.tier) for member in present)
         is_alone = 2 * len(present) <= len(stack.voters.ids)
-        if has_hub or is_alone or self._stands_up or state.draining or self._may_still_come(stack):
+        if has_hub or is_alone or self._is_campaigning or state.draining or self._may_still_come(stack):
             self._since_ns = None
             return
         waiting = sorted(member.id for member in present if member.stands_by_for is not None)
-        if self._is_over(PATIENCE_NS * (1 + waiting.index(state.id))):
-            self._stand_up()
+        if self._has_lasted(FAILOVER_DELAY_NS * (1 + waiting.index(state.id))):
+            self._campaign()
 
     def _may_still_come(self, stack: PoolStack) -> bool:
-        """True while the other was never seen and the pool is young."""
+        """Return True while the primary was never seen and this node has just joined the pool."""
         is_known = stack.table.member(self._state.settings.stands_by_for or "") is not None
         return not is_known and self._state.now_ns - stack.entered_ns < FORMING_NS
 
-    def _stand_in(self, stack: PoolStack) -> None:
-        """It leads the pool: until the other is back, of whom it asks now and then."""
+    def _check_as_active(self, stack: PoolStack) -> None:
+        """Step down if the primary is back, else probe it periodically."""
         state, primary_id = self._state, self._state.settings.stands_by_for
         primary = stack.table.member(primary_id) if primary_id is not None else None
         if primary is not None and primary.status == "alive" and serves(primary, stack.tier):
-            if self._is_over(RETURNED_NS):
+            if self._has_lasted(RETURNED_NS):
                 self._step_down(stack)
             return
         self._since_ns = None
@@ -100,25 +100,25 @@ class Succession(Feature):
             addresses = self._joining.book.addresses_of(primary_id, state.settings.primary_address)
             state.tell(addresses, hello)
 
-    def _is_over(self, wait_ns: int) -> bool:
-        """True once what is true now has been so for long enough."""
+    def _has_lasted(self, wait_ns: int) -> bool:
+        """Return True once the current condition has held for `wait_ns`."""
         if self._since_ns is None:
             self._since_ns = self._state.now_ns
         return self._state.now_ns - self._since_ns >= wait_ns
 
-    def _stand_up(self) -> None:
-        """Ask the pool to be led by this hub."""
+    def _campaign(self) -> None:
+        """Propose this hub as the pool's leader."""
         settings = self._state.settings
         value: Json = {"hub": settings.id, "instead_of": settings.stands_by_for}
-        self._stands_up, self._since_ns = True, None
+        self._is_campaigning, self._since_ns = True, None
         try:
             scope = SCOPES[self._tier]
-            self._decisions.propose(self._decided, scope, LEAD_KEY, value, DECIDE_NS, exactly_next=True, own=True)
+            self._decisions.propose(self._on_decided, scope, LEAD_KEY, value, DECIDE_NS, exactly_next=True, own=True)
         except MpregError:
-            self._stands_up = False  # it tries again after as long
+            self._is_campaigning = False  # retried after the same delay
 
-    def _decided(self, outcome: Struct | MpregError) -> None:
-        self._stands_up = False
+    def _on_decided(self, outcome: Struct | MpregError) -> None:
+        self._is_campaigning = False
         stack = self._state.stack_of(self._tier)
         if stack is None or not isinstance(outcome, DecisionMade) or not outcome.applied:
             return

@@ -1,1 +1,1 @@
-"""Replicated state: keys, how versions merge, leases, and what is decided."""
+"""Replicated state: gossip of CRDTs, linearizable keys through consensus, leases, compaction and clock sync."""

@@ -51,7 +51,7 @@ Time = Annotated[int, Meta(ge=0, le=1 << 43)]
 
 
 class Basis(IntEnum):
-    """What a node's time rests on: one clock, an earlier majority, or a majority at the last poll."""
+    """Evidence for a node's time: one clock, an earlier majority, or a majority at the last poll."""
 
     ONE_CLOCK = 0
     EARLIER_MAJORITY = 1
@@ -150,22 +150,22 @@ class ClockSync(Feature):
             state.wall_offset_ns, self.reference = self._system_ns, ""
         elif abs(step_ns) > TOLERANCE_NS // 2:
             self._judged_ns = state.now_ns
-            self._hurry()
+            self._poll_soon()
 
-    def _hurry(self) -> None:
+    def _poll_soon(self) -> None:
         if self._asked:
             self._is_outdated = True
         else:
             self._poll_ns = min(self._poll_ns, max(self._state.now_ns, self._asked_ns + POLL_GAP_NS))
 
     def on_hub(self, stack: PoolStack) -> None:
-        self._hurry()
+        self._poll_soon()
 
     def _on_member(self, _: PoolStack, event: MemberChanged) -> None:
         if event.member.status == "alive" and self._basis < Basis.MAJORITY:
-            self._hurry()
+            self._poll_soon()
 
-    # asking
+    # polling
 
     def _poll(self) -> None:
         state = self._state
@@ -182,10 +182,12 @@ class ClockSync(Feature):
     def _peers(self) -> list[Member]:
         """The hub, or some members of the top pool; some of each pool if those did not settle it."""
         stacks, hub = self._state.lowest_first(), self._state.member(self._hub())
-        found = [hub] if hub is not None and _answers(hub) else []
+        found = [hub] if hub is not None and _can_answer(hub) else []
         for stack in reversed(stacks):
             if self._asks_all or not found:
-                ring = [member for member in stack.table.present() if _answers(member) and member.id != self._state.id]
+                ring = [
+                    member for member in stack.table.present() if _can_answer(member) and member.id != self._state.id
+                ]
                 found += sorted(ring, key=lambda member: (member.id < self._state.id, member.id))[:PEERS_MAX]
         return list({member.id: member for member in found}.values())
 
@@ -200,7 +202,7 @@ class ClockSync(Feature):
         uptime_ms = (state.now_ns - self._started_ns) // NS_PER_MS
         state.tell((asker,), TimeAnswer(query.token, max(0, system_ms), state.wall_ms, self._basis, uptime_ms))
         if abs(query.wall_ms - state.wall_ms) * NS_PER_MS > 2 * TOLERANCE_NS:
-            self._hurry()
+            self._poll_soon()
 
     def _on_answer(self, source: NodeId, _: Endpoint, answer: TimeAnswer) -> None:
         took_ns = self._state.now_ns - self._asked_ns
@@ -214,7 +216,7 @@ class ClockSync(Feature):
         if not self._asked:
             self._conclude()
 
-    # choosing
+    # clock selection
 
     def _conclude(self) -> None:
         state, samples, self._samples = self._state, self._samples, {}
@@ -232,7 +234,7 @@ class ClockSync(Feature):
         period_ns = POLL_IN_DOUBT_NS if self.error_ms or self._basis < Basis.MAJORITY else POLL_NS
         self._poll_ns = state.now_ns + round(period_ns * self._rng.uniform(0.9, 1.1))
         if self._is_outdated:
-            self._hurry()
+            self._poll_soon()
         self.on_polled()
 
     def _choose(self, samples: Mapping[NodeId, Sample]) -> bool:
@@ -257,12 +259,12 @@ class ClockSync(Feature):
         """Nobody judges the system clock. Peers of an older release never will."""
         state = self._state
         peers = [member for stack in state.lowest_first() for member in stack.table.present() if member.id != state.id]
-        is_alone = state.is_standalone() or (bool(peers) and not any(map(_speaks, peers)))
+        is_alone = state.is_standalone() or (bool(peers) and not any(map(_supports_time_query, peers)))
         follow_ns = self._judged_ns + (HOLD_ALONE_NS if is_alone else HOLD_CUT_OFF_NS)
         self._basis = min(self._basis, Basis.EARLIER_MAJORITY)
         self._poll_ns = NEVER_NS if is_alone else state.now_ns + POLL_IN_DOUBT_NS
         if self.error_ms and state.now_ns >= follow_ns:
-            self._rest_on(Basis.ONE_CLOCK)
+            self._set_basis(Basis.ONE_CLOCK)
             self.reference = ""
             self._set(self._system_ns)
         elif self.error_ms:
@@ -270,7 +272,7 @@ class ClockSync(Feature):
 
     def _take(self, source: Sample, offset_ns: int, basis: Basis) -> None:
         """Use another node's time, by way of the own system clock if that shows it, too."""
-        self._rest_on(basis)
+        self._set_basis(basis)
         if abs(offset_ns - self._system_ns) <= TOLERANCE_NS + source.error_ns:
             self.reference = ""
             self._set(self._system_ns)
@@ -279,7 +281,7 @@ class ClockSync(Feature):
             if abs(offset_ns - self._state.wall_offset_ns) > source.error_ns:
                 self._set(offset_ns)
 
-    def _rest_on(self, basis: Basis) -> None:
+    def _set_basis(self, basis: Basis) -> None:
         self._basis, self._state.has_majority_time = basis, basis > Basis.ONE_CLOCK
 
     def _set(self, offset_ns: int) -> None:
@@ -290,13 +292,16 @@ class ClockSync(Feature):
             self.corrections_ms = [*self.corrections_ms[-7:], change_ns // NS_PER_MS]
             self.on_corrected()
             members = [member for stack in state.lowest_first() for member in stack.table.present()]
-            told = [*self._peers(), *(member for member in members if member.parent == state.id and _answers(member))]
-            state.tell({member.id: member.address for member in told}.values(), TimeQuery(0, state.wall_ms))
+            notified = [
+                *self._peers(),
+                *(member for member in members if member.parent == state.id and _can_answer(member)),
+            ]
+            state.tell({member.id: member.address for member in notified}.values(), TimeQuery(0, state.wall_ms))
 
 
-def _speaks(member: Member) -> bool:
+def _supports_time_query(member: Member) -> bool:
     return any(each.strategy == CORE_PROTOCOL.strategy and each.wire_max >= SINCE_PROTOCOL for each in member.speaks)
 
 
-def _answers(member: Member) -> bool:
-    return member.status == "alive" and _speaks(member)
+def _can_answer(member: Member) -> bool:
+    return member.status == "alive" and _supports_time_query(member)

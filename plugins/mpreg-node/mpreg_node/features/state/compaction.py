@@ -1,4 +1,4 @@
-"""Frees the room of removed keys, and keeps a replica that was away from bringing them back.
+"""Compaction: garbage-collects tombstones, and keeps a stale replica from resurrecting removed keys.
 
 `crdt/tombstones.py` says which tombstones a store keeps. For decided keys, the members of the deciding pool need
 none: if their engine does not hold a key, and its horizon covers the key's index, then the key was removed. They drop
@@ -36,8 +36,11 @@ ADOPTED_MAX = 64
 """So many keys are proposed again at a time."""
 
 
-class Reclaiming(Feature):
-    """`_unconfirmed` are decided keys that came from another replica or the journal, and when to check each."""
+class Compaction(Feature):
+    """Trims tombstones in rounds, and reconciles decided keys with the consensus engine.
+
+    `_unconfirmed` maps decided keys that came from another replica or the journal to the time of their next check.
+    """
 
     def __init__(self, state: NodeState, replication: Replication, decisions: Decisions) -> None:
         self._state = state
@@ -59,11 +62,11 @@ class Reclaiming(Feature):
         }
 
     def start(self) -> None:
-        """Nobody knows which replicas were away when this node stopped, or went away since."""
+        """Assume an absent replica: any may have gone offline before or since this node stopped."""
         self._store.tombstones.on_absence()
 
     def on_pool(self, stack: PoolStack) -> None:
-        """The pool's engine may not know what this node holds."""
+        """Schedule a check of the pool's decided keys, which its engine may not know."""
         for full in self._store.decided:
             if full.pool == stack.pool:
                 self._on_merged(full)

@@ -1,9 +1,9 @@
-"""Proposals and linearizable access: what core adds around a pool's consensus engine.
+"""Linearizable reads and writes: connects the state store to each pool's consensus engine.
 
-A proposal's key is a replicated key of policy `consensus`: once committed, the store holds the value and the domain's
-other pools hear of it. A compare-and-set names the decision that it must follow directly (`Proposal.after`). The engine
-commits it there or never, so core needs no more of `Decided.index` than an order. That order holds over an engine's
-loss of memory, too, for each proposal says above which index it belongs (`Proposal.above`).
+A proposal's key is a replicated key of policy `consensus`. Once it is committed, the store holds the value and gossips
+it to the domain's other pools. A compare-and-swap names the decision that it must directly follow (`Proposal.after`).
+The engine commits it there or never, so `Decided.index` only has to be ordered. That order survives an engine's loss of
+state, because each proposal gives a lower bound for its index (`Proposal.above`).
 """
 
 from collections.abc import Callable
@@ -52,25 +52,24 @@ INDEXES_MAX = 100_000
 
 
 class Decree(Struct, array_like=True):
-    """What a proposal's value bytes hold: JSON text, or a removal; `after` is the index it must follow directly.
-
-    `above` is the newest index that the proposer knew for the key. A decision that is not above it is not taken: the
-    store holds a later one. `renews` names an earlier decision, by index and proposal, whose holder still lives: this
-    one only says it again. `epoch` is the key's: a restore begins a new one, and decisions of an older one end with it.
-    """
+    """The command in a proposal's value: JSON text to write, or a removal if `gone`."""
 
     scope: Scope
     value: bytes
     gone: bool = False
     after: int | None = None
+    """Index that it must directly follow, for a compare-and-swap."""
     lease: Lease | None = None
     renews: tuple[int, str] | None = None
+    """For a lease renewal: the index and proposal id of the renewed decision."""
     above: int = 0
+    """The key's newest index at the proposer. A decision at or below it is ignored."""
     epoch: int = 0
+    """The key's restore epoch. A decision of an older epoch is ignored."""
 
 
 OWN_KEYS = "mpreg."
-"""How the federation's own keys begin: they have room left if users have filled the store."""
+"""Prefix of the federation's own keys, which may use spare capacity if users have filled the store."""
 
 
 class DecisionMade(Struct, frozen=True):
@@ -117,7 +116,7 @@ class DecisionMade(Struct, frozen=True):
 
 
 class ReadReady(Struct, frozen=True):
-    """The store may be read now."""
+    """Result of a read barrier: the store now has all earlier commits."""
 
 
 Answer: TypeAlias = Callable[[Struct | MpregError], None]
@@ -126,10 +125,10 @@ _decrees = msgspec.msgpack.Decoder(Decree)
 
 
 class Decisions(Feature):
-    """Proposals and reads of this node that wait, and the newest index of each key that the store did not take.
+    """Open proposals and linearizable reads of this node, and the newest index of each key that the store refused.
 
-    The feature `locks` sets `on_leased`, which is told of each key that is decided with a lease, and of the index; and
-    `hand_on`, which may give a key to the program that waits for it, instead of its removal.
+    The feature `locks` sets two callbacks. `on_leased` gets each key that is decided with a lease, and the index.
+    `hand_on` may grant a key to its next waiter instead of removing it.
     """
 
     def __init__(self, state: NodeState, replication: Replication) -> None:
@@ -186,9 +185,9 @@ class Decisions(Feature):
             self.propose(answer, scope, key, None, timeout_ns, gone=True, exactly_next=True)
 
     def follow(self, answer: Answer, full: FullKey, held: Decision, timeout_ns: int, *, gone: bool) -> None:
-        """Propose about a key as it is `held` here: that its holder lives, or that it is `gone`, for its lease ended.
+        """Propose the renewal of the lease in `held`, or the key's removal if `gone`.
 
-        It counts only as the very next decision: a holder that renewed in time is not overtaken. Raises as `propose`.
+        It is a compare-and-swap, so an expiry cannot overtake a timely renewal. Raises as `propose`.
         """
         decree = Decree(full.scope, b"null", gone)
         if not gone:
@@ -196,7 +195,7 @@ class Decisions(Feature):
         self._submit(answer, full, decree, timeout_ns, exactly_next=True)
 
     def decider(self, full: FullKey) -> NodeId:
-        """Who gave a key its lease, if it is another member of the pool that lives; else this node."""
+        """Return the member that proposed the key's lease if it is alive, else this node."""
         stack, decider = self._state.stacks.get(full.pool), self._deciders.get(full, "")
         member = stack.table.member(decider) if stack is not None else None
         return decider if member is not None and member.status == "alive" else self._state.id
@@ -300,7 +299,7 @@ class Decisions(Feature):
         machine: Any = stack.consensus.machine
         return list(machine.proposals())
 
-    # what the engine says
+    # events of the engine
 
     def on_decided(self, stack: PoolStack, event: Decided) -> None:
         """A proposal ended, here or at another member. A key without a `/` belongs to another feature."""
@@ -339,7 +338,7 @@ class Decisions(Feature):
         return full
 
     def on_read_done(self, event: ReadDone) -> None:
-        """A linearizable read may go on, or may not."""
+        """Complete a linearizable read."""
         if event.ok:
             self._answer(event.read, ReadReady())
         else:  # a read changes nothing
@@ -356,7 +355,7 @@ class Decisions(Feature):
         stack.capture = capture
 
     def on_snapshot(self, stack: PoolStack, event: SnapshotInstalled) -> None:
-        """What another member captured has decisions that this one missed. Other pools hear of them from here."""
+        """Merge the decisions in another member's snapshot, and gossip them to the other pools."""
         try:
             for full, payload in read_snapshot(event.state)[1]:
                 item = state_item(full, payload, self._state.id, self._state.wall_ms)

@@ -1,11 +1,11 @@
-"""Eventual keys that end by themselves: after a time, or with the life of the node that wrote them.
+"""Leases of eventually consistent keys: they end after a TTL, or with the process run that wrote them.
 
-Every replica can tell that a time is over, every member of the holder's pool that the holder failed, left or came back
-as another process. Whoever sees it first removes the key, in a way that comes out the same wherever it is done. One
-that was taken for dead and is not writes its keys again, ever more seldom while that goes on.
+Every replica can detect an expired TTL. Every member of the holder's pool can detect that the holder failed, left or
+restarted. The first to detect it writes the tombstone, which is the same at every replica. A holder that was wrongly
+declared dead writes its keys again, with exponential back-off.
 
-A replica turns the end of a key into a deadline on its monotonic clock when it first sees the write, so no later change
-of its time ends a key. While no majority has confirmed its time, it counts the whole TTL from then.
+A replica converts the expiry to a deadline on its monotonic clock when it first sees the write, so a later clock step
+ends no key. While no majority has confirmed its time, it counts the whole TTL from that moment.
 """
 
 from typing import NamedTuple
@@ -18,19 +18,19 @@ from mpreg_core.errors import InvalidInputError, MpregError
 from mpreg_core.limits import LEASE_S_MAX, LEASE_S_MIN
 from mpreg_core.units import MS_PER_S, NEVER_NS, NS_PER_MS, NS_PER_S
 from mpreg_node.crdt.keys import FullKey
-from mpreg_node.crdt.registers import Last, Lease
+from mpreg_node.crdt.registers import Lease, LWWRegister
 from mpreg_node.features.state.replication import Replication
 from mpreg_node.kernel.feature import Feature
 from mpreg_node.kernel.state import NodeState
 
 CHECK_NS = 500 * NS_PER_MS
 GRACE_MS = 2_000
-"""Others than the writer wait this much longer for a time to be over: their clocks may be ahead."""
+"""Extra wait of replicas other than the writer, whose clocks may be ahead."""
 
 AGAIN_NS_MAX = 60 * NS_PER_S
 
 
-class Mine(NamedTuple):
+class EphemeralKey(NamedTuple):
     """An ephemeral key of this node: its value and lease, and how long to wait before it is written again."""
 
     value: Json
@@ -47,14 +47,14 @@ class Deadline(NamedTuple):
     is_exact: bool
 
 
-class Leases(Feature):
-    """What ends by itself here, and the keys of this node that must not while it lives."""
+class EventualLeases(Feature):
+    """Expires leased keys, and keeps this node's ephemeral keys alive."""
 
     def __init__(self, state: NodeState, replication: Replication) -> None:
         self._state = state
         self._deadlines: dict[FullKey, Deadline] = {}
         self._replication = replication
-        self._mine: dict[FullKey, Mine] = {}
+        self._mine: dict[FullKey, EphemeralKey] = {}
         self._due_ns = 0
         self.timed = (self,)
 
@@ -70,10 +70,10 @@ class Leases(Feature):
         return Lease(state.id, state.settings.started_ms, state.wall_ms + ttl_ms if ttl_ms else 0, pool, ttl_ms)
 
     def hold(self, scope: Scope, key: str, value: Json, lease: Lease | None) -> None:
-        """A key was written here under a lease, or none."""
+        """Record the lease of a local write, or that it has none."""
         full = self._replication.scopes.full(scope, key)
         if lease is not None and lease.pool:
-            self._mine[full] = Mine(value, lease)
+            self._mine[full] = EphemeralKey(value, lease)
         else:
             self._mine.pop(full, None)
 
@@ -82,12 +82,12 @@ class Leases(Feature):
         return self._due_ns if self._mine or self._replication.store.leased else NEVER_NS
 
     def on_deadline(self) -> None:
-        """Remove what ended; write again what should not have."""
+        """Remove expired keys, and rewrite own keys that were wrongly expired."""
         self._due_ns = self._state.now_ns + CHECK_NS
         store = self._replication.store
         known, self._deadlines, is_confirmed = self._deadlines, {}, self._state.is_time_confirmed()
         for full, held in sorted(store.leased.items(), key=lambda each: each[0]):
-            if isinstance(held, Last) and held.lease is not None:
+            if isinstance(held, LWWRegister) and held.lease is not None:
                 deadline = self._deadline(held.stamp(), held.lease, known.get(full), is_confirmed)
                 if deadline.at_ns <= self._state.now_ns or self._has_lost_holder(held.lease):
                     self._replication.tell(full, store.lapse(full), self._state.own_pool())
@@ -97,7 +97,7 @@ class Leases(Feature):
             if 0 < mine.lease.expires_ms <= self._state.wall_ms:
                 del self._mine[full]
             else:
-                self._defend(full, mine)
+                self._rewrite_if_lost(full, mine)
 
     def _deadline(self, stamp: int, lease: Lease, known: Deadline | None, is_confirmed: bool) -> Deadline:
         state = self._state
@@ -122,12 +122,12 @@ class Leases(Feature):
         is_later = holder.started_ms > lease.started_ms
         return holder.status in ("failed", "left") or is_later or stack.table.has_restarted(holder.id, lease.started_ms)
 
-    def _defend(self, full: FullKey, mine: Mine) -> None:
-        """Write a key again if it was taken for over, or if this node is in another pool now: that one watches it."""
+    def _rewrite_if_lost(self, full: FullKey, mine: EphemeralKey) -> None:
+        """Rewrite an own key if it was wrongly expired, or if this node has moved to a pool that must now watch it."""
         state, store = self._state, self._replication.store
         last, own_pool = store.state(full), state.own_pool()
-        is_held = isinstance(last, Last) and last.lease is not None and last.lease.holder == state.id
-        if not isinstance(last, Last) or not (last.has_lapsed() or is_held):
+        is_held = isinstance(last, LWWRegister) and last.lease is not None and last.lease.holder == state.id
+        if not isinstance(last, LWWRegister) or not (last.has_lapsed() or is_held):
             del self._mine[full]  # someone else wrote or removed it
             return
         if own_pool is None or mine.not_before_ns > state.now_ns:
@@ -141,4 +141,4 @@ class Leases(Feature):
             self._replication.tell(full, change, own_pool)
         except MpregError as error:
             self._state.count("mpreg_state_refused_total", code=error.code)
-        self._mine[full] = Mine(mine.value, lease, wait_ns, self._state.now_ns + wait_ns)
+        self._mine[full] = EphemeralKey(mine.value, lease, wait_ns, self._state.now_ns + wait_ns)

@@ -21,7 +21,7 @@ from mpreg_core.ids import NodeId
 from mpreg_node.crdt.clock import Stamp
 from mpreg_node.crdt.history import Change
 from mpreg_node.crdt.keys import SCOPES, FullKey, check_key, full_key, read_path
-from mpreg_node.crdt.order import FIRST, Place
+from mpreg_node.crdt.order import FIRST, Cursor
 from mpreg_node.crdt.policies import entry_of
 from mpreg_node.crdt.registers import Decision, Lease
 from mpreg_node.crdt.store import StateStore
@@ -83,7 +83,7 @@ class Replication(Feature):
         self.items = {STATE: Topic(self.on_remote, self._is_news)}
 
     def start(self) -> None:
-        """Take in the keys of an earlier life. Raises `StorageError`."""
+        """Restore the keys of an earlier process run. Raises `StorageError`."""
         self.journaled.restore(partial(self.store.restore, wall_ms=self._state.wall_ms))
         self.store.clock.set_back(self._state.wall_ms)
         if self.store.revision > self.first_revision:  # the disk may be an old copy, and the clock may have gone back
@@ -91,7 +91,7 @@ class Replication(Feature):
             self.first_revision = self.store.revision
 
     def _counted(self, name: str, merge: MergeFunction) -> MergeFunction:
-        """A plugin's function that counts its errors: a reader only sees that values conflict."""
+        """Wrap a plugin's merge function to count its errors. A reader only sees conflicting values."""
 
         def counted(one: Json, other: Json) -> Json:
             try:
@@ -102,7 +102,7 @@ class Replication(Feature):
 
         return counted
 
-    # what users ask
+    # user operations
 
     def put(
         self,
@@ -150,12 +150,12 @@ class Replication(Feature):
         except MpregError:
             return None
 
-    def entries(self, prefix: str, scope: Scope | None, after: Place = FIRST) -> Iterator[StateEntry]:
-        """The entries here of the domains this node is in, by key and scope, from the one after a place on."""
+    def entries(self, prefix: str, scope: Scope | None, after: Cursor = FIRST) -> Iterator[StateEntry]:
+        """Yield the entries of this node's domains by key and scope, after the cursor `after`."""
         return self.store.entries(prefix, self._within(prefix, scope), after)
 
     def list(self, prefix: str, scope: Scope | None) -> Sequence[StateEntry]:
-        """All of them at once."""
+        """Return all of `entries`."""
         return [*self.entries(prefix, scope)]
 
     def changes(
@@ -188,10 +188,10 @@ class Replication(Feature):
                     raise
         return found
 
-    # what arrives
+    # remote changes
 
     def decide(self, stack: PoolStack, full: FullKey, decision: Decision, epoch: Stamp = 0) -> bool:
-        """A decision of the pool's engine about a key: the store takes it, the other pools of the domain hear of it.
+        """Apply a decision of the pool's engine, and gossip it to the domain's other pools.
 
         False if the store has no room for it.
         """
@@ -201,8 +201,8 @@ class Replication(Feature):
             self._state.count("mpreg_state_refused_total", code=error.code)
             self._on_refused(error)
             return False
-        if change is not None or not decision.renewed:  # that a holder lives concerns nobody outside of this pool
-            # All members of this pool hear of it by the engine. That it is held is for those who come later.
+        if change is not None or not decision.renewed:  # a renewal stays within this pool
+            # The engine delivers it to all members. The item is stored for anti-entropy with later ones.
             stack.items.put(item := self._item(full))
             self.tell(full, change, stack, item)
         return True
@@ -248,7 +248,7 @@ class Replication(Feature):
         return [(full, encode(self.store.refuted[full])) for full, _ in versions if full in self.store.refuted]
 
     def on_pool(self, stack: PoolStack) -> None:
-        """What this node holds for a pool that it entered is there to be found by the pool's anti-entropy."""
+        """Offer the keys that belong in a newly joined pool to its anti-entropy."""
         for full in self.store.held_keys():
             if self.scopes.belongs(stack, full):
                 stack.items.put(self._item(full))
@@ -262,7 +262,7 @@ class Replication(Feature):
         )
 
     def clean(self) -> None:
-        """Forget removals that are a day old."""
+        """Garbage-collect tombstones that are a day old."""
         self.forget(self.store.collect(self._state.wall_ms))
 
     def forget(self, keys: Iterable[FullKey]) -> None:
@@ -272,7 +272,7 @@ class Replication(Feature):
                 stack.items.remove(item_key(full))
 
     def tell(self, full: FullKey, change: Change | None, pool: PoolStack | None, item: Item | None = None) -> None:
-        """A key changed here, or by way of `pool`: tell watchers, and the pools that lack it. `pool` has the `item`."""
+        """Notify watchers of a changed key, and gossip it to the pools that lack it. `pool` already has `item`."""
         dropped, self.store.dropped = self.store.dropped, []
         for each in dropped if change is None else (*dropped, change):
             self._state.emit(pool, StateChanged(each.full.key, each.full.scope, each.revision, each.deleted))

@@ -1,4 +1,4 @@
-"""What a key's scope means at this node: which keys are meant, which pool decides about them, and how to reach it.
+"""Resolves a key's scope at this node: its domain, the pool that decides it, and the route to that pool.
 
 A key of scope `pool` belongs to the pool that this node leads, else to the pool that it is in. A key of scope `region`
 belongs to the node's region; a global hub is in no region's pool and cannot reach such a key. A key of scope
@@ -14,7 +14,7 @@ from mpreg_node.kernel.state import NodeState
 
 
 class Scopes:
-    """Answers from the node's place in the tree. A key's domain is a pool, a region, or empty for the federation."""
+    """Resolves scopes by the node's position in the tree. A domain is a pool, a region, or empty for the federation."""
 
     def __init__(self, state: NodeState) -> None:
         self._state = state
@@ -78,7 +78,7 @@ class Scopes:
         return "regional" if scope == "region" else "global"
 
     def cut_off(self, scope: Scope) -> str:
-        """For people: the pool that a scope means is out of reach. Empty if nothing is known to be in the way up."""
+        """Return a warning if the scope's pool is known to be unreachable, else an empty string."""
         full, settings = self.full(scope), self._state.settings
         top: Tier = "regional" if scope == "region" else "global"
         if scope == "pool" or TIERS.index(settings.tier) <= TIERS.index(top):

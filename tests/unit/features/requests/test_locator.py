@@ -6,7 +6,7 @@ from msgspec.structs import replace
 from mpreg_core.api.clusters import Cluster
 from mpreg_node.features.registry.failover import read_failover
 from mpreg_node.features.requests.frames import RequestFrame
-from mpreg_node.features.requests.locator import POLICY_NS, Locating
+from mpreg_node.features.requests.locator import POLICY_NS, Locator
 
 
 @pytest.fixture(scope="module")
@@ -29,26 +29,26 @@ def asking(**more):
     return RequestFrame(**{**fields, **more})
 
 
-def places(world, at, frame, avoid=()):
+def candidates(world, at, frame, avoid=()):
     found = []
-    for place in world.nodes[at].core.requests.locating.places(frame, frozenset(avoid)):
-        to = place.target
+    for candidate in world.nodes[at].core.requests.locator.candidates(frame, frozenset(avoid)):
+        to = candidate.target
         if to is None:
-            found.append(place.local.endpoint if place.local else "here")
+            found.append(candidate.local.endpoint if candidate.local else "here")
         elif to.node is not None:
-            found.append(to.node + f" below {to.hub}" * (to.hub is not None) + "?" * (not place.is_known))
+            found.append(to.node + f" below {to.hub}" * (to.hub is not None) + "?" * (not candidate.is_known))
         else:
             found.append(f"{to.hub} in {to.region}")
-            assert (place.frame.hub, place.frame.region) == (to.hub, to.region)
+            assert (candidate.frame.hub, candidate.frame.region) == (to.hub, to.region)
     return found
 
 
 def test_the_hub_above_is_told_no_region(world):
     """Else it would take that for the choice of a failover policy, and not apply its own."""
-    found = world.nodes["l-us-1"].core.requests.locating.places(asking(), frozenset())
-    assert [(place.frame.served_in, place.frame.beyond_pool) for place in found if place.key == "r-us"] == [
-        (None, True)
-    ] * 2
+    found = world.nodes["l-us-1"].core.requests.locator.candidates(asking(), frozenset())
+    assert [
+        (candidate.frame.served_in, candidate.frame.beyond_pool) for candidate in found if candidate.key == "r-us"
+    ] == [(None, True)] * 2
 
 
 SELLS = {"service": "sell"}
@@ -86,12 +86,12 @@ SELLS = {"service": "sell"}
     ],
 )
 def test_the_places_for_a_request_best_first(world, at, target, expected):
-    assert places(world, at, asking(**target)) == expected
+    assert candidates(world, at, asking(**target)) == expected
 
 
 def test_no_place_is_tried_twice(world):
-    assert places(world, "l-us-1", asking(), {"c-us-1-1", "r-us"}) == ["l-us-2 in us"]
-    assert places(world, "l-us-1", asking(**SELLS), {"shop"}) == ["r-us?"]
+    assert candidates(world, "l-us-1", asking(), {"c-us-1-1", "r-us"}) == ["l-us-2 in us"]
+    assert candidates(world, "l-us-1", asking(**SELLS), {"shop"}) == ["r-us?"]
 
 
 @pytest.mark.parametrize(
@@ -100,7 +100,7 @@ def test_no_place_is_tried_twice(world):
 def test_to_a_node_below_a_failed_hub_there_may_be_a_way(world, monkeypatch, status, expected):
     stack = world.nodes["r-us"].core.state.stacks["global"]
     monkeypatch.setitem(stack.summaries, "r-eu", replace(stack.summaries["r-eu"], status=status))
-    assert places(world, "r-us", asking(node="c-eu-1-1")) == expected
+    assert candidates(world, "r-us", asking(node="c-eu-1-1")) == expected
 
 
 @pytest.mark.parametrize(
@@ -113,7 +113,7 @@ def test_to_a_node_below_a_failed_hub_there_may_be_a_way(world, monkeypatch, sta
     ],
 )
 def test_a_refusal_says_what_is_not_known(world, target, why):
-    why_not = world.nodes["g"].core.requests.locating.why_not
+    why_not = world.nodes["g"].core.requests.locator.why_not
     assert why_not(asking(**target)) == why
     beginning = "no way to a cluster that serves 'lend': " if "service" in target else ""
     assert why_not(asking(**target), "the link is down") == f"{beginning}the link is down"
@@ -139,18 +139,18 @@ EU, EU_OR_US = {"groups": [{"eu": 1}]}, {"groups": [{"eu": 1}, {"us": 1}]}
 def test_the_first_hub_chooses_the_region_by_policy_and_the_others_keep_to_it(
     world, monkeypatch, at, policy, target, expected
 ):
-    known = world.nodes[at].core.requests.locating
+    known = world.nodes[at].core.requests.locator
     monkeypatch.setattr(known, "_policy", lambda service, moment: read_failover(policy, "x"))
-    assert places(world, at, asking(**target)) == expected
+    assert candidates(world, at, asking(**target)) == expected
 
 
 def test_a_policy_is_looked_up_once_in_a_moment(world, monkeypatch):
     core, looked = world.nodes["l-us-1"].core, []
-    known = Locating(core.state, core.directory, core.uplink, looked.append)
-    monkeypatch.setattr(core.requests, "locating", known)
+    known = Locator(core.state, core.directory, core.uplink, looked.append)
+    monkeypatch.setattr(core.requests, "locator", known)
     monkeypatch.setattr(core.state, "now_ns", core.state.now_ns // POLICY_NS * POLICY_NS)
     for step, count in ((0, 1), (POLICY_NS - 1, 1), (1, 2)):
         monkeypatch.setattr(core.state, "now_ns", core.state.now_ns + step)
         for service in ("pay", "sell"):
-            places(world, "l-us-1", asking(service=service))
+            candidates(world, "l-us-1", asking(service=service))
         assert looked == ["pay", "sell"] * count

@@ -26,7 +26,7 @@ class Programs:
 
             def ask(core, answer, name=name, lease=lease):
                 self.answers[name] = answer
-                core.plugin_features["locks"].lines.take(
+                core.plugin_features["locks"].wait_queues.take(
                     answer, "federation", "lock", {"holder": name}, lease, round(seconds * NS_PER_S)
                 )
 
@@ -37,7 +37,10 @@ class Programs:
     def leave(self, name, answer=None):
         answer = answer or self.answers[name]
         self.fed.world.command(
-            "g", lambda core: core.plugin_features["locks"].lines.leave(answer, "federation", "lock", {"holder": name})
+            "g",
+            lambda core: core.plugin_features["locks"].wait_queues.leave(
+                answer, "federation", "lock", {"holder": name}
+            ),
         )
 
     def release(self):

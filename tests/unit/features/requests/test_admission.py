@@ -5,9 +5,9 @@ import pytest
 from mpreg_core.limits import HOPS_MAX, REQUEST_TIMEOUT_S_MAX
 from mpreg_core.units import MS_PER_S, NEVER_NS, NS_PER_MS
 from mpreg_node.features.requests import admission as room
-from mpreg_node.features.requests.admission import Room
+from mpreg_node.features.requests.admission import AdmissionControl
 from mpreg_node.features.requests.frames import CancelFrame, RequestFrame
-from mpreg_node.features.requests.pending import Pending
+from mpreg_node.features.requests.pending import PendingRequest
 from mpreg_node.features.requests.requests import HOP_RESERVE_NS
 from mpreg_node.kernel.timers import STALE_MAX
 
@@ -18,7 +18,7 @@ def arriving(id="x", **more):
 
 
 def pending(id, host):
-    return Pending(arriving(id), 1_000, 0, None, None, host)
+    return PendingRequest(arriving(id), 1_000, 0, None, None, host)
 
 
 @pytest.mark.parametrize(
@@ -32,7 +32,7 @@ def pending(id, host):
 )
 def test_hosts_that_ask_for_all_places_leave_one_share_free(monkeypatch, hosts, taken):
     monkeypatch.setattr(room, "REQUESTS_PENDING_MAX", 12)
-    places = Room(list)
+    places = AdmissionControl(list)
     for turn in range(20):
         for host in hosts:
             places.enter(pending(f"{host}{turn}", host))
@@ -41,10 +41,10 @@ def test_hosts_that_ask_for_all_places_leave_one_share_free(monkeypatch, hosts, 
 
 def test_a_host_that_watches_all_it_can_leaves_room_for_the_watches_and_locks_of_others(monkeypatch):
     monkeypatch.setattr(room, "WATCHES_WAITING_MAX", 4)
-    places = Room(list)
+    places = AdmissionControl(list)
 
     def enter(id, host, service):
-        return places.enter(Pending(arriving(id, service=service), 1_000, 0, None, None, host))
+        return places.enter(PendingRequest(arriving(id, service=service), 1_000, 0, None, None, host))
 
     assert [enter(f"{number}", "a", "mpreg.watch") for number in range(2)] == ["", ""]
     refused = "2 requests from a wait for news here, and the other places are for others"
@@ -58,10 +58,10 @@ def test_a_host_that_watches_all_it_can_leaves_room_for_the_watches_and_locks_of
 
 def test_a_host_with_large_requests_leaves_as_many_bytes_free_as_it_takes_and_gets_them_back(monkeypatch):
     monkeypatch.setattr(room, "REQUESTS_BYTES_MAX", 1_000)
-    places = Room(list)
+    places = AdmissionControl(list)
 
     def enter(id, host, size):
-        return places.enter(Pending(arriving(id, payload=bytes(size)), 1_000, 0, None, None, host))
+        return places.enter(PendingRequest(arriving(id, payload=bytes(size)), 1_000, 0, None, None, host))
 
     assert [enter(str(number), "a", 200) for number in range(3)] == ["", "", ""]
     assert enter("3", "a", 200) == "requests from a take 600 bytes here, and the other room is for others"
@@ -97,7 +97,7 @@ def test_a_neighbour_cannot_give_a_request_more_time_or_hops_than_a_caller_can(d
 def test_requests_that_are_called_off_at_once_leave_no_more_than_a_bound(monkeypatch):
     """Each may have 300 seconds, and a member can send and call off thousands in a second, also under one id."""
     monkeypatch.setattr(room, "REQUESTS_PENDING_MAX", 10)
-    places = Room(list)
+    places = AdmissionControl(list)
     for turn in range(1_000):
         places.enter(pending(f"{turn % 7}", "a"))
         if turn != 999:
@@ -107,7 +107,7 @@ def test_requests_that_are_called_off_at_once_leave_no_more_than_a_bound(monkeyp
 
 
 def test_a_request_under_an_id_that_another_host_guessed_takes_its_place():
-    places = Room(list)
+    places = AdmissionControl(list)
     places.enter(pending("next", "liar"))
     places.enter(own := pending("next", ""))
     assert list(places) == [own]
@@ -116,9 +116,9 @@ def test_a_request_under_an_id_that_another_host_guessed_takes_its_place():
 
 def test_a_second_way_after_the_end_of_a_request_is_not_waited_for():
     """Else a time far away stays in the queue for ever."""
-    places, one = Room(list), pending("1", "a")
+    places, one = AdmissionControl(list), pending("1", "a")
     assert not places.enter(one)
-    places.look_at(one, 1 << 62)
+    places.schedule(one, 1 << 62)
     assert not places.enter(pending("2", "a"))
     places.leave("1")
     assert [each.frame.id for each in places.due(1_000)] == ["2"]

@@ -8,7 +8,7 @@ from mpreg_client import Client
 from mpreg_node.crdt.keys import full_key
 from mpreg_node.crdt.registers import Decision, Lease
 from mpreg_node.crdt.value import encode_value
-from mpreg_node.features.locks.views import LockSeen, Waiting, seen, told
+from mpreg_node.features.locks.views import LockSeen, Waiting, seen, waiting_of
 
 
 def held(key, who, since=1.0, given_s=5.0, index=7):
@@ -55,7 +55,7 @@ def test_a_value_that_no_client_of_ours_writes_hides_no_lock(since):
     keys = dict([held("mpreg.locks/a", ["x"], since, given_s=0), held("mpreg.locks/b", "one")])
     shown = [(each.name, each.holder) for each in seen(full_key("federation", "", ""), keys, {})]
     assert shown == [("a", "['x']"), ("b", "one")]
-    assert told({"holder": "x", "since": since}) == Waiting("x", 0.0)
+    assert waiting_of({"holder": "x", "since": since}) == Waiting("x", 0.0)
 
 
 @pytest.mark.anyio

@@ -7,7 +7,7 @@ from hypothesis import Phase, given, settings
 from hypothesis import strategies as st
 
 from mpreg_node.features.messages.records import MessageRecord
-from mpreg_node.features.messages.spool import Entry, Kept, KeptMessages
+from mpreg_node.features.messages.spool import Spool, SpooledMessage, SpoolEntry
 from mpreg_node.storage import journal as node_journals
 from mpreg_node.storage import journaled_store as keeping
 from mpreg_node.storage.journaled_store import CUSTODY_JOURNAL, JournaledStore
@@ -19,14 +19,14 @@ class Journal:
     def __init__(self, durable=True, records=()):
         self.actions = []
         self.journal = node_journals.Journal(CUSTODY_JOURNAL, records, self.actions.append)
-        self.kept = KeptMessages()
+        self.kept = Spool()
         state = SimpleNamespace(settings=SimpleNamespace(durable=durable), journal=lambda _: self.journal)
         self.journaled = JournaledStore(state, self.kept, CUSTODY_JOURNAL, "")
         self.journaled.restore(self.kept.restore)
         self.told = []
 
     def take_on(self, id):
-        self.kept.put(Entry(Kept(MessageRecord(id, "t", b"1", "a"), 0, 0)))
+        self.kept.put(SpoolEntry(SpooledMessage(MessageRecord(id, "t", b"1", "a"), 0, 0)))
         self.journaled.when_durable(lambda: self.told.append(id))
 
     def persisted(self, token):
@@ -122,8 +122,8 @@ def test_what_is_called_safe_is_on_the_disk_and_the_journal_stays_small(steps):
         for number, (step, disk_answers) in enumerate(steps, 1):
             for what, id in step:
                 if what == "keep":
-                    held[id, ""] = Kept(MessageRecord(id, "t", b"1" * 20, "a"), number, 0)
-                    journal.kept.put(Entry(held[id, ""]))
+                    held[id, ""] = SpooledMessage(MessageRecord(id, "t", b"1" * 20, "a"), number, 0)
+                    journal.kept.put(SpoolEntry(held[id, ""]))
                 elif held.pop((id, ""), None):
                     journal.kept.remove((id, ""))
             expected = dict(held)

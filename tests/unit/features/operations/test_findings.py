@@ -9,7 +9,7 @@ from mpreg_node.features.notices import notice_item
 from mpreg_node.features.operations.advice import advise
 from mpreg_node.features.operations.findings import FINDING, REWORD_NS, TOLD_MAX, Finding, FindingsNotice
 from mpreg_node.features.operations.remote_diagnosis import Wrong
-from mpreg_node.features.registry.instances import Local
+from mpreg_node.features.registry.instances import LocalInstance
 from mpreg_node.kernel.pool_stack import member_item
 
 
@@ -177,7 +177,7 @@ def test_of_the_clusters_below_a_dead_regional_hub_only_those_are_lost_whose_own
 def test_what_programs_and_nodes_served_at_a_dead_hub_is_no_lost_cluster(fed):
     """The programs go to another hub, and may all serve there again."""
     for name in ("l-us-1", "c-us-1-1"):
-        fed.world.command(name, lambda core: core.registry.serve("pay", Local("key", "till", "client")))
+        fed.world.command(name, lambda core: core.registry.serve("pay", LocalInstance("key", "till", "client")))
     fed.world.run(5)
     for hub in ("l-us-1", "r-us"):
         fed.world.crash(hub)

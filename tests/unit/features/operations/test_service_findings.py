@@ -5,7 +5,7 @@ import pytest
 from mpreg_core.api.clusters import Cluster
 from mpreg_node.features.operations.findings import FINDING, OF_SERVICES, OTHER_SERVICES, TOLD_MAX
 from mpreg_node.features.operations.service_index import LABELLED_MAX, ServiceIndex
-from mpreg_node.features.registry.instances import Local
+from mpreg_node.features.registry.instances import LocalInstance
 from mpreg_node.features.tables import Table
 
 
@@ -56,7 +56,7 @@ def gauges(fed, node, name):
 
 
 def eject(core, service, key):
-    breakers = core.requests.locating.planner.breakers
+    breakers = core.requests.locator.planner.breakers
     backend = breakers.backend(service, key, key, is_local=False)
     for _ in range(3):
         breakers.record(backend, ("", ""), core.state.now_ns, "refused", "connection refused")
@@ -95,7 +95,9 @@ def test_a_single_hub_misses_a_lost_client_until_it_is_deregistered_and_hides_it
     fed.add("hub", tier, "us", None)
     fed.world.run(2)
     for service in ("body.greet", "greet", "body-parts.x"):
-        fed.world.command("hub", lambda core, it=service: core.registry.serve(it, Local("key", "till", "client")))
+        fed.world.command(
+            "hub", lambda core, it=service: core.registry.serve(it, LocalInstance("key", "till", "client"))
+        )
         fed.world.run(0.1)
     assert gauges(fed, "hub", "mpreg_services") == {("federation", "healthy"): 1}
     for service in ("body.greet", "greet", "body-parts.x"):
@@ -153,7 +155,7 @@ def test_a_drain_degrades_no_service_that_has_a_healthy_instance_and_hides_no_ot
 
 def answer(fed, hub, service, key, *results):
     def record(core):
-        breakers = core.requests.locating.planner.breakers
+        breakers = core.requests.locator.planner.breakers
         for result in results:
             breakers.record(breakers.backend(service, key, key, is_local=True), (hub, ""), core.state.now_ns, result)
 

@@ -19,7 +19,7 @@ from mpreg_node.features import tables
 from mpreg_node.features.messages import messages, propagation
 from mpreg_node.features.messages.fanout import TOPICS_REMEMBERED_MAX
 from mpreg_node.features.messages.messages import FRESH_NS
-from mpreg_node.features.messages.propagation import TELL_NS
+from mpreg_node.features.messages.propagation import ANNOUNCE_DELAY_NS
 from mpreg_node.features.messages.records import (
     INTEREST,
     Deliver,
@@ -46,14 +46,14 @@ def _without_tables(monkeypatch):
 def says(desk, node, life, sequence, *patterns):
     core = desk.core
     core.step(desk.now_ns)
-    core.messages.audience.propagation.items[INTEREST].take(
+    core.messages.fanout.propagation.items[INTEREST].take(
         core.state.stacks[POOL], notice_item(INTEREST, InterestRecord(node, LIFE + life, sequence, patterns), 0)
     )
     core.finish()
 
 
 def wanting(desk, topic):
-    return list(desk.core.messages.audience.wanting(desk.core.state.stacks[POOL], topic, is_present))
+    return list(desk.core.messages.fanout.wanting(desk.core.state.stacks[POOL], topic, is_present))
 
 
 def test_of_a_members_records_the_newest_of_its_latest_life_counts(desk):
@@ -72,7 +72,7 @@ def test_of_a_members_records_the_newest_of_its_latest_life_counts(desk):
     assert decode_interests(held.payload).patterns == ("three",), "newcomers get it from here"
     item = replace(notice_item(INTEREST, InterestRecord("a", 9, 9, ("x",)), 0), key="i/b")
     with pytest.raises(ValueError, match="under another key"):
-        desk.core.messages.audience.propagation.items[INTEREST].take(desk.core.state.stacks[POOL], item)
+        desk.core.messages.fanout.propagation.items[INTEREST].take(desk.core.state.stacks[POOL], item)
 
 
 @pytest.mark.parametrize(
@@ -88,34 +88,34 @@ def test_subscribers_behind_a_failed_hub_are_waited_for_and_those_of_a_failed_cl
         stack = core.state.stacks[pool]
         core.step(desk.now_ns)
         record = InterestRecord(node, LIFE, 1, ("t",), (("t", f"group of {node}"),))
-        core.messages.audience.propagation.items[INTEREST].take(stack, notice_item(INTEREST, record, 0))
+        core.messages.fanout.propagation.items[INTEREST].take(stack, notice_item(INTEREST, record, 0))
         stack.take(replace(stack.table.member(node), status=status), "test", spread=False, is_proven=True)
         core.finish()
-    assert core.messages.audience.receivers("t") == plain + group
-    assert len(core.messages.audience.groups("t")) == group
+    assert core.messages.fanout.receivers("t") == plain + group
+    assert len(core.messages.fanout.groups("t")) == group
 
 
 def test_a_hub_that_failed_long_ago_is_waited_for_no_longer(desk):
     core, upper = desk.core, desk.core.state.stacks["regional:us"]
     core.step(desk.now_ns)
-    core.messages.audience.propagation.items[INTEREST].take(
+    core.messages.fanout.propagation.items[INTEREST].take(
         upper, notice_item(INTEREST, InterestRecord("r-us", LIFE, 1, ("t",)), 0)
     )
     upper.take(replace(upper.table.member("r-us"), status="failed"), "test", spread=False, is_proven=True)
     upper.counted = lambda: [core.state.id]  # the pool has gone on without it
     core.finish()
-    assert core.messages.audience.receivers("t") == 1
+    assert core.messages.fanout.receivers("t") == 1
     desk.later((REAP_AFTER_NS + core.state.settings.cleanup_ns) // NS_PER_MS)
-    assert core.messages.audience.receivers("t") == 0
+    assert core.messages.fanout.receivers("t") == 0
 
 
 @pytest.mark.parametrize(
-    ("straight_max", "age_ns", "is_straight"), [(2, FRESH_NS, True), (1, FRESH_NS, False), (2, FRESH_NS - 1, False)]
+    ("direct_max", "age_ns", "is_straight"), [(2, FRESH_NS, True), (1, FRESH_NS, False), (2, FRESH_NS - 1, False)]
 )
 def test_a_message_goes_straight_to_a_few_members_and_by_gossip_to_many_and_while_the_pool_is_new(
-    desk, monkeypatch, straight_max, age_ns, is_straight
+    desk, monkeypatch, direct_max, age_ns, is_straight
 ):
-    monkeypatch.setattr(messages, "STRAIGHT_MAX", straight_max)
+    monkeypatch.setattr(messages, "DIRECT_MAX", direct_max)
     core, gossiped = desk.core, []
     core.messages.publish("t", b"1")  # nobody wants it yet
     for node in ("a", "b"):
@@ -138,9 +138,7 @@ def test_each_queue_group_is_left_to_one_node_and_every_other_node_hears_that_it
     ):
         core.step(desk.now_ns)
         record = InterestRecord(node, LIFE, 1, patterns, (("t", queue),))
-        core.messages.audience.propagation.items[INTEREST].take(
-            core.state.stacks[pool], notice_item(INTEREST, record, 0)
-        )
+        core.messages.fanout.propagation.items[INTEREST].take(core.state.stacks[pool], notice_item(INTEREST, record, 0))
         core.state.stacks[pool].entered_ns = desk.now_ns  # gossip would give it to every member
 
     def publish():
@@ -189,8 +187,8 @@ def test_who_wants_a_topic_is_remembered_and_of_a_bounded_number_of_topics(hub):
     for _ in range(2):
         sent = hub.hears(ME, Publish(2, "t", b"1"), Publish(3, "t", b"1", at_least_once=True))
         assert sum(isinstance(message, Delivery) for _, message in sent) == 2
-    audience = hub.core.messages.audience
-    for answer in (audience.wanting, audience._known, hub.core.clients.subscriptions._receivers):
+    fanout = hub.core.messages.fanout
+    for answer in (fanout.wanting, fanout._known, hub.core.clients.subscriptions._receivers):
         asked = answer.cache_info()
         assert (asked.maxsize, asked.hits > 0, asked.currsize > 0) == (TOPICS_REMEMBERED_MAX, True, True)
 
@@ -224,8 +222,8 @@ def told(desk):
 def tells(desk, told):
     """What is told when it is due."""
     told.clear()
-    desk.core.step(desk.core.messages.audience.propagation.due_ns)
-    desk.core.messages.audience.propagation.on_deadline()
+    desk.core.step(desk.core.messages.fanout.propagation.due_ns)
+    desk.core.messages.fanout.propagation.on_deadline()
     desk.core.finish()
     return told
 
@@ -235,13 +233,13 @@ def test_subscriptions_that_follow_each_other_do_not_put_off_that_the_pools_hear
     for number in range(3):
         core.step(begun_ns + number)
         token = core.messages.subscribe(f"t{number}")
-    assert core.messages.audience.propagation.due_ns == begun_ns + TELL_NS
+    assert core.messages.fanout.propagation.due_ns == begun_ns + ANNOUNCE_DELAY_NS
     patterns = ("t0", "t1", "t2")
     assert tells(desk, told) == [(POOL, patterns), ("regional:us", patterns)]
     core.messages.unsubscribe(token)
     core.messages.subscribe("t2")
     assert tells(desk, told) == [], "nothing changed"
-    assert core.messages.audience.propagation.due_ns == NEVER_NS
+    assert core.messages.fanout.propagation.due_ns == NEVER_NS
 
 
 def test_what_is_wanted_in_one_pool_is_told_in_the_other_until_the_member_is_gone(desk, told):
@@ -256,7 +254,7 @@ def test_what_is_wanted_in_one_pool_is_told_in_the_other_until_the_member_is_gon
 
 def test_a_hub_that_leaves_the_pool_above_takes_back_what_was_wanted_there(desk, told):
     core, upper = desk.core, desk.core.state.stacks["regional:us"]
-    core.messages.audience.propagation.items[INTEREST].take(
+    core.messages.fanout.propagation.items[INTEREST].take(
         upper, notice_item(INTEREST, InterestRecord("r-us", LIFE, 1, ("above",)), 0)
     )
     assert tells(desk, told) == [(POOL, ("above",))]
@@ -275,8 +273,8 @@ def test_a_node_corrects_whoever_says_that_nothing_is_wanted_there(federation):
     fed.world.command("c-us-1-1", lambda core: core.messages.subscribe("t"))
     false = notice_item(INTEREST, InterestRecord("c-us-1-1", node.state.settings.started_ms, 1_000), 0)
     fed.world.run(1)
-    hub.messages.audience.propagation.items[INTEREST].take(hub.state.own_pool(), false)
-    assert hub.messages.audience.receivers("t") == 0
+    hub.messages.fanout.propagation.items[INTEREST].take(hub.state.own_pool(), false)
+    assert hub.messages.fanout.receivers("t") == 0
     fed.world.command("l-us-1", lambda core: core.state.own_pool().publish(false))
     fed.world.run(3)
-    assert hub.messages.audience.receivers("t") == 1
+    assert hub.messages.fanout.receivers("t") == 1

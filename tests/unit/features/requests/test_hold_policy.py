@@ -6,8 +6,8 @@ from mpreg_core.contracts.router import Refuse
 from mpreg_core.units import NS_PER_MS, NS_PER_S
 from mpreg_node.features.hierarchy import VIEW_NS
 from mpreg_node.features.requests.frames import RequestFrame
-from mpreg_node.features.requests.hold_policy import GONE_NS, LOST_NS, REMEMBERED_MAX, WAITS_NS, Holding
-from mpreg_node.features.requests.pending import Pending
+from mpreg_node.features.requests.hold_policy import GONE_NS, LOST_NS, REMEMBERED_MAX, WAITS_NS, HoldPolicy
+from mpreg_node.features.requests.pending import PendingRequest
 
 
 @pytest.fixture(scope="module")
@@ -24,12 +24,12 @@ def core(federation):
 
 @pytest.fixture
 def holding(core):
-    return Holding(core.state, core.uplink, core.directory)
+    return HoldPolicy(core.state, core.uplink, core.directory)
 
 
 def asks(service="pay", *, previous=None, is_known=False, holds=0, **target):
     frame = RequestFrame(id="x", service=service, payload=b"1", path=("n",), hops_left=3, budget_ms=500, **target)
-    return Pending(frame, 0, 0, previous, None, is_known=is_known, holds=holds)
+    return PendingRequest(frame, 0, 0, previous, None, is_known=is_known, holds=holds)
 
 
 def held_ns(core, holding, request):
@@ -97,7 +97,7 @@ def test_what_it_remembers_is_bounded_and_frees_itself(core, holding):
         holding.expect(asks(f"s{number}").frame, GONE_NS)
     assert holding.wait_ns(asks("s0")) is not None
     holding.expect(asks("one more").frame, GONE_NS)
-    assert len(holding._there) <= REMEMBERED_MAX
+    assert len(holding._last_seen) <= REMEMBERED_MAX
     begun_ns = core.state.now_ns
     for second in range(20):
         core.state.now_ns = begun_ns + second * NS_PER_S
@@ -114,7 +114,7 @@ def test_a_held_request_looks_for_a_way_again_and_again(desk, monkeypatch):
     assert desk.does(lambda requests: requests.ask(desk.tell, "pay", b"1", 8 * NS_PER_S)) == []
     begun_ns, looks_ms = desk.now_ns, []
     for _ in range(5):
-        desk.now_ns = desk.core.requests._room.timers.due_ns
+        desk.now_ns = desk.core.requests._admission.timers.due_ns
         assert desk.does(lambda requests: requests.on_deadline()) == []
         looks_ms.append((desk.now_ns - begun_ns) // NS_PER_MS)
     assert looks_ms == [50, 150, 350, 550, 750]

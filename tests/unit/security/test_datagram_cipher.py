@@ -7,14 +7,21 @@ import pytest
 
 from mpreg_core.limits import DATAGRAM_BYTES_MAX, SEAL_BYTES_MAX, WIRE_VERSION
 from mpreg_node.security import datagram_cipher as seals
-from mpreg_node.security.datagram_cipher import FRAME, HEAD_BYTES, RECENT, RECENT_BYTES_MAX, WINDOW, Seals
+from mpreg_node.security.datagram_cipher import (
+    FRAME,
+    HEAD_BYTES,
+    RECENT,
+    RECENT_BYTES_MAX,
+    REPLAY_WINDOW,
+    DatagramCipher,
+)
 
 KEY, OLD, STRANGE = (bytes((number,)) * 32 for number in (1, 2, 3))
 PLAIN = b"\x95 a list in msgpack"
 
 
 def node(*keys, federation="f", **options):
-    return Seals(keys or (KEY,), federation, **options)
+    return DatagramCipher(keys or (KEY,), federation, **options)
 
 
 def passes(sender, receiver, *datagrams, plane="gossip"):
@@ -155,11 +162,11 @@ def test_an_answer_counts_for_the_node_that_asked():
 def test_datagrams_that_overtake_each_other_arrive_within_the_window():
     a, b = node(), node()
     passes(a, b, a.seal("gossip", b"first"))
-    sealed = [a.seal("gossip", bytes((number % 256,))) for number in range(WINDOW + 1)]
+    sealed = [a.seal("gossip", bytes((number % 256,))) for number in range(REPLAY_WINDOW + 1)]
     assert b.open("gossip", sealed[-1:]).frames
     assert b.open("gossip", sealed[:1]).dropped == {"repeated": 1}, "it is too old to tell"
     late = b.open("gossip", [*sealed[1:-1], *sealed])
-    assert (len(late.frames), late.dropped) == (WINDOW - 1, {"repeated": WINDOW + 1})
+    assert (len(late.frames), late.dropped) == (REPLAY_WINDOW - 1, {"repeated": REPLAY_WINDOW + 1})
 
 
 def test_keys_change_one_node_after_another():

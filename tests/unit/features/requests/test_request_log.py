@@ -7,8 +7,8 @@ from mpreg_cli.trace import longest
 from mpreg_core.contracts.events import RequestPassed
 from mpreg_core.units import NS_PER_MS
 from mpreg_node.features.operations.tracing import trace_of
-from mpreg_node.features.requests import request_log as notes
-from mpreg_node.features.requests.request_log import Past
+from mpreg_node.features.requests import request_log as log
+from mpreg_node.features.requests.request_log import LoggedRequest
 
 FOLLOWED, NOT_SAMPLED = f"00-{1:032x}-{2:016x}-01", f"00-{1:032x}-{2:016x}-00"
 WAY = ("c-us-1-1", "l-us-1", "r-us", "r-eu", "l-eu-1", "c-eu-1-1")
@@ -36,7 +36,7 @@ def passed(fed, node):
 def test_each_node_notes_a_request_that_somebody_follows(fed):
     outcome = fed.request(WAY[0], "pay", trace=FOLLOWED)
     assert noted(outcome) == [*reversed(WAY)]
-    trace = trace_of(Past("pay", 5_000, outcome.duration_ns, outcome.reply))
+    trace = trace_of(LoggedRequest("pay", 5_000, outcome.duration_ns, outcome.reply))
     assert (trace.at, trace.outcome, trace.where) == (5.0, "ok", WAY[-1])
     assert [hop.node for hop in trace.hops] == [*WAY]
     parts = [hop.here_seconds for hop in trace.hops] + [hop.way_seconds for hop in trace.hops[1:]]
@@ -58,17 +58,17 @@ def test_nodes_that_hand_a_followed_request_on_tell_it_to_observers(fed):
 def test_nobody_notes_a_quick_request_that_nobody_follows(fed, trace):
     assert noted(fed.request(WAY[0], "pay", trace=trace)) == []
     assert [event for node in WAY for event in passed(fed, node)] == []
-    assert list(fed.world.nodes[WAY[0]].core.requests.notes.past) == []
+    assert list(fed.world.nodes[WAY[0]].core.requests.log.past) == []
 
 
 def test_a_slow_request_is_noted_where_it_was_slow_and_kept_where_it_began(fed, monkeypatch):
     """Here, the last node is quick, so it says nothing, and the time is that of the way to it."""
     quick = fed.request(WAY[0], "pay", trace=FOLLOWED).reply.hops
-    monkeypatch.setattr(notes, "SLOW_NS", (quick[0].stay_us + 10) * 1000)
-    monkeypatch.setattr("mpreg_node.features.requests.requests.SLOW_NS", notes.SLOW_NS)
+    monkeypatch.setattr(log, "SLOW_NS", (quick[0].stay_us + 10) * 1000)
+    monkeypatch.setattr("mpreg_node.features.requests.requests.SLOW_NS", log.SLOW_NS)
     outcome = fed.request(WAY[0], "pay")
     assert noted(outcome) == [*reversed(WAY[:-1])]
-    (past,) = fed.world.nodes[WAY[0]].core.requests.notes.past
+    (past,) = fed.world.nodes[WAY[0]].core.requests.log.past
     assert (past.service, past.duration_ns, past.reply.payload) == ("pay", outcome.duration_ns, b"")
     last = trace_of(past).hops[-1]
     assert (last.node, last.here_seconds, last.requests) == (WAY[-1], None, None)
@@ -78,12 +78,12 @@ def test_a_slow_request_is_noted_where_it_was_slow_and_kept_where_it_began(fed, 
 def test_requests_that_fail_the_same_way_are_kept_once_a_second(desk):
     def fails(service):
         desk.does(lambda requests: requests.ask(desk.tell, service, b"1", 1000 * NS_PER_MS, node="gone"))
-        to_hub = next(iter(desk.core.requests._room)).frame.id
+        to_hub = next(iter(desk.core.requests._admission)).frame.id
         return desk.refuses("r-us", to_hub)
 
     for service in ("x", "x", "x", "y"):
         fails(service)
-    past = desk.core.requests.notes.past
+    past = desk.core.requests.log.past
     assert [(each.service, each.reply.code, each.times) for each in past] == [
         ("x", "no_route", 1),
         ("y", "no_route", 1),
@@ -106,7 +106,7 @@ def test_a_request_that_waited_for_a_way_waited_here(desk):
 def test_the_node_that_does_not_answer_is_the_last_hop_and_has_the_wait(desk):
     _, silent, _ = desk.asks(trace=FOLLOWED)
     ((_, reply),) = desk.later(1000)
-    trace = trace_of(Past("pay", 0, 1000 * NS_PER_MS, reply))
+    trace = trace_of(LoggedRequest("pay", 0, 1000 * NS_PER_MS, reply))
     assert [(hop.node, hop.way_seconds, hop.here_seconds) for hop in trace.hops] == [
         ("l-us-1", None, 0.0),
         (silent, 1.0, None),
