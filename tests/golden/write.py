@@ -12,8 +12,7 @@ from mpreg_client.wire import frames as client
 from mpreg_client.wire import services
 from mpreg_core.frames.codec import Envelope
 from mpreg_node.features.messages import records
-from mpreg_node.features.operations import checkups, spread
-from mpreg_node.features.operations import remote_diagnosis as afar
+from mpreg_node.features.operations import checkups, remote_diagnosis, spread
 from mpreg_node.features.probes import messages as probes
 from mpreg_node.features.requests import frames as request
 from mpreg_node.kernel import frames as control
@@ -21,17 +20,17 @@ from mpreg_node.plugins.discovery import load_plugins
 
 FILE = Path(__file__).parent / "wire.json"
 RENAMED: dict[str, str] = json.loads((Path(__file__).parent / "renamed.json").read_text())
-"""Present name of a strategy's message -> the name under which a release wrote its golden bytes."""
+"""Present name of a message -> the name under which a release wrote its golden bytes."""
 
 
 def messages() -> Iterator[tuple[str, type[Struct]]]:
     """Every message that goes between nodes, or between a client and its node, by a name that stays."""
     yield "core/envelope", Envelope
-    for module in (control, records, spread, request, checkups, afar, probes):
+    for module in (control, records, spread, request, checkups, remote_diagnosis, probes):
         for name, kind in vars(module).items():
             is_own = isinstance(kind, type) and issubclass(kind, Struct) and kind.__module__ == module.__name__
             if is_own and kind.__struct_config__.tag is not None:
-                yield f"core/{name}", kind
+                yield RENAMED.get(f"core/{name}", f"core/{name}"), kind
     for kind in (*client.FROM_CLIENT, *client.TO_CLIENT):
         yield f"client/{kind.__name__}", kind
     for name, kind in vars(services).items():

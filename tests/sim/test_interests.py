@@ -216,8 +216,8 @@ def test_a_leaf_sends_a_job_once_and_also_to_a_subscriber_that_comes_a_moment_la
 def test_a_leaf_asks_once_for_many_messages_and_again_if_its_query_is_lost(fed, monkeypatch):
     subscribe(fed, B, ("t", ""))
     fed.world.run(1)
-    asked, answer = [], queries.Leases.on_query
-    monkeypatch.setattr(queries.Leases, "on_query", lambda *all_: answer(*all_) if asked.append(1) or asked[1:] else 0)
+    asked, answer = [], queries.ReceiverLeases.on_query
+    monkeypatch.setattr(queries.ReceiverLeases, "on_query", lambda *all_: answer(*all_) if asked.append(1) or asked[1:] else 0)
     told = []
     for _ in range(10):
         fed.world.command(A, lambda core: core.messages.publish_to_receivers("t", b"1", told.append))
@@ -226,7 +226,7 @@ def test_a_leaf_asks_once_for_many_messages_and_again_if_its_query_is_lost(fed, 
 
 
 def test_a_leaf_whose_hub_is_silent_takes_a_bounded_number_of_messages_if_their_publishers_wait(fed, monkeypatch):
-    monkeypatch.setattr(queries.Leases, "on_query", lambda *_: None)
+    monkeypatch.setattr(queries.ReceiverLeases, "on_query", lambda *_: None)
     monkeypatch.setattr(unclaimed, "CUSTODY_MESSAGES_MAX", 2)
     subscribe(fed, B, ("t", ""))
     hasty = publish(fed, A, "t", safely=True, wait_ns=1_000)

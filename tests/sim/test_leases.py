@@ -13,7 +13,7 @@ from mpreg_client import barriers, leases
 from mpreg_client.federation import Federation
 from mpreg_core.errors import MpregError
 from mpreg_core.units import NEVER_NS
-from mpreg_node.features.locks.leases import Leases
+from mpreg_node.features.locks.leases import LockLeases
 
 pytestmark = pytest.mark.usefixtures("replays")
 
@@ -267,6 +267,6 @@ def test_a_resource_that_does_not_check_the_token_is_found(fleet, monkeypatch):
 @pytest.mark.planted
 @pytest.mark.slow
 def test_hubs_that_keep_the_lock_of_a_program_that_is_gone_are_found(fleet, monkeypatch):
-    monkeypatch.setattr(Leases, "_left_ns", lambda *_: NEVER_NS)
+    monkeypatch.setattr(LockLeases, "_left_ns", lambda *_: NEVER_NS)
     with pytest.raises(AssertionError, match=r"taken again and again|and still is"):
         check(*play(fleet(1, loss=0.01), 1))

@@ -140,7 +140,7 @@ def test_a_swap_to_what_only_some_members_are_configured_for_is_a_real_one(fleet
     pool = Pool(fleet)
     swaps = pool.world.nodes["c-us-1-2"].core.plugin_features["swap"]
     stack = pool.world.nodes["c-us-1-2"].core.state.stacks[POOL]
-    stack.leading("failure_detector").part = swaps.following.part(
+    stack.leading("failure_detector").part = swaps.reconciler.part(
         "local", "failure_detector", Pick("swim", {"indirect_checks": 2})
     )
     assert pool.outcome(pool.swap("failure_detector", "swim")).epoch == 1
@@ -229,7 +229,7 @@ def test_a_member_that_was_away_follows(fleet, family, old, new):
 
 def test_a_pool_in_which_a_member_lacks_the_strategy_changes_nothing(fleet):
     pool = Pool(fleet)
-    lacking = pool.world.nodes["c-us-1-2"].core.plugin_features["swap"].following
+    lacking = pool.world.nodes["c-us-1-2"].core.plugin_features["swap"].reconciler
 
     def find(family, name):
         raise UnknownStrategyError(family, name, ["swim"])
@@ -264,7 +264,7 @@ def test_advice_to_try_again_comes_with_an_error_that_allows_it(fleet):
 
 def test_a_member_that_cannot_begin_has_the_pool_go_back(fleet):
     pool = Pool(fleet)
-    begin = pool.world.nodes["c-us-1-2"].core.plugin_features["swap"].following._beside
+    begin = pool.world.nodes["c-us-1-2"].core.plugin_features["swap"].reconciler._beside
 
     def broken(*_):
         raise ValueError("broken")
@@ -500,7 +500,7 @@ def test_a_member_that_was_away_for_a_moment_is_heard_again(fleet, seed):
 
 def test_all_members_come_to_want_the_transport_that_the_pool_has_decided(fleet, monkeypatch):
     """One is cut off meanwhile, and one starts again. The simulator has no transports, so nothing runs there."""
-    monkeypatch.setattr("mpreg_node.features.swap.reconciler.Following.does_run", lambda *_: False)
+    monkeypatch.setattr("mpreg_node.features.swap.reconciler.Reconciler.does_run", lambda *_: False)
     pool = Pool(fleet)
 
     def wanted():

@@ -1,4 +1,4 @@
-"""From a configuration and the installed plugins to the parts of a node. The only file that sees everything."""
+"""Composition root: builds a node from its plan and the installed plugins."""
 
 import os
 from collections.abc import Callable, Iterator, Mapping
@@ -40,14 +40,14 @@ WILDCARDS = frozenset(("0.0.0.0", "::", ""))
 def assemble(
     plan: Plan, plugins: Plugins, on_occurrence: Callable[[Occurrence], None], *, seed: int | None = None
 ) -> tuple[Driver, Mapping[Plane, Endpoint]]:
-    """Read the plan's journals, be ready to start: the driver, and where it is to listen. Raises `StorageError`.
+    """Load the plan's journals, and return the driver and its listen endpoints. Raises `StorageError`.
 
-    `on_occurrence` is shown every event. `seed`: random choices can be repeated.
+    `on_occurrence` gets every event. `seed` makes random choices repeatable.
     """
     config, parts, records = plan.config, parts_of(plan.resolved), plan.journal.load()
     merges = {spec.name: spec.merge for spec in plugins.of(MergePolicySpec)}
     relays = {tier: chosen.spec.name for tier, chosen in plan.relays.items()}
-    chance = int.from_bytes(os.urandom(8), "big") if seed is None else seed
+    rng_seed = int.from_bytes(os.urandom(8), "big") if seed is None else seed
     network = config.network
     ports: dict[Plane, int] = {
         "gossip": network.gossip_port,
@@ -57,7 +57,7 @@ def assemble(
     }
 
     def make_core(bound: Mapping[Plane, Endpoint]) -> NodeCore:
-        settings = settings_of(config, bound, records, chance, dual_stack=plan.dual_stack)
+        settings = settings_of(config, bound, records, rng_seed, dual_stack=plan.dual_stack)
         if relays:  # a broker knows the node by its first address
             settings = replace(settings, ip_versions=())
         core = NodeCore(replace(settings, merges=merges, authenticator=plan.authenticator, relays=relays), parts)
@@ -79,7 +79,7 @@ def assemble(
 
 
 def seals_of(config: NodeConfig) -> "DatagramCipher | None":
-    """DatagramCipher datagrams as configured. None if the federation has no keys."""
+    """Return the configured AEAD cipher of datagrams, or None if the federation has no keys."""
     security = config.security
     if not security.gossip_keys:
         return None
@@ -111,7 +111,7 @@ def carrier(plan: Plan, chosen: Chosen) -> Transport:
         tls=plan.tls if spec.encrypts else None,
         dual_stack=plan.dual_stack,
     )
-    with _blaming(chosen):
+    with _as_plugin_error(chosen):
         made: Transport = spec.build(context, chosen.options)
         return made
 
@@ -126,8 +126,8 @@ def parts_of(resolved: Resolved) -> PartsOf:
 
 
 @contextmanager
-def _blaming(chosen: Chosen) -> Iterator[None]:
-    """What a plugin raises while it makes a strategy names the plugin. It may import here what the strategy needs."""
+def _as_plugin_error(chosen: Chosen) -> Iterator[None]:
+    """Attribute an error to the plugin while it creates a strategy, which may import modules."""
     try:
         yield
     except MpregError:
@@ -142,7 +142,7 @@ def part_of(chosen: Chosen) -> StrategyBinding:
     spec = chosen.spec
 
     def create(context: Any) -> object:
-        with _blaming(chosen):
+        with _as_plugin_error(chosen):
             return spec.create(context, chosen.options)
 
     def bound(function: Callable[..., Any] | None) -> Callable[..., Any] | None:
@@ -169,7 +169,7 @@ def settings_of(
     *,
     dual_stack: bool = False,
 ) -> NodeSettings:
-    """The node's place in the federation. Raises `ConfigError` where two keys do not go together."""
+    """Return the node's settings. Raises `ConfigError` for an invalid node id."""
     node = config.node
     if not is_id(node.id):
         raise ConfigError(f"expected 1 to 63 letters, digits, '.', '_' or '-', got {node.id!r}", where="node.id")
@@ -234,6 +234,6 @@ def _own_address(config: NodeConfig, bound: Mapping[Plane, Endpoint], *, dual_st
 
 
 def _contacts(config: NodeConfig) -> list[str]:
-    """The host that this node asks first for a place, if there is one."""
+    """Return the first host that this node contacts to join, if there is one."""
     first = config.node.stands_by_for or config.node.parent_hub
     return [config.peer(first).host] if first else [seed.host for seed in config.seeds()[:1]]

@@ -1,4 +1,4 @@
-"""What a node is going to run, and whether it can: `mpreg run` and `mpreg validate` both ask here."""
+"""Start-up plan: resolves and validates what a node will run. `mpreg run` and `mpreg validate` both use it."""
 
 import socket
 from collections.abc import Callable, Mapping
@@ -78,7 +78,7 @@ def plan_of(
     Raises `ConfigProblems` with all that is wrong; `StorageError` if the data directory cannot be used.
     """
     problems: list[Problem] = []
-    tried = partial(_tried, config, problems)
+    tried = partial(_collect_problems, config, problems)
     tls = tried(lambda: certificates_of(config))
     authenticator = tried(lambda: tokens_of(config))
     service_plan = _service_plan(config, backend)
@@ -125,8 +125,8 @@ def plan_of(
     )
 
 
-def _tried(config: NodeConfig, problems: list[Problem], step: Callable[[], ResultT]) -> ResultT | None:
-    """What the step gives. If it refuses, None, and `problems` tell why and in which line."""
+def _collect_problems(config: NodeConfig, problems: list[Problem], step: Callable[[], ResultT]) -> ResultT | None:
+    """Return the result of a step. On a configuration error, add it to `problems` with its line and return None."""
     try:
         return step()
     except ConfigProblems as error:
@@ -174,7 +174,7 @@ def _transport(resolved: Resolved, tiers: tuple[PoolTier, ...], config: NodeConf
 
 
 def check_relays(relays: Mapping[PoolTier, Chosen], security: SecuritySection, backend: str) -> None:
-    """Raise `ConfigError` if a pool's own transport cannot run, or if the node could not tell nodes from strangers."""
+    """Raise `ConfigError` if a pool's own transport cannot run, or could not authenticate its peers."""
     for tier, chosen in relays.items():
         name, where = chosen.spec.name, f"tiers.{tier}.transport"
         if backend not in chosen.spec.backends:
@@ -210,7 +210,7 @@ def _has_host(config: NodeConfig) -> bool:
 
 
 def _may_meet_others(config: NodeConfig) -> bool:
-    """True if the node may listen for other machines: it can tell nodes from strangers, or is not to care."""
+    """Return True if the node may listen for other machines: it authenticates peers, or is configured not to."""
     security = config.security
     return bool(security.gossip_keys) or security.tls_enabled or security.strangers_are_nodes
 

@@ -8,7 +8,7 @@ from mpreg_core.contracts.members import Address
 from mpreg_core.frames.codec import MessageDecoder, decode_frame, encode_body, encode_frame
 from mpreg_core.limits import REAP_AFTER_NS
 from mpreg_core.names import Endpoint
-from mpreg_node.features.messages.interests import Wants
+from mpreg_node.features.messages.interests import MemberInterests
 from mpreg_node.features.messages.records import InterestRecord
 from mpreg_node.kernel.actions import Transmit
 from mpreg_node.kernel.frames import Goodbye, Welcome
@@ -159,7 +159,7 @@ def test_what_members_said_of_themselves_goes_with_them(fed, monkeypatch):
     stack.refused["c-us-1-1", "gossip"] = stack.refused["another", "gossip"] = "why"
     fed.world.crash("c-us-1-1")
     fed.world.run(10)
-    stack.told["i"]["c-us-1-1"] = Wants(InterestRecord("c-us-1-1", 1, 1))
+    stack.told["i"]["c-us-1-1"] = MemberInterests(InterestRecord("c-us-1-1", 1, 1))
 
     def kept():
         held = (*stack.told.values(), stack.table._entries)

@@ -1,1 +1,1 @@
-"""The operator's configuration: read, layered, checked, and turned into the strategies that each pool runs."""
+"""Node configuration: loading, layering, validation, and the resolution of each pool's strategies."""

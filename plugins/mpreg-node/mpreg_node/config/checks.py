@@ -1,4 +1,4 @@
-"""What must hold between keys, and of texts with a form of their own."""
+"""Validation of rules between keys, and of strings with a format of their own."""
 
 import base64
 import binascii
@@ -22,12 +22,12 @@ Report = Callable[[Path, str], None]
 
 
 def check(config: NodeConfig) -> list[Problem]:
-    """The problems that no single key's type shows."""
+    """Return the errors that the type of a single key cannot show."""
     return _found_by((_node, _federation, _hubs, _ports, _security, _roles, _plugins), config)
 
 
 def advise(config: NodeConfig) -> list[Problem]:
-    """What is odd, and does not keep a node from running."""
+    """Return warnings: settings that are suspicious but do not keep a node from running."""
     return _found_by((_hub_to_join, _half_secured, _outside_roles), config)
 
 

@@ -1,7 +1,7 @@
-"""Turns plain data into msgspec Structs and reports everything that is wrong with it, not only the first thing.
+"""Decodes plain data into msgspec Structs, and reports all errors instead of only the first.
 
-`msgspec.convert` does the work for each single value; this walks the containers around it, so that each problem has
-its own key path and says what was expected, what came and which known word is closest.
+`msgspec.convert` decodes each leaf value. This module walks the containers, so that each error has its own key path,
+what was expected, what was given and the closest known name.
 """
 
 import math
@@ -23,10 +23,10 @@ SECRET = {"secret": True}
 """`Meta(extra=SECRET)` on a field's type keeps its value out of all output."""
 
 HIDDEN: Final = "***"
-"""What stands in output for a secret."""
+"""Replacement of a secret in output."""
 
 FAILED: Final = object()
-"""What `Decoder.value` returns when it reported a problem instead."""
+"""Result of `Decoder.value` after it has reported an error."""
 
 _SECRET_KEY = re.compile(
     r"(?:pass(?:word|wd|phrase)|secret|credential|private)(?!.*_file$)|(?:^|_)(?:tokens?|keys?|pass)$", re.IGNORECASE
@@ -51,7 +51,7 @@ _SHOWN_MAX = 60
 
 
 class Text(str):
-    """A value that came from an environment variable or a flag: it stands for a number or truth value as well."""
+    """A string from an environment variable or a flag, which may also be parsed as a number or a boolean."""
 
     __slots__ = ()
 
@@ -95,7 +95,7 @@ class Decoder:
         return self.build(kind, values, path) if values.keys() >= required else None
 
     def build(self, kind: type[StructT], values: Mapping[str, object], path: Path) -> StructT | None:
-        """The Struct of values that are right one by one; None when they do not fit together (its `__post_init__`)."""
+        """Build a Struct of individually valid values. Return None if its `__post_init__` refuses them."""
         names = {field.encode_name: field.name for field in msgspec.structs.fields(kind)}
         try:
             return kind(**{names[key]: value for key, value in values.items()})
@@ -212,7 +212,7 @@ def kind_of(value: object) -> str:
 
 
 def shown(value: object, secret: bool) -> str:
-    """A value as an error may show it: in full when short, its kind when it is a container or secret."""
+    """Format a value for an error message: truncated if long, and only its type if it is a container or secret."""
     if value is None:
         return "nothing"
     if secret or isinstance(value, Mapping | list | tuple):

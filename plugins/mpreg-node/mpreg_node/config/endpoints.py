@@ -1,4 +1,4 @@
-"""Endpoints as people write them in a configuration."""
+"""Parses `host:port` endpoints in a configuration."""
 
 import ipaddress
 import re

@@ -1,4 +1,4 @@
-"""What the environment contributes: the `MPREG_*` variables. `mpreg_node.config.references` has `${NAME}` in files."""
+"""Reads settings from the `MPREG_*` environment variables. `references.py` expands `${NAME}` in files."""
 
 from collections.abc import Mapping
 
@@ -29,7 +29,7 @@ OTHER_VARIABLES = (CONFIG_PATH, "MPREG_API", "MPREG_TOKEN", "MPREG_PLUGINS", "MP
 
 
 def settings(env: Mapping[str, str]) -> tuple[list[tuple[Path, Text, Origin]], list[Problem]]:
-    """What the `MPREG_*` variables set, by name, and a warning for each that sets nothing. An empty one is unset."""
+    """Return the settings of the `MPREG_*` variables, and a warning for each unknown one. An empty one is unset."""
     found: list[tuple[Path, Text, Origin]] = []
     warnings: list[Problem] = []
     for name in sorted(env):

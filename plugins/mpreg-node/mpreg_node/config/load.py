@@ -1,6 +1,6 @@
 """Loads a node's configuration: file, environment and flags laid over the defaults, then decoded and checked.
 
-Strength: flags and `--set`, then `MPREG_*` variables, then the file, then defaults.
+Precedence: flags and `--set`, then `MPREG_*` variables, then the file, then defaults.
 """
 
 import os
@@ -35,7 +35,7 @@ def load_config(
     """Load a node's configuration from a file, the environment and flags.
 
     `path`: by default `MPREG_CONFIG_PATH`; without that, the defaults alone. `sets` are `section.key=value`.
-    `overrides` are flags, key path -> value (None: not given); they are stronger than `sets`. `env` is the process's
+    `overrides` are flags, key path -> value (None: not given); they override `sets`. `env` is the process's
     environment by default. Raises `ConfigProblems` with every problem found.
     """
     config, problems = read_config(path, sets=sets, overrides=overrides, env=env)
@@ -78,7 +78,7 @@ def read_config(
 
 
 def _paths(data: Mapping[str, object], above: Path = ()) -> Iterator[Path]:
-    """Where the values of a mapping are."""
+    """Yield the key paths of a nested mapping."""
     for key, value in data.items():
         yield (*above, key)
         if isinstance(value, Mapping):
@@ -94,7 +94,7 @@ def _read_mapping(path: FilePath) -> tuple[dict[str, object], dict[Path, Origin]
 
 
 class _Layers:
-    """The values, where each came from, and which strategies were named before a stronger layer named another."""
+    """The merged values, their origins, and the strategies that a higher layer has overridden."""
 
     def __init__(self) -> None:
         self.tree: dict[str, object] = {}
@@ -103,7 +103,7 @@ class _Layers:
         self.shadowed: dict[Path, str | None] = {}
 
     def put(self, path: Path, value: object, origin: Origin) -> None:
-        """Lay a value over what weaker layers said of this key."""
+        """Set a key, overriding lower layers."""
         at: dict[str, object] = self.tree
         for depth, key in enumerate(path[:-1], start=1):
             below = at.get(str(key))
@@ -163,11 +163,11 @@ def _decode(layers: _Layers, warnings: tuple[Problem, ...]) -> tuple[NodeConfig,
         config = msgspec.structs.replace(config, node=msgspec.structs.replace(config.node, id=host_name))
     config = _with_listed_roles(config, layers.tree)
     config = msgspec.structs.replace(config, warnings=(*warnings, *advise(config)))
-    # One problem is told once: a variable that is not set, then a wrong type, then a rule between keys.
+    # Each key is reported once: a variable that is not set, then a wrong type, then a rule between keys.
     problems = layers.problems
     for found in (decoder.problems, check(config)):
-        told = {problem.path for problem in problems if problem.path}
-        problems = problems + [problem for problem in found if problem.path not in told]
+        reported = {problem.path for problem in problems if problem.path}
+        problems = problems + [problem for problem in found if problem.path not in reported]
     if any(problem.path.startswith("plugins.require[") for problem in problems):
         # Whoever goes on to look for more problems would stop at these.
         config = msgspec.structs.replace(config, plugins=msgspec.structs.replace(config.plugins, require=()))

@@ -1,7 +1,7 @@
-"""The configuration's shape: one Struct per section, with the guide's keys, their units, bounds and defaults.
+"""Configuration schema: one Struct per section, with keys, units, bounds and defaults.
 
-Times are seconds. A family's section (gossip, membership, consensus, routing, transport) is a `Choice`: the keys beside
-`strategy` are options of that strategy, and only its spec knows them (`config.resolve`).
+Times are in seconds. The section of a strategy family (gossip, membership, consensus, routing, transport) is a
+`Choice`. Its keys beside `strategy` are options of that strategy, and `resolve.py` validates them against its spec.
 """
 
 import base64
@@ -21,7 +21,7 @@ from mpreg_node.config.problems import Origins, Path, Problem
 from mpreg_node.config.redact import redact
 
 SECTION_OF: dict[Family, str] = {"transport": "transport", **PLANE_OF}
-"""Family -> the section that chooses its strategy. It is called as the plane of the family."""
+"""Family -> the section that selects its strategy. The section is named after the family's plane."""
 
 DEFAULT_STRATEGIES: dict[Family, str] = {
     "transport": "tcp",
@@ -42,28 +42,28 @@ Options: TypeAlias = Mapping[str, object]
 
 
 class Section(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """Base of all sections: what it prints is redacted."""
+    """Base of all sections. Its `repr` is redacted."""
 
     def __repr__(self) -> str:
         return f"{type(self).__name__}({redact(self)})"
 
 
 class NodeSection(Section, frozen=True, kw_only=True):
-    """The node itself.
+    """Identity, placement and storage of the node.
 
     - `id`: the node's name, unique in the federation. By default, it is the host's name.
-    - `region`: the part of the world that the node is in, such as `eu-west`.
-    - `hub_tier`: the node's level in the tree. A node of tier `cluster` leads nobody.
-    - `coordinates`: where the node stands, as `{latitude: 50.1, longitude: 8.7}`. Requests then prefer near clusters.
-    - `parent_hub`: the id of the hub above. By default, the node asks `federation.seeds` for a hub.
-    - `goes_home`: if the parent hub fails and comes back, the node returns to it. If false, the node stays where it is.
-    - `stands_by_for`: the id of a hub. If that hub fails, this one takes over. Both must be global hubs, or regional
-      hubs of one region.
-    - `drain_timeout`: how long a node that stops waits for running requests. A supervisor must wait longer before it
-      kills the process.
-    - `data_dir`: the folder for the node's identity, values and decisions. Without it, a restarted node has forgotten
+    - `region`: the node's geographic region, such as `eu-west`.
+    - `hub_tier`: the node's tier in the hub tree. A node of tier `cluster` is a leaf.
+    - `coordinates`: the node's location, as `{latitude: 50.1, longitude: 8.7}`. Requests then prefer near clusters.
+    - `parent_hub`: the id of the parent hub. By default, the node discovers a hub through `federation.seeds`.
+    - `goes_home`: failback: whether the node returns to its parent hub after that has failed and recovered.
+    - `stands_by_for`: makes this hub the standby of the hub with this id, which it replaces on failure. Both must be
+      global hubs, or regional hubs of one region.
+    - `drain_timeout`: how long a graceful shutdown waits for requests in flight. A supervisor must wait longer before
+      it kills the process.
+    - `data_dir`: the directory that persists the node's identity, keys and consensus state. Without it, a restart loses
       them.
-    - `tags`: texts that others see at the node. `zone` names its availability zone.
+    - `tags`: metadata that other nodes can read. `zone` names its availability zone.
     """
 
     id: str = ""
@@ -79,7 +79,7 @@ class NodeSection(Section, frozen=True, kw_only=True):
 
 
 class Peer(Section, frozen=True, kw_only=True):
-    """Where another node is. By default, its id is its host name, and its ports are the usual ones.
+    """Address of another node. By default, its id is its host name, and it has the default ports.
 
     If only the host differs, write the host alone: `global-hub: 10.0.0.7`.
 
@@ -96,14 +96,14 @@ class Peer(Section, frozen=True, kw_only=True):
 
 
 class FederationSection(Section, frozen=True, kw_only=True):
-    """What the node belongs to.
+    """The federation that the node joins, and how it finds it.
 
     - `name`: the federation's name. All its nodes need the same one.
-    - `seeds`: some members, as `host:membership_port`. A node without `parent_hub` asks them for a hub. If a name
-      has several addresses, it asks at each.
-    - `peers`: where other nodes are: an id, and a host or a host with its ports.
-    - `bootstrap_expect`: for global hubs: how many of them must meet before a new federation decides anything or takes
-      in other nodes. Give all global hubs the same number. It has no effect once the global pool has voters.
+    - `seeds`: seed nodes, as `host:membership_port`. A node without `parent_hub` discovers a hub through them. If a
+      name has several addresses, it tries each.
+    - `peers`: addresses of other nodes by id: a host, or a host with its ports.
+    - `bootstrap_expect`: for global hubs: how many must meet before a new federation commits anything or admits
+      other nodes. Give all global hubs the same number. It has no effect once the global pool has voters.
     - `default_scope`: the scope of a key, counter or proposal if the caller names none. Give all nodes the same one.
       If it is not set, a node keeps the default of the release that last wrote its `data_dir`. A new node takes the
       default of the hub that it joins, and a new federation has `federation`.
@@ -117,18 +117,18 @@ class FederationSection(Section, frozen=True, kw_only=True):
 
 
 class NetworkSection(Section, frozen=True, kw_only=True):
-    """Where the node listens, and what it tells others. Port 0 takes a free port.
+    """Listen and advertised addresses. Port 0 picks a free port.
 
     - `listen_host`: the address on which all ports listen. If it is not set, they listen on IPv4 and IPv6.
     - `advertise_host`: the address at which others reach this node. By default, it is `listen_host`, or this machine's
       address on the route to its hub.
     - `listen_port`: the HTTP API, the health endpoints and the page at `/`. TCP.
-    - `gossip_port`: values and news about members. TCP and UDP.
+    - `gossip_port`: gossip of keys and membership changes. TCP and UDP.
     - `membership_port`: joining and failure detection. TCP and UDP.
-    - `consensus_port`: decisions. TCP and UDP.
+    - `consensus_port`: the consensus protocol. TCP and UDP.
     - `routing_port`: requests and messages of nodes and clients. TCP.
     - `tcp_nodelay`, `tcp_keepalive`, `connection_pooling`, `max_connections_per_node`, `connection_timeout`: see the
-      options of the transport. By default, the transport's own value counts.
+      options of the transport. By default, the transport's own value applies.
     """
 
     listen_host: Host = "0.0.0.0"
@@ -146,10 +146,10 @@ class NetworkSection(Section, frozen=True, kw_only=True):
 
 
 class Choice(Struct, frozen=True, kw_only=True):
-    """A family's section. `strategy` None leaves the choice to a weaker layer.
+    """Section of a strategy family. If `strategy` is None, a lower layer selects it.
 
-    `written_for` tells of options written for another strategy than the one named here, because a stronger layer
-    (environment, flag) named it later: key -> that other strategy, None = the one of a weaker layer.
+    `written_for` marks options that were written for another strategy, which a higher layer (environment, flag) then
+    overrode. It maps the key to that strategy, or to None for the strategy of a lower layer.
     """
 
     strategy: str | None = None
@@ -166,7 +166,7 @@ class Choice(Struct, frozen=True, kw_only=True):
 
 
 class HubsSection(Section, frozen=True, kw_only=True):
-    """How much may be under this hub. If it is full, it refuses further nodes and clusters, and names other hubs.
+    """Capacity of this hub. A full hub refuses further nodes and clusters, and names other hubs.
 
     Nodes whose own hub is gone or drains do not count. A hub takes at most as many nodes of other hubs as its limit.
 
@@ -186,12 +186,12 @@ class HubsSection(Section, frozen=True, kw_only=True):
 
 
 class MemorySection(Section, frozen=True, kw_only=True):
-    """Bounds on what the node holds. By default, the strategy's own value counts.
+    """Memory bounds. By default, the strategy's own value applies.
 
-    - `max_graph_cache_size`: routes that the router remembers.
-    - `max_gossip_messages`: messages that the gossip strategy holds for members who missed them.
-    - `max_consensus_proposals`: proposals of this node that may be open at once.
-    - `cleanup_interval`: how often the node forgets removed keys, and members that failed or left long ago.
+    - `max_graph_cache_size`: entries in the router's route cache.
+    - `max_gossip_messages`: messages that the gossip strategy buffers for members that missed them.
+    - `max_consensus_proposals`: proposals of this node that may be in flight at once.
+    - `cleanup_interval`: interval of the garbage collection of tombstones, and of members that failed or left long ago.
     """
 
     max_graph_cache_size: Count | None = None
@@ -201,12 +201,12 @@ class MemorySection(Section, frozen=True, kw_only=True):
 
 
 class PluginsSection(Section, frozen=True, kw_only=True):
-    """Which plugins are loaded.
+    """Plugin loading.
 
     - `block`: plugins or distributions that are never imported.
-    - `require`: distributions that must be installed, as `name>=1.2,<2`. `name==1.2 sha256:...` also says which files
-      they must have. `mpreg plugins list --no-import` prints this hash. If it differs, the node does not start.
-    - `options`: options of services and features that plugins bring, by the name. Strategies have theirs in their
+    - `require`: distributions that must be installed, as `name>=1.2,<2`. `name==1.2 sha256:...` also pins the hash of
+      their files. `mpreg plugins list --no-import` prints this hash. If it differs, the node does not start.
+    - `options`: options of services and features of plugins, by name. Strategies have theirs in their
       own sections.
     """
 
@@ -216,11 +216,11 @@ class PluginsSection(Section, frozen=True, kw_only=True):
 
 
 class TracingSection(Section, frozen=True, kw_only=True):
-    """A trace for each request, exported by OTLP over HTTP. It needs mpreg's extra `otel`.
+    """Distributed tracing of requests, exported by OTLP over HTTP. It needs mpreg's extra `otel`.
 
-    - `enabled`: whether traces are made.
+    - `enabled`: whether requests are traced.
     - `endpoint`: the collector, as `http://collector:4318`. By default, OTEL_EXPORTER_OTLP_ENDPOINT names it.
-    - `sample_ratio`: the share of requests that are traced, of those that begin at this node.
+    - `sample_ratio`: the fraction of requests beginning at this node that are sampled.
     """
 
     enabled: bool = False
@@ -229,12 +229,12 @@ class TracingSection(Section, frozen=True, kw_only=True):
 
 
 class MonitoringSection(Section, frozen=True, kw_only=True):
-    """What the node tells about itself.
+    """Metrics, health checks and tracing.
 
     - `metrics_enabled`: whether the node serves metrics.
-    - `metrics_port`: the port of the page `/metrics` for Prometheus.
-    - `health_check_interval`: how often the node looks at its own health. It logs each check that changes. `/health`
-      always answers with the present state.
+    - `metrics_port`: the port of the Prometheus endpoint `/metrics`.
+    - `health_check_interval`: interval of the node's own health checks. It logs each check that changes. `/health`
+      always returns the current state.
     - `tracing`: see below.
     """
 
@@ -245,10 +245,10 @@ class MonitoringSection(Section, frozen=True, kw_only=True):
 
 
 class RecorderSection(Section, frozen=True, kw_only=True):
-    """What the node keeps of its latest minutes, so that `mpreg replay` can run them again. It needs `mpreg-recorder`.
+    """Flight recorder: keeps the node's recent inputs for `mpreg replay`. It needs `mpreg-recorder`.
 
-    - `minutes`: how many minutes, at least. 0 switches the recorder off.
-    - `bytes_max`: the memory that they may take. If there is no room, the oldest part goes.
+    - `minutes`: the least time that is retained. 0 disables the recorder.
+    - `bytes_max`: the memory bound. Above it, the oldest part is dropped.
     """
 
     minutes: Annotated[float, Meta(ge=0, le=60)] = 5.0
@@ -258,7 +258,7 @@ class RecorderSection(Section, frozen=True, kw_only=True):
 class LoggingSection(Section, frozen=True, kw_only=True):
     """The log on stderr.
 
-    - `level`: the least important lines that are written.
+    - `level`: the lowest severity that is logged.
     - `format`: `console` writes lines for people, `json` writes one JSON object a line.
     """
 
@@ -267,14 +267,14 @@ class LoggingSection(Section, frozen=True, kw_only=True):
 
 
 class AuthenticationSection(Section, frozen=True, kw_only=True):
-    """Who may call the API. Without this section, a node answers only programs on its own machine.
+    """Authentication of API callers. Without this section, a node serves only programs on its own machine.
 
-    - `method`: `jwt` accepts callers with a token. `none` accepts everybody.
+    - `method`: `jwt` requires a JWT bearer token. `none` accepts everybody.
     - `secret_key`: the secret that signs tokens, 32 bytes or more. A placeholder is refused.
     - `keys_file`: a JSON Web Key Set. Tokens that were signed with one of these public keys are accepted, too.
-    - `token_expiry`: how long the tokens of `mpreg token issue` last.
-    - `issuer`: what the claim `iss` of a token must be.
-    - `audience`: what the claim `aud` of a token must have. By default, it is the name of the federation, and a token
+    - `token_expiry`: the lifetime of the tokens of `mpreg token issue`.
+    - `issuer`: the required `iss` claim.
+    - `audience`: the value required in the `aud` claim. By default, it is the name of the federation, and a token
       that was signed with `secret_key` may have no `aud`.
     - `revoked_file`: the tokens and clients that are refused, one a line: `jti ID` or `sub NAME`.
 
@@ -291,9 +291,9 @@ class AuthenticationSection(Section, frozen=True, kw_only=True):
 
 
 class AuthorizationSection(Section, frozen=True, kw_only=True):
-    """Which role names in tokens stand for which role.
+    """Role-based access control: maps the role names in tokens to roles.
 
-    - `rbac_enabled`: whether roles count. If false, every token may do everything.
+    - `rbac_enabled`: whether roles are enforced. If false, every token may do everything.
     - `admin_roles`, `operator_roles`, `viewer_roles`: names that tokens may use for this role.
     - `listed_roles_only`: whether only the names that the configuration lists count. If false, `admin`, `operator` and
       `viewer` count, too. Set it if you use `keys_file`.
@@ -307,20 +307,20 @@ class AuthorizationSection(Section, frozen=True, kw_only=True):
 
 
 class SecuritySection(Section, frozen=True, kw_only=True):
-    """Who is a node, and who may call the API. Without keys and certificates, a node talks on loopback only.
+    """Encryption and authentication. Without keys or certificates, a node listens on loopback only.
 
-    - `gossip_keys`: the keys of the federation, from `mpreg keys generate`. They encrypt all that nodes say to each
-      other, and whoever has none of them is no node. The first one is used, and the others are still accepted.
-    - `gossip_keys_optional`: whether nodes without a key are also accepted, for the time in which nodes get keys.
-    - `tls_enabled`: whether each node and client proves with a certificate of its own who it is. It needs the three
-      files.
-    - `tls_optional`: whether nodes and clients without a certificate are also accepted, for the time in which they get
+    - `gossip_keys`: the federation's shared keys, from `mpreg keys generate`. They encrypt and authenticate all traffic
+      between nodes. The first one is used, and the others are still accepted.
+    - `gossip_keys_optional`: whether nodes without a key are also accepted, during the rollout of keys.
+    - `tls_enabled`: whether each node and client authenticates with its own certificate (mutual TLS). It needs
+      `cert_file`, `key_file` and `ca_file`.
+    - `tls_optional`: whether nodes and clients without a certificate are also accepted, during the rollout of
       certificates. If there are `gossip_keys`, a node still needs one.
     - `cert_file`, `key_file`: this node's certificate, and its private key.
-    - `ca_file`: the certificate of the authority that signs all certificates of the federation.
-    - `crl_file`: the certificates that the authority has revoked, from `mpreg tls cert revoke`.
-    - `strangers_are_nodes`: whether the node talks to other machines although it has neither keys nor certificates.
-      Then whoever reaches its ports counts as a node, and can read and change everything.
+    - `ca_file`: the certificate of the CA that signs all certificates of the federation.
+    - `crl_file`: the CA's certificate revocation list, from `mpreg tls cert revoke`.
+    - `strangers_are_nodes`: whether the node accepts unauthenticated peers on other machines, without keys or
+      certificates. Then anyone who reaches its ports counts as a node, and can read and change everything.
     - `authentication`, `authorization`: see below.
     """
 
@@ -349,7 +349,7 @@ class SecuritySection(Section, frozen=True, kw_only=True):
 
 
 class NodeConfig(Section, frozen=True, kw_only=True):
-    """A node's whole configuration. `warnings` and `origins` are about it, not of it: they do not print."""
+    """A node's whole configuration. `warnings` and `origins` are metadata, and are not printed."""
 
     node: NodeSection = NodeSection()
     federation: FederationSection = FederationSection()
@@ -376,7 +376,7 @@ class NodeConfig(Section, frozen=True, kw_only=True):
         return choice
 
     def peer(self, node: NodeId) -> Peer:
-        """Where a node is: as `federation.peers` says, else its id as a host name with the default ports."""
+        """Return a node's address from `federation.peers`, else its id as a host name with the default ports."""
         peer = self.federation.peers.get(node, node)
         return Peer(host=peer) if isinstance(peer, str) else peer
 

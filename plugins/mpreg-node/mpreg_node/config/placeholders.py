@@ -1,4 +1,4 @@
-"""Recognizes a secret that is none: a variable that nothing expanded, or the placeholder of an example.
+"""Detects invalid secrets: an unexpanded variable, or the placeholder of an example.
 
 Such a text is public, so it protects nothing. The rules look at the form of a text, not at its strength. A generated
 secret may contain `$`, `%` or `<`.
@@ -8,10 +8,10 @@ import re
 from itertools import pairwise
 
 _PLAIN = r"[\w .:/-]*"
-"""What people write around a variable. A generated secret that has a `$` has other signs, too."""
+"""Text around a variable. A generated secret with a `$` has other symbols too."""
 
 _CODE = r"[\w .:/|'\"()\[\],=<$-]+"
-"""What stands in an expression of a template, or in a command."""
+"""Contents of a template expression or a command."""
 
 _REFERENCE = re.compile(
     rf"""
@@ -71,12 +71,12 @@ _SHORT_WORDS_MAX = 0.5
 """If a larger share of the words has one or two characters, the text is random, and a word in it is chance."""
 
 _AROUND = " \t\r\n\"'\u00a0\u2018\u2019\u201c\u201d\u200b\ufeff"
-"""What files, shells and word processors leave around a value."""
+"""Characters that files, shells and word processors leave around a value."""
 
 _RUN = re.compile(r"[A-Za-z0-9]+")
 _TELLING = re.compile(r"secret|key|token|passw|jwt", re.IGNORECASE)
 _CHANGES_MIN = 6
-"""So many changes between small letters, capitals and digits make a text random. 32 random characters have about 14."""
+"""Changes between lower case, upper case and digits that mark a text as random. 32 random characters have about 14."""
 
 
 def why_no_secret(text: str) -> str:

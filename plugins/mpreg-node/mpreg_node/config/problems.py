@@ -1,4 +1,4 @@
-"""What is wrong with a configuration, and where each of its values came from."""
+"""Configuration errors, and the origin of each value."""
 
 from collections.abc import Mapping, Sequence
 from enum import IntEnum
@@ -8,11 +8,11 @@ from typing import NamedTuple, TypeAlias
 from mpreg_core.errors import ConfigError
 
 Path: TypeAlias = tuple[str | int, ...]
-"""Where a value is: `("security", "gossip_keys", 0)`."""
+"""Key path of a value, such as `("security", "gossip_keys", 0)`."""
 
 
 class Layer(IntEnum):
-    """Who said it; the higher one wins."""
+    """Source of a value. The higher layer takes precedence."""
 
     FILE = 0
     ENVIRONMENT = 1
@@ -20,7 +20,7 @@ class Layer(IntEnum):
 
 
 class Origin(NamedTuple):
-    """Where a value was written: `file` is a file, `environment variable X` or a flag; `line` is 0 outside files."""
+    """Source of a value: `file` is a file, `environment variable X` or a flag. `line` is 0 outside files."""
 
     layer: Layer
     file: str
@@ -33,7 +33,7 @@ NOWHERE = Origin(Layer.FILE, "")
 
 
 class Problem(NamedTuple):
-    """One thing that is wrong, or (in a list of warnings) odd. `line` is 0 and `path` empty where there is none."""
+    """One error or warning. `line` is 0 and `path` is empty if they are unknown."""
 
     file: str
     line: int

@@ -1,4 +1,4 @@
-"""Which plugins are required: a distribution, its versions, and the hash of its files if they must be certain ones.
+"""Parses `plugins.require`: a distribution, its versions, and optionally the hash of its files.
 
 `mpreg-consensus-raft>=1.2,<2 sha256:...`: the first part is as PEP 508 and PEP 440 have it.
 """
@@ -15,7 +15,7 @@ _HASH = re.compile(r"(.*?)\s+(sha256:[0-9a-f]{64})", re.DOTALL)
 
 
 class Required(NamedTuple):
-    """A distribution's name, the versions that will do, and the hash of its files (None = any). `text` says it all."""
+    """A parsed requirement: the original `text`, the name, the allowed versions, and the file hash or None."""
 
     text: str
     name: str

@@ -1,8 +1,7 @@
-"""Which strategy each pool runs and with which options: `--plugins` over `tiers.<tier>` over the section over defaults.
+"""Resolves each pool's strategies and options. Precedence: `--plugins`, `tiers.<tier>`, the family's section, defaults.
 
-Options are laid over each other in the same order and decoded strictly by the strategy's own Struct. One kind of
-option is let go with a warning: a key written for another strategy, which the one chosen by a stronger layer does not
-have.
+Options are layered in the same order, and decoded strictly by the strategy's own Struct. One case is only a warning: an
+option written for another strategy, which the strategy selected by a higher layer does not have.
 """
 
 from collections.abc import Collection, Mapping, Sequence
@@ -52,7 +51,7 @@ class Chosen:
 
 
 PoolStrategies: TypeAlias = Mapping[Family, Chosen]
-"""What a pool of a tier runs."""
+"""The strategies of a pool, by family."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -128,7 +127,7 @@ class _Resolver:
     def pool_elsewhere(self, tier: PoolTier) -> PoolStrategies | None:
         """The strategies of a tier that this node is not in; None if one is not installed here: no more than a warning.
 
-        A name that resembles an installed one counts as misspelt. What is ignored there is told to the nodes there.
+        A name that resembles an installed one counts as misspelt. The nodes of that tier warn of ignored options.
         """
         absent = [family for family in FAMILIES if self._is_absent(tier, family)]
         known = list(self.warnings)
@@ -158,8 +157,8 @@ class _Resolver:
     def services(self) -> dict[str, Struct]:
         """The options of every service and feature, by its name."""
         given = self.config.plugins.options
-        brought = {each.name: each.options for each in self.plugins.of(FeatureSpec) if each.options}
-        known = brought | {name: spec.options for name, spec in self.plugins.services.items()}
+        of_features = {each.name: each.options for each in self.plugins.of(FeatureSpec) if each.options}
+        known = of_features | {name: spec.options for name, spec in self.plugins.services.items()}
         for name in sorted(given.keys() - known.keys()):
             reason = self.plugins.failure_of(name)
             message = str(reason) if reason else unknown_key(name, list(known))

@@ -1,4 +1,4 @@
-"""Each key of a configuration with its value, and how two configurations differ."""
+"""Flattens a configuration to key paths, and compares two configurations."""
 
 from collections.abc import Iterable, Iterator, Mapping
 

@@ -104,7 +104,7 @@ class StateStore:
 
     @property
     def keys_used(self) -> int:
-        """What counts against `limits.STATE_KEYS_MAX`: live keys, and tombstones that cannot be forgotten."""
+        """Keys that count against `limits.STATE_KEYS_MAX`: live keys, and tombstones that cannot be collected."""
         return len(self._slots) - self.tombstones.count
 
     # writing
@@ -224,7 +224,7 @@ class StateStore:
                 yield entry_of(full, slot.payload, slot.revision, self.policies)
 
     def state(self, full: FullKey) -> AnyState | None:
-        """What is held of a key, removed or not."""
+        """Return the CRDT state of a key, which may be a tombstone."""
         slot = self._slots.get(full)
         return decode(slot.payload).state if slot is not None else None
 

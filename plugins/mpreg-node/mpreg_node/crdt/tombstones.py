@@ -23,8 +23,9 @@ from mpreg_node.crdt.registers import Decision, LWWRegister
 from mpreg_node.crdt.version import Version
 
 Kind: TypeAlias = Literal["decided", "last", "merging"]
-"""The first two order all writes of a key. With the third, a replica cannot tell an old write from a new one once the
-tombstone is forgotten elsewhere. So it has no dormant tombstones, and keeps more active ones."""
+"""`decided` and `last` totally order a key's writes. With `merging`, a replica cannot tell an old write from a new one
+once the tombstone is collected elsewhere. So that kind has no dormant tombstones, and keeps more active ones.
+"""
 
 SHARES: dict[Kind, int] = {"decided": 20, "last": 20, "merging": 4}
 """A domain keeps this part of `limits.STATE_KEYS_MAX` as active tombstones of each kind."""

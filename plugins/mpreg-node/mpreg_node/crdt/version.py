@@ -29,7 +29,7 @@ AHEAD_MS_MAX = 24 * 3600 * 1000
 """A version stamped further ahead of this node's wall clock is refused: its writer's clock is broken, not just off."""
 
 DECIDED_AHEAD_MS_MAX = 100 * 365 * 24 * 3600 * 1000
-"""The same for the index of a decision, which is about its time. The engines believe as much."""
+"""Bound on the lead of a decision's index, which is close to its time in ms. Engines accept the same lead."""
 
 
 def policy_of(state: AnyState) -> PolicyName:

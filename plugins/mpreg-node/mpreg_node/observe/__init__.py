@@ -1,1 +1,1 @@
-"""What a node shows of itself: log lines, health and traces. Nothing here serves HTTP."""
+"""Observability of a node: health checks and OpenTelemetry traces. Nothing here serves HTTP."""

@@ -1,7 +1,7 @@
-"""From what a node knows of itself to its health: pure, so that each rule is a row in a test.
+"""Health checks: pure functions from a node's observed state to its health report.
 
-`degraded` still serves what its consistency allows (DESIGN 7: a partition is the normal case); `unhealthy` should get
-no traffic, and `/health` answers 503. Draining overrides both.
+A `degraded` node still serves what its consistency allows, because partitions are normal. An `unhealthy` node should
+get no traffic, and `/health` answers 503. Draining overrides both.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -22,8 +22,8 @@ SILENCE_S = 120.0
 OUTBOX_FULL_SHARE = 0.8
 STORE_WARNING_SHARE = 0.8
 
-STRANGERS_NAMED = 5
-"""Of the members that speak another protocol; of the others there is only the number."""
+MISMATCHES_NAMED = 5
+"""Members with another protocol that are named. The rest are only counted."""
 
 ONE_STRATEGY = "select one strategy for the whole pool"
 STOPPED = "stopped after errors; restart the node, or give the pool another strategy"
@@ -61,52 +61,57 @@ class Certificate(NamedTuple):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Observed:
-    """What the checks look at. What is not known may be left out: its check then goes by the rest.
-
-    `gossip_age_s` and `heard_age_s` are seconds since a pool's gossip, and since any frame at all, last came in;
-    `undecided` says why a pool does not decide, as its engine tells; `storage_error` is the journal's last failure,
-    empty once it writes again; `room` is how many bytes the disk has left, and how many it has; `outbox_bytes` waits
-    for the fullest peer; `strangers` names the members that speak another protocol of a family, with both protocols.
-    `is_stranded` says that nobody reaches the node, for it leads no pool and has had no hub for a while. `stopped`
-    names the strategies that broke too often, with their pools. `certificate` is None without TLS. `locked_out_s` says
-    for how long datagrams have come of which none could be opened. `cut_off` says, by tier, why a pool's transport
-    reaches nobody. `alone` says that a global hub has met none of its seeds. `address_doubt` says why other machines
-    may be unable to use the node's address. `clock_ahead_s` is the error of the system clock, and `clock_reference`
-    the node that shows it; without
-    `has_majority_time`, that node may be the wrong one. The probes tell of gossip that does not arrive (`unspread`),
-    of paths that do not work (`unreachable`) and of a disk that is late (`disk_delay`).
-    """
+    """Inputs of the health checks. Unknown ones may be omitted."""
 
     status: Status
     gossip_age_s: Mapping[PoolId, float] = field(default_factory=dict)
+    """Seconds since a pool's last gossip arrived."""
     heard_age_s: Mapping[PoolId, float] = field(default_factory=dict)
+    """Seconds since any frame of a pool arrived."""
     quorums: Mapping[PoolId, Quorum] = field(default_factory=dict)
     undecided: Mapping[PoolId, str] = field(default_factory=dict)
+    """Why a pool commits nothing, according to its engine."""
     storage_error: str = ""
+    """The journal's last error. Empty once it writes again."""
     room: tuple[int, int] | None = None
+    """Free and total bytes of the disk."""
     usage: Sequence[Usage] = ()
     outbox_bytes: float = 0.0
+    """Bytes queued for the peer with the longest queue."""
     strangers: Mapping[Family, Sequence[str]] = field(default_factory=dict)
+    """Members with another protocol of a family, each described with both protocols."""
     is_stranded: bool = False
+    """True if the node is unreachable: it leads no pool and has had no hub for a while."""
     stopped: Mapping[Family, Sequence[str]] = field(default_factory=dict)
+    """Strategies that were stopped after repeated errors, with their pools."""
     certificate: Certificate | None = None
+    """None without TLS."""
     locked_out_s: float = 0.0
+    """For how long no arriving datagram could be decrypted."""
     cut_off: Mapping[PoolTier, str] = field(default_factory=dict)
+    """Why a pool's transport reaches no peer, by tier."""
     alone: str = ""
+    """Set if a global hub has met none of its seeds."""
     address_doubt: str = ""
+    """Why other machines may be unable to use the node's address."""
     clock_ahead_s: float = 0.0
+    """Error of the system clock."""
     clock_reference: str = ""
+    """The node whose time is used. Without `has_majority_time`, that node may be the wrong one."""
     has_majority_time: bool = True
     unspread: Mapping[PoolId, str] = field(default_factory=dict)
+    """Failures of the gossip probe."""
     unreachable: Sequence[str] = ()
+    """Failures of the path probes."""
     disk_delay: str = ""
+    """Failure of the disk probe."""
 
 
 Finding: TypeAlias = tuple[Health, str]
-"""How bad it is, and the reason for people."""
+"""Severity and reason of one problem."""
 
-Seen: TypeAlias = tuple[dict[str, Json], list[Finding]]
-"""The details that a check always tells, and what it found wrong."""
+CheckResult: TypeAlias = tuple[dict[str, Json], list[Finding]]
+"""A check's details, and the problems that it found."""
 
 
 def assess(observed: Observed, added: Mapping[str, AddedCheck] = MappingProxyType({})) -> HealthReport:
@@ -126,7 +131,7 @@ def _added(check: AddedCheck, checks: Mapping[str, Check]) -> Check:
 
 
 def _check(observed: Observed, name: str) -> Check:
-    """One check: as bad as the worst that it found. The strategy that it is about may have stopped, or be alone."""
+    """Run one check; its status is that of its worst problem. A stopped or mismatched strategy counts too."""
     details, found = _CHECKS[name](observed)
     if name in _STRATEGIES:
         family, effect = _STRATEGIES[name]
@@ -134,10 +139,10 @@ def _check(observed: Observed, name: str) -> Check:
         found = [
             *(("unhealthy", f"{text} {STOPPED}") for text in stopped),
             *found,
-            *(("degraded", f"{words}: {effect}; {ONE_STRATEGY}") for words in strangers[:STRANGERS_NAMED]),
+            *(("degraded", f"{words}: {effect}; {ONE_STRATEGY}") for words in strangers[:MISMATCHES_NAMED]),
         ]
-        if len(strangers) > STRANGERS_NAMED:
-            found.append(("degraded", f"and {len(strangers) - STRANGERS_NAMED} more"))
+        if len(strangers) > MISMATCHES_NAMED:
+            found.append(("degraded", f"and {len(strangers) - MISMATCHES_NAMED} more"))
     if found:
         details["reasons"] = [reason for _, reason in found]
     return Check(max((status for status, _ in found), key=_GRAVITY.index, default="healthy"), details)
@@ -156,13 +161,13 @@ def _silence(observed: Observed, ages: Mapping[PoolId, float], what: str) -> lis
     ]
 
 
-def _gossip(observed: Observed) -> Seen:
+def _gossip(observed: Observed) -> CheckResult:
     details: dict[str, Json] = {pool.id: {"alive": pool.alive} for pool in observed.status.pools}
     found = _silence(observed, observed.gossip_age_s, "gossip")
     return details, found + [("degraded", f"{pool}: {why}") for pool, why in observed.unspread.items()]
 
 
-def _membership(observed: Observed) -> Seen:
+def _membership(observed: Observed) -> CheckResult:
     """Degraded where fewer than half of those that did not leave are alive: the wrong side of a partition."""
     pools = observed.status.pools
     details: dict[str, Json] = {
@@ -175,7 +180,7 @@ def _membership(observed: Observed) -> Seen:
     ]
 
 
-def _consensus(observed: Observed) -> Seen:
+def _consensus(observed: Observed) -> CheckResult:
     quorums = sorted(observed.quorums.items())
     why = {pool: f"{pool}: {text}" for pool, text in observed.undecided.items()}
     why |= {pool: lacking(pool, each.reachable, each.needed) for pool, each in quorums if each.reachable < each.needed}
@@ -187,7 +192,7 @@ def lacking(pool: PoolId, reachable: int, needed: int) -> str:
     return f"{pool}: {reachable} voters are reachable, {needed} are needed"
 
 
-def _transport(observed: Observed) -> Seen:
+def _transport(observed: Observed) -> CheckResult:
     found = _silence(observed, observed.heard_age_s, "frame")
     if observed.outbox_bytes > OUTBOX_FULL_SHARE * OUTBOX_BYTES_MAX:
         reason = f"{observed.outbox_bytes:.0f} bytes wait for one peer; the bound is {OUTBOX_BYTES_MAX}"
@@ -201,11 +206,11 @@ def _transport(observed: Observed) -> Seen:
     return {"outbox_bytes": observed.outbox_bytes}, found
 
 
-def _reachability(observed: Observed) -> Seen:
+def _reachability(observed: Observed) -> CheckResult:
     return {}, [("degraded", why) for why in observed.unreachable]
 
 
-def _storage(observed: Observed) -> Seen:
+def _storage(observed: Observed) -> CheckResult:
     found: list[Finding] = [("degraded", why) for usage in observed.usage if (why := _shortage(usage))]
     if observed.storage_error:
         return {}, [("unhealthy", f"the journal cannot be written: {observed.storage_error}"), *found]
@@ -224,7 +229,7 @@ def _shortage(usage: Usage) -> str:
     return f"{usage.store} is {state}: {usage.used} of {usage.limit} {usage.unit}; {usage.advice}"
 
 
-def _clock(observed: Observed) -> Seen:
+def _clock(observed: Observed) -> CheckResult:
     ahead_s, node = observed.clock_ahead_s, observed.clock_reference
     if not ahead_s:
         return {}, []
@@ -237,7 +242,7 @@ def _clock(observed: Observed) -> Seen:
     return {"ahead_s": round(ahead_s, 1)}, [("degraded", f"the system clock {reason}")]
 
 
-def _certificates(observed: Observed) -> Seen:
+def _certificates(observed: Observed) -> CheckResult:
     own = observed.certificate
     if own is None:
         return {}, []
@@ -248,7 +253,7 @@ def _certificates(observed: Observed) -> Seen:
 
 
 def judge(own: Certificate) -> Finding | None:
-    """What is wrong about the time of a node's certificate."""
+    """Check the validity period of the node's certificate."""
     days = own.left_s / DAY_S
     span = f"{abs(days):.1f} days" if abs(days) >= 1 else f"{24 * abs(days):.1f} hours"
     if days <= 0:
@@ -260,7 +265,7 @@ def judge(own: Certificate) -> Finding | None:
     return None
 
 
-def _hub(observed: Observed) -> Seen:
+def _hub(observed: Observed) -> CheckResult:
     status = observed.status
     node, parent = status.node, status.parent_hub
     found: list[Finding] = []
@@ -286,7 +291,7 @@ _STRATEGIES: dict[str, tuple[Family, str]] = {
 }
 """Check -> the family that it is about, and what follows if a member speaks another protocol of that family."""
 
-_CHECKS: dict[str, Callable[[Observed], Seen]] = {
+_CHECKS: dict[str, Callable[[Observed], CheckResult]] = {
     "gossip_protocol": _gossip,
     "membership_protocol": _membership,
     "consensus_manager": _consensus,

@@ -1,7 +1,7 @@
 """Spans around requests, exported by OTLP as `monitoring.tracing` says. It needs the extra `otel`.
 
-Each request is one trace: a span from the question to its answer at the node that asks, below the program's own span.
-In it is one for each node that handed the request on, and one around the handler. The `traceparent` of W3C Trace
+Each request is one trace: a client span from request to reply at the calling node, below the program's own span.
+It has a child for each forwarding node, and one around the handler. The `traceparent` of W3C Trace
 Context goes along with the request. Names follow OpenTelemetry's conventions for RPC spans (`rpc.system.name`,
 `rpc.method`).
 """
@@ -46,7 +46,7 @@ class Traces:
 
     @contextmanager
     def asking(self, service: str, parent: str = "") -> Iterator[str]:
-        """The time until the answer to a request. Gives the `traceparent` that goes along with the request.
+        """Open the client span of a request, and yield the `traceparent` to send with it.
 
         `parent` is the caller's `traceparent`, if the caller is not this program.
         """
@@ -56,7 +56,7 @@ class Traces:
             yield carrier.get(_TRACE_PARENT, "")
 
     def handler(self, handler: Handler) -> Handler:
-        """The same handler, with a span around each call."""
+        """Wrap a handler with a server span around each call."""
 
         async def traced(request: Request) -> Payload:
             with self._span(request.service, SpanKind.SERVER, _context(request.trace)):
@@ -65,13 +65,13 @@ class Traces:
         return traced
 
     def passed(self, event: RequestPassed) -> None:
-        """This node handed a request on, and the answer has just come back."""
+        """Record the span of a forwarded request whose reply has just returned."""
         end_ns = time.time_ns()
         span = self._tracer.start_span(
             f"mpreg {event.service}",
             _context(event.trace),
             SpanKind.INTERNAL,
-            self._about(event.service),
+            self._attributes(event.service),
             start_time=end_ns - event.duration_ns,
         )
         if event.outcome != "ok":
@@ -79,7 +79,7 @@ class Traces:
             span.set_status(Status(StatusCode.ERROR))
         span.end(end_ns)
 
-    def _about(self, service: str) -> dict[str, str]:
+    def _attributes(self, service: str) -> dict[str, str]:
         return {"rpc.system.name": "mpreg", "rpc.method": service, "mpreg.node": self._node}
 
     @contextmanager
@@ -88,7 +88,7 @@ class Traces:
             f"mpreg {service}",
             context,
             kind,
-            self._about(service),
+            self._attributes(service),
             record_exception=False,
             set_status_on_exception=False,
         ) as span:
@@ -109,7 +109,7 @@ def _context(trace: str) -> Context:
 
 
 def exporting(config: "NodeConfig") -> "Exporting":
-    """Where spans go, as configured."""
+    """Create the tracer provider with the configured OTLP exporter."""
     from opentelemetry.exporter.otlp.proto.http.trace_exporter import OTLPSpanExporter
     from opentelemetry.sdk.resources import Resource
     from opentelemetry.sdk.trace import TracerProvider as Exporting

@@ -1,1 +1,1 @@
-"""Discovery of plugins, and what they provide. Pluggy finds and observes; it is never on the packet path."""
+"""Plugin discovery, validation and registry. Pluggy is never on the packet path."""

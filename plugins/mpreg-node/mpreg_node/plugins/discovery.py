@@ -62,7 +62,7 @@ _PROVIDES: dict[str, type[Provided]] = {
     "mpreg_features": FeatureSpec,
 }
 HOOKS = (*_PROVIDES, "mpreg_commands", "mpreg_on_event")
-"""The hooks there are."""
+"""The names of all hooks."""
 
 
 def load_plugins(
@@ -95,7 +95,7 @@ def load_plugins(
         else:
             _load_into(found, loaded, failures, required)
     for name, plugin in extra:
-        _load_into(Found(name, ENTRY_POINT_GROUP, IN_PROCESS, "", _giver(plugin)), loaded, failures)
+        _load_into(Found(name, ENTRY_POINT_GROUP, IN_PROCESS, "", _loader_of(plugin)), loaded, failures)
     plugins = Plugins(loaded, failures, skipped)
     for each in required:
         try:
@@ -148,7 +148,7 @@ def _merged_into(distribution: str) -> str:
     return plugin
 
 
-def _giver(plugin: object) -> Callable[[], object]:
+def _loader_of(plugin: object) -> Callable[[], object]:
     return lambda: plugin
 
 
@@ -169,7 +169,7 @@ def _load_into(found: Found, loaded: list[Loaded], failures: list[Failure], requ
         failures.append(Failure(found, failure))
 
 
-def _is_meant(required: Required, found: Found) -> bool:
+def _matches(required: Required, found: Found) -> bool:
     """True if a requirement is about this plugin."""
     if required.name in MERGED_DISTRIBUTIONS:
         return (normalised(found.distribution), found.name) == (NODE, MERGED_DISTRIBUTIONS[required.name])
@@ -179,7 +179,7 @@ def _is_meant(required: Required, found: Found) -> bool:
 def _check_files(found: Found, required: Sequence[Required]) -> None:
     """Raise `PluginError` if a plugin has other files than the hash in a requirement says."""
     for each in required:
-        if each.files and _is_meant(each, found) and (got := hash_of(found.entry)) != each.files:
+        if each.files and _matches(each, found) and (got := hash_of(found.entry)) != each.files:
             if got is None:
                 why = "none, because its RECORD does not list its code. Install it from a wheel, and not as editable"
             else:
@@ -222,7 +222,7 @@ def _load(found: Found) -> Loaded:
 
 
 def _provided(manager: pluggy.PluginManager, name: str, kind: type) -> Sequence[Any]:
-    """What a providing hook returns. Pluggy leaves out None, which is nothing anyway."""
+    """Call a providing hook and validate its result. Pluggy omits None, which provides nothing."""
     results: list[object] = getattr(manager.hook, name)()
     specs = results[0] if results else ()
     if not isinstance(specs, list | tuple):
@@ -236,7 +236,7 @@ def _provided(manager: pluggy.PluginManager, name: str, kind: type) -> Sequence[
 def _require(required: Required, plugins: Plugins) -> None:
     text = required.text
     everything: tuple[Loaded | Failure | Skipped, ...] = (*plugins.loaded, *plugins.failures, *plugins.skipped)
-    named = [plugin for plugin in everything if _is_meant(required, plugin.found)]
+    named = [plugin for plugin in everything if _matches(required, plugin.found)]
     if required.name in MERGED_DISTRIBUTIONS:
         _merged_into(required.name)
     if not named:

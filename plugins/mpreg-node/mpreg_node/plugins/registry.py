@@ -1,4 +1,4 @@
-"""What the installed plugins provide, by family and name, and which of them could not be used and why."""
+"""Registry of what the installed plugins provide, by family and name, and of those that failed or were skipped."""
 
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
@@ -28,7 +28,7 @@ SpecT = TypeVar("SpecT", bound=Provided)
 
 @dataclass(frozen=True, slots=True)
 class Found:
-    """A plugin that metadata speak of: entry point `name` in `group`, from a distribution. `load` imports it.
+    """A discovered plugin: entry point `name` in `group`, from a distribution. `load` imports it.
 
     `entry` is None if the program itself handed the plugin over.
     """
@@ -51,7 +51,7 @@ class Found:
 
 @dataclass(frozen=True, slots=True)
 class Loaded:
-    """A plugin that was imported and is sound. `commands` is its hook for them, `observe` sees every event."""
+    """An imported and validated plugin. `commands` is its CLI hook, and `observe` gets every event."""
 
     found: Found
     specs: tuple[Provided, ...] = ()
@@ -63,7 +63,7 @@ class Loaded:
         return [spec for spec in self.specs if isinstance(spec, StrategySpec)]
 
     def of(self, kind: type[SpecT]) -> list[SpecT]:
-        """What it provides of one kind, such as `ServiceSpec`."""
+        """Return its specs of one kind, such as `ServiceSpec`."""
         return [spec for spec in self.specs if isinstance(spec, kind)]
 
 
@@ -112,7 +112,7 @@ class Plugins:
         self.services = {spec.name: spec for spec in self.of(ServiceSpec)}
 
     def of(self, kind: type[SpecT]) -> list[SpecT]:
-        """What all plugins provide of one kind, such as `ServiceSpec`, by name."""
+        """Return all plugins' specs of one kind, such as `ServiceSpec`, sorted by name."""
         return sorted((spec for plugin in self.loaded for spec in plugin.of(kind)), key=lambda spec: spec.name)
 
     def names(self, family: Family) -> list[str]:

@@ -1,4 +1,4 @@
-"""Whether what a plugin provides has the shape that the contract asks for, as far as it shows without running it."""
+"""Static validation of a plugin's specs against the contracts."""
 
 import inspect
 import re
@@ -23,7 +23,7 @@ SAMPLES_MIN = 3
 
 
 Provided: TypeAlias = AnySpec | ServiceSpec[Any] | MergePolicySpec | CallerSpec | AnyFeatureSpec
-"""What plugins provide, and what is known by its name."""
+"""A named spec that a plugin can provide."""
 
 _KINDS = {ServiceSpec: "service", MergePolicySpec: "merge policy", CallerSpec: "caller", FeatureSpec: "feature"}
 

@@ -34,12 +34,12 @@ FRAME, CHALLENGE, RESPONSE = 1, 2, 3
 _KINDS = (b"\x01", b"\x02", b"\x03")
 
 NUMBER, COUNT = slice(1, 9), slice(9, 15)
-"""Where the session's number and the datagram's count are."""
+"""Offsets of the session number and the sequence number in a datagram."""
 
 HEAD_BYTES, PROOF_BYTES = 15, 8
 
 RECENT, RECENT_BYTES_MAX = 64, 64 * 1024
-"""So many of the last frames can be asked for again, if they are not larger."""
+"""Count and size bound of the recent frames that are kept to answer a challenge."""
 
 CIPHERS_MAX = 64
 """Unknown sessions whose ciphers are cached."""

@@ -105,7 +105,7 @@ class Tokens:
 
     @property
     def names(self) -> Sequence[str]:
-        """What a token's role may be called."""
+        """The role names that a token may have."""
         return sorted(self._roles if self._roles is not None else ROLES)
 
     def issue(self, subject: str, role: str, now_s: int, expires_in_s: int) -> str:

@@ -7,7 +7,7 @@ import pytest
 from mpreg_core import HealthReport
 from mpreg_core.frames.codec import FrameError, MessageDecoder, decode_frame
 from mpreg_core.units import MS_PER_S
-from mpreg_node.features.operations.checkups import APART_MS, Well
+from mpreg_node.features.operations.checkups import APART_MS, CheckupResponse
 from mpreg_node.kernel.events import Examined
 from mpreg_node.wire.channels import CHECKUP_CHANNEL
 from mpreg_testkit.sim.world import PORTS
@@ -35,7 +35,7 @@ def is_answer(frame):
     """Answers take the connection of the question, which comes from within."""
     envelope = decode_frame(frame)
     try:
-        return envelope.channel == CHECKUP_CHANNEL and bool(MessageDecoder((Well,)).decode(envelope.body))
+        return envelope.channel == CHECKUP_CHANNEL and bool(MessageDecoder((CheckupResponse,)).decode(envelope.body))
     except FrameError:
         return False
 

@@ -7,8 +7,8 @@ from mpreg_core.api.clusters import Cluster
 from mpreg_core.units import NS_PER_S
 from mpreg_node.features.notices import notice_item
 from mpreg_node.features.operations.advice import advise
-from mpreg_node.features.operations.findings import FINDING, REWORD_NS, TOLD_MAX, Finding, FindingsNotice
-from mpreg_node.features.operations.remote_diagnosis import Wrong
+from mpreg_node.features.operations.findings import FINDING, FINDINGS_PER_NOTICE_MAX, REWORD_NS, Finding, FindingsNotice
+from mpreg_node.features.operations.remote_diagnosis import FindingsResponse
 from mpreg_node.features.registry.instances import LocalInstance
 from mpreg_node.kernel.pool_stack import member_item
 
@@ -73,16 +73,21 @@ def test_what_a_hub_further_up_said_counts_no_longer_if_it_is_silent_and_only_th
     fed.world.crash("g")
     fed.world.run(15)
     assert seen(fed, "dead_hub")["c-eu-1-1"] == ["r-eu"]
-    afar = fed.world.nodes["l-eu-1"].core.plugin_features["operations"].afar
-    _, token = afar._asked
+    remote = fed.world.nodes["l-eu-1"].core.plugin_features["operations"].remote
+    _, token = remote._asked
     for source, told in (("c-eu-1-1", token), ("g", token + 1)):
-        afar.takes[Wrong](source, None, Wrong(told, (Finding("dead_hub", "r-asia", "a lie", 0),)))
+        remote.takes[FindingsResponse](
+            source, None, FindingsResponse(told, (Finding("dead_hub", "r-asia", "a lie", 0),))
+        )
     assert seen(fed, "dead_hub")["l-eu-1"] == ["r-eu"]
 
 
 def test_a_node_without_any_hub_asks_until_one_answers_however_much_is_wrong_and_is_not_lost_itself(fed):
     fed.world.run(5)
-    many = [Finding("transport", f"node-{number}", "slow", fed.world.wall_ms) for number in range(2 * TOLD_MAX)]
+    many = [
+        Finding("transport", f"node-{number}", "slow", fed.world.wall_ms)
+        for number in range(2 * FINDINGS_PER_NOTICE_MAX)
+    ]
     fed.world.command("g", lambda core: core.plugin_features["operations"].findings.say(many))
     for name in ("r-eu", "r-us", "l-eu-1", "l-eu-2", "l-us-1", "l-us-2"):
         fed.world.crash(name)
@@ -198,13 +203,13 @@ def test_nodes_that_found_another_hub_are_not_lost(federation):
 def test_a_node_that_found_another_hub_does_not_say_any_more_that_it_has_none(fed):
     fed.world.run(5)
     findings = fed.world.nodes["c-us-1-1"].core.plugin_features["operations"].findings
-    homeless = Finding("hub", "c-us-1-1", "no hub", 7_000)
-    fed.world.command("c-us-1-1", lambda core: findings.say([homeless]))
+    unclaimed_ids = Finding("hub", "c-us-1-1", "no hub", 7_000)
+    fed.world.command("c-us-1-1", lambda core: findings.say([unclaimed_ids]))
     fed.world.run(1)
-    assert homeless in findings.known()
+    assert unclaimed_ids in findings.known()
     fed.world.crash("l-us-1")
     fed.world.run_until(lambda: fed.world.nodes["c-us-1-1"].core.state.parent == "l-us-2", 20)
-    assert homeless not in findings.known()
+    assert unclaimed_ids not in findings.known()
 
 
 def test_what_is_wrong_with_a_node_itself_is_known_in_other_regions_and_keeps_its_time(fed):
@@ -233,21 +238,21 @@ def test_the_worst_is_told_if_there_is_too_much_to_tell(fed):
     sick, far = fed.world.nodes["l-us-1"].core, fed.world.nodes["c-eu-1-1"].core
     sick.step(fed.world.now_ns)
     sick.plugin_features["operations"].findings.say(
-        [Finding(f"{number:03}", "l-us-1", "", number, number == 99) for number in range(TOLD_MAX + 9)]
+        [Finding(f"{number:03}", "l-us-1", "", number, number == 99) for number in range(FINDINGS_PER_NOTICE_MAX + 9)]
         + [Finding("worst", "l-us-1", "", 10**6, is_critical=True)]
     )
     sick.finish()
     fed.world.run(5)
     known = all_known(far)
-    assert (len(known), known[0].kind) == (TOLD_MAX, "worst")
+    assert (len(known), known[0].kind) == (FINDINGS_PER_NOTICE_MAX, "worst")
 
 
 def test_a_member_that_lies_neither_pushes_out_nor_plays_down_what_others_found(fed, monkeypatch):
     """It tells as much as it can, all critical and long ago, also in the names of nodes that do not exist."""
-    monkeypatch.setattr("mpreg_node.features.operations.findings.TOLD_MAX", 6)
+    monkeypatch.setattr("mpreg_node.features.operations.findings.FINDINGS_PER_NOTICE_MAX", 6)
     world, far = fed.world, fed.world.nodes["c-eu-1-1"].core
     bad = Finding("storage", "c-us-1-1", "the disk is full", world.wall_ms, is_critical=True)
-    lies = tuple(Finding(f"{number}", "x", "", 0, is_critical=True) for number in range(TOLD_MAX - 1))
+    lies = tuple(Finding(f"{number}", "x", "", 0, is_critical=True) for number in range(FINDINGS_PER_NOTICE_MAX - 1))
     lies = (replace(bad, what="all is well", since_ms=0, is_critical=False), *lies)
     world.command("c-us-1-1", lambda core: core.plugin_features["operations"].findings.say([bad]))
     world.command("c-us-1-2", lambda core: core.plugin_features["operations"].findings.say(lies))

@@ -93,5 +93,5 @@ async def test_many_who_ask_at_once_cost_the_hubs_below_one_answer(federation):
     overview = Overview(fed.world.nodes["g"].core.state, ask)
     async with anyio.create_task_group() as tasks:
         for _ in range(20):
-            tasks.start_soon(overview.tell, OverviewCall(timeout=1e-9))
+            tasks.start_soon(overview.on_query, OverviewCall(timeout=1e-9))
     assert sorted(asked) == [("r-eu", 0.7), ("r-us", 0.7)]

@@ -6,7 +6,7 @@ from functools import partial
 import pytest
 
 from mpreg_node.features.operations.findings import FindingsNotice
-from mpreg_node.features.operations.moved_nodes import Seen
+from mpreg_node.features.operations.moved_nodes import Sighting
 from mpreg_testkit.sim.world import address_of
 
 
@@ -124,7 +124,7 @@ def test_a_member_can_hide_a_dead_node_but_take_nothing_from_a_living_one(fed):
     fed.world.run(10)
 
     def lie(core):
-        claims = tuple(Seen(node, (2**62, 1)) for node in ("c-us-1-1", "c-us-1-2"))
+        claims = tuple(Sighting(node, (2**62, 1)) for node in ("c-us-1-1", "c-us-1-2"))
         for stack in core.state.lowest_first():
             core.plugin_features["operations"].findings._notices.tell(stack, partial(FindingsNotice, seen=claims))
 

@@ -3,7 +3,7 @@
 import pytest
 
 from mpreg_core.api.clusters import Cluster
-from mpreg_node.features.operations.findings import FINDING, OF_SERVICES, OTHER_SERVICES, TOLD_MAX
+from mpreg_node.features.operations.findings import FINDING, FINDINGS_PER_NOTICE_MAX, OF_SERVICES, OTHER_SERVICES
 from mpreg_node.features.operations.service_index import LABELLED_MAX, ServiceIndex
 from mpreg_node.features.registry.instances import LocalInstance
 from mpreg_node.features.tables import Table
@@ -237,7 +237,7 @@ def test_the_breakers_of_many_nodes_are_summed_up_on_their_way(federation):
         fed.world.command(f"c-us-1-{number // 3 + 1}", lambda core, it=number: eject(core, f"s-{it}", "l-us-1"))
     fed.world.run(6)
     findings = found(fed, "g")
-    assert len(findings) < TOLD_MAX < 3 * 12
+    assert len(findings) < FINDINGS_PER_NOTICE_MAX < 3 * 12
     assert any(it.what.startswith("at least 33 more services with an open circuit breaker") for it in findings)
 
 

@@ -6,14 +6,14 @@ from threading import Thread
 
 import pytest
 
-from mpreg_node.features.swap import preload as loading
+from mpreg_node.features.swap import preload
 
 
 @pytest.fixture
 def rests(monkeypatch):
     """How long the import has rested each time."""
     found = []
-    monkeypatch.setattr(loading.time, "sleep", found.append)
+    monkeypatch.setattr(preload.time, "sleep", found.append)
     return found
 
 
@@ -29,8 +29,8 @@ def test_an_import_rests_longer_than_it_works(rests):
             pass
         look_for_a_module()
 
-    loading.unhurried(work)
-    assert rests[0] >= 0.01 * loading.RESTS
+    preload.run_throttled(work)
+    assert rests[0] >= 0.01 * preload.RESTS
 
 
 def test_other_threads_import_without_a_rest(rests):
@@ -39,12 +39,12 @@ def test_other_threads_import_without_a_rest(rests):
         other.start()
         other.join()
 
-    loading.unhurried(work)
+    preload.run_throttled(work)
     assert rests == []
 
 
 def test_after_an_error_python_imports_as_before():
     before = list(sys.meta_path), sys.getswitchinterval()
     with pytest.raises(ZeroDivisionError):
-        loading.unhurried(lambda: 1 / 0)
+        preload.run_throttled(lambda: 1 / 0)
     assert (sys.meta_path, sys.getswitchinterval()) == before

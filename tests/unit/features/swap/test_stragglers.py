@@ -2,7 +2,7 @@
 
 import pytest
 
-from mpreg_node.features.swap.messages import Known
+from mpreg_node.features.swap.messages import KnownIndex
 from mpreg_node.features.swap.plugin import mpreg_features
 from mpreg_node.features.swap.record import Change, Pick, Strategies, read, write
 from mpreg_node.kernel.actions import Transmit
@@ -24,7 +24,7 @@ def answers(fed, source, known, times=1):
 
     def hear(core):
         for _ in range(times):
-            core.plugin_features["swap"]._strays.on_known(source, known)
+            core.plugin_features["swap"]._stragglers.on_known(source, known)
         sent.extend(action for action in core.state.actions if isinstance(action, Transmit))
 
     fed.world.command("l-us-1", hear)
@@ -33,21 +33,21 @@ def answers(fed, source, known, times=1):
 
 
 def test_a_flood_of_questions_gets_one_answer(fed):
-    assert len(answers(fed, "c-us-1-1", Known(POOL, 7), times=100)) == 1
-    assert answers(fed, "c-us-1-1", Known(POOL, 7)) == []
+    assert len(answers(fed, "c-us-1-1", KnownIndex(POOL, 7), times=100)) == 1
+    assert answers(fed, "c-us-1-1", KnownIndex(POOL, 7)) == []
     fed.world.run(2)
-    assert len(answers(fed, "c-us-1-1", Known(POOL, 7))) == 1
+    assert len(answers(fed, "c-us-1-1", KnownIndex(POOL, 7))) == 1
 
 
 def test_a_member_that_knows_as_much_hears_who_answers(fed):
     """It may have missed a record of this node, whose gossip it does not understand."""
-    (sent,) = answers(fed, "c-us-1-1", Known(POOL, 0))
+    (sent,) = answers(fed, "c-us-1-1", KnownIndex(POOL, 0))
     assert (sent.to[0].host, sent.lane) == ("c-us-1-1", "stream")
 
 
 def test_strangers_get_no_answer(fed):
-    assert answers(fed, "nobody", Known(POOL, 7)) == []
-    assert answers(fed, "c-us-1-1", Known("local:other", 7)) == []
+    assert answers(fed, "nobody", KnownIndex(POOL, 7)) == []
+    assert answers(fed, "c-us-1-1", KnownIndex("local:other", 7)) == []
 
 
 def test_what_is_no_value_of_the_key_is_not_read():

@@ -186,7 +186,7 @@ class BackupApi:
     # a pool without a quorum
 
     async def losses(self, pool: PoolId) -> dict[str, Any]:
-        """Who votes in a pool, and what is known here: for an operator who has to decide about `recover`."""
+        """Report a pool's voters and this node's newest decision, for an operator who considers `recover`."""
         self._refuse_outside(pool)
         decides = await self._has_quorum(pool)
         with self._access.step():

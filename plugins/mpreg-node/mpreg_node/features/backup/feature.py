@@ -35,7 +35,7 @@ SCOPES: dict[str, Scope] = {"global": "federation", "regional": "region", "local
 """Tier of a pool -> the scope in which its members ask it for decisions."""
 
 NAMED = 3
-"""So many nodes are named that can recover a pool."""
+"""Most nodes that an error names as able to recover a pool."""
 
 
 class PutBack(Struct, frozen=True, array_like=True, tag=11):

@@ -53,14 +53,14 @@ class ClientServices(ClientHandlers):
         call = Call(invoke.call, invoke.service, invoke.payload, invoke.path, budget_ms, invoke.client, invoke.trace)
         send_to_client(self._state, session.source, call)
 
-    def call_off(self, call: str) -> None:
+    def cancel(self, call: str) -> None:
         """Send a cancellation to the client that runs a call."""
         session = self._runs.get(call)
         if session is not None:
-            self.over(call)
+            self.finish(call)
             send_to_client(self._state, session.source, CallOff(call))
 
-    def over(self, call: str) -> None:
+    def finish(self, call: str) -> None:
         session = self._runs.pop(call, None)
         if session is not None:
             del session.calls[call]

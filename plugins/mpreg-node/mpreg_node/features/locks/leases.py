@@ -119,7 +119,7 @@ class LockLeases:
         end_ns = asked_ns + lease.ttl_ms * NS_PER_MS if lease.ttl_ms else None
         full = self._replication.scopes.full(entry.scope, entry.key)
         held = self._mine.get(full)
-        # If the index is lower, this node has written the key again, and heard of that first.
+        # If the index is lower, this node has written the key again, and that response came first.
         if held is None or held.entry.index <= entry.index:
             self._schedule_renewal(full, OwnLease(entry, 0, end_ns), asked_ns)
 
@@ -127,7 +127,7 @@ class LockLeases:
         """Propose a lease renewal: `DecisionMade` follows, as by `Decisions.propose`.
 
         Raises `ConflictError` if the key is no longer what decision `index` made it; `UnavailableError` if this node is
-        not in the pool that decides, or has not heard of that decision yet.
+        not in the pool that decides, or has not applied that decision yet.
         """
         full = self._replication.scopes.full(scope, key)
         held = self._replication.store.state(full)

@@ -19,7 +19,7 @@ FILTER_BYTES = 8_192
 FILTER_KEY = ""
 
 KEYS_CACHED_MAX = 16_384
-"""A key is read several times on its way through a node. The nodes of one process also share what was read."""
+"""Size of the cache of parsed keys. A node parses each key several times, and all nodes of a process share it."""
 
 Interest: TypeAlias = tuple[str, str]
 

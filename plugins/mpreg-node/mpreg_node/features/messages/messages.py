@@ -87,7 +87,7 @@ class Messages(Feature):
     # publishing
 
     def publish(self, topic: str, payload: bytes) -> str:
-        """Publish a message to whoever subscribed, in this node's pools and beyond. Gives its id.
+        """Publish a message at most once to all subscribers in the federation, and return its id.
 
         Raises `InvalidInputError`, `PayloadTooLargeError`.
         """

@@ -95,9 +95,9 @@ class StoreAndForward:
         return pool == CLIENT or (stack is not None and counts(stack, node))
 
     def missed(self, pattern: str) -> list[MessageRecord]:
-        """The messages of a moment ago that a subscriber may have missed on its way here from another hub.
+        """Return the recent messages that a subscriber may have missed while it moved here from another hub.
 
-        Nobody would send them again, for this hub has taken them on. It is counted if some had no room.
+        No node would retransmit them, because this hub has acknowledged them. An overflow of the cache is counted.
         """
         if self._state.now_ns < self._recent.incomplete_until_ns:
             self._state.exceeded("RECENT_MESSAGES_MAX" if self._recent.was_too_many else "RECENT_BYTES_MAX")

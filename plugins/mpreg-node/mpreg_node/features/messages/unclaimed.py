@@ -1,11 +1,11 @@
 """Holds at-least-once messages until this node knows a receiver for them.
 
-Subscribers restart, and they move from hub to hub. So such a message is held for a moment if nobody waits for it. If a
-subscriber comes meanwhile, the message is published. If none comes, the message is given up, and its publisher is told.
-The moment ends before the publisher stops waiting: else the publisher would not know, and publish the message again.
+Subscribers restart and move between hubs, so a message without a receiver is held briefly. If a subscriber appears, the
+message is published. Otherwise the publisher gets an error. The hold ends before the publisher's time-out, or the
+publisher would not know the outcome and would publish again.
 
-A leaf first asks its hub (`queries.py`). If the hub does not answer, the leaf cannot know. It then takes the message
-and keeps it for the hub, so that programs can publish while their hub restarts.
+A leaf first queries its hub (`queries.py`). If the hub does not respond, the leaf accepts the message and spools it for
+the hub, so that programs can publish while their hub restarts.
 """
 
 from bisect import insort

@@ -1,1 +1,1 @@
-"""What operators see of a federation: what is wrong anywhere, all pools, and where the time of a request went."""
+"""Diagnostics for operators: findings from the whole federation, an overview of all pools, and request traces."""

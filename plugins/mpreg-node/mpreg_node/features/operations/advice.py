@@ -1,4 +1,4 @@
-"""What a finding affects, and what to do about it."""
+"""Impact and remedy for each kind of finding."""
 
 from collections.abc import Iterator, Mapping, Sequence
 from types import MappingProxyType
@@ -179,7 +179,7 @@ ADVICE: dict[str, tuple[str, str]] = {
         "See `mpreg status` there. It says which hubs were asked, and what they answered.",
     ),
 }
-"""By the kind of the finding."""
+"""Kind of a finding -> its impact and its remedy."""
 
 VOTERS = {
     SILENT: "Start the silent voters again, each with its old `node.data_dir`. If they run, repair the line to them.",
@@ -191,7 +191,7 @@ VOTERS = {
     FORGETFUL: "Voters without their memory get it from the others. If the pool decides nothing for longer than ten "
     "seconds, run `mpreg recover` at one with its memory.",
 }
-"""What to do for voters that do not vote, by the reason."""
+"""Remedy for voters that do not vote, by reason."""
 
 BOOTSTRAP_KEY = "federation.bootstrap_expect"
 """Ends the reason of a pool that waits for its first hubs."""
@@ -206,11 +206,11 @@ def findings_of(
     wall_ms: int,
     undecided: Mapping[PoolId, tuple[str, bool]] = MappingProxyType({}),
 ) -> Iterator[Finding]:
-    """What a node's own health says: one finding for each check that is not healthy.
+    """Yield one finding for each health check of a node that is not healthy.
 
-    If enough voters answer, and a pool decides nothing all the same, `undecided` says why, and whether most members say
-    so. That is a finding about the pool. If only few say so, the pool decides, and those members do not reach what
-    decides.
+    `undecided` has the pools that decide nothing although enough voters respond: the reason, and whether most members
+    report it. That is a finding about the pool. If only few report it, the pool decides, but those members cannot reach
+    its engine.
     """
     mixed: dict[PoolId, list[str]] = {}
     broken: list[str] = []
@@ -232,8 +232,8 @@ def findings_of(
                     what = shortened(f"pool {pool} decides nothing at {node}: {why}")
                     missing = (AWAITED,) if why.endswith(BOOTSTRAP_KEY) else ()
                     yield Finding("undecided", pool, what, wall_ms, is_critical, lacking=missing)
-                told = {*few.values(), *(f"{pool}: {why}" for pool, (why, _) in undecided.items())}
-                reasons = [reason for reason in reasons if reason not in told]
+                reported = {*few.values(), *(f"{pool}: {why}" for pool, (why, _) in undecided.items())}
+                reasons = [reason for reason in reasons if reason not in reported]
                 if not reasons:
                     continue
             why = "; ".join(map(str, reasons)) if isinstance(reasons, list) else f"it is {check.status}"
@@ -248,7 +248,7 @@ def findings_of(
 
 
 def _without_strategies(reasons: Sequence[Any], node: NodeId, mixed: dict[PoolId, list[str]]) -> Sequence[Any]:
-    """What else is wrong. `mixed` gets, by pool, the members that speak another protocol: a check says this last."""
+    """Return the reasons that are not about strategies. Protocol mismatches, which come last, go to `mixed`."""
     end = next((at for at, reason in enumerate(reasons) if str(reason).endswith(ONE_STRATEGY)), len(reasons))
     for reason in reasons[end:]:
         pool, _, rest = reason.partition(": ")
@@ -265,7 +265,7 @@ def _too_few(check: Check) -> Iterator[tuple[PoolId, str]]:
 
 
 def advise(finding: Finding) -> FindingView:
-    """A finding as people see it."""
+    """Return a finding with its impact and remedy."""
     affects, do = ADVICE.get(finding.kind, OWN_CHECK)
     if finding.lacking:
         do = " ".join(VOTERS[how] for how in finding.lacking if how in VOTERS) or do

@@ -1,4 +1,4 @@
-"""The outer part: what programs, the HTTP API and other nodes ask."""
+"""Async API of the feature `operations`, for programs, the HTTP API and other nodes."""
 
 import time
 from collections.abc import Sequence
@@ -17,24 +17,24 @@ from mpreg_node.features.operations.feature import Operations
 from mpreg_node.features.operations.overview import OVERVIEW, Overview, OverviewCall
 from mpreg_node.features.operations.registrations import CLUSTER, ClusterCall, Registrations
 from mpreg_node.features.operations.sources import settings
-from mpreg_node.features.operations.tracing import ENDED, EndedCall, Endings, trace_of
+from mpreg_node.features.operations.tracing import ENDED, ResultQuery, TraceCollector, trace_of
 from mpreg_node.features.requests.pending import Outcome
 from mpreg_node.features.requests.request_log import LoggedRequest
 from mpreg_node.kernel.events import Examined
 
 
 class Api(OperationsApi):
-    """What `node.feature("operations")` gives."""
+    """The object behind `node.feature("operations")`."""
 
     def __init__(self, operations: Operations, access: FeatureAccess) -> None:
         self._operations = operations
         self._access = access
         self._overview = Overview(operations.state, access.ask)
-        self._endings = Endings(operations.state, operations.requests, access.ask)
+        self._traces = TraceCollector(operations.state, operations.requests, access.ask)
         self.registrations = Registrations(access)
-        access.serve(CLUSTER, answering(ClusterCall, self.registrations.tell))
-        access.serve(OVERVIEW, answering(OverviewCall, self._overview.tell))
-        access.serve(ENDED, answering(EndedCall, self._endings.tell))
+        access.serve(CLUSTER, answering(ClusterCall, self.registrations.on_query))
+        access.serve(OVERVIEW, answering(OverviewCall, self._overview.on_query))
+        access.serve(ENDED, answering(ResultQuery, self._traces.on_query))
         access.serve(DROPPED, self._on_dropped)
 
     async def _on_dropped(self, request: Request) -> None:
@@ -55,15 +55,15 @@ class Api(OperationsApi):
 
     async def trace(self, service: str, payload: Body, **how: Any) -> TraceView:
         """See `NodeApi`."""
-        heard: list[Outcome] = []
+        outcomes: list[Outcome] = []
         at_ms, trace = time.time_ns() // 1_000_000, new_trace()
         try:
-            await self._access.request(service, payload, trace=trace, heard=heard.append, **how)
+            await self._access.request(service, payload, trace=trace, outcomes=outcomes.append, **how)
         except MpregError:
-            if not heard:
+            if not outcomes:
                 raise
-        reply = await self._endings.follow(heard[0].reply)
-        return trace_of(LoggedRequest(service, at_ms, heard[0].duration_ns, reply, trace=trace))
+        reply = await self._traces.follow(outcomes[0].reply)
+        return trace_of(LoggedRequest(service, at_ms, outcomes[0].duration_ns, reply, trace=trace))
 
     async def gossip_test(self, *, timeout: float = 5.0) -> dict[str, Any]:
         """See `NodeApi`."""

@@ -1,4 +1,4 @@
-"""How many nodes the federation has, and how many are well. Global and regional hubs know, and tell the pools below."""
+"""Counts the federation's nodes, and the healthy ones. Global and regional hubs publish the counts downwards."""
 
 from functools import partial
 from typing import NamedTuple
@@ -14,50 +14,50 @@ CENSUS = "n"
 """The gossip topic."""
 
 ROUND_NS = 5 * NS_PER_S
-"""How often a hub counts, and tells the pool below if that is news."""
+"""Interval between counts. A hub publishes only a changed count."""
 
 
 class CensusNotice(Notice, frozen=True, array_like=True):
-    """What a hub tells the pool that it leads. Of other members, the notice is empty."""
+    """A hub's counts for the pool that it leads. Other members' notices are empty."""
 
     nodes: Natural = 0
-    well: Natural = 0
+    healthy: Natural = 0
 
 
-class Heard(NamedTuple):
+class ReceivedCensus(NamedTuple):
     """A notice as it came."""
 
     record: CensusNotice
 
 
 class Census(Feature):
-    """Only the notice of this node's own hub counts."""
+    """Publishes and reads the counts. Only the notice of this node's own hub is used."""
 
     def __init__(self, state: NodeState) -> None:
         self._state = state
-        self._notices = Notices(state, CENSUS, CensusNotice, Heard, lambda: None)
+        self._notices = Notices(state, CENSUS, CensusNotice, ReceivedCensus, lambda: None)
         self.items = self._notices.items
-        self.timed = (Round(state, lambda: ROUND_NS, self._tell),)
+        self.timed = (Round(state, lambda: ROUND_NS, self._publish),)
 
-    def _tell(self) -> None:
+    def _publish(self) -> None:
         pool = self._state.stack_of(self._state.lower)
         if pool is not None:
-            nodes, well = self.count()
-            self._notices.tell(pool, partial(CensusNotice, nodes=nodes, well=well))
+            nodes, healthy = self.count()
+            self._notices.tell(pool, partial(CensusNotice, nodes=nodes, healthy=healthy))
 
     def count(self) -> tuple[int, int]:
-        """The nodes of the federation that have not left, and those of them that are well."""
+        """Return the number of nodes that have not left the federation, and of the healthy ones."""
         state, pool = self._state, self._state.upper_stack()
         if pool is not None and pool.tier != "global" and state.parent is not None and is_present(pool, state.parent):
-            told = self._notices.of(pool).get(state.parent)
-            if told is not None:
-                return told.record.nodes, told.record.well
+            notice = self._notices.of(pool).get(state.parent)
+            if notice is not None:
+                return notice.record.nodes, notice.record.healthy
         return count_known(state)
 
 
 def count_known(state: NodeState) -> tuple[int, int]:
-    """The same of the nodes that this one knows."""
+    """Return the same counts for the nodes that this node knows."""
     present, failed = state.known_nodes()
     members = [member for node in present if (member := state.member(node)) is not None]
-    ill = [each for each in members if each.status == "suspect" or (each.status == "alive" and each.draining)]
-    return len(present) + len(failed), len(present) - len(ill)
+    unhealthy = [each for each in members if each.status == "suspect" or (each.status == "alive" and each.draining)]
+    return len(present) + len(failed), len(present) - len(unhealthy)

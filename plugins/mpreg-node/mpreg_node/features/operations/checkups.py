@@ -1,11 +1,11 @@
-"""Each node looks whether its neighbours can be reached at every port, and what time it is there.
+"""Periodic checks of the neighbours' ports and clocks.
 
-A failure detector uses one port. If a firewall closes another one, all members look alive, and yet gossip, decisions or
-requests fail. The members of a pool form a ring by their ids. Each node asks the one before it and the one after it, at
-one port after the other. If only one port of a neighbour is silent, it cannot be reached. The answers have the time. If
-a node differs from most of its neighbours, its clock is wrong.
+A failure detector uses one port. If a firewall closes another, all members look alive while gossip, consensus or
+requests fail. The members of a pool form a ring by id. Each node probes its predecessor and its successor, one port per
+round. A neighbour with a silent port is reported as unreachable there. Responses carry the wall time, and a node that
+differs from most of its neighbours reports its own clock as wrong.
 
-A pool that has a transport over a broker uses no ports. There, only the clocks are compared.
+A pool with a broker transport uses no ports, so only the clocks are compared there.
 """
 
 from collections.abc import Iterator
@@ -28,31 +28,31 @@ from mpreg_node.wire.channels import CHECKUP_CHANNEL
 CHECKUPS = Channel(CHECKUP_CHANNEL, PLANES)
 
 ROUND_NS = 10 * NS_PER_S
-"""How often a node asks. A port that was silent is asked again each time."""
+"""Interval between rounds. A silent port is probed in every round."""
 
 SILENT_NS = 15 * NS_PER_S
-"""A port that is silent for longer cannot be reached: then two questions had no answer."""
+"""A port that is silent for longer has missed two probes, and counts as unreachable."""
 
 APART_MS = 1_000
 """Clocks that differ by less are as good as equal."""
 
 
-class HowAreYou(Struct, frozen=True, array_like=True, tag=1):
-    """A question to a port of this plane. The answer repeats `token`."""
+class CheckupRequest(Struct, frozen=True, array_like=True, tag=1):
+    """Probe of the port of `plane`. The response repeats `token`."""
 
     token: Natural
     plane: Plane
 
 
-class Well(Struct, frozen=True, array_like=True, tag=2):
-    """The answer, with the wall clock of the node."""
+class CheckupResponse(Struct, frozen=True, array_like=True, tag=2):
+    """Response with the node's wall clock."""
 
     token: Natural
     wall_ms: Natural
 
 
-class Asked(NamedTuple):
-    """A question that has no answer yet."""
+class PendingCheckup(NamedTuple):
+    """A probe without a response yet."""
 
     node: NodeId
     plane: Plane
@@ -66,18 +66,18 @@ class Checkups(Feature):
         self._state = state
         self._rng = state.stream("checkups")
         self._turn = 0
-        self._asked: dict[int, Asked] = {}
+        self._asked: dict[int, PendingCheckup] = {}
         self._silent: dict[tuple[NodeId, Plane], int] = {}
         self._ahead_ms: dict[NodeId, int] = {}
-        self.timed = (Round(state, lambda: round(ROUND_NS * self._rng.uniform(0.9, 1.1)), self._look),)
+        self.timed = (Round(state, lambda: round(ROUND_NS * self._rng.uniform(0.9, 1.1)), self._run_round),)
         self.frames = {
             CHECKUPS: {
-                HowAreYou: lambda _, asker, question: self._on_question(asker, question),
-                Well: lambda source, _, answer: self._on_answer(source, answer),
+                CheckupRequest: lambda _, asker, request: self._on_request(asker, request),
+                CheckupResponse: lambda source, _, answer: self._on_response(source, answer),
             }
         }
 
-    def _look(self) -> None:
+    def _run_round(self) -> None:
         for asked in self._asked.values():
             self._silent.setdefault((asked.node, asked.plane), asked.at_ns)
             self._state.paths.doubt(asked.node, asked.plane)
@@ -91,26 +91,26 @@ class Checkups(Feature):
         for plane in PLANES:
             for member in near.values():
                 if plane == PLANES[self._turn % len(PLANES)] or (member.id, plane) in self._silent:
-                    self._ask(member, plane)
+                    self._send(member, plane)
 
-    def _ask(self, member: Member, plane: Plane) -> None:
+    def _send(self, member: Member, plane: Plane) -> None:
         if member.address.port(plane):
             token = self._rng.getrandbits(63)
-            self._asked[token] = Asked(member.id, plane, self._state.now_ns)
-            self._state.send((member.address,), CHECKUP_CHANNEL, plane, HowAreYou(token, plane))
+            self._asked[token] = PendingCheckup(member.id, plane, self._state.now_ns)
+            self._state.send((member.address,), CHECKUP_CHANNEL, plane, CheckupRequest(token, plane))
 
-    def _on_question(self, asker: Endpoint, question: HowAreYou) -> None:
+    def _on_request(self, asker: Endpoint, request: CheckupRequest) -> None:
         """Answer on the connection that asked."""
-        self._state.send((asker,), CHECKUP_CHANNEL, question.plane, Well(question.token, self._state.wall_ms))
+        self._state.send((asker,), CHECKUP_CHANNEL, request.plane, CheckupResponse(request.token, self._state.wall_ms))
 
-    def _on_answer(self, source: NodeId, answer: Well) -> None:
+    def _on_response(self, source: NodeId, answer: CheckupResponse) -> None:
         asked = self._asked.pop(answer.token, None)
         if asked is None or asked.node != source:
             return
         self._silent.pop((asked.node, asked.plane), None)
-        way_ms = (self._state.now_ns - asked.at_ns) // NS_PER_MS
+        round_trip_ms = (self._state.now_ns - asked.at_ns) // NS_PER_MS
         ahead_ms = answer.wall_ms - self._state.wall_ms  # if it took no time to come
-        self._ahead_ms[source] = ahead_ms if ahead_ms > 0 else min(ahead_ms + way_ms, 0)
+        self._ahead_ms[source] = ahead_ms if ahead_ms > 0 else min(ahead_ms + round_trip_ms, 0)
 
     # what is wrong
 

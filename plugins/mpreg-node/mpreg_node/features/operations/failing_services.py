@@ -15,11 +15,11 @@ REQUESTS_MIN, SHARE_MIN = 20, 0.5
 """Of at least so many requests in the last 30 to 60 s, more than this share has failed."""
 
 JUDGED_MAX = 200
-"""Services that are judged in one look. More take turns."""
+"""Services that are evaluated in one round. More take turns."""
 
 
 class FailingServices:
-    """Only services that had an error lately, or that are reported, cost more than a glance."""
+    """Evaluates only the services that had a recent error or are already reported."""
 
     def __init__(self, context: FeatureContext) -> None:
         self._state = context.state

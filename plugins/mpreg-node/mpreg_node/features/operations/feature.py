@@ -1,4 +1,4 @@
-"""The inner part: what each node looks at, and tells the pools."""
+"""State machine of the feature `operations`: combines the diagnostics of one node."""
 
 from collections.abc import Iterator, Mapping
 
@@ -12,14 +12,14 @@ from mpreg_node.features.operations.capacity import capacity_findings
 from mpreg_node.features.operations.census import Census
 from mpreg_node.features.operations.checkups import CHECKUPS, Checkups
 from mpreg_node.features.operations.findings import Finding, Findings, shortened
-from mpreg_node.features.operations.lateness import Lateness
+from mpreg_node.features.operations.lateness import SchedulingLag
 from mpreg_node.features.operations.overflows import Overflows
 from mpreg_node.features.operations.queue_groups import truncated_groups
 from mpreg_node.features.operations.refusals import Refusals
 from mpreg_node.features.operations.regions import Regions
-from mpreg_node.features.operations.remote_diagnosis import Afar
+from mpreg_node.features.operations.remote_diagnosis import RemoteDiagnosis
 from mpreg_node.features.operations.service_findings import ServiceFindings
-from mpreg_node.features.operations.spread import Spread
+from mpreg_node.features.operations.spread import GossipTest
 from mpreg_node.kernel.context import CounterKey
 from mpreg_node.kernel.events import Examined
 from mpreg_node.kernel.pool_stack import PoolStack
@@ -29,7 +29,7 @@ AHEAD_MS_MAX = 100 * 365 * 24 * 3600 * 1000
 
 
 class Operations(Feature):
-    """Findings, checkups, refusals, the census, test messages, doubts about regions and late work, at one node."""
+    """Findings, checkups, TLS refusals, the census, gossip tests, region checks and scheduling lag at one node."""
 
     def __init__(self, context: FeatureContext) -> None:
         self.state = context.state
@@ -37,19 +37,19 @@ class Operations(Feature):
         self._context = context
         self.services = ServiceFindings(context)
         self.findings = Findings(context, self.services.look)
-        self.afar = Afar(context.state, self.findings)
+        self.remote = RemoteDiagnosis(context.state, self.findings)
         self.checkups = Checkups(context.state)
         self.overflows = Overflows(context.state)
         self.refusals = Refusals(context.state)
         self.census = Census(context.state)
-        self.spread = Spread(context.state)
+        self.spread = GossipTest(context.state)
         self.regions = Regions(context.state)
-        self.lateness = Lateness(context.state)
+        self.lateness = SchedulingLag(context.state)
         parts = (self.findings, self.checkups, self.census, self.spread, self.regions, self.lateness)
-        self.frames = {CHECKUPS: {**self.checkups.frames[CHECKUPS], **self.afar.takes}, **self.spread.frames}
+        self.frames = {CHECKUPS: {**self.checkups.frames[CHECKUPS], **self.remote.takes}, **self.spread.frames}
         self.datagrams = self.spread.datagrams
         self.items = {topic: take for part in parts for topic, take in part.items.items()}
-        self.timed = [self.afar.round, self.services.index, *(timed for part in parts for timed in part.timed)]
+        self.timed = [self.remote.round, self.services.index, *(timed for part in parts for timed in part.timed)]
         self.events = {
             Examined: lambda _, event: self.on_examined(event),
             **self.refusals.events,
@@ -61,9 +61,9 @@ class Operations(Feature):
         self.regions.on_hub(stack)
 
     def on_examined(self, event: Examined) -> None:
-        """The node looked at its own health. What is wrong with it is told to the federation."""
+        """Turn the node's health report into findings, which are published to the federation."""
         undecided = {
-            stack.pool: (why, self.findings.is_told_by_most("undecided", stack))
+            stack.pool: (why, self.findings.is_reported_by_most("undecided", stack))
             for stack in self.state.lowest_first()
             if (why := stack.undecided()) and not _is_changing(stack)
         }
@@ -77,7 +77,8 @@ class Operations(Feature):
         self.findings.say(replace(each, since_ms=max(0, each.since_ms + ahead_ms)) for each in found)
 
     def _paths(self) -> Iterator[Finding]:
-        """What the probes of ports found. Unlike the health check `reachability`, it names the node at fault."""
+        """Yield the failures of the path probes. Unlike the health check `reachability`, each names the node at fault.
+        """
         probed = self._context.probes.reachability
         found = [("udp_blocked" if each.lane == "datagram" else "closed_port", each) for each in probed.failures()]
         for kind, each in (*found, *(("unresponsive_node", each) for each in probed.unresponsive())):
@@ -85,13 +86,13 @@ class Operations(Feature):
             yield Finding(kind, each.where, shortened(each.what), since_ms)
 
     def views(self) -> list[FindingView]:
-        """All that is wrong, as people see it: the worst first."""
+        """Return all findings with their advice, the worst first."""
         return [advise(finding) for finding in self.findings.known()]
 
     def gauges(self) -> Mapping[CounterKey, float]:
-        """How many nodes there are, how many are well, and the same of services."""
-        nodes, well = self.census.count()
-        census = {("federation_nodes_total", ()): float(nodes), ("federation_nodes_healthy", ()): float(well)}
+        """Return the counts of nodes and services, by health."""
+        nodes, healthy = self.census.count()
+        census = {("federation_nodes_total", ()): float(nodes), ("federation_nodes_healthy", ()): float(healthy)}
         return dict(self.services.gauges()) | census
 
 

@@ -1,7 +1,7 @@
-"""What is wrong anywhere in the federation, as far as a node knows.
+"""Findings: the problems anywhere in the federation that a node knows of.
 
-Each node looks at its own health and at the members of its pools. It tells each pool what it found elsewhere, the worst
-first. So every node hears of a dead node in another region. Nothing is told while all is well.
+Each node checks its own health and the members of its pools. It gossips to each pool what it found elsewhere, the worst
+first. So every node learns of a dead node in another region. A healthy federation sends nothing.
 """
 
 import re
@@ -19,7 +19,15 @@ from mpreg_core.frames.numbers import Natural
 from mpreg_core.names import Name
 from mpreg_node import Feature, FeatureContext
 from mpreg_node.features.notices import Notice, Notices, is_present
-from mpreg_node.features.operations.moved_nodes import NO_LIFE, Life, Seen, failed_in, let_go, life_of, seen_later
+from mpreg_node.features.operations.moved_nodes import (
+    NO_RUN,
+    RunVersion,
+    Sighting,
+    failed_in,
+    mark_as_left,
+    run_version_of,
+    seen_later,
+)
 from mpreg_node.features.registry.rows import INSTANCE, decode_holder
 from mpreg_node.kernel.pool_stack import LEAVING_NS, PoolStack
 from mpreg_node.kernel.state import NodeState
@@ -29,17 +37,17 @@ from mpreg_node.wire.hub_summary import nodes_below
 FINDING = "f"
 """The gossip topic."""
 
-LOOK_NS = NS_PER_S
-"""How often a node looks at its pools, and tells what is new."""
+ROUND_NS = NS_PER_S
+"""Interval at which a node checks its pools and publishes changes."""
 
 REWORD_NS = 60 * NS_PER_S
-"""What is wrong with a node is told in other words no more often than this. Its texts have numbers, which change."""
+"""Least interval between updates of a finding's text, whose numbers keep changing."""
 
 NEW_CAUSE_NS = 4 * NS_PER_S
-"""The same, if more than the numbers has changed: the old words may name a wrong cause."""
+"""Least interval if more than the numbers changed, because the old text may name a wrong cause."""
 
-TOLD_MAX = 32
-"""What is wrong elsewhere, as one node tells it to a pool."""
+FINDINGS_PER_NOTICE_MAX = 32
+"""Most findings that one node publishes to a pool."""
 
 SILENT, MOVED = "silent", "running, but below another hub"
 FULL, FORGETFUL = "running, but with a full disk", "running, but without their memory"
@@ -48,7 +56,7 @@ AWAITED = "not met yet"
 
 LOST = ("lost_nodes", "lost_clusters")
 
-Moved: TypeAlias = dict[str, set[str]]
+MovedInstances: TypeAlias = dict[str, set[str]]
 """For each failed hub, the keys of its instances that another hub has advertised since."""
 
 LACKING_MAX = 8
@@ -70,9 +78,10 @@ OF_SERVICES = {
 
 
 class Finding(Struct, frozen=True, array_like=True):
-    """Something that is wrong. `kind` is the rule that found it; `where` is a node, a pool or a service.
+    """A problem. `kind` is the rule that found it; `where` is a node, a pool or a service.
 
-    `life` is that of a dead node: whoever has seen a later one says so. `lacking` says why voters do not vote.
+    `life` is the process run and incarnation of a dead node, which a later `Sighting` supersedes. `lacking` says why
+    voters do not vote.
     """
 
     kind: Name
@@ -80,27 +89,28 @@ class Finding(Struct, frozen=True, array_like=True):
     what: Annotated[str, Meta(max_length=WHAT_CHARACTERS_MAX)]
     since_ms: Natural
     is_critical: bool = False
-    life: Life = NO_LIFE
+    life: RunVersion = NO_RUN
     lacking: Annotated[tuple[Name, ...], Meta(max_length=LACKING_MAX)] = ()
 
 
 class FindingsNotice(Notice, frozen=True, array_like=True):
-    """What is wrong behind a member, the worst first. `seen` are nodes that this pool calls dead, and that moved."""
+    """The findings behind a member, the worst first. `seen` are nodes that this pool declared dead but that moved."""
 
-    findings: Annotated[tuple[Finding, ...], Meta(max_length=TOLD_MAX)] = ()
-    seen: Annotated[tuple[Seen, ...], Meta(max_length=TOLD_MAX)] = ()
+    findings: Annotated[tuple[Finding, ...], Meta(max_length=FINDINGS_PER_NOTICE_MAX)] = ()
+    seen: Annotated[tuple[Sighting, ...], Meta(max_length=FINDINGS_PER_NOTICE_MAX)] = ()
 
 
-class Heard(NamedTuple):
+class ReceivedFindings(NamedTuple):
     """A notice as it came."""
 
     record: FindingsNotice
 
 
 class Findings(Feature):
-    """`own` is what this node found wrong with itself and its neighbours. `services` gives the findings about services.
+    """Collects, merges and publishes findings. `services` returns those about services.
 
-    `afar` is what a hub further up says while this node has no hub.
+    `own` are the findings about this node and its neighbours. `remote` are those of a higher hub, while this node has
+    no hub.
     """
 
     def __init__(self, context: FeatureContext, services: Callable[[], tuple[Finding, ...]]) -> None:
@@ -109,47 +119,48 @@ class Findings(Feature):
         self._services = services
         self._of_services: tuple[Finding, ...] = ()
         self.own: tuple[Finding, ...] = ()
-        self.afar: tuple[Finding, ...] = ()
+        self.remote: tuple[Finding, ...] = ()
         self._worded_ns = 0
-        self._moved: dict[str, Moved] = {}  # by pool
-        self._notices = Notices(state, FINDING, FindingsNotice, Heard, lambda: None)
+        self._moved: dict[str, MovedInstances] = {}  # by pool
+        self._notices = Notices(state, FINDING, FindingsNotice, ReceivedFindings, lambda: None)
         self.items = self._notices.items
-        self.timed = (Round(state, lambda: LOOK_NS, self._tell),)
+        self.timed = (Round(state, lambda: ROUND_NS, self._publish),)
 
     def say(self, found: Iterable[Finding]) -> None:
-        """This node looked at itself and its neighbours. What goes on keeps its time and, for a while, its words."""
+        """Replace this node's own findings. A continuing one keeps its start time and, for a while, its text."""
         held, now_ns = {(each.kind, each.where): each for each in self.own}, self._state.now_ns
         found = list(found)
         has_news = any(_words(held.get((each.kind, each.where), each)) != _words(each) for each in found)
         is_due = now_ns - self._worded_ns >= (NEW_CAUSE_NS if has_news else REWORD_NS)
         if is_due:
             self._worded_ns = now_ns
-        self.own = tuple(_go_on(held.get((each.kind, each.where)), each, reword=is_due) for each in found)
+        self.own = tuple(_continued(held.get((each.kind, each.where)), each, reword=is_due) for each in found)
 
     def settle(self, kind: str) -> None:
-        """What this node found wrong with itself is over, before it looks again."""
+        """Clear an own finding before the next health check."""
         self.own = tuple(each for each in self.own if (each.kind, each.where) != (kind, self._state.id))
 
-    def is_told_by_most(self, kind: str, stack: PoolStack) -> bool:
+    def is_reported_by_most(self, kind: str, stack: PoolStack) -> bool:
         """Whether most members of a pool, this node included, find the same wrong with it."""
         present = {member.id for member in stack.table.present()} - {self._state.id}
-        tellers = [
+        reporters = [
             node
-            for node, heard in self._notices.of(stack).items()
-            if node in present and any((each.kind, each.where) == (kind, stack.pool) for each in heard.record.findings)
+            for node, received in self._notices.of(stack).items()
+            if node in present
+            and any((each.kind, each.where) == (kind, stack.pool) for each in received.record.findings)
         ]
-        return 2 * (len(tellers) + 1) > len(present) + 1
+        return 2 * (len(reporters) + 1) > len(present) + 1
 
     def known(self) -> list[Finding]:
-        """All that is wrong, as far as this node knows: the worst first, then what began first."""
+        """Return all known findings: critical ones first, then the oldest."""
         stacks = self._state.lowest_first()
         seen = [*self._lost(), *self._in_pools(stacks), *self.own, *self._of_services]
-        told = [self.afar, *(notice.findings for stack in stacks for notice in self._heard(stack))]
-        return _causes_first(_once(seen, told))
+        reported = [self.remote, *(notice.findings for stack in stacks for notice in self._received(stack))]
+        return _causes_first(_deduplicated(seen, reported))
 
-    def _heard(self, stack: PoolStack) -> list[FindingsNotice]:
-        """What the members of a pool say that are there."""
-        return [heard.record for node, heard in self._notices.of(stack).items() if is_present(stack, node)]
+    def _received(self, stack: PoolStack) -> list[FindingsNotice]:
+        """Return the notices of a pool's present members."""
+        return [received.record for node, received in self._notices.of(stack).items() if is_present(stack, node)]
 
     def _in_pools(self, stacks: Iterable[PoolStack]) -> Iterator[Finding]:
         for stack in stacks:
@@ -159,43 +170,43 @@ class Findings(Feature):
 
     def _full(self, stack: PoolStack) -> dict[NodeId, int]:
         """The members whose disk takes nothing, and since when: their votes do not count."""
-        told = chain(self.own, *(notice.findings for notice in self._heard(stack)))
+        reported = chain(self.own, *(notice.findings for notice in self._received(stack)))
         return {
             each.where: each.since_ms * NS_PER_MS - self._state.wall_offset_ns
-            for each in told
+            for each in reported
             if each.kind == "storage" and each.is_critical
         }
 
     def _lost(self) -> Iterator[Finding]:
-        """What was below dead hubs. Only the hub above them knows what other hubs have taken in meanwhile."""
+        """Yield findings about what was below dead hubs. Only their parent knows what other hubs have taken over."""
         for stack in self._state.lowest_first():
             if stack.tier in (self._state.lower, "global"):
                 yield from _lost(self._context, stack, self._moved.setdefault(stack.pool, {}))
 
-    def _tell(self) -> None:
+    def _publish(self) -> None:
         stacks = self._state.lowest_first()
         self._of_services = self._services()
         for stack in stacks:
             others = [other for other in stacks if other is not stack]
-            let_go(stack, self._seen(failed_in(stack), others, stacks))
-            beyond = [heard.record.findings for heard in self._notices.beyond(stack, is_present)]
+            mark_as_left(stack, self._seen(failed_in(stack), others, stacks))
+            beyond = [received.record.findings for received in self._notices.beyond(stack, is_present)]
             here = [*self._lost(), *self._in_pools(others), *self.own, *self._of_services]
-            found = _in_turn(here, [self.afar, *beyond])
-            seen = self._seen(self._called_dead(stack), others, others)[:TOLD_MAX]
+            found = _fair_selection(here, [self.remote, *beyond])
+            seen = self._seen(self._called_dead(stack), others, others)[:FINDINGS_PER_NOTICE_MAX]
             self._notices.tell(stack, partial(FindingsNotice, findings=found, seen=seen))
 
-    def _called_dead(self, stack: PoolStack) -> dict[NodeId, Life]:
-        """The nodes of which somebody in a pool says that they are dead."""
-        told = (finding for notice in self._heard(stack) for finding in notice.findings)
-        return failed_in(stack) | {finding.where: finding.life for finding in told if finding.life != NO_LIFE}
+    def _called_dead(self, stack: PoolStack) -> dict[NodeId, RunVersion]:
+        """Return the nodes that any member of a pool reports as dead."""
+        reported = (finding for notice in self._received(stack) for finding in notice.findings)
+        return failed_in(stack) | {finding.where: finding.life for finding in reported if finding.life != NO_RUN}
 
     def _seen(
-        self, dead: Mapping[NodeId, Life], pools: Iterable[PoolStack], told_in: Iterable[PoolStack]
-    ) -> tuple[Seen, ...]:
-        """Which dead nodes were seen later in some pools, or as the members of others say."""
+        self, dead: Mapping[NodeId, RunVersion], pools: Iterable[PoolStack], reported_in: Iterable[PoolStack]
+    ) -> tuple[Sighting, ...]:
+        """Return the dead nodes that were seen later in `pools`, or by members of the pools `reported_in`."""
         return (
             seen_later(
-                dead, pools, (seen for stack in told_in for notice in self._heard(stack) for seen in notice.seen)
+                dead, pools, (seen for stack in reported_in for notice in self._received(stack) for seen in notice.seen)
             )
             if dead
             else ()
@@ -206,7 +217,7 @@ def _words(finding: Finding) -> str:
     return re.sub(r"[\d.]+", "", finding.what)
 
 
-def _go_on(held: Finding | None, found: Finding, *, reword: bool) -> Finding:
+def _continued(held: Finding | None, found: Finding, *, reword: bool) -> Finding:
     if held is None or held.is_critical != found.is_critical:
         return found
     return replace(found, since_ms=held.since_ms) if reword else held
@@ -226,29 +237,29 @@ def _causes_first(found: Mapping[tuple[str, str], Finding]) -> list[Finding]:
     return sorted(_sorted(judged), key=lambda each: (not each.is_critical, each.kind != "dead_hub"))
 
 
-def _once(seen: Iterable[Finding], told: Iterable[Iterable[Finding]]) -> dict[tuple[str, str], Finding]:
-    """Each thing once: as this node sees it, else as whoever saw it first. But if one calls it critical, it is.
+def _deduplicated(seen: Iterable[Finding], reported: Iterable[Iterable[Finding]]) -> dict[tuple[str, str], Finding]:
+    """Keep one finding per kind and subject: this node's, else the earliest. A critical one takes precedence.
 
-    So a member cannot play down what others found, and all nodes come to the same judgement.
+    So a member cannot downgrade the findings of others, and all nodes agree on the severity.
     """
     worst: dict[tuple[str, str], Finding] = {}
-    for each in chain(seen, sorted(chain(*told), key=lambda each: (each.since_ms, each.what))):
+    for each in chain(seen, sorted(chain(*reported), key=lambda each: (each.since_ms, each.what))):
         held = worst.setdefault((each.kind, each.where), each)
         if each.is_critical and not held.is_critical:
             worst[each.kind, each.where] = each
     return worst
 
 
-def _in_turn(seen: Sequence[Finding], told: Sequence[Sequence[Finding]]) -> tuple[Finding, ...]:
-    """As much as a notice may have: the worst that each one found, then the next worst of each, and so on.
+def _fair_selection(seen: Sequence[Finding], reported: Sequence[Sequence[Finding]]) -> tuple[Finding, ...]:
+    """Select the findings for a notice round-robin: each source's worst, then its next worst, and so on.
 
-    So a member that tells much does not push out what others found.
+    So a member with many findings cannot crowd out those of others.
     """
-    known = {(each.kind, each.where): each for each in summed_up(_once(seen, told).values())}
-    turns = chain(*zip_longest(*map(_sorted, (seen, *told))))
+    known = {(each.kind, each.where): each for each in summed_up(_deduplicated(seen, reported).values())}
+    turns = chain(*zip_longest(*map(_sorted, (seen, *reported))))
     keys = ((each.kind, each.where) for each in turns if each is not None)
     kept = dict.fromkeys(key if key in known else (key[0], OTHER_SERVICES) for key in keys)
-    return tuple(_sorted(known[key] for key in islice(kept, TOLD_MAX)))
+    return tuple(_sorted(known[key] for key in islice(kept, FINDINGS_PER_NOTICE_MAX)))
 
 
 def summed_up(found: Iterable[Finding]) -> list[Finding]:
@@ -292,13 +303,14 @@ def _dead(state: NodeState, stack: PoolStack) -> Iterator[Finding]:
             what = shortened(f"{_named(member)} does not answer at {member.address.host}")
             since_ms = _wall_ms(state, entry.since_ns)
             is_critical = member.leads(stack.tier) and not is_led
-            yield Finding(kind, member.id, what, since_ms, is_critical, life_of(member))
+            yield Finding(kind, member.id, what, since_ms, is_critical, run_version_of(member))
 
 
-def _lost(context: FeatureContext, stack: PoolStack, moved: Moved) -> Iterator[Finding]:
-    """What was below a hub that failed, and of which no other hub has told since: nodes, and registered clusters.
+def _lost(context: FeatureContext, stack: PoolStack, moved: MovedInstances) -> Iterator[Finding]:
+    """Yield findings about the nodes and clusters of a failed hub that no other hub has reported since.
 
-    It is critical if it was there when the hub failed. Other nodes had failed before, and only that hub told of them.
+    A finding is critical if they were present when the hub failed. Other nodes had failed before, and only that hub
+    reported them.
     """
     state = context.state
     entries = [entry for name in stack.summaries if (entry := stack.table.get(name)) is not None]
@@ -313,10 +325,10 @@ def _lost(context: FeatureContext, stack: PoolStack, moved: Moved) -> Iterator[F
         name, summary = entry.member.id, stack.summaries[entry.member.id]
         known_below = sorted({*summary.ids, *summary.failed})
         gone = [node for node in known_below if node not in nodes and not _is_here(state, node)]
-        homeless = _homeless(context, stack, entry.member, moved.setdefault(name, set()))
+        unclaimed_ids = _unclaimed_clusters(context, stack, entry.member, moved.setdefault(name, set()))
         for kind, what, lost in (
             ("lost_nodes", f"nothing is known of nodes that were below {name}", gone),
-            ("lost_clusters", f"no hub has the clusters that were registered with {name}", homeless),
+            ("lost_clusters", f"no hub has the clusters that were registered with {name}", unclaimed_ids),
         ):
             if lost:
                 text = shortened(f"{what}: {listed(lost)}")
@@ -324,7 +336,7 @@ def _lost(context: FeatureContext, stack: PoolStack, moved: Moved) -> Iterator[F
                 yield Finding(kind, name, text, _wall_ms(state, entry.since_ns), is_critical)
 
 
-def _homeless(context: FeatureContext, stack: PoolStack, hub: Member, moved: set[str]) -> list[ClusterId]:
+def _unclaimed_clusters(context: FeatureContext, stack: PoolStack, hub: Member, moved: set[str]) -> list[ClusterId]:
     """The applications at or below a failed hub that no other hub has taken over, or has had registered anew.
 
     `moved` collects the rows that another hub has had since. If one ends there, it was not lost with this hub.
@@ -345,7 +357,7 @@ def _homeless(context: FeatureContext, stack: PoolStack, hub: Member, moved: set
 
 
 def shortened(text: str) -> str:
-    """What a finding may say of a text. A long one is cut after a word, and ends with `...`."""
+    """Truncate a text to fit a finding. It is cut after a word, and ends with `...`."""
     if len(text) <= WHAT_CHARACTERS_MAX:
         return text
     start = text[: WHAT_CHARACTERS_MAX - 3]
@@ -363,7 +375,7 @@ def _is_here(state: NodeState, node: NodeId) -> bool:
 
 
 def _is_elsewhere(state: NodeState, stack: PoolStack, node: NodeId) -> bool:
-    """True if another pool has the node now. What this node once heard of a hub proves nothing."""
+    """True if another pool has the node now. An old summary of a hub does not count."""
     leaders = {entry.member.id for entry in stack.table if entry.member.leads(stack.tier)}
     others = (hub for hub in state.summaries().values() if hub.is_present and hub.hub not in leaders)
     return _is_here(state, node) or any(node in hub.ids for hub in others)

@@ -1,7 +1,7 @@
-"""Whether a node does its work too late: its machine is busy, or a plugin or a handler takes too long.
+"""Scheduling lag: detects a node that runs late, because its machine is busy or a plugin or handler blocks.
 
-The node sets itself a deadline now and then, and looks how late it is called. The times between are random: otherwise
-they could always fall between two long steps of a strategy that works at regular times.
+The node sets a deadline and measures how late it fires. The intervals are random, so that samples cannot always fall
+between the long steps of a periodic strategy.
 """
 
 from collections import deque
@@ -13,31 +13,31 @@ from mpreg_node.features.operations.findings import Finding
 from mpreg_node.kernel.state import NodeState
 
 EVERY_NS = 2 * NS_PER_S
-"""The mean time between two looks."""
+"""Mean interval between samples."""
 
-LOOKS = 15
+SAMPLES = 15
 LATE_NS = 150 * NS_PER_MS
 
 
-class Lateness(Feature):
-    """How late the node was in the last half minute."""
+class SchedulingLag(Feature):
+    """Lag samples of about the last half minute."""
 
     def __init__(self, state: NodeState) -> None:
         self._state = state
         self._rng = state.stream("lateness")
-        self._late_ns: deque[int] = deque(maxlen=LOOKS)
+        self._late_ns: deque[int] = deque(maxlen=SAMPLES)
         self.due_ns = 0
         self.timed = (self,)
 
     def on_deadline(self) -> None:
-        """Look how late this call is."""
+        """Take a sample."""
         now_ns = self._state.now_ns
         if self.due_ns:
             self._late_ns.append(now_ns - self.due_ns)
         self.due_ns = now_ns + self._rng.randrange(2 * EVERY_NS)
 
     def found(self) -> Iterator[Finding]:
-        """The node was late more than once in three looks. A single pause does no harm."""
-        if 3 * sum(late_ns > LATE_NS for late_ns in self._late_ns) > LOOKS:
+        """Report lag if more than a third of the samples were late. A single pause is ignored."""
+        if 3 * sum(late_ns > LATE_NS for late_ns in self._late_ns) > SAMPLES:
             what = f"{self._state.id} does its work up to {max(self._late_ns) / NS_PER_S:.1f} s late"
             yield Finding("late_work", self._state.id, what, self._state.wall_ms)

@@ -44,7 +44,7 @@ LOST = {
     "UNHEARD_HUBS_BYTES_MAX": "summaries of hubs of other pools were ignored",
     "WIRING_ROUNDS_MAX": "events between strategies were dropped",
 }
-"""Name of a bound -> what is lost beyond it."""
+"""Name of a bound -> description of the loss when it is exceeded."""
 
 
 class Overflow(NamedTuple):

@@ -1,7 +1,7 @@
-"""The whole federation, as its hubs tell it: each pool by one of its members, who says when that was.
+"""Overview of the federation: each pool as one of its members saw it, with the time.
 
-A node asks the hub above it. A hub in the global pool asks the hubs below that pool, and these ask theirs. What a hub
-told last is shown for a while if it does not answer any more.
+A node queries its parent hub. A hub in the global pool queries the hubs below, and these query theirs. If a hub does
+not respond, its last report is shown for a while.
 """
 
 import time
@@ -19,17 +19,17 @@ from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_node.kernel.state import NodeState
 
 OVERVIEW = "mpreg.operations.overview"
-"""The service by which nodes ask each other."""
+"""Internal service for overview queries."""
 
 TIMEOUT_S = 3.0
 TIMEOUT_S_MIN = 1.0
-"""An answer is for all who ask at this time, so nobody may ask for one in a hurry that lacks most pools."""
+"""Least time-out. A response is shared by all callers, so a short time-out must not make it incomplete."""
 
 LEFT_FOR_NEXT = 0.7
-"""The share of its time that a node gives the next one, so that its own answer is in time."""
+"""Fraction of its time-out that a node passes to the next one."""
 
 FRESH_S = 1.0
-"""Whoever asks again so soon gets the same answer: many may look at once."""
+"""Lifetime of a cached response."""
 
 REMEMBERED_S = 600.0
 """How long a pool is shown whose members do not answer."""
@@ -42,23 +42,22 @@ MEMBERS_MAX = 1_500
 
 
 class OverviewCall(Struct, forbid_unknown_fields=True):
-    """Tell of the pools; if `below`, only of the one that the asked hub leads, and of those below it."""
+    """Query for all pools, or with `below` only for the pool that the receiver leads and those under it."""
 
     below: bool = False
     timeout: float = TIMEOUT_S
 
 
 class Overview:
-    """`_told` is what this node heard last of each pool.
+    """Gathers the overview. `_last_seen` has the last report of each pool.
 
-    `_answers` has the last answers to others, and when they came. Each takes work at all hubs below, so many who ask at
-    once get the same one.
+    `_answers` caches the last responses with their times, because each costs work at all hubs below.
     """
 
     def __init__(self, state: NodeState, ask: Callable[..., Awaitable[Any]]) -> None:
         self._state = state
         self._ask_node = ask
-        self._told: dict[PoolId, PoolSeen] = {}
+        self._last_seen: dict[PoolId, PoolSeen] = {}
         self._asked_s = -FRESH_S
         self._answers: dict[bool, tuple[float, list[PoolSeen]]] = {}
         self._turns = {below: anyio.Lock() for below in (False, True)}
@@ -68,15 +67,15 @@ class Overview:
         asked_s = time.time()
         if asked_s - self._asked_s >= FRESH_S:
             self._asked_s = asked_s
-            told = await self._gather(OverviewCall())
+            reported = await self._gather(OverviewCall())
             here = {
                 seen.id: seen for seen in bounded(map(self._seen, self._state.lowest_first()))
             }  # nobody knows better
-            self._told = newest(self._told.values(), told, time.time()) | here
-        return sorted(self._told.values(), key=lambda seen: seen.id)
+            self._last_seen = newest(self._last_seen.values(), reported, time.time()) | here
+        return sorted(self._last_seen.values(), key=lambda seen: seen.id)
 
-    async def tell(self, call: OverviewCall) -> list[PoolSeen]:
-        """What another node asks for."""
+    async def on_query(self, call: OverviewCall) -> list[PoolSeen]:
+        """Answer another node's query."""
         async with self._turns[call.below]:
             at_s, answer = self._answers.get(call.below, (-FRESH_S, []))
             if time.monotonic() - at_s >= FRESH_S:
@@ -100,7 +99,7 @@ class Overview:
         return bounded([*map(self._seen, stacks), *(seen for answer in answers for seen in answer)])
 
     async def _ask(self, hub: NodeId, call: OverviewCall, answers: list[list[PoolSeen]]) -> None:
-        with suppress(MpregError):  # what it told last is known
+        with suppress(MpregError):  # its last report is used
             found = await self._ask_node(hub, OVERVIEW, call, list[PoolSeen], timeout_s=call.timeout, idempotent=True)
             answers.append(found)
 
@@ -114,10 +113,10 @@ def _leads_below(member: Member, stack: PoolStack) -> bool:
     return member.tier not in (stack.tier, "cluster") and member.stands_by_for is None
 
 
-def newest(held: Iterable[PoolSeen], told: Iterable[PoolSeen], now_s: float) -> dict[PoolId, PoolSeen]:
-    """The newest word on each pool. A word from the future would stay for good, so it counts as one of now."""
+def newest(held: Iterable[PoolSeen], reported: Iterable[PoolSeen], now_s: float) -> dict[PoolId, PoolSeen]:
+    """Keep the newest report of each pool. A future date is clamped to now, or the report would never be replaced."""
     found: dict[PoolId, PoolSeen] = {}
-    for seen in (*held, *(replace(seen, at=min(seen.at, now_s)) for seen in told)):
+    for seen in (*held, *(replace(seen, at=min(seen.at, now_s)) for seen in reported)):
         if seen.id not in found or found[seen.id].at <= seen.at:
             found[seen.id] = seen
     kept, size = {}, 0
@@ -129,7 +128,7 @@ def newest(held: Iterable[PoolSeen], told: Iterable[PoolSeen], now_s: float) -> 
 
 
 def bounded(found: Iterable[PoolSeen]) -> list[PoolSeen]:
-    """The same with as many members as fit into an answer."""
+    """Truncate the member lists to fit into one response."""
     left, kept = MEMBERS_MAX, []
     for seen in found:
         members = seen.members[:left]

@@ -11,14 +11,14 @@ if TYPE_CHECKING:
 
 
 def create(context: FeatureContext) -> "Operations":
-    """Build the inner part of one node."""
+    """Build the state machine of one node."""
     from mpreg_node.features.operations.feature import Operations  # imported by nodes
 
     return Operations(context)
 
 
 def api(operations: "Operations", access: FeatureAccess) -> "Api":
-    """Build the outer part."""
+    """Build the async API."""
     from mpreg_node.features.operations.api import Api
 
     return Api(operations, access)

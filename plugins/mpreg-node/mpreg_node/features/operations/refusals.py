@@ -1,4 +1,4 @@
-"""Tells with whom this node has no connection because one of the two refuses the other's key or certificate.
+"""Reports the peers with which the TLS handshake fails, because one side refuses the other's key or certificate.
 
 Such a node cannot join, so no pool knows it, and no failure detector misses it.
 """
@@ -18,7 +18,7 @@ HOSTS_MAX = 32
 
 
 class Refusal(NamedTuple):
-    """The latest one at a host. `since_ms` is when the first was."""
+    """The latest refusal of a host. `since_ms` is the time of the first."""
 
     why: str
     since_ms: int

@@ -1,4 +1,4 @@
-"""Tells operators if the regions in their configurations cannot be meant so."""
+"""Detects implausible regions in the configuration: distant coordinates, or two regional hubs for one region."""
 
 from mpreg_core import NS_PER_S, NodeId, NodeStateChanged, RegionContested, RegionDoubted, great_circle_km
 from mpreg_node import Feature
@@ -13,19 +13,19 @@ LOOK_NS = 10 * NS_PER_S
 
 
 class Regions(Feature):
-    """`_seen` are the other regional hubs that lead this one's region. Each is told of once, if it is seen twice."""
+    """`_seen` are the other regional hubs that lead this region. Each is reported once, after two sightings."""
 
     def __init__(self, state: NodeState) -> None:
         self._state = state
         self._seen: set[NodeId] = set()
-        self._told: set[NodeId] = set()
+        self._reported: set[NodeId] = set()
         if state.settings.tier == "regional" and state.settings.stands_by_for is None:
             looks = Round(state, lambda: LOOK_NS, self._look_for_rivals)
             self.timed = (looks,)
             self.events = {NodeStateChanged: lambda *_: looks.hurry()}
 
     def on_hub(self, stack: PoolStack) -> None:
-        """A place and a region that do not go together send requests over half the globe, quietly."""
+        """Warn if this node is far from its region's hub. Requests would silently cross the globe."""
         settings, hub = self._state.settings, stack.table.member(self._state.parent or "")
         if hub is None or hub.region != settings.region or settings.coordinates is None or hub.coordinates is None:
             return
@@ -39,7 +39,7 @@ class Regions(Feature):
             return
         hubs = (member for member in upper.table.present() if member.leads("regional") and member.region == region)
         seen = {hub.id for hub in hubs} - {state.id}
-        for rival in sorted(seen & self._seen - self._told):
+        for rival in sorted(seen & self._seen - self._reported):
             state.emit(upper, RegionContested(rival, region))
-        self._told = (self._told | self._seen) & seen
+        self._reported = (self._reported | self._seen) & seen
         self._seen = seen

@@ -7,7 +7,7 @@ from mpreg_core.names import Name
 from mpreg_node import FeatureAccess
 
 CLUSTER = "mpreg.operations.cluster"
-"""The service by which nodes ask each other."""
+"""Internal service that returns one registration."""
 
 TIMEOUT_S = 2.0
 
@@ -19,7 +19,7 @@ class ClusterCall(Struct, forbid_unknown_fields=True):
 
 
 class Registrations:
-    """Asks other nodes, and answers them."""
+    """Fetches registrations from other nodes, and serves this node's."""
 
     def __init__(self, access: FeatureAccess) -> None:
         self._access = access
@@ -31,6 +31,6 @@ class Registrations:
         )
         return found
 
-    async def tell(self, call: ClusterCall) -> Cluster | None:
-        """The answer to another node."""
+    async def on_query(self, call: ClusterCall) -> Cluster | None:
+        """Answer another node's query."""
         return next((cluster for cluster in self._access.node.clusters() if cluster.id == call.id), None)

@@ -23,7 +23,7 @@ SETTLE_NS = 1_500 * NS_PER_MS
 """A problem is reported after this time. A takeover, or a client that moves to another hub, takes less."""
 
 REWORD_NS = 5 * NS_PER_S
-"""The same findings are told in other words no more often than this: each text goes to all nodes."""
+"""Least interval between text updates of the same findings, because each goes to all nodes."""
 
 LAGGING_NS = 15 * NS_PER_S
 CUT_NS = 300 * NS_PER_S
@@ -33,7 +33,7 @@ REASONS = ("errors", "slow", "timeouts", "unreachable")
 """The first word of a circuit breaker's reason."""
 
 
-class Problem(NamedTuple):
+class PendingFinding(NamedTuple):
     """The finding of one service, reported from `settled_ns` on. Until then, the `earlier` one stands."""
 
     finding: Finding
@@ -54,8 +54,8 @@ class ServiceFindings:
         self._breakers = context.requests.locator.planner.breakers
         self.index = ServiceIndex(context.state, context.directory, self._on_service)
         self._failing = FailingServices(context)
-        self._problems: dict[str, Problem] = {}
-        self._told: dict[tuple[str, str], Finding] = {}
+        self._problems: dict[str, PendingFinding] = {}
+        self._published: dict[tuple[str, str], Finding] = {}
         self._worded_ns = 0
         self._cuts, self._cut_until_ns = 0.0, 0
 
@@ -70,7 +70,9 @@ class ServiceFindings:
         elif held is not None and held.finding.kind == found.kind:
             self._problems[service] = held._replace(finding=replace(found, since_ms=held.finding.since_ms))
         else:
-            self._problems[service] = Problem(found, now_ns + SETTLE_NS, held.at(now_ns) if held is not None else None)
+            self._problems[service] = PendingFinding(
+                found, now_ns + SETTLE_NS, held.at(now_ns) if held is not None else None
+            )
 
     def _is_only_drained(self, service: str, groups: Sequence[InstanceGroup]) -> bool:
         """A hub that drains still has the applications that it has lent to another. The finding `draining` says so."""
@@ -82,15 +84,15 @@ class ServiceFindings:
         ejected = self._ejected()
         self.index.check_scope()
         self.index.check_breakers(ejected)
-        now_ns, told = self._state.now_ns, self._told
+        now_ns, published = self._state.now_ns, self._published
         settled = (finding for problem in self._problems.values() if (finding := problem.at(now_ns)) is not None)
         found = {}
         for each in summed_up((*settled, *self._open_breakers(ejected), *self._failing.look(), *self._outdated())):
-            held = told.get((each.kind, each.where), each)
+            held = published.get((each.kind, each.where), each)
             found[each.kind, each.where] = replace(each, since_ms=held.since_ms)
-        if found.keys() != told.keys() or (found != told and now_ns - self._worded_ns >= REWORD_NS):
-            self._told, self._worded_ns = found, now_ns
-        return tuple(self._told.values())
+        if found.keys() != published.keys() or (found != published and now_ns - self._worded_ns >= REWORD_NS):
+            self._published, self._worded_ns = found, now_ns
+        return tuple(self._published.values())
 
     def _ejected(self) -> list[Backend]:
         return [it for it in self._breakers.tripped() if it.is_ejected and not it.service.name.startswith(PARTS)]
@@ -100,7 +102,7 @@ class ServiceFindings:
         for backend in ejected:
             by_service.setdefault(backend.service.name, []).append(backend)
         for service, backends in by_service.items():
-            names, held = listed(sorted({it.name for it in backends})), self._told.get(("breaker_open", service))
+            names, held = listed(sorted({it.name for it in backends})), self._published.get(("breaker_open", service))
             state, reason = "open" if any(it.state == "open" for it in backends) else "half-open", backends[0].reason
             what = f"service {service}: the circuit breaker of {names} is {state} at {self._state.id}: {reason}"
             yield Finding("breaker_open", service, shortened(what), held.since_ms if held else self._state.wall_ms)

@@ -1,4 +1,4 @@
-"""Where each value of the configuration in force comes from. For people: secrets are hidden."""
+"""Source of each effective configuration value, for display. Secrets are redacted."""
 
 from collections.abc import Iterator, Mapping
 
@@ -15,7 +15,7 @@ from mpreg_node.plan import Plan
 
 
 def settings(plan: Plan, waits: Mapping[str, str]) -> list[Setting]:
-    """What is in force, and which keys of the file wait for the next start."""
+    """Return the effective settings, marking the keys that need a restart."""
     known = _known(plan.config, plan.resolved.pools)
     new = [Setting(key, None, DEFAULT) for key in waits if all(key != each.key for each in known)]
     return [structs.replace(each, waits=waits.get(each.key, "")) for each in (*known, *new)]
@@ -40,11 +40,11 @@ def _known(config: NodeConfig, pools: Mapping[PoolTier, PoolStrategies]) -> list
 
 def _strategies(config: NodeConfig, family: Family, pools: Mapping[PoolTier, PoolStrategies]) -> Iterator[Setting]:
     section = SECTION_OF[family]
-    told = {tier: _options(pool[family]) for tier, pool in pools.items()}
-    first = next(iter(told.values()))
-    for key in dict.fromkeys(key for options in told.values() for key in options):
-        is_same = all(options.get(key) == first.get(key) for options in told.values())
-        for tier, options in list(told.items())[: 1 if is_same else None]:
+    by_tier = {tier: _options(pool[family]) for tier, pool in pools.items()}
+    first = next(iter(by_tier.values()))
+    for key in dict.fromkeys(key for options in by_tier.values() for key in options):
+        is_same = all(options.get(key) == first.get(key) for options in by_tier.values())
+        for tier, options in list(by_tier.items())[: 1 if is_same else None]:
             if key in options:
                 path: Path = (section, key) if is_same else ("tiers", tier, section, key)
                 source = _strategy_source(config, family, tier, key, options)
@@ -76,14 +76,14 @@ DEFAULT = "default"
 
 
 def _source(config: NodeConfig, path: Path) -> str:
-    """Where the value at a path was written. A flag or a variable may have set all that is around it."""
+    """Return the origin of the value at a path. A flag or variable may have set an enclosing mapping."""
     origin = config.origins.get(path)
     for end in range(len(path) - 1, 1, -1):
         around = config.origins.get(path[:end])
         if origin is None and around is not None and around.layer > Layer.FILE:
             origin = around
-    return DEFAULT if origin is None else _in_words(origin)
+    return DEFAULT if origin is None else _describe(origin)
 
 
-def _in_words(origin: Origin) -> str:
+def _describe(origin: Origin) -> str:
     return f"{origin.file}:{origin.line}" if origin.line else origin.file or "program"

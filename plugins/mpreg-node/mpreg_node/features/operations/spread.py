@@ -22,14 +22,14 @@ PROBE = "t"
 
 
 class ProbeRecord(Struct, frozen=True, array_like=True):
-    """A test message; whoever gets it tells the origin."""
+    """A test message. Each receiver acknowledges it to the origin."""
 
     id: Name
     origin: Name
 
 
 class Received(Struct, frozen=True, array_like=True, tag=4):
-    """A test message reached the sender of this. It goes straight to the origin."""
+    """Acknowledges a test message, directly to its origin."""
 
     probe: Name
     member: Name
@@ -43,20 +43,20 @@ def probe_item(record: ProbeRecord, born_ms: int) -> Item:
     return make_item(f"{PROBE}/{record.id}", msgpack.encode(record), record.origin, born_ms, BULK, kept=False)
 
 
-class Probe(Struct):
-    """A test message under way: who must get it, who said so."""
+class PendingTest(Struct):
+    """A test in progress: the members that must receive it, and those that have acknowledged."""
 
     started_ns: int
     members: set[NodeId]
     reached: set[NodeId]
 
 
-class Spread(Feature):
+class GossipTest(Feature):
     """Counts the answers to test messages; the newest `PROBES_MAX` are remembered."""
 
     def __init__(self, state: NodeState) -> None:
         self._state = state
-        self._probes: OrderedDict[str, Probe] = OrderedDict()
+        self._probes: OrderedDict[str, PendingTest] = OrderedDict()
         self.datagrams = (Received,)
         self.items = {PROBE: Topic(self._on_probe)}
         self.frames = {
@@ -68,7 +68,7 @@ class Spread(Feature):
         state = self._state
         record = ProbeRecord(state.new_id(), state.id)
         members = {member.id for stack in state.stacks.values() for member in stack.table.present()} - {state.id}
-        self._probes[record.id] = Probe(state.now_ns, members, set())
+        self._probes[record.id] = PendingTest(state.now_ns, members, set())
         if len(self._probes) > PROBES_MAX:
             self._probes.popitem(last=False)
         item = probe_item(record, state.wall_ms)
@@ -85,7 +85,7 @@ class Spread(Feature):
         self._state.emit(None, SpreadMeasured(received.probe, len(probe.reached), len(probe.members), duration_ns))
 
     def _on_probe(self, stack: PoolStack, item: Item) -> None:
-        """A test message came: tell its origin."""
+        """Acknowledge a received test message."""
         record = _records.decode(item.payload)
         stack.items.mark_seen(item.stamp)
         origin = stack.table.member(record.origin)

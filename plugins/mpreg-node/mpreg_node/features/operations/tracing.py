@@ -1,7 +1,7 @@
-"""A request and its hops, as people read them: from the notes that the nodes on its way made.
+"""Builds the trace of a request from the per-hop timings in its reply.
 
-If nobody answers in time, the first node gives up first, and never hears from the others. So it asks the next node how
-the request ended there, and that one asks the next. The last one knows where the time went.
+After a time-out, the first node gives up first and gets no timings from the others. So it queries the next hop for the
+request's result, and that one queries the next. The last one knows where the time went.
 """
 
 from collections.abc import Awaitable, Callable
@@ -21,7 +21,7 @@ from mpreg_node.features.requests.requests import Requests
 from mpreg_node.kernel.state import NodeState
 
 ENDED = "mpreg.operations.ended"
-"""The service by which nodes ask each other how a request ended."""
+"""Internal service that returns the result of a recent request."""
 
 TIMEOUT_S = 3.0
 LEFT_FOR_NEXT = 0.7
@@ -29,14 +29,14 @@ POLL_S = 0.02
 US_PER_S = 1_000_000
 
 
-class EndedCall(Struct, forbid_unknown_fields=True):
-    """How did this request end at the asked node, and at those after it?"""
+class ResultQuery(Struct, forbid_unknown_fields=True):
+    """Query for the result of a request at the receiver and the hops after it."""
 
     id: str
     timeout: float = TIMEOUT_S
 
 
-class Ended(Struct, frozen=True):
+class RequestResult(Struct, frozen=True):
     """The end of a request, as `ReplyFrame` has it. `path` is empty if the node does not know the request."""
 
     code: str = ""
@@ -46,34 +46,34 @@ class Ended(Struct, frozen=True):
     hops: tuple[Hop, ...] = ()
 
 
-class Endings:
-    """How requests ended here, and at the nodes that they went on to."""
+class TraceCollector:
+    """Collects the results of requests, here and at their later hops."""
 
     def __init__(self, state: NodeState, requests: Requests, ask: Callable[..., Awaitable[Any]]) -> None:
         self._state = state
         self._requests = requests
         self._ask = ask
 
-    async def tell(self, call: EndedCall) -> Ended:
-        """What another node asks for. The request may still be here for a moment."""
+    async def on_query(self, call: ResultQuery) -> RequestResult:
+        """Answer another node's query. The request may still be in flight for a moment."""
         requests, timeout_s = self._requests, min(call.timeout, TIMEOUT_S)
         with anyio.move_on_after(timeout_s / 2):
             while requests.is_open(call.id):
                 await anyio.sleep(POLL_S)
         reply = requests.log.lost.get(self._state.now_ns, call.id)
         if reply is None:
-            return Ended()
+            return RequestResult()
         whole = await self.follow(reply, timeout_s * LEFT_FOR_NEXT)
-        return Ended(whole.code, whole.message, whole.where, whole.path, whole.hops)
+        return RequestResult(whole.code, whole.message, whole.where, whole.path, whole.hops)
 
     async def follow(self, reply: ReplyFrame, timeout_s: float = TIMEOUT_S) -> ReplyFrame:
-        """A reply with the notes of the nodes after this one, if it lacks them because they were too late."""
+        """Complete a reply with the timings of later hops, if they replied too late."""
         own = reply.hops[-1] if reply.hops else None
         if not reply.code or own is None or not own.to or own.to in {hop.node for hop in reply.hops}:
             return reply
         with suppress(MpregError):  # the node may be gone: then this one has the last word
-            call = EndedCall(reply.id, timeout_s)
-            ended = await self._ask(own.to, ENDED, call, Ended, timeout_s=timeout_s, idempotent=True)
+            call = ResultQuery(reply.id, timeout_s)
+            ended = await self._ask(own.to, ENDED, call, RequestResult, timeout_s=timeout_s, idempotent=True)
             if ended.path:
                 reply = structs.replace(reply, path=ended.path, hops=(*ended.hops, own))
                 if ended.code:
@@ -82,7 +82,7 @@ class Endings:
 
 
 def trace_of(past: LoggedRequest) -> TraceView:
-    """What each hop took. Only times of one clock are compared, because the clocks of two nodes differ.
+    """Return the time of each hop. Only times of one clock are compared, because the clocks of two nodes differ.
 
     If the last node handed the request on and got no answer, the silent node is a hop, too.
     """
@@ -93,15 +93,15 @@ def trace_of(past: LoggedRequest) -> TraceView:
     path = reply.path
     if path and (last := noted.get(path[-1])) is not None and last.to and last.to not in path:
         path = (*path, last.to)
-    for place, node in enumerate(path):
-        hop, is_last = noted.get(node), place == len(path) - 1
-        way_us = None if before is None else before.stay_us - before.before_us - (hop.stay_us if hop else 0)
-        way_s = None if way_us is None else max(0, way_us) / US_PER_S
+    for position, node in enumerate(path):
+        hop, is_last = noted.get(node), position == len(path) - 1
+        transit_us = None if before is None else before.stay_us - before.before_us - (hop.stay_us if hop else 0)
+        transit_s = None if transit_us is None else max(0, transit_us) / US_PER_S
         if hop is None:
-            hops.append(HopView(node, way_s))
+            hops.append(HopView(node, transit_s))
         else:
             here_us = hop.stay_us if is_last else hop.before_us
-            hops.append(HopView(node, way_s, here_us / US_PER_S, hop.requests, hop.lag_us / US_PER_S))
+            hops.append(HopView(node, transit_s, here_us / US_PER_S, hop.requests, hop.lag_us / US_PER_S))
         before = hop
     return TraceView(
         service=past.service,

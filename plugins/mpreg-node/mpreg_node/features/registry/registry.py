@@ -144,7 +144,7 @@ class NodeRegistry(Feature):
         return None, target
 
     def own_cluster(self) -> Cluster | None:
-        """What this node serves, as a cluster of its own name."""
+        """Return this node's services as a cluster with the node's id."""
         settings = self._state.settings
         if not self.served:
             return None

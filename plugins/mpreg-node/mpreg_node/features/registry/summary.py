@@ -29,10 +29,10 @@ from mpreg_node.wire.bloom import Bloom
 from mpreg_node.wire.hub_summary import NAMES_BYTES, Best, HubSummary, ServiceLine, ServiceSummary
 
 SUMMARY_BYTES_MAX = ITEM_BYTES_MAX // 2
-"""It travels inside a hub's own summary, whose ids need the other half of an item."""
+"""Size bound of a service summary. It is embedded in the hub's summary, whose ids need the other half of an item."""
 
 NUMBERS_BYTES = 128
-"""What the numbers and the framing of a summary take on the wire at most."""
+"""Upper bound on the encoded size of a summary's numbers and framing."""
 
 
 def rows_of(hub: HubSummary) -> dict[str, bytes]:

@@ -28,10 +28,10 @@ class ClientHandlers:
     def call(self, invoke: Invoke, key: str) -> None:
         """Send a request to the client handler with this key."""
 
-    def over(self, call: str) -> None:
+    def finish(self, call: str) -> None:
         """Forget a call that has ended."""
 
-    def call_off(self, call: str) -> None:
+    def cancel(self, call: str) -> None:
         """Cancel a call whose caller stopped waiting."""
 
 

@@ -155,7 +155,7 @@ class Requests(Feature):
 
     def _abandon(self, pending: PendingRequest, attempt: Attempt) -> None:
         if attempt.to == HERE:
-            self._clients.call_off(pending.frame.id)
+            self._clients.cancel(pending.frame.id)
             self._state.actions.append(Abandon(pending.frame.id))
         elif (address := self._state.address_of(attempt.to)) is not None:
             self._state.send((address,), REQUEST_CHANNEL, "routing", CancelFrame(pending.frame.id))
@@ -231,7 +231,7 @@ class Requests(Feature):
         )
         self._record_reply(pending, attempt, reply)
         if client or (not delivered and code in _RETRIED) or (code and self._may_retry(pending, attempt, reply)):
-            self._clients.over(call)
+            self._clients.finish(call)
             self._fail(pending, attempt, reply)
             return
         if pending.previous is not None and delivered:
@@ -434,7 +434,7 @@ class Requests(Feature):
             message = f"{reply.message}; an earlier try may have run: {pending.doubt}"
             reply = structs.replace(reply, message=message[:ERROR_CHARACTERS_MAX], delivered=True)
         if pending.attempt_to(HERE) is not None:
-            self._clients.over(reply.id)
+            self._clients.finish(reply.id)
         if reply.code or pending.frame.trace or (is_timed and stay_ns >= SLOW_NS):
             reply = self.log.add(pending, reply, len(self._admission))
         deliver_reply(self._state, pending, reply)

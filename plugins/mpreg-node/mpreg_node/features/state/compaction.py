@@ -33,7 +33,7 @@ ADOPT_NS = 5 * NS_PER_S
 """How long the engine has to learn a decision that came by gossip, and to decide it again if it does not."""
 
 ADOPTED_MAX = 64
-"""So many keys are proposed again at a time."""
+"""Most keys that are proposed again in one batch."""
 
 
 class Compaction(Feature):
@@ -143,7 +143,7 @@ class Compaction(Feature):
         return version.state if version is not None and is_lacked and isinstance(version.state, Decision) else None
 
     def _check(self) -> None:
-        """Have the engine catch up if it has not learned some keys in time."""
+        """Start a linearizable read if the engine has not learned some keys in time."""
         now_ns, lacked = self._state.now_ns, list[FullKey]()
         self._is_answered = False
         while self._unconfirmed and not self._waiting and len(lacked) < ADOPTED_MAX:

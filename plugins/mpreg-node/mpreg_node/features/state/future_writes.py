@@ -1,7 +1,7 @@
 """Repairs keys that this node wrote while its time was more than a day ahead, in this process or in an earlier one.
 
 Other replicas refuse such versions, and each later write of the key would be stamped above them. A node can write them
-only while no peer tells it the time. So it looks for them after peers did.
+only while no peer reports the time. So it searches for them after a poll.
 
 If one clock is all that the new time rests on, that clock may be the wrong one. Then only keys that changed in this
 process are repaired.

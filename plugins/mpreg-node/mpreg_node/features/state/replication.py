@@ -113,7 +113,7 @@ class Replication(Feature):
         if_version: str | None,
         lease: Lease | None = None,
     ) -> StateEntry:
-        """Write here and tell the domain's pools. Raises as `StateStore.put`; `InvalidInputError` for a bad policy."""
+        """Write locally and gossip the change. Raises as `StateStore.put`; `InvalidInputError` for a bad policy."""
         check_key(key)
         check_failover(key, value, scope)
         full = self.scopes.full(scope, key)
@@ -122,7 +122,7 @@ class Replication(Feature):
         return self.store.get(full)
 
     def delete(self, key: str, scope: Scope, if_version: str | None) -> int:
-        """Remove here and tell the domain's pools; gives the revision. Raises as `StateStore.delete`."""
+        """Remove locally, gossip the tombstone and return the revision. Raises as `StateStore.delete`."""
         full = self.scopes.full(scope, key)
         self.get(key, scope)  # if there is no such key, its error says more
         self.tell(full, self.store.delete(full, if_version, wall_ms=self._state.wall_ms), self._state.own_pool())
@@ -138,7 +138,7 @@ class Replication(Feature):
             raise
 
     def places(self, key: str) -> Sequence[str]:
-        """Where this node knows a key of that name: `scope pool (local:hub-1)`, in each of its domains."""
+        """Describe each domain in which this node has a key of this name, as `scope pool (local:hub-1)`."""
         found = [full for full in self.scopes.everywhere(key) if self.store.entry(full) is not None]
         return [f"scope {full.scope} ({full.pool})" for full in found]
 
@@ -161,7 +161,7 @@ class Replication(Feature):
     def changes(
         self, since: int, prefix: str, scope: Scope | None, most: int | None = None
     ) -> tuple[Sequence[StateChange], int]:
-        """What changed after a revision in the domains this node is in, oldest first, and the revision that it led to.
+        """Return the changes in this node's domains after a revision, oldest first, and the last revision read.
 
         At most so many changes are looked at. Raises `CompactedError`.
         """

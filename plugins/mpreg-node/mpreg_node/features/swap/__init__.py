@@ -1,1 +1,1 @@
-"""Changes a strategy of a pool while the pool serves."""
+"""Live swap: replaces a strategy of a pool while the pool serves."""

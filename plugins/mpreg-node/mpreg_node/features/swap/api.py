@@ -1,4 +1,4 @@
-"""The outer part: `node.feature("swap")`, which the HTTP API uses."""
+"""Async API of the feature `swap`: `node.feature("swap")`, which the HTTP API uses."""
 
 import logging
 from collections.abc import Mapping, Sequence
@@ -17,36 +17,36 @@ from mpreg_node.features.swap.outcomes import AtWork, Swapped, refusal
 from mpreg_node.features.swap.reachability import PATIENCE_S, Tried, TryCall
 from mpreg_node.features.swap.record import Pick
 from mpreg_node.features.swap.tickets import Tickets
-from mpreg_node.features.swap.transport_swap import Carrying
+from mpreg_node.features.swap.transport_swap import TransportSwap
 
 COMPARE = "mpreg.swap.compare"
-"""The service by which members tell each other what a strategy in the shadow would do."""
+"""Internal service that compares a shadow strategy with the active one."""
 
 TRY = "mpreg.swap.try"
-"""The service by which members say whether they reach what decides for an engine."""
+"""Internal service that loads a strategy, and tests an engine's connection to its external service."""
 
 logger = logging.getLogger("mpreg.swap")
 
 
 class SwapApi:
-    """One running node."""
+    """Swap operations of a running node."""
 
     def __init__(self, swaps: Swaps, access: FeatureAccess) -> None:
         self._swaps = swaps
         self._access = access
         self._tickets = Tickets(access)
-        self._carrying = Carrying(swaps, access, self._tickets)
+        self._transport_swap = TransportSwap(swaps, access, self._tickets)
         swaps.on_change = logger.info
         access.serve(COMPARE, answering(CompareCall, self._compare))
         access.serve(TRY, answering(TryCall, self._tried))
         for each in self.all():
             if each.strategy != each.configured:
                 text = "%s runs %s as its %s, as the pool has decided; the configuration of this node names %s"
-                told = each.pool, each.strategy, each.family, each.configured
-                logger.warning(text, *told, extra={"event": "ConfigDoubted"})
+                arguments = each.pool, each.strategy, each.family, each.configured
+                logger.warning(text, *arguments, extra={"event": "ConfigDoubted"})
 
     def all(self) -> Sequence[AtWork]:
-        """What the pools of this node run, the lowest pool first."""
+        """Return the strategies of this node's pools, the lowest pool first."""
         plan, pools = self._access.in_force()[0], {pool.id: pool for pool in self._access.node.status().pools}
         transports = [
             AtWork(
@@ -85,14 +85,14 @@ class SwapApi:
         await self._access.perform(partial(begin, dry_run=True))
         with self._tickets.ticket() as ticket:
             if family == "transport":
-                await self._carrying.check(pool, pick, ticket, timeout)
+                await self._transport_swap.check(pool, pick, ticket, timeout)
             else:
                 await self._try(pool, family, pick, ticket)
         outcome: Swapped = await self._access.perform(begin)
         return outcome
 
     async def _try(self, pool: PoolId, family: Family, pick: Pick, ticket: str) -> None:
-        """Have all members load a strategy. Raise an error if one cannot reach what decides for an engine."""
+        """Run a trial at all members. Raise an error if one cannot reach the engine's external service."""
         call, lacks = TryCall(pool, pick.use, pick.options, ticket, family), dict[NodeId, Tried]()
 
         async def ask(member: NodeId) -> None:
@@ -118,7 +118,7 @@ class SwapApi:
         return Tried() if trial is None else await trial.run()
 
     async def compare(self, pool: PoolId) -> Sequence[Compared]:
-        """What a strategy that works in the shadow of another one would do, at each member of a pool of this node."""
+        """Compare the shadow strategy with the active one, at each member of a pool of this node."""
         members = self._swaps.members(pool)
         found = {member: Compared(member) for member in members}
 

@@ -1,11 +1,11 @@
-"""What a strategy that works beside another one would do differently, as one member sees it."""
+"""Compares a shadow strategy with the active one, at one member."""
 
 from collections.abc import Iterator
 
 from msgspec import Struct
 
 from mpreg_core import NodeId, PoolId, Route, Target, seconds
-from mpreg_node.features.swap.reconciler import Run
+from mpreg_node.features.swap.reconciler import FamilyState
 from mpreg_node.features.swap.record import Change
 from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_node.kernel.strategy_runner import StrategyRunner
@@ -30,21 +30,21 @@ class Compared(Struct, frozen=True):
     differences: tuple[str, ...] = ()
 
 
-def compare(me: NodeId, now_ns: int, stack: PoolStack, change: Change, run: Run) -> Compared:
-    """The two strategies at this node."""
+def compare(me: NodeId, now_ns: int, stack: PoolStack, change: Change, run: FamilyState) -> Compared:
+    """Return the comparison at this node."""
     leading = stack.leading(change.family)
     if run.beside != change.to or leading.beside is None:
         return Compared(me)
     sent, shadow_sent = leading.sent_bytes - run.sent_bytes, leading.beside.sent_bytes
-    told: tuple[str, ...] = ()
+    differences: tuple[str, ...] = ()
     if change.family == "failure_detector":
-        told = tuple(_verdicts(stack, run))
+        differences = tuple(_verdicts(stack, run))
     elif change.family == "routing":
-        told = tuple(_routes(stack, leading, leading.beside))
-    return Compared(me, seconds(now_ns - run.since_ns), sent, shadow_sent, told)
+        differences = tuple(_routes(stack, leading, leading.beside))
+    return Compared(me, seconds(now_ns - run.since_ns), sent, shadow_sent, differences)
 
 
-def _verdicts(stack: PoolStack, run: Run) -> Iterator[str]:
+def _verdicts(stack: PoolStack, run: FamilyState) -> Iterator[str]:
     for entry in sorted(stack.table, key=lambda entry: entry.member.id):
         node, is_gone = entry.member.id, entry.member.status in ("suspect", "failed")
         accused_ns = run.accused.get(node)
@@ -59,12 +59,12 @@ def _verdicts(stack: PoolStack, run: Run) -> Iterator[str]:
 
 def _routes(stack: PoolStack, leading: StrategyRunner, beside: StrategyRunner) -> Iterator[str]:
     for member in stack.table.present():
-        ways = [_way(hosted, member.id) for hosted in (leading, beside)]
-        if ways[0] != ways[1]:
-            yield f"requests for {member.id} would go {ways[1]}, and not {ways[0]}"
+        routes = [_describe_route(runner, member.id) for runner in (leading, beside)]
+        if routes[0] != routes[1]:
+            yield f"requests for {member.id} would go {routes[1]}, and not {routes[0]}"
 
 
-def _way(hosted: StrategyRunner, to: NodeId) -> str:
-    route: Route = hosted.machine.route(Target(node=to), frozenset(), "optimal")
+def _describe_route(runner: StrategyRunner, to: NodeId) -> str:
+    route: Route = runner.machine.route(Target(node=to), frozenset(), "optimal")
     next_hop = getattr(route, "next_hop", None)
     return f"by {next_hop}" if next_hop is not None else type(route).__name__.lower()

@@ -1,14 +1,14 @@
-"""Has this node change the consensus engine of its pools, as they have decided.
+"""Swaps the consensus engine of this node's pools, as they have decided.
 
-Two engines never decide at once, so a swap takes another way than that of other families:
+Two engines never decide at once, so this differs from the swap of other families:
 
-1. The old engine decides that the swap begins. From then on, there is no way back.
-2. Each member closes its old engine as soon as it hears of this. The engine says `Closed` when nobody can decide more
-   in it, and this member knows all that was decided. Only then the new engine leads here.
-3. The new engine decides that the swap is done. This names the engine, for members that were away.
+1. The old engine decides that the swap begins. It cannot be rolled back after that.
+2. Each member closes its old engine when it learns this. The engine emits `Closed` when no further decision is possible
+   and this member knows all decisions. Only then is the new engine activated here.
+3. The new engine decides that the swap is done. That record names the engine, for members that were offline.
 
-If a member was away for so long that nobody can help it to close the old engine any more, it gives that engine up, and
-the others tell it all.
+A member that was offline until no peer can help it close the old engine abandons that engine, and gets the state from
+the others.
 """
 
 from collections.abc import Callable
@@ -23,31 +23,31 @@ from mpreg_node.kernel.bindings import StrategyBinding
 from mpreg_node.kernel.pool_stack import PoolStack
 
 LINGER_NS = 10 * NS_PER_S
-"""So long the old engine stays after the last present member has the new one."""
+"""Time that the old engine is kept after the last present member has the new one."""
 
 AGAIN_NS = NS_PER_S
-"""If an engine has not ended after this time, it is told once more."""
+"""Interval at which `on_close` is repeated until the engine has closed."""
 
-PATIENCE_NS = 5 * NS_PER_S
+CLOSE_TIMEOUT_NS = 5 * NS_PER_S
 """A member that missed a swap tries for so long to close its old engine."""
 
 
-class Engines:
+class EngineSwap:
     """`at` has the engine of each pool, if it was ever swapped.
 
-    `part(tier, pick)` finds a strategy. `tell` gets in words which engine leads from now on.
+    `part(tier, pick)` finds a strategy. `log` gets a message when a new engine is activated.
     """
 
     def __init__(
-        self, context: FeatureContext, part: Callable[[PoolTier, Pick], StrategyBinding], tell: Callable[[str], object]
+        self, context: FeatureContext, part: Callable[[PoolTier, Pick], StrategyBinding], log: Callable[[str], object]
     ) -> None:
         self._state = context.state
         self._beside = context.beside
         self._part = part
-        self._tell = tell
+        self._log = log
         self.at: dict[PoolId, Engine] = {}
         self._closing: dict[PoolId, tuple[Engine, int]] = {}  # what comes next, and since when
-        self._told_ns: dict[PoolId, int] = {}  # when the old engine was told last
+        self._close_sent_ns: dict[PoolId, int] = {}  # when `on_close` was last called
         self._since_ns: dict[PoolId, int] = {}
 
     def begin_with(self, tier: PoolTier, pool: PoolId) -> None:
@@ -82,7 +82,7 @@ class Engines:
         pool, now_ns, swap, engine = stack.pool, self._state.now_ns, strategies.swap, strategies.engine
         if engine is not None and engine.number > self.number(pool):
             self._close(stack, engine)
-            if pool in self._closing and now_ns - self._closing[pool][1] >= PATIENCE_NS:
+            if pool in self._closing and now_ns - self._closing[pool][1] >= CLOSE_TIMEOUT_NS:
                 self._lead(stack, engine, Closed(engine.number, engine.voters, forgot=True), knows_all=False)
         elif swap is not None and swap.family == "consensus" and swap.closes == self.number(pool):
             self._close(stack, Engine(swap.id, swap.to))
@@ -100,8 +100,8 @@ class Engines:
         pool, now_ns = stack.pool, self._state.now_ns
         _, since_ns = self._closing.get(pool, (following, now_ns))
         self._closing[pool] = following, since_ns
-        if now_ns - self._told_ns.get(pool, -AGAIN_NS) >= AGAIN_NS:
-            self._told_ns[pool] = now_ns
+        if now_ns - self._close_sent_ns.get(pool, -AGAIN_NS) >= AGAIN_NS:
+            self._close_sent_ns[pool] = now_ns
             stack.consensus.call("on_close")
 
     def on_closed(self, stack: PoolStack, closed: Closed) -> None:
@@ -132,7 +132,7 @@ class Engines:
         except Exception as error:
             self._state.emit(stack, StrategyFailed("consensus", engine.pick.use, f"{error}", True))
             return
-        self._tell(f"{pool} runs {engine.pick} as its consensus from now on")
+        self._log(f"{pool} runs {engine.pick} as its consensus from now on")
         journal = self._state.journal(f"{pool}/engine")  # as soon as the new engine has written what it begins with
         stack.consensus.journal.when_durable(lambda: journal.append(msgpack.encode(made), checkpoint=True))
 

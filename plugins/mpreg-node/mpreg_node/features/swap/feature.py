@@ -1,12 +1,12 @@
-"""The inner part: one node asks for a swap, and all members follow what the pool decides.
+"""State machine of the feature `swap`: a two-phase change that one node coordinates and all members follow.
 
-1. The node asks each member whether it could run the new strategy. If one cannot, nothing changes.
-2. The pool decides that the swap is prepared. Each member runs the new strategy beside the old one, and its record
-   names both protocols.
-3. As soon as all present members name the new protocol, the node proposes that the new strategy leads.
-4. If this takes too long, or the node has failed, any member proposes that the old strategy goes on alone.
+1. Preflight: the coordinator asks each member whether it could run the new strategy. If one cannot, nothing changes.
+2. Prepare: the pool decides that the swap is prepared. Each member runs the new strategy beside the old one, and
+   announces both protocols.
+3. Commit: when all present members announce the new protocol, the coordinator proposes to activate the new strategy.
+4. Roll back: after a time-out, also if the coordinator has failed, any member proposes to keep only the old strategy.
 
-A member that was away asks others what is in force, and follows.
+A member that was offline fetches the current decision from others.
 """
 
 from collections.abc import Callable, Mapping
@@ -39,9 +39,15 @@ from mpreg_core.errors import in_words
 from mpreg_node import Feature, FeatureContext
 from mpreg_node.features.state.decisions import DecisionMade
 from mpreg_node.features.swap.comparison import Compared, compare
-from mpreg_node.features.swap.engine_swap import Engines, why_not
-from mpreg_node.features.swap.known_decisions import Belief
-from mpreg_node.features.swap.messages import CanYou, Decreed, ICan, Knock, Known
+from mpreg_node.features.swap.engine_swap import EngineSwap, why_not
+from mpreg_node.features.swap.known_decisions import VerifiedStrategies
+from mpreg_node.features.swap.messages import (
+    DecisionItem,
+    KnownIndex,
+    PreflightRequest,
+    PreflightResponse,
+    TransportProbe,
+)
 from mpreg_node.features.swap.outcomes import (
     SILENT,
     Answer,
@@ -52,12 +58,12 @@ from mpreg_node.features.swap.outcomes import (
     shadow_ended,
     undecided,
 )
-from mpreg_node.features.swap.preflight import Asking
+from mpreg_node.features.swap.preflight import Preflight
 from mpreg_node.features.swap.reachability import Trial, context_for
-from mpreg_node.features.swap.reconciler import WARM_NS, Following
+from mpreg_node.features.swap.reconciler import WARM_NS, Reconciler
 from mpreg_node.features.swap.record import CONFIGURED, FAMILIES, KEY, Change, Pick, Strategies, as_decided, write
-from mpreg_node.features.swap.retries import Again
-from mpreg_node.features.swap.stragglers import Strays
+from mpreg_node.features.swap.retries import SwapRetry
+from mpreg_node.features.swap.stragglers import StragglerRepair
 from mpreg_node.features.swap.transports import OwnTransports
 from mpreg_node.kernel.feature import Channel
 from mpreg_node.kernel.pool_stack import PoolStack
@@ -68,62 +74,62 @@ BUSY_NS = 100 * NS_PER_MS
 IDLE_NS = 5 * NS_PER_S
 DECIDE_NS = 5 * NS_PER_S
 LATE_MS = 1_000
-"""The node that asked for a swap is the first to end it. Others wait so much longer, and each a little more."""
+"""Delay, plus jitter, after which members other than the coordinator end an overdue swap."""
 
 _saved = msgpack.Decoder(dict[PoolId, Strategies])
 
 
 class Swaps(Feature):
-    """`on_change` is told in words what leads from now on."""
+    """Coordinates and follows swaps. `on_change` gets a log message when a strategy is activated."""
 
     def __init__(self, context: FeatureContext) -> None:
         self._state = context.state
         self._decisions = context.decisions
-        self.following = Following(context)
-        self.engines = Engines(
-            context, lambda tier, pick: self.following.part(tier, "consensus", pick), lambda text: self.on_change(text)
+        self.reconciler = Reconciler(context)
+        self.engines = EngineSwap(
+            context, lambda tier, pick: self.reconciler.part(tier, "consensus", pick), lambda text: self.on_change(text)
         )
-        self.transports = OwnTransports(self._state, self.following)
-        self._asking = Asking(context, self.following)
+        self.transports = OwnTransports(self._state, self.reconciler)
+        self._preflight = Preflight(context, self.reconciler)
         self._proposing: set[PoolId] = set()
         self._waiting: dict[str, tuple[Change, PoolId, Answer]] = {}  # by the id of the swap
-        self._again: list[Again] = []
-        self._strays = Strays(context)
-        self._strays_ns = 0
+        self._again: list[SwapRetry] = []
+        self._stragglers = StragglerRepair(context)
+        self._stragglers_ns = 0
         self._journal = self._state.journal("swap")
         self._saved: dict[PoolId, Strategies] = {}
-        self._round = Round(self._state, self._rest_ns, self._look)
-        self._belief = Belief(context, self._round.hurry)
-        self.strategies = self._belief.strategies
+        self._round = Round(self._state, self._interval_ns, self._reconcile)
+        self._verified = VerifiedStrategies(context, self._round.hurry)
+        self.strategies = self._verified.strategies
         self.on_change: Callable[[str], object] = lambda text: None
         self.timed = (self._round,)
         self.events = {
-            StateChanged: lambda stack, event: self._take_turn(stack) if event.key == KEY else None,
-            MemberChanged: lambda _, event: self._round.hurry() if self.following.is_busy() else None,
-            ChannelRefused: lambda stack, event: self._strays.tell_known(stack, event.peer),
+            StateChanged: lambda stack, event: self._schedule_reconcile(stack) if event.key == KEY else None,
+            MemberChanged: lambda _, event: self._round.hurry() if self.reconciler.is_busy() else None,
+            ChannelRefused: lambda stack, event: self._stragglers.send_index(stack, event.peer),
             Closed: self._on_closed,
-            ReadDone: lambda _, event: self._belief.on_read(event),
+            ReadDone: lambda _, event: self._verified.on_read(event),
             PoolLeft: lambda stack, _: self._leave(stack.pool),
         }
-        self.datagrams = (Known,)
+        self.datagrams = (KnownIndex,)
         self.frames = {
             Channel(SWAP_CHANNEL, PLANES): {
-                CanYou: lambda _, asker, question: self._asking.on_question(asker, question),
-                ICan: lambda source, _, answer: self._asking.on_answer(source, answer),
-                Known: lambda source, _, known: self._strays.on_known(source, known),
-                Decreed: lambda source, _, decreed: self._strays.on_decreed(source, decreed),
-                Knock: lambda source, _, knock: self.transports.on_knock(source, knock),
+                PreflightRequest: lambda _, sender, request: self._preflight.on_request(sender, request),
+                PreflightResponse: lambda source, _, answer: self._preflight.on_response(source, answer),
+                KnownIndex: lambda source, _, known: self._stragglers.on_known(source, known),
+                DecisionItem: lambda source, _, decreed: self._stragglers.on_decision(source, decreed),
+                TransportProbe: lambda source, _, knock: self.transports.on_probe(source, knock),
             },
         }
 
     def start(self) -> None:
-        """Begin with what was in force when the node stopped, also if its configuration says otherwise."""
+        """Restore the strategies that were active when the node stopped, even if its configuration differs."""
         for record in self._journal.take()[-1:]:
             with suppress(MsgspecError):  # a damaged one is ignored: the pool tells the node
                 self._saved = _saved.decode(record)
-        self._belief.known = dict(self._saved)
+        self._verified.known = dict(self._saved)
         for pool, strategies in self._saved.items():
-            self.transports.follow(self.following.begin_with(strategies, pool), strategies.pick("transport"))
+            self.transports.follow(self.reconciler.begin_with(strategies, pool), strategies.pick("transport"))
         state = self._state
         pools: dict[PoolTier, tuple[PoolId, ...]] = {
             "global": ("global",),
@@ -143,15 +149,15 @@ class Swaps(Feature):
             self._journal.append(msgpack.encode(known), checkpoint=True)
 
     def on_pool(self, stack: PoolStack) -> None:
-        self.following.enter(stack)
+        self.reconciler.enter(stack)
         self._round.hurry()
 
     def _leave(self, pool: PoolId) -> None:
-        self.following.leave(pool)
-        self._belief.forget(pool)
+        self.reconciler.leave(pool)
+        self._verified.forget(pool)
 
     def at_work(self) -> list[AtWork]:
-        """What this node runs, by pool and family."""
+        """Return the strategies that this node runs, by pool and family."""
         return [
             AtWork(
                 stack.pool, part.family, leading.part.strategy,
@@ -193,7 +199,7 @@ class Swaps(Feature):
             pick = as_decided(pick)
         except Exception as error:  # not all that Python has can be JSON
             raise InvalidInputError(f"{family} {pick}: {in_words(error)}") from error
-        self.following.refuse_secrets(stack.tier, family, pick)
+        self.reconciler.refuse_secrets(stack.tier, family, pick)
 
         def asked(lacks: Mapping[NodeId, str], is_new: bool) -> None:
             decided = self.strategies(pool).pick(family)  # the members may all be unable to run it
@@ -215,7 +221,7 @@ class Swaps(Feature):
             asked({}, False)
             return
         try:
-            self._asking.ask(stack, family, pick, asked)
+            self._preflight.ask(stack, family, pick, asked)
         except MpregError:
             raise
         except Exception as error:
@@ -252,7 +258,7 @@ class Swaps(Feature):
                 answer(not_begun(stack.pool))
             elif self.strategies(stack.pool).aim(family) == pick and not shadow:
                 begin = partial(self.swap, answer, stack.pool, family, pick, within_ns=within_ns)
-                self._again.append(Again(stack.pool, family, until_ms, answer, begin))
+                self._again.append(SwapRetry(stack.pool, family, until_ms, answer, begin))
             else:
                 answer(UnavailableError(f"{stack.pool} has decided something else meanwhile: try again"))
 
@@ -277,20 +283,20 @@ class Swaps(Feature):
 
     # each member
 
-    def _take_turn(self, stack: PoolStack) -> None:
-        self._round.hurry(self.following.turn_ns(self.strategies(stack.pool)))
+    def _schedule_reconcile(self, stack: PoolStack) -> None:
+        self._round.hurry(self.reconciler.turn_ns(self.strategies(stack.pool)))
 
-    def _rest_ns(self) -> int:
+    def _interval_ns(self) -> int:
         is_busy = (
-            self.following.is_busy() or self.engines.is_busy() or self._asking.open or self._waiting or self._again
+            self.reconciler.is_busy() or self.engines.is_busy() or self._preflight.open or self._waiting or self._again
         )
         return BUSY_NS if is_busy else IDLE_NS
 
-    def _look(self) -> None:
-        self._asking.look()
+    def _reconcile(self) -> None:
+        self._preflight.look()
         for stack in self._state.lowest_first():
             known = self.strategies(stack.pool)
-            for family, pick in self.following.follow(stack, known):
+            for family, pick in self.reconciler.follow(stack, known):
                 self.on_change(f"{stack.pool} runs {pick} as its {family} from now on (epoch {known.epoch})")
             self.engines.follow(stack, known)
             self.transports.follow(stack.tier, known.pick("transport"))
@@ -301,10 +307,10 @@ class Swaps(Feature):
                 if again.is_over(stack.pool, known, self._state.wall_ms):
                     self._again.remove(again)
         self._save()
-        if self._state.now_ns - self._strays_ns >= IDLE_NS:
-            self._strays_ns = self._state.now_ns
-            self._strays.seek()
-        if self._rest_ns() == BUSY_NS:
+        if self._state.now_ns - self._stragglers_ns >= IDLE_NS:
+            self._stragglers_ns = self._state.now_ns
+            self._stragglers.seek()
+        if self._interval_ns() == BUSY_NS:
             self._round.hurry(self._state.now_ns + BUSY_NS)
 
     def _conclude(self, stack: PoolStack, known: Strategies, swap: Change) -> None:
@@ -331,7 +337,7 @@ class Swaps(Feature):
 
     def _missing(self, stack: PoolStack, swap: Change) -> list[NodeId]:
         """The present members that do not run the new strategy yet, as far as this node knows."""
-        run = self.following.runs[stack.pool, swap.family]
+        run = self.reconciler.runs[stack.pool, swap.family]
         if run.beside != swap.to or self._state.now_ns - run.since_ns < WARM_NS:
             return [self._state.id]
         leading = stack.leading(swap.family)
@@ -350,14 +356,14 @@ class Swaps(Feature):
         stack = self._stack(pool)
         if self.strategies(pool).pick(family) == pick:
             return None
-        return Trial(self.following.part(stack.tier, family, pick), context_for(self._state, stack, family))
+        return Trial(self.reconciler.part(stack.tier, family, pick), context_for(self._state, stack, family))
 
     def compare(self, pool: PoolId) -> Compared:
-        """What the strategy in the shadow would do here. Raises `NotFoundError`."""
+        """Compare the shadow strategy with the active one at this node. Raises `NotFoundError`."""
         stack, known = self._stack(pool), self.strategies(pool)
         if known.swap is None or not known.swap.shadow:
             return Compared(self._state.id)
-        run = self.following.runs[pool, known.swap.family]
+        run = self.reconciler.runs[pool, known.swap.family]
         return compare(self._state.id, self._state.now_ns, stack, known.swap, run)
 
     def end_shadow(self, answer: Answer, pool: PoolId, shadow: str) -> None:
@@ -376,7 +382,7 @@ class Swaps(Feature):
         return stack
 
     def _answer(self, stack: PoolStack, known: Strategies) -> None:
-        """Tell the one who asked how the swap ended, as soon as it is known here."""
+        """Report the outcome of a swap to its caller, as soon as it is known here."""
         for change, pool, answer in list(self._waiting.values()):
             is_open = known.swap is not None and known.swap.id == change.id
             if pool != stack.pool or (is_open and self._state.wall_ms < change.until_ms + LATE_MS):

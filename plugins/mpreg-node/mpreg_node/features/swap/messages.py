@@ -1,4 +1,4 @@
-"""What members tell each other about strategies, straight and not by gossip: the gossip itself may be what changes."""
+"""Wire messages of the swap protocol. They are sent directly, because gossip itself may be what changes."""
 
 from msgspec import Struct
 
@@ -6,8 +6,8 @@ from mpreg_core import Family, Item, Plane, PoolId
 from mpreg_core.frames.numbers import Natural
 
 
-class CanYou(Struct, frozen=True, array_like=True, tag=1):
-    """Could you run this strategy in the pool? `options` is a JSON text. The answer repeats `token`."""
+class PreflightRequest(Struct, frozen=True, array_like=True, tag=1):
+    """Asks whether a member could run a strategy. `options` is JSON text. The response repeats `token`."""
 
     token: Natural
     pool: PoolId
@@ -16,10 +16,10 @@ class CanYou(Struct, frozen=True, array_like=True, tag=1):
     options: bytes
 
 
-class ICan(Struct, frozen=True, array_like=True, tag=2):
-    """`problem` says why not. If it is empty, the others say which messages the strategy understands here.
+class PreflightResponse(Struct, frozen=True, array_like=True, tag=2):
+    """`problem` says why the member cannot run it. If it is empty, the other fields give the protocol versions.
 
-    `runs`: it leads here already, with the same options.
+    `runs` is true if the strategy is already active there with the same options.
     """
 
     token: Natural
@@ -30,22 +30,22 @@ class ICan(Struct, frozen=True, array_like=True, tag=2):
     runs: bool = False
 
 
-class Known(Struct, frozen=True, array_like=True, tag=3):
+class KnownIndex(Struct, frozen=True, array_like=True, tag=3):
     """The index of the newest decision about the pool's strategies that the sender knows. 0: none."""
 
     pool: PoolId
     index: Natural
 
 
-class Knock(Struct, frozen=True, array_like=True, tag=5):
-    """It comes by a transport that a pool tries, and shows that the sender reaches this plane of the receiver by it."""
+class TransportProbe(Struct, frozen=True, array_like=True, tag=5):
+    """Sent over a transport on trial, to prove that the sender reaches this plane of the receiver."""
 
     trial: str
     plane: Plane
 
 
-class Decreed(Struct, frozen=True, array_like=True, tag=4):
-    """The decision itself, as gossip brings it."""
+class DecisionItem(Struct, frozen=True, array_like=True, tag=4):
+    """The newest decision about a pool's strategies, as its gossip item."""
 
     pool: PoolId
     item: Item

@@ -1,4 +1,4 @@
-"""What the one who asked for a swap hears."""
+"""Results and errors of a swap."""
 
 from collections.abc import Callable, Mapping
 from typing import Any
@@ -42,7 +42,7 @@ class Swapped(Struct, frozen=True):
 
 
 class AtWork(Struct, frozen=True):
-    """What leads in a family of a pool at this node, and what the node has `configured`. `beside` works, too."""
+    """The active and the `configured` strategy of a family in a pool. `beside` runs next to the active one."""
 
     pool: PoolId
     family: Family
@@ -53,17 +53,17 @@ class AtWork(Struct, frozen=True):
 
 
 def not_for_all(tier: PoolTier, family: Family, use: str) -> InvalidInputError:
-    """The options have a secret, and every viewer may read what a pool decides."""
-    way = "name a file on each member instead, if the strategy has an option for that"
+    """Return the error for options with a secret: every viewer may read a pool's decisions."""
+    remedy = "name a file on each member instead, if the strategy has an option for that"
     if family == "transport":
-        way = (
+        remedy = (
             f"write the options into tiers.{tier}.transport of each member, run `mpreg reload` there, and swap without"
         )
-    return InvalidInputError(f"the options of {use} have a secret, and viewers can read what a pool decides: {way}")
+    return InvalidInputError(f"the options of {use} have a secret, and viewers can read what a pool decides: {remedy}")
 
 
 def not_begun(pool: PoolId) -> NoQuorumError:
-    """The pool did not decide in time to begin a swap. It may still do so, if voters have heard of it."""
+    """Return the error for a prepare that timed out. It may still be committed."""
     return NoQuorumError(f"undecided: {pool} has no majority now; repeat the swap as soon as it has one")
 
 
@@ -77,12 +77,12 @@ def shadow_ended(pool: PoolId, outcome: DecisionMade | MpregError) -> bool | Mpr
 
 
 def undecided(pool: PoolId, family: Family) -> NoQuorumError:
-    """The time is over, and the pool could neither go on nor back."""
+    """Return the error for a swap that was neither committed nor rolled back in time."""
     then = "goes on" if family == "consensus" else "ends one way or the other"
     return NoQuorumError(f"undecided: {pool} has no majority now; the swap {then} as soon as it has one")
 
 
 def refusal(pool: PoolId, lacks: Mapping[NodeId, str], *, may_pass: bool) -> MpregError:
-    """The error for the one who asked: who lacks what. If all of that may pass by itself, a retry helps."""
+    """Return the error of a failed preflight. It is retryable if all problems may be transient."""
     text = "; ".join(f"{node}: {why}" for node, why in lacks.items())
     return (UnavailableError if may_pass else ConflictError)(f"not all members of {pool} can run it: {text}")

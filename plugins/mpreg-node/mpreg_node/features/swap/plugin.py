@@ -11,14 +11,14 @@ if TYPE_CHECKING:
 
 
 def create(context: FeatureContext) -> "Swaps":
-    """Build the inner part of one node."""
+    """Build the state machine of one node."""
     from mpreg_node.features.swap.feature import Swaps  # imported by nodes
 
     return Swaps(context)
 
 
 def api(swaps: "Swaps", access: FeatureAccess) -> "SwapApi":
-    """Build the outer part."""
+    """Build the async API."""
     from mpreg_node.features.swap.api import SwapApi
 
     return SwapApi(swaps, access)

@@ -1,7 +1,8 @@
-"""Imports what a strategy needs while the node serves.
+"""Imports a strategy's modules in the background, throttled so that the node keeps serving.
 
-An import in a thread still holds up the event loop: Python lets a waiting thread run only after 5 ms, and a request
-needs several turns at each node. So here, a waiting thread runs after 0.5 ms, and the import rests between two modules.
+An import in a thread still delays the event loop: Python hands the GIL to a waiting thread only after 5 ms, and a
+request needs several turns at each node. So the switch interval is lowered to 0.5 ms, and the import sleeps between
+modules.
 """
 
 import sys
@@ -13,21 +14,21 @@ from threading import Lock, get_ident
 import anyio
 
 PAUSE_S = 0.25
-"""All members have the same work to do. A request passes several of them, so they do not do it at the same moment."""
+"""Greatest random delay. It staggers the members' work, because a request passes several of them."""
 
 GIVE_WAY_S = 0.0005
 
 RESTS = 4
-"""The import rests so many times as long as it works."""
+"""The import sleeps this many times as long as it works."""
 
 REST_S_MAX = 2.0
-"""And so long at most: others may wait for the same module, and for the strategy."""
+"""Bound on the total sleep, because others may wait for the same module or for the strategy."""
 
 _one_at_a_time = Lock()
 
 
-class _Resting:
-    """Python asks this finder before it imports a module. It finds none, but takes its time."""
+class _ThrottlingFinder:
+    """A meta path finder that finds nothing, and sleeps before each import of its thread."""
 
     def __init__(self) -> None:
         self._thread = get_ident()
@@ -47,10 +48,10 @@ async def pause(times: int = 1) -> None:
     await anyio.sleep(uniform(0, times * PAUSE_S))
 
 
-def unhurried(work: Callable[[], object]) -> None:
+def run_throttled(work: Callable[[], object]) -> None:
     """Do work that imports modules. Call it in a thread of its own. Raises what `work` raises."""
     with _one_at_a_time:
-        finder, usual_s = _Resting(), sys.getswitchinterval()
+        finder, usual_s = _ThrottlingFinder(), sys.getswitchinterval()
         sys.meta_path = [finder, *sys.meta_path]  # a new list, because another thread may read the old one
         sys.setswitchinterval(GIVE_WAY_S)
         try:

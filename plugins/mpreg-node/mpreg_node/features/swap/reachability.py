@@ -1,9 +1,7 @@
-"""Whether an engine can reach what decides for it, such as a database.
+"""Trial run of a strategy: loads it, and tests that an engine reaches its external service, such as a database.
 
-Each member also loads here what a strategy imports, so requests need not wait for this when the pool changes.
-
-A pool that has left its old engine cannot go back. So each member runs the new one for a moment first. That one has no
-proposals, so it only reads.
+Loading now keeps the imports from delaying requests during the swap. A pool cannot return to an engine that it has
+closed, so each member first runs the new one briefly. That instance gets no proposals, so it only reads.
 """
 
 import time
@@ -29,18 +27,18 @@ from mpreg_core import (
     seconds,
 )
 from mpreg_core.errors import in_words
-from mpreg_node.features.swap.preload import pause, unhurried
+from mpreg_node.features.swap.preload import pause, run_throttled
 from mpreg_node.kernel.bindings import StrategyBinding
 from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_node.kernel.state import NodeState
 
 PATIENCE_S = 3.0
 
-Tell = Callable[[Struct], None]
+SendMessage = Callable[[Struct], None]
 
 
 class TryCall(Struct, frozen=True):
-    """Load this strategy. Can you reach what decides for it? `options` are those of the strategy."""
+    """Request to load a strategy with its `options`, and to test its external service."""
 
     pool: PoolId
     use: str
@@ -50,14 +48,14 @@ class TryCall(Struct, frozen=True):
 
 
 class Tried(Struct, frozen=True):
-    """`problem` says why not. Empty: it can be reached. `may_pass`: a server is down, and may come back."""
+    """`problem` is empty if the trial passed. `may_pass` marks a transient problem, such as a server that is down."""
 
     problem: str = ""
     may_pass: bool = False
 
 
 def context_for(state: NodeState, stack: PoolStack, family: Family) -> StrategyContext:
-    """That of a machine which is only tried."""
+    """Return the context of a machine that runs only for a trial."""
     place = state.own_record(stack.tier), stack.pool, stack.tier, state.stream("trial", stack.pool), state.now_ns
     if family == "consensus":
         return ConsensusContext(*place, (), bytes, federation=state.settings.federation)
@@ -80,7 +78,7 @@ class Trial:
         """Load the strategy. If it is an engine with a companion, say whether it can decide."""
         await pause()
         with suppress(Exception):  # if it cannot be made, the swap itself says so
-            await anyio.to_thread.run_sync(unhurried, partial(self._part.create, self._context))
+            await anyio.to_thread.run_sync(run_throttled, partial(self._part.create, self._context))
         if not self.counts:
             return Tried()
         self._machine = self._part.create(self._context)
@@ -88,8 +86,8 @@ class Trial:
         answering, answers = anyio.create_memory_object_stream[Struct](inf)
         with asking, questions, answering, answers, anyio.move_on_after(PATIENCE_S) as waiting:
             async with anyio.create_task_group() as tasks:
-                tasks.start_soon(self._speak, questions, answering.send_nowait)
-                await self._converse(asking.send_nowait, answers)
+                tasks.start_soon(self._run_companion, questions, answering.send_nowait)
+                await self._run_machine(asking.send_nowait, answers)
                 tasks.cancel_scope.cancel()
         if not waiting.cancelled_caught:
             return Tried()
@@ -97,7 +95,7 @@ class Trial:
             return Tried(self._failure)
         return Tried(self._machine.health() or "nothing answers", may_pass=True)
 
-    async def _speak(self, questions: AsyncIterator[Struct], answer: Tell) -> None:
+    async def _run_companion(self, questions: AsyncIterator[Struct], answer: SendMessage) -> None:
         context = self._context
         place = context.me.id, context.federation, context.pool
         assert self._part.companion is not None
@@ -106,7 +104,7 @@ class Trial:
         except Exception as error:
             self._failure = in_words(error)
 
-    async def _converse(self, ask: Tell, answers: MemoryObjectReceiveStream[Struct]) -> None:
+    async def _run_machine(self, ask: SendMessage, answers: MemoryObjectReceiveStream[Struct]) -> None:
         """Hand questions and answers on, until an answer leaves the engine without trouble."""
         machine = self._machine
         while True:
@@ -121,7 +119,7 @@ class Trial:
                     return
 
 
-def _carry_out(effects: Sequence[Effect], ask: Tell) -> None:
+def _carry_out(effects: Sequence[Effect], ask: SendMessage) -> None:
     for effect in effects:
         if isinstance(effect, Ask):
             ask(effect.question)

@@ -1,7 +1,7 @@
-"""Has this node run what each of its pools has decided.
+"""Reconciler: makes this node run the strategies that its pools have decided.
 
-While a swap is prepared, the new strategy works beside the old one. If it is committed, the new one leads, and the old
-one goes on for `LINGER_NS`: its last frames are on their way, and others may hear of the decision later.
+While a swap is prepared, the new strategy runs beside the old one. After the commit the new one is active, and the old
+one continues for `LINGER_NS`: its last frames are in flight, and other members may learn of the decision later.
 """
 
 from collections.abc import Iterator
@@ -23,14 +23,14 @@ from mpreg_node.kernel.pool_stack import PoolStack
 LINGER_NS = 5 * NS_PER_S
 
 WARM_NS = 200 * NS_PER_MS
-"""A strategy leads after this time at the earliest. By then a router has had a view."""
+"""Warm-up before a strategy may be activated. By then a router has had a view."""
 
 TURNS_NS = 100 * NS_PER_MS
-"""All members have the same work to do. A request passes several of them, so each one begins at its own moment."""
+"""Jitter that staggers the members' work, because a request passes several of them."""
 
 
 @dataclass(slots=True)
-class Run:
+class FamilyState:
     """A family in a pool of this node. `beside` does not lead: it is the new one, or the old one if `is_old`.
 
     `accused` are the members that the detector beside would have called dead, and since when. `broken` cannot run here.
@@ -45,23 +45,23 @@ class Run:
     broken: Pick | None = None
     sent_bytes: int = 0
 
-    def hear(self, now_ns: int, event: Event) -> None:
-        """A detector or router said this, and does not lead."""
+    def on_shadow_event(self, now_ns: int, event: Event) -> None:
+        """Record a verdict of the strategy that is not active."""
         if isinstance(event, Verdict) and event.status == "alive":
             self.accused.pop(event.peer, None)
         elif isinstance(event, Verdict):
             self.accused.setdefault(event.peer, now_ns)
 
 
-class Following:
-    """`runs` has what is at work, by pool and family."""
+class Reconciler:
+    """`runs` has the running strategies by pool and family."""
 
     def __init__(self, context: FeatureContext) -> None:
         self._state = context.state
         self._beside = context.beside
         self._find = context.find_strategy
         self._leads: dict[tuple[PoolTier, Family], Pick] = {}  # by tier: a node has one pool of each
-        self.runs: dict[tuple[PoolId, Family], Run] = {}
+        self.runs: dict[tuple[PoolId, Family], FamilyState] = {}
 
     def part(self, tier: PoolTier, family: Family, pick: Pick) -> StrategyBinding:
         """A strategy with its options. Raises `PluginError`, `ValidationError`, and what the strategy raises."""
@@ -79,7 +79,7 @@ class Following:
         try:
             options: Any = self.chosen(family, pick).options
             return not {*secrets_in(options)} <= {*secrets_in(type(options)())}
-        except Exception:  # of a plugin, too: who asks for the strategy next hears of it
+        except Exception:  # of a plugin, too: the next use of the strategy reports it
             return False
 
     def refuse_secrets(self, tier: PoolTier, family: Family, pick: Pick) -> None:
@@ -107,12 +107,12 @@ class Following:
         return tier
 
     def enter(self, stack: PoolStack) -> None:
-        """The node is in a pool, which may not be the one that it was in before."""
+        """Reset the state for a pool that this node has joined. It may differ from its previous pool."""
         for family in FAMILIES:
             tier = stack.tier, family
             if tier in self._state.swapped:
                 self._state.swapped[tier] = self._state.swapped[tier][:1]
-            self.runs[stack.pool, family] = Run(self._leads.get(tier, CONFIGURED))
+            self.runs[stack.pool, family] = FamilyState(self._leads.get(tier, CONFIGURED))
 
     def leave(self, pool: PoolId) -> None:
         for family in FAMILIES:
@@ -143,14 +143,14 @@ class Following:
             elif run.beside is not None and (not run.is_old or self._state.now_ns - run.since_ns >= LINGER_NS):
                 self._end(stack, family, run)
 
-    def _prepare(self, stack: PoolStack, family: Family, run: Run, pick: Pick) -> None:
+    def _prepare(self, stack: PoolStack, family: Family, run: FamilyState, pick: Pick) -> None:
         if pick in (run.beside, run.broken):
             return
         self._end(stack, family, run)
         try:
             part = self.part(stack.tier, family, pick)
             if part.protocol != stack.leading(family).part.protocol:
-                self._beside.begin(stack, part, lambda event: run.hear(self._state.now_ns, event))
+                self._beside.begin(stack, part, lambda event: run.on_shadow_event(self._state.now_ns, event))
         except Exception as error:
             run.broken = pick
             self._state.emit(stack, StrategyFailed(family, pick.use, f"{error}", True))
@@ -159,7 +159,7 @@ class Following:
         run.accused.clear()
         run.sent_bytes = stack.leading(family).sent_bytes
 
-    def _lead(self, stack: PoolStack, family: Family, run: Run, pick: Pick) -> None:
+    def _lead(self, stack: PoolStack, family: Family, run: FamilyState, pick: Pick) -> None:
         old = run.leads
         if stack.leading(family).beside is None:  # they speak the same protocol
             self._beside.replace(stack, self.part(stack.tier, family, pick))
@@ -173,7 +173,7 @@ class Following:
         run.leads = self._leads[stack.tier, family] = pick
         run.is_old, run.since_ns = True, self._state.now_ns
 
-    def _end(self, stack: PoolStack, family: Family, run: Run) -> None:
+    def _end(self, stack: PoolStack, family: Family, run: FamilyState) -> None:
         if run.beside is not None and stack.leading(family).beside is not None:
             self._beside.end(stack, family)
         run.beside = None

@@ -1,7 +1,7 @@
-"""What a pool has decided about its strategies: the value of one decided key of the pool.
+"""Record of a pool's strategies: the value of one linearizable key of the pool.
 
 Each change is a decision that must directly follow the one that it changes. So a swap is committed or rolled back, and
-never both, whoever fails.
+never both, whichever node fails.
 """
 
 from typing import Any
@@ -14,7 +14,7 @@ from mpreg_core import Family, Json, NodeId
 KEY = "mpreg.strategies"
 
 FAMILIES: tuple[Family, ...] = ("failure_detector", "gossip", "routing")
-"""The families whose strategies can run side by side. Consensus engines cannot, so they are swapped in another way."""
+"""The families whose strategies can run side by side. Consensus engines cannot: see `engine_swap.py`."""
 
 
 class Pick(Struct, frozen=True):
@@ -75,13 +75,13 @@ class Strategies(Struct, frozen=True):
     engine: Engine | None = None
 
     def pick(self, family: Family) -> Pick:
-        """What the pool runs."""
+        """Return the active strategy of a family."""
         if family == "consensus" and self.engine is not None:
             return self.engine.pick
         return self.runs.get(family, CONFIGURED)
 
     def aim(self, family: Family) -> Pick:
-        """What the pool runs if the swap under way succeeds."""
+        """Return the strategy of a family that is active if the current swap succeeds."""
         is_changing = self.swap is not None and self.swap.family == family and not self.swap.shadow
         return self.swap.to if self.swap is not None and is_changing else self.pick(family)
 
@@ -105,7 +105,7 @@ class Strategies(Struct, frozen=True):
 
 
 UNCHANGED = Strategies()
-"""What a pool runs that has decided nothing about its strategies."""
+"""The record of a pool that has never swapped a strategy."""
 
 
 def read(value: Json) -> Strategies | None:

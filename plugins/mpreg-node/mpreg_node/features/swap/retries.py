@@ -1,6 +1,6 @@
-"""Swaps that begin once more, because the pool was busy with an earlier one that has the same aim.
+"""Retries a swap that met an earlier swap to the same strategy.
 
-Two people may ask for the same at once. Or the pool had no majority, and a vote for the earlier swap counted later.
+Two operators may request the same at once. Or the pool had no quorum, and an earlier proposal was committed late.
 """
 
 from collections.abc import Callable
@@ -12,7 +12,7 @@ from mpreg_node.features.swap.outcomes import Answer, undecided
 from mpreg_node.features.swap.record import Strategies
 
 
-class Again(Struct, frozen=True):
+class SwapRetry(Struct, frozen=True):
     """`begin` is called as soon as the pool is free. If it is not free at `until_ms`, `answer` gets an error."""
 
     pool: PoolId

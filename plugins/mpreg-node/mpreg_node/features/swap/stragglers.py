@@ -1,24 +1,24 @@
-"""Members that were away hear from others what is in force: straight, because the gossip itself may have changed."""
+"""Anti-entropy for members that missed a swap. It uses direct messages, because gossip itself may have changed."""
 
 from mpreg_core import NS_PER_S, Delivered, NodeId, PoolId
 from mpreg_node import FeatureContext
 from mpreg_node.crdt.keys import full_key
 from mpreg_node.crdt.registers import Decision
 from mpreg_node.features.state.replication import item_key
-from mpreg_node.features.swap.messages import Decreed, Known
+from mpreg_node.features.swap.messages import DecisionItem, KnownIndex
 from mpreg_node.features.swap.record import KEY
 from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_node.wire.channels import SWAP_CHANNEL
 
 ANSWER_NS = NS_PER_S
-"""A member gets one answer in this time. The question may be forged, so it must not be worth more than that."""
+"""Rate limit of responses to one member. The request may be forged, so this bounds amplification."""
 
 ANSWERS_MAX = 16
-"""So many members get an answer between two rounds of `seek`."""
+"""Most members that get a response between two rounds of `seek`."""
 
 
-class Strays:
-    """Two members tell each other which decision is the newest that they know. Then one of them sends it."""
+class StragglerRepair:
+    """Two members exchange the index of their newest decision, and the one that is ahead sends it."""
 
     def __init__(self, context: FeatureContext) -> None:
         self._state = context.state
@@ -26,28 +26,28 @@ class Strays:
         self._answered_ns: dict[NodeId, int] = {}
 
     def seek(self) -> None:
-        """Ask a member that failed, or that speaks otherwise, what it knows. It may have been cut off."""
+        """Contact one member that failed or has another protocol. It may have been partitioned."""
         self._answered_ns.clear()
         for stack in self._state.lowest_first():
-            strange = {node for node, _ in stack.refused}
+            mismatched = {node for node, _ in stack.refused}
             away = sorted(
                 entry.member.id for entry in stack.table
-                if entry.member.status == "failed" or (entry.member.id in strange and entry.member.status != "left")
+                if entry.member.status == "failed" or (entry.member.id in mismatched and entry.member.status != "left")
             )  # fmt: skip
             if away:
-                self.tell_known(stack, self._state.rng.choice(away))
+                self.send_index(stack, self._state.rng.choice(away))
 
     def _newest(self, pool: PoolId) -> int:
         held = self._store.state(full_key("pool", pool, KEY))
         return held.newest if isinstance(held, Decision) else 0
 
-    def tell_known(self, stack: PoolStack, to: NodeId) -> None:
+    def send_index(self, stack: PoolStack, to: NodeId) -> None:
         member = stack.table.member(to)
         if member is not None:
-            known = Known(stack.pool, self._newest(stack.pool))
+            known = KnownIndex(stack.pool, self._newest(stack.pool))
             self._state.send((member.address,), SWAP_CHANNEL, "membership", known, "datagram")
 
-    def on_known(self, source: NodeId, known: Known) -> None:
+    def on_known(self, source: NodeId, known: KnownIndex) -> None:
         """Another member may have missed a decision, or may have one that is missing here.
 
         If both know the same, the other one may have missed what this node speaks now, and then takes no gossip of it.
@@ -64,11 +64,11 @@ class Strays:
         if newest == known.index:
             stack.tell_of_itself(member, member.address)
         elif newest < known.index:
-            self.tell_known(stack, source)
+            self.send_index(stack, source)
         elif item is not None:
-            self._state.send((member.address,), SWAP_CHANNEL, "membership", Decreed(stack.pool, item))
+            self._state.send((member.address,), SWAP_CHANNEL, "membership", DecisionItem(stack.pool, item))
 
-    def on_decreed(self, source: NodeId, decreed: Decreed) -> None:
+    def on_decision(self, source: NodeId, decreed: DecisionItem) -> None:
         """Take the decision as if gossip had brought it."""
         stack, item = self._state.stacks.get(decreed.pool), decreed.item
         if stack is None or stack.table.get(source) is None:

@@ -1,7 +1,7 @@
-"""Shows that a question to a member belongs to a swap, which only an admin may begin.
+"""Tickets prove that a trial request belongs to a swap, which only an admin may start.
 
-Every client with the role `operator` may ask a node for a service. But a trial has the node connect to servers that the
-question names. So the asked node first asks the node that the ticket names: only that one knows its tickets.
+Any client with the role `operator` may call a node's services. But a trial makes the node connect to servers that the
+request names. So the receiver first checks the ticket with the node that issued it.
 """
 
 from collections.abc import Iterator
@@ -15,7 +15,7 @@ IS_WANTED = "mpreg.swap.is-wanted"
 
 
 class Tickets:
-    """Those of this node."""
+    """Issues this node's tickets, and checks those of other nodes."""
 
     def __init__(self, access: FeatureAccess) -> None:
         self._node = access.node

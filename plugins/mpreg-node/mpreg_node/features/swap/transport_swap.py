@@ -1,7 +1,7 @@
-"""Has this node listen by the transports that its pools have decided to use, and tries them before.
+"""Tests the new transport of a pool, and starts and stops transports as the pool decides.
 
-A pool changes its transport only if each member hears each other one by the new one. Then the pool decides it. Members
-hear of this at different times, so each one listens by both for a while.
+A pool changes its transport only if each member reaches every other over the new one. Members learn of the decision at
+different times, so each listens on both for a while.
 """
 
 import logging
@@ -21,35 +21,35 @@ from mpreg_node import FeatureAccess
 from mpreg_node.api.rpc import answering
 from mpreg_node.assembly import carrier
 from mpreg_node.features.swap.feature import Swaps
-from mpreg_node.features.swap.messages import Knock
+from mpreg_node.features.swap.messages import TransportProbe
 from mpreg_node.features.swap.outcomes import refusal
-from mpreg_node.features.swap.preload import pause, unhurried
+from mpreg_node.features.swap.preload import pause, run_throttled
 from mpreg_node.features.swap.record import Pick
 from mpreg_node.features.swap.tickets import Tickets
 from mpreg_node.plan import Plan, check_relays
 from mpreg_node.runtime.transports import Relay, Transports
 from mpreg_node.wire.channels import SWAP_CHANNEL
 
-KNOCK = "mpreg.swap.knock"
-"""The service by which members say whom they hear by a transport."""
+TRANSPORT_PROBE = "mpreg.swap.knock"
+"""Internal service that probes members over a transport, and reports whose probes arrived."""
 
 TRY_S, AGAIN_S = 10.0, 0.2
-"""A trial takes so long at most. Those who were not heard are asked again after this time."""
+"""Time-out of a trial, and the interval at which missing probes are repeated."""
 
-KNOCKS_MAX = 200
-"""At so many others a member knocks at once."""
+PROBES_MAX = 200
+"""Most members that one member probes at once."""
 
 ANSWER_S = 6.0
-"""It takes a while to connect to a broker."""
+"""Time-out of one call. It includes connecting to a broker."""
 
 LINGER_S = 30.0
-"""A transport that no pool uses any more stays so long: some members hear later that the pool has changed it."""
+"""Time that an unused transport stays open, for members that learn of the change later."""
 
 logger = logging.getLogger("mpreg.swap")
 
 
-class KnockCall(Struct, frozen=True):
-    """Listen by a transport, and knock at the members `to` by it."""
+class TransportProbeCall(Struct, frozen=True):
+    """Request to listen on a transport, and to probe the members `to` over it."""
 
     pool: PoolId
     trial: str
@@ -58,10 +58,10 @@ class KnockCall(Struct, frozen=True):
     to: tuple[NodeId, ...] = ()
 
 
-class Knocked(Struct, frozen=True):
-    """`problem` says why this member cannot listen. It has `heard` some, and says why it cannot reach others.
+class TransportProbeResult(Struct, frozen=True):
+    """`problem` says why the member cannot listen, and `may_pass` that this is transient.
 
-    `may_pass`: the problem is that a server is down, and it may come back.
+    `heard` are the members whose probes arrived. `unreached` says why others could not be probed.
     """
 
     problem: str = ""
@@ -70,20 +70,20 @@ class Knocked(Struct, frozen=True):
     may_pass: bool = False
 
 
-class Carrying:
-    """One running node."""
+class TransportSwap:
+    """Runs the trials and changes of transports at one node."""
 
     def __init__(self, swaps: Swaps, access: FeatureAccess, tickets: Tickets) -> None:
-        self._following, self._own, self._members = swaps.following, swaps.transports, swaps.members
+        self._reconciler, self._own, self._members = swaps.reconciler, swaps.transports, swaps.members
         self._access = access
         self._check_ticket = tickets.check
         self._transports: Transports = access.transports
         self._lock = anyio.Lock()
         self._ends_s: dict[Relay, float] = {}  # when a transport closes that no pool uses
-        access.serve(KNOCK, answering(KnockCall, self._knock))
+        access.serve(TRANSPORT_PROBE, answering(TransportProbeCall, self._on_probe_call))
 
         def carry(tier: PoolTier) -> None:
-            self._transports.tasks.start_soon(self._carry, tier)
+            self._transports.tasks.start_soon(self._apply, tier)
 
         self._own.carry = carry
         for tier in self._own.wanted:
@@ -92,18 +92,23 @@ class Carrying:
     # a trial
 
     async def check(self, pool: PoolId, pick: Pick, ticket: str, timeout_s: float) -> None:
-        """Raise an error if not each member of a pool hears each other one by a transport."""
-        call = KnockCall(pool, ticket, pick.use, pick.options)
-        answers = dict.fromkeys(self._members(pool), Knocked())
+        """Raise an error unless each member of a pool reaches every other over a transport."""
+        call = TransportProbeCall(pool, ticket, pick.use, pick.options)
+        answers = dict.fromkeys(self._members(pool), TransportProbeResult())
 
         async def ask(member: NodeId) -> None:
-            to = tuple(other for other, answer in answers.items() if member not in (other, *answer.heard))[:KNOCKS_MAX]
+            to = tuple(other for other, answer in answers.items() if member not in (other, *answer.heard))[:PROBES_MAX]
             try:
                 answers[member] = await self._access.ask(
-                    member, KNOCK, replace(call, to=to), Knocked, timeout_s=ANSWER_S, idempotent=True
+                    member,
+                    TRANSPORT_PROBE,
+                    replace(call, to=to),
+                    TransportProbeResult,
+                    timeout_s=ANSWER_S,
+                    idempotent=True,
                 )
             except MpregError as error:
-                answers[member] = Knocked(error.message, may_pass=error.retryable)
+                answers[member] = TransportProbeResult(error.message, may_pass=error.retryable)
 
         with anyio.move_on_after(min(timeout_s, TRY_S)):
             while True:
@@ -116,8 +121,8 @@ class Carrying:
         if lacks := _lacks(answers):
             raise refusal(pool, lacks, may_pass=all(answers[member].may_pass for member in lacks))
 
-    async def _knock(self, call: KnockCall) -> Knocked:
-        """Answer the member that asks for the trial. Its ticket is the name of the trial."""
+    async def _on_probe_call(self, call: TransportProbeCall) -> TransportProbeResult:
+        """Run this node's part of a trial. The coordinator's ticket is the trial's name."""
         await self._check_ticket(call.trial)
         tier: Any = call.pool.partition(":")[0]
         try:
@@ -126,13 +131,13 @@ class Carrying:
                 if relay is not None and not relay.tiers:
                     self._end_later(relay)
         except Exception as error:  # of a plugin, too
-            return Knocked(_why(error))
+            return TransportProbeResult(_why(error))
         if relay is not None and relay.trouble:
-            return Knocked(relay.trouble, may_pass=True)
-        unreached = await self._knock_at(call, relay)
-        return Knocked("", self._own.heard(call.trial), unreached)
+            return TransportProbeResult(relay.trouble, may_pass=True)
+        unreached = await self._send_probes(call, relay)
+        return TransportProbeResult("", self._own.heard(call.trial), unreached)
 
-    async def _knock_at(self, call: KnockCall, relay: Relay | None) -> dict[NodeId, str]:
+    async def _send_probes(self, call: TransportProbeCall, relay: Relay | None) -> dict[NodeId, str]:
         """Gives the members that cannot be reached, and why."""
         node, transports, unreached = self._access.node, self._transports, dict[NodeId, str]()
         encoder = FrameEncoder(SWAP_CHANNEL, node.status().node.id)
@@ -144,7 +149,7 @@ class Carrying:
             try:
                 for plane in PLANES:
                     to = Endpoint(member.address.host, member.address.port(plane))
-                    frames: Sequence[bytes] = [encoder.encode(Knock(call.trial, plane))]
+                    frames: Sequence[bytes] = [encoder.encode(TransportProbe(call.trial, plane))]
                     if relay is not None:
                         frames = transports.sealed(plane, frames)
                     if not at_once(to, plane, frames):
@@ -161,7 +166,7 @@ class Carrying:
 
     # what was decided
 
-    async def _carry(self, tier: PoolTier) -> None:
+    async def _apply(self, tier: PoolTier) -> None:
         await pause()
         async with self._lock:
             pick, relay, follows = self._own.wanted[tier], None, True
@@ -190,7 +195,7 @@ class Carrying:
         pools = [each.resolved.pools for each in (plan, plan.at_next_start) if each is not None]
         own = [each[tier]["transport"] for each in pools if tier in each]
         named = next((each for each in own if pick.use in ("", each.spec.name)), None)
-        chosen = named or self._following.chosen("transport", pick)
+        chosen = named or self._reconciler.chosen("transport", pick)
         name, sockets = chosen.spec.name, plan.transport.spec.name
         if chosen.spec.proves_source:
             if name != sockets:
@@ -202,7 +207,7 @@ class Carrying:
                 return relay
         await pause(4)
         with suppress(Exception):  # its imports take a while, and requests must not wait for them
-            await anyio.to_thread.run_sync(unhurried, partial(carrier, plan, chosen))
+            await anyio.to_thread.run_sync(run_throttled, partial(carrier, plan, chosen))
         relay = Relay(name, (), carrier(plan, chosen), chosen.options)
         await self._transports.listen(relay)
         self._transports.relays.append(relay)
@@ -235,8 +240,8 @@ def _why(error: Exception) -> str:
     return error.message if isinstance(error, MpregError) else in_words(error)
 
 
-def _lacks(answers: Mapping[NodeId, Knocked]) -> dict[NodeId, str]:
-    """Who cannot listen, or is not heard by all others, and why."""
+def _lacks(answers: Mapping[NodeId, TransportProbeResult]) -> dict[NodeId, str]:
+    """Return the members that cannot listen or do not reach all others, with the reasons."""
     lacks = {member: answer.problem for member, answer in answers.items() if answer.problem}
     for member, answer in answers.items():
         for other in sorted(answers.keys() - {member, *answer.heard, *lacks}):

@@ -1,7 +1,7 @@
-"""Which transport the pools of this node have decided to use, and whom this node hears by one that is tried.
+"""Desired transport of each pool, and the probes that arrived over a transport on trial.
 
-A node always listens by its sockets: programs connect there, and so does a member that was away. So only a transport
-beside them comes and goes. A transport is no machine, so `carrying.py` runs it.
+A node always listens on its sockets, where programs and returning members connect. So only additional transports come
+and go. A transport is not a pure state machine, so `transport_swap.py` runs it.
 """
 
 from collections import Counter
@@ -9,8 +9,8 @@ from collections.abc import Callable
 from dataclasses import replace
 
 from mpreg_core import PLANES, NodeId, Plane, PoolTier
-from mpreg_node.features.swap.messages import Knock
-from mpreg_node.features.swap.reconciler import Following
+from mpreg_node.features.swap.messages import TransportProbe
+from mpreg_node.features.swap.reconciler import Reconciler
 from mpreg_node.features.swap.record import CONFIGURED, Pick
 from mpreg_node.kernel.state import NodeState
 
@@ -20,12 +20,12 @@ TRIALS_MAX = 16
 class OwnTransports:
     """`wanted` has the transport of each pool.
 
-    `carry(tier)` is told of each change in `wanted`. Whoever carries it out calls `carried`.
+    `carry(tier)` is called for each change in `wanted`, and `carried` reports the result.
     """
 
-    def __init__(self, state: NodeState, following: Following) -> None:
+    def __init__(self, state: NodeState, reconciler: Reconciler) -> None:
         self._state = state
-        self._following = following
+        self._reconciler = reconciler
         self.wanted: dict[PoolTier, Pick] = {}
         self._heard: dict[str, set[tuple[NodeId, Plane]]] = {}
         self.carry: Callable[[PoolTier], object] = lambda tier: None
@@ -45,13 +45,13 @@ class OwnTransports:
         if pick == CONFIGURED or not follows:
             state.swapped.pop((tier, "transport"), None)
         else:
-            state.swapped[tier, "transport"] = (self._following.part(tier, "transport", pick),)
+            state.swapped[tier, "transport"] = (self._reconciler.part(tier, "transport", pick),)
         if own != state.settings.relays.get(tier, ""):
             others = {each: name for each, name in state.settings.relays.items() if each != tier}
             state.settings = replace(state.settings, relays={**others, tier: own} if own else others)
             state.announce()
 
-    def on_knock(self, source: NodeId, knock: Knock) -> None:
+    def on_probe(self, source: NodeId, knock: TransportProbe) -> None:
         """A member reaches this node by a transport that is tried."""
         if knock.trial not in self._heard and len(self._heard) >= TRIALS_MAX:
             del self._heard[next(iter(self._heard))]
