@@ -217,7 +217,9 @@ def test_a_leaf_asks_once_for_many_messages_and_again_if_its_query_is_lost(fed, 
     subscribe(fed, B, ("t", ""))
     fed.world.run(1)
     asked, answer = [], queries.ReceiverLeases.on_query
-    monkeypatch.setattr(queries.ReceiverLeases, "on_query", lambda *all_: answer(*all_) if asked.append(1) or asked[1:] else 0)
+    monkeypatch.setattr(
+        queries.ReceiverLeases, "on_query", lambda *all_: answer(*all_) if asked.append(1) or asked[1:] else 0
+    )
     told = []
     for _ in range(10):
         fed.world.command(A, lambda core: core.messages.publish_to_receivers("t", b"1", told.append))

@@ -28,7 +28,7 @@ from mpreg_client.wire.jobs import (
 from mpreg_client.wire.outcomes import error_of
 from mpreg_core import NS_PER_MS, NS_PER_S, Decided, NodeStateChanged, PoolLeft, ReadDone, UnavailableError
 from mpreg_node import Feature, FeatureContext
-from mpreg_node.features.requests.pending import Outcome
+from mpreg_node.features.requests.request_state import Outcome
 from mpreg_node.kernel.feature import Usage
 from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_queues.backup import QueueBackup

@@ -144,7 +144,7 @@ async def test_all_members_load_a_strategy_before_the_pool_changes(three, monkey
         epochs.append({row.epoch for row in swaps.all()})
         work()
 
-    monkeypatch.setattr("mpreg_node.features.swap.reachability.run_throttled", load)
+    monkeypatch.setattr("mpreg_node.features.swap.trial.run_throttled", load)
     assert (await swaps.swap("global", "failure_detector", "phi")).done
     assert epochs == [{0}] * 3
 

@@ -73,7 +73,7 @@ from mpreg_node.api.views import NodeViews, all_members, read_decree
 from mpreg_node.api.vitals import counters, health
 from mpreg_node.features.messages.unclaimed import Taken
 from mpreg_node.features.node_core import NodeCore
-from mpreg_node.features.requests.pending import Outcome
+from mpreg_node.features.requests.request_state import Outcome
 from mpreg_node.features.spec import OPERATIONS, missing
 from mpreg_node.kernel.context import CounterKey
 from mpreg_node.kernel.events import Examined

@@ -22,7 +22,7 @@ from mpreg_core.ids import ClusterId, NodeId
 from mpreg_core.units import NEVER_NS, NS_PER_S
 from mpreg_node.features.registry.clusters import Clusters, Removal
 from mpreg_node.features.registry.takeover import Takeover
-from mpreg_node.features.requests.pending import Outcome
+from mpreg_node.features.requests.request_state import Outcome
 from mpreg_node.features.requests.requests import Requests
 from mpreg_node.kernel.feature import Feature
 from mpreg_node.kernel.pool_stack import PoolStack

@@ -65,7 +65,7 @@ def test_a_long_text_is_cut_after_a_word():
 
 def test_each_kind_of_finding_has_advice():
     rules = "".join(
-        (FOLDER / name).read_text() for name in ("findings.py", "checkups.py", "refusals.py", "lateness.py")
+        (FOLDER / name).read_text() for name in ("findings.py", "checkups.py", "refusals.py", "scheduling_lag.py")
     )
     kinds = set(re.findall(r'"([a-z]+(?:_[a-z]+)+)"', rules))
     assert len(kinds) > 8

@@ -7,7 +7,7 @@ from mpreg_core.units import MS_PER_S, NEVER_NS, NS_PER_MS
 from mpreg_node.features.requests import admission as room
 from mpreg_node.features.requests.admission import AdmissionControl
 from mpreg_node.features.requests.frames import CancelFrame, RequestFrame
-from mpreg_node.features.requests.pending import PendingRequest
+from mpreg_node.features.requests.request_state import PendingRequest
 from mpreg_node.features.requests.requests import HOP_RESERVE_NS
 from mpreg_node.kernel.timers import STALE_MAX
 

@@ -7,7 +7,7 @@ from mpreg_core.units import NS_PER_MS, NS_PER_S
 from mpreg_node.features.hierarchy import VIEW_NS
 from mpreg_node.features.requests.frames import RequestFrame
 from mpreg_node.features.requests.hold_policy import GONE_NS, LOST_NS, REMEMBERED_MAX, WAITS_NS, HoldPolicy
-from mpreg_node.features.requests.pending import PendingRequest
+from mpreg_node.features.requests.request_state import PendingRequest
 
 
 @pytest.fixture(scope="module")

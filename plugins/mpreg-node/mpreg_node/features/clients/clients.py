@@ -41,8 +41,8 @@ from mpreg_node.features.clients.session import ClientSession, send_to_client
 from mpreg_node.features.messages.messages import Messages
 from mpreg_node.features.registry.registry import NodeRegistry
 from mpreg_node.features.requests.frames import ReplyFrame
-from mpreg_node.features.requests.pending import Outcome
 from mpreg_node.features.requests.replies import no_room
+from mpreg_node.features.requests.request_state import Outcome
 from mpreg_node.features.requests.requests import Requests
 from mpreg_node.kernel.feature import Channel, Feature
 from mpreg_node.kernel.state import NodeState

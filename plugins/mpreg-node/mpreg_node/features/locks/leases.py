@@ -20,7 +20,7 @@ from mpreg_node import FeatureContext
 from mpreg_node.api.linearizable import STATE_SERVICE
 from mpreg_node.crdt.keys import FullKey
 from mpreg_node.crdt.registers import Decision, Lease
-from mpreg_node.features.requests.pending import Outcome
+from mpreg_node.features.requests.request_state import Outcome
 from mpreg_node.features.spec import Answer
 from mpreg_node.features.state.decisions import DecisionMade
 

@@ -18,8 +18,8 @@ from mpreg_node.features.operations.overview import OVERVIEW, Overview, Overview
 from mpreg_node.features.operations.registrations import CLUSTER, ClusterCall, Registrations
 from mpreg_node.features.operations.sources import settings
 from mpreg_node.features.operations.tracing import ENDED, ResultQuery, TraceCollector, trace_of
-from mpreg_node.features.requests.pending import Outcome
 from mpreg_node.features.requests.request_log import LoggedRequest
+from mpreg_node.features.requests.request_state import Outcome
 from mpreg_node.kernel.events import Examined
 
 
@@ -58,7 +58,7 @@ class Api(OperationsApi):
         outcomes: list[Outcome] = []
         at_ms, trace = time.time_ns() // 1_000_000, new_trace()
         try:
-            await self._access.request(service, payload, trace=trace, outcomes=outcomes.append, **how)
+            await self._access.request(service, payload, trace=trace, heard=outcomes.append, **how)
         except MpregError:
             if not outcomes:
                 raise

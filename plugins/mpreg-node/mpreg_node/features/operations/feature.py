@@ -12,12 +12,12 @@ from mpreg_node.features.operations.capacity import capacity_findings
 from mpreg_node.features.operations.census import Census
 from mpreg_node.features.operations.checkups import CHECKUPS, Checkups
 from mpreg_node.features.operations.findings import Finding, Findings, shortened
-from mpreg_node.features.operations.lateness import SchedulingLag
 from mpreg_node.features.operations.overflows import Overflows
 from mpreg_node.features.operations.queue_groups import truncated_groups
 from mpreg_node.features.operations.refusals import Refusals
 from mpreg_node.features.operations.regions import Regions
 from mpreg_node.features.operations.remote_diagnosis import RemoteDiagnosis
+from mpreg_node.features.operations.scheduling_lag import SchedulingLag
 from mpreg_node.features.operations.service_findings import ServiceFindings
 from mpreg_node.features.operations.spread import GossipTest
 from mpreg_node.kernel.context import CounterKey
@@ -77,8 +77,7 @@ class Operations(Feature):
         self.findings.say(replace(each, since_ms=max(0, each.since_ms + ahead_ms)) for each in found)
 
     def _paths(self) -> Iterator[Finding]:
-        """Yield the failures of the path probes. Unlike the health check `reachability`, each names the node at fault.
-        """
+        """Yield the path probes' failures. Unlike the health check `reachability`, each names the node at fault."""
         probed = self._context.probes.reachability
         found = [("udp_blocked" if each.lane == "datagram" else "closed_port", each) for each in probed.failures()]
         for kind, each in (*found, *(("unresponsive_node", each) for each in probed.unresponsive())):

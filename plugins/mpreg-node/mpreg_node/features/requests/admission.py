@@ -14,7 +14,7 @@ from msgspec import Struct
 
 from mpreg_client.wire.services import WAITS
 from mpreg_core.limits import REQUESTS_BYTES_MAX, REQUESTS_PENDING_MAX, WATCHES_WAITING_MAX
-from mpreg_node.features.requests.pending import PendingRequest
+from mpreg_node.features.requests.request_state import PendingRequest
 from mpreg_node.kernel.timers import TimerQueue
 
 

@@ -10,7 +10,7 @@ from mpreg_core.units import NS_PER_MS
 from mpreg_node.features.registry.instances import HANDLER
 from mpreg_node.features.requests.frames import RequestFrame
 from mpreg_node.features.requests.locator import Candidate, Locator
-from mpreg_node.features.requests.pending import HERE, Attempt, PendingRequest
+from mpreg_node.features.requests.request_state import HERE, Attempt, PendingRequest
 from mpreg_node.kernel.actions import Invoke
 from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_node.kernel.state import NodeState

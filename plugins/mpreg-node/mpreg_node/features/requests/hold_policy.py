@@ -22,7 +22,7 @@ from mpreg_node.features.hierarchy import VIEW_NS
 from mpreg_node.features.registry.directory import Directory
 from mpreg_node.features.registry.rows import SERVICE
 from mpreg_node.features.requests.frames import RequestFrame
-from mpreg_node.features.requests.pending import PendingRequest
+from mpreg_node.features.requests.request_state import PendingRequest
 from mpreg_node.kernel.state import NodeState
 from mpreg_node.kernel.uplink import Uplink
 

@@ -6,7 +6,7 @@ from mpreg_core.contracts.events import RequestDone
 from mpreg_core.ids import NodeId
 from mpreg_core.names import Endpoint
 from mpreg_node.features.requests.frames import ReplyFrame
-from mpreg_node.features.requests.pending import Outcome, PendingRequest, refusal
+from mpreg_node.features.requests.request_state import Outcome, PendingRequest, refusal
 from mpreg_node.kernel.state import NodeState
 from mpreg_node.wire.channels import REQUEST_CHANNEL
 

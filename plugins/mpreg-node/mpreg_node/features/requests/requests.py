@@ -1,6 +1,6 @@
 """Request lifecycle at a node: admission, forwarding, retries, hedging, cancellation and replies.
 
-`pending.py` describes the state of one request. Every request has a deadline.
+`request_state.py` describes the state of one request. Every request has a deadline.
 
 Each node decrements the hop limit, subtracts its own time from the budget and appends itself to `path`. It never
 forwards to a node in `path` or to one that it has tried, whatever the router says, so a faulty router cannot cause a
@@ -28,9 +28,9 @@ from mpreg_node.features.requests.dispatcher import DRAINS, ClientHandlers, Disp
 from mpreg_node.features.requests.frames import CancelFrame, ReplyFrame, RequestFrame
 from mpreg_node.features.requests.hold_policy import GONE_NS, LOST_NS, HoldPolicy
 from mpreg_node.features.requests.locator import Locator
-from mpreg_node.features.requests.pending import HERE, Attempt, Outcome, PendingRequest
 from mpreg_node.features.requests.replies import deliver_reply, no_room, send_back, size_of
 from mpreg_node.features.requests.request_log import SLOW_NS, RequestLog
+from mpreg_node.features.requests.request_state import HERE, Attempt, Outcome, PendingRequest
 from mpreg_node.kernel.actions import Abandon
 from mpreg_node.kernel.feature import Channel, Feature
 from mpreg_node.kernel.pool_stack import PoolStack

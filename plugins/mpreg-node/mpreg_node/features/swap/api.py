@@ -14,10 +14,10 @@ from mpreg_node.api.rpc import answering
 from mpreg_node.features.swap.comparison import CompareCall, Compared
 from mpreg_node.features.swap.feature import Swaps
 from mpreg_node.features.swap.outcomes import AtWork, Swapped, refusal
-from mpreg_node.features.swap.reachability import PATIENCE_S, Tried, TryCall
 from mpreg_node.features.swap.record import Pick
 from mpreg_node.features.swap.tickets import Tickets
 from mpreg_node.features.swap.transport_swap import TransportSwap
+from mpreg_node.features.swap.trial import PATIENCE_S, Tried, TryCall
 
 COMPARE = "mpreg.swap.compare"
 """Internal service that compares a shadow strategy with the active one."""

@@ -59,12 +59,12 @@ from mpreg_node.features.swap.outcomes import (
     undecided,
 )
 from mpreg_node.features.swap.preflight import Preflight
-from mpreg_node.features.swap.reachability import Trial, context_for
 from mpreg_node.features.swap.reconciler import WARM_NS, Reconciler
 from mpreg_node.features.swap.record import CONFIGURED, FAMILIES, KEY, Change, Pick, Strategies, as_decided, write
 from mpreg_node.features.swap.retries import SwapRetry
 from mpreg_node.features.swap.stragglers import StragglerRepair
 from mpreg_node.features.swap.transports import OwnTransports
+from mpreg_node.features.swap.trial import Trial, context_for
 from mpreg_node.kernel.feature import Channel
 from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_node.kernel.timers import Round

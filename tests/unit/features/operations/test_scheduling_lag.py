@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 from mpreg_core.units import NS_PER_S
-from mpreg_node.features.operations.lateness import SAMPLES, SchedulingLag
+from mpreg_node.features.operations.scheduling_lag import SAMPLES, SchedulingLag
 
 STEP_NS = NS_PER_S // 2
 
