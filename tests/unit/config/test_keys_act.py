@@ -22,11 +22,11 @@ READ_BY = {
     "assembly:_own_address": "network.listen_host network.advertise_host",
     "config.model:NodeConfig.peer": "federation.peers",
     "config.model:NodeConfig.seeds": "federation.seeds",
-    "planning:plan_of": "node.data_dir monitoring.tracing.enabled",
-    "planning:_may_meet_others": "security.strangers_are_nodes",
-    "planning:_service_plan": "network.listen_port monitoring.metrics_enabled monitoring.metrics_port",
-    "embed.node:Node.__init__": "node.drain_timeout plugins.block plugins.require",
-    "embed.node:Node._watch_health": "monitoring.health_check_interval",
+    "plan:plan_of": "node.data_dir monitoring.tracing.enabled",
+    "plan:_may_meet_others": "security.strangers_are_nodes",
+    "plan:_service_plan": "network.listen_port monitoring.metrics_enabled monitoring.metrics_port",
+    "api.node:Node.__init__": "node.drain_timeout plugins.block plugins.require",
+    "api.node:Node._watch_health": "monitoring.health_check_interval",
     "observe.traces:exporting": "monitoring.tracing.endpoint monitoring.tracing.sample_ratio",
     "config.resolve:_Resolver.services": "plugins.options",
     "mpreg_cli.program.run:write_log": "logging.level logging.format",
@@ -63,7 +63,7 @@ def test_the_table_has_every_key():
 @pytest.mark.parametrize("reader", READ_BY)
 def test_the_code_reads_the_key(reader):
     module, _, name = reader.partition(":")
-    code = import_module(module if module.startswith("mpreg_") else f"mpreg_core.{module}")
+    code = import_module(module if module.startswith("mpreg_") else f"mpreg_node.{module}")
     for part in name.split("."):
         code = getattr(code, part)
     source = inspect.getsource(code)
