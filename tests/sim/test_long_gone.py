@@ -4,9 +4,7 @@ import pytest
 from msgspec.structs import replace
 
 from mpreg_core.units import NS_PER_S
-from mpreg_node.kernel import member_table as table
-from mpreg_node.kernel import pool_stack, pools
-from mpreg_node.kernel import strategy_runner as hosted
+from mpreg_node.kernel import member_table, pool_stack, pools
 from mpreg_testkit import Fleet, installed_parts
 
 DAY_S, CLEANUP_S = 400, 300
@@ -16,7 +14,7 @@ C1, C2, C3, C4 = (f"{HUB}-c{number}" for number in (1, 2, 3, 4))
 
 @pytest.fixture(autouse=True)
 def short_day(monkeypatch: pytest.MonkeyPatch) -> None:
-    for module in (hosted, pools, table):
+    for module in (pool_stack, pools, member_table):
         monkeypatch.setattr(module, "REAP_AFTER_NS", DAY_S * NS_PER_S)
 
 

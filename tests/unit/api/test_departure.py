@@ -14,7 +14,7 @@ from mpreg_client import Client
 from mpreg_core.api.clusters import Cluster
 from mpreg_core.errors import PayloadTooLargeError, UnavailableError
 from mpreg_core.limits import ITEM_BYTES_MAX
-from mpreg_node.api import shutdown as departing
+from mpreg_node.api import shutdown
 from mpreg_node.runtime import clock
 
 pytestmark = pytest.mark.anyio
@@ -130,7 +130,7 @@ async def test_a_node_with_clients_stays_for_a_moment_after_its_last_request(mon
     time = SimpleNamespace(now_s=0.0, move_on_after=anyio.move_on_after)
 
     class Driver:
-        core = SimpleNamespace(drain=lambda now_ns: [], clients=["one"], lending=SimpleNamespace(is_over=lambda: True))
+        core = SimpleNamespace(drain=lambda now_ns: [], clients=["one"], handoff=SimpleNamespace(is_over=lambda: True))
         under_way = property(lambda self: time.now_s < 3)
 
         def carry_out(self, actions):
@@ -140,9 +140,9 @@ async def test_a_node_with_clients_stays_for_a_moment_after_its_last_request(mon
         time.now_s += seconds
 
     time.sleep, time.current_time = sleep, lambda: time.now_s
-    monkeypatch.setattr(departing, "anyio", time)
-    await departing.finish(Driver(), 60)
-    assert time.now_s == pytest.approx(3 + departing.QUIET_S, abs=2 * departing.LOOK_S)
+    monkeypatch.setattr(shutdown, "anyio", time)
+    await shutdown.finish(Driver(), 60)
+    assert time.now_s == pytest.approx(3 + shutdown.QUIET_S, abs=2 * shutdown.LOOK_S)
 
 
 async def test_what_does_not_end_in_time_is_cut_off_and_whoever_waits_is_told(node, caplog):

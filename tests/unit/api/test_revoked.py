@@ -6,7 +6,7 @@ from certificates import files
 from real_nodes import until
 
 from mpreg_core.errors import MpregError
-from mpreg_node.api import shutdown as departing
+from mpreg_node.api import shutdown
 
 __all__ = ["files"]
 
@@ -21,7 +21,7 @@ async def ask_for_ever(asker):
 
 
 async def test_a_revoked_node_is_cut_off_and_the_others_go_on(node, files, tmp_path, caplog, monkeypatch):
-    monkeypatch.setattr(departing, "STAY_S", 0.1)  # the thief would vote, too, and nobody hears it
+    monkeypatch.setattr(shutdown, "STAY_S", 0.1)  # the thief would vote, too, and nobody hears it
     crl = files.revoked(tmp_path)
 
     def secured(name, tier, above=None):

@@ -83,7 +83,7 @@ async def test_a_share_of_none_exports_nothing(node, collector):
 
 async def test_without_the_extra_a_node_says_what_to_install(node, monkeypatch):
     monkeypatch.setitem(sys.modules, "opentelemetry.sdk.trace", None)
-    with pytest.raises(ConfigError, match=r"monitoring.tracing.enabled: traces need the extra `otel`: pip install"):
+    with pytest.raises(ConfigError, match=r"monitoring.tracing.enabled: traces need the extra `otel`: run pip install"):
         async with node("g", "global", "us", monitoring=tracing()):
             pass
 

@@ -6,8 +6,7 @@ from mpreg_core.errors import NoRouteError
 from mpreg_core.units import NS_PER_S
 from mpreg_node import registry_status, topology
 from mpreg_node.api.views import NodeViews
-from mpreg_node.kernel import member_table as table
-from mpreg_node.kernel import strategy_runner as hosted
+from mpreg_node.kernel import member_table, pool_stack
 from mpreg_testkit import Fleet, installed_parts
 from tests.support.services import discovered
 
@@ -151,7 +150,7 @@ def test_a_hub_that_moved_does_not_go_on_telling_of_those_it_no_longer_sees():
 
 
 def test_a_hub_that_nobody_remembers_is_unknown_to_those_who_join_later(fleet, monkeypatch):
-    for module in (hosted, table):
+    for module in (pool_stack, member_table):
         monkeypatch.setattr(module, "REAP_AFTER_NS", 30 * NS_PER_S)
     fleet.world.crash("us-east-1")
     fleet.world.crash("us-east-1-c1")
