@@ -197,10 +197,11 @@ async def test_a_body_that_stops_is_given_up(node, monkeypatch):
         await anyio.sleep_forever()
 
     async with hub_and_client(node) as (hub, asker), serving_body(hub, "waits", waits):
-        with anyio.move_on_after(0.3):
-            await request_body(asker, "waits", stuck())
         with anyio.fail_after(5):
-            await given_up.wait()
+            async with anyio.create_task_group() as tasks:
+                tasks.start_soon(request_body, asker, "waits", stuck())
+                await given_up.wait()
+                tasks.cancel_scope.cancel()
 
 
 async def test_a_caller_that_is_cancelled_or_fails_ends_the_handler(node):
@@ -366,6 +367,7 @@ async def test_a_reply_that_was_read_to_its_end_is_asked_for_no_more():
     assert sorted(asked) == list(range(2 + AHEAD))
 
 
+@pytest.mark.slow_except_first
 async def test_a_reply_body_is_asked_for_as_such(copier, client):
     with pytest.raises(InvalidInputError, match=r"ask with mpreg_client\.reply_body"):
         await request_body(copier, "copy", [b"x"], 2)

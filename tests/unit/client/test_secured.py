@@ -62,6 +62,7 @@ async def test_a_certificate_gives_its_role_and_a_token_goes_before_it(node, fil
                 pass
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize(
     ("kind", "why"),
     [
@@ -151,8 +152,8 @@ async def test_a_failed_handshake_elsewhere_makes_nobody_a_node(node, files):
 
 
 async def test_entering_may_be_cancelled(node):
-    with anyio.move_on_after(0.1) as scope:
-        async with Client("192.0.2.1:8084"):
+    with socket.create_server(("127.0.0.1", 0)) as silent, anyio.move_on_after(0.1) as scope:
+        async with Client(f"127.0.0.1:{silent.getsockname()[1]}"):
             pass
     assert scope.cancelled_caught
 

@@ -2,13 +2,13 @@
 
 import subprocess
 import sys
-import time
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
 import pytest
+from anyio import from_thread
 from anyio.to_thread import run_sync
-from real_nodes import port_of
+from real_nodes import port_of, until
 
 from mpreg_client import LeaseLostError, UnavailableError
 from mpreg_client.sync import Client
@@ -40,6 +40,7 @@ daemon(lambda: client.request('slow', 1))
 }
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize("end", ENDS)
 async def test_a_program_ends_without_a_word(node, end):
     hub = node("hub", "local", "us")
@@ -50,6 +51,9 @@ async def test_a_program_ends_without_a_word(node, end):
 
 
 async def test_calls_that_wait_hear_that_the_client_was_closed(node):
+    def both_wait():
+        return running.keys.watchers._waiting and running._core.plugin_features["locks"].wait_queues._waiting
+
     def work():
         with Client(port_of(hub)) as client, ThreadPoolExecutor() as threads:
             held = client.lock("l", scope="pool")
@@ -58,8 +62,10 @@ async def test_calls_that_wait_hear_that_the_client_was_closed(node):
                 threads.submit(next, client.state.watch("k", scope="pool")),
                 threads.submit(client.lock("l", scope="pool").__enter__),
             ]
-            time.sleep(0.5)
-            client.close()
+            try:
+                from_thread.run(until, both_wait)
+            finally:
+                client.close()
             for each in waiting:
                 with pytest.raises(UnavailableError, match="the client was closed during this call") as caught:
                     each.result(5)
@@ -69,5 +75,5 @@ async def test_calls_that_wait_hear_that_the_client_was_closed(node):
                 held.__exit__(None, None, None)
 
     hub = node("hub", "local", "us")
-    async with hub:
+    async with hub as running:
         await run_sync(work)
