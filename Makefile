@@ -9,10 +9,10 @@ STAMP := .venv/installed.stamp
 PROJECTS := pyproject.toml mpreg_core/pyproject.toml $(wildcard plugins/*/pyproject.toml)
 
 .DEFAULT_GOAL := help
-.PHONY: help install demo test lint type docs bench build clean
+.PHONY: help install demo test test-all lint type docs bench build clean
 
 help: ## Show this list
-	@sed -n 's/^\([a-z ]*\):.*## /\1\t/p' Makefile | expand -t 22
+	@sed -n 's/^\([a-z -]*\):.*## /\1\t/p' Makefile | expand -t 22
 
 install: $(STAMP) ## Create .venv with the core, every plugin and the tools
 
@@ -24,8 +24,11 @@ $(STAMP): $(PROJECTS) contrib/constraints.txt contrib/tools/bootstrap.py
 demo: install ## Run a federation on loopback; ARGS go to `mpreg demo`
 	.venv/bin/mpreg demo $(ARGS)
 
-test: install ## Run tox's default environments, two at once; ARGS go to tox
+test: install ## Run lint, types, docs, the plugin combinations and the quick tests; ARGS go to tox
 	$(TOX) run-parallel --parallel 2 --parallel-live $(ARGS)
+
+test-all: test ## Run `make test`, then the slow tests
+	$(TOX) -e slow
 
 build: install ## Build the wheels of all distributions into dist, and try them
 	$(TOX) -e build -- wheels

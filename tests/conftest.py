@@ -27,7 +27,14 @@ def pytest_configure(config: pytest.Config) -> None:
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """All workers must have the tests in the same order."""
+    """Apply `slow_except_first`, and give all workers the tests in the same order."""
+    seen = set()
+    for item in items:
+        if item.get_closest_marker("slow_except_first"):
+            function = item.nodeid.partition("[")[0]
+            if function in seen:
+                item.add_marker(pytest.mark.slow)
+            seen.add(function)
     if hasattr(config, "workerinput"):
         items.sort(key=lambda item: item.path)
 

@@ -16,6 +16,7 @@ ENGINES = {
 }
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize("seed", [1 + seed for seed in seeds(1, 100)])
 @pytest.mark.parametrize(("old", "new"), list(permutations(sorted(ENGINES), 2)))
 def test_nothing_is_lost(old, new, seed):

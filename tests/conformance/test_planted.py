@@ -25,6 +25,7 @@ def test_every_check_has_a_planted_bug():
     assert {check for check, _ in PLANTED} == {check.name for check in CHECKS}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("check", "spec"), PLANTED, ids=NAMES)
 def test_a_planted_bug_is_found_by_its_check(check, spec):
     found, card = failed(check, spec, only=(check,))

@@ -16,8 +16,14 @@ SHIPPED = sorted(
 )
 
 
+def case_of(strategy):
+    """The kit is slow for all families but transports, which need no simulated pools."""
+    family, name = strategy.spec.family, strategy.spec.name
+    return pytest.param(strategy, id=f"{family}-{name}", marks=() if family == "transport" else pytest.mark.slow)
+
+
 @pytest.mark.timeout(240)  # each check takes a simulated pool, and a slow processor a minute for all of them
-@pytest.mark.parametrize("strategy", SHIPPED, ids=[f"{each.spec.family}-{each.spec.name}" for each in SHIPPED])
+@pytest.mark.parametrize("strategy", [case_of(each) for each in SHIPPED])
 def test_it_conforms(mpreg_conformance, strategy):
     if strategy.spec.name == "nats":
         with NatsServer() as server:

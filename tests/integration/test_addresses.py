@@ -9,7 +9,7 @@ import pytest
 from namespaces import inside
 from network_hosts import ApiInside, ip, network_of
 
-pytestmark = [pytest.mark.integration, pytest.mark.namespaces]
+pytestmark = [pytest.mark.integration, pytest.mark.namespaces, pytest.mark.slow]
 
 NAMES = ("g", "a", "b")
 

@@ -17,7 +17,7 @@ from mpreg_client import Client
 from mpreg_node.crdt.registers import LWWRegister, Register
 from mpreg_node.crdt.version import Version, encode
 
-pytestmark = [pytest.mark.integration, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.integration, pytest.mark.timeout(300), pytest.mark.slow]
 
 KEYS = 10_000
 COMMAND_S = 120

@@ -14,7 +14,7 @@ from mpreg_core.frames.codec import encode_frame
 from mpreg_core.limits import FRAME_BYTES_MAX
 from mpreg_node.wire.channels import CONTROL_CHANNEL, channel_id
 
-pytestmark = pytest.mark.integration
+pytestmark = [pytest.mark.integration, pytest.mark.slow]
 
 GLOBAL, US = "global-hub-001", "regional-hub-us-east"
 PLANES = ("gossip", "membership", "consensus", "routing")

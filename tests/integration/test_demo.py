@@ -28,11 +28,13 @@ def test_every_step_of_the_tour_holds():
     print(summary)
 
 
+@pytest.mark.slow
 def test_other_strategies_hold_too():
     done = demo("--duration", "1", "--api-port", "0", "--shape", "1x1x1", "--plugins", "phi,regional:graph")
     assert done.returncode == 0, done.stdout + done.stderr
 
 
+@pytest.mark.slow
 def test_hubs_meet_over_nats_and_let_etcd_decide(tmp_path, monkeypatch):
     """At the addresses where both listen by default."""
     if etcd_servers.PROGRAM is None or nats_servers.PROGRAM is None:
@@ -44,6 +46,7 @@ def test_hubs_meet_over_nats_and_let_etcd_decide(tmp_path, monkeypatch):
     assert done.returncode == 0, done.stdout + done.stderr
 
 
+@pytest.mark.slow
 def test_an_interrupt_ends_it_cleanly():
     with subprocess.Popen(
         [*DEMO, "--api-port", "0", "--shape", "1x1x1"], stdout=subprocess.PIPE, text=True, env=dict(os.environ)
@@ -58,6 +61,7 @@ def test_an_interrupt_ends_it_cleanly():
     assert "✓ formation" in rest
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize(
     ("args", "code", "words"),
     [
@@ -72,6 +76,7 @@ def test_wrong_use_is_told(args, code, words):
     assert words in done.stderr
 
 
+@pytest.mark.slow
 def test_a_port_that_was_asked_for_and_is_taken_is_refused():
     with socket.create_server(("127.0.0.1", 0)) as taken:
         port = taken.getsockname()[1]

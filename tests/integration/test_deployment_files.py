@@ -45,6 +45,7 @@ def run(*command, **env):
     return done.stdout
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize("name", LINTED)
 def test_a_program_accepts_its_files(name):
     run(*LINTED[name])
@@ -101,6 +102,7 @@ def test_the_pods_are_three_tiers_and_kubernetes_knows_their_fields():
         validator.validate(each, validator.latest_version(), strict=True)
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize(("text", "code"), [("node: {region: eu}", 0), ("node: {regoin: eu}", 1)])
 def test_ansible_refuses_a_wrong_configuration_before_it_writes_the_file(tmp_path, text, code):
     tasks = yaml.safe_load((DEPLOY / "ansible/roles/mpreg/tasks/main.yml").read_text())
@@ -119,6 +121,7 @@ def test_ansible_refuses_a_wrong_configuration_before_it_writes_the_file(tmp_pat
     assert done.returncode == code, done.stdout + done.stderr
 
 
+@pytest.mark.slow
 def test_ansible_writes_a_configuration_that_a_node_takes(tmp_path):
     """The templates of the role, with its defaults and the variables of the inventory."""
     role = tmp_path / "roles" / "mpreg"

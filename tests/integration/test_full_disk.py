@@ -6,7 +6,7 @@ from itertools import repeat
 
 import pytest
 
-pytestmark = pytest.mark.integration
+pytestmark = [pytest.mark.integration, pytest.mark.slow]
 
 PROPOSAL = {"key": "max_load", "value": 0.8, "scope": "federation", "timeout": 2.0}
 ANSWER_S = 10.0

@@ -12,7 +12,7 @@ import time
 import pytest
 from network_hosts import ApiInside, network_of
 
-pytestmark = [pytest.mark.integration, pytest.mark.namespaces]
+pytestmark = [pytest.mark.integration, pytest.mark.namespaces, pytest.mark.slow]
 
 CLUSTER, HOME, SIBLING = "cluster-nyc-01", "local-hub-nyc-01", "local-hub-nyc-02"
 GLOBAL, US, EU = "global-hub-001", "regional-hub-us-east", "regional-hub-eu-west"

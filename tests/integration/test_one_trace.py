@@ -8,7 +8,7 @@ import pytest
 pytest.importorskip("opentelemetry.exporter.otlp.proto.http", reason="needs mpreg-node[otel]")
 from span_collector import attribute, collecting
 
-pytestmark = pytest.mark.integration
+pytestmark = [pytest.mark.integration, pytest.mark.slow]
 
 PROGRAM = 0xABC, 0xDEF  # the ids of the trace and of the span of the program that asks
 CLIENT, SERVER, INTERNAL = 3, 2, 1  # the protocol's numbers of the kinds of spans

@@ -21,7 +21,7 @@ from releases import environment_of
 
 from mpreg_client import MpregError
 
-pytestmark = [pytest.mark.integration, pytest.mark.timeout(400)]
+pytestmark = [pytest.mark.integration, pytest.mark.timeout(400), pytest.mark.slow]
 
 SLOW_S = 10.0
 UPDATE_S = 300

@@ -10,7 +10,7 @@ from applications import Application
 
 from mpreg_client import Client, Cluster, MpregError, NotFoundError, Request
 
-pytestmark = [pytest.mark.integration, pytest.mark.timeout(120)]
+pytestmark = [pytest.mark.integration, pytest.mark.timeout(120), pytest.mark.slow]
 
 HUBS = {"one hub": ("us-1", "us-1", "us-1"), "three hubs": ("us-1", "us-2", "us-3")}
 USUAL_S = 0.02

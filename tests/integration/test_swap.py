@@ -15,7 +15,7 @@ from programs_that_ask import Load
 
 __all__ = ["nats_server"]
 
-pytestmark = [pytest.mark.integration, pytest.mark.timeout(400)]
+pytestmark = [pytest.mark.integration, pytest.mark.timeout(400), pytest.mark.slow]
 
 SWAPS = (
     ("failure_detector", "phi", "swim"),

@@ -14,7 +14,7 @@ from mpreg_testkit import Fleet, Plan, Run, check_strategy, installed_parts, par
 PAGE = (Path(__file__).resolve().parents[2] / "docs" / "tutorial" / "detector.md").read_text()
 BLOCKS = re.findall(r"^```python\n(.*?)^```", PAGE, re.DOTALL | re.MULTILINE)
 
-pytestmark = pytest.mark.timeout(180)  # the whole conformance kit, beside other tests
+pytestmark = [pytest.mark.timeout(180), pytest.mark.slow]  # the whole conformance kit, beside other tests
 
 
 def mended():

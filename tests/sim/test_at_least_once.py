@@ -3,6 +3,7 @@
 from random import Random
 
 import pytest
+from seeds import seeds
 
 from mpreg_core.contracts.events import Published
 from mpreg_node.features.messages.unclaimed import Taken
@@ -59,7 +60,7 @@ class Publishing(Fleet):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", [*FOUND, 101, 102, 103])
+@pytest.mark.parametrize("seed", [*FOUND, *(101 + seed for seed in seeds(1, 3))])
 def test_what_was_safe_arrives(seed):
     fleet = Publishing.of_shape(installed_parts(), 1, 2, 2, 2, seed=seed)
     world = fleet.world

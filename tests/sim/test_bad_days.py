@@ -125,11 +125,13 @@ def play_watches(day):
         assert any(each.shown for each in watchers)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", seeds(2, 20))
 def test_a_watch_never_goes_back(day_of, seed):
     play_watches(day_of(seed, has_leaf=True))
 
 
+@pytest.mark.slow
 def test_a_hub_that_does_not_catch_up_is_noticed(day_of, monkeypatch):
     async def at_once(*_):
         pass
@@ -184,6 +186,7 @@ def play_locks(day, monkeypatch):
         assert is_taken_again()
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize("seed", seeds(2, 20))
 def test_a_lock_never_has_two_holders(day_of, seed, monkeypatch):
     play_locks(day_of(seed), monkeypatch)
@@ -258,6 +261,7 @@ def play_queues(day):
         assert is_drained()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", seeds(2, 20))
 def test_a_put_is_never_stored_twice(day_of, seed):
     play_queues(day_of(seed))

@@ -92,7 +92,7 @@ def check(marks, programs):
     assert min(len(each.sure) for each in programs) > 3, "all programs come to their turn"
 
 
-@pytest.mark.slow
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize("seed", seeds(2, 3))
 def test_no_increment_is_lost(fleet, seed):
     check(*count(fleet(seed, ("default", "raft")[seed % 2], loss=0.01), seed))

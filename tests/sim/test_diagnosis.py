@@ -19,6 +19,7 @@ def test_each_kind_of_fault_has_its_causes():
     assert CAUSES.keys() == KINDS.keys()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", seeds(1, 4))
 @pytest.mark.parametrize("kind", KINDS)
 def test_a_lasting_failure_has_a_finding_that_names_the_fault(parts, kind, seed):
@@ -31,6 +32,7 @@ def test_a_lasting_failure_has_a_finding_that_names_the_fault(parts, kind, seed)
         assert trial.recovers(90), trial.findings()
 
 
+@pytest.mark.slow
 def test_the_rule_is_broken_if_doctor_finds_nothing(parts, monkeypatch):
     trial = Trial(parts["quorum"], 1)
     monkeypatch.setattr(Findings, "known", lambda _: [])

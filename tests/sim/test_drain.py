@@ -3,6 +3,7 @@
 from random import Random
 
 import pytest
+from seeds import IS_DEEP
 
 from mpreg_node.api import vitals
 from mpreg_testkit import Fleet, installed_parts
@@ -46,8 +47,9 @@ class Busy(Fleet):
         ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("hub", ["us-east-1", "eu-west"])
-@pytest.mark.parametrize("seed", [1, 5])
+@pytest.mark.parametrize("seed", [1, 5] if IS_DEEP else [1])
 def test_a_drained_hub_costs_no_request(hub, seed):
     fleet = Busy.of_shape(installed_parts(), 1, 3, 2, 1, seed=seed)
     world = fleet.world
@@ -64,6 +66,7 @@ def test_a_drained_hub_costs_no_request(hub, seed):
     assert fleet.failed() == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("engine", ["default", "raft"])
 @pytest.mark.parametrize("clusters", [1, 2])
 def test_nothing_is_wrong_with_the_pool_of_a_hub_that_drains_once_all_have_left_it(fleet, engine, clusters):

@@ -108,6 +108,7 @@ def play(world, rng, key, has_workers):
     return got
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize("seed", seeds(1, 10))
 @pytest.mark.parametrize(("key", "has_workers"), [("", True), ("", False), ("k", True)])
 @pytest.mark.parametrize("engine", ["default", "raft"])

@@ -106,6 +106,7 @@ def cut(pool, node):
     pool.world.later(20, pool.world.network.heal)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("phase", list(PHASES))
 @pytest.mark.parametrize("trouble", [crash, cut])
 @pytest.mark.parametrize("at", ["l-us-1", "c-us-1-1"])
@@ -144,6 +145,7 @@ def test_after_a_restart_of_all_the_pool_has_the_engine_that_it_chose(fleet):
     assert [pool.values(key) for key in ("before", "after", "later")] == [{1}, {2}, {3}]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("stops_s", [None, 0.5, 3], ids=["no restart", "a restart at once", "a restart later"])
 def test_the_decisions_of_an_engine_that_has_ended_leave_the_disk(fleet, stops_s):
     pool = Pool(fleet)

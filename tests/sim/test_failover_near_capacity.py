@@ -51,6 +51,7 @@ def findings(fed, kind, at="g"):
     }
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize("tier", TIERS)
 def test_orphans_spread_over_full_hubs_are_reached_there_and_go_home(fleet, tier):
     fed = federation(fleet, tier, (4, 4, 4))

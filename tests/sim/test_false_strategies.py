@@ -31,6 +31,7 @@ LIES = {
 }
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize("engine", ["default", "raft"])
 @pytest.mark.parametrize("lie", LIES)
 def test_what_a_member_invents_about_strategies_changes_no_pool(fleet, lie, engine):

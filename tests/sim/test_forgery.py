@@ -163,6 +163,7 @@ def records(fed):
     return {(name, stack.pool): {e.member.id: e.member for e in stack.table} for name, stack in tables}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("combination", ["default", "mixed tiers"])
 @pytest.mark.parametrize("guess", ["the channel", "a key"])
 def test_datagrams_of_a_stranger_change_nothing(fleet, combination, guess):
@@ -190,6 +191,7 @@ def test_datagrams_of_a_stranger_change_nothing(fleet, combination, guess):
     assert fed.request("c-us-1-1", "mpreg.echo", node="c-eu-1-1").reply.payload == b'"hi"'
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("combination", ["default", "mixed tiers"])
 def test_pools_recover_from_a_hostile_member(fleet, combination):
     """No node stops, all see each other at their true places again, and no incarnation is out of reach."""

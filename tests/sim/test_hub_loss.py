@@ -45,6 +45,7 @@ def unanswered(fleet, pairs):
     return {pair for pair, outcome in results.items() if outcome is None or outcome.reply.code}
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize("lost", ["global-1", "us-east", "eu-west", "us-east-1", "eu-west-2"])
 def test_every_service_answers_again_soon_after_a_hub_is_lost(fleet, lost):
     world = fleet.world
@@ -83,6 +84,7 @@ def test_a_node_finds_a_hub_of_another_region_if_its_region_has_no_other(lost):
     assert "eu-west" in hub_of(fleet, child)
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize("lost", ["us-east-1", "us-east", "global-1"])
 def test_a_node_that_restarts_without_its_hub_finds_another_that_it_remembers(lost):
     fleet = formed(2, 2, 1)
@@ -95,6 +97,7 @@ def test_a_node_that_restarts_without_its_hub_finds_another_that_it_remembers(lo
     assert fleet.world.run_until(lambda: hub_of(fleet, child) not in (None, lost), 30) < 2 * AGAIN_S
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize("local", [1, 2])
 @pytest.mark.parametrize("moved", ["us-east-1", "us-east"])
 def test_its_children_find_a_hub_that_was_replaced_at_another_address(moved, local):
@@ -216,6 +219,7 @@ def test_two_halves_meet_although_most_hubs_of_both_stay_dead():
     assert fleet.world.run_until(lambda: all(table.get(node) for table in tables for node in left), 300) < 200
 
 
+@pytest.mark.slow
 def test_the_children_of_a_hub_that_is_back_do_not_all_come_home_at_once(monkeypatch):
     monkeypatch.setattr(homing, "CHILD_NS", NS_PER_S // 10)
     fleet = formed(1, 1, 2, 12)
@@ -231,6 +235,7 @@ def test_the_children_of_a_hub_that_is_back_do_not_all_come_home_at_once(monkeyp
     assert len([each for each in came_s if each]) > len(children) / 2, "one by one"
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize("seed", range(2))
 @pytest.mark.parametrize("has_disk", [True, False])
 def test_a_hub_that_starts_anew_takes_back_a_member_although_another_one_came_first(has_disk, seed):

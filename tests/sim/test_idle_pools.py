@@ -44,6 +44,7 @@ def found(fleet: Fleet, nodes: list[str]) -> set[tuple[str, str, str, bool]]:
     }
 
 
+@pytest.mark.slow
 def test_a_pool_whose_voters_elect_no_leader_is_a_critical_finding_at_each(
     fleet: Fleet, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -73,6 +74,7 @@ def test_a_pool_whose_voters_nobody_knows_is_a_critical_finding_at_each(
     assert found(fleet, HUBS) == {(hub, "undecided", "this node does not know who votes", True) for hub in HUBS}
 
 
+@pytest.mark.slow
 def test_voters_that_came_back_without_memory_are_named_and_each_node_calls_it_critical(fleet: Fleet) -> None:
     lost = ["global-1", "eu-west"]
     for hub in lost:

@@ -1,5 +1,6 @@
 """With TLS, a frame counts only if its sender is the owner of the certificate."""
 
+import pytest
 from certified import Certified
 
 from mpreg_core.contracts.events import Published
@@ -16,6 +17,7 @@ def impostors(fed):
     return {node: count for node, count in counted.items() if count}
 
 
+@pytest.mark.slow_except_first
 def test_no_strategy_sends_frames_under_another_name(fleet, combination):
     """Also if a hub fails and another one stands in for it."""
     fed = fleet(combination=combination, make_core=Certified)

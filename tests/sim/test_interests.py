@@ -121,6 +121,7 @@ def expired(fed, node):
     return fed.world.nodes[node].core.state.counters.get(("mpreg_messages_expired_total", ()), 0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("safely", [False, True], ids=["plain", "at least once"])
 @pytest.mark.parametrize("publisher", ["l-eu-2", A])
 def test_each_of_many_groups_gets_its_message_once(fleet, publisher, safely):
@@ -136,6 +137,7 @@ def test_each_of_many_groups_gets_its_message_once(fleet, publisher, safely):
     assert (rows(fed, HUB), rows(fed, A)) == (2 * MANY - len(fanout(fed, HUB).local), 0)
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize("at", [HUB, A])
 def test_a_subscription_costs_the_same_however_many_there_are(fed, at):
     costs = []
@@ -238,6 +240,7 @@ def test_a_leaf_whose_hub_is_silent_takes_a_bounded_number_of_messages_if_their_
     assert came(fed, B, chosen=False) == {"t": 1}
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize("end", ["crash", "leave"])
 def test_leaves_reach_each_other_while_their_hub_is_gone(pool, end):
     subscribe(pool, B, *groups(MANY))
@@ -274,6 +277,7 @@ def test_a_leaf_keeps_messages_for_its_dead_hub_which_reports_those_that_nobody_
     assert findings(pool, "limit_exceeded", "UNCLAIMED_S_MAX") == {HUB}
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize(
     ("limit", "value"), [("CUSTODY_S_MAX", 10), ("CUSTODY_MESSAGES_MAX", 2), ("CUSTODY_BYTES_MAX", 8)]
 )
@@ -310,6 +314,7 @@ def test_doctor_says_if_a_node_has_refused_subscriptions(pool, monkeypatch):
     assert findings(pool, "limit_exceeded", "SUBSCRIPTIONS_MAX") == {A}
 
 
+@pytest.mark.slow
 def test_a_hub_that_restarts_keeps_messages_for_a_region_that_is_cut_off(fed):
     subscribe(fed, "l-eu-1", ("news", ""), *groups(MANY))
     fed.world.run(1)
@@ -339,6 +344,7 @@ def test_a_leaf_that_moves_to_another_hub_takes_its_groups_along(fleet):
     assert came(fed, A) == Counter(topics(MANY))
 
 
+@pytest.mark.slow
 def test_groups_are_reached_while_a_standby_waits_leads_and_has_stepped_down(fed):
     primary = "r-us"
     settings = replace(
@@ -391,6 +397,7 @@ def mixed(fleet, monkeypatch):
     return made
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize("safely", [False, True], ids=["plain", "at least once"])
 def test_old_and_new_nodes_reach_each_other(mixed, safely):
     for node in mixed.ids:
@@ -407,6 +414,7 @@ def test_old_and_new_nodes_reach_each_other(mixed, safely):
     assert fanout(mixed, "g").receivers("nobody.wants") == 0, "a filter does not stand for all topics"
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize(
     ("at", "pools"),
     [

@@ -203,7 +203,7 @@ def check(programs, calm_from_s):
     assert any(begin > calm_from_s + 10 for begin, *_ in turns), "and still is"
 
 
-@pytest.mark.slow
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize("seed", seeds(2, 3))
 def test_a_lock_has_one_holder_at_a_time_and_a_larger_token_for_each(fleet, seed):
     check(*play(fleet(seed, ("default", "raft")[seed % 2], loss=0.01), seed))

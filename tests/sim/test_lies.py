@@ -48,6 +48,7 @@ def summary(node, life, now_ms):
     return hub_item(false, "liar", now_ms)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("lie", "about", "pool", "liar"),
     [
@@ -84,6 +85,7 @@ def test_a_node_has_the_last_word_on_itself(fed, lie, about, pool, liar):
     assert [message.topic for message in came] == ["news"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("pool", "at", "liar"), [("global", "g", "r-eu"), ("regional:us", "r-us", "l-us-1")])
 def test_nobody_is_sent_to_hubs_that_a_member_invents(fed, pool, at, liar):
     """In the pool of such hubs they must be members. In a pool below, its hub says that they are gone."""
@@ -103,6 +105,7 @@ def test_nobody_is_sent_to_hubs_that_a_member_invents(fed, pool, at, liar):
         assert {hub.hub for hub in named} <= set(fed.ids)
 
 
+@pytest.mark.slow
 def test_a_hub_has_the_last_word_on_other_hubs_in_its_own_pool(fed):
     """The other hub cannot refute what is said of it there: it is no member."""
     world = fed.world
@@ -120,6 +123,7 @@ def test_a_hub_has_the_last_word_on_other_hubs_in_its_own_pool(fed):
     assert world.run_until(lambda: addresses() == {"r-eu"}, 20) < 10
 
 
+@pytest.mark.slow
 def test_a_node_that_never_served_anything_says_so_if_others_say_otherwise(fed):
     """The false record is older than the node's life, so it could be one of an earlier life."""
     world = fed.world
@@ -130,6 +134,7 @@ def test_a_node_that_never_served_anything_says_so_if_others_say_otherwise(fed):
     assert [name for name, node in world.nodes.items() if node.core.directory.groups("false")] == []
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize("ahead", ["a bit", "at the end"])
 def test_a_decision_that_a_member_invents_counts_until_the_next_one(fed, ahead):
     assert fed.propose("c-us-1-1", "k", 1).decided.status == "committed"

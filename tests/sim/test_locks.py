@@ -92,6 +92,7 @@ def trouble(fed: Any, rng: Random) -> None:
             world.network.heal()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", seeds(1, 20))
 @pytest.mark.parametrize("engine", ENGINES)
 def test_a_lock_has_one_holder_at_a_time_whatever_fails(fleet, engine, seed):
@@ -116,6 +117,7 @@ def test_a_lock_has_one_holder_at_a_time_whatever_fails(fleet, engine, seed):
         assert one[2] < other[2], "a later holder has the higher index"
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize("engine", ["default", "raft"])
 def test_to_take_a_lock_again_and_to_give_it_back_are_one_round_trip_each(fleet, engine):
     fed = fleet(1, engine, delay_s=0.1, jitter_s=0.0)

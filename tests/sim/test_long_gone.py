@@ -1,13 +1,16 @@
 """A member that failed or left is forgotten after a day, although the others clean up at different times."""
 
+from functools import partial
+
 import pytest
 from msgspec.structs import replace
 
 from mpreg_core.units import NS_PER_S
 from mpreg_node.kernel import member_table, pool_stack, pools
+from mpreg_node.kernel.bindings import NodeSettings
 from mpreg_testkit import Fleet, installed_parts
 
-DAY_S, CLEANUP_S = 400, 300
+DAY_S, CLEANUP_S = 200, 100
 HUB, POOL = "us-east-1", "local:us-east-1"
 C1, C2, C3, C4 = (f"{HUB}-c{number}" for number in (1, 2, 3, 4))
 
@@ -16,6 +19,7 @@ C1, C2, C3, C4 = (f"{HUB}-c{number}" for number in (1, 2, 3, 4))
 def short_day(monkeypatch: pytest.MonkeyPatch) -> None:
     for module in (pool_stack, pools, member_table):
         monkeypatch.setattr(module, "REAP_AFTER_NS", DAY_S * NS_PER_S)
+    monkeypatch.setattr(f"{Fleet.__module__}.NodeSettings", partial(NodeSettings, cleanup_ns=CLEANUP_S * NS_PER_S))
 
 
 def formed(*plugins: str, hubs: int = 2, clusters: int = 2) -> Fleet:
@@ -42,6 +46,7 @@ def traces_of(fleet: Fleet, gone: str) -> set[tuple[str, str]]:
     }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("gossip", ["hybrid", "plumtree"])
 @pytest.mark.parametrize(("gone", "other"), [("us-east-1-c2", "us-east-1-c1"), ("us-east-2", "us-east-1")])
 def test_those_that_clean_up_later_do_not_bring_it_back(gossip, gone, other):
@@ -60,6 +65,7 @@ def test_those_that_clean_up_later_do_not_bring_it_back(gossip, gone, other):
     assert not stack.would_take(record), "or gossip would hand it on and on"
 
 
+@pytest.mark.slow
 def test_a_node_that_joins_later_hears_when_it_left_and_forgets_it_in_time():
     fleet, gone, late = formed(), "us-east-1-c2", "us-east-1-c1"
     fleet.world.leave(gone)
@@ -81,6 +87,7 @@ def writes(fleet: Fleet, node: str) -> bool:
     return bool(getattr(results.get(ticket), "applied", False))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("engine", ["quorum", "raft"])
 def test_the_small_side_of_a_long_partition_forgets_no_voter_also_if_it_restarts_without_disks(engine):
     fleet = formed(f"consensus={engine}", hubs=1, clusters=4)
@@ -95,6 +102,7 @@ def test_the_small_side_of_a_long_partition_forgets_no_voter_also_if_it_restarts
     assert (writes(fleet, C4), writes(fleet, C1)) == (False, True)
 
 
+@pytest.mark.slow
 def test_a_member_that_is_forgotten_votes_no_more():
     fleet = formed(hubs=1, clusters=4)
     fleet.world.run(10)

@@ -5,6 +5,7 @@ from random import Random
 from typing import Any
 
 import pytest
+from seeds import seeds
 
 from mpreg_core import Scope
 from mpreg_core.units import NS_PER_S
@@ -47,6 +48,7 @@ class Writer:
         return is_so()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("engine", [(), ("consensus=raft",)], ids=["quorum", "raft"])
 def test_writes_hold_after_the_deciding_hubs_lost_their_memory(engine: tuple[str, ...]) -> None:
     fleet = Fleet.of_shape(installed_parts(*engine), 1, 2, 1, 1)
@@ -92,6 +94,7 @@ def strict_read_s(fleet: Fleet, hub: str, scope: Scope) -> float:
     return took_s
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("engine", "hub", "scope", "at"),
     [
@@ -134,6 +137,7 @@ def test_a_node_that_nobody_can_have_known_decides_at_once_alone() -> None:
     assert strict_read_s(fleet, "hub", "federation") < 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("engine", [(), ("consensus=raft",)], ids=["quorum", "raft"])
 def test_a_dead_hub_votes_until_another_one_with_its_id_says_good_bye(engine: tuple[str, ...]) -> None:
     """As docs/how-to/hub.md has it done."""
@@ -151,6 +155,7 @@ def test_a_dead_hub_votes_until_another_one_with_its_id_says_good_bye(engine: tu
     assert world.run_until(lambda: sorted(pool.counted()) == ["ap-south", "global-1", "us-east"], 30) < 30
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize("engine", [(), ("consensus=raft",)], ids=["quorum", "raft"])
 def test_voters_that_lost_their_memory_do_not_count_as_voters_that_answer(engine: tuple[str, ...]) -> None:
     """One of three hubs has its disk, one came back without, and one is dead: nothing can be decided."""
@@ -179,6 +184,7 @@ def test_voters_that_lost_their_memory_do_not_count_as_voters_that_answer(engine
     assert not [each for each in core.plugin_features["operations"].findings.known() if "quorum" in each.kind]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("engine", [(), ("consensus=raft",)], ids=["quorum", "raft"])
 @pytest.mark.parametrize("slow", ["eu-west-1", "eu-west-2"])
 def test_all_vote_again_after_a_hub_lost_its_memory_and_its_members_were_gone(
@@ -208,6 +214,7 @@ def test_all_vote_again_after_a_hub_lost_its_memory_and_its_members_were_gone(
     assert world.frames - frames < 5_000
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("engine", [(), ("consensus=raft",)], ids=["quorum", "raft"])
 @pytest.mark.parametrize("pause_s", [0.5, 2.0])
 def test_all_hubs_restart_one_by_one_without_a_disk_and_the_pool_decides_on(
@@ -231,6 +238,7 @@ def test_all_hubs_restart_one_by_one_without_a_disk_and_the_pool_decides_on(
     assert writer.write("key", "new", exactly_next=True).applied
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize("away_s", [0.2, 3])
 @pytest.mark.parametrize("engine", ["quorum", "raft"])
 def test_global_hubs_restart_one_after_the_other_and_lose_nothing(engine: str, away_s: float) -> None:
@@ -259,7 +267,8 @@ def test_global_hubs_restart_one_after_the_other_and_lose_nothing(engine: str, a
         assert [entry.value for entry in world.nodes[name].core.replication.list("key", "federation")] == [2]
 
 
-@pytest.mark.parametrize("seed", range(10))
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", seeds(3, 10))
 def test_a_hub_without_memory_votes_again_though_the_others_disagreed_about_a_list(fleet: Any, seed: int) -> None:
     """While the regional hubs come back, local hubs are guests of the other one for a moment."""
     fed, chance = fleet(seed), Random(seed)

@@ -118,6 +118,7 @@ def is_lost(event, honest):
     return False
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize("lie", LIES)
 def test_whatever_one_member_says_all_others_stay_members_ready_and_reachable(fleet, lie):
     fed = fleet(make_core=Certified)

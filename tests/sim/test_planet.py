@@ -3,6 +3,10 @@
 from importlib.util import module_from_spec, spec_from_file_location
 from pathlib import Path
 
+import pytest
+
+pytestmark = pytest.mark.slow
+
 
 def test_a_small_planet_reaches_all_goals():
     spec = spec_from_file_location("planet", Path(__file__).parents[2] / "contrib" / "benchmarks" / "planet.py")

@@ -3,6 +3,7 @@
 import pytest
 from diagnosis import doctor, health_of
 from msgspec import structs
+from seeds import seeds
 
 from mpreg_core.contracts.effects import NOTHING
 from mpreg_core.frames.codec import decode_frame
@@ -48,6 +49,7 @@ def is_probe(action):
 RULES = {"all": Closed("datagram"), "in": Closed("datagram", target=ONE), "out": Closed("datagram", source=ONE)}
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize("combination", ["default", "phi", "plumtree"])
 @pytest.mark.parametrize("rule", RULES)
 def test_without_udp_all_goes_by_tcp_until_udp_is_back(fleet, combination, rule):
@@ -68,6 +70,7 @@ def test_without_udp_all_goes_by_tcp_until_udp_is_back(fleet, combination, rule)
     assert not any(node.core.state.paths.by_stream for node in fed.world.nodes.values())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("plane", ["gossip", "membership", "consensus", "routing"])
 def test_an_idle_node_learns_that_its_advertised_port_is_closed(fleet, plane):
     fed = settled(fleet())
@@ -84,6 +87,7 @@ def machine_of(fed, node, family):
     return fed.world.nodes[node].core.state.own_pool().leading(family).machine
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("writes", "within_s"), [(True, 10), (False, 600)])
 def test_gossip_that_arrives_nowhere_is_found(fleet, monkeypatch, writes, within_s):
     fed = settled(fleet())
@@ -101,6 +105,7 @@ def test_gossip_that_arrives_nowhere_is_found(fleet, monkeypatch, writes, within
     assert reasons(fed, ONE) == {}
 
 
+@pytest.mark.slow
 def test_an_idle_engine_that_cannot_read_is_found(fleet, monkeypatch):
     fed = settled(fleet())
     for node in (HUB, TWO):
@@ -133,6 +138,7 @@ def test_an_engine_that_reads_and_does_not_commit_is_found(fleet, monkeypatch):
     assert reasons(fed, ONE) == {}
 
 
+@pytest.mark.slow
 def test_an_idle_disk_that_hangs_is_found_and_the_probe_does_not_fill_it(fleet):
     fed = settled(fleet())
     disk = fed.world.nodes[ONE].disk
@@ -143,7 +149,8 @@ def test_an_idle_disk_that_hangs_is_found_and_the_probe_does_not_fill_it(fleet):
     assert "s for the disk" in reasons(fed, ONE)["storage"]
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", seeds(1, 3))
 def test_short_freezes_and_some_loss_make_no_probe_fail(fleet, seed):
     """As on a machine with too many processes."""
     fed = settled(fleet(seed, loss=0.02))
@@ -158,6 +165,7 @@ def test_short_freezes_and_some_loss_make_no_probe_fail(fleet, seed):
         assert {name for found in all_reasons(fed).values() for name in found} <= {"membership_protocol"}
 
 
+@pytest.mark.slow
 def test_a_member_of_an_older_release_is_not_probed(fleet):
     class Core(NodeCore):
         def __init__(self, settings, parts_of):
@@ -180,6 +188,7 @@ def test_a_member_of_an_older_release_is_not_probed(fleet):
     assert all_reasons(fed) == {}
 
 
+@pytest.mark.slow
 def test_probes_are_a_small_part_of_the_traffic_at_rest(fleet):
     """Reads count, too. They cannot be told from the engine's other frames by stream, so all of those do."""
     fed = settled(fleet())

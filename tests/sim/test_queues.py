@@ -177,6 +177,7 @@ def test_jobs_that_nobody_wants_become_dead_letters_and_those_are_forgotten(flee
     assert ask(fed, "r-us", Look("region")).queues == ()
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize("engine", ["default", "raft"])
 @pytest.mark.parametrize("key", ["", "k"])
 @pytest.mark.parametrize("is_done", [False, True])
@@ -215,6 +216,7 @@ def test_a_late_ack_frees_no_job_of_a_key_while_another_worker_has_the_one_befor
     assert [job.payload for job in ask(fed, "l-us-1", take()).jobs] == [b"b"]
 
 
+@pytest.mark.slow
 def test_a_hub_that_stood_still_may_be_behind_until_a_read_has_a_quorum(fleet):
     fed = region(fleet, clusters=0)
     engine = fed.world.nodes["l-us-1"].core.plugin_features["queues"].brokers["regional:us"].consensus

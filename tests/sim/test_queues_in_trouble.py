@@ -192,12 +192,14 @@ def play(fed, seed, attempts=1_000):
     assert not book.missing(), f"{len(book.missing())} jobs of {len(book.kept)} are lost"
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize("seed", seeds(1, 2))
 @pytest.mark.parametrize("engine", ["default", "raft"])
 def test_no_job_is_lost_and_none_is_with_two_workers(fleet, engine, seed):
     play(fleet(seed, engine, loss=0.02), seed)
 
 
+@pytest.mark.slow
 def test_dead_letters_are_not_lost_either(fleet):
     play(fleet(0, "raft", loss=0.02), 0, attempts=2)
 

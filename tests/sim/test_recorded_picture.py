@@ -39,6 +39,7 @@ def test_a_picture_has_each_change_and_who_was_silent(shown):
     assert [each["event"]["change"] for each in shown["events"] if "change" in each["event"]] == ["failed", "recovered"]
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(not is_installed(), reason="needs chromium and chromedriver")
 @pytest.mark.xdist_group("browser")
 @pytest.mark.timeout(180)

@@ -61,6 +61,7 @@ def test_a_leader_that_still_leads_gives_its_log_to_two_voters_that_lost_their_d
     assert set(fleet.values("old").values()) == {"before"}
 
 
+@pytest.mark.slow_except_first
 @ENGINES
 @pytest.mark.parametrize("left", HUBS)
 def test_two_of_three_voters_lost_their_disks(engine: tuple[str, ...], left: str) -> None:
@@ -108,6 +109,7 @@ def test_a_hub_that_lost_its_memory_names_one_that_can_recover_the_pool() -> Non
     assert decide(fleet, "us-east", "key", "again")
 
 
+@pytest.mark.slow
 @ENGINES
 def test_a_voter_that_was_taken_for_lost_comes_over_when_it_is_back(engine: tuple[str, ...]) -> None:
     fleet = grown(engine)
@@ -134,6 +136,7 @@ def test_a_voter_that_was_taken_for_lost_comes_over_when_it_is_back(engine: tupl
     assert set(fleet.values("key").values()) == {"all"}
 
 
+@pytest.mark.slow_except_first
 @ENGINES
 def test_both_sides_of_a_cut_are_one_pool_again_after_a_recovery_that_was_a_mistake(engine: tuple[str, ...]) -> None:
     fleet = grown(engine)

@@ -47,6 +47,7 @@ def explained(recording):
     return search.why(), ways
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize("combination", ["default", "mixed tiers"])
 def test_a_copy_explains_a_death_and_a_route_as_the_recording_does(recording):
     copy, steps, others = redact(recording, b"a secret")

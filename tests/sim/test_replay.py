@@ -26,6 +26,7 @@ def live_through_much(fed, lives):
     fed.world.run(20)
 
 
+@pytest.mark.slow_except_first
 def test_a_replay_takes_the_same_decisions(fleet, combination):
     fed = fleet(combination=combination, loss=0.02)
     lives = record(fed.world)

@@ -58,6 +58,7 @@ def seen(fleet: Fleet) -> dict[str, dict[str, Any]]:
     return found
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", seeds(1, 3))
 @pytest.mark.parametrize("engine", [(), ("consensus=raft",)], ids=["quorum", "raft"])
 def test_no_old_member_brings_newer_state_back(engine: tuple[str, ...], seed: int) -> None:
@@ -169,6 +170,7 @@ def test_a_pool_that_goes_back_to_a_copy_keeps_the_strategies_that_it_runs() -> 
     swap(fleet, "failure_detector", "swim")
 
 
+@pytest.mark.slow
 def test_the_members_of_a_pool_take_many_keys_at_once() -> None:
     """Gossip alone would need seconds for so many."""
     fleet = Fleet.of_shape(installed_parts(), 1, 2, 0, 0, seed=1)

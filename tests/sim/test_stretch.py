@@ -37,12 +37,14 @@ def test_the_default_router_takes_the_direct_round_trip_and_no_detour():
     assert not any(each.took_detour for each in probes)
 
 
+@pytest.mark.slow
 def test_the_graph_router_takes_the_detours_that_save_a_tenth():
     probes = [each for each in probe(warmed(made_up(), "graph"), made_up()) if each.has_detour]
     assert [each.took_detour for each in probes] == [True] * 4
     assert all(each.stretch < 0.92 for each in probes)
 
 
+@pytest.mark.slow
 def test_under_jitter_the_graph_router_keeps_its_detours_and_no_route_flaps():
     fleet = Fleet.of_shape(installed_parts("graph"), 1, len(LINE), 1, 0, latency=made_up())
     fleet.world.network.faults.jitter_s = 0.005

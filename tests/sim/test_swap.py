@@ -108,6 +108,7 @@ def test_a_swap_to_what_runs_already_is_done_and_changes_nothing(fleet, family, 
         assert (pool.record().epoch, pool.record().swap) == (epoch, None)
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize("how", [{}, {"gone": True}])
 def test_a_value_that_cannot_be_read_or_none_changes_nothing(fleet, how):
     """A later version may write one. Users cannot."""
@@ -167,6 +168,7 @@ def cut(pool, node):
     pool.world.later(20, pool.world.network.heal)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("phase", list(PHASES))
 @pytest.mark.parametrize("trouble", [crash, cut])
 @pytest.mark.parametrize(("family", "old", "new"), PAIRS)
@@ -202,6 +204,7 @@ def away(pool, node, act):
     pool.world.run(60)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("family", "old", "new"), PAIRS)
 def test_a_member_that_was_away_follows(fleet, family, old, new):
     """Also one that comes for the first time, or without its disk. All are configured to run the old strategy."""
@@ -301,6 +304,7 @@ def test_if_two_ask_for_the_same_at_once_both_hear_that_it_is_done(fleet, family
     assert [(outcome.done, outcome.epoch) for outcome in outcomes] == [(True, 1)] * 2
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize(("family", "use"), [("gossip", "plumtree"), ("consensus", "raft")])
 @pytest.mark.parametrize("had_voted", [False, True])
 def test_a_pool_without_a_majority_does_not_begin_a_swap_and_it_can_be_repeated(fleet, family, use, had_voted):
@@ -344,6 +348,7 @@ def lose_majority(pool):
     pool.world.network.partition(["l-us-1"], ["c-us-1-1"], ["c-us-1-2"])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("family", "old", "new"), PAIRS)
 def test_no_request_waits_or_fails_for_a_swap(fleet, family, old, new):
     """Requests go across three tiers, whose pools all change at the same time."""
@@ -405,6 +410,7 @@ def test_a_strategy_in_the_shadow_says_what_it_would_do_and_ends(fleet):
     assert (pool.record().epoch, pool.record().undone) == (0, "the shadow is over")
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize(
     ("family", "use"),
     [("gossip", "plumtree"), ("gossip", "random"), ("routing", "graph"), ("consensus", "raft"), ("transport", "nats")],
@@ -447,6 +453,7 @@ def test_a_shadow_ends_as_soon_as_the_one_who_asked_for_it_says_so(fleet):
     assert isinstance(end(third), NoQuorumError)
 
 
+@pytest.mark.slow
 def test_a_node_runs_what_the_pool_runs_in_which_it_is(fleet):
     """The hub of a pool that has swapped fails. Its nodes go to another pool, which has not, and come back later."""
     fed = fleet()
@@ -498,6 +505,7 @@ def test_a_member_that_was_away_for_a_moment_is_heard_again(fleet, seed):
     assert pool.world.run_until(pool.fed.complete, 30) < 30
 
 
+@pytest.mark.slow
 def test_all_members_come_to_want_the_transport_that_the_pool_has_decided(fleet, monkeypatch):
     """One is cut off meanwhile, and one starts again. The simulator has no transports, so nothing runs there."""
     monkeypatch.setattr("mpreg_node.features.swap.reconciler.Reconciler.does_run", lambda *_: False)

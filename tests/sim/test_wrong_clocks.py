@@ -60,6 +60,7 @@ def orders_rightly(fed, node):
         assert spreads(fed, f"{first}-first", 2)
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize("node", [LEAF, HUB, TOP])
 @pytest.mark.parametrize(("step_s", "for_s"), [(2 * DAY_S, 4), (-2 * DAY_S, 4), (600, 40)])
 def test_a_clock_that_steps_is_named_and_not_used(fed, node, step_s, for_s):
@@ -77,6 +78,7 @@ def test_a_clock_that_steps_is_named_and_not_used(fed, node, step_s, for_s):
     assert fed.values("hour") == {1}
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize("node", [LEAF, HUB, TOP])
 @pytest.mark.parametrize("step_s", [2 * DAY_S, -2 * DAY_S])
 def test_a_node_that_starts_with_a_wrong_clock_takes_the_time_of_the_others(fed, node, step_s):

@@ -7,6 +7,8 @@ from pathlib import Path
 
 import pytest
 
+pytestmark = pytest.mark.slow
+
 RING = Path(__file__).resolve().parents[2] / "contrib" / "mpreg-gossip-ring"
 
 

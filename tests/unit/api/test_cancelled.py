@@ -81,6 +81,7 @@ async def test_a_cancelled_register_does_not_remove_another_application_with_tha
         assert is_registered(hub)
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize("where", ["hub", "member", "client"])
 async def test_jobs_go_back_wherever_the_answer_is_when_the_fetch_is_cancelled(node, where):
     async with hub_and_program(node, where) as (hub, program):

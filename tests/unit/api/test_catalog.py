@@ -58,6 +58,7 @@ def ids(services):
     return [instance.id for service in services for instance in service.instances]
 
 
+@pytest.mark.slow
 async def test_every_node_and_client_lists_all_instances_with_their_details_nearest_first(tree):
     async with tree() as (nodes, client):
         for name, asked in {**nodes, "client": client}.items():
@@ -83,6 +84,7 @@ async def test_every_node_and_client_lists_all_instances_with_their_details_near
         assert {hub.id: (hub.clusters, hub.services) for hub in await nodes["leaf"].fetch_hubs()}["us"] == (1, ("pay",))
 
 
+@pytest.mark.slow
 async def test_filters_choose_instances_and_what_is_unknown_is_an_error(tree):
     async with tree() as (nodes, client):
         await nodes["us-1"].register(shop("other", "ship", status="unhealthy", tags={"version": "1"}))
@@ -105,6 +107,7 @@ async def test_filters_choose_instances_and_what_is_unknown_is_an_error(tree):
                     await asked.catalog(**filters)
 
 
+@pytest.mark.slow
 async def test_a_large_catalog_comes_in_pages_and_parts(tree, monkeypatch):
     monkeypatch.setattr(fetcher, "PART_BYTES", 20_000)
     async with tree() as (nodes, client):
@@ -118,6 +121,7 @@ async def test_a_large_catalog_comes_in_pages_and_parts(tree, monkeypatch):
         assert ([service.name for service in page.services], page.next) == (names[99:102], "s101")
 
 
+@pytest.mark.slow
 async def test_a_watch_tells_changes_and_not_traffic(tree):
     async with tree() as (nodes, client):
         with anyio.fail_after(20):
@@ -134,6 +138,7 @@ async def test_a_watch_tells_changes_and_not_traffic(tree):
                 assert not await anext(changes)
 
 
+@pytest.mark.slow
 async def test_details_are_fetched_once_for_all_who_ask_within_a_moment(tree, monkeypatch):
     async with tree() as (nodes, _):
         monkeypatch.setattr(fetcher, "CACHE_NS", 60 * 10**9)
@@ -153,6 +158,7 @@ async def test_details_are_fetched_once_for_all_who_ask_within_a_moment(tree, mo
         assert "second" in ids(await nodes["g"].services("pay")), "a change of the directory ends the cache"
 
 
+@pytest.mark.slow
 async def test_a_hub_that_does_not_answer_is_named_and_its_instances_are_not_called_healthy(tree):
     async def refuse(request):
         raise UnavailableError("not now")

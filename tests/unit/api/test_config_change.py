@@ -68,6 +68,7 @@ async def test_connections_that_are_open_take_other_options(node):
         assert (await g.gossip_test())["reached"] == 1
 
 
+@pytest.mark.slow
 async def test_proposals_of_a_node_are_bounded(node):
     async with pair(node) as (runner, g, _):
         runner.change(other(runner, memory={"max_consensus_proposals": 1}))
@@ -78,6 +79,7 @@ async def test_proposals_of_a_node_are_bounded(node):
         assert (await g.propose("b", 1)).status == "committed"
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize(
     ("sections", "path"),
     [
@@ -122,6 +124,7 @@ async def test_options_of_a_transport_that_cannot_change_need_a_restart_and_othe
         assert [problem.path for problem in refused.value.problems] == ["network.tcp_nodelay"]
 
 
+@pytest.mark.slow
 async def test_metrics_are_switched_on_unless_their_port_is_taken(node):
     runner = node("g", "global", "us", services=True, monitoring={"metrics_enabled": False})
     async with runner:

@@ -180,6 +180,7 @@ async def is_served(endpoint):
         return False
 
 
+@pytest.mark.slow
 @ways_to_cancel
 async def test_a_node_that_is_cancelled_while_it_starts_works_or_departs_is_gone_and_its_program_goes_on(
     node, cancelled

@@ -48,6 +48,7 @@ def test_the_page_lists_all_alerts_with_their_times():
     assert {rule["expr"]: rule.get("for", "") for rule in RULES}.items() <= listed.items()
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.skipif(shutil.which("promtool") is None, reason="promtool is not installed (Debian: prometheus)")
 @pytest.mark.parametrize(
     "command", ["check config prometheus.yml", "check rules alerts.yml", "test rules alerts.test.yml"]

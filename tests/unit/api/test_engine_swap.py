@@ -11,6 +11,7 @@ pytestmark = pytest.mark.anyio
 NOBODY = "http://127.0.0.1:1"
 
 
+@pytest.mark.slow
 async def test_without_its_etcd_a_pool_keeps_its_engine(node):
     async with (top := node("g", "global", "world")) as g, node("r", "regional", "us", above=top) as r:
         await until(r.ready)

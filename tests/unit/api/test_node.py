@@ -391,6 +391,7 @@ async def test_a_program_that_asks_again_at_once_leaves_others_their_turn(node):
             pytest.fail("it was never interrupted")
 
 
+@pytest.mark.slow
 async def test_errors_come_out_as_what_they_are(node):
     async with tree(node) as (g, _, l, c):  # noqa: E741
 
@@ -515,6 +516,7 @@ async def test_a_policy_of_a_plugin_merges_the_keys_of_a_node(node, plugins):
     assert (entry.value, entry.policy) == (7, "custom:high")
 
 
+@pytest.mark.slow
 @on_one_backend
 async def test_the_last_of_two_thousand_services_is_discovered_at_the_top_and_at_a_leaf(node):
     async with tree(node) as (g, _, local, c):
@@ -531,6 +533,7 @@ async def test_the_last_of_two_thousand_services_is_discovered_at_the_top_and_at
         assert await g.discover("nothing") == []
 
 
+@pytest.mark.slow
 @on_one_backend
 async def test_a_lock_is_renewed_in_time_also_if_its_answer_came_late(node, monkeypatch):
     async with node("g", "global", "us") as g:

@@ -83,6 +83,7 @@ async def test_a_service_of_a_plugin_is_checked_for_its_event_loop_and_runs_besi
     assert checked == [anyio_backend_name]
 
 
+@pytest.mark.slow
 async def test_hubs_count_the_nodes_of_the_whole_federation(node):
     counts = {"federation_nodes_total": 4.0, "federation_nodes_healthy": 4.0}
     above, nodes, runners = None, [], []

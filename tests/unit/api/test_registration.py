@@ -39,6 +39,7 @@ def held(hub):
     return {cluster.id: cluster for cluster in hub._core.clusters.known()}
 
 
+@pytest.mark.slow
 async def test_calls_for_an_application_of_a_draining_hub_reach_the_hub_that_serves_it(tree):
     async with tree() as nodes:
         a, b, asked = nodes["a"], nodes["b"], ("a", "b", "us", "g", "far")
@@ -56,6 +57,7 @@ async def test_calls_for_an_application_of_a_draining_hub_reach_the_hub_that_ser
         await until(lambda: not held(a))
 
 
+@pytest.mark.slow
 async def test_any_node_ends_the_report_of_an_expired_application(tree):
     async with tree() as nodes:
         a, directory = nodes["a"], nodes["eu"]._core.directory

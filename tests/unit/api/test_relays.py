@@ -38,6 +38,7 @@ async def test_a_hub_speaks_by_one_transport_above_and_by_another_below(riding):
         assert connected.isdisjoint({*g.endpoints.values(), *s.endpoints.values()})
 
 
+@pytest.mark.slow
 async def test_a_pool_changes_its_transport_one_member_after_the_other(riding):
     async with AsyncExitStack() as stack:
         g = riding("g", "global", "us", tiers={})

@@ -124,6 +124,7 @@ async def test_what_stays_and_what_changes_must_go_together(node):
             await g.reload()
 
 
+@pytest.mark.slow
 async def test_a_node_with_another_parent_hub_moves_there(node):
     top = node("g", "global", "us")
     async with top:

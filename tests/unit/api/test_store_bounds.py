@@ -15,6 +15,7 @@ from mpreg_node.features.state import compaction as reclaiming
 pytestmark = pytest.mark.anyio
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("engine", ["quorum", "raft", pytest.param("etcd", marks=needs_etcd)])
 async def test_more_lock_names_than_the_store_has_keys(node, engine, monkeypatch, tmp_path):
     monkeypatch.setattr(limits, "STATE_KEYS_MAX", 200)

@@ -110,6 +110,7 @@ async def test_a_pool_changes_its_transport_and_changes_it_back_and_no_request_f
     assert [(row.strategy, row.configured, row.epoch) for row in rows] == [("tcp", "tcp", 4)]
 
 
+@pytest.mark.slow
 async def test_a_transport_by_which_a_member_is_not_reached_is_refused_and_the_answer_names_it(three, monkeypatch):
     monkeypatch.setattr("mpreg_node.features.swap.transport_swap.TRY_S", 1.0)
     deaf = three._runners["s"].endpoints["membership"]
@@ -121,6 +122,7 @@ async def test_a_transport_by_which_a_member_is_not_reached_is_refused_and_the_a
     await until(lambda: not Bus.stops)
 
 
+@pytest.mark.slow
 async def test_if_the_broker_is_down_a_retry_helps_and_the_answer_says_where_the_broker_should_be(three, monkeypatch):
     serve = Bus.serve
 
@@ -137,6 +139,7 @@ async def test_if_the_broker_is_down_a_retry_helps_and_the_answer_says_where_the
     assert (await three.swap("bus")).done
 
 
+@pytest.mark.slow
 async def test_all_members_load_a_strategy_before_the_pool_changes(three, monkeypatch):
     swaps, epochs = three.nodes["r"].feature("swap"), []
 
@@ -149,6 +152,7 @@ async def test_all_members_load_a_strategy_before_the_pool_changes(three, monkey
     assert epochs == [{0}] * 3
 
 
+@pytest.mark.slow
 async def test_a_member_that_was_away_finds_its_pool_and_follows(three):
     await three.stop("s")
     await until(three.is_whole)
@@ -163,6 +167,7 @@ async def test_a_member_that_was_away_finds_its_pool_and_follows(three):
     assert await three.ask("r", "s") == await three.ask("s", "g") == 1
 
 
+@pytest.mark.slow
 async def test_a_member_that_lacks_the_new_transport_is_reached_by_its_sockets(three, plugins, caplog):
     await three.stop("s")
     await three.swap("bus")
@@ -173,6 +178,7 @@ async def test_a_member_that_lacks_the_new_transport_is_reached_by_its_sockets(t
     assert three.uses() == {"bus", "tcp"}
 
 
+@pytest.mark.slow
 async def test_a_pool_whose_broker_is_gone_for_good_can_leave_it(three, plugins, monkeypatch):
     await three.swap("bus")
     await until(lambda: three.uses() == {"bus"})
@@ -191,6 +197,7 @@ async def test_a_pool_whose_broker_is_gone_for_good_can_leave_it(three, plugins,
     assert await three.ask("r", "s") == 1
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize("ticket", ["", "g", "g/1", "r/1"])
 async def test_only_a_swap_may_have_a_node_listen_by_another_transport(three, ticket):
     """Else an operator could have it connect to any server."""
@@ -209,6 +216,7 @@ PHASES = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("phase", list(PHASES))
 async def test_if_the_node_that_asked_is_gone_all_come_to_use_the_same(three, phase):
     async with anyio.create_task_group() as tasks:
@@ -224,6 +232,7 @@ async def test_if_the_node_that_asked_is_gone_all_come_to_use_the_same(three, ph
     assert epoch or phase == "tried"
 
 
+@pytest.mark.slow
 async def test_a_pool_of_which_all_members_start_again_uses_what_it_has_decided(three):
     await three.swap("bus")
     await until(lambda: three.uses() == {"bus"})
@@ -236,6 +245,7 @@ async def test_a_pool_of_which_all_members_start_again_uses_what_it_has_decided(
     assert await three.ask("r", "s") == 1
 
 
+@pytest.mark.slow
 async def test_the_transport_that_a_pool_has_decided_can_be_written_into_the_configuration_without_a_restart(three):
     await three.swap("bus")
     await until(lambda: three.uses() == {"bus"})
@@ -248,6 +258,7 @@ async def test_the_transport_that_a_pool_has_decided_can_be_written_into_the_con
         runner.change(structs.replace(runner._config, tiers={"regional": named["global"]}))
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize("options", [{"stations": ["bus://me:PLANTED@station"]}, {"ticket": "PLANTED"}])
 async def test_a_secret_never_goes_into_a_decision_of_the_pool(three, options):
     with pytest.raises(InvalidInputError, match=r"have a secret.*tiers\.global\.transport of each member") as raised:
@@ -256,6 +267,7 @@ async def test_a_secret_never_goes_into_a_decision_of_the_pool(three, options):
     assert {row.epoch for row in three.nodes["r"].feature("swap").all()} == {0}
 
 
+@pytest.mark.slow
 async def test_a_secret_comes_from_the_configuration_of_each_member_without_a_restart(three):
     options = {"stations": ["bus://me:PLANTED@station"]}
     named = Choice(strategy="bus", options=options, path=("tiers", "global", "transport"))

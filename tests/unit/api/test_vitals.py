@@ -49,6 +49,7 @@ def test_a_pool_needs_as_many_votes_as_the_last_decision_of_these_voters_did_or_
     assert quorum() == Quorum(needed=3, reachable=3)
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize("below", ["l-us-1", "l-us-2"])
 def test_the_global_hub_counts_the_dead_that_only_other_hubs_know(federation, below):
     """A local hub dies, and with it a node below it, or below the other one."""
@@ -107,6 +108,7 @@ def test_a_pool_is_silent_only_if_no_strategy_hears_anything(federation, monkeyp
     assert ill() == {"gossip_protocol"}
 
 
+@pytest.mark.slow
 def test_the_nodes_of_a_dead_hub_are_not_dead_if_another_hub_has_taken_them_in(federation):
     fed = federation()
     fed.grow(regions=("us",), hubs=2, clusters=2)

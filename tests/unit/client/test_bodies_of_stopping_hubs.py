@@ -26,6 +26,7 @@ async def copy(request, body):
     return parts()
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize("anyio_backend", ["asyncio"])
 @pytest.mark.parametrize(
     ("server", "caller", "stops_when"),

@@ -139,6 +139,7 @@ async def test_no_hub_is_there_to_send_it_to(node, is_killed):
     assert (caught.value.code, caught.value.definite) == (NOT_SENT.code, NOT_SENT.definite)
 
 
+@pytest.mark.slow
 async def test_the_hub_that_may_have_run_it_is_lost_and_no_other_comes(node):
     hub, card = node("hub", "local", "us"), Card()
 

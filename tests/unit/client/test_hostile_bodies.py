@@ -136,6 +136,7 @@ async def sends(request, body):
     return pieces_of(*(bytes(PART_BYTES) for _ in range(3 * AHEAD)))
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize("handler", [takes_one, sends])
 async def test_a_body_that_is_over_keeps_no_memory(hub_and_client, handler):
     hub, client = hub_and_client

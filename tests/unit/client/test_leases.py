@@ -137,6 +137,7 @@ async def test_wrong_arguments_of_a_lock_are_told(node, how, says):
                     pass
 
 
+@pytest.mark.slow
 async def test_a_lock_is_renewed_while_its_body_runs(node):
     async with node("hub", "local", "us") as hub, hub.lock("a", ttl=1, scope="pool") as lock:
         ends_at = [lock._ends_at]
@@ -158,6 +159,7 @@ async def test_a_holder_that_loses_its_lock_is_cancelled_and_told(node):
                     await anyio.sleep_forever()
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize("error", [NoQuorumError("nobody"), UnavailableError("no hub")])
 async def test_without_an_answer_to_renewals_a_holder_ends_before_its_time(node, monkeypatch, error):
     async def renew(*args, **kwargs):

@@ -53,6 +53,7 @@ async def test_a_client_with_the_name_of_its_hub_is_told_so(node):
                 pass
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize(
     ("answer", "says"),
     [(b"HTTP/1.1 400 Bad Request\r\n\r\n", "an answer in HTTP; is this the routing_port"), (b"", "the routing_port")],
@@ -76,6 +77,7 @@ async def test_a_wrong_port_is_told_by_what_answers_there(answer, says):
         tasks.cancel_scope.cancel()
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize(
     ("hubs", "says"),
     [
@@ -111,6 +113,7 @@ async def test_a_call_with_a_wrong_argument_is_refused_before_anything_is_sent(n
         assert (await client.request("mpreg.echo", 1)).payload == 1
 
 
+@pytest.mark.slow
 async def test_a_pattern_that_matches_nothing_is_refused_by_clients_and_nodes(node, monkeypatch):
     async with node("hub", "local", "us") as hub, Client(hub.status().node.routing) as client:
         says = r"expected a pattern of words between dots, .* got 'a.#.b'"

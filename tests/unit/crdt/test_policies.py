@@ -213,6 +213,7 @@ def test_equal_elements_of_a_sequence_are_apart_and_an_empty_one_is_not_removed(
     assert pair.read() == ["new"]
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize("size", [3, 150, 1_000])
 def test_a_sequence_becomes_what_was_written_whatever_changed(size: int) -> None:
     rng = Random(size)

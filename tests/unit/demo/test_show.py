@@ -26,6 +26,7 @@ def played(shape, terminal=False):
     return anyio.run(show, wanted, console), out.getvalue()
 
 
+@pytest.mark.slow
 def test_a_hub_that_does_not_die_fails_the_step_of_its_loss_and_ends_the_tour(monkeypatch):
     async def lives_on(self, node):
         """Kill nobody."""
@@ -49,6 +50,7 @@ def test_a_step_that_the_shape_cannot_show_is_skipped_and_says_why():
     assert "- hub loss  skipped: needs two local hubs in a region, like 1x1x2" in printed.splitlines()
 
 
+@pytest.mark.slow
 def test_on_a_terminal_the_picture_fits_a_screen_of_80_by_24():
     failed, printed = played("1x1x1", terminal=True)
     assert failed is None

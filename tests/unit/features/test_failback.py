@@ -45,6 +45,7 @@ def test_a_node_goes_home_as_soon_as_its_home_hub_takes_it_in(federation, later_
     assert fed.world.run_until(lambda: at(fed, HOME), 30) < 2
 
 
+@pytest.mark.slow
 def test_a_home_hub_that_comes_and_goes_does_not_pull_its_nodes_along(federation):
     fed = away(federation)
     for _ in range(20):

@@ -295,6 +295,7 @@ def test_an_engine_that_never_answers_costs_the_caller_a_bounded_time(fed):
     assert results[token].code == "no_quorum"
 
 
+@pytest.mark.slow
 def test_a_deadline_that_does_not_move_on_is_a_breach_and_not_an_endless_loop(fed):
     stack = fed.world.nodes["g"].core.state.stacks["global"]
     now_ns = fed.world.now_ns

@@ -320,6 +320,7 @@ def test_who_is_at_home_in_a_pool_votes_until_it_leaves_and_the_hub_always(fed, 
     assert state.stacks[pool].is_to_vote(replace(state.own_record("local"), **changes)) is votes
 
 
+@pytest.mark.slow
 def test_a_crowd_of_members_is_told_to_the_engine_a_few_times_and_in_the_end_completely(fed, monkeypatch):
     """Each time, it takes longer the more members there are: one frame could keep a hub busy for minutes."""
     monkeypatch.setattr("mpreg_node.kernel.pool_stack.MANY", 5)

@@ -44,6 +44,7 @@ def publish(shop):
     return first, OTHER if first == ME else ME, id
 
 
+@pytest.mark.slow
 def test_the_clients_take_turns_and_a_job_that_is_not_done_in_time_goes_to_the_next_one(shop):
     first, second, job = publish(shop)
     shop.hears(first, Took(job, "w"))

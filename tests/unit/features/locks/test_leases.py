@@ -124,6 +124,7 @@ RENEWED = DecisionMade(Decided("p", "lock", b"", "r-us", "committed", {}, 9), ap
 OVERTAKEN = DecisionMade(Decided("p", "lock", b"", "r-us", "rejected", {}, 9), applied=False)
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize(
     ("answer", "wait_ns"),
     [(RENEWED, RENEW_NS), (OVERTAKEN, TRY_NS), (NoQuorumError(""), TRY_NS), (None, TRY_NS)],

@@ -58,6 +58,7 @@ def test_a_value_that_no_client_of_ours_writes_hides_no_lock(since):
     assert waiting_of({"holder": "x", "since": since}) == Waiting("x", 0.0)
 
 
+@pytest.mark.slow
 @pytest.mark.anyio
 @pytest.mark.parametrize("anyio_backend", ["asyncio"])
 async def test_every_node_sees_the_line_that_one_hub_keeps(node):

@@ -108,6 +108,7 @@ def test_what_nobody_wants_goes_nowhere_and_a_last_node_writes_nothing(fed):
     assert CUSTODY_JOURNAL in fed.world.nodes["r-us"].disk.journals
 
 
+@pytest.mark.slow
 def test_it_arrives_after_a_cut_that_costs_another_message(fed):
     subscribe(fed, "c-eu-1-1", "orders.#")
     cut_off(fed, "eu")
@@ -121,6 +122,7 @@ def test_it_arrives_after_a_cut_that_costs_another_message(fed):
     assert nothing_kept(fed)
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize("crashed", ["c-us-1-1", "l-us-1", "r-us"])
 def test_it_survives_the_crash_and_restart_of_whoever_has_it(fed, crashed):
     subscribe(fed, "c-eu-1-1", "orders.#")
@@ -155,6 +157,7 @@ def test_a_queue_groups_message_goes_to_another_member_when_the_first_dies_with_
     assert nothing_kept(fed)
 
 
+@pytest.mark.slow
 def test_a_queue_groups_message_waits_for_the_next_member_when_the_only_one_dies_with_it(fed):
     subscribe(fed, "c-eu-1-1", "jobs.#", "workers")
     fed.world.network.block("l-eu-1", "c-eu-1-1")
@@ -178,6 +181,7 @@ def test_a_queue_groups_message_that_is_done_does_not_come_again_after_a_restart
     assert chosen(fed, "c-us-1-1") == []
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize("queue", ["", "workers"])
 def test_a_message_that_is_sent_again_because_its_receipt_was_lost_comes_once(fed, queue):
     subscribe(fed, "c-eu-1-1", "jobs.#", queue)
@@ -236,6 +240,7 @@ def test_a_lone_node_that_restarts_keeps_its_messages_until_its_program_has_subs
     until(fed, lambda: chosen(fed, "a") == ["jobs.1"], LONG_S)
 
 
+@pytest.mark.slow
 def test_a_full_node_takes_no_more_and_those_before_it_wait(fed, monkeypatch):
     monkeypatch.setattr(kept_messages, "CUSTODY_MESSAGES_MAX", 3)
     subscribe(fed, "c-eu-1-1", "orders.#")
@@ -250,6 +255,7 @@ def test_a_full_node_takes_no_more_and_those_before_it_wait(fed, monkeypatch):
     assert sorted(came(fed, "c-eu-1-1")) == sorted(f"orders.{number}" for number in range(9))
 
 
+@pytest.mark.slow
 def test_messages_for_the_dead_make_room_for_those_for_the_living(fed, monkeypatch):
     monkeypatch.setattr(kept_messages, "CUSTODY_MESSAGES_MAX", 3)
     subscribe(fed, "c-eu-1-1", "orders.#")

@@ -61,6 +61,7 @@ def test_a_message_is_held_no_longer_than_its_publisher_waits(fed):
     assert seen == [[0, 0, 1, 1], [0, 1, 1, 1], [1, 1, 1, 1]]
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize("at", ["l-us-1", "c-us-1-1", "c-eu-2-1"])
 @pytest.mark.parametrize("queue", ["", "workers"])
 def test_a_worker_that_comes_back_in_time_gets_the_message(fed, at, queue):

@@ -1,10 +1,13 @@
 """Every node knows how many nodes the federation has."""
 
+import pytest
+
 
 def counts(fed):
     return {node.core.plugin_features["operations"].census.count() for node in fed.world.nodes.values() if node.alive}
 
 
+@pytest.mark.slow
 def test_all_nodes_count_the_whole_federation(federation):
     fed = federation()
     fed.grow(hubs=1, clusters=2)

@@ -40,6 +40,7 @@ def is_answer(frame):
         return False
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("plane", ["gossip", "consensus", "routing"])
 def test_a_port_that_nobody_reaches_is_found_within_a_minute_until_it_is_open(fed, monkeypatch, plane):
     transmit = fed.world._transmit
@@ -87,6 +88,7 @@ def set_uncorrected(fed, seconds):
     core.state.wall_offset_ns += round(seconds * 1e9)
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize(("seconds", "how"), [(60, "ahead of"), (-60, "behind")])
 def test_a_node_whose_clock_is_wrong_says_so_and_no_other_does(fed, seconds, how):
     set_uncorrected(fed, seconds)
@@ -100,6 +102,7 @@ def test_a_node_whose_clock_is_wrong_says_so_and_no_other_does(fed, seconds, how
     assert found(fed) == set()
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize("seconds", [90, -90])
 def test_a_node_with_a_wrong_clock_says_since_when_by_the_clocks_of_the_others(fed, seconds):
     set_uncorrected(fed, seconds)

@@ -49,6 +49,7 @@ def test_every_node_hears_within_ten_seconds_of_dead_nodes_in_any_region_and_tha
     fed.world.run_until(lambda: not any(seen(fed, "dead_hub", "dead_node").values()), 20)
 
 
+@pytest.mark.slow
 def test_if_all_regional_hubs_are_dead_every_node_names_them_all_first_and_stops_when_they_are_back(fed):
     fed.world.run(5)
     dead = ["r-eu", "r-us"]
@@ -65,6 +66,7 @@ def test_if_all_regional_hubs_are_dead_every_node_names_them_all_first_and_stops
     assert fed.world.run_until(lambda: not any(seen(fed, "dead_hub", "lost_nodes").values()), 40) < 40
 
 
+@pytest.mark.slow
 def test_what_a_hub_further_up_said_counts_no_longer_if_it_is_silent_and_only_the_asked_one_is_believed(fed):
     fed.world.run(5)
     for name in ("r-eu", "r-us"):
@@ -82,6 +84,7 @@ def test_what_a_hub_further_up_said_counts_no_longer_if_it_is_silent_and_only_th
     assert seen(fed, "dead_hub")["l-eu-1"] == ["r-eu"]
 
 
+@pytest.mark.slow
 def test_a_node_without_any_hub_asks_until_one_answers_however_much_is_wrong_and_is_not_lost_itself(fed):
     fed.world.run(5)
     many = [
@@ -143,6 +146,7 @@ def test_a_dead_hub_is_critical_only_if_its_pool_has_no_other_hub(federation):
     assert known("r-us")["dead_hub", "g"] is True, "no other hub leads the pool"
 
 
+@pytest.mark.slow
 def test_clusters_that_no_hub_has_any_more_are_named_until_another_hub_has_them(fed):
     def register(hub, *clusters):
         for name in clusters:
@@ -200,6 +204,7 @@ def test_nodes_that_found_another_hub_are_not_lost(federation):
     assert not any(seen(fed, "lost_nodes").values())
 
 
+@pytest.mark.slow
 def test_a_node_that_found_another_hub_does_not_say_any_more_that_it_has_none(fed):
     fed.world.run(5)
     findings = fed.world.nodes["c-us-1-1"].core.plugin_features["operations"].findings
@@ -212,6 +217,7 @@ def test_a_node_that_found_another_hub_does_not_say_any_more_that_it_has_none(fe
     assert unclaimed_ids not in findings.known()
 
 
+@pytest.mark.slow
 def test_what_is_wrong_with_a_node_itself_is_known_in_other_regions_and_keeps_its_time(fed):
     sick, far = fed.world.nodes["c-us-1-1"].core, fed.world.nodes["c-eu-1-1"].core
     late = Finding("gossip_protocol", "c-us-1-1", "no news for 1 s", 7_000, is_critical=True)
@@ -357,6 +363,7 @@ def test_a_dead_voter_is_not_said_to_run_because_of_an_old_word_of_it(fed):
     ]
 
 
+@pytest.mark.slow
 def test_a_dead_hub_is_named_with_its_host_before_all_other_warnings(fed):
     fed.world.crash("c-eu-1-1")
     fed.world.run(15)

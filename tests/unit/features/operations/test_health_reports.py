@@ -25,6 +25,7 @@ def kinds(api):
     return {each.kind: each for each in api.findings()}
 
 
+@pytest.mark.slow
 async def test_a_disk_that_is_nearly_full_a_closed_port_and_a_wrong_clock_are_known_elsewhere(node, monkeypatch):
     monkeypatch.setattr(shutil, "disk_usage", lambda folder: SimpleNamespace(total=100 * GB, free=GB // 2))
     async with (top := node("g", "global", "world")) as g, node("r", "regional", "us", above=top, durable=True) as r:
@@ -37,6 +38,7 @@ async def test_a_disk_that_is_nearly_full_a_closed_port_and_a_wrong_clock_are_kn
         assert found["wrong_clock"].do.startswith("Have the clock set")
 
 
+@pytest.mark.slow
 async def test_if_two_nodes_have_different_keys_both_say_so_until_they_have_the_same(node, monkeypatch):
     one, other = ({"gossip_keys": [b64encode(bytes([each] * 32)).decode()]} for each in (1, 2))
     monkeypatch.setattr("mpreg_node.features.operations.refusals.OVER_NS", NS_PER_S)
@@ -51,6 +53,7 @@ async def test_if_two_nodes_have_different_keys_both_say_so_until_they_have_the_
             await until(lambda: "different_keys" not in kinds(g))
 
 
+@pytest.mark.slow
 async def test_a_pool_that_etcd_does_not_decide_for_is_critical_and_told_once(node, monkeypatch):
     monkeypatch.setattr(PoolStack, "trouble", lambda stack: "etcd is away" if stack.pool == "global" else None)
     async with (top := node("g", "global", "world")) as g, node("r", "regional", "us", above=top) as r:
@@ -62,6 +65,7 @@ async def test_a_pool_that_etcd_does_not_decide_for_is_critical_and_told_once(no
         await until(lambda: about_etcd(g) == about_etcd(r) == told)
 
 
+@pytest.mark.slow
 async def test_if_one_member_alone_does_not_reach_etcd_its_pool_is_no_critical_finding(node, monkeypatch):
     lonely = "r"
     monkeypatch.setattr(PoolStack, "trouble", lambda stack: "etcd is away" if stack.state.id == lonely else None)
@@ -76,6 +80,7 @@ async def test_if_one_member_alone_does_not_reach_etcd_its_pool_is_no_critical_f
             assert (found.severity, found.what) == ("warning", "pool global decides nothing at r: etcd is away")
 
 
+@pytest.mark.slow
 async def test_a_certificate_that_ends_soon_is_known_elsewhere(node, files):
     cert, key = files.named("r-short", node_uri("mpreg", "r"), 5)
     short = files.security("r", cert_file=cert, key_file=key)
@@ -89,6 +94,7 @@ async def test_a_certificate_that_ends_soon_is_known_elsewhere(node, files):
         assert found.do.startswith("Write a new certificate over the old file")
 
 
+@pytest.mark.slow
 async def test_members_with_different_strategies_are_known_elsewhere(node, monkeypatch):
     monkeypatch.setattr(vitals, "FOLLOWS_NS", 0)
     async with (

@@ -124,6 +124,7 @@ def full_pool(fed, monkeypatch):
     monkeypatch.setattr(overflows, "MEMBERS_PER_POOL_MAX", 3)
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize(
     ("provoke", "limit"),
     [

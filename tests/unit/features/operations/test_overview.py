@@ -23,6 +23,7 @@ def members(pools):
     return {pool.id: {member.id: member.status for member in pool.members} for pool in pools}
 
 
+@pytest.mark.slow
 async def test_a_node_shows_pools_of_other_regions_and_remembers_those_that_do_not_answer(node, monkeypatch):
     monkeypatch.setattr(overview, "FRESH_S", 0.0)
     whole = {
@@ -80,6 +81,7 @@ async def test_a_node_knows_its_own_pools_better_than_others(federation):
     assert {pool.id: pool.seen_by for pool in found} == {"global": "r-us", "regional:us": "r-us"}
 
 
+@pytest.mark.slow_except_first
 async def test_many_who_ask_at_once_cost_the_hubs_below_one_answer(federation):
     fed, asked = federation(), []
     fed.grow(regions=("us", "eu"), hubs=1, clusters=1)

@@ -70,6 +70,7 @@ def test_a_node_whose_place_does_not_go_with_its_region_says_so_once(federation,
     assert all((each.hub, each.region) == ("l-us-1", "us") and 6_000 < each.distance_km < 7_000 for each in told)
 
 
+@pytest.mark.slow
 def test_two_hubs_that_lead_one_region_are_told_of_in_both_once(federation):
     fed = federation()
     fed.grow()

@@ -41,6 +41,7 @@ def named(fed):
     return {tuple(node for node, _ in found) for found in dead(fed).values()}
 
 
+@pytest.mark.slow
 def test_a_hub_that_restarts_knows_who_died_before_and_when(fed):
     """Nobody else in its pool knows it: the others restart, too."""
     fed.world.crash("c-us-1-1")
@@ -74,6 +75,7 @@ def start_under(fed, node, hub, region):
     fed.world.replace(node)
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize(
     ("hub", "region", "leaves", "restarts"),
     [

@@ -62,6 +62,7 @@ def eject(core, service, key):
         breakers.record(backend, ("", ""), core.state.now_ns, "refused", "connection refused")
 
 
+@pytest.mark.slow
 def test_a_service_goes_from_degraded_to_far_away_to_unhealthy_and_back(fed):
     for hub, name in (("l-us-1", "a"), ("l-us-2", "b"), ("l-eu-1", "c")):
         register(fed, hub, name, "orders")
@@ -119,6 +120,7 @@ def test_a_takeover_and_a_short_failure_are_no_finding(fed):
     assert not found(fed, "g", ["lost_clusters"])
 
 
+@pytest.mark.slow
 def test_an_application_that_is_deregistered_after_a_takeover_is_not_lost(fed):
     register(fed, "r-us", "a", "orders")
     fed.add("r-us-2", "regional", "us", "g")
@@ -162,6 +164,7 @@ def answer(fed, hub, service, key, *results):
     fed.world.command(hub, record)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("successes", "within_s"), [(33, 7), (0, 65)])
 def test_a_service_that_fails_most_requests_is_reported_until_it_answers_or_is_idle(fed, successes, within_s):
     register(fed, "l-us-1", "a", "orders", "rare", "sometimes")
@@ -175,6 +178,7 @@ def test_a_service_that_fails_most_requests_is_reported_until_it_answers_or_is_i
     until_all_know(fed, within_s=within_s)
 
 
+@pytest.mark.slow
 def test_a_local_hub_reports_a_half_open_instance_as_critical_only_if_no_other_serves(fed):
     register(fed, "l-us-1", "a", "orders", "mail", "near")
     register(fed, "l-eu-1", "b", "mail")
@@ -202,6 +206,7 @@ def test_an_only_instance_whose_breaker_is_half_open_is_not_healthy(federation):
     assert gauges(fed, "hub", "mpreg_services") == {("federation", "healthy"): 1}
 
 
+@pytest.mark.slow
 def test_a_breaker_that_only_one_hub_has_opened_is_known_everywhere(fed):
     register(fed, "l-us-1", "a", "orders")
     fed.world.run(2)
@@ -212,6 +217,7 @@ def test_a_breaker_that_only_one_hub_has_opened_is_known_everywhere(fed):
     until_all_know(fed, within_s=45)
 
 
+@pytest.mark.slow
 def test_hundreds_of_sick_services_are_summed_up_in_findings_and_gauges(fed):
     for number in range(5):
         register(fed, "l-us-1", f"ok-{number}", *(f"a-{number}-{it}" for it in range(60)))
@@ -229,6 +235,7 @@ def test_hundreds_of_sick_services_are_summed_up_in_findings_and_gauges(fed):
     assert [status for _, _, status in series] == ["unhealthy"] * LABELLED_MAX
 
 
+@pytest.mark.slow
 def test_the_breakers_of_many_nodes_are_summed_up_on_their_way(federation):
     fed = federation()
     fed.grow(regions=("us",), hubs=1, clusters=12)
@@ -252,6 +259,7 @@ def test_healthy_services_cost_no_notice_and_a_change_is_counted_alone(fed, monk
     assert not any(stack.told[FINDING] for stack in fed.world.nodes["r-us"].core.state.lowest_first())
 
 
+@pytest.mark.slow
 def test_a_member_that_confirms_no_change_is_named_until_it_has_caught_up(fed, monkeypatch):
     on_rows, kinds = Table.on_rows, ["outdated_directory"]
     deaf = fed.world.nodes["l-us-2"].core.state
@@ -263,6 +271,7 @@ def test_a_member_that_confirms_no_change_is_named_until_it_has_caught_up(fed, m
     until_all_know(fed, kinds=kinds, within_s=40)
 
 
+@pytest.mark.slow
 def test_a_record_that_was_cut_is_reported_for_a_while(federation):
     fed, kinds = federation(), ["service_record_cut"]
     fed.add("hub", "global", "us", None)

@@ -25,6 +25,7 @@ async def above(node):
             yield g
 
 
+@pytest.mark.slow
 async def test_if_nobody_answers_in_time_the_last_node_says_where_the_time_went(above):
     """The first node gives up first. It asks the others."""
     trace = await above.trace("hangs", None, timeout=0.5)

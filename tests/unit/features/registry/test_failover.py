@@ -59,6 +59,7 @@ def test_local_is_the_callers_own_region(fed):
     assert served_by(fed, "c-eu-2-1", 3) == {"c-us-1-1": 3}
 
 
+@pytest.mark.slow
 def test_regions_of_a_group_get_their_shares(fed):
     set_policy(fed, {"us": 9, "ap": 1})
     found = served_by(fed, "c-eu-2-1", 300)

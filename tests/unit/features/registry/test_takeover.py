@@ -30,6 +30,7 @@ def lose(pay, hub=HOME, name="app-0"):
     return successor
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize(
     ("hub", "successors"),
     [(HOME, {"l-us-2", "l-us-3"}), ("r-us", {"l-us-1", "l-us-2", "l-us-3"}), ("g", {"r-us"})],
@@ -58,6 +59,7 @@ def test_the_registrations_of_a_full_hub_are_spread_over_full_siblings(pay):
     assert min(found.count("l-us-2"), found.count("l-us-3")) > 5
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize("away_s", [0.1, 20])
 @pytest.mark.parametrize("has_disk", [True, False])
 def test_a_registration_is_at_home_again_after_a_restart(pay, has_disk, away_s):
@@ -76,6 +78,7 @@ def test_a_registration_outlives_one_hub_after_the_other(pay):
     assert pay.core("r-us").clusters.get("app-0").home == HOME
 
 
+@pytest.mark.slow
 def test_the_next_hub_takes_over_if_the_first_cannot(pay):
     state = pay.core(HOME).state
     state.settings = dataclasses.replace(state.settings, check_commands=True)
@@ -90,6 +93,7 @@ def test_the_next_hub_takes_over_if_the_first_cannot(pay):
     assert regional.takeover.unclaimed(regional.state.own_pool(), HOME) == []
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize("hub", [HOME, "r-us"])
 def test_nobody_misses_what_was_taken_over_and_then_deregistered(pay, hub):
     pay.place(hub)
@@ -98,6 +102,7 @@ def test_nobody_misses_what_was_taken_over_and_then_deregistered(pay, hub):
     assert [node.id for node in pay.world.nodes.values() if node.alive and node.core.directory.groups("pay")] == []
 
 
+@pytest.mark.slow
 def test_what_was_deregistered_while_its_hub_was_away_stays_so(pay):
     pay.place(HOME)
     pay.world.command(lose(pay), lambda core: core.clusters.deregister("app-0"))
@@ -108,6 +113,7 @@ def test_what_was_deregistered_while_its_hub_was_away_stays_so(pay):
     assert not any(node.core.clusters.tombstones for node in pay.world.nodes.values())
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize("at", ["l-us-2", "l-us-3"])
 def test_what_was_registered_anew_while_its_hub_was_away_replaces_the_old(pay, at):
     pay.place(HOME)
@@ -122,6 +128,7 @@ def test_what_was_registered_anew_while_its_hub_was_away_replaces_the_old(pay, a
     assert HOME in holders(pay), "a tombstone is only for what is older"
 
 
+@pytest.mark.slow
 def test_what_has_expired_at_the_successor_is_not_taken_over_again(pay):
     pay.place(HOME, ttl=8.0)
     lose(pay)
@@ -132,6 +139,7 @@ def test_what_has_expired_at_the_successor_is_not_taken_over_again(pay):
         assert holders(pay) == []
 
 
+@pytest.mark.slow
 def test_a_hub_that_was_cut_off_does_no_harm_to_the_registrations_of_others(pay):
     beating, removed, plain = pay.place(HOME, ttl=5.0) + pay.place(HOME, HOME)
     pay.world.network.partition(["l-us-2"])
@@ -148,6 +156,7 @@ def test_a_hub_that_was_cut_off_does_no_harm_to_the_registrations_of_others(pay)
     assert [holders(pay, name) for name in (beating, removed, plain)] == [[HOME], [], [HOME]]
 
 
+@pytest.mark.slow
 def test_heartbeats_that_only_reached_the_successor_keep_a_registration(pay):
     pay.place(HOME, ttl=8.0)
     pay.world.network.partition([HOME])

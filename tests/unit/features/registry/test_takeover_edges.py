@@ -23,6 +23,7 @@ def holders(pay, name="app-0"):
     return [node.id for node in pay.world.nodes.values() if node.alive and name in node.core.clusters.held_keys()]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(2))
 def test_after_random_crashes_and_partitions_each_registration_is_at_home_and_known_everywhere(federation, seed):
     pay, rng, hubs = Services(federation, seed), Random(seed), (HOME, *SIBLINGS, "l-eu-1")
@@ -81,6 +82,7 @@ def test_guests_do_not_take_the_room_of_a_hubs_own_registrations(pay):
     assert holders(pay) == holders(pay, "guest") == [HOME]
 
 
+@pytest.mark.slow
 def test_a_registration_under_another_key_is_not_taken_over(pay):
     row = msgpack.encode(Cluster(id="app-0", services=("pay",)))
     pay.world.command(HOME, lambda core: core.takeover._table.put("regional", "other", row))
@@ -90,6 +92,7 @@ def test_a_registration_under_another_key_is_not_taken_over(pay):
     assert holders(pay) == []
 
 
+@pytest.mark.slow
 def test_a_hub_that_fails_again_is_missed_with_what_it_has_then(pay):
     pay.place(HOME)
     pay.world.crash(HOME)

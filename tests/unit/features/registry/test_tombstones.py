@@ -38,6 +38,7 @@ def restart(pay, hub, seconds=8):
     pay.world.run(seconds)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("hub", [HOME, "g"])
 def test_a_deregistration_outlives_the_hub_that_took_it(pay, hub):
     pay.place(hub)
@@ -63,6 +64,7 @@ def test_a_tombstone_outlives_a_restart_of_all_hubs_of_the_region(pay):
     assert holders(pay) == []
 
 
+@pytest.mark.slow
 def test_a_new_description_outlives_the_hub_that_took_it(pay):
     pay.place(HOME, tags={"v": "1"})
     successor = lose(pay)
@@ -72,6 +74,7 @@ def test_a_new_description_outlives_the_hub_that_took_it(pay):
     assert [pay.core(hub).clusters.get("app-0").tags for hub in holders(pay)] == [{"v": "2"}]
 
 
+@pytest.mark.slow
 def test_a_guest_on_the_disk_of_a_dead_successor_is_not_revived(pay):
     pay.place(HOME)
     successor = lose(pay)
@@ -98,6 +101,7 @@ def test_a_journal_without_versions_opens():
     assert clusters.versions == {"old": 0}
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize("hub", ["l-us-2", "r-us"])
 def test_an_application_that_registers_at_another_hub_of_the_region_moves(pay, hub):
     pay.place(HOME)
@@ -144,6 +148,7 @@ def test_a_time_to_live_begins_anew_after_a_stall(pay):
     assert holders(pay) == []
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize("is_deregistered", [False, True])
 def test_a_status_that_only_reached_the_successor_goes_home_and_revives_nothing(pay, is_deregistered):
     pay.place(HOME)
@@ -167,6 +172,7 @@ def test_what_is_deregistered_at_a_draining_hub_is_gone_also_on_its_way(pay, aft
     assert holders(pay) == []
 
 
+@pytest.mark.slow
 def test_a_hub_that_was_cut_off_does_not_bring_back_what_was_deregistered_at_home(pay):
     pay.place(HOME, ttl=30.0, check="tcp://app:80", check_interval=1.0)
     pay.world.network.partition(["l-us-2"])
@@ -180,6 +186,7 @@ def test_a_hub_that_was_cut_off_does_not_bring_back_what_was_deregistered_at_hom
     assert not pay.core(HOME).clusters.tombstones
 
 
+@pytest.mark.slow
 def test_a_guest_in_another_region_goes_home(pay):
     def change(hub, how):
         node = pay.world.nodes[hub]

@@ -19,6 +19,7 @@ def pay(federation):
     return Services(federation)
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize("placement", PLACEMENTS.values(), ids=PLACEMENTS)
 def test_equal_instances_get_equal_shares_whoever_asks(pay, placement):
     names = pay.place(*placement)
@@ -55,6 +56,7 @@ def test_the_nearest_region_serves_although_a_farther_one_has_less_load(pay, at)
     assert pay.stream(at, 1) == {near: 1}
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize("at", ["c-4", "l-us-1", "l-us-3", "r-us"])
 @pytest.mark.parametrize(("unhealthy", "spilled"), [(2, 0), (3, 0.5), (4, 1)])
 def test_a_region_spills_when_less_than_half_of_its_capacity_is_left(pay, at, unhealthy, spilled):
@@ -65,6 +67,7 @@ def test_a_region_spills_when_less_than_half_of_its_capacity_is_left(pay, at, un
     assert (shares[far], shares[farther]) == (pytest.approx(spilled, abs=0.02), 0)
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize(("load", "kept"), [(0.99, 1), (1.0, 0.5), (2.5, 0.25)])
 def test_a_full_region_keeps_a_part(pay, load, kept):
     (near,), _ = pay.place("l-us-1", load=load), pay.place("l-eu-1")
@@ -111,6 +114,7 @@ def test_an_instance_with_many_requests_in_flight_gets_fewer(pay):
     ] == [0] * 3
 
 
+@pytest.mark.slow
 def test_what_a_node_remembers_of_services_is_bounded_and_ends(pay, monkeypatch):
     monkeypatch.setattr(planner, "PLANS_MAX", 4)
     pay.place("l-us-1")

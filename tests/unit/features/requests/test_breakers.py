@@ -27,6 +27,7 @@ def sicken(pay, name, how):
         pay.takes(name, 100 if how == "hangs" else 0.1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", REASONS)
 @pytest.mark.parametrize("placement", PLACEMENTS.values(), ids=PLACEMENTS)
 def test_a_sick_instance_gets_next_to_nothing_after_two_seconds_and_no_idempotent_request_fails(pay, placement, how):
@@ -55,6 +56,7 @@ def test_two_of_three_that_raise_are_ejected_without_any_retry(pay):
     assert len(pay.calls) == 200, "a request that is not idempotent runs once"
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize("at", ["c-4", "l-us-1", "l-us-2", "r-us"])
 def test_the_only_near_instance_is_ejected_for_a_far_one_that_had_no_traffic(pay, at):
     near, far = pay.place("l-us-1", "l-eu-1")
@@ -70,6 +72,7 @@ def test_a_node_whose_own_handler_fails_asks_others(pay):
     assert pay.stream(own, 2)[other] > 0.97
 
 
+@pytest.mark.slow
 def test_an_instance_is_probed_less_and_less_often_and_comes_back_gradually(pay):
     sick, *_ = pay.place(*["l-us-1"] * 3)
     sicken(pay, sick, "raises")
@@ -99,6 +102,7 @@ def test_a_breaker_closes_by_itself_if_no_request_comes_and_goes_with_its_instan
     assert breakers.tripped() == []
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize("how", ["raises", "is slow", "hangs"])
 @pytest.mark.parametrize("placement", PLACEMENTS.values(), ids=PLACEMENTS)
 def test_if_all_are_sick_nobody_is_ejected(pay, placement, how):
@@ -110,6 +114,7 @@ def test_if_all_are_sick_nobody_is_ejected(pay, placement, how):
     assert pay.breakers() == []
 
 
+@pytest.mark.slow
 def test_instances_that_all_refuse_connections_still_get_requests_and_the_first_success_counts(pay):
     names = pay.place("l-us-1", "l-us-1")
     for name in names:
@@ -132,6 +137,7 @@ def test_no_more_than_half_are_ejected_for_being_slow(pay):
     assert pay.breakers()
 
 
+@pytest.mark.slow
 def test_a_short_pause_ejects_nobody(pay):
     names = pay.place("c-1", "c-2", "c-3")
     pay.start("l-us-1", 2, rate=1_000)
@@ -143,6 +149,7 @@ def test_a_short_pause_ejects_nobody(pay):
     assert pay.breakers() == []
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize("idempotent", [False, True])
 @pytest.mark.parametrize("bad", [0.1, 0.5, 0.9, 1.0])
 @pytest.mark.parametrize("placement", [*PLACEMENTS.values(), ("l-us-1", "l-eu-1")], ids=[*PLACEMENTS, "two regions"])
@@ -155,6 +162,7 @@ def test_a_caller_with_bad_payloads_ejects_nobody(pay, placement, bad, idempoten
     assert {reply.code for reply in good} == {""}
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize("period", [2, 3, 5])
 @pytest.mark.parametrize("placement", [("l-us-1",) * 2, ("l-us-1", "l-eu-1")], ids=["one hub", "two regions"])
 def test_bad_payloads_that_come_in_a_rhythm_eject_nobody(pay, placement, period):
@@ -170,6 +178,7 @@ def test_bad_payloads_for_a_named_instance_eject_nobody(pay):
     assert pay.breakers() == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("bad", [0.1, 0.25])
 @pytest.mark.parametrize("placement", [("l-us-1",) * 3, ("l-us-1", "l-eu-1")], ids=["one hub", "two regions"])
 def test_a_sick_instance_is_found_although_some_payloads_fail_everywhere(pay, placement, bad):
@@ -217,6 +226,7 @@ def test_many_callers_with_one_request_each_show_an_outlier_together(pay):
     assert {each.backend for each in pay.breakers()} == {sick}
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize("code", ["invalid", "not_found", "card_declined"])
 def test_an_error_that_blames_the_request_is_neither_retried_nor_counted(pay, code):
     name, *_ = pay.place(*["l-us-1"] * 3)
@@ -225,6 +235,7 @@ def test_an_error_that_blames_the_request_is_neither_retried_nor_counted(pay, co
     assert (pay.breakers(), len(pay.calls)) == ([], 100)
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize("placement", [("l-us-1", "l-us-1", "l-us-2", "l-us-2", "l-ap-1"), ("l-us-1",)])
 def test_retries_stay_within_the_budget_and_the_caller_gets_the_handlers_error(pay, placement):
     pay.place(*placement)

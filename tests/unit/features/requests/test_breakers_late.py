@@ -1,5 +1,6 @@
 """Requests that are in flight for long."""
 
+import pytest
 from services import Services
 
 from mpreg_core.units import seconds
@@ -19,6 +20,7 @@ def test_a_late_success_from_before_an_ejection_does_not_end_it(federation):
     assert backend.state == "open"
 
 
+@pytest.mark.slow
 def test_a_backend_with_a_request_in_flight_is_not_forgotten(federation):
     pay, long_s = Services(federation), seconds(FORGET_NS)
     (name,) = pay.place(HUB)

@@ -44,6 +44,7 @@ def test_a_request_from_below_a_lost_hub_waits_until_another_has_taken_its_child
     assert took_s > 0.05
 
 
+@pytest.mark.slow
 def test_a_request_for_what_lies_below_a_lost_hub_waits_if_it_was_answered_lately(fed):
     assert ask(fed, "c-eu-1-1", "of-c-us-1-1")[0] == ""
     lose(fed, "r-us", at="r-eu")

@@ -84,6 +84,7 @@ def test_if_the_next_hub_is_lost_as_well_the_second_leads(fed):
     assert fed.world.run_until(lambda: "s-2" in leading(fed), 20) < 10
 
 
+@pytest.mark.slow
 def test_a_hub_that_returns_for_moments_only_does_not_take_the_pool_to_and_fro(fed):
     lose(fed)
     fed.world.run_until(lambda: leading(fed) == ["s-1"], 5)

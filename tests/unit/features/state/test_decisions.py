@@ -174,6 +174,7 @@ def test_too_many_or_too_large_proposals_are_refused_and_an_answer_makes_room(hu
     propose(hub)
 
 
+@pytest.mark.slow
 def test_if_the_store_is_full_only_the_federation_itself_may_propose_more_and_all_take_what_was_decided(
     hub, monkeypatch
 ):

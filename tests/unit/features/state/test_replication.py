@@ -51,6 +51,7 @@ def test_a_write_that_changes_nothing_is_not_told(fed):
     assert changes_told(fed, "g") == [("k", "federation", False)]
 
 
+@pytest.mark.slow
 def test_the_end_of_a_lease_is_told_as_a_removal(fed):
     lease = Lease("g", 0, expires_ms=fed.world.wall_ms + 1000)
     put(fed, "g", "k", 1, lease=lease)

@@ -122,6 +122,7 @@ def test_a_node_knows_which_scopes_are_cut_off_by_the_loss_of_hubs_above_it(fed)
     assert found() == {"pool": [], "region": ["l-eu-1", "c-eu-1-1", "lost"], "federation": ["lost"]}
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize(
     ("scope", "domain", "pools"),
     [

@@ -192,6 +192,7 @@ def test_what_is_wrong_with_a_key_is_told_by_the_name_its_user_gave_it(ready, sc
         assert told.value.where == "jobs/lock"
 
 
+@pytest.mark.slow
 def test_a_removed_key_is_forgotten_by_all_nodes_after_its_time(ready, monkeypatch):
     monkeypatch.setattr(store, "TOMBSTONE_MS", 60_000)
     fed = ready(cleanup_ns=20 * NS_PER_S)

@@ -224,6 +224,7 @@ def test_it_shows_the_services_below_other_hubs_and_tells_two_places_of_a_region
         assert {"b +1", "d +1"} <= set(labels)
 
 
+@pytest.mark.slow
 def test_it_shows_requests_decisions_and_clusters(node, served, page, monkeypatch):
     monkeypatch.setattr("mpreg_admin_http.traffic.STEP_S", 0.5)
     votes = {"a": True, "b": False}
@@ -241,6 +242,7 @@ def test_it_shows_requests_decisions_and_clusters(node, served, page, monkeypatc
         assert page.complaints() == []
 
 
+@pytest.mark.slow
 def test_it_says_since_when_it_cannot_reach_the_node_and_goes_on_when_it_can(node, served, page):
     with served() as running:
         page.open(running.url)
@@ -295,6 +297,7 @@ def click(page, selector):
     page.run("document.querySelector(arguments[0]).click()", selector)
 
 
+@pytest.mark.slow
 def test_of_thousands_of_services_the_sick_ones_come_first_and_the_others_by_page_or_search(node, served, page):
     show(node)
     node.instances = [instance(f"s{number:04}", f"i{number}") for number in range(5_000)]
@@ -316,6 +319,7 @@ def test_of_thousands_of_services_the_sick_ones_come_first_and_the_others_by_pag
         page.wait(f"{SERVICES}.join() === 'zoo' && document.querySelector('#services .instance b').innerText === 'z'")
 
 
+@pytest.mark.slow
 def test_a_service_shows_its_traffic_checks_and_breakers_as_text(node, served, page):
     show(node)
     busy = Traffic(12.0, 1.5, 2.2, 2.2, ((44, 50), (68, 2)))

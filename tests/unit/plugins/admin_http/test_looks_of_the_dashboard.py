@@ -9,6 +9,7 @@ from mpreg_core import Cluster, Decision, FindingView, Instance, MemberChanged
 __all__ = ["served"]
 
 pytestmark = [
+    pytest.mark.slow,
     pytest.mark.skipif(not is_installed(), reason="needs chromium and chromedriver"),
     pytest.mark.xdist_group("browser"),
     pytest.mark.timeout(180),

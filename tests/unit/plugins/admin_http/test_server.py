@@ -141,6 +141,7 @@ async def test_an_open_stream_ends_with_drain_when_the_service_stops(node, servi
         assert (await stream.rest())[-3:] == ["event: drain", "data: {}", ""]
 
 
+@pytest.mark.slow_except_first
 async def test_a_stream_whose_client_does_not_read_cannot_hold_up_the_end(node, service):
     with socket.socket() as client:
         client.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1024)
@@ -156,6 +157,7 @@ async def test_a_stream_whose_client_does_not_read_cannot_hold_up_the_end(node, 
             assert await running.stop() < 1.5
 
 
+@pytest.mark.slow_except_first
 async def test_a_request_that_does_not_end_is_answered_503_when_the_service_stops(node, service):
     node.hangs = True
     async with service(node) as running, client_of(running.http) as client:
@@ -361,6 +363,7 @@ def test_a_warning_is_logged_again_after_a_minute_and_an_exception_always():
     assert passed == [("WARNING", 0), ("WARNING", 60), ("ERROR", 61), ("ERROR", 61)]
 
 
+@pytest.mark.slow_except_first
 async def test_many_requests_at_once_are_all_answered(node, service):
     async with service(node) as running, client_of(running.http) as client:
         statuses = []
@@ -491,6 +494,7 @@ async def test_a_stream_ends_on_the_server_when_its_client_goes(node, service):
                 await anyio.lowlevel.checkpoint()
 
 
+@pytest.mark.slow_except_first
 async def test_a_request_whose_client_is_gone_ends_with_the_service(node, service):
     begun, ended = anyio.Event(), anyio.Event()
 
@@ -615,6 +619,7 @@ async def test_if_there_are_no_more_files_a_silent_connection_makes_room(node, s
             assert b" 200 " in client.recv(1000)
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(not hasattr(socket, "TCP_USER_TIMEOUT"), reason="the system has no such option")
 async def test_a_stream_whose_client_reads_nothing_gives_its_place_back(node, service, monkeypatch):
     monkeypatch.setattr(bounds, "UNREAD_S", 1)
@@ -651,6 +656,7 @@ async def test_a_connection_that_sends_no_request_gives_its_place_back(node, ser
                     await silent.receive()
 
 
+@pytest.mark.slow
 async def test_a_connection_ends_if_it_is_idle_for_long_and_counts_from_its_last_answer(node, service, monkeypatch):
     monkeypatch.setattr(bounds, "KEEP_ALIVE_S", 1)
     async with service(node) as running, await anyio.connect_tcp(*running.http) as client:
@@ -708,6 +714,7 @@ async def test_a_client_may_send_requests_of_any_form_over_one_connection(node, 
         assert b'"value":3' in await answer()
 
 
+@pytest.mark.slow_except_first
 async def test_a_request_waits_until_the_one_before_is_answered(node, service):
     node.hangs = True
     ask = b"POST /api/requests HTTP/1.1\r\nhost: localhost\r\ncontent-length: 15\r\n\r\n" + b'{"service":"s"}'

@@ -59,6 +59,7 @@ async def until(condition):
         await anyio.sleep(0.01)
 
 
+@pytest.mark.slow_except_first
 async def test_a_slow_application_keeps_no_other_waiting_and_too_many_requests_are_refused(monkeypatch):
     monkeypatch.setattr(caller, "CONNECTIONS_MAX", 110)
     async with application() as app:

@@ -30,6 +30,7 @@ def test_a_pool_goes_back_to_its_copy(ask, copy):
     assert source["node"] == "hub"
 
 
+@pytest.mark.slow
 def test_jobs_go_back_into_their_queues(ask, copy, tmp_path):
     *lines, _ = copy.read_text().splitlines(keepends=True)
     lines.append(json.dumps({"jobs": [["mail", 7, "AGE=", "", [0, 1, 0]]], "memory": "lost"}) + "\n")

@@ -38,6 +38,7 @@ def test_each_change_is_shown_until_nothing_is_left(cli, canned):
     assert [each.path for each in asked] == ["/admin/drain"] + ["/api/drain"] * 4
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("left", "args", "took_s"),
     [

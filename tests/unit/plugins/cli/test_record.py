@@ -31,6 +31,7 @@ def replay(*words):
     return subprocess.run(command, capture_output=True, text=True, timeout=50, check=False, env=environment)
 
 
+@pytest.mark.slow
 def test_a_saved_recording_replays_exactly(recording):
     assert recording.stat().st_mode & 0o777 == 0o600, "it has the keys of the federation"
     ended = replay(recording)
@@ -70,6 +71,7 @@ def test_a_node_that_has_left_the_pool_is_named_and_is_no_error(ask, monkeypatch
     assert (ended.exit_code, json.loads(ended.stdout)["missing"]) == (code, {"guest": f"it has {status}"})
 
 
+@pytest.mark.slow
 def test_recordings_of_several_nodes_share_one_time_line(ask, federation, tmp_path):
     assert ask("record", "collect", "--api", federation["region"], str(tmp_path)).exit_code == 0
     files = (tmp_path / "hub.rec", tmp_path / "region.rec")
@@ -141,6 +143,7 @@ def test_a_place_that_takes_no_recording_is_named(ask, tmp_path):
     assert [each.name for each in tmp_path.iterdir()] == ["hub.yaml"]
 
 
+@pytest.mark.slow
 def test_a_replay_stops_at_a_moment_and_says_which_way_a_request_took(recording):
     found = json.loads(replay(recording, "--until", "node ready", "--route", "world").stdout)
     assert found["events"][-1]["says"] == "the node is ready"
@@ -155,6 +158,7 @@ def test_a_replay_stops_at_a_moment_and_says_which_way_a_request_took(recording)
     assert (ended.returncode, ended.stderr) == (1, f"mpreg: {recording}: no event with the words 'mars failed'\n")
 
 
+@pytest.mark.slow
 def test_a_replay_says_when_the_same_happened_again_and_explains_that_moment_too(recording):
     first = json.loads(replay(recording, "--until", "the node").stdout)
     later = first["later"]
@@ -164,6 +168,7 @@ def test_a_replay_says_when_the_same_happened_again_and_explains_that_moment_too
         assert json.loads(replay(recording, "--until", f"the node {time}").stdout)["events"][-1]["at"] == at
 
 
+@pytest.mark.slow
 def test_another_detector_gets_the_silences_of_a_recording(recording):
     ended = replay(recording, "--plugins", "membership=phi")
     (compared, *_) = json.loads(ended.stdout)["compared"]
@@ -172,6 +177,7 @@ def test_another_detector_gets_the_silences_of_a_recording(recording):
     assert (ended.returncode, "depends on votes that are not in a recording" in ended.stderr) == (2, True)
 
 
+@pytest.mark.slow
 def test_an_incident_becomes_a_test_that_fails_until_the_event_no_longer_happens(recording, tmp_path):
     path = tmp_path / "test_incident.py"
     ended = replay(recording, "--until", "node ready", "--to-test", path)
@@ -184,6 +190,7 @@ def test_an_incident_becomes_a_test_that_fails_until_the_event_no_longer_happens
     runpy.run_path(str(path))["test_no_node_ready"]()
 
 
+@pytest.mark.slow
 def test_the_report_shows_a_recording_as_the_dashboard_does(recording, tmp_path):
     ended = replay(recording, "--report", tmp_path / "report")
     page = (tmp_path / "report" / "report.html").read_text()
@@ -193,6 +200,7 @@ def test_the_report_shows_a_recording_as_the_dashboard_does(recording, tmp_path)
     assert {"hub", "region"} <= {*shown["nodes"]}
 
 
+@pytest.mark.slow
 def test_a_copy_without_payloads_replays_exactly(ask, recording, tmp_path):
     assert ask("state", "put", "recorded", '"PLANTED"', "--scope", "pool").exit_code == 0
     assert ask("queues").exit_code == 0, "this node asks the hubs above, and must be able to read their answer"
@@ -209,6 +217,7 @@ def test_a_copy_without_payloads_replays_exactly(ask, recording, tmp_path):
     assert (ended.returncode, f"{copy}: cannot write the copy: File exists" in ended.stderr) == (1, True)
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize(
     ("words", "error"),
     [
@@ -230,6 +239,7 @@ def test_a_recording_of_other_code_says_so(recording):
     assert "this machine has other code for mpreg_node.kernel.kernel\n" in replay(recording).stderr
 
 
+@pytest.mark.slow
 def test_another_file_is_no_recording(tmp_path):
     file = tmp_path / "other"
     says = f"mpreg: {file}: expected a recording that `mpreg record` made, got another file\n"

@@ -36,6 +36,7 @@ def elsewhere(ask, federation):
         ask("clusters", "deregister", name)
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize(
     ("args", "code", "ids", "words"),
     [

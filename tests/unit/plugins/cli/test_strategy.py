@@ -44,6 +44,7 @@ def test_members_that_are_away_are_named():
     assert "a, b; they follow when they return" in text_of(draw({**answer, "away": ["a", "b"]}))
 
 
+@pytest.mark.slow
 def test_a_strategy_in_the_shadow_shows_what_it_would_do(ask):
     seen = ask("strategy", "swap", "--pool", "regional:eu", "membership=phi", "--shadow", "2s")
     members = json.loads(seen.stdout)["members"]

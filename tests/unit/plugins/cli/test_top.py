@@ -149,6 +149,7 @@ def screen():
         os.close(near)
 
 
+@pytest.mark.slow
 def test_it_goes_on_when_its_node_comes_back_and_ends_with_ctrl_c(screen):
     hub = Hub()
     process, until = screen(hub.port)

@@ -270,6 +270,7 @@ def test_a_message_is_published(ask):
     assert (message["topic"], message["payload"], message["origin"]) == ("orders.eu", {"id": 7}, "hub")
 
 
+@pytest.mark.slow
 def test_a_message_that_nobody_takes_is_refused_unless_that_is_allowed(ask):
     refused = ask("publish", "jobs.new", "1", "--at-least-once")
     assert (refused.exit_code, refused.stdout) == (1, "")

@@ -117,6 +117,7 @@ async def test_history_that_was_compacted_is_lost_and_what_came_later_is_not(out
         assert [entry.key for entry in (await members.next("c", Changes)).entries] == ["k3"]
 
 
+@pytest.mark.slow_except_first
 async def test_a_member_that_has_written_alone_for_a_while_still_hears_of_others(outside):
     async with outside() as members:
         for member in ("a", "b"):

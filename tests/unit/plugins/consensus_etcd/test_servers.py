@@ -32,6 +32,7 @@ async def told(members, kind=Failure, words=""):
     return answer
 
 
+@pytest.mark.slow
 async def test_if_a_member_of_etcd_fails_another_one_is_asked(tmp_path):
     with Etcd(tmp_path, members=3) as servers:
         servers.wait()

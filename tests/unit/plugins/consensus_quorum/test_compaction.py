@@ -133,6 +133,7 @@ def generations(pool):
     return {process.machine._state.ledger.generation for process in pool.nodes.values()}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("block", seeds(1, 10))
 def test_no_fault_brings_a_key_back_or_gives_it_two_holders(make_pool, block):
     compactions = 0
@@ -201,6 +202,7 @@ def test_a_restart_keeps_the_horizon(make_pool):
     assert clients.indexes[clients.decide("n1", "order/0")] > removed
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize("size", [1, 2, 3])
 def test_proposals_go_on_through_a_compaction_without_a_retry(make_pool, size):
     pool = make_pool(size)

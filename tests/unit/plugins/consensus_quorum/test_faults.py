@@ -95,6 +95,7 @@ def has_answer(pool: Any, read: str) -> bool:
     return pool.read_done(read) is not None
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize("block", seeds(2, 10))
 def test_no_fault_makes_members_disagree_and_all_go_on_when_faults_end(make_pool: Any, block: int) -> None:
     for seed in range(30 * block, 30 * block + 30):
@@ -144,6 +145,7 @@ def haggled(make_pool: Any, seed: int, *, keeps: Callable[[object], bool] | None
     return pool
 
 
+@pytest.mark.slow
 def test_all_who_find_a_decision_find_the_same(make_pool: Any) -> None:
     found = 0
     for seed in range(100):

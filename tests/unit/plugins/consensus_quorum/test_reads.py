@@ -3,6 +3,8 @@
 from itertools import pairwise
 from typing import Any
 
+import pytest
+
 from mpreg_consensus_quorum.messages import Commit, InventoryRequest
 from mpreg_core import Send
 
@@ -13,6 +15,7 @@ def answer(pool: Any, node: str, timeout: float = 2.0) -> Any:
     return pool.read_done(read)
 
 
+@pytest.mark.slow
 def test_a_read_brings_what_this_member_missed(make_pool: Any) -> None:
     pool = make_pool(5)
     pool.run(0.1)

@@ -353,6 +353,7 @@ def churned(make_pool: Any, seed: int, **more: Any) -> Any:
     return pool
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("block", seeds(1, 6))
 def test_whoever_votes_when_members_agree_and_all_go_on(make_pool: Any, block: int) -> None:
     changes = 0
@@ -385,6 +386,7 @@ def test_voters_that_forget_are_caught(make_pool: Any) -> None:
     assert any(churned(make_pool, seed, keeps=keeps).checker.complaints for seed in (known, *range(200)))
 
 
+@pytest.mark.slow
 @pytest.mark.planted
 def test_voters_that_do_not_wait_for_those_before_are_caught(make_pool: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(StateTransfer, "is_complete", lambda self: True)

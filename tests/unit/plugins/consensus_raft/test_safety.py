@@ -21,6 +21,7 @@ KINDS: dict[str, tuple[int, dict[str, Any]]] = {
 }
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.timeout(3600)
 @pytest.mark.parametrize("kind", KINDS)
 def test_no_fault_breaks_a_promise_and_all_go_on_when_faults_end(kind: str) -> None:
@@ -43,6 +44,7 @@ FOUND = {
 """Seeds that are known to find a bug. They are tried first, for a search takes up to a minute."""
 
 
+@pytest.mark.slow
 @pytest.mark.planted
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("name", MUTANTS)
@@ -213,6 +215,7 @@ def test_two_logs_that_were_founded_apart_become_the_older_one(monkeypatch: pyte
     assert {raft_state.cluster for raft_state in raft_states} == {older}
 
 
+@pytest.mark.slow
 def test_large_values_neither_fill_the_log_nor_stop_it(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(raft_state, "TAIL_BYTES_MAX", 200_000)
     monkeypatch.setattr(raft_state, "CHECKPOINT_BYTES_MIN", 100_000)

@@ -14,6 +14,7 @@ GOSSIP_S = 0.5
 Net = Callable[..., Any]
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize("nodes", [3, 10, 20])
 def test_a_crash_is_known_to_all_within_the_bound(network: Net, seed: int, nodes: int) -> None:
     net = network(SPEC, PhiOptions(), nodes, seed=seed)
@@ -38,6 +39,7 @@ def test_the_guides_options_convict_too(network: Net, seed: int) -> None:
     net.run(2 + 4 + 5.612 * 0.2 + 2 + GOSSIP_S, until=lambda: net.all_say("n1", "failed"))
 
 
+@pytest.mark.slow
 def test_a_member_that_dies_with_all_its_watchers_is_failed_too(network: Net, seed: int) -> None:
     net = network(SPEC, PhiOptions(), 30, seed=seed)
     net.run(60)
@@ -56,6 +58,7 @@ def test_a_refused_port_is_known_to_all_as_soon_as_the_news_travels(network: Net
     net.run(GOSSIP_S + 0.1, until=lambda: net.all_say("n1", "failed"))
 
 
+@pytest.mark.slow
 def test_nobody_is_accused_in_a_quarter_of_an_hour_with_five_percent_loss(network: Net) -> None:
     net = network(SPEC, PhiOptions(), 12, seed=1, loss=0.05)
     net.run(900)
@@ -86,6 +89,7 @@ def test_a_suspect_that_wakes_up_in_time_refutes_and_is_alive_everywhere(network
     assert net.verdicts("failed") == []
 
 
+@pytest.mark.slow
 def test_a_process_that_was_paused_accuses_nobody_when_it_resumes(network: Net, seed: int) -> None:
     net = network(SPEC, PhiOptions(), 12, seed=seed)
     for _ in range(4):
@@ -109,6 +113,7 @@ def test_a_restarted_process_is_alive_again_and_watched_again(network: Net, seed
     assert net.all_alive()
 
 
+@pytest.mark.slow_except_first
 def test_a_partition_is_seen_and_heals_by_itself(network: Net, seed: int) -> None:
     net = network(SPEC, PhiOptions(), 16, seed=seed)
     net.anti_entropy(1.0)
@@ -136,6 +141,7 @@ def test_the_same_seed_gives_the_same_trace_and_another_seed_another(network: Ne
     assert trace(1) != trace(2)
 
 
+@pytest.mark.slow
 def test_a_nodes_load_does_not_depend_on_the_pool(network: Net) -> None:
     def frames_per_node_s(nodes: int) -> float:
         net = network(SPEC, PhiOptions(), nodes, seed=1)

@@ -40,6 +40,7 @@ def test_a_crash_is_known_within_the_bound_although_datagrams_are_lost(network: 
     net.run(bound_s(SwimOptions(), 10) * 2, until=lambda: net.all_say("n1", "failed"))
 
 
+@pytest.mark.slow
 def test_a_crash_in_a_pool_of_thirty_is_known_in_half_of_serfs_time(network: Net) -> None:
     times = []
     for seed in range(30):
@@ -59,6 +60,7 @@ def test_a_refused_port_is_known_to_all_as_soon_as_the_news_travels(network: Net
     assert {v.cause for v in net.verdicts("failed")} <= {"refused", "gossip"}
 
 
+@pytest.mark.slow
 def test_nobody_is_accused_in_an_hour_with_five_percent_loss(network: Net) -> None:
     net = network(SPEC, SwimOptions(), 20, seed=1, loss=0.05)
     net.run(3600)
@@ -99,6 +101,7 @@ def test_a_suspect_that_wakes_up_in_time_refutes_and_is_alive_everywhere(network
     assert net.verdicts("failed") == []
 
 
+@pytest.mark.slow
 def test_a_process_that_was_paused_accuses_nobody_when_it_resumes(network: Net, seed: int) -> None:
     net = network(SPEC, SwimOptions(), 20, seed=seed)
     for _ in range(5):
@@ -111,6 +114,7 @@ def test_a_process_that_was_paused_accuses_nobody_when_it_resumes(network: Net, 
     assert net.nodes["n3"].machine.snapshot().counts["pauses"] == 5
 
 
+@pytest.mark.slow
 def test_members_that_stop_and_go_get_no_healthy_member_convicted(network: Net, seed: int) -> None:
     net = network(SPEC, SwimOptions(), 30, seed=seed)
     sick = {f"n{i}" for i in range(6)}
@@ -136,6 +140,7 @@ def test_a_restarted_process_is_alive_again_and_probed_again(network: Net, seed:
     assert net.all_alive()
 
 
+@pytest.mark.slow
 def test_a_partition_is_seen_and_heals_by_itself(network: Net, seed: int) -> None:
     net = network(SPEC, SwimOptions(), 20, seed=seed)
     net.anti_entropy(1.0)
@@ -179,6 +184,7 @@ def test_the_same_seed_gives_the_same_trace_and_another_seed_another(network: Ne
     assert trace(1) != trace(2)
 
 
+@pytest.mark.slow
 def test_a_nodes_load_does_not_depend_on_the_pool(network: Net) -> None:
     def frames_per_node_s(nodes: int) -> float:
         net = network(SPEC, SwimOptions(), nodes, seed=1)
@@ -205,6 +211,7 @@ def test_churn_leaves_nothing_behind(network: Net, make_member: Callable[..., An
     assert snapshot.updates_queued <= 4
 
 
+@pytest.mark.slow
 def test_even_a_storm_of_changes_keeps_every_message_within_a_datagram(network: Net) -> None:
     net = network(SPEC, SwimOptions(), 60, seed=1)
     net.run(5)

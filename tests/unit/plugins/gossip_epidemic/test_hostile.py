@@ -98,6 +98,7 @@ def test_wrong_shapes_do_not_decode():
             DECODER.decode(msgspec.msgpack.encode(body))
 
 
+@pytest.mark.slow
 def test_random_messages_never_raise_and_leave_nothing_unbounded(m, item):
     rng = random.Random(7)
 

@@ -58,6 +58,7 @@ def test_two_that_compare_hold_the_newest_of_everything_soon_and_then_say_no_mor
     assert p.items == 0
 
 
+@pytest.mark.slow
 def test_a_missed_message_is_delivered_within_two_intervals_exactly_once(pool, item, strategy):
     p = pool(strategy, 60, loss=0.01, regions=THREE)
     p.run(2)
@@ -115,6 +116,7 @@ def test_more_messages_than_are_given_at_once_are_offered_and_pulled(pool, item)
     assert p.frames["Pull"] >= 1
 
 
+@pytest.mark.slow
 def test_a_joiner_fills_at_once_and_items_come_once(pool, item, member):
     p = pool("random", 20)
     for name in p.nodes:
@@ -130,6 +132,7 @@ def test_a_joiner_fills_at_once_and_items_come_once(pool, item, member):
     assert len(joiner.got) == 2000
 
 
+@pytest.mark.slow
 def test_a_hundred_joiners_at_once_are_in_sync_soon_and_overload_nobody(pool, item):
     p = pool("random", 100, know_all=False)
     for name, node in p.nodes.items():
@@ -261,6 +264,7 @@ def test_who_misses_much_gets_a_bounded_part_and_asks_again(pool, item):
     assert p.frames["Leaves"] < parts / 2, "the tree is not searched for each part"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("keys", [4000, 16_000])
 def test_the_messages_that_fill_an_empty_member_grow_with_the_keys_and_no_faster(pool, item, keys):
     p = pool("random", 6)

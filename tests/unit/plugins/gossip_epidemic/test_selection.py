@@ -51,6 +51,7 @@ def spread(pool, item, strategy, seed):
     return crossings, seconds
 
 
+@pytest.mark.slow
 def test_the_selections_differ_on_the_wan_and_in_time(pool, item):
     got = {name: spread(pool, item, name, seed=3) for name in ("random", "proximity", "topology_aware", "hybrid")}
     print({name: (round(wan, 1), round(seconds, 3)) for name, (wan, seconds) in got.items()})

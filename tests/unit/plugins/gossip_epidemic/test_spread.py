@@ -1,5 +1,6 @@
 """News reaches everyone, once, at once; and it stops."""
 
+import pytest
 from msgspec import structs
 
 from mpreg_gossip_epidemic.messages import News
@@ -31,6 +32,7 @@ def test_an_item_reaches_all_of_many_regions_of_one_node_each(pool, strategy, it
     p.run(0.05, lambda: p.all_have(version))
 
 
+@pytest.mark.slow
 def test_with_a_tenth_of_the_datagrams_lost_repair_completes_the_spread(pool, strategy, item):
     p = pool(strategy, 60, loss=0.1, regions=THREE)
     p.run(1)
@@ -128,6 +130,7 @@ def test_a_large_message_is_offered_and_delivered_once(pool, item):
     assert all(node.got[version] == 1 for name, node in p.nodes.items() if name != "n0")
 
 
+@pytest.mark.slow
 def test_a_burst_of_200_messages_is_everywhere_in_a_moment(pool, item):
     p = pool("random", 60, loss=0.01)
     p.run(2)

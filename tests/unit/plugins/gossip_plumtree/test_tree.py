@@ -29,6 +29,7 @@ def test_a_settled_tree_brings_each_member_about_one_copy(grove):
     assert (pool.total("duplicates") - before) / (10 * 100) < 0.15
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize("loss", [0.01, 0.05, 0.2])
 def test_losses_are_made_up_for_within_seconds(grove, loss):
     pool = settled(grove, 50, loss=loss)

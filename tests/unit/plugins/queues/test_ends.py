@@ -21,6 +21,7 @@ async def done(jobs):
     return seen
 
 
+@pytest.mark.slow
 async def test_a_loop_until_the_queue_is_empty_ends_when_no_job_is_free(node):
     top = node("top", "global", "us")
     async with top, node("region", "regional", "us", above=top) as second, Client(port_of(top)) as client:
@@ -45,6 +46,7 @@ async def test_a_hub_that_drains_does_not_say_that_the_queue_is_empty(node):
         assert isinstance(said[0], UnavailableError)
 
 
+@pytest.mark.slow
 async def test_an_ack_that_comes_after_the_job_became_a_dead_letter_is_an_error(node):
     async with node("hub", "local", "us") as hub:
         mail = hub.queue("mail", scope="pool")
@@ -97,6 +99,7 @@ async def test_jobs_that_were_got_ahead_go_back_if_the_program_ends(node):
                 await job.ack()
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize("answer_is", ["on its way", "there"])
 async def test_a_job_that_came_for_a_worker_that_was_cancelled_goes_back(node, answer_is, anyio_backend_name):
     if anyio_backend_name == "trio" and answer_is == "there":
@@ -132,6 +135,7 @@ async def test_a_job_that_came_for_a_worker_that_was_cancelled_goes_back(node, a
         assert (job.payload, job.attempt) == ("a", 1)
 
 
+@pytest.mark.slow
 async def test_a_loop_until_the_queue_is_empty_waits_for_jobs_that_were_lost_on_their_way(node):
     async with node("hub", "local", "us") as hub, Client(hub.status().node.routing) as client:
         mail, attached = client.queue("mail", scope="pool"), client._attached

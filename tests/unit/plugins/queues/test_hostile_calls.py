@@ -14,6 +14,7 @@ def end(place=0, page=1, position=0, free_ms=-1):
     return End(JobId(place, page, position), 1, free_ms)
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize(
     "call",
     [

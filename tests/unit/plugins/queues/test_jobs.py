@@ -41,6 +41,7 @@ def counted(node):
     return {key[1][0][1]: count for key, count in node.counters().items() if key[0] == "mpreg_jobs_total"}
 
 
+@pytest.mark.slow
 async def test_jobs_wait_for_a_worker_and_are_done_once(node):
     hub = node("hub", "local", "us")
     async with hub as running, Client(port_of(hub)) as producer, Client(port_of(hub)) as worker:
@@ -179,6 +180,7 @@ async def test_a_job_that_its_type_or_nobody_can_read_costs_no_other_job(node, c
         assert "in attempt 1: expected JSON, got b'no JSON'" in caplog.text
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize("kind", [object(), "Letter", NoLetter, list[NoLetter]])
 async def test_a_type_that_nothing_can_have_costs_no_job(node, kind):
     async with node("hub", "local", "us") as hub:
@@ -190,6 +192,7 @@ async def test_a_type_that_nothing_can_have_costs_no_job(node, kind):
         assert jobs == [([], 1), ([{"to": "ann"}], 1)]
 
 
+@pytest.mark.slow
 async def test_programs_below_ask_the_pool_that_decides_for_the_federation(node):
     async with (
         (top := node("top", "global", "us")),

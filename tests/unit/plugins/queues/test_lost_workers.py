@@ -31,6 +31,7 @@ async def attempts(queue, count):
     return seen
 
 
+@pytest.mark.slow
 async def test_a_job_in_the_middle_that_kills_its_worker_is_charged(node):
     runner = node("hub", "local", "us")
     async with runner as hub:

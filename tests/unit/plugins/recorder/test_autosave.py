@@ -28,6 +28,7 @@ async def fail_once_it_is_seen(node, other):
         raise ZeroDivisionError
 
 
+@pytest.mark.slow
 @pytest.mark.anyio
 async def test_recordings_are_there_after_an_exception_ends_a_hub(node, tmp_path, monkeypatch, caplog):
     monkeypatch.setattr(feature, "UPTIME_S_MIN", 0.0)
@@ -60,6 +61,7 @@ def save(tmp_path):
     return save
 
 
+@pytest.mark.slow
 def test_the_oldest_recordings_go(save, tmp_path, monkeypatch):
     files = [save(f"reason-{hours}", hours) for hours in range(9, 0, -1)]
     assert sorted(tmp_path.iterdir()) == files[-autosave.FILES_MAX :]

@@ -129,6 +129,7 @@ async def test_a_node_that_nobody_knows_has_no_recording_and_one_that_is_gone_ca
             await anext(g.feature("recorder").recording_of("r"))
 
 
+@pytest.mark.slow
 async def test_collected_recordings_do_not_push_out_what_the_nodes_heard(node):
     async with (
         (top := node("g", "global", "world")) as asking,
@@ -176,6 +177,7 @@ async def test_a_file_that_is_not_whole_is_refused(node):
         read([lines[0].replace('"format":1', '"format":2')])
 
 
+@pytest.mark.slow
 async def test_a_replay_starts_from_a_snapshot_of_the_running_node(node, monkeypatch):
     monkeypatch.setattr(ring, "REST_S", 0.0)
     monkeypatch.setattr(ring, "SHARE", 0)
@@ -213,6 +215,7 @@ async def test_no_value_of_a_program_ends_the_recording(node):
     assert (replay.differs_ns, replay.core.replication.get("k", "federation").value) == (None, 1 << 70)
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize("place", [(os, "fork"), (os, "wait4"), (snapshots, "mkstemp"), (input_log, "freeze")])
 async def test_a_node_goes_on_without_its_recorder_if_that_raises(node, monkeypatch, caplog, place):
     monkeypatch.setattr(ring, "REST_S", 0.0)

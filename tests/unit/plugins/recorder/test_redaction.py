@@ -99,6 +99,7 @@ def secrets_of(recording):
     return {key for stack in replay.core.state.lowest_first() for key in stack.keys}
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.anyio
 async def test_a_copy_has_no_secret_and_no_payload_and_replays(recordings):
     for recording in recordings:

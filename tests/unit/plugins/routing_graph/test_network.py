@@ -711,6 +711,7 @@ def pools(draw: Callable[[st.SearchStrategy[Any]], Any]) -> Network:
     return network
 
 
+@pytest.mark.slow
 @given(st.data())
 @settings(max_examples=60, deadline=None)
 def test_with_the_same_knowledge_no_request_loops_even_if_nobody_is_avoided(data: st.DataObject) -> None:

@@ -71,6 +71,7 @@ SPEC = replace(STRAIGHT, name="bad", create=create)
 """
 
 
+@pytest.mark.slow
 def test_one_that_eats_the_memory_is_1_and_says_which_check_and_how_to_see_it_again(tmp_path):
     (tmp_path / "bad.py").write_text(BAD.format(body="return 'x' * (1 << 40)"))
     done = check("bad:SPEC", "--output", "table", path=tmp_path)
@@ -89,6 +90,7 @@ def test_one_that_ends_the_process_is_named_with_the_reason_in_json_too(tmp_path
     assert finding["detail"] == "the checks could not be played: the process ended with 3"
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize(
     ("source", "words"),
     [

@@ -16,6 +16,7 @@ def mpreg(*args, path=""):
     return subprocess.run([*MPREG, *args], capture_output=True, text=True, check=False, env=env, timeout=120)
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize("family", TEMPLATES)
 def test_the_project_of_each_family_conforms(tmp_path, family):
     folder = tmp_path / "mpreg-mine"

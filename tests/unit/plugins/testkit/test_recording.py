@@ -19,6 +19,7 @@ def outcome(plan):
     return Run(plan(faults=(CRASH,)), records=True).play()
 
 
+@pytest.mark.slow
 def test_a_recording_has_each_change_and_what_the_doctor_said(outcome):
     told = json.loads(json.dumps(outcome.recording))
     (fault,) = told["faults"]
@@ -37,6 +38,7 @@ def test_a_recording_has_each_change_and_what_the_doctor_said(outcome):
     assert sum(told["traffic"]["ok"]) == outcome.answered
 
 
+@pytest.mark.slow
 def test_a_run_is_the_same_whether_it_is_recorded_or_not(plan, outcome):
     assert Run(plan(faults=(CRASH,))).play().digest == outcome.digest
 
@@ -51,6 +53,7 @@ def test_values_that_are_far_off_do_not_hide_the_others():
 MOVE = "const it = document.querySelector('#time input'); it.value = arguments[0]; it.dispatchEvent(new Event('input'))"
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(not is_installed(), reason="needs chromium and chromedriver")
 @pytest.mark.xdist_group("browser")
 @pytest.mark.timeout(180)

@@ -12,6 +12,7 @@ SIMULATOR = (FOLDER / "sim.md").read_text()
 PAGES = SIMULATOR + (FOLDER / "conformance.md").read_text()
 
 
+@pytest.mark.slow
 def test_the_example_runs():
     (code,) = re.findall(r"```python\n(.*?)```", SIMULATOR, re.DOTALL)
     exec(compile(code, "sim.md", "exec"), {})

@@ -27,6 +27,7 @@ def test_a_run_without_faults_keeps_every_promise(plan):
     assert outcome.nodes == 11
 
 
+@pytest.mark.slow
 def test_the_same_seed_gives_the_same_run_and_another_seed_another(plan):
     digests = [Run(plan(seed)).play().digest for seed in (1, 1, 2)]
     assert digests[0] == digests[1] != digests[2]
@@ -91,6 +92,7 @@ def test_every_checker_is_tried():
     assert set(SPOILED) == {checker.__name__ for checker in checkers.CHECKERS}
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize("name", SPOILED)
 def test_a_broken_promise_is_found_by_its_checker_alone(seen, name):
     assert violations(seen) == []
@@ -104,6 +106,7 @@ def test_an_answer_that_comes_too_late_is_found(seen):
     assert violations(seen) == [("requests_end_once", "a request at us-east was answered 1.00 s too late")]
 
 
+@pytest.mark.slow
 def test_faults_are_shrunk_to_those_that_break_a_promise(plan, monkeypatch):
     """Whoever loses the region us-east breaks a promise here."""
 
@@ -118,6 +121,7 @@ def test_faults_are_shrunk_to_those_that_break_a_promise(plan, monkeypatch):
     assert fewer[0].for_s < culprit.for_s
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize(("at_s", "accusations"), [(0.5, 1), (6, 0), (14, 0), (16, 1)])
 def test_a_restarted_node_is_excused_while_old_news_travels_and_no_longer(fleet, at_s, accusations):
     """It is down from second 1 to second 5."""
@@ -141,6 +145,7 @@ def test_a_restarted_node_is_excused_while_old_news_travels_and_no_longer(fleet,
     assert len(observer.seen.accused) == accusations
 
 
+@pytest.mark.slow
 def test_the_report_needs_nothing_from_elsewhere_and_shows_what_was_broken(plan):
     good = Run(plan(faults=(Fault("crash", 2.0, 3.0, "us-east-1"),))).play()
     bad = replace(good, violations=(("whole_again", "<never>"),))
@@ -162,6 +167,7 @@ def grow(held=[]):
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "words"),
     [("spin", "one call did not come back in 0.5 s: plugin.py, line "), ("grow", "MB of memory and did not come back")],
@@ -176,6 +182,7 @@ def test_a_strategy_that_never_comes_back_is_ended_and_its_line_named(name, word
     assert f"in {name}" in str(caught.value)
 
 
+@pytest.mark.slow
 def test_sizes_side_by_side_are_plotted_against_the_number_of_nodes(plan):
     small, large = Run(plan(duration_s=1.0)).play(), Run(replace(plan(duration_s=1.0), shape=(1, 2, 3, 2))).play()
     text = page([("1x2x2", small), ("1x2x3x2", large)], "mpreg simulate")

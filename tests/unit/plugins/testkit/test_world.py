@@ -94,6 +94,7 @@ def test_a_drifting_clock_goes_its_own_pace_without_a_step(fleet):
     assert world._now(node) - world.now_ns == ahead
 
 
+@pytest.mark.slow
 def test_a_strategy_that_feeds_itself_is_ended_by_name():
     class Echo(Heartbeats):
         def on_message(self, now_ns, sender, message):

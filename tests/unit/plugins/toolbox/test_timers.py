@@ -1,5 +1,6 @@
 """Deadlines by key, against a plain table."""
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -26,6 +27,7 @@ def test_of_two_keys_with_the_same_deadline_the_one_that_got_it_first_comes_firs
     assert [due.pop(30) for _ in range(4)] == ["first", "b", "a", None]
 
 
+@pytest.mark.slow
 @settings(max_examples=200)
 @given(st.lists(STEPS, max_size=40))
 def test_timers_do_what_a_table_of_deadlines_does_and_take_no_more_room(steps: list[tuple[str, str, int]]) -> None:

@@ -81,6 +81,7 @@ class Federation:
             assert time.monotonic() - begin < within_s
 
 
+@pytest.mark.slow
 async def test_if_the_server_is_away_nobody_is_failed_and_all_are_back_soon_after_its_return(node):
     with NatsServer() as server:
         async with Federation(node, server) as federation:
@@ -99,6 +100,7 @@ async def test_if_the_server_is_away_nobody_is_failed_and_all_are_back_soon_afte
             assert federation.failed == []
 
 
+@pytest.mark.slow
 async def test_under_load_another_server_takes_over_for_one_that_dies(node):
     ports = free_ports(2)
     routes = ",".join(f"nats://127.0.0.1:{port}" for port in ports)
@@ -122,6 +124,7 @@ async def test_under_load_another_server_takes_over_for_one_that_dies(node):
         assert federation.failed == []
 
 
+@pytest.mark.slow
 async def test_a_pool_moves_to_nats_and_back_one_member_after_the_other(node, nats_server):
     runners, apis, ends, tasks_end = {}, {}, {}, {}
 

@@ -176,6 +176,7 @@ async def test_close_delivers_what_was_sent_ends_serve_and_is_idempotent(
         assert two.sink.reasons == []
 
 
+@pytest.mark.slow_except_first
 async def test_close_does_not_wait_for_a_peer_that_takes_nothing_in(serve: Any, wait_until: Any) -> None:
     with socket.socket() as stopped:
         stopped.bind(LOCAL)

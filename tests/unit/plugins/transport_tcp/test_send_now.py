@@ -45,6 +45,7 @@ async def test_without_a_connection_nothing_is_taken(made: Any) -> None:
         assert one.transport.stats()["frames_out"] == 3
 
 
+@pytest.mark.slow_except_first
 async def test_a_peer_that_is_slow_is_not_written_to_beyond_what_it_takes(made: Any) -> None:
     async with made() as one, made() as two:
         await one.send(two.gossip, b"begin")

@@ -328,6 +328,7 @@ async def test_sends_that_find_room_do_not_keep_others_waiting(serve: Any) -> No
         assert turns >= 40
 
 
+@pytest.mark.slow_except_first
 async def test_a_peer_that_takes_nothing_in_is_unreachable_after_the_timeout(serve: Any) -> None:
     with socket.socket() as stopped:
         stopped.bind(("127.0.0.1", 0))

@@ -35,6 +35,7 @@ def node():
             process.kill()
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize("signals", [1, 2])
 async def test_a_node_that_an_operator_stopped_finishes_its_requests_unless_two_signals_follow(node, signals):
     process, http, routing = node
