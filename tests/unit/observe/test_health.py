@@ -67,13 +67,13 @@ ROWS = [
         "unhealthy",
     ),
     (observed(parent=None, storage_error="full"), "storage", "unhealthy", "unhealthy"),
-    (observed(strangers={"failure_detector": ["b speaks phi"]}), "membership_protocol", "degraded", "degraded"),
+    (observed(incompatible={"failure_detector": ["b speaks phi"]}), "membership_protocol", "degraded", "degraded"),
     (observed(stopped={"gossip": ["local:a: hybrid"]}), "gossip_protocol", "unhealthy", "unhealthy"),
     (observed(stopped={"failure_detector": ["local:a: swim"]}), "membership_protocol", "unhealthy", "unhealthy"),
     (observed(stopped={"routing": ["local:a: hub"]}), "hub", "unhealthy", "unhealthy"),
-    (observed(strangers={"gossip": ["b speaks plumtree"]}), "gossip_protocol", "degraded", "degraded"),
-    (observed(strangers={"consensus": ["b speaks raft"]}), "consensus_manager", "degraded", "degraded"),
-    (observed(strangers={"routing": ["b speaks graph"]}), "hub", "degraded", "degraded"),
+    (observed(incompatible={"gossip": ["b speaks plumtree"]}), "gossip_protocol", "degraded", "degraded"),
+    (observed(incompatible={"consensus": ["b speaks raft"]}), "consensus_manager", "degraded", "degraded"),
+    (observed(incompatible={"routing": ["b speaks graph"]}), "hub", "degraded", "degraded"),
     (observed(clock_ahead_s=-60.0, clock_reference="g"), "clock", "degraded", "degraded"),
     (observed(certificate=Certificate(1, 14.1 * DAY_S)), "certificates", "healthy", "healthy"),
     (observed(certificate=Certificate(1, 13.9 * DAY_S)), "certificates", "degraded", "degraded"),
@@ -123,8 +123,8 @@ def test_members_that_speak_another_protocol_are_named_the_first_few_of_them():
     words = [f"local:a: c-{number} speaks phi/1-1, this node swim/1-1" for number in range(8)]
     effect = "this node cannot tell whether it is alive; select one strategy for the whole pool"
     told = [f"{text}: {effect}" for text in words[:5]]
-    for strangers, reasons in ((words[:5], told), (words, [*told, "and 3 more"])):
-        check = assess(observed(strangers={"failure_detector": strangers})).checks["membership_protocol"]
+    for incompatible, reasons in ((words[:5], told), (words, [*told, "and 3 more"])):
+        check = assess(observed(incompatible={"failure_detector": incompatible})).checks["membership_protocol"]
         assert check.details["reasons"] == reasons
 
 

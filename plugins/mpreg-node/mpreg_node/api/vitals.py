@@ -42,7 +42,7 @@ def observed_in(core: NodeCore, status: Status, now_ns: int) -> Observed:
         heard_age_s={stack.pool: _age_s(now_ns, max(it.heard_ns for it in stack.hosted), stack) for stack in stacks},
         quorums={stack.pool: _quorum(core, stack) for stack in stacks},
         undecided={stack.pool: why for stack in stacks if (why := stack.undecided())},
-        strangers=_incompatible(stacks),
+        incompatible=_incompatible(stacks),
         stopped={} if core.state.phase == "stopped" else _stopped(stacks),  # by itself
         is_stranded=core.uplink.is_stranded(),
         cut_off=core.state.cut_off,

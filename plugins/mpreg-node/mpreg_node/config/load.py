@@ -169,7 +169,7 @@ def _decode(layers: _Layers, warnings: tuple[Problem, ...]) -> tuple[NodeConfig,
         reported = {problem.path for problem in problems if problem.path}
         problems = problems + [problem for problem in found if problem.path not in reported]
     if any(problem.path.startswith("plugins.require[") for problem in problems):
-        # Whoever goes on to look for more problems would stop at these.
+        # A caller that goes on to find more problems would stop at these.
         config = msgspec.structs.replace(config, plugins=msgspec.structs.replace(config.plugins, require=()))
     if any(problem.path.startswith("security.gossip_keys") for problem in problems):
         open_to_all = msgspec.structs.replace(config.security, gossip_keys=(), strangers_are_nodes=True)

@@ -135,7 +135,7 @@ class _Resolver:
         self.warnings = known
         for family in absent:
             name, path = self._name(tier, family)
-            if name != DEFAULT_STRATEGIES[family]:  # somebody wrote it
+            if name != DEFAULT_STRATEGIES[family]:  # configured explicitly
                 message = f"{name} is not installed here, so its options were not checked"
                 self.warnings.append(self._at(path, f"{message}; nodes in {tier} pools need it"))
         return strategies

@@ -78,7 +78,7 @@ class Observed:
     usage: Sequence[Usage] = ()
     outbox_bytes: float = 0.0
     """Bytes queued for the peer with the longest queue."""
-    strangers: Mapping[Family, Sequence[str]] = field(default_factory=dict)
+    incompatible: Mapping[Family, Sequence[str]] = field(default_factory=dict)
     """Members with another protocol of a family, each described with both protocols."""
     is_stranded: bool = False
     """True if the node is unreachable: it leads no pool and has had no hub for a while."""
@@ -135,14 +135,14 @@ def _check(observed: Observed, name: str) -> Check:
     details, found = _CHECKS[name](observed)
     if name in _STRATEGIES:
         family, effect = _STRATEGIES[name]
-        stopped, strangers = observed.stopped.get(family, ()), observed.strangers.get(family, ())
+        stopped, incompatible = observed.stopped.get(family, ()), observed.incompatible.get(family, ())
         found = [
             *(("unhealthy", f"{text} {STOPPED}") for text in stopped),
             *found,
-            *(("degraded", f"{words}: {effect}; {ONE_STRATEGY}") for words in strangers[:MISMATCHES_NAMED]),
+            *(("degraded", f"{words}: {effect}; {ONE_STRATEGY}") for words in incompatible[:MISMATCHES_NAMED]),
         ]
-        if len(strangers) > MISMATCHES_NAMED:
-            found.append(("degraded", f"and {len(strangers) - MISMATCHES_NAMED} more"))
+        if len(incompatible) > MISMATCHES_NAMED:
+            found.append(("degraded", f"and {len(incompatible) - MISMATCHES_NAMED} more"))
     if found:
         details["reasons"] = [reason for _, reason in found]
     return Check(max((status for status, _ in found), key=_GRAVITY.index, default="healthy"), details)

@@ -176,7 +176,7 @@ class DatagramCipher:
 
     def _open(self, plane: Plane, datagram: bytes, opened: Opened) -> None:
         kind, number, count = datagram[0], datagram[NUMBER], datagram[COUNT]
-        if number == self._number:  # somebody sends back what this node has sent
+        if number == self._number:  # this node's own datagram, reflected
             opened.drop("own_id")
             return
         known = self._known.get((number, plane))

@@ -28,7 +28,7 @@ def test_a_pool_with_too_few_voters_is_one_finding_whoever_tells_of_it():
 def test_members_with_different_strategies_are_one_finding_about_their_pool():
     seen = Status(NodeStatus("r-eu", "eu", "regional", 1, 1.0, "0", "ready", "f", None), [], None, [])
     words = [f"regional:eu: c-{number} speaks phi/1-1, this node swim/1-1" for number in range(6)]
-    report = assess(Observed(status=seen, strangers={"failure_detector": words, "routing": words[:1]}))
+    report = assess(Observed(status=seen, incompatible={"failure_detector": words, "routing": words[:1]}))
     found = {each.kind: each for each in findings_of(report, "r-eu", 0)}
     assert found.keys() == {"hub", "mixed_strategies"}
     assert (found["hub"].where, "speaks" in found["hub"].what) == ("r-eu", False)

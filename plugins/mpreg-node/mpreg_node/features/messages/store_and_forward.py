@@ -86,7 +86,7 @@ class StoreAndForward:
                 self._forget(entry)
                 if self.kept.has_room(size, publisher):
                     return True
-        self._purged_ns = self._state.now_ns  # all wait for somebody alive: not looked through for each message
+        self._purged_ns = self._state.now_ns  # nothing to evict; do not scan again for each message
         return False
 
     def _is(self, counts: Counts, pool: PoolId, node: NodeId) -> bool:

@@ -30,7 +30,7 @@ class EngineProbe:
         self._stack = stack
         self._decisions = decisions
         self._turn = state.stream("engine probe", stack.pool).uniform(0.5, 1.5)
-        self._read, self._read_ns = "", state.now_ns  # the one under way, and when the last one began
+        self._read, self._read_ns = "", state.now_ns  # the open read, and when the last one began
         self._is_suspect = False
         self._oldest_read = ""
         self._read_failure: tuple[int, str] | None = None  # since when reads fail, and why

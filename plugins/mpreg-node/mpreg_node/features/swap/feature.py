@@ -125,7 +125,7 @@ class Swaps(Feature):
     def start(self) -> None:
         """Restore the strategies that were active when the node stopped, even if its configuration differs."""
         for record in self._journal.take()[-1:]:
-            with suppress(MsgspecError):  # a damaged one is ignored: the pool tells the node
+            with suppress(MsgspecError):  # a damaged record is ignored; the pool has the value
                 self._saved = _saved.decode(record)
         self._verified.known = dict(self._saved)
         for pool, strategies in self._saved.items():

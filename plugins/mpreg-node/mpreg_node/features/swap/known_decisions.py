@@ -58,7 +58,7 @@ class VerifiedStrategies:
         """True if the engine has decided this, or if it cannot tell. Otherwise, ask it."""
         stack, pending, now_ns = self._state.stacks.get(pool), self._pending.get(pool), self._state.now_ns
         if stack is None or stack.consensus.stopped or stack.consensus.part.companion is not None:
-            return True  # what decides outside of the pool tells its decisions only at its end
+            return True  # an external engine lists its decisions only when it closes
         if (
             pending is not None
             and pending.version == entry.version
