@@ -55,7 +55,7 @@ def test_a_log_that_differs_is_compared_no_further_back_than_it_is_committed() -
 
 
 def test_one_message_is_enough_to_lead_and_to_say_who_votes() -> None:
-    """Raft trusts its members: decision 0045 says why. If this test fails, the page on security promises too little."""
+    """Raft trusts its members: decision 0007 says why. If this test fails, the page on security promises too little."""
     lone = Lone()
     lone.follow(1, 1)
     (found,) = lone.hear("n2", AppendEntries(LOG, 2, 2, 1, 3, 0, (Entry(2, config=Config(("n2",))),)))
