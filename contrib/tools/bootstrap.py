@@ -26,7 +26,8 @@ SCRIPTS = VENV / ("Scripts" if os.name == "nt" else "bin")
 PYTHON = str(SCRIPTS / ("python.exe" if os.name == "nt" else "python"))
 CONSTRAINTS = str(ROOT / "contrib" / "constraints.txt")
 
-EDITABLE = [word for folder in (".[all]", *map("./{}".format, PATHS.values())) for word in ("--editable", folder)]
+FOLDERS = (".[all]", *map("./{}".format, PATHS.values()))
+EDITABLE = [word for folder in FOLDERS for word in ("--editable", folder)]
 
 TOOLS = r"[/\\](numpy|mypyc?|pygments|hypothesis|trio|_pytest)[/\\]"
 """Large packages that hardly any node imports."""
@@ -39,7 +40,7 @@ On Debian and Ubuntu: `apt-get install python3-pip` (or `python3-venv`), then ru
 def main() -> None:
     os.environ[RANGES] = "1"  # else the metadata would ask for copies of the folders, which are not editable
     if sys.argv[1:] == ["--here"]:
-        return run([*uv_install(sys.executable), *EDITABLE])
+        return install_here()
     make_venv()
     pip = find_pip()
     if pip is None:
@@ -82,6 +83,12 @@ def install(pip: list[str]) -> None:
         print("bootstrap: uv cannot be installed here; pip needs about a minute instead", file=sys.stderr)
         run([*pinned, "flit_core", "hatchling", "editables"])
         run([*pinned, "--no-build-isolation", *tools, *EDITABLE])
+
+
+def install_here() -> None:
+    """Install from a requirements list: uv then reuses its builds, but builds folders on its command line anew."""
+    listed = "".join(f"--editable {folder}\n" for folder in FOLDERS)
+    subprocess.run([*uv_install(sys.executable), "--requirements", "-"], input=listed, text=True, check=True, cwd=ROOT)
 
 
 def uv_install(python: str) -> list[str]:
