@@ -10,8 +10,8 @@ import typer
 
 from mpreg_cli.program.groups import Group
 from mpreg_cli.program.known import KNOWN
+from mpreg_cli.program.lazy_command import Pending
 from mpreg_cli.program.main import app
-from mpreg_cli.program.pending import Pending
 
 if TYPE_CHECKING:
     from typer._click import Context

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from typer.testing import CliRunner
 
-from mpreg_cli.program import brought
+from mpreg_cli.program import plugin_commands as brought
 from mpreg_cli.program.main import app
 
 _spec = spec_from_file_location("cli_reference", Path(__file__).parents[2] / "contrib" / "tools" / "cli_reference.py")

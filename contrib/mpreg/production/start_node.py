@@ -1,6 +1,6 @@
 """`python -m mpreg.production.start_node`: `mpreg run` under the deployment guide's name, with the same flags."""
 
-from mpreg_cli.program.pending import single
+from mpreg_cli.program.lazy_command import single
 from mpreg_cli.program.run import command
 
 

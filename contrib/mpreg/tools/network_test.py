@@ -1,7 +1,7 @@
 """`python -m mpreg.tools.network_test`: `mpreg network-test` under the deployment guide's name."""
 
 from mpreg_cli.network_test import command
-from mpreg_cli.program.pending import single
+from mpreg_cli.program.lazy_command import single
 
 
 def main() -> None:

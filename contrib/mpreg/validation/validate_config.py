@@ -5,7 +5,7 @@ from typing import Annotated
 import typer
 
 from mpreg_cli.program.exits import DONE, NO
-from mpreg_cli.program.pending import single
+from mpreg_cli.program.lazy_command import single
 from mpreg_cli.program.validate import validate
 
 

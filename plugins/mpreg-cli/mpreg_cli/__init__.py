@@ -8,6 +8,6 @@ PUBLIC_MODULES = {
     "mpreg_cli.program.options": "for commands of plugins: options that many commands share",
     "mpreg_cli.program.picture": "for commands of plugins: what the dashboard shows of a run or a recording",
     "mpreg_cli.program.text": "for commands of plugins: JSON, plain tables, and texts that cannot steer a terminal",
-    "mpreg_cli.program.waiting": "for commands of plugins: what to say while something takes long",
+    "mpreg_cli.program.progress_bar": "for commands of plugins: what to say while something takes long",
 }
 """Module -> who may import what it exports."""

@@ -8,13 +8,13 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from mpreg_cli.copyfile import save
-from mpreg_cli.drawing import facts
 from mpreg_cli.http import Answer, NodeHttp, reaching
 from mpreg_cli.options import API_URL, ApiOption, TokenOption
 from mpreg_cli.output import Asked, write
 from mpreg_cli.program.exits import say
 from mpreg_cli.program.options import OutputOption
-from mpreg_cli.program.waiting import waiting
+from mpreg_cli.program.progress_bar import waiting
+from mpreg_cli.render import facts
 
 if TYPE_CHECKING:
     from rich.console import RenderableType
@@ -54,7 +54,7 @@ def highest(node: NodeHttp) -> str:
 
 
 def draw(copy: Answer) -> "RenderableType":
-    """What was copied."""
+    """Render a summary of the backup."""
     jobs = {"jobs": copy["jobs"]} if copy["jobs"] else {}
     more = {name: copy[name] for name in ("taken", "sha256")}
     return facts({"pool": copy["pool"], "keys": copy["total"], **jobs, **more})

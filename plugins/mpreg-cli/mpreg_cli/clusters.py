@@ -5,16 +5,16 @@ from typing import Annotated
 
 import typer
 
-from mpreg_cli import completing
-from mpreg_cli.drawing import Rows, facts
+from mpreg_cli import completion
 from mpreg_cli.http import Answer, NodeHttp, segment
 from mpreg_cli.options import API_URL, ApiOption, ClusterStatus, TokenOption, place
 from mpreg_cli.output import Asked
+from mpreg_cli.poll import show
 from mpreg_cli.program.exits import say
 from mpreg_cli.program.groups import group
 from mpreg_cli.program.options import OutputOption, VerbCommand
-from mpreg_cli.reading import show
-from mpreg_cli.watching import WatchCommand, WatchOption
+from mpreg_cli.render import Rows, facts
+from mpreg_cli.watch_option import WatchCommand, WatchOption
 
 app = group(
     "Register, list and remove application clusters.",
@@ -23,7 +23,7 @@ app = group(
 
 IdArgument = Annotated[
     str,
-    typer.Argument(metavar="ID", help="The cluster's id.", show_default=False, autocompletion=completing.clusters),
+    typer.Argument(metavar="ID", help="The cluster's id.", show_default=False, autocompletion=completion.clusters),
 ]
 COLUMNS = {"CLUSTER": "id", "STATUS": "status", "SERVICES": "services", "HUB": "hub", "REGION": "region"}
 

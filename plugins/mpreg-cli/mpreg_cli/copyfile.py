@@ -14,7 +14,9 @@ VERSION = 1
 
 
 class Copy(NamedTuple):
-    """What the first and the last line say. `complete`: the pool decided, so all its decisions are in the copy."""
+    """The header and trailer of a backup. `complete`: the pool decided, so the backup has all its
+    decisions.
+    """
 
     pool: str
     node: str

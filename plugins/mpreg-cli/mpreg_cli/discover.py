@@ -4,17 +4,17 @@ from typing import Annotated
 
 import typer
 
-from mpreg_cli import completing
-from mpreg_cli.drawing import Rows, duration, millis
+from mpreg_cli import completion
 from mpreg_cli.http import Answer, NodeHttp, Refused
 from mpreg_cli.options import API_URL, ApiOption, TokenOption, place
 from mpreg_cli.output import Asked
+from mpreg_cli.poll import show
 from mpreg_cli.program.exits import NO, say
 from mpreg_cli.program.options import OutputOption
 from mpreg_cli.program.text import clean
-from mpreg_cli.reading import show
+from mpreg_cli.render import Rows, duration, millis
 from mpreg_cli.services import endpoints, read_all, state_of
-from mpreg_cli.watching import WatchOption, watchable
+from mpreg_cli.watch_option import WatchOption, watchable
 
 
 @watchable
@@ -25,7 +25,7 @@ def command(
             metavar="SERVICE",
             help="A service, or the id of an instance. Without it, the names of all services are listed.",
             show_default=False,
-            autocompletion=completing.services,
+            autocompletion=completion.services,
         ),
     ] = None,
     near: Annotated[

@@ -3,15 +3,15 @@
 from itertools import groupby
 from typing import TYPE_CHECKING
 
-from mpreg_cli.drawing import age, cell, stack
 from mpreg_cli.http import Answer
 from mpreg_cli.options import API_URL, ApiOption, TokenOption
 from mpreg_cli.output import Asked
+from mpreg_cli.poll import show
 from mpreg_cli.program.exits import DONE, NO
 from mpreg_cli.program.options import OutputOption
 from mpreg_cli.program.text import clean
-from mpreg_cli.reading import show
-from mpreg_cli.watching import WatchOption, watchable
+from mpreg_cli.render import age, cell, stack
+from mpreg_cli.watch_option import WatchOption, watchable
 
 if TYPE_CHECKING:
     from rich.console import RenderableType
@@ -48,7 +48,7 @@ def draw(answer: Answer) -> "RenderableType":
 
 
 def _paragraph(findings: list[Answer]) -> "Table":
-    """What and since when. Then what follows and what to do, which is the same for all of them."""
+    """Render findings of one kind: each with its start, then their common effect and advice."""
     from rich.table import Table
     from rich.text import Text
 

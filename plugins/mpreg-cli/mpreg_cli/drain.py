@@ -4,14 +4,14 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from mpreg_cli.drawing import facts
-from mpreg_cli.emptying import empty, in_words
+from mpreg_cli.drain_wait import empty, in_words
 from mpreg_cli.http import Answer, reaching
 from mpreg_cli.options import API_URL, ApiOption, TokenOption
 from mpreg_cli.output import Asked, write
 from mpreg_cli.program.exits import fail, say
 from mpreg_cli.program.options import OutputOption
 from mpreg_cli.program.text import clean
+from mpreg_cli.render import facts
 
 if TYPE_CHECKING:
     from rich.console import RenderableType

@@ -6,16 +6,16 @@ from typing import Annotated
 
 import typer
 
-from mpreg_cli.drawing import clock
 from mpreg_cli.http import Answer, Unreachable, reaching
 from mpreg_cli.options import API_URL, ApiOption, TokenOption
 from mpreg_cli.output import Asked
+from mpreg_cli.poll import follow, print_event
 from mpreg_cli.program.options import OutputOption
 from mpreg_cli.program.text import clean, shown
-from mpreg_cli.reading import follow, print_event
+from mpreg_cli.render import clock
 
 KEPT_MAX = 1024
-"""So many events a node keeps: after as many the rest is news."""
+"""The size of a node's event history: after this many, all events are new."""
 
 QUIET_S = 0.5
 """A stream that says nothing for so long has told all that the node kept."""

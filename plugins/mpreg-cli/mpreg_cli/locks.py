@@ -1,15 +1,15 @@
 """`mpreg locks`: the locks, leaders, semaphores and barriers of programs, as the client library makes them."""
 
-from mpreg_cli.drawing import Rows, age
 from mpreg_cli.http import Answer
 from mpreg_cli.options import API_URL, ApiOption, TokenOption
 from mpreg_cli.output import Asked
+from mpreg_cli.poll import show
 from mpreg_cli.program.options import OutputOption
-from mpreg_cli.reading import show
-from mpreg_cli.watching import WatchOption, watchable
+from mpreg_cli.render import Rows, age
+from mpreg_cli.watch_option import WatchOption, watchable
 
 SHOWN_MAX = 3
-"""Of the programs that wait for one lock."""
+"""Most waiters shown for one lock."""
 
 
 @watchable

@@ -5,15 +5,15 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from mpreg_cli.drawing import Rows, age, millis, stack, standing
 from mpreg_cli.federation import is_old, moved_from, unknown_since
 from mpreg_cli.http import Answer
 from mpreg_cli.options import API_URL, ApiOption, MemberStatus, TokenOption
 from mpreg_cli.output import Asked
+from mpreg_cli.poll import show
 from mpreg_cli.program.exits import fail
 from mpreg_cli.program.options import OutputOption
-from mpreg_cli.reading import show
-from mpreg_cli.watching import WatchOption, watchable
+from mpreg_cli.render import Rows, age, millis, stack, standing
+from mpreg_cli.watch_option import WatchOption, watchable
 
 if TYPE_CHECKING:
     from rich.console import RenderableType

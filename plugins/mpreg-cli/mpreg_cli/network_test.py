@@ -13,13 +13,13 @@ from typing import TYPE_CHECKING, Annotated, NamedTuple
 
 import typer
 
-from mpreg_cli.drawing import Rows, facts, millis, stack
 from mpreg_cli.http import Answer
 from mpreg_cli.options import ConfigOption
 from mpreg_cli.output import Asked, write
 from mpreg_cli.program.exits import DONE, NO, REFUSED, UNREACHABLE, fail
 from mpreg_cli.program.options import OutputOption
-from mpreg_cli.program.waiting import waiting
+from mpreg_cli.program.progress_bar import waiting
+from mpreg_cli.render import Rows, facts, millis, stack
 from mpreg_cli.udp_probe import udp_answers
 
 if TYPE_CHECKING:
@@ -48,7 +48,7 @@ LARGE_LOST = (
 
 CHUNK_BYTES = 64 * 1024
 TLS_RECORDS = (b"\x15\x03", b"\x16\x03")
-"""How a TLS server begins its answer to bytes that are no TLS: RFC 8446, 5.1."""
+"""The first bytes of a TLS server's response to bytes that are not TLS (RFC 8446, 5.1)."""
 
 
 class Files(NamedTuple):
@@ -139,7 +139,7 @@ def look(host: str, port: int, files: Files, timeout_s: float) -> Answer:
 
 
 def reach(host: str, port: int, timeout_s: float) -> dict[str, object]:
-    """Whether a port takes connections, and the round trip: a connection is made in one."""
+    """Check that a port accepts connections, and measure the round-trip time by the TCP handshake."""
     from mpreg_core.sockets import reason_of
 
     began = time.perf_counter()

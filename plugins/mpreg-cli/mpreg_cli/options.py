@@ -5,7 +5,7 @@ from typing import Annotated, Literal
 
 import typer
 
-from mpreg_cli import completing
+from mpreg_cli import completion
 from mpreg_cli.http import API_URL as API_URL
 
 # The words of the contracts, repeated: importing those would cost help its speed. A test compares them.
@@ -43,13 +43,13 @@ ConsistencyOption = Annotated[
 ServiceArgument = Annotated[
     str,
     typer.Argument(
-        metavar="SERVICE", help="The service's name.", show_default=False, autocompletion=completing.services
+        metavar="SERVICE", help="The service's name.", show_default=False, autocompletion=completion.services
     ),
 ]
 TargetOption = Annotated[
     str | None,
     typer.Option(
-        "--target", help="Only this node or instance.", show_default=False, autocompletion=completing.instances
+        "--target", help="Only this node or instance.", show_default=False, autocompletion=completion.instances
     ),
 ]
 ValueArgument = Annotated[

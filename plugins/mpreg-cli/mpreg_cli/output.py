@@ -1,4 +1,4 @@
-"""How commands print: a table or JSON.
+"""The output of commands: a table or JSON.
 
 Data goes to stdout. On a terminal it is a table unless told otherwise, in a pipe JSON: one document for an answer, one
 line for each of many.
@@ -54,7 +54,7 @@ def print_drawn(made: "RenderableType") -> None:
 
 
 def console() -> "Console":
-    """Where tables go; it knows by itself when colours are not wanted."""
+    """Return the console for tables. It detects when colours are not wanted."""
     from rich.console import Console
 
     width = None if sys.stdout.isatty() else PIPE_COLUMNS
@@ -62,7 +62,7 @@ def console() -> "Console":
 
 
 def drawn(draw: Draw, answer: Any) -> "RenderableType":
-    """What `draw` makes of an answer, or the end of the program if the answer lacks something."""
+    """Render a response with `draw`. Exit the program if the response lacks a field."""
     try:
         return draw(answer)
     except KeyError as error:

@@ -1,4 +1,4 @@
-"""What the entry point names: the commands. `mpreg --help` imports this module, so it imports no command."""
+"""The entry point: declares the commands. `mpreg --help` imports this module, so it imports no command."""
 
 from collections.abc import Sequence
 

@@ -1,4 +1,4 @@
-"""How far a rolling update has come: a file beside the one that describes it, so that the same command goes on."""
+"""The checkpoint file of a rolling update, beside its plan, so that the same command resumes it."""
 
 import fcntl
 import json

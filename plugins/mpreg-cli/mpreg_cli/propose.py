@@ -7,10 +7,10 @@ import typer
 from mpreg_cli.http import ANSWER_S
 from mpreg_cli.options import API_URL, TIMEOUT_S_MAX, ApiOption, ScopeOption, TokenOption, ValueArgument
 from mpreg_cli.output import Asked
+from mpreg_cli.poll import show
 from mpreg_cli.program.exits import DONE, NO
 from mpreg_cli.program.options import OutputOption, json_or_text
 from mpreg_cli.proposals import draw_one
-from mpreg_cli.reading import show
 
 
 def command(

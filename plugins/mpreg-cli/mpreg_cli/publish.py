@@ -4,13 +4,13 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from mpreg_cli.drawing import facts
 from mpreg_cli.http import Answer
 from mpreg_cli.options import API_URL, ApiOption, DataArgument, TokenOption
 from mpreg_cli.output import Asked
 from mpreg_cli.payloads import FileOption, fields, for_people
+from mpreg_cli.poll import show
 from mpreg_cli.program.options import OutputOption
-from mpreg_cli.reading import show
+from mpreg_cli.render import facts
 
 if TYPE_CHECKING:
     from rich.table import Table

@@ -1,12 +1,12 @@
 """`mpreg queues`: the queues of programs, as `Client.queue` makes them."""
 
-from mpreg_cli.drawing import Rows, duration
 from mpreg_cli.http import Answer
 from mpreg_cli.options import API_URL, ApiOption, TokenOption
 from mpreg_cli.output import Asked
+from mpreg_cli.poll import show
 from mpreg_cli.program.options import OutputOption
-from mpreg_cli.reading import show
-from mpreg_cli.watching import WatchOption, watchable
+from mpreg_cli.render import Rows, duration
+from mpreg_cli.watch_option import WatchOption, watchable
 
 
 @watchable

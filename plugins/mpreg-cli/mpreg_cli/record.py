@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from mpreg_cli.drawing import facts
 from mpreg_cli.federation import TIERS
 from mpreg_cli.http import Answer, NodeHttp, Refused, Unreachable, reaching
 from mpreg_cli.options import API_URL, ApiOption, TokenOption
@@ -15,7 +14,8 @@ from mpreg_cli.output import Asked, write
 from mpreg_cli.program.exits import NO, fail
 from mpreg_cli.program.groups import group
 from mpreg_cli.program.options import OutputOption, VerbCommand
-from mpreg_cli.program.waiting import waiting
+from mpreg_cli.program.progress_bar import waiting
+from mpreg_cli.render import facts
 from mpreg_core import is_id
 
 if TYPE_CHECKING:

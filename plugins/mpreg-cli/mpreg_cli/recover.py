@@ -2,14 +2,14 @@
 
 import time
 
-from mpreg_cli.asking import sure
 from mpreg_cli.backup import PoolOption, highest
-from mpreg_cli.drawing import Rows
+from mpreg_cli.confirmation import sure
 from mpreg_cli.http import Answer, reaching
 from mpreg_cli.options import API_URL, ApiOption, TokenOption, YesOption
 from mpreg_cli.output import print_drawn
 from mpreg_cli.program.exits import DONE, fail, say
 from mpreg_cli.program.text import clean
+from mpreg_cli.render import Rows
 
 DECIDE_S = 60.0
 LOOK_S = 0.5
@@ -47,7 +47,7 @@ def command(
 
 
 def _losses(found: Answer) -> str:
-    """What an operator has to know before."""
+    """Describe what a recovery may lose."""
     voters = ", ".join(f"{name} ({word})" for name, word in found["voters"].items())
     newest = time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(found["newest_ms"] / 1000))
     known = f"the newest decision or restore that this node knows is of {newest}"

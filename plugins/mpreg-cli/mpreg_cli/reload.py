@@ -2,12 +2,12 @@
 
 from typing import TYPE_CHECKING
 
-from mpreg_cli.drawing import Rows, facts, stack
 from mpreg_cli.http import Answer
 from mpreg_cli.options import API_URL, ApiOption, TokenOption
 from mpreg_cli.output import Asked
+from mpreg_cli.poll import show
 from mpreg_cli.program.options import OutputOption
-from mpreg_cli.reading import show
+from mpreg_cli.render import Rows, facts, stack
 
 if TYPE_CHECKING:
     from rich.console import RenderableType
@@ -24,7 +24,7 @@ def command(api: ApiOption = API_URL, token: TokenOption = "", output: OutputOpt
 
 
 def draw(answer: Answer) -> "RenderableType":
-    """What has changed, then a row for each key that waits for a restart."""
+    """Render the changed keys, then a row for each key that needs a restart."""
     changed = facts({"changed": answer["changed"] or "nothing"})
     if not answer["waiting"]:
         return changed

@@ -4,7 +4,6 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from mpreg_cli.drawing import facts
 from mpreg_cli.http import ANSWER_S, Answer, NodeHttp, reaching
 from mpreg_cli.options import (
     API_URL,
@@ -17,9 +16,10 @@ from mpreg_cli.options import (
 )
 from mpreg_cli.output import Asked
 from mpreg_cli.payloads import FileOption, fields, for_people, write_raw
+from mpreg_cli.poll import show
 from mpreg_cli.program.options import OutputOption
-from mpreg_cli.program.waiting import waiting
-from mpreg_cli.reading import show
+from mpreg_cli.program.progress_bar import waiting
+from mpreg_cli.render import facts
 
 if TYPE_CHECKING:
     from rich.table import Table

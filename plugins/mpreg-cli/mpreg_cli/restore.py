@@ -6,15 +6,15 @@ from typing import Annotated, Any
 
 import typer
 
-from mpreg_cli.asking import sure
+from mpreg_cli.confirmation import sure
 from mpreg_cli.copyfile import Copy, check, parts
 from mpreg_cli.http import NodeHttp, reaching
 from mpreg_cli.options import API_URL, ApiOption, TokenOption, YesOption
 from mpreg_cli.program.exits import NO, fail, say
-from mpreg_cli.program.waiting import waiting
+from mpreg_cli.program.progress_bar import waiting
 
 AGREE_S = 120.0
-"""So long the other members have to take the copy."""
+"""Time for the other members to take the backup."""
 
 CONFLICT = 409
 """The status if something outside decides for a pool, and does not now."""

@@ -1,10 +1,10 @@
 """`mpreg resume`: a drained node takes requests again."""
 
-from mpreg_cli.drawing import facts
 from mpreg_cli.options import API_URL, ApiOption, TokenOption
 from mpreg_cli.output import Asked
+from mpreg_cli.poll import show
 from mpreg_cli.program.options import OutputOption
-from mpreg_cli.reading import show
+from mpreg_cli.render import facts
 
 
 def command(api: ApiOption = API_URL, token: TokenOption = "", output: OutputOption = None) -> None:

@@ -1,4 +1,4 @@
-"""What an authority has signed, and what it has revoked: a CRL (RFC 5280) for `security.crl_file`."""
+"""The certificates that a CA has issued and revoked, and its CRL (RFC 5280) for `security.crl_file`."""
 
 from datetime import datetime
 from pathlib import Path

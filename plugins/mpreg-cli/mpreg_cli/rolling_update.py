@@ -9,15 +9,15 @@ from typing import Annotated, NoReturn
 import typer
 from msgspec import Meta, Struct
 
-from mpreg_cli.drawing import age, duration
-from mpreg_cli.emptying import empty
+from mpreg_cli.drain_wait import empty
 from mpreg_cli.http import NodeHttp, Refused, Unreachable
 from mpreg_cli.options import TokenOption
 from mpreg_cli.program.exits import NO, UNREACHABLE, fail, say
 from mpreg_cli.program.files import read_record
 from mpreg_cli.program.text import clean
 from mpreg_cli.progress import Progress
-from mpreg_cli.soundness import Look, Pool, look, weak
+from mpreg_cli.quorum_check import NodeHealth, Pool, look, weak
+from mpreg_cli.render import age, duration
 
 LOOK_S = 0.5
 JITTER_S = 1.0
@@ -25,11 +25,11 @@ JITTER_S = 1.0
 
 
 class Update(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """What a file for `mpreg rolling-update` says.
+    """The plan file of `mpreg rolling-update`.
 
     - `nodes`: the id and the API of each node, in the order in which they are updated.
     - `command`: updates and restarts one node. A shell runs it. `NODE` is the id of the node, and `MPREG_API` its API.
-    - `timeout`: how long to wait until a node is empty, and until it is well again.
+    - `timeout`: how long to wait until a node is empty, and until it is healthy again.
     """
 
     nodes: dict[str, str]
@@ -68,7 +68,7 @@ def command(
                 if node not in progress.steps:
                     _check(node, NodeHttp(update.nodes[node], token))
             for node in left:
-                Updating(update, node, NodeHttp(update.nodes[node], token), progress).run()
+                NodeUpdate(update, node, NodeHttp(update.nodes[node], token), progress).run()
         except (ProblemError, Refused, Unreachable) as error:
             _give_up(file, update, progress, node, error)
         except KeyboardInterrupt:
@@ -100,8 +100,8 @@ def _give_up(file: str, update: Update, progress: Progress, node: str, error: Ex
     fail("\n".join(lines), UNREACHABLE if isinstance(error, Unreachable) else NO)
 
 
-class Updating:
-    """One node on its way from the old version to the new one."""
+class NodeUpdate:
+    """The update of one node."""
 
     def __init__(self, update: Update, name: str, node: NodeHttp, progress: Progress) -> None:
         self._update, self._name, self._node, self._progress = update, name, node, progress
@@ -110,7 +110,7 @@ class Updating:
         """All steps. Raises `ProblemError`, `Refused` or `Unreachable`."""
         began = time.monotonic()
         is_resumed = self._name in self._progress.steps
-        before: Look | None = None
+        before: NodeHealth | None = None
         try:
             before = self._until_sound({}, None, must_be_well=False)
         except DownError:
@@ -132,8 +132,10 @@ class Updating:
         versions = after.version if before is None else f"{before.version} -> {after.version}"
         print(f"{self._name}  updated in {duration(time.monotonic() - began)}  {versions}", flush=True)
 
-    def _until_sound(self, usual: Mapping[str, Pool], old: Look | None, *, must_be_well: bool) -> Look:
-        """Wait until the node runs anew, is well, and its pools could lose one more node. `old` is its earlier life."""
+    def _until_sound(self, usual: Mapping[str, Pool], old: NodeHealth | None, *, must_be_well: bool) -> NodeHealth:
+        """Wait until the node has restarted, is healthy, and its pools could lose one more node. `old` is its earlier
+        run.
+        """
         ends, told = time.monotonic() + self._update.timeout, ""
         while True:
             waits, problem = "waits until it answers", ProblemError

@@ -1,17 +1,17 @@
-"""`mpreg routes`: the way that a request would take from the node, and why."""
+"""`mpreg routes`: the route that a request would take from the node, and why."""
 
 from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from mpreg_cli import completing
-from mpreg_cli.drawing import facts, millis
+from mpreg_cli import completion
 from mpreg_cli.http import Answer
 from mpreg_cli.options import API_URL, ApiOption, RoutePolicy, TokenOption
 from mpreg_cli.output import Asked
+from mpreg_cli.poll import show
 from mpreg_cli.program.options import OutputOption
-from mpreg_cli.reading import show
-from mpreg_cli.watching import WatchOption, watchable
+from mpreg_cli.render import facts, millis
+from mpreg_cli.watch_option import WatchOption, watchable
 
 if TYPE_CHECKING:
     from rich.table import Table
@@ -25,7 +25,7 @@ def command(
             metavar="TARGET",
             help="A node, instance, service or region.",
             show_default=False,
-            autocompletion=completing.targets,
+            autocompletion=completion.targets,
         ),
     ],
     policy: Annotated[
@@ -45,7 +45,7 @@ def command(
 
 
 def draw(answer: Answer) -> "Table":
-    """The way's facts. A hop decides the next one, so the path ends at the next hop."""
+    """Render a route. Each hop decides the next one, so the path ends at the next hop."""
     return facts(
         {
             "to": answer["to"],

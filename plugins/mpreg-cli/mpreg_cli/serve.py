@@ -28,7 +28,7 @@ RUNNING_MAX = 16
 """Commands that run at once; further calls wait for one of them."""
 
 LOOK_S = 10.0
-"""How often the command asks whether its lost hub refuses it."""
+"""Interval at which the command checks whether its lost hub refuses it."""
 
 
 def command(
@@ -140,7 +140,7 @@ async def _serve(
 
 
 async def _refusal(client: "Client") -> "MpregError":
-    """What the hubs say once they refuse this client, and a retry does not help. Without a hub, it goes on waiting."""
+    """Wait until the hubs refuse this client for good, and return their error. Without a hub, it keeps waiting."""
     import anyio
 
     from mpreg_core import MpregError

@@ -4,16 +4,16 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from mpreg_cli import completing
-from mpreg_cli.drawing import Rows, cell, millis, stack
+from mpreg_cli import completion
 from mpreg_cli.http import Answer, NodeHttp, Refused, segment
 from mpreg_cli.options import API_URL, ApiOption, InstanceStatus, TokenOption
 from mpreg_cli.output import Asked
+from mpreg_cli.poll import show
 from mpreg_cli.program.exits import NO, say
 from mpreg_cli.program.options import OutputOption
 from mpreg_cli.program.text import clean
-from mpreg_cli.reading import show
-from mpreg_cli.watching import WatchOption, watchable
+from mpreg_cli.render import Rows, cell, millis, stack
+from mpreg_cli.watch_option import WatchOption, watchable
 
 if TYPE_CHECKING:
     from rich.console import RenderableType
@@ -29,7 +29,7 @@ def command(
             metavar="NAME",
             help="A service, or the id of an instance. Without it, all services are listed.",
             show_default=False,
-            autocompletion=completing.services,
+            autocompletion=completion.services,
         ),
     ] = None,
     tags: Annotated[
@@ -38,7 +38,7 @@ def command(
     ] = None,
     region: Annotated[
         str | None,
-        typer.Option(help="Only instances in this region.", show_default=False, autocompletion=completing.regions),
+        typer.Option(help="Only instances in this region.", show_default=False, autocompletion=completion.regions),
     ] = None,
     status: Annotated[
         InstanceStatus | None, typer.Option(help="Only instances with this status.", show_default=False)

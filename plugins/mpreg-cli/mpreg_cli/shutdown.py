@@ -4,11 +4,11 @@ import sys
 
 import typer
 
-from mpreg_cli.drawing import facts
 from mpreg_cli.options import API_URL, ApiOption, TokenOption, YesOption
 from mpreg_cli.output import Asked
+from mpreg_cli.poll import show
 from mpreg_cli.program.options import OutputOption
-from mpreg_cli.reading import show
+from mpreg_cli.render import facts
 
 
 def command(

@@ -5,17 +5,17 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from mpreg_cli.completing import keys
-from mpreg_cli.drawing import Rows, duration, facts
+from mpreg_cli.completion import keys
 from mpreg_cli.http import Answer, NodeHttp, segment
 from mpreg_cli.options import API_URL, ApiOption, ConsistencyOption, Scope, ScopeOption, TokenOption, ValueArgument
 from mpreg_cli.output import Asked
+from mpreg_cli.poll import follow, show
 from mpreg_cli.program.exits import USAGE, fail
 from mpreg_cli.program.groups import group
 from mpreg_cli.program.options import OutputOption, VerbCommand, json_or_text
 from mpreg_cli.program.text import clean, shown
-from mpreg_cli.reading import follow, show
-from mpreg_cli.watching import WatchCommand, WatchOption
+from mpreg_cli.render import Rows, duration, facts
+from mpreg_cli.watch_option import WatchCommand, WatchOption
 
 if TYPE_CHECKING:
     from rich.table import Table

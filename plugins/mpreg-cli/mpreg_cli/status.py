@@ -2,13 +2,13 @@
 
 from typing import TYPE_CHECKING
 
-from mpreg_cli.drawing import Rows, duration, facts, stack
 from mpreg_cli.http import Answer
 from mpreg_cli.options import API_URL, ApiOption, TokenOption
 from mpreg_cli.output import Asked
+from mpreg_cli.poll import show
 from mpreg_cli.program.options import OutputOption
-from mpreg_cli.reading import show
-from mpreg_cli.watching import WatchOption, watchable
+from mpreg_cli.render import Rows, duration, facts, stack
+from mpreg_cli.watch_option import WatchOption, watchable
 
 if TYPE_CHECKING:
     from rich.console import RenderableType

@@ -7,15 +7,15 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from mpreg_cli.drawing import Rows, facts
 from mpreg_cli.http import Answer, NodeHttp, reaching
 from mpreg_cli.options import API_URL, ApiOption, TokenOption
 from mpreg_cli.output import Asked, write
+from mpreg_cli.poll import show
 from mpreg_cli.program.exits import REFUSED, fail
 from mpreg_cli.program.groups import group
 from mpreg_cli.program.options import OutputOption, VerbCommand
-from mpreg_cli.program.waiting import waiting
-from mpreg_cli.reading import show
+from mpreg_cli.program.progress_bar import waiting
+from mpreg_cli.render import Rows, facts
 
 if TYPE_CHECKING:
     from rich.console import RenderableType
@@ -24,7 +24,7 @@ app = group("Show the strategies of pools, and change them while the pools serve
 
 DAY_S = 86_000
 PATIENCE_S = 15.0
-"""So much longer than the swap may take, the command waits for an answer."""
+"""The command waits for a response this much longer than the swap may take."""
 
 
 @app.command("list", cls=VerbCommand)
@@ -85,7 +85,7 @@ def swap(
 
 
 def _watch(node: NodeHttp, pool: str, shadow: str, shadow_s: float) -> Answer:
-    """What a strategy did in the shadow. The shadow ends with the command, also by a signal."""
+    """Run a strategy in shadow mode, and return its results. The shadow ends with the command, also on a signal."""
     for number in (signal.SIGTERM, signal.SIGHUP):
         if signal.getsignal(number) == signal.SIG_DFL:
             signal.signal(number, signal.default_int_handler)
@@ -120,7 +120,7 @@ def _read(file: Path) -> Answer:
 
 
 def draw(answer: Answer) -> "RenderableType":
-    """What the pool runs now, or could run."""
+    """Render the strategies that the pool runs, or could run."""
     can = "runs it" if answer["done"] else "can run it; nothing was changed"
     told = {answer["family"]: answer["strategy"], "pool": f"{answer['pool']} {can}", "members": answer["members"]}
     if answer.get("away"):

@@ -8,9 +8,9 @@ from mpreg_cli.http import Answer
 from mpreg_cli.options import API_URL, ApiOption, TokenOption
 from mpreg_cli.output import Asked
 from mpreg_cli.payloads import for_people
+from mpreg_cli.poll import follow
 from mpreg_cli.program.options import OutputOption
 from mpreg_cli.program.text import clean, shown
-from mpreg_cli.reading import follow
 
 
 def command(

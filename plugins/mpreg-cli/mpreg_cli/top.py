@@ -7,14 +7,14 @@ from collections.abc import Iterator, Sequence
 from math import ceil
 from typing import TYPE_CHECKING
 
-from mpreg_cli.drawing import age, cell, clock, millis, standing
 from mpreg_cli.federation import TIERS, members_of
 from mpreg_cli.http import Answer, NodeHttp, Unreachable, reaching
 from mpreg_cli.options import API_URL, ApiOption, TokenOption
 from mpreg_cli.output import Asked, console
+from mpreg_cli.poll import show
 from mpreg_cli.program.options import OutputOption
 from mpreg_cli.program.text import clean
-from mpreg_cli.reading import show
+from mpreg_cli.render import age, cell, clock, millis, standing
 
 if TYPE_CHECKING:
     from rich.console import Console, ConsoleOptions, RenderResult
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 EVERY_S = 2.0
 STEPS_SHOWN = 60
-"""Of the requests, ten seconds each."""
+"""Points in the chart of requests, ten seconds each."""
 
 _BARS = " ▁▂▃▄▅▆▇█"
 _WORST_FIRST = ("failed", "unknown", "suspect", "draining", "alive")
@@ -49,7 +49,7 @@ def command(api: ApiOption = API_URL, token: TokenOption = "", output: OutputOpt
 
 
 def _next(node: NodeHttp, before: "Picture") -> "Picture":
-    """How it is now; if the node does not answer, how it was, and since when that is so."""
+    """Return the current picture; if the node does not respond, the last one and its age."""
     try:
         return Picture(read(node))
     except Unreachable:
@@ -57,7 +57,7 @@ def _next(node: NodeHttp, before: "Picture") -> "Picture":
 
 
 def read(node: NodeHttp) -> Answer:
-    """What the node knows of itself and of the federation."""
+    """Read the node's view of itself and of the federation."""
     status, traffic = node.get("/api/status")["node"], node.get("/api/traffic")
     return {
         "node": status["id"],
@@ -148,7 +148,7 @@ class Picture:
 
 
 def _tally(nodes: Sequence[Answer]) -> "Text":
-    """How many nodes have each status, the worst first."""
+    """Count the nodes by status, the worst first."""
     from rich.text import Text
 
     counts = Counter(map(standing, nodes))

@@ -3,15 +3,15 @@
 from collections import defaultdict
 from typing import TYPE_CHECKING
 
-from mpreg_cli.drawing import age, cell, millis, standing
 from mpreg_cli.federation import TIERS, is_old, members_of
 from mpreg_cli.http import Answer, NodeHttp
 from mpreg_cli.options import API_URL, ApiOption, TokenOption
 from mpreg_cli.output import Asked
+from mpreg_cli.poll import show
 from mpreg_cli.program.options import OutputOption
 from mpreg_cli.program.text import clean
-from mpreg_cli.reading import show
-from mpreg_cli.watching import WatchOption, watchable
+from mpreg_cli.render import age, cell, millis, standing
+from mpreg_cli.watch_option import WatchOption, watchable
 
 if TYPE_CHECKING:
     from rich.text import Text
@@ -30,7 +30,7 @@ def command(
 
 
 def read(node: NodeHttp) -> Answer:
-    """What the node knows itself, and what all hubs tell of their pools. Only they know the nodes of other pools."""
+    """Read the node's own view, and all hubs' reports of their pools. Only those know the nodes of other pools."""
     known, pools = node.get("/api/topology"), node.get("/api/federation")["pools"]
     told = members_of(pools)
     for each in known["nodes"]:

@@ -5,15 +5,15 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from mpreg_cli.completing import services
-from mpreg_cli.drawing import Rows, clock, facts, millis, stack
+from mpreg_cli.completion import services
 from mpreg_cli.http import ANSWER_S, Answer, NodeHttp
 from mpreg_cli.options import API_URL, ApiOption, TargetOption, TimeoutOption, TokenOption
 from mpreg_cli.output import Asked
 from mpreg_cli.payloads import FileOption, fields
+from mpreg_cli.poll import show
 from mpreg_cli.program.exits import DONE, NO
 from mpreg_cli.program.options import OutputOption
-from mpreg_cli.reading import show
+from mpreg_cli.render import Rows, clock, facts, millis, stack
 
 if TYPE_CHECKING:
     from rich.console import RenderableType
@@ -88,13 +88,13 @@ def draw(trace: Answer) -> "RenderableType":
 
 
 def outcome(trace: Answer) -> str:
-    """Who answered, or why nobody did."""
+    """Say which node replied, or why none did."""
     where = " at ".join(filter(None, (trace["instance"], trace["where"])))
     return f"answered by {where}" if trace["outcome"] == "ok" else f"{trace['outcome']} ({where}): {trace['message']}"
 
 
 def longest(trace: Answer) -> str:
-    """The part of the way that took most of the time, in words; `-` if no node told."""
+    """Name the part of the route that took the most time; `-` if no node reported."""
     hops = trace["hops"]
     parts = [(hop["here_seconds"], f"at {hop['node']}") for hop in hops]
     parts += [(hop["way_seconds"], f"between {before['node']} and {hop['node']}") for before, hop in pairwise(hops)]

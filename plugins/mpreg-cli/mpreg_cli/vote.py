@@ -4,13 +4,13 @@ from typing import Annotated
 
 import typer
 
-from mpreg_cli.completing import open_proposals
+from mpreg_cli.completion import open_proposals
 from mpreg_cli.http import segment
 from mpreg_cli.options import API_URL, ApiOption, TokenOption, YesNo
 from mpreg_cli.output import Asked
+from mpreg_cli.poll import show
 from mpreg_cli.program.options import OutputOption
 from mpreg_cli.proposals import draw_one
-from mpreg_cli.reading import show
 
 
 def command(

@@ -12,7 +12,8 @@ from mpreg_node.plugins.discovery import load_plugins
 
 
 def installed_parts(*specs: str, config: str | None = None) -> PartsOf:
-    """What each tier runs: as a configuration file says, or the defaults, with `[TIER:][FAMILY=]NAME` on top.
+    """Return the strategies of each tier: as a configuration file says, or the defaults, with `[TIER:][FAMILY=]NAME` on
+    top.
 
     Raises `ConfigError`, `PluginError`.
     """

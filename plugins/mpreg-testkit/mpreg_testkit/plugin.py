@@ -1,4 +1,4 @@
-"""What the entry point names: the commands that simulate, check and begin. `mpreg --help` imports this module."""
+"""The entry point: declares `simulate`, `plugins check` and `plugins new`. `mpreg --help` imports this module."""
 
 from collections.abc import Sequence
 

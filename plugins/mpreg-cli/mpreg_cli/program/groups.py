@@ -6,8 +6,8 @@ import typer
 from typer.core import TyperGroup
 
 from mpreg_cli.program.known import PLACES
+from mpreg_cli.program.lazy_command import LazyCommand
 from mpreg_cli.program.options import convert_little, write_example
-from mpreg_cli.program.pending import Pending
 
 if TYPE_CHECKING:
     from typer._click import Command, Context, HelpFormatter, Parameter
@@ -48,14 +48,14 @@ class Group(TyperGroup):
         """Add what plugins bring to this group. A command of its own wins. A group that nobody has is made."""
         if self._is_complete and not imports_all:
             return
-        from mpreg_cli.program.brought import brought_commands
+        from mpreg_cli.program.plugin_commands import plugin_commands
 
         self._is_complete = True
         above = path_of(ctx)
         start = f"{above} " if above else ""
         below = {
             path.removeprefix(start): pending
-            for path, pending in brought_commands(imports_all=imports_all).items()
+            for path, pending in plugin_commands(imports_all=imports_all).items()
             if path.startswith(start)
         }
         for name, pending in below.items():
@@ -70,13 +70,13 @@ class Group(TyperGroup):
     def resolve_command(self, ctx: "Context", args: list[str]) -> "tuple[str | None, Command | None, list[str]]":
         """Import the command that is called."""
         if self.get_command(ctx, args[0]) is None and not ctx.resilient_parsing:
-            from mpreg_cli.program.brought import explain_missing
+            from mpreg_cli.program.plugin_commands import explain_missing
 
             self._complete(ctx, imports_all=True)
             if args[0] not in self.commands:
                 explain_missing(f"{path_of(ctx)} {args[0]}".strip())
         name, command, rest = super().resolve_command(ctx, args)
-        return name, command.load() if isinstance(command, Pending) else command, rest
+        return name, command.load() if isinstance(command, LazyCommand) else command, rest
 
 
 def group(help: str, example: str = "") -> typer.Typer:
@@ -87,10 +87,10 @@ def group(help: str, example: str = "") -> typer.Typer:
     return made
 
 
-def _made_group(name: str, section: str) -> Pending:
+def _made_group(name: str, section: str) -> LazyCommand:
     """The group of commands such as `near here`, if no distribution brings `near`."""
     summary = "Commands from plugins."
-    return Pending(name, summary, section, lambda: typer.main.get_command(group(summary)))
+    return LazyCommand(name, summary, section, lambda: typer.main.get_command(group(summary)))
 
 
 def path_of(ctx: "Context") -> str:

@@ -30,10 +30,10 @@ _SAID = frozenset(("event", "node", "pool", "check", "service"))
 
 SAME_MAX = 5
 SAME_S = 60.0
-"""The same line of mpreg is written at most `SAME_MAX` times in `SAME_S`."""
+"""Rate limit: the same line is logged at most `SAME_MAX` times in `SAME_S`."""
 
 DIFFERENT_MAX = 1_000
-"""How many different lines are remembered for that."""
+"""Most distinct lines that the rate limit tracks."""
 
 _json = msgspec.json.Encoder(enc_hook=str)
 

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from mpreg_cli.program.groups import Group
-from mpreg_cli.program.pending import Pending
+from mpreg_cli.program.lazy_command import LazyCommand
 from mpreg_core import CommandSpec
 
 if TYPE_CHECKING:
@@ -32,14 +32,14 @@ class MainGroup(Group):
 
     def __init__(self, **attrs: Any) -> None:
         super().__init__(**attrs)
-        self.commands = {spec.name: Pending.of(spec) for spec in COMMANDS}
+        self.commands = {spec.name: LazyCommand.of(spec) for spec in COMMANDS}
 
     def format_commands(self, ctx: "Context", formatter: "HelpFormatter") -> None:
         """The commands by section."""
         sections: dict[str, list[tuple[str, str]]] = {}
         for name in self.list_commands(ctx):
             pending = self.get_command(ctx, name)
-            assert isinstance(pending, Pending)
+            assert isinstance(pending, LazyCommand)
             sections.setdefault(pending.section, []).append((name, pending.help or ""))
         for section, rows in sections.items():
             with formatter.section(section):

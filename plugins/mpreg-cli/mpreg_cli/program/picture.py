@@ -1,4 +1,4 @@
-"""What the dashboard shows of a run: who was where, what was wrong, what happened. Times are seconds since it began.
+"""The dashboard's data of a finished run: membership, findings and events. Times are seconds since it began.
 
 Only changes are kept. `run_source.js` of the dashboard makes a picture of them for each moment.
 """
@@ -22,7 +22,7 @@ from mpreg_core import (
 )
 
 LOOK_S = 0.5
-"""How often to look what has changed."""
+"""Sampling interval."""
 
 EVENTS_MAX = 2_000
 TOLD = (LeaderChanged, MemberChanged, NodeStateChanged, ParentChanged, StrategyFailed, SuccessionChanged)

@@ -6,10 +6,10 @@ from typing import TYPE_CHECKING, Annotated, Any, NamedTuple
 
 import typer
 
-from mpreg_cli.program.brought import hidden_commands
 from mpreg_cli.program.exits import NO, fail, say
 from mpreg_cli.program.groups import group
 from mpreg_cli.program.options import Output, OutputOption, VerbCommand, wants_json
+from mpreg_cli.program.plugin_commands import hidden_commands
 from mpreg_cli.program.text import facts, table, to_json
 from mpreg_cli.program.validate import SetsOption, SpecsOption
 

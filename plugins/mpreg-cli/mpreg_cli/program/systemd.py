@@ -1,4 +1,4 @@
-"""What systemd hears of a node: that it runs, reads its configuration again, stops, and still lives (sd_notify(3))."""
+"""Notifies systemd that the node is ready, reloads or stops, and feeds its watchdog (sd_notify(3))."""
 
 import os
 import socket

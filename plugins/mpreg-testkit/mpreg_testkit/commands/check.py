@@ -13,14 +13,14 @@ import typer
 
 from mpreg_cli.program.exits import DONE, NO, USAGE, fail, say
 from mpreg_cli.program.options import OutputOption, json_or_text, wants_json
+from mpreg_cli.program.progress_bar import waiting
 from mpreg_cli.program.text import to_json
-from mpreg_cli.program.waiting import waiting
 
 if TYPE_CHECKING:
     from mpreg_core import AnySpec, Family, MergePolicySpec
 
 STRATEGY_S, DEEP_STRATEGY_S = 300, 3600
-"""How long the checks of one strategy may take: one that loops is stopped and named."""
+"""Time limits for the checks of one strategy: one that loops is stopped and named."""
 
 MEMORY_BYTES_MAX = 4 << 30
 
@@ -41,8 +41,8 @@ def command(
     Example: mpreg plugins check mpreg-detector-swim
     """
     from mpreg_core import ConfigError, MpregError
-    from mpreg_testkit.conformance.finding import specs_of
     from mpreg_testkit.conformance.kit import options_of
+    from mpreg_testkit.conformance.spec_lookup import specs_of
 
     options = dict(_option(text) for text in sets or ())
     if ":" in target:
@@ -71,7 +71,7 @@ def _option(text: str) -> tuple[str, Any]:
 
 
 def _checked(name: str, spec: "AnySpec | MergePolicySpec", options: dict[str, Any], deep: bool) -> dict[str, Any]:
-    """The report on one strategy, made in a process that has an end: the strategy is a stranger's code."""
+    """Check one strategy in a subprocess with a time limit, because it is untrusted code."""
     limit_s = DEEP_STRATEGY_S if deep else STRATEGY_S
     say(f"mpreg: checking {_family(spec)} {spec.name} ...")
     asked = json.dumps({"name": name, "options": options, "deep": deep})
@@ -130,7 +130,7 @@ def _play(asked: str) -> None:
     import resource
 
     from mpreg_testkit import check_strategy
-    from mpreg_testkit.conformance.finding import spec_named
+    from mpreg_testkit.conformance.spec_lookup import spec_named
 
     resource.setrlimit(resource.RLIMIT_AS, (MEMORY_BYTES_MAX, MEMORY_BYTES_MAX))
     wanted = json.loads(asked)

@@ -144,7 +144,7 @@ def plan(
     faults: str,
     latency: "LatencyMatrix | None" = None,
 ) -> "Plan":
-    """What to run. Raises `InvalidInputError`, `ConfigError`, `PluginError`."""
+    """Build the plan of a run. Raises `InvalidInputError`, `ConfigError` or `PluginError`."""
     from mpreg_core import InvalidInputError
     from mpreg_testkit import Fleet, Plan, installed_parts, parse_faults, parse_shape
     from mpreg_testkit.sim.fleet import check_sites

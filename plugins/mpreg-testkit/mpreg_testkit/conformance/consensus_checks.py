@@ -1,4 +1,6 @@
-"""Consensus: what is decided stays decided, everywhere; a minority decides nothing; life goes on when faults end."""
+"""Checks of consensus engines. Safety: a decision is final everywhere, and a minority decides nothing. Liveness: they
+decide again when the faults end.
+"""
 
 from collections.abc import Iterator, Sequence
 

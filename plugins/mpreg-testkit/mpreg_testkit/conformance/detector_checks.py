@@ -11,7 +11,7 @@ CRASH_S = 60.0
 """A crash must be known to all within this, with default options."""
 
 LIFE_S = 60.0
-"""How long a member runs before it crashes. What others still know of that life must not harm the next one."""
+"""Uptime of a member before it crashes. What others still know of that run must not harm the next one."""
 
 SETTLE_S = 10.0
 LOSSES = (0.0, 0.05, 0.1)

@@ -5,8 +5,8 @@ from typing import Any
 
 import msgspec
 
-from mpreg_testkit.conformance.finding import spec_named
 from mpreg_testkit.conformance.machine_checks import digest_of
+from mpreg_testkit.conformance.spec_lookup import spec_named
 from mpreg_testkit.conformance.subject import Subject
 
 if __name__ == "__main__":

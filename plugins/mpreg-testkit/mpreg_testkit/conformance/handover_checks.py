@@ -6,7 +6,7 @@ from random import Random
 
 from mpreg_core import NodeId, ns
 from mpreg_node.kernel.bindings import StrategyBinding
-from mpreg_testkit.conformance.changing import CHANGE, Told, core_that_changes
+from mpreg_testkit.conformance.engine_change import CHANGE, DecisionHistory, core_that_changes
 from mpreg_testkit.conformance.report import NotApplicableError, NotConformingError
 from mpreg_testkit.conformance.subject import POOL, Pool, Subject, pool_of
 from mpreg_testkit.conformance.traffic import KEYS, Traffic
@@ -27,7 +27,7 @@ def an_engine_hands_over(subject: Subject) -> None:
         change(subject, subject.parts().consensus, seed)
 
 
-class Changing:
+class EngineChangeRun:
     """Closes the engine at the members in `called`, and again if they have restarted."""
 
     def __init__(self, pool: Pool) -> None:
@@ -79,8 +79,8 @@ def trouble(pool: Pool, rng: Random) -> None:
 
 def change(old: Subject, following: StrategyBinding, seed: int) -> Pool:
     """A pool changes its engine while members write and read, and things go wrong. Raises `NotConformingError`."""
-    told, rng = Told(), Random(f"handover/{seed}")
-    then = Told(told)
+    told, rng = DecisionHistory(), Random(f"handover/{seed}")
+    then = DecisionHistory(told)
     parts = old.parts()
     parts = parts._replace(consensus=told.part(parts.consensus))
     pool = pool_of(
@@ -92,7 +92,7 @@ def change(old: Subject, following: StrategyBinding, seed: int) -> Pool:
         raise NotApplicableError("it has no `on_close`: a pool cannot change from it to another engine")
     first = pool.propose(pool.ids[0], CHANGE, "now")
     pool.expect(lambda: pool.outcome(pool.ids[0], first) is not None, 10, "a decision of the old engine")
-    traffic, changing = Traffic(pool), Changing(pool)
+    traffic, changing = Traffic(pool), EngineChangeRun(pool)
     world.run(0.5)
     late = rng.choice((*pool.ids, "", "", ""))
     for node in pool.ids:

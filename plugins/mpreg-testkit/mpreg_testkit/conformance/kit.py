@@ -18,9 +18,9 @@ from mpreg_testkit.conformance import outside_checks as outside
 from mpreg_testkit.conformance import router_checks as router
 from mpreg_testkit.conformance import takeover_checks as takeover
 from mpreg_testkit.conformance import transport_checks as transport
-from mpreg_testkit.conformance.finding import command_for, name_of
 from mpreg_testkit.conformance.merge_checks import check_merge_policy
 from mpreg_testkit.conformance.report import Finding, NoPoolError, NotApplicableError, NotConformingError, Report
+from mpreg_testkit.conformance.spec_lookup import command_for, name_of
 from mpreg_testkit.conformance.stand_ins import NoOptions
 from mpreg_testkit.conformance.subject import Subject
 

@@ -1,4 +1,4 @@
-"""What every machine keeps, whatever its family."""
+"""Checks of the contract that all machines share, whatever their family."""
 
 import subprocess
 import sys
@@ -24,10 +24,10 @@ FILL_S, LEAK_S, LEAK_BYTES = 1_100, 300, 4 * 1024
 
 WAVES, WAVE_NODES = 3, 12
 STAY_S = 10.0
-"""How long a guest stays: all must have heard of it, also by a slow strategy."""
+"""Time for which a temporary member stays: all must learn of it, also by a slow strategy."""
 
 FORGET_S = 60.0
-"""So long after a member left, a machine may still know its id."""
+"""Time after a member left for which a machine may still hold its id."""
 
 
 def a_pool_forms(subject: Subject) -> None:

@@ -1,4 +1,4 @@
-"""Whether a plugin's merge function keeps the laws that make replicas agree (Shapiro et al. 2011, section 3.2)."""
+"""Checks that a plugin's merge function keeps the laws of a state-based CRDT (Shapiro et al. 2011, section 3.2)."""
 
 from collections.abc import Callable, Iterable
 from itertools import product
@@ -7,8 +7,8 @@ from typing import Any
 from mpreg_core import MergePolicySpec
 from mpreg_core.errors import in_words, place_of
 from mpreg_node.crdt.value import decode_value, encode_value
-from mpreg_testkit.conformance.finding import command_for, name_of
 from mpreg_testkit.conformance.report import Finding, NotConformingError, Report
+from mpreg_testkit.conformance.spec_lookup import command_for, name_of
 
 SAMPLES_MAX = 12
 """Every three of the samples are tried in every order: 1,728 merges of each law."""

@@ -1,4 +1,4 @@
-"""What the kit found: a report card that an author can publish."""
+"""The results of the conformance kit: a report that an author can publish."""
 
 from dataclasses import dataclass, field
 from typing import Literal

@@ -1,4 +1,4 @@
-"""Routers: the next hop leads nearer, never back, and a way that is gone is not taken."""
+"""Checks of routers: each hop makes progress, no route loops, and a lost route is not used."""
 
 from random import Random
 from typing import Any

@@ -1,4 +1,4 @@
-"""What the code of a machine imports: its own module, and from there every module of its package that it reaches."""
+"""The imports of a machine's code: of its own module, and of every module of its package that it reaches."""
 
 import ast
 import sys

@@ -1,4 +1,4 @@
-"""What is under test: a strategy with its options, put into real nodes whose other families are stand-ins."""
+"""The strategy under test, with its options, in real nodes whose other strategies are minimal stand-ins."""
 
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field, replace

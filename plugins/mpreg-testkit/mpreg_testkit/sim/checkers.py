@@ -1,4 +1,4 @@
-"""Whether a federation kept its promises in a run. They look at what was seen from outside, never at how it is done."""
+"""Invariant checkers for a simulated run. They use only the observed history, never a node's internals."""
 
 from collections import Counter
 from collections.abc import Sequence
@@ -121,7 +121,7 @@ def nobody_is_wronged(seen: Seen) -> str:
 
 
 def the_dead_are_found(seen: Seen) -> str:
-    """Whoever was dead for long was failed by somebody."""
+    """Completeness: some member declared each node failed that was down for long."""
     return "".join(f"{who} was dead for {down_s:.0f} s and nobody noticed" for who, down_s in seen.missed[:1])
 
 

@@ -13,7 +13,7 @@ SYNC_NS = 300_000
 
 @dataclass(slots=True)
 class DiskFaults:
-    """`slow_s` comes on top of each write; a `failing` or `full` disk makes nothing durable until it is mended.
+    """`slow_s` comes on top of each write; a `failing` or `full` disk makes nothing durable until it is repaired.
 
     `torn` and `forgets` show at a crash: a torn disk holds some of the records that were under way, the next of them
     cut short, which recovery drops; one that forgets has lost so many records that it said were durable (Pillai et al.,
@@ -35,7 +35,7 @@ class Disk:
     faults: DiskFaults = field(default_factory=DiskFaults)
 
     def write_ns(self) -> int:
-        """How long a write takes now."""
+        """Return the latency of a write."""
         return SYNC_NS + round(self.faults.slow_s * NS_PER_S)
 
     @property
@@ -66,7 +66,7 @@ class Disk:
                 del held[max(0, len(held) - int(self.faults.forgets)) :]
 
     def records(self) -> dict[str, tuple[bytes, ...]]:
-        """What a restart finds."""
+        """Return the records that survive a restart."""
         return {name: tuple(held) for name, held in self.journals.items()}
 
     def wipe(self) -> None:

@@ -1,4 +1,4 @@
-"""What ends a run at once, for it is a bug."""
+"""Errors that end a simulated run at once, because they show a bug."""
 
 from collections.abc import Iterable
 

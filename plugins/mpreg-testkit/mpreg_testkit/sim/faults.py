@@ -1,4 +1,4 @@
-"""What can go wrong, as data: kinds of faults, schedules of them, drawn from a seed or written down."""
+"""Fault injection as data: the kinds of faults, and schedules that are drawn from a seed or written down."""
 
 import re
 from collections.abc import Callable, Mapping, Sequence

@@ -13,7 +13,7 @@ Step = Callable[[Hashable, "Operation"], tuple[bool, Hashable]]
 """One operation of a sequential object: state before -> (could it have answered so, state after)."""
 
 VISITS_MAX = 2_000_000
-"""Of (operations, state) in one key's history: a search that would take longer is given up."""
+"""Most (operations, state) pairs visited in one key's history. A longer search is given up."""
 
 
 class Operation(Struct, frozen=True):
@@ -35,7 +35,7 @@ class UndecidedError(Exception):
 
 
 def not_linearizable(history: Iterable[Operation], step: Step, initial: Hashable) -> str:
-    """What is wrong, naming the key and the operation no order has room for; empty if every key's history is well.
+    """Check a history for linearizability. Return the key and the operation that fits into no order, or an empty text.
 
     Raises `UndecidedError`.
     """

@@ -39,7 +39,7 @@ class Faults:
 
 @dataclass(slots=True)
 class Link:
-    """What is wrong beside: from a node (or to it), or of one directed pair. Losses add up, delays too."""
+    """Additional faults of a node's links, or of one directed pair. Losses add up, and so do delays."""
 
     loss: float = 0.0
     delay_s: float = 0.0
@@ -78,7 +78,7 @@ class Network:
         self._bad: set[tuple[NodeId, NodeId]] = set()
 
     def place(self, node: NodeId, coordinates: Coordinates | None) -> None:
-        """Where a node is: far nodes are slow to reach."""
+        """Set a node's coordinates, which determine its latencies."""
         if coordinates is not None:
             self._places[node] = coordinates
             self._way_s.clear()
@@ -97,7 +97,7 @@ class Network:
         self._group = {node: index for index, group in enumerate(groups, 1) for node in group}
 
     def block(self, source: NodeId, target: NodeId) -> None:
-        """Nothing goes from source to target any more; the other way still works."""
+        """Drop all traffic from source to target: an asymmetric partition."""
         self._blocked.add((source, target))
 
     def unblock(self, source: NodeId, target: NodeId) -> None:
@@ -127,7 +127,7 @@ class Network:
         )
 
     def datagram(self, now_ns: int, source: NodeId, target: NodeId, size: int = 0) -> tuple[int, ...]:
-        """When copies of a datagram of `size` bytes arrive: none, one, or two."""
+        """Return the arrival times of a datagram of `size` bytes: none, one, or two if it is duplicated."""
         if not self.connected(source, target):
             return ()
         faults, rng = self.faults, self.rng
@@ -142,7 +142,7 @@ class Network:
         return (arrival,)
 
     def stream(self, now_ns: int, source: NodeId, target: NodeId, size: int = 0) -> int | None:
-        """When a frame of a stream arrives, after those sent before it; None if it never does."""
+        """Return the arrival time of a stream's frame, after those sent before it; None if it never arrives."""
         if not self.connected(source, target):
             return None
         late_ns = round(self.faults.retransmit_s * NS_PER_S) if self._is_lost(source, target) else 0
@@ -153,7 +153,7 @@ class Network:
         return arrival
 
     def round_trip_ns(self, source: NodeId, target: NodeId) -> int:
-        """There and back, now."""
+        """Return the current round-trip time between two nodes."""
         return self._way_ns(source, target) + self._way_ns(target, source)
 
     def _sent(self, now_ns: int, source: NodeId, size: int) -> int:

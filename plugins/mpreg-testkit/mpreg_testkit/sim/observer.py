@@ -1,4 +1,4 @@
-"""What an outsider sees of a run: answers, decisions, accusations, times. The checkers judge by it alone."""
+"""The observed history of a run: replies, decisions, suspicions and times. The checkers use nothing else."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass, field
@@ -13,10 +13,10 @@ from mpreg_testkit.sim.recording import Recording
 
 SPREAD_SAMPLES_MAX = 200_000
 DETECT_S = 30.0
-"""Who is dead so long, while somebody of its pools lives, must have been found out."""
+"""A node that is down this long, while a member of its pools is up, must have been detected."""
 
 EXCUSED_S = 10.0
-"""How long after a fault its nodes may still be taken for dead: old news travels on for a while."""
+"""Time after a fault in which its nodes may still be declared dead, because stale gossip travels on."""
 
 
 class Asked(Struct, frozen=True):
@@ -38,9 +38,9 @@ class Asked(Struct, frozen=True):
 
 @dataclass
 class Seen:
-    """What a run left to look at.
+    """The history of a run.
 
-    - `outcomes`: by node, life and token, when it came and what it was.
+    - `outcomes`: by node, process run and token, when it came and what it was.
     - `decided`: all commits with the node that saw them, over all its lives.
     - `accused`: who was failed by whom and when, though it ran and no fault explains it. `missed`: who was dead for
       long, and nobody noticed. `broken`: each breach by a strategy.

@@ -1,4 +1,4 @@
-"""What the engines of a world ask outside: one model for each pool, behind the simulated network.
+"""Models of the external systems that engines use, such as etcd: one for each pool, behind the simulated network.
 
 Questions and answers travel like datagrams, so they are lost, doubled and late as the network says. Its name there is
 `OUTSIDE`: `network.partition((*nodes, OUTSIDE))` leaves it with these nodes.

@@ -1,4 +1,4 @@
-"""How many objects something holds on to: what grows without bound shows in it, whatever it is."""
+"""Counts the objects that are reachable from a root, to detect memory leaks."""
 
 import gc
 from types import BuiltinFunctionType, FunctionType, MethodType, ModuleType

@@ -1,4 +1,4 @@
-"""What the dashboard shows of a simulated run: who was alive where, what was wrong, what happened."""
+"""Records a simulated run for the dashboard: membership, findings and events."""
 
 from collections.abc import Sequence
 from math import ceil

@@ -22,10 +22,10 @@ from mpreg_testkit.sim.stretch import Probe, probe, warm_up
 from mpreg_testkit.sim.watchdog import watched
 
 FORM_S = 60.0
-"""How long a fleet may take to form before the run begins in earnest."""
+"""Time for a fleet to form before the faults begin."""
 
 RECOVER_S = 120.0
-"""How long after the last fault everything must be well again."""
+"""Time after the last fault in which everything must be healthy again."""
 
 SETTLE_S = 30.0
 REQUEST_S, PROPOSAL_S, SLACK_S = 5.0, 10.0, 1.0
@@ -39,7 +39,7 @@ BUSIEST = 12
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """What to run: `parts` are the strategies, `shape` as `fleet.parse_shape` gives it.
+    """The plan of a run: `parts` are the strategies, `shape` as `fleet.parse_shape` gives it.
 
     With `latency`, the regions are the first sites of that matrix, and the run ends by measuring the stretch.
     """
@@ -54,7 +54,7 @@ class Plan:
 
 @dataclass(frozen=True, slots=True)
 class Load:
-    """What nodes send, on average over the run: frames and bytes a second."""
+    """The mean traffic of a node over the run: frames and bytes per second."""
 
     frames_s: float
     bytes_s: float
@@ -194,7 +194,7 @@ class Run:
             seen.last[at] = decided.status if decided is not None else f"no answer ({made!r:.80})"
 
     def _rest(self) -> None:
-        """Nothing happens for a while: what that costs, and whether anything grows."""
+        """Let the fleet idle, and measure its traffic and memory growth."""
         alive = self.fleet.alive()
         weighed = self.rng.sample(alive, min(WEIGHED_NODES, len(alive)))
         before = {name: objects_of(self.world.nodes[name].core) for name in weighed}

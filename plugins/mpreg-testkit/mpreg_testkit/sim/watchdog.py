@@ -1,7 +1,8 @@
-"""An end for strategies that never come back: one that loops, or takes memory without end, within a single call.
+"""A watchdog for a strategy that loops, or allocates without end, within a single call.
 
-No count of steps can see it, for no step ends. A thread looks now and then whether the world got on, and if not for too
-long raises in the thread that is stuck, which names the place. Code outside Python cannot be interrupted this way.
+No count of steps can detect that, because the step never ends. A thread checks periodically that the world makes
+progress. If it does not, the thread raises an exception in the stuck thread, which names the place. Code outside Python
+cannot be interrupted this way.
 """
 
 import ctypes
@@ -17,10 +18,10 @@ from typing import Protocol
 from mpreg_testkit.sim.errors import RunawayError
 
 STUCK_S = 20.0
-"""Of real time in one call of a machine. Usual ones take microseconds."""
+"""Most real time for one call of a machine. Usual calls take microseconds."""
 
 GREEDY_BYTES = 1024**3
-"""What one call of a machine may take of memory."""
+"""Most memory for one call of a machine."""
 
 LOOK_S = 0.1
 
@@ -30,7 +31,7 @@ class _Stuck(BaseException):
 
 
 class Progress(Protocol):
-    """What moves on."""
+    """A counter that grows while the simulation makes progress."""
 
     @property
     def progress(self) -> int: ...

@@ -39,16 +39,16 @@ STEPS_PER_INSTANT_MAX = 20_000
 """Steps of one node without time passing: more is a strategy that feeds itself."""
 
 ASK_NS = 10 * NS_PER_MS
-"""How often `run_until` asks whether it is done."""
+"""Interval at which `run_until` checks its condition."""
 
 RETRY_NS = NS_PER_S
-"""How soon a write to a disk that failed is tried again, as the journal does."""
+"""Delay before a failed disk write is retried, as in the real journal."""
 
 EPOCH_MS = 1_700_000_000_000
 PORTS: dict[Plane, int] = {plane: 1 + index for index, plane in enumerate(PLANES)}
 
 STAY_S = 5.0
-"""How long a node that leaves may stay for its pool's voters, as the runtime lets it."""
+"""Time for which a leaving node may keep voting, as in the real runtime."""
 
 
 class World:
@@ -402,5 +402,5 @@ class World:
 
 
 def address_of(node: NodeId) -> Address:
-    """Where a node of the world listens: its id is its host name."""
+    """Return the address of a simulated node: its id is its host name."""
     return Address(node, PORTS["gossip"], PORTS["membership"], PORTS["consensus"], PORTS["routing"])

@@ -6,7 +6,7 @@ import time
 import pytest
 from typer.testing import CliRunner
 
-from mpreg_cli import completing
+from mpreg_cli import completion
 from mpreg_cli.http import NodeHttp, Unreachable
 from mpreg_cli.program.main import app
 
@@ -56,7 +56,7 @@ def test_without_an_answer_there_are_no_names_soon(monkeypatch):
         monkeypatch.setenv("MPREG_API", f"http://127.0.0.1:{silent.getsockname()[1]}")
         begun = time.monotonic()
         assert completed("mpreg state get k") == []
-        assert time.monotonic() - begun < completing.ANSWER_S + 5
+        assert time.monotonic() - begun < completion.ANSWER_S + 5
     monkeypatch.setenv("MPREG_API", "no address")
     assert completed("mpreg state get k") == []
 
@@ -64,7 +64,7 @@ def test_without_an_answer_there_are_no_names_soon(monkeypatch):
 @pytest.mark.parametrize(("hubs_answer", "names"), [(True, ["far", "near"]), (False, ["near"])])
 def test_nodes_of_other_pools_are_completed_if_the_hubs_answer_in_time(hubs_answer, names, monkeypatch):
     def call(self, method, path, *, timeout_s, **query):
-        assert timeout_s <= completing.ANSWER_S
+        assert timeout_s <= completion.ANSWER_S
         if path == "/api/topology":
             return {"nodes": [{"id": "near"}]}
         if not hubs_answer:

@@ -24,8 +24,8 @@ from mpreg_cli import (
     status,
     topology,
 )
-from mpreg_cli.drawing import duration
 from mpreg_cli.program.text import clean, to_json
+from mpreg_cli.render import duration
 
 NOW = 1_000_000.0
 

@@ -6,9 +6,9 @@ from contextlib import closing
 
 import pytest
 
-from mpreg_cli import reading
+from mpreg_cli import poll as reading
 from mpreg_cli.http import NodeHttp, Unreachable
-from mpreg_cli.reading import LOST_S, RETRY_S, Patience
+from mpreg_cli.poll import LOST_S, RETRY_S, ReconnectPolicy
 
 GONE = Unreachable("cannot reach it")
 
@@ -24,12 +24,12 @@ def clock(monkeypatch):
 
 def test_a_node_that_never_answered_is_given_up_at_once(clock):
     with pytest.raises(Unreachable):
-        Patience().lost(GONE)
+        ReconnectPolicy().lost(GONE)
     assert clock == [100.0]
 
 
 def test_a_node_that_answered_is_waited_for(clock, capsys):
-    patience = Patience()
+    patience = ReconnectPolicy()
     patience.heard()
     for _ in range(int(LOST_S / RETRY_S)):
         patience.lost(GONE)
@@ -39,7 +39,7 @@ def test_a_node_that_answered_is_waited_for(clock, capsys):
 
 
 def test_a_node_that_comes_back_has_the_whole_time_again(clock, capsys):
-    patience = Patience()
+    patience = ReconnectPolicy()
     for _ in range(3):
         patience.heard()
         patience.lost(GONE)

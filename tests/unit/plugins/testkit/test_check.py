@@ -11,8 +11,8 @@ import pytest
 from mpreg_detector_swim.plugin import SPEC as SWIM
 from mpreg_node.plugins.discovery import load_plugins
 from mpreg_testkit import Finding, Report
-from mpreg_testkit.conformance.finding import command_for, name_of, specs_of
 from mpreg_testkit.conformance.kit import options_of
+from mpreg_testkit.conformance.spec_lookup import command_for, name_of, specs_of
 
 CHECK = [sys.executable, "-m", "mpreg_cli", "plugins", "check"]
 

@@ -13,7 +13,7 @@ import pytest
 from command_line import reference
 
 from mpreg_cli import events, options
-from mpreg_cli.watching import with_interval
+from mpreg_cli.watch_option import with_interval
 from mpreg_core.api import clusters
 from mpreg_core.api import state as keys
 from mpreg_core.contracts import members, router
@@ -21,7 +21,7 @@ from mpreg_core.contracts import members, router
 PAGE = Path(__file__).resolve().parents[5] / "docs" / "reference" / "cli.md"
 HEAVY = ("rich", "httpx2", "msgspec", "anyio", "yaml", "mpreg_node.config", "mpreg_node.plugins.")
 BRINGERS = ("mpreg_cli.", "mpreg_testkit.", "mpreg.demo.")
-PROGRAM = ("brought", "exits", "groups", "known", "main", "options", "pending")
+PROGRAM = ("exits", "groups", "known", "lazy_command", "main", "options", "plugin_commands")
 LIGHT = {"mpreg_core.hookspecs", *(f"{package}plugin" for package in BRINGERS)}  # these bring the commands
 LIGHT |= {"mpreg_cli.program", *(f"mpreg_cli.program.{name}" for name in PROGRAM)}
 NAMES = reference.names()

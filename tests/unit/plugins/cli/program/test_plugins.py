@@ -9,11 +9,11 @@ from importlib.metadata import entry_points
 import pytest
 from msgspec import Struct
 
-from mpreg_cli.program import brought
-from mpreg_cli.program.brought import speaks_of_commands
+from mpreg_cli.program import plugin_commands as brought
 from mpreg_cli.program.known import BUILT_IN, CLI, KNOWN
 from mpreg_cli.program.main import COMMANDS
 from mpreg_cli.program.option_docs import kind, schema
+from mpreg_cli.program.plugin_commands import speaks_of_commands
 
 GOOD = """
 import pathlib, typer

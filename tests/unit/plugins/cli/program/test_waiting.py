@@ -6,7 +6,7 @@ from threading import Event
 
 import pytest
 
-from mpreg_cli.program import waiting
+from mpreg_cli.program import progress_bar as waiting
 
 
 class Terminal(io.StringIO):

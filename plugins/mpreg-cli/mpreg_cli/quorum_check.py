@@ -1,4 +1,4 @@
-"""Whether a node is well, and whether its pools would survive the loss of one more node."""
+"""Checks that a node is healthy, and that its pools would keep a quorum after the loss of one more node."""
 
 import time
 from collections.abc import Mapping
@@ -8,15 +8,17 @@ from mpreg_cli.http import NodeHttp
 
 
 class Pool(NamedTuple):
-    """The consensus of a pool as one member sees it: how many vote, are needed, and answer."""
+    """The consensus of a pool as one member sees it: voters, quorum, and reachable voters."""
 
     voters: int
     needed: int
     reachable: int
 
 
-class Look(NamedTuple):
-    """A node at one moment. `started` is when its process began, by this machine's clock; `ill` says what is wrong."""
+class NodeHealth(NamedTuple):
+    """A snapshot of a node. `started` is when its process began, by this machine's clock; `ill` says why it is
+    unhealthy.
+    """
 
     id: str
     version: str
@@ -25,8 +27,8 @@ class Look(NamedTuple):
     pools: Mapping[str, Pool]
 
 
-def look(node: NodeHttp) -> Look:
-    """Ask a node how it is. Raises `Refused` and `Unreachable`."""
+def look(node: NodeHttp) -> NodeHealth:
+    """Read a node's health and its pools. Raises `Refused` and `Unreachable`."""
     status = node.get("/api/status")["node"]
     health = node.get("/health", also=(503,))
     checks = {name: check["details"] for name, check in health["checks"].items() if check["status"] != "healthy"}
@@ -40,14 +42,14 @@ def look(node: NodeHttp) -> Look:
     }
     is_well = health["status"] == "healthy"
     ill = "" if is_well else f"it is {health['status']}: {'; '.join(reasons) or ', '.join(checks) or status['state']}"
-    return Look(status["id"], status["version"], time.time() - status["uptime_seconds"], ill, pools)
+    return NodeHealth(status["id"], status["version"], time.time() - status["uptime_seconds"], ill, pools)
 
 
 def weak(now: Mapping[str, Pool], before: Mapping[str, Pool]) -> str:
-    """Why a node must not stop now: a pool that could not decide without it. Empty if it may.
+    """Return why a node must not stop now, because a pool would lose its quorum; or an empty text.
 
-    `before` is how the pools were when all was well: a node that came back may not vote yet. A pool of one or two
-    voters cannot lose any, so there all must answer.
+    `before` is the pools' state when all were healthy: a restarted node may not vote yet. A pool of one or two voters
+    cannot lose any, so there all must be reachable.
     """
     for name, pool in sorted(now.items()):
         usual = before.get(name, pool).voters

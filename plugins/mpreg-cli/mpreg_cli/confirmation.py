@@ -1,4 +1,4 @@
-"""How a command asks before it does what nobody can undo."""
+"""Confirmation prompt for commands that cannot be undone."""
 
 import sys
 

@@ -1,6 +1,5 @@
-"""How commands read from a node and print: once, every so often, or each event of a stream.
-
-A watch goes on if its node restarts.
+"""Reads from a node and prints: once, at an interval, or each event of a stream. A watch survives a restart of its
+node.
 """
 
 import json
@@ -9,15 +8,15 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import closing
 
-from mpreg_cli.drawing import clock, stack
 from mpreg_cli.http import Answer, NodeHttp, Unreachable, reaching
 from mpreg_cli.output import Asked, Draw, console, drawn, print_drawn, write
 from mpreg_cli.program.exits import say
+from mpreg_cli.program.progress_bar import waiting
 from mpreg_cli.program.text import clean, to_json
-from mpreg_cli.program.waiting import waiting
+from mpreg_cli.render import clock, stack
 
 LOST_S = 30.0
-"""How long a watch goes on without its node, which may be restarting."""
+"""Time for which a watch retries without its node, which may be restarting."""
 
 RETRY_S = 1.0
 
@@ -55,7 +54,7 @@ def _watch(read: Callable[[], Answer], draw: Draw, asked: Asked, every_s: float)
 
 
 def _readings(read: Callable[[], Answer], every_s: float) -> Iterator[Answer]:
-    patience = Patience()
+    patience = ReconnectPolicy()
     while True:
         try:
             answer = read()
@@ -67,8 +66,8 @@ def _readings(read: Callable[[], Answer], every_s: float) -> Iterator[Answer]:
         time.sleep(every_s)
 
 
-class Patience:
-    """How a watch takes it that its node is away: it waits `LOST_S`, unless the node was never there."""
+class ReconnectPolicy:
+    """Retries for `LOST_S` while a watch's node is down, unless the node never responded."""
 
     def __init__(self) -> None:
         self._seen = False
@@ -81,7 +80,7 @@ class Patience:
         self._seen, self._until = True, None
 
     def lost(self, error: Unreachable) -> None:
-        """It did not: wait a moment, or raise the error."""
+        """The node did not respond: wait a moment, or raise the error."""
         now = time.monotonic()
         if not self._seen or (self._until is not None and now >= self._until):
             raise error
@@ -94,7 +93,7 @@ class Patience:
 def follow(path: str, line: Callable[[Answer], str], asked: Asked, *, last_id: str = "", **query: object) -> None:
     """Print the events of a stream as they come, through a restart of the node; until interrupted."""
     with reaching(asked.api, asked.token) as node:
-        patience = Patience()
+        patience = ReconnectPolicy()
         while True:
             try:
                 with closing(node.stream(path, query, on_open=patience.heard, last_id=last_id)) as frames:

@@ -1,4 +1,4 @@
-"""Answers as people read them: tables, units, and colours for words of state."""
+"""Renders responses for people: tables, units, and colours for statuses."""
 
 import time
 from collections.abc import Collection, Iterable, Mapping, Sequence
@@ -120,7 +120,7 @@ def duration(seconds: float) -> str:
 
 
 def age(since: float) -> str:
-    """How long ago a wall-clock time is, by the clock of this machine."""
+    """Format the time since a wall-clock time, by the clock of this machine."""
     return duration(time.time() - since)
 
 

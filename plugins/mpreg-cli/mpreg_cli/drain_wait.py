@@ -1,4 +1,4 @@
-"""How commands wait until a node that drains has nothing left: requests, clients, nodes, clusters, leadership."""
+"""Waits until a draining node is empty: no requests, clients, child nodes, clusters or leadership."""
 
 import time
 from collections.abc import Callable
@@ -11,7 +11,7 @@ QUIET_S = 10.0
 
 
 def empty(node: NodeHttp, within_s: float, tell: Callable[[str], None]) -> Answer:
-    """Wait until a draining node has nothing left; gives the node's last answer. `tell` hears of each change."""
+    """Wait until a draining node is empty, and return its last response. `tell` is called at each change."""
     ends = changed = time.monotonic()
     ends += within_s
     before: Answer = {}
@@ -28,7 +28,7 @@ def empty(node: NodeHttp, within_s: float, tell: Callable[[str], None]) -> Answe
 
 
 def in_words(left: Answer) -> str:
-    """What is left, in a line: `3 requests, 2 clients, nodes c1 c2`."""
+    """Describe the remaining work in one line: `3 requests, 2 clients, nodes c1 c2`."""
     counted = [(left[name], name) for name in ("requests", "clients") if name in left]
     parts = [f"{count} {name if count > 1 else name[:-1]}" for count, name in counted]
     named = {"nodes": "nodes", "clusters": "clusters", "leads": "the lead of"}

@@ -18,7 +18,7 @@ import typer
 
 from mpreg_cli.program.exits import USAGE, fail
 from mpreg_cli.program.known import BUILT_IN, ELSEWHERE, KNOWN
-from mpreg_cli.program.pending import Pending, load_command
+from mpreg_cli.program.lazy_command import LazyCommand, load_command
 from mpreg_core import CommandSpec
 from mpreg_core.errors import in_words, place_of
 
@@ -30,17 +30,17 @@ if TYPE_CHECKING:
 PLUGIN_GROUP = "mpreg.v1"
 HOOK = b"mpreg_commands"
 TEXTS_MAX = 50
-"""How many files of a plugin are looked through for its hook."""
+"""Most files of a plugin that are searched for its hook."""
 
 
-def brought_commands(env: Mapping[str, str] = os.environ, *, imports_all: bool = False) -> dict[str, Pending]:
+def plugin_commands(env: Mapping[str, str] = os.environ, *, imports_all: bool = False) -> dict[str, LazyCommand]:
     """Path, such as `plugins check` -> command, sorted. If two plugins bring the same command, calling it fails.
 
     Without `imports_all`, plugins are left out if their text does not speak of the hook.
     """
     if env.get("MPREG_PLUGINS") == "none":
         return {}
-    found: dict[str, Pending] = {}
+    found: dict[str, LazyCommand] = {}
     bringers: dict[str, list[EntryPoint]] = {}
     for entry in sorted(entry_points(group=PLUGIN_GROUP)):
         is_asked = imports_all or speaks_of_commands(entry.module)
@@ -51,7 +51,7 @@ def brought_commands(env: Mapping[str, str] = os.environ, *, imports_all: bool =
                 continue
             both = f"{' and '.join(sorted(map(_source, bringers[path])))} both bring"
             text = f"{both} `mpreg {path}`; uninstall one of them, or name it in MPREG_PLUGINS_BLOCK"
-            found[path] = Pending(path, f"{both} it.", pending.section, partial(fail, text))
+            found[path] = LazyCommand(path, f"{both} it.", pending.section, partial(fail, text))
     return dict(sorted(found.items()))
 
 
@@ -68,21 +68,21 @@ def explain_missing(path: str) -> None:
         fail(f"`mpreg {path}` comes with {KNOWN[path]}; install mpreg again, from its clone or its git URL", USAGE)
 
 
-def _commands_of(entry: EntryPoint, env: Mapping[str, str]) -> dict[str, Pending]:
+def _commands_of(entry: EntryPoint, env: Mapping[str, str]) -> dict[str, LazyCommand]:
     """The commands of one plugin, by path."""
     try:
         if not _is_blocked(entry, env):
             hook = getattr(entry.load(), HOOK.decode(), None)
             specs = hook() if hook is not None else ()
             if isinstance(specs, Sequence) and all(isinstance(spec, CommandSpec) for spec in specs):
-                return {spec.name: Pending.of(spec, partial(_load, entry, spec)) for spec in specs}
+                return {spec.name: LazyCommand.of(spec, partial(_load, entry, spec)) for spec in specs}
     except KeyboardInterrupt:
         raise
     except BaseException:  # a module may do anything while it is imported; `_load_app` will tell
         pass
     name = entry.dist.name if entry.dist else entry.value
     whole = CommandSpec(entry.name, f"Commands of {name}.", entry.value)
-    return {entry.name: Pending.of(whole, partial(_load_app, entry))}
+    return {entry.name: LazyCommand.of(whole, partial(_load_app, entry))}
 
 
 def _is_blocked(entry: EntryPoint, env: Mapping[str, str]) -> bool:
@@ -132,7 +132,7 @@ def _source(entry: EntryPoint) -> str:
 
 
 def hidden_commands(plugins: "Sequence[Loaded]") -> Iterator[str]:
-    """What is wrong with each command of a plugin that nobody can call, because `mpreg` itself has one of its name."""
+    """Yield a warning for each command of a plugin that a built-in command of the same name shadows."""
     for plugin in plugins:
         for path in _paths_of(plugin):
             taken = [name for name in BUILT_IN if path == name or (name != "plugins" and path.startswith(f"{name} "))]

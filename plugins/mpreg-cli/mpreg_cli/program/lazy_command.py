@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from typer._click import Command
 
 
-class Pending(TyperCommand):
+class LazyCommand(TyperCommand):
     """A command that is not imported yet: enough of one for help and completion. `load` imports it."""
 
     def __init__(self, name: str, summary: str, section: str, load: "Callable[[], Command]") -> None:
@@ -23,7 +23,7 @@ class Pending(TyperCommand):
         self.section, self.load = section, load
 
     @classmethod
-    def of(cls, spec: CommandSpec, load: "Callable[[], Command] | None" = None) -> "Pending":
+    def of(cls, spec: CommandSpec, load: "Callable[[], Command] | None" = None) -> "LazyCommand":
         """The command that a spec describes."""
         return cls(spec.name.rpartition(" ")[2], spec.summary, spec.section, load or partial(load_command, spec))
 

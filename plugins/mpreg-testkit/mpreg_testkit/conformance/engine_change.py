@@ -1,6 +1,6 @@
-"""A pool that changes its engine: the old one is closed at each member, and the new one built in its place.
+"""A minimal engine change in a pool: each member closes the old engine, and builds the new one in its place.
 
-This is the smallest thing that may stand for what a pool really does. It knows nothing that the engines do not tell.
+It stands in for the node's feature `swap`, and knows only what the engines emit.
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -25,14 +25,14 @@ def is_of_pool(decided: Sequence[Decided]) -> bool:
     return any(each.key.endswith(f"/{CHANGE}") for each in decided)
 
 
-class Told:
-    """What the members' machines of one engine told. `complaints` say what is wrong with it.
+class DecisionHistory:
+    """The decisions that the members' machines of one engine emitted. `complaints` lists the violations.
 
-    `newest` has the highest index of each key that any member told, `heard` what each member was told in this life.
-    `before` is what was told in the engine that this one follows.
+    `newest` has the highest index of each key that any member emitted. `heard` has what each member emitted in its
+    current run. `before` is the history of the engine that this one follows.
     """
 
-    def __init__(self, before: "Told | None" = None) -> None:
+    def __init__(self, before: "DecisionHistory | None" = None) -> None:
         self.before = before
         self.newest: dict[str, int] = {}
         self.heard: dict[NodeId, dict[str, int]] = {}
@@ -41,10 +41,10 @@ class Told:
 
     def part(self, part: StrategyBinding) -> StrategyBinding:
         """The part, with machines that are listened to."""
-        return replace(part, create=lambda context: _Heard(part.create(context), self, context.me.id))
+        return replace(part, create=lambda context: _ObservedMachine(part.create(context), self, context.me.id))
 
     def on_committed(self, node: NodeId, event: Decided) -> None:
-        """A member tells a decision."""
+        """Record a member's decision."""
         heard = self.heard[node]
         heard[event.key] = max(event.index, heard.get(event.key, 0))
         if self.before is not None and event.index <= self.before.newest.get(event.key, 0):
@@ -55,7 +55,7 @@ class Told:
                 self.complaints.append(f"{node} told {event.proposal}, after {min(self.closed)} had said `Closed`")
 
     def on_closed(self, node: NodeId, event: Closed, decided: Sequence[Decided]) -> None:
-        """A member says that all is over."""
+        """Record that a member's engine has closed."""
         if not is_of_pool(decided) and self.newest:
             return
         missing = [key for key, index in self.newest.items() if self.heard[node].get(key, 0) < index]
@@ -76,10 +76,10 @@ class Told:
         self.closed[node] = event, decided
 
 
-class _Heard:
-    """Stands for a machine, and tells its events."""
+class _ObservedMachine:
+    """Wraps a machine, and records its events."""
 
-    def __init__(self, machine: Any, told: Told, node: NodeId) -> None:
+    def __init__(self, machine: Any, told: DecisionHistory, node: NodeId) -> None:
         self._machine = machine
         self._told = told
         self._node = node
