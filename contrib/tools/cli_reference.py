@@ -10,7 +10,7 @@ import typer
 
 from mpreg_cli.program.groups import Group
 from mpreg_cli.program.known import KNOWN
-from mpreg_cli.program.lazy_command import Pending
+from mpreg_cli.program.lazy_command import LazyCommand
 from mpreg_cli.program.main import app
 
 if TYPE_CHECKING:
@@ -52,7 +52,7 @@ def page() -> str:
     sections: dict[str, list[str]] = {}
     for name in names():
         found = cast(Group, root.command).get_command(root, name)
-        assert isinstance(found, Pending), f"mpreg {name}: expected {KNOWN[name]} to be installed"
+        assert isinstance(found, LazyCommand), f"mpreg {name}: expected {KNOWN[name]} to be installed"
         sections.setdefault(found.section, []).append(sheet(name))
     return "\n".join([INTRO, *("\n".join([f"## {name}\n", *sheets]) for name, sheets in sections.items())])
 

@@ -38,7 +38,7 @@ def completed(line):
 )
 def test_names_that_the_node_knows_are_completed(ask, line, names, monkeypatch):
     """A key with what a shell would run is left out."""
-    monkeypatch.setattr(completing, "ANSWER_S", 30.0)  # the machine of the tests may be busy
+    monkeypatch.setattr(completion, "ANSWER_S", 30.0)  # the machine of the tests may be busy
     for command in (
         ("clusters", "register", "tab-shop", "--service", "tab.service"),
         ("state", "put", "tab/a", "1"),
@@ -73,6 +73,6 @@ def test_nodes_of_other_pools_are_completed_if_the_hubs_answer_in_time(hubs_answ
             return {"services": []}
         return {"pools": [{"at": time.time(), "members": [{"id": "far", "status": "alive"}]}]}
 
-    monkeypatch.setattr(completing, "ANSWER_S", 3.0)
+    monkeypatch.setattr(completion, "ANSWER_S", 3.0)
     monkeypatch.setattr(NodeHttp, "call", call)
     assert completed("mpreg request mpreg.echo 1 --target ") == names

@@ -11,7 +11,6 @@ from mpreg_cli import (
     clusters,
     discover,
     doctor,
-    drawing,
     events,
     health,
     locks,
@@ -19,6 +18,7 @@ from mpreg_cli import (
     output,
     proposals,
     queues,
+    render,
     routes,
     state,
     status,
@@ -32,7 +32,7 @@ NOW = 1_000_000.0
 
 @pytest.fixture(autouse=True)
 def _at(monkeypatch):
-    monkeypatch.setattr(drawing.time, "time", lambda: NOW)
+    monkeypatch.setattr(render.time, "time", lambda: NOW)
 
 
 def drawn(picture):
