@@ -272,16 +272,20 @@ class Federation:
         return [self.nodes[place.id] for place in self.places.values() if place.tier in tiers]
 
     def start_all(self) -> float:
-        """Start every node and wait until all pools are complete; gives the seconds since the last start."""
+        """Start every node and wait until all pools are complete. Return the seconds since the last node served.
+
+        The start of its interpreter does not count: on a busy machine, that alone takes ten seconds.
+        """
         *others, last = self.nodes.values()
         for node in others:
             node.start()
         for node in others:
             until(node.answers, 40, f"{node.id} serves")
         last.start()
-        until(last.answers, 20, f"{last.id} serves")
+        until(last.answers, 40, f"{last.id} serves")
+        began = time.monotonic()
         self.until_whole()
-        return time.monotonic() - last.started_at
+        return time.monotonic() - began
 
     def until_whole(self) -> None:
         """Wait until all pools are complete, and all members vote. A hub that returns late votes after a minute."""

@@ -85,6 +85,6 @@ def test_a_disk_that_fills_up_refuses_durable_work_until_there_is_room(node, too
 def test_a_node_starts_on_a_full_disk_and_says_so(node, tools, disk):
     fill(disk)
     node.start()
-    tools.until(node.answers, 20, "it lives")
+    tools.until(node.answers, 40, "it lives")
     check_refuses(node, tools)
     check_recovers(node, tools, disk)

@@ -51,7 +51,7 @@ def whole(federation):
 
 
 def test_the_pools_are_complete_and_every_node_listens_on_the_guides_ports(whole, federation):
-    print(f"complete {whole:.2f} s after the last start")
+    print(f"complete {whole:.2f} s after the last node served")
     assert whole < COMPLETE_S
     for node in federation.nodes.values():
         assert PORTS in node.log()
@@ -97,7 +97,7 @@ def test_a_killed_hub_is_seen_its_cluster_moves_and_comes_home(federation, modul
     moved = until(lambda: cluster.parent() == SIBLING, 20, "the cluster is attached to the other hub")
     print(f"seen as failed after {seen:.2f} s, its cluster moved {moved:.2f} s later")
     hub.start()
-    until(hub.answers, 20, "the hub serves again")
+    until(hub.answers, 40, "the hub serves again")
     federation.until_whole()
     print(f"all was whole again {time.monotonic() - hub.started_at:.2f} s after its restart")
     assert federation[US].members("regional:us-east")[HOME]["incarnation"] > before

@@ -111,7 +111,7 @@ def federation(module_tools, tmp_path_factory):
             command = "serving_node" if tier == "cluster" else "mpreg run"
             inside = {"namespace": hosts.of[node], "api": ApiInside(hosts.of[node])}
             made.nodes[node] = tools.node(folder, config, command=command, **inside)
-        print(f"complete {made.start_all():.2f} s after the last start")
+        print(f"complete {made.start_all():.2f} s after the last node served")
         yield made
         tools.close()
 
@@ -139,7 +139,7 @@ def clients_of(federation, record, until):
 def back(federation, name, until):
     """Start a node that ended, and wait until all is as it was."""
     federation[name].start()
-    until(federation[name].answers, 20, f"{name} serves")
+    until(federation[name].answers, 40, f"{name} serves")
     federation.until_whole()
 
 

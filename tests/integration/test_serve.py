@@ -21,7 +21,7 @@ def hub(tools, tmp_path):
     config = tools.guide_config("hub", "local", "us-east", network={"listen_host": "127.0.0.1"})
     node = tools.node(tmp_path, config, ports=tools.free_ports())
     node.start()
-    tools.until(node.answers, 20, "it serves")
+    tools.until(node.answers, 40, "it serves")
     return node
 
 

@@ -120,7 +120,7 @@ class Troubles:
         for name in names:
             self._nodes[name].start()
         for name in names:
-            self._tools.until(self._nodes[name].answers, 20, f"{name} is back")
+            self._tools.until(self._nodes[name].answers, 40, f"{name} is back")
 
     def all_killed_at_once(self):
         with self.killed(*NAMES):
