@@ -42,6 +42,8 @@ def resolve(module: str, name: str) -> object:
         return import_module(f"{module}.{name}")
     if module in aliases():
         return getattr(import_module(aliases()[module]), name)
+    if (module, name) == ("mpreg_core", "Node"):  # `from ... import` would discard the text of an AttributeError
+        raise ImportError("mpreg_core.Node is now mpreg_node.Node; install the distribution mpreg-node, or mpreg")
     raise AttributeError(f"module {module!r} has no attribute {name!r}")
 
 

@@ -86,3 +86,9 @@ def test_a_folder_that_a_pull_left_with_only_bytecode_hides_no_alias(tmp_path):
         f"import mpreg_core; mpreg_core.__path__.append({str(tmp_path)!r}); from mpreg_core.inside import Topic"
     )
     assert done.returncode == 0, done.stderr
+
+
+def test_without_the_node_its_old_name_says_what_to_install(monkeypatch):
+    monkeypatch.setattr("mpreg_core.deprecation.aliases", dict)
+    with pytest.raises(ImportError, match="install the distribution mpreg-node"):
+        from mpreg_core import Node  # noqa: F401
