@@ -65,7 +65,7 @@ class Head(Struct, frozen=True, kw_only=True):
     @property
     def install_hint(self) -> str:
         """The advice for a machine whose code cannot replay the recording."""
-        return f"replay it with mpreg {self.exact_release} on Python {self.python}"
+        return f"install the release of the node, and replay it with mpreg {self.exact_release} on Python {self.python}"
 
 
 class BadRecordingError(MpregError):

@@ -18,7 +18,7 @@ from mpreg_recorder import release
 from mpreg_recorder.incident import first_event
 from mpreg_recorder.recording import BadRecordingError, head_of, read
 
-HINT = "replay it with mpreg 0.1.0 (commit 2c48a603) on Python 3.11"
+HINT = "install the release of the node, and replay it with mpreg 0.1.0 (commit 2c48a603) on Python 3.11"
 
 
 @pytest.fixture
