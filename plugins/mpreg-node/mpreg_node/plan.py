@@ -22,6 +22,7 @@ from mpreg_node.config.model import NodeConfig, SecuritySection
 from mpreg_node.config.problems import ConfigProblems, Problem, problem_at
 from mpreg_node.config.resolve import Chosen, Resolved, resolve, resolve_sockets
 from mpreg_node.observe.health import judge
+from mpreg_node.plugins.discovery import deprecated_names
 from mpreg_node.plugins.registry import Plugins
 from mpreg_node.runtime import clock
 from mpreg_node.runtime.addresses import is_assigned, loopback
@@ -118,6 +119,7 @@ def plan_of(
         warnings=(
             *config.warnings,
             *resolved.warnings,
+            *deprecated_names(config),
             *([problem_at(("security", "cert_file"), late[1], config.origins)] if late else ()),
             *([Problem("", 0, "", NO_KEYS)] if is_local else ()),
             *([Problem("", 0, "", http)] if services and http else ()),

@@ -2,6 +2,7 @@
 
 import pytest
 
+from mpreg_cli.program.validate import validate
 from mpreg_core import PluginError
 from mpreg_node.plugins.discovery import load_plugins, why_skipped
 from mpreg_node.plugins.registry import Found
@@ -25,3 +26,12 @@ def test_the_old_name_is_required_as_its_feature():
 def test_an_old_distribution_that_an_upgrade_left_installed_is_not_loaded():
     left = Found("locks", "mpreg.v1", "mpreg-locks", "0.1.0", load=pytest.fail)
     assert why_skipped(left, env={}) == "mpreg-node has taken its place; uninstall mpreg-locks"
+
+
+@pytest.mark.filterwarnings("ignore::DeprecationWarning")  # as Python does by default
+@pytest.mark.parametrize("key", ["block", "require"])
+def test_the_operator_is_warned_of_the_old_name_with_its_line(key, tmp_path, capsys):
+    file = tmp_path / "hub.yaml"
+    file.write_text(f"node: {{id: hub, hub_tier: global}}\nplugins:\n  {key}: [mpreg-locks]\n")
+    assert validate(str(file))
+    assert f"hub.yaml:3: plugins.{key}: the distribution {WARNING}" in capsys.readouterr().err

@@ -37,6 +37,7 @@ from mpreg_core.errors import (
 from mpreg_core.hookspecs import ENTRY_POINT_GROUP, PROJECT
 from mpreg_node.aliases import MERGED_DISTRIBUTIONS
 from mpreg_node.config.model import NodeConfig
+from mpreg_node.config.problems import Problem, problem_at
 from mpreg_node.config.requirements import Required, normalised, parse_requirement
 from mpreg_node.features.spec import FeatureSpec
 from mpreg_node.plugins import hookspecs as node_hookspecs
@@ -113,6 +114,17 @@ def plugins_for(config: NodeConfig) -> tuple[Plugins, list[PluginError]]:
     return load_plugins(block=config.plugins.block, require=config.plugins.require, missing=missing), missing
 
 
+def deprecated_names(config: NodeConfig) -> list[Problem]:
+    """Return a warning for each merged distribution in `plugins`. Python hides a `DeprecationWarning` by default."""
+    names = [("block", normalised(name.strip())) for name in config.plugins.block]
+    names += [("require", parse_requirement(text).name) for text in config.plugins.require]
+    return [
+        problem_at(("plugins", key), _deprecation(name), config.origins)
+        for key, name in names
+        if name in MERGED_DISTRIBUTIONS
+    ]
+
+
 def find_plugins(entry_points: Iterable[metadata.EntryPoint] | None = None) -> list[Found]:
     """The plugins that the installed distributions name, of any contract version; nothing is imported."""
     if entry_points is None:
@@ -142,10 +154,13 @@ def why_skipped(found: Found, block: Sequence[str] = (), env: Mapping[str, str] 
 
 def _merged_into(distribution: str) -> str:
     """Return the plugin of the node that replaces a distribution of release 0.1.0, and warn."""
+    warnings.warn(_deprecation(distribution), DeprecationWarning, stacklevel=2)
+    return MERGED_DISTRIBUTIONS[distribution]
+
+
+def _deprecation(distribution: str) -> str:
     plugin = MERGED_DISTRIBUTIONS[distribution]
-    text = f"the distribution {distribution} is deprecated; it is now the plugin {plugin} of {NODE}"
-    warnings.warn(text, DeprecationWarning, stacklevel=2)
-    return plugin
+    return f"the distribution {distribution} is deprecated; it is now the plugin {plugin} of {NODE}"
 
 
 def _loader_of(plugin: object) -> Callable[[], object]:
