@@ -125,6 +125,6 @@ ROUTES: tuple[AnyRoute, ...] = (
     ),
     Route(
         method="GET", path="/api/locks", role="viewer", handler=locks, query=Nothing, body=Nothing,
-        response=dict[str, Json], summary="Who has the locks, and who waits for them. The nodes need `mpreg-locks`.",
+        response=dict[str, Json], summary="Who has the locks, and who waits for them. It needs the plugin `locks`.",
     ),
 )  # fmt: skip
