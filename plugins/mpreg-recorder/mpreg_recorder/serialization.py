@@ -29,9 +29,6 @@ from mpreg_node.plugins.registry import Plugins
 from mpreg_node.wire.seal import Sealer
 from mpreg_recorder.allowlist import NotAllowedError, find, maker, may_make, part_module
 
-DEPTH = 100_000
-"""How deep the objects of a node may be nested: lists of waiting work are long chains."""
-
 DRIVER = "mpreg_node.runtime.driver"
 
 NEVER = (pickle.INST, pickle.OBJ, pickle.EXT1, pickle.EXT2, pickle.EXT4, pickle.PERSID, pickle.BINPERSID)

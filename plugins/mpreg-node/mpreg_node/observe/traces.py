@@ -26,12 +26,12 @@ from mpreg_core.errors import MpregError
 from mpreg_core.ids import NodeId
 
 if TYPE_CHECKING:
-    from opentelemetry.sdk.trace import TracerProvider as Exporting
+    from opentelemetry.sdk.trace import TracerProvider as SdkTracerProvider
 
     from mpreg_node.config.model import NodeConfig
 
 CLOSE_S = 2.0
-"""How long a node that stops waits until its last spans are exported."""
+"""Timeout for exporting the last spans when a node stops."""
 
 _TRACE_PARENT = "traceparent"
 _propagator = TraceContextTextMapPropagator()
@@ -108,11 +108,11 @@ def _context(trace: str) -> Context:
     return _propagator.extract({_TRACE_PARENT: trace})
 
 
-def exporting(config: "NodeConfig") -> "Exporting":
+def exporting(config: "NodeConfig") -> "SdkTracerProvider":
     """Create the tracer provider with the configured OTLP exporter."""
     from opentelemetry.exporter.otlp.proto.http.trace_exporter import OTLPSpanExporter
     from opentelemetry.sdk.resources import Resource
-    from opentelemetry.sdk.trace import TracerProvider as Exporting
+    from opentelemetry.sdk.trace import TracerProvider as SdkTracerProvider
     from opentelemetry.sdk.trace.export import BatchSpanProcessor
     from opentelemetry.sdk.trace.sampling import ParentBasedTraceIdRatio
 
@@ -122,12 +122,12 @@ def exporting(config: "NodeConfig") -> "Exporting":
         endpoint = endpoint.rstrip("/") + "/v1/traces"  # as OTEL_EXPORTER_OTLP_ENDPOINT has it
     about = {"service.name": "mpreg", "service.version": __version__, "service.instance.id": config.node.id}
     sampler = ParentBasedTraceIdRatio(tracing.sample_ratio)
-    provider = Exporting(sampler=sampler, resource=Resource.create(about), shutdown_on_exit=False)
+    provider = SdkTracerProvider(sampler=sampler, resource=Resource.create(about), shutdown_on_exit=False)
     provider.add_span_processor(BatchSpanProcessor(OTLPSpanExporter(endpoint=endpoint)))
     return provider
 
 
-async def close(provider: "Exporting") -> None:
+async def close(provider: "SdkTracerProvider") -> None:
     """Export the last spans, but do not wait for long for a collector that does not answer."""
     ending = Thread(target=provider.shutdown, daemon=True)
     ending.start()

@@ -12,7 +12,7 @@ from itertools import count
 
 from msgspec import structs
 
-from mpreg_client.wire import outcomes as endings
+from mpreg_client.wire import outcomes
 from mpreg_client.wire.services import UNCOUNTED, WAITS
 from mpreg_core.contracts.events import MemberChanged
 from mpreg_core.deprecation import renamed
@@ -85,7 +85,7 @@ class Requests(Feature):
 
     @property
     def running(self) -> int:
-        """How many handlers run at this node."""
+        """The number of handlers running at this node."""
         return sum(1 for pending in self._admission if pending.attempt_to(HERE) is not None)
 
     def ask(
@@ -175,11 +175,11 @@ class Requests(Feature):
         budget_ns = min(frame.budget_ms * NS_PER_MS, BUDGET_NS_MAX) - HOP_RESERVE_NS
         pending = PendingRequest(here, state.now_ns + budget_ns, state.now_ns, source, None, endpoint.host, endpoint)
         if known is not None or state.id in frame.path:
-            refused = endings.NO_WAY, "the request has been here before"
+            refused = outcomes.NO_WAY, "the request has been here before"
         elif frame.hops_left <= 0:
-            refused = endings.HOPS_SPENT, "the request took too many hops"
+            refused = outcomes.HOPS_SPENT, "the request took too many hops"
         elif budget_ns <= 0:
-            refused = endings.TIME_SPENT, "the time of the request was up on its way"
+            refused = outcomes.TIME_SPENT, "the time of the request was up on its way"
         else:
             self._admit(pending)
             return
@@ -308,7 +308,7 @@ class Requests(Feature):
     def _lose(self, pending: PendingRequest, attempt: Attempt, why: str) -> None:
         self._report_to_router(attempt, ok=False)
         message = f"{attempt.to} {why}, and the request had been sent to it"
-        self._fail(pending, attempt, pending.refusal(self._state.id, endings.NODE_LOST, message))
+        self._fail(pending, attempt, pending.refusal(self._state.id, outcomes.NODE_LOST, message))
 
     def _fail(self, pending: PendingRequest, attempt: Attempt, reply: ReplyFrame) -> None:
         """Close a failed attempt. Unless another is open, retry the request, hold it or finish it."""
@@ -319,7 +319,7 @@ class Requests(Feature):
         is_authoritative = reply.where == pending.frame.node and pending.frame.service.startswith(INTERNAL)
         may_repeat = pending.frame.idempotent or not pending.doubt
         in_time = pending.deadline_ns > self._state.now_ns
-        is_full = reply.code == endings.FULL.code
+        is_full = reply.code == outcomes.FULL.code
         if is_full and attempt.backend is not None:  # one more try is free, because that is how requests spill
             pending.overloads += 1
             may_repeat = may_repeat and (pending.overloads == 1 or self._is_in_budget(attempt.backend.service))
@@ -345,7 +345,9 @@ class Requests(Feature):
             elif (attempt := next((it for it in pending.attempts if 0 < it.expires_ns <= now_ns), None)) is not None:
                 self._record(pending, attempt, "timeout")
                 self._abandon(pending, attempt)
-                self._fail(pending, attempt, pending.refusal(self._state.id, endings.NO_ANSWER, endings.NO_ANSWER.when))
+                self._fail(
+                    pending, attempt, pending.refusal(self._state.id, outcomes.NO_ANSWER, outcomes.NO_ANSWER.when)
+                )
             elif pending.hedge_ms and pending.hedge_ns <= now_ns:
                 pending.hedge_ms = 0
                 if pending.attempt_to(HERE) is None and not self._dispatch(pending):
@@ -353,13 +355,13 @@ class Requests(Feature):
 
     def _time_out(self, pending: PendingRequest) -> None:
         if not pending.attempts:
-            self._end(pending, endings.TIME_SPENT, f"no way in time: {pending.why}")
+            self._end(pending, outcomes.TIME_SPENT, f"no way in time: {pending.why}")
             return
         for attempt in pending.attempts:
             self._report_to_router(attempt, ok=False)
             self._record(pending, attempt, "timeout")
         waiting = " and ".join(attempt.to or "the handler" for attempt in pending.attempts)
-        self._end(pending, endings.NO_ANSWER, f"no reply in time from {waiting}")
+        self._end(pending, outcomes.NO_ANSWER, f"no reply in time from {waiting}")
 
     # dispatch
 
@@ -377,7 +379,7 @@ class Requests(Feature):
     def _dispatch_or_hold(self, pending: PendingRequest) -> None:
         why = self._dispatch(pending)
         if why and not self._hold(pending, why):
-            self._end(pending, endings.DRAINING if why == DRAINS else endings.NO_WAY, why)
+            self._end(pending, outcomes.DRAINING if why == DRAINS else outcomes.NO_WAY, why)
 
     def _dispatch(self, pending: PendingRequest) -> str:
         """Start the next attempt and set its timer. Return why there is none, or an empty string."""
@@ -400,20 +402,20 @@ class Requests(Feature):
 
     # completion
 
-    def _end(self, pending: PendingRequest, ending: endings.Ending, message: str) -> None:
+    def _end(self, pending: PendingRequest, ending: outcomes.Ending, message: str) -> None:
         """Finish a request with an error of this node."""
         self._finish(pending, pending.refusal(self._state.id, ending, message))
 
     def _overloaded(self, pending: PendingRequest, why: str) -> ReplyFrame:
         """Return an `overloaded` error. Its retry-after is the average time that requests spend here."""
         retry_after_ms = round(min(RETRY_AFTER_MS_MAX, max(RETRY_AFTER_MS_MIN, self._stay_ns / NS_PER_MS)))
-        return pending.refusal(self._state.id, endings.FULL, why, retry_after_ms)
+        return pending.refusal(self._state.id, outcomes.FULL, why, retry_after_ms)
 
     def _unsent(self, pending: PendingRequest, attempt: Attempt, why: str) -> ReplyFrame:
         if not why:
             return self._overloaded(pending, f"too many bytes wait for {attempt.to}")
         self._report_to_router(attempt, ok=False)
-        return pending.refusal(self._state.id, endings.NO_WAY, f"{attempt.to} cannot be reached: {why}")
+        return pending.refusal(self._state.id, outcomes.NO_WAY, f"{attempt.to} cannot be reached: {why}")
 
     def _finish(self, pending: PendingRequest, reply: ReplyFrame, by: Attempt | None = None) -> None:
         """Finish a request. If the reply came `by` one of two attempts, the other counts as abandoned."""
