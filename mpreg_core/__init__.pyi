@@ -1,4 +1,4 @@
-"""What is public: `from mpreg_core import NAME`. To export a name, add it here.
+"""The public API: `from mpreg_core import NAME`. To export a name, add it here.
 
 Type checkers read this file, and `__init__.py` finds in it where each name is. Everything else may move at any time.
 """

@@ -1,4 +1,4 @@
-"""The client library, and the deployment guide's import paths over mpreg_core."""
+"""The client library, and the deployment guide's import paths over `mpreg_node`."""
 
 from importlib import import_module
 from typing import TYPE_CHECKING

@@ -10,7 +10,7 @@ from mpreg.production.node import NodeCheck, running_node
 from mpreg_core import Check, InvalidInputError
 
 Answer: TypeAlias = Check | Mapping[str, Any] | bool
-"""What a check gives: `{"status": "degraded", "details": {...}}`, or True for healthy and False for unhealthy."""
+"""The result of a check: `{"status": "degraded", "details": {...}}`, or True for healthy and False for unhealthy."""
 
 
 class HealthChecker:
@@ -35,7 +35,7 @@ class HealthChecker:
             self._api.add_check(name, lambda checks: _as_check(check()))
 
     def check_health(self) -> dict[str, Any]:
-        """What `GET /health` answers."""
+        """Return the response of `GET /health`."""
         report: dict[str, Any] = msgspec.to_builtins(self._api.health())
         return report
 

@@ -27,7 +27,7 @@ class MetricsCollector:
         return cast(Gauge, Measured(name)) if _is_measured(name) else Gauge(name, documentation or _words(name))
 
     def register_histogram(self, name: str, documentation: str = "") -> Histogram:
-        """How values are spread: `latency.observe(0.2)`."""
+        """Register a histogram: `latency.observe(0.2)`."""
         return cast(Histogram, Measured(name)) if _is_measured(name) else Histogram(name, documentation or _words(name))
 
     def register_counter(self, name: str, documentation: str = "") -> Counter:

@@ -27,7 +27,7 @@ class MemoryOptimizer:
 
     @staticmethod
     def held_by(node: ProductionNode) -> dict[str, int]:
-        """What a node holds now of the things that have a bound; the fullest pool counts."""
+        """Return a node's current use of each bounded resource. The fullest pool counts."""
         pools: list[dict[str, Any]] = node.api.gossip_stats()["pools"]
         engines: list[dict[str, Any]] = node.api.consensus_status()["pools"]
         return {

@@ -1,4 +1,4 @@
-"""Who may call the HTTP API and the clients' port of a running node."""
+"""Access control for the HTTP API and the clients' port of a running node."""
 
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
@@ -27,7 +27,7 @@ class JWTAuth:
 
 @dataclass(frozen=True)
 class RBACAuth:
-    """What the roles in tokens allow: role -> `read`, `write` and `admin`."""
+    """Permissions of the roles in tokens: role -> `read`, `write` and `admin`."""
 
     roles: Mapping[str, Iterable[str]]
 

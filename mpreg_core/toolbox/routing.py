@@ -32,7 +32,7 @@ RTT_NS_UNKNOWN = 100 * NS_PER_MS
 
 
 WATCHED_HUBS_MAX = 64
-"""So many hubs of a pool are announced if their next hop changes. Regions are always announced."""
+"""Maximum number of hubs in a pool whose change of next hop is announced. Regions are always announced."""
 
 
 class Ways(Struct, frozen=True):

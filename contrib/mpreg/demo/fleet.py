@@ -107,11 +107,11 @@ class Fleet:
                     mine[view.pool].add(view.member.id)
             for pool, alive in mine.items():
                 pools.setdefault(pool, []).append(alive)
-        # A pool is whole when each of its members lists exactly those that hold it: no strangers, nobody missing.
+        # A pool is whole when each of its members lists exactly those that hold it: none extra, none missing.
         return all(len(views[0]) == len(views) and all(view == views[0] for view in views) for views in pools.values())
 
     def pools(self) -> int:
-        """How many pools there are."""
+        """The number of pools."""
         return len({pool.id for _, node in self.running for pool in node.status().pools})
 
     async def _run(self, seat: Seat, *, task_status: TaskStatus[None]) -> None:
@@ -180,7 +180,7 @@ class Fleet:
 
 
 def told(place: Place, occurrence: Occurrence) -> str:
-    """What an event means to people, told once by the hub of the pool; empty for what they need not hear."""
+    """Describe an event for the display, once, at the hub of the pool. Empty for an event that is not shown."""
     event = occurrence.event
     if isinstance(event, ParentChanged):
         if event.parent is None:

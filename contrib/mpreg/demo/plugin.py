@@ -1,4 +1,4 @@
-"""What the entry point names: `mpreg demo`. `mpreg --help` imports this module, so it imports no command."""
+"""Plugin that registers `mpreg demo`. `mpreg --help` imports this module, so it imports no command."""
 
 from collections.abc import Sequence
 

@@ -1,4 +1,4 @@
-"""What federation to run: `AxBxC` to the hubs and cluster nodes it is made of."""
+"""The shape of the demo's federation: expands `AxBxC` to hubs and cluster nodes."""
 
 import re
 from collections.abc import Sequence
@@ -38,7 +38,7 @@ class Place:
 
 @dataclass(frozen=True, slots=True)
 class Shape:
-    """So many global hubs, regional hubs and, below each of those, local hubs with one cluster node each."""
+    """The numbers of global hubs, regional hubs and, below each of those, local hubs with one cluster node each."""
 
     hubs: int
     regions: int

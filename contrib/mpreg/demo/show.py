@@ -24,7 +24,7 @@ FRAMES_PER_S = 4
 
 @dataclass(frozen=True, slots=True)
 class Wanted:
-    """What to run: for `duration_s` seconds, but never shorter than the tour; None = until somebody ends it."""
+    """Settings of a run. It lasts `duration_s` seconds, and at least for the tour; with None, until it is stopped."""
 
     shape: Shape
     plugins: Plugins

@@ -18,7 +18,7 @@ PAUSE_S = 0.6
 """Between steps, so that a person can follow."""
 
 STEP_S = 0.3
-"""What a step takes on average."""
+"""Average duration of a step."""
 
 
 class NotHeldError(Exception):

@@ -1,4 +1,4 @@
-"""What the demo shows: the tree of nodes, the steps of the tour, the last events. It fits 80 columns and 24 lines."""
+"""The demo's display: the tree of nodes, the steps of the tour, the last events. It fits 80 columns and 24 lines."""
 
 from collections.abc import Sequence
 

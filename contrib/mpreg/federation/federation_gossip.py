@@ -45,5 +45,5 @@ class GossipProtocol(NodeCheck):
         super().__init__(node.api, "gossip_protocol")
 
     def statistics(self) -> dict[str, Any]:
-        """What `GET /api/gossip/stats` answers."""
+        """Return the response of `GET /api/gossip/stats`."""
         return self._api.gossip_stats()

@@ -22,7 +22,7 @@ KEYS = {
 
 @dataclass(frozen=True, kw_only=True)
 class ProductionConfig:
-    """What is not given is as the file `config_path` says, or `MPREG_CONFIG_PATH`, the environment and the defaults.
+    """Node settings, on top of the file (`config_path` or `MPREG_CONFIG_PATH`), the environment and the defaults.
 
     `settings` are further keys, as `{"network.listen_host": "10.0.0.7"}`. Raises `ConfigProblems` for a wrong value.
     """
@@ -48,6 +48,6 @@ class ProductionConfig:
         return load_config(self.config_path, overrides={**named, **self.settings})
 
     def having(self, settings: Mapping[str, object]) -> "ProductionConfig":
-        """The same with other values for some keys. None leaves a key as it is."""
+        """Return a copy with other values for some keys. None leaves a key as it is."""
         given = {key: value for key, value in settings.items() if value is not None}
         return replace(self, settings={**self.settings, **given})

@@ -22,7 +22,7 @@ class NodeCheck:
         self.name = name
 
     def health_check(self) -> Check:
-        """How the part is now."""
+        """Return the current result of this component's health check."""
         return self._api.health().checks[self.name]
 
 

@@ -23,7 +23,7 @@ from mpreg_core import Tls
 _log = logging.getLogger(__name__)
 
 ACCEPT_RETRY_S = 0.05
-"""How long to wait if the system has no file or memory left for a new connection."""
+"""Delay before the next accept if the system has no file or memory left for a new connection."""
 
 
 class TaskScope:

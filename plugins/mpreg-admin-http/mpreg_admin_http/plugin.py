@@ -1,4 +1,4 @@
-"""What the entry point names: the service `admin-http`."""
+"""Plugin that registers the service `admin-http`."""
 
 from collections.abc import Mapping, Sequence
 
@@ -18,7 +18,7 @@ async def run(
 
 
 def check(plan: ServicePlan, options: AdminHttpOptions) -> None:
-    """Raise `ConfigError` if strangers could reach it, or if the server for the event loop is not installed."""
+    """Raise `ConfigError` if unauthenticated peers could reach it, or if the event loop's server is missing."""
     from mpreg_admin_http.exposure import refuse_plan
     from mpreg_admin_http.server import server_for
 

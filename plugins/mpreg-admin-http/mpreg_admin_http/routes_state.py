@@ -130,7 +130,7 @@ async def watch(call: Call[WatchQuery, Nothing]) -> EventStream:
         changes(since)  # raises now, while the response can still have an error status
 
     async def show_all(sink: Sink) -> int:
-        """What is there now; gives the revision. What changes meanwhile is left out: it comes later, as a change."""
+        """Send the current entries and return the revision. An entry that changes meanwhile follows as a change."""
         found, revision = state.iterate(key, scope=scope)
         if not query.prefix:
             first = next(takewhile(lambda entry: entry.key == key, found), None)

@@ -18,7 +18,7 @@ from mpreg_core import ConfigError, Endpoint, Tls, TransportError
 from mpreg_core.sockets import not_inherited
 
 GRACE_S = 0.4
-"""How long running requests may take to end once the service stops."""
+"""Grace period for running requests once the service stops."""
 
 BACKLOG = 256
 

@@ -18,7 +18,7 @@ TOKEN_CHECK_S = 5.0
 """Interval of the check whether a token has expired or was revoked. The wall clock may jump, too."""
 
 DRAIN_S = 0.2
-"""How long a client that does not read may hold up the end of its stream."""
+"""Timeout for ending the stream of a client that does not read."""
 
 BATCH_BYTES = 16 * 1024
 

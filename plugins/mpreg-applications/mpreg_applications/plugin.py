@@ -1,4 +1,4 @@
-"""What this distribution registers: a caller that speaks to applications over HTTP, gRPC and TCP."""
+"""Plugin that registers a caller that speaks to applications over HTTP, gRPC and TCP."""
 
 from collections.abc import Sequence
 

@@ -99,7 +99,7 @@ def _node(node: Answer, rtt_ms: float | None, children: int, clusters: int) -> "
 
 
 def _is_node(cluster: Answer) -> bool:
-    """What a node and its programs serve comes as a cluster with the node's name. Nobody has registered that one."""
+    """Return whether this is the implicit cluster, named after a node, of what the node and its programs serve."""
     return bool(cluster["id"] == cluster.get("node"))
 
 

@@ -1,4 +1,4 @@
-"""What is public: `from mpreg_client import NAME`. Everything else may move at any time."""
+"""The public API: `from mpreg_client import NAME`. Everything else may move at any time."""
 
 from mpreg_client.barriers import Barrier as Barrier
 from mpreg_client.bodies.caller import reply_body as reply_body

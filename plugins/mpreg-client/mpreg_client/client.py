@@ -79,7 +79,7 @@ SPARE_S = 0.25
 """The client waits this much longer than its hub, so that a timeout is reported by the hub, which knows more."""
 
 CALL_SPARE_S = 1.0
-"""The same for a call of an internal service."""
+"""Like `SPARE_S`, for a call of an internal service."""
 
 _CHOICES = {"scope": get_args(Scope), "consistency": get_args(Consistency)}
 

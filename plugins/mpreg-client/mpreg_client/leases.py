@@ -49,7 +49,7 @@ ASK_SHARE = 0.7
 """Share of the remaining time that one request may take, so that its response comes before the end."""
 
 GIVE_BACK_S, GIVE_BACK_TRY_S = 5.0, 1.5
-"""How long a holder tries to give the lock back, and how long one try takes. A client leaves a frozen hub after 3 s."""
+"""Timeouts for releasing a lock: in total, and for one attempt. A client leaves a frozen hub after 3 s."""
 
 GIVE_UP_S = 0.25
 """Time in which a waiter that gives up makes sure that it did not get the lock at the last moment."""

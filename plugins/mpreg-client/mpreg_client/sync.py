@@ -358,7 +358,7 @@ class _Watching(Each[V]):
 
     @property
     def gaps(self) -> int:
-        """How often values or changes may have been missed."""
+        """The number of times that values or changes may have been missed."""
         return int(self._items.gaps)
 
 

@@ -26,8 +26,8 @@ WAIT_S = 25.0
 """Duration of one long poll."""
 
 RECHECK_S = 5.0
-"""How often a watch asks anew for keys that it saw elsewhere, and that are absent at its node. If the removal of such a
-key arrives there, nothing changes visibly."""
+"""Interval at which a watch rereads keys that it saw elsewhere, and that are absent at its node. If the removal of such
+a key arrives there, nothing changes visibly."""
 
 RETRY_MIN_S, RETRY_MAX_S = 0.02, 2.0
 

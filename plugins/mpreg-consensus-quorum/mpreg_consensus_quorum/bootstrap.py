@@ -13,7 +13,7 @@ ALONE_NS = 5 * NS_PER_MS
 """The delay with `starts_alone`, while no other member is known."""
 
 QUERY_ALL_NS = 4 * NS_PER_S
-"""How long to wait for responses from all members. After that a majority is enough."""
+"""Timeout for responses from all members. After that a majority is enough."""
 
 
 class Bootstrap:

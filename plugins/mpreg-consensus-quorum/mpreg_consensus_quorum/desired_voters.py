@@ -7,9 +7,9 @@ from mpreg_consensus_quorum.state import PaxosState
 from mpreg_core import NS_PER_S, Member, NodeId
 
 PROMOTION_DELAY_NS = 60 * NS_PER_S
-"""How long a new member waits to vote, in a formed pool with at least `SMALL_CONFIG` voters.
+"""Delay before a new member votes, in a formed pool with at least `SMALL_CONFIG` voters.
 
-So many short-lived members cannot take the quorum with them.
+It keeps a wave of short-lived members from taking the quorum with them.
 """
 
 SMALL_CONFIG = 3

@@ -63,7 +63,7 @@ QUERIES_MAX = 32
 """Limit on the members queried at once: a pool of thousands needs only a few voters."""
 
 LINGER_NS = NS_PER_S
-"""How long a removed voter waits for the new voters to activate. They may need its state transfer."""
+"""Time that a removed voter waits for the new voters to activate. They may need its state transfer."""
 
 
 class Reconfiguration:

@@ -14,14 +14,14 @@ from mpreg_core import NS_PER_MS, Decided, NodeId, Proposal, ns
 from mpreg_core.toolbox import Timers, is_compaction_due
 
 AHEAD_MS_MAX = 100 * 365 * 24 * 3600 * 1000
-"""How far a received round, instance or time may exceed the wall clock in ms.
+"""Maximum by which a received round, instance or time may exceed the wall clock in ms.
 
 These numbers count attempts and decisions, or are times, so a correct one is far below the limit even if this node's
 clock is wrong. The limit grows with time, so a member that sends the highest valid number blocks nothing for long.
 """
 
 WRITE_NS = 100 * NS_PER_MS
-"""How long a learned decision may wait to share a journal write with another record."""
+"""Maximum time that a learned decision waits to share a journal write with another record."""
 
 _BACKOFF_DOUBLINGS_MAX = 3
 

@@ -16,7 +16,7 @@ QUERY_INTERVAL_NS = 500 * NS_PER_MS
 """Time between two `ClusterQuery` rounds, and before the first, so that the pool has time to form."""
 
 QUERY_ALL_NS = 4 * NS_PER_S
-"""How long to wait for responses from all voters. After that a majority is enough."""
+"""Timeout for responses from all voters. After that a majority is enough."""
 
 
 class Bootstrap:

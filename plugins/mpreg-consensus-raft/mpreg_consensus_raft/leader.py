@@ -27,13 +27,13 @@ PROMOTION_LAG_MAX = 64
 """A learner may become a voter when its log lags by at most this many entries (thesis, 4.2.1)."""
 
 COMMIT_NOTICE_DELAY_NS = NS_PER_MS
-"""How long a new commit index may wait to be piggybacked on the next `AppendEntries`.
+"""Maximum time that a new commit index waits to be piggybacked on the next `AppendEntries`.
 
 It applies only to the leader's own proposals while more entries are in flight, and halves the number of messages.
 """
 
 PROMOTION_DELAY_NS = 60 * NS_PER_S
-"""How long a member is a learner first, so that many short-lived members cannot take the quorum with them."""
+"""Time that a new member stays a learner, so that many short-lived members cannot take the quorum with them."""
 
 SMALL_CONFIG = 3
 SMALL_CONFIG_DELAY_NS = 2 * NS_PER_S

@@ -13,7 +13,7 @@ WIRE = 2
 
 NUMBER_MAX = 1 << 53
 AHEAD_MS_MAX = 100 * 365 * 24 * 3600 * 1000
-"""How far a received term or index may exceed the wall clock in ms. So a higher valid number always exists."""
+"""Maximum by which a received term or index may exceed the wall clock in ms. So a higher valid number always exists."""
 
 ENTRIES_MAX = 1_024
 """Entries of one `AppendEntries`."""

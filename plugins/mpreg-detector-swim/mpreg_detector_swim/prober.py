@@ -21,7 +21,7 @@ CONFIRM_AGAIN_NS = 1_100_000_000
 """The transport reports at most one piece of evidence a second for a peer: a confirming probe repeats after that."""
 
 CONFIRM_NS = 3 * NS_PER_S
-"""How long a refusal or reset waits for a refusal to confirm it."""
+"""Window in which a refused connection confirms an earlier refusal or reset."""
 
 
 SWEEP_FROM = 3

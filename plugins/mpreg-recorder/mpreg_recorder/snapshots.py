@@ -25,7 +25,7 @@ CHILD_S = 120
 """A child that takes longer is killed."""
 
 DEPTH_MAX = 50_000
-"""How deeply the objects of a node may be nested."""
+"""Maximum nesting depth of a node's objects."""
 
 FIRST_FILE = 3
 """The first file descriptor after standard input, output and error."""

@@ -36,7 +36,7 @@ ACK_TIMEOUT_S = 10.0
 CLAIM_S = 0.5
 PEERS_MAX = 20_000
 PARTIAL_FRAMES_MAX = 64
-"""So many senders may be in the middle of a frame. The frame of the oldest is dropped."""
+"""Maximum number of senders with a partial frame. The frame of the oldest is dropped."""
 
 PENDING_BYTES_MAX = 1024 * 1024
 """Limit on bytes buffered for the server. Above it, datagrams are dropped and streams wait."""

@@ -86,7 +86,7 @@ class FloodDetector:
         self._since = 0.0
 
     def add(self, count: int) -> None:
-        """So many more datagrams came."""
+        """Count received datagrams."""
         self._count += count
         if self._count >= FLOOD_SAMPLE:
             now = self._clock()

@@ -1,4 +1,4 @@
-"""Groups of commands that are imported only when they are called: core's own, and those that plugins bring."""
+"""Groups of commands that are imported only when they are called: the built-in ones, and those of plugins."""
 
 from typing import TYPE_CHECKING, Any
 
@@ -94,7 +94,7 @@ def _made_group(name: str, section: str) -> LazyCommand:
 
 
 def path_of(ctx: "Context") -> str:
-    """What stands after `mpreg` on the way to a command or a group, such as `plugins check`."""
+    """Return the words after `mpreg` that name a command or a group, such as `plugins check`."""
     names: list[str] = []
     while ctx.parent is not None:
         names.insert(0, ctx.info_name or "")

@@ -1,4 +1,4 @@
-"""The command line's front door, with the commands that are built in. Plugins bring the others."""
+"""The entry point of the command line, with the built-in commands. Plugins add the others."""
 
 import gc
 import sys

@@ -48,7 +48,7 @@ class AsGiven(NamedTuple):
 
 
 def convert_little(params: "list[Parameter]") -> "list[Parameter]":
-    """The same parameters, which from now on convert only what needs it."""
+    """Patch the parameters to convert only the values that need it, and return them."""
     for param in params:
         convert = getattr(param, "get_runtime_param", None)  # typer 0.28 has none and needs no pydantic
         if convert and not isinstance(convert, partial):

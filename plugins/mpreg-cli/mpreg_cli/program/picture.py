@@ -34,7 +34,7 @@ NO_TRAFFIC: Mapping[str, Json] = {"begin": 0.0, "step": 1.0, "ok": [], "failed":
 
 
 class Placed(Protocol):
-    """What knows the place of a node."""
+    """An object that has a node's position in the tree."""
 
     @property
     def tier(self) -> str: ...

@@ -173,7 +173,7 @@ def _find(plugins: "Plugins", name: str) -> "list[tuple[Loaded, Any]]":
 
 
 def _names(found: "Found") -> tuple[str, str]:
-    """What a plugin is called by."""
+    """Return the names that select a plugin."""
     return found.name, found.distribution
 
 

@@ -103,7 +103,7 @@ def _not_bytes(part: object) -> str:
 async def pieces(
     body: AsyncIterator[bytes] | Iterable[bytes] | bytes, wrong: type[HandlerError | InvalidInputError]
 ) -> AsyncGenerator[bytes]:
-    """The same bytes in parts of a size that fits. Raises `wrong` for a part that is not in bytes."""
+    """Yield the body in parts of a size that fits. Raises `wrong` for a part that is not in bytes."""
     async with aclosing(_chunks(body)) as chunks:
         async for chunk in chunks:
             if not isinstance(chunk, _BYTES):

@@ -32,7 +32,7 @@ from mpreg_core.limits import BODIES_OPEN_MAX, BODY_BYTES_MAX, REQUEST_TIMEOUT_S
 from mpreg_core.names import PARTS
 
 REMEMBERED_MAX = 256
-"""So many bodies that have ended are remembered, for `IDLE_S` at most: their last parts may be asked for again."""
+"""Maximum number of finished bodies kept, for `IDLE_S` at most: their last parts may be requested again."""
 
 BodyHandler: TypeAlias = Callable[[Request, AsyncIterator[bytes]], Awaitable[Body | AsyncIterator[bytes]]]
 

@@ -1,4 +1,4 @@
-"""What calls wait with, at a cost that does not show beside a call: one-shot signals, and deadlines in one task."""
+"""Cheap wait primitives for calls: one-shot signals, and deadlines in one task."""
 
 import time
 from collections.abc import Callable, Generator

@@ -45,7 +45,7 @@ class Offer(Struct, frozen=True, array_like=True, tag=3):
 
 
 class Handled(Struct, frozen=True, array_like=True, tag=4, gc=False):
-    """How a `Call` ended: an empty `code` for success, else an error's code. If not `delivered`, no handler began."""
+    """The result of a `Call`: `code` is empty on success, else an error's. If not `delivered`, no handler began."""
 
     call: Name
     code: Name

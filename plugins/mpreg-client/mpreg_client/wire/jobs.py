@@ -71,7 +71,7 @@ class GivenJob(Struct, frozen=True, array_like=True, gc=False):
 
     @property
     def unseen(self) -> "End":
-        """What gives the job back if nobody began it: the attempt does not count."""
+        """Return the `End` that releases a job that nobody began: the attempt does not count."""
         return End(self.id, self.attempt, 0, unseen=self.change)
 
 
@@ -172,7 +172,7 @@ def is_idempotent(call: Call) -> bool:
 
 
 class Kept(Struct, frozen=True, array_like=True, tag=1):
-    """It is decided, and no crash of a hub undoes it.
+    """Confirmation that the change is decided: no crash of a hub undoes it.
 
     Some acknowledgements came too late: the jobs in `dead` are dead letters, and those that `taken` names have a key
     and are with another worker.

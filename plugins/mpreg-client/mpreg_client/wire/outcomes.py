@@ -1,4 +1,4 @@
-"""The ways in which a request fails, and whether a handler may have begun by then: the one table of `definite`.
+"""The failure modes of a request, and whether a handler may have begun by then: the one table of `definite`.
 
 An error is definite if the request certainly had no effect. That holds until a handler may have begun, and never again:
 a handler may have done its work although its program, its node or the return path is lost. If a request has several

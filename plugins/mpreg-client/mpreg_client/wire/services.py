@@ -147,7 +147,7 @@ class MembersCall(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True
 
 
 class EventsCall(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True):
-    """What happened after an event, by the `last` of an earlier answer. Waits for it, for `wait` seconds at most.
+    """Long poll for the events after the `last` of an earlier answer. Waits for `wait` seconds at most.
 
     Without `last`, the answer comes at once and has none. If `last` is of another node, events since `at` are told.
     """
@@ -207,7 +207,7 @@ class WatchCall(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True):
 
 
 class WatchAnswer(msgspec.Struct, omit_defaults=True):
-    """How a key is at a revision: its entry, or None if there is no such key. Without `is_news`, nothing has changed.
+    """A key's state at a revision: its entry, or None if it is absent. Without `is_news`, nothing has changed.
 
     `is_next`: it is the very next change after the revision that the caller named. Else changes may lie between.
 

@@ -31,7 +31,7 @@ from mpreg_node.storage.journaled_store import CLUSTERS_JOURNAL
 T = TypeVar("T")
 
 TAKEOVER_S = 4.0
-"""How long a call waits for another hub to take over, if that of its cluster has just failed."""
+"""Time that a call waits for another hub to take over, if that of its cluster has just failed."""
 
 ANSWER_S, LOOK_S = 1.5, 0.1
 

@@ -86,7 +86,7 @@ if TYPE_CHECKING:
 
 
 HUB_TIMEOUT_S = 1.0
-"""How long a node of a local pool waits for its hub, which may have just failed."""
+"""Time that a node of a local pool waits for its hub, which may have just failed."""
 
 
 @explains_wrong_calls

@@ -40,7 +40,7 @@ from mpreg_node.storage.journaled_store import STATE_JOURNAL
 _NUMBERS = (int, float)
 
 DELETE_S = 5.0
-"""How long a removal may take."""
+"""Timeout of a delete."""
 
 
 @explains_wrong_calls

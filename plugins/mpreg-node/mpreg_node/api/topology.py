@@ -79,7 +79,7 @@ def _node_json(node: Member | HubView, summary: HubView | None) -> dict[str, Jso
 
 
 def registry_status(node: NodeApi, hubs: Sequence[HubView] | None = None) -> dict[str, Json]:
-    """How many clusters, services and hubs a node knows, by region. `hubs` is as for `topology`."""
+    """Count the clusters, services and hubs that a node knows, by region. `hubs` is as for `topology`."""
     hubs = [hub for hub in (node.hubs() if hubs is None else hubs) if hub.clusters is not None]
     me, clusters = node.status(), node.clusters()
     services = {service for cluster in clusters for service in cluster.services}

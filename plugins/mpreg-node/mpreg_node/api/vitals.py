@@ -83,7 +83,7 @@ def _age_s(now_ns: int, heard_ns: int, stack: PoolStack) -> float:
 
 
 def counters(driver: Driver, tls: Certificates | None) -> Mapping[CounterKey, float]:
-    """The core's counters, and gauges of the driver."""
+    """The counters of `NodeCore`, and gauges of the driver."""
     core, state = driver.core.itself, driver.core.itself.state
     numbers: dict[CounterKey, float] = {**state.counters, **dict(driver.traffic.counters())}
     for name, feature in core.plugin_features.items():

@@ -41,14 +41,14 @@ VERSIONS_SERVICE = "mpreg.versions"
 """The service of every node that gives other nodes its versions of some keys."""
 
 PEERS_MAX = 4
-"""How many members a node reads at. In a large pool, so many stand for a majority."""
+"""Maximum number of members that a node reads from. In a large pool, they stand in for a majority."""
 
 COMPARED_MAX = 1_000
-"""How many keys one call compares."""
+"""Maximum number of keys that one call compares."""
 
 PEER_S, CONFIRM_S = 1.0, 2.0
 HUB_S = 2 * (PEER_S + CONFIRM_S) + 1
-"""How long a member, the engine and the hub may take to answer."""
+"""Total time for a member, the engine and the hub to respond."""
 
 
 class Span(Struct, frozen=True):

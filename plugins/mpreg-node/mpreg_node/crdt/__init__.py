@@ -7,5 +7,8 @@ Each policy of a key is a state-based CRDT:
 - `counter.py`: PN-counter. `maps.py`: nested map of LWW registers. `sequences.py`: RGA.
 
 `store.py` is one replica, `version.py` the stored form of a key, `value.py` the CRDT interface, and `clock.py` the
-hybrid logical clock. Nothing here depends on a node, a network or a disk.
+hybrid logical clock. `policies.py` maps policy names to CRDTs. Nothing here depends on a node, a network or a disk.
+
+For look-up: `keys.py` (names of keys), `order.py` (sorted index), `history.py` (change log for watches),
+`tombstones.py`, `snapshots.py`, `copies.py` and `restore.py` (backups), and `restamp.py` (writes from a fast clock).
 """

@@ -44,7 +44,7 @@ ABSENT = "0"
 REVISIONS_PER_MS = 1024
 
 Spare: TypeAlias = Literal[0, 1, 2]
-"""How many eighths of the store's bounds a write may use above them.
+"""Headroom that a write may use above the store's bounds, in eighths of them.
 
 New writes may use none. The first eighth is for what other replicas took meanwhile, and the second for decisions: all
 members of a pool have to take them. Removals, and versions no larger than what they replace, always have room.

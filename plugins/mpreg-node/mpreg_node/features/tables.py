@@ -46,7 +46,7 @@ GREET_NS = 50 * NS_PER_MS
 
 PROBE_NS = NS_PER_S
 PROBE_NS_MAX = 4 * NS_PER_S
-"""How long a writer waits for an acknowledgement before it probes, at first and at most."""
+"""Initial and maximum time that a writer waits for an acknowledgement before it probes."""
 
 FRAME_BYTES = 256 * 1024
 """A frame ends with the row that reaches this size."""

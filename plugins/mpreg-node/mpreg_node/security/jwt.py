@@ -31,7 +31,7 @@ TYPES = ("jwt", "at+jwt", "application/at+jwt")
 
 TOKEN_BYTES_MAX = 8 * 1024
 LEEWAY_S = 30
-"""How far the clocks of the issuer and of this host may differ."""
+"""Allowed clock skew between the issuer and this host."""
 
 REMEMBERED_MAX = 1_024
 """Size of the cache of verified tokens. It is cleared when full."""

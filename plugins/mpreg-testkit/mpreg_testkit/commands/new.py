@@ -150,7 +150,7 @@ def _unusable(name: str, family: str) -> str:
 
 
 def _taken_names(name: str, family: str) -> set[str]:
-    """What the modules of a project import from others, and what it calls its messages."""
+    """Return the names that a generated project imports from other packages, and the names of its messages."""
     trees = [ast.parse(text) for path, text in project(name, family).items() if path.endswith(".py")]
     imports = [node for tree in trees for node in ast.walk(tree) if isinstance(node, ast.ImportFrom)]
     others = [node for node in imports if not (node.module or "").startswith(f"mpreg_{name}.")]

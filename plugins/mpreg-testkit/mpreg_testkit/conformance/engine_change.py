@@ -83,7 +83,7 @@ class _ObservedMachine:
         self._machine = machine
         self._told = told
         self._node = node
-        told.heard[node] = {}  # a new life: the core has forgotten all
+        told.heard[node] = {}  # a new process run: the core has lost its state
 
     def __getattr__(self, name: str) -> Any:
         found = getattr(self._machine, name)

@@ -38,7 +38,7 @@ class Check:
 
     @property
     def says(self) -> str:
-        """What it looks at, in a line."""
+        """The first line of the check's docstring."""
         return (self.run.__doc__ or "").partition("\n")[0]
 
 

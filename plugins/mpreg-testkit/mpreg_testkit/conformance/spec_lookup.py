@@ -33,7 +33,7 @@ def specs_of(target: str) -> Sequence[tuple[str, AnySpec | MergePolicySpec]]:
 
 
 def _all_of(target: str, entries: Sequence[EntryPoint]) -> Sequence[tuple[str, AnySpec | MergePolicySpec]]:
-    """What the plugins of a target provide. Raises `InvalidInputError` if one is broken, or there is nothing."""
+    """Return the specs of a target's plugins. Raises `InvalidInputError` if one is broken, or there is nothing."""
     plugins = load_plugins(entry_points=entries)
     for failure in plugins.failures:
         raise InvalidInputError(f"{target} does not load: {failure.error}", where="TARGET")

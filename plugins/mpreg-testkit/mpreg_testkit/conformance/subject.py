@@ -58,7 +58,7 @@ class Subject:
 
     @property
     def messages(self) -> tuple[type[Struct], ...]:
-        """What it sends."""
+        """The message types of the strategy."""
         return getattr(self.spec, "messages", ())
 
     def create(self, context: Any) -> Any:
@@ -149,7 +149,7 @@ class Pool:
         return [node for node in self.ids if self.world.nodes[node].alive]
 
     def status(self, at: NodeId, node: NodeId) -> str:
-        """What a node holds of another."""
+        """Return the status of `node` in the member tables of `at`."""
         for stack in self.world.nodes[at].core.state.stacks.values():
             member = stack.table.member(node)
             if member is not None:
@@ -233,7 +233,7 @@ class Pool:
         return isinstance(results.get(token), ReadReady)
 
     def outcome(self, at: NodeId, token: int) -> Decided | MpregError | None:
-        """How a proposal ended at its node; None while it has not."""
+        """Return the outcome of a proposal at its node, or None while it is pending."""
         result = self.world.nodes[at].results.get(token)
         return result.decided if isinstance(result, DecisionMade) else result  # type: ignore[return-value]
 

@@ -34,7 +34,7 @@ class Traffic:
         return [*self.ended, *self._open.values()]
 
     def fault(self) -> str:
-        """What is wrong; empty if nothing is."""
+        """Describe why the history is not linearizable; empty if it is."""
         try:
             return not_linearizable(self.history, register, None)
         except UndecidedError:

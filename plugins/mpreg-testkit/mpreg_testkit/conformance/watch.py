@@ -36,7 +36,7 @@ _OUTSIDE: tuple[tuple[Any, tuple[str, ...]], ...] = (
     (socket, ("create_connection", "create_server", "getaddrinfo")),
     (builtins, ("open", "print", "input")),
 )
-"""What a machine may not use: its time and chance are given to it, and it does nothing by itself."""
+"""Forbidden to a machine: it is given its time and randomness, and does no I/O of its own."""
 
 
 class ImpureError(BaseException):
@@ -45,7 +45,7 @@ class ImpureError(BaseException):
 
 @dataclass
 class Watch:
-    """What was seen of all machines of one run. `breaches` are (rule, what happened), `targets` whom they sent to."""
+    """Observations of all machines of one run. `breaches` are (rule, description), `targets` their recipients."""
 
     messages: tuple[type[Struct], ...]
     family: str

@@ -9,7 +9,7 @@ from mpreg_testkit.sim.linearizability import Operation, log, not_linearizable
 from mpreg_testkit.sim.observer import Seen
 
 GROWTH_SHARE, GROWTH_OBJECTS = 0.05, 1_500
-"""What a node at rest may hold more after a while, of Python objects: buffers that fill up to their bound."""
+"""Allowed growth of an idle node, in Python objects: buffers that fill up to their bound."""
 
 
 def strategies_work(seen: Seen) -> str:

@@ -38,7 +38,7 @@ Blames = Literal["targets", "anyone", "nobody"]
 
 
 class Kind(Struct, frozen=True):
-    """How a kind of fault begins and ends. `wants` says what its target is, `amount` its usual amount.
+    """A kind of fault, with its start and end. `wants` says what its target is, `amount` its usual amount.
 
     `blames` says who may be taken for dead because of it; `kills` that its targets are.
     """
@@ -178,7 +178,7 @@ def _if(world: World, node: NodeId, alive: bool, act: Callable[[NodeId], object]
 
 
 def _storm(world: World, fault: Fault, nodes: Sequence[NodeId]) -> None:
-    """So many new cluster nodes at once, below the local hubs of a region."""
+    """Start `fault.amount` new cluster nodes at once, below the local hubs of a region."""
     hubs = [node for node in nodes if world.nodes[node].settings.tier == "local" and world.nodes[node].alive]
     for number in range(int(fault.amount) if hubs else 0):
         hub = world.nodes[hubs[number % len(hubs)]]

@@ -65,7 +65,7 @@ class Fleet:
         seed: int = 1,
         latency: LatencyMatrix | None = None,
     ) -> "Fleet":
-        """So many global hubs and regions, local hubs per region, cluster nodes per local hub, all started at once."""
+        """Start a whole fleet at once. `local` counts hubs per region, and `clusters` nodes per local hub."""
         fleet = cls(parts, seed) if latency is None else cls(parts, seed, latency=latency)  # subclasses may lack it
         for node, tier, region, parent in _places(hubs, regions, local, clusters, latency):
             further = tier == "global" and node != FIRST

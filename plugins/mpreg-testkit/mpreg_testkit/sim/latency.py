@@ -126,7 +126,7 @@ def _rows(text: str, delimiter: str) -> list[tuple[int, list[str]]]:
 
 
 def _usual_width(rows: Sequence[tuple[int, Sequence[str]]]) -> tuple[int, int]:
-    """How well a delimiter fits: the rows that it splits, then the width of the first of them."""
+    """Score a delimiter: the rows that it splits, then the width of the first of them."""
     split = [_width(row) for _, row in rows if _width(row) > 1]
     return len(split), next(iter(split), 0)
 

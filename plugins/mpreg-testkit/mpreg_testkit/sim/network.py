@@ -18,10 +18,10 @@ FRAME_OVERHEAD_BYTES = 28
 
 @dataclass(slots=True)
 class Faults:
-    """What the network does wrong.
+    """Faults of the simulated network.
 
     `loss` is the share of datagrams lost, `duplicate` of those that come twice, `reorder` of those that are overtaken
-    by up to `reorder_s`. `delay_s` and `jitter_s` come on top of the way. Losses come in bursts of `burst` datagrams
+    by up to `reorder_s`. `delay_s` and `jitter_s` add to the latency. Losses come in bursts of `burst` datagrams
     on average (Gilbert 1960). `bandwidth_bytes_s` bounds what each node sends (0 = no bound). Streams lose nothing:
     they are late by a retransmission instead, or broken by a partition.
     """

@@ -28,7 +28,7 @@ svg { width: 100%; height: auto } text { fill: var(--dim); font-size: 11px } .ax
 
 
 def figures(name: str, outcome: Outcome) -> dict[str, Json]:
-    """What was measured in a run."""
+    """Return the measurements of a run."""
     return {
         "name": name,
         "nodes": outcome.nodes,
@@ -128,7 +128,7 @@ def _busiest(outcome: Outcome) -> str:
 
 
 def _pools(outcome: Outcome) -> str:
-    """What a node sends, against how many it shares a pool with."""
+    """Chart a node's traffic against the size of its pool."""
     named = [(f"{size} members ({nodes} nodes)", load) for size, (nodes, load) in outcome.pools.items()]
     return bars([(name, load.bytes_s, _rate(load)) for name, load in named])
 
@@ -138,7 +138,7 @@ def _rate(load: Load) -> str:
 
 
 def _growth(runs: Sequence[tuple[str, Outcome]]) -> list[str]:
-    """What each node costs at rest against how many there are, where several sizes were run."""
+    """Chart the idle cost of a node against the number of nodes, if several sizes were run."""
     sizes = sorted(((outcome.nodes, outcome.idle) for _, outcome in runs), key=lambda size: size[0])
     if sizes[0][0] == sizes[-1][0]:
         return []

@@ -62,7 +62,7 @@ class Load:
 
 @dataclass
 class Outcome:
-    """What came out.
+    """The result of a scenario.
 
     `formed_s` is None if the fleet did not form; `curve` is (time, share of nodes that are ready); `spread_s` how long
     writes took to each node; `tiers` and `pools` are averages by tier and by the size of a node's largest pool,
@@ -283,7 +283,7 @@ class Run:
         self._weigh()
 
     def _weigh(self) -> None:
-        """Who sent how much."""
+        """Record the traffic of the nodes in the outcome."""
         outcome, tiers, pools = self.outcome, dict[str, list[Load]](), dict[int, list[Load]]()
         loads: dict[NodeId, Load] = {}
         for name, node in self.world.nodes.items():

@@ -17,10 +17,10 @@ DETOUR_SAVING = 0.1
 REQUEST_S = 3 * RTT_MS_MAX / 1000
 
 PROBE_S = 3.0
-"""How long to wait, for each region, until the regional hubs have measured each other. SWIM probes one a second."""
+"""Time to wait, for each region, until the regional hubs have measured each other. SWIM probes one a second."""
 
 VIEW_S = 20.0
-"""In this time, the routers get the measured round trips, tell each other, and settle on their ways."""
+"""In this time, the routers get the measured round trips, exchange them, and converge on their routes."""
 
 
 class Probe(NamedTuple):

@@ -97,7 +97,7 @@ class Backup(Feature):
         replication.journaled.when_durable(partial(answer, missed))
 
     def _on_put_back(self, source: NodeId, message: PutBack) -> None:
-        """Take the keys as if gossip had brought them."""
+        """Merge the keys as if they had arrived by gossip."""
         stack = self._state.stacks.get(message.pool)
         if stack is None or not is_present(stack, source):
             return

@@ -54,7 +54,7 @@ SILENT_NS = 60 * NS_PER_S
 """Idle time-out of a session. Clients ping several times within it."""
 
 RENEW_MS = 5 * MS_PER_S
-"""How long before its token expires a client is asked to connect anew."""
+"""Time before its token expires at which a client is asked to reconnect."""
 
 CHECK_NS = NS_PER_S
 """Interval between checks for idle sessions and expired or revoked tokens."""

@@ -29,7 +29,7 @@ CHECK_NS = 500 * NS_PER_MS
 SESSION_NS = 15 * NS_PER_S
 RENEW_NS = SESSION_NS // 3
 TRY_NS = 3 * NS_PER_S
-"""How long a renewal or a removal may take, before it is tried again."""
+"""Timeout of a renewal or a removal, after which it is retried."""
 
 TURN_NS = NS_PER_S
 """Stagger between voters, so that the second proposes an expiry only if the first did not."""
@@ -88,7 +88,7 @@ class LockLeases:
         self._known[full] = newest, self._state.now_ns
 
     def _left_ns(self, full: FullKey, held: Decision, age_ns: int) -> int:
-        """How long this voter waits until it proposes the end of a lease; `NEVER_NS` if it is no voter."""
+        """Return the time that this voter waits until it proposes the end of a lease; `NEVER_NS` if it is no voter."""
         stack = self._state.stacks.get(full.pool)
         voters = stack.counted() if stack is not None else ()
         if stack is None or held.lease is None or self._state.id not in voters:

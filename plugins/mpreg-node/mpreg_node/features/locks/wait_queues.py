@@ -38,7 +38,7 @@ WAITING_MAX = 5_000
 """Programs that wait for keys at one node."""
 
 TRY_NS = 2 * NS_PER_S
-"""How long a decision may take."""
+"""Timeout of a decision."""
 
 SOON_NS = NS_PER_S // 2
 """Least wait of a caller that arrives while a proposal for the key is in flight."""

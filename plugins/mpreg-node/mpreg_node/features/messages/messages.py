@@ -51,7 +51,7 @@ FRESH_NS = 5 * NS_PER_S
 """For this long after joining a pool, a node gossips all messages, because it may not know all interests yet."""
 
 WAIT_NS = UNCLAIMED_S_MAX * NS_PER_S
-"""How long a message is held for its first receiver, unless its publisher waits for less."""
+"""Time that a message is held for its first receiver, unless its publisher waits for less."""
 
 
 class Messages(Feature):

@@ -74,7 +74,7 @@ class Subscribers:
         return self._by_token[token].client
 
     def count(self, topic: str) -> int:
-        """How many plain subscribers want a topic."""
+        """Count the subscribers of a topic that are in no queue group."""
         return sum(len(queues.get("", ())) for queues in self._by_pattern.match(topic))
 
     def queues(self, topic: str) -> set[str]:

@@ -23,7 +23,7 @@ from mpreg_node.features.messages.records import MessageRecord, Receivers
 from mpreg_node.kernel.state import NodeState
 
 ANSWER_NS = NS_PER_S
-"""How long a leaf waits for the answer of a hub that counts as alive."""
+"""Time that a leaf waits for the response of a hub that counts as alive."""
 
 QUERY_AGAIN_NS = 250 * NS_PER_MS
 

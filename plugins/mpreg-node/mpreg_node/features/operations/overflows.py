@@ -16,7 +16,7 @@ from mpreg_node.wire.hub_summary import listed_nodes, nodes_below
 COUNTER = "mpreg_limit_exceeded_total"
 
 LATELY_NS = 300 * NS_PER_S
-"""How long a finding stays after the last drop."""
+"""Time that a finding stays after the last drop."""
 
 NAMED_MAX = 5
 

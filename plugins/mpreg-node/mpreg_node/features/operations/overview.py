@@ -32,7 +32,7 @@ FRESH_S = 1.0
 """Lifetime of a cached response."""
 
 REMEMBERED_S = 600.0
-"""How long a pool is shown whose members do not answer."""
+"""Time that a pool stays listed after its members stop responding."""
 
 REMEMBERED_MAX = 10_000
 """Pools and members that are remembered. If a hub makes up more, the oldest are forgotten."""

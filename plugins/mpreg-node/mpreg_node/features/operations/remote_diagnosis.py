@@ -18,7 +18,7 @@ from mpreg_node.kernel.timers import Round
 from mpreg_node.wire.channels import CHECKUP_CHANNEL
 
 ROUND_NS = 2 * NS_PER_S
-"""How often a node without a hub asks."""
+"""Interval between the queries of a node without a hub."""
 
 VALID_NS = 3 * ROUND_NS
 """Lifetime of a response."""

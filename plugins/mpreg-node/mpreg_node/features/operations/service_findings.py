@@ -27,7 +27,7 @@ REWORD_NS = 5 * NS_PER_S
 
 LAGGING_NS = 15 * NS_PER_S
 CUT_NS = 300 * NS_PER_S
-"""How long a record that was cut is reported."""
+"""Time for which a truncated record is reported."""
 
 REASONS = ("errors", "slow", "timeouts", "unreachable")
 """The first word of a circuit breaker's reason."""

@@ -6,7 +6,7 @@ from mpreg_node.kernel.state import NodeState
 JOURNAL = "probe"
 
 WRITE_NS = 60 * NS_PER_S
-"""How often the node writes a record of its own. Each replaces the one before."""
+"""Interval at which the node writes a record of its own. Each replaces the one before."""
 
 FAILING_NS = 5 * NS_PER_S
 """The disk fails if it has written no record in time for so long."""

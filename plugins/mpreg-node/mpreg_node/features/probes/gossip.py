@@ -1,4 +1,4 @@
-"""Gossip probe: a member acknowledges, by stream, that gossip has brought it an item of this node.
+"""Gossip probe: a member acknowledges, by stream, that gossip has delivered an item of this node.
 
 The item is one that the node has published anyway. A pool at rest gets a small message for the purpose.
 """

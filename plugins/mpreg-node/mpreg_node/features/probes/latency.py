@@ -22,7 +22,7 @@ REPORT_NS = 3 * NS_PER_S
 """A member is reported if it has answered no probe in time for so long."""
 
 FAILED_NS = 30 * NS_PER_S
-"""How long a member that has failed stays watched."""
+"""Time that a failed member stays watched."""
 
 OPEN_MAX = 8
 """Probes of one member whose answer would still be measured."""

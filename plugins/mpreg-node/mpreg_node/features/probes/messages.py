@@ -16,7 +16,7 @@ PROBES = Channel(PROBE_CHANNEL, PLANES)
 UDP_PLANES: tuple[Plane, ...] = ("gossip", "membership", "consensus")
 
 WIRE_MIN = 3
-"""The first version of the core's protocol that has probes."""
+"""The first version of the node protocol that has probes."""
 
 
 class Probe(Struct, frozen=True, array_like=True, tag=1):
@@ -41,7 +41,7 @@ class PathDoubted(Struct, frozen=True, array_like=True, tag=3):
 
 
 class ItemProbe(Struct, frozen=True, array_like=True, tag=4):
-    """Asks whether gossip has brought an item, or a later version of it. The receiver does not take the item.
+    """Asks whether gossip has delivered an item, or a later version of it. The receiver does not take the item.
 
     Mostly `key` and `stamp` are enough. If the receiver holds another version, it needs the whole `item` to compare.
     """

@@ -170,7 +170,7 @@ class Directory(Feature):
         return not any(name == hub.hub or name in hub.ids for hub in state.summaries().values())
 
     def below(self, hub: NodeId) -> tuple[int | None, list[str]]:
-        """How many clusters are below a hub, and their services. The count is None if it is not known here."""
+        """Return the number of clusters below a hub, and their services. The count is None if it is not known here."""
         state = self._state
         for stack in state.lowest_first():
             member = stack.table.member(hub)

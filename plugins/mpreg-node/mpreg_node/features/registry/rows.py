@@ -52,12 +52,12 @@ class InstanceGroup(Struct, frozen=True, array_like=True, omit_defaults=True, gc
 
     @property
     def live(self) -> int:
-        """How many instances may get a request, if only as the last resort."""
+        """The number of instances that may get a request, if only as the last resort."""
         return self.healthy + self.degraded + self.ejected
 
     @property
     def instances(self) -> int:
-        """How many there are, without the lost ones."""
+        """The number of instances, without the lost ones."""
         return self.live + self.unhealthy
 
 

@@ -44,13 +44,13 @@ TOMBSTONE = "-"
 """The key of a tombstone is this, the cluster's id, a slash and the home hub. No id begins so."""
 
 TURN_NS = NS_PER_S
-"""How long each successor has until the next one tries. A hub that has restarted has as long to show what it kept."""
+"""Time that each successor has until the next one tries. A hub that has restarted has as long to show what it kept."""
 
 MOVED_NS = 30 * NS_PER_S
 """A hub that has left a pool so recently may have done so because the pool's leader failed."""
 
 TOMBSTONE_NS = 10 * NS_PER_S
-"""How often a hub looks whether the home hub has obeyed a tombstone."""
+"""Interval at which a hub checks whether the home hub has applied a tombstone."""
 
 
 Version: TypeAlias = Annotated[int, Meta(ge=0, le=VERSION_MAX)]

@@ -36,7 +36,7 @@ WAITS_NS = (50 * NS_PER_MS, 100 * NS_PER_MS, 200 * NS_PER_MS)
 """Back-off between route lookups of a held request. The last value repeats."""
 
 VIEW_WAITS = 2
-"""How many times a request waits `VIEW_NS` for the routers' view of a changing pool."""
+"""Number of times that a request waits `VIEW_NS` for the routers' view of a changing pool."""
 
 NOTED_NS = 10 * NS_PER_MS
 """Least interval between two updates of a target's last-seen time."""

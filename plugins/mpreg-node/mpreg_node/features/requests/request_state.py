@@ -77,7 +77,7 @@ class PendingRequest(Struct):
     why: str = ""
     """While held: why there is no route."""
     holds: int = 0
-    """How often it was held."""
+    """Number of times that the request was held."""
     is_known: bool = False
     """True if a known candidate had no route."""
     failed: Attempt | None = None

@@ -30,7 +30,7 @@ TOLERANCE_NS = NS_PER_S
 """Clocks that differ by less count as equal."""
 
 PEERS_MAX = 4
-"""How many members of each pool a poll asks."""
+"""Maximum number of members polled in each pool."""
 
 ANSWER_NS = 2 * NS_PER_S
 POLL_GAP_NS = NS_PER_S
@@ -128,7 +128,7 @@ class ClockSync(Feature):
 
     @property
     def error_ms(self) -> int:
-        """How far the system clock is ahead of the node's time; 0 if the node uses the system clock."""
+        """The lead of the system clock over the node's time; 0 if the node uses the system clock."""
         return (self._system_ns - self._state.wall_offset_ns) // NS_PER_MS
 
     @property

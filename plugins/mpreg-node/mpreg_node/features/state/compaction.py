@@ -30,7 +30,7 @@ from mpreg_node.kernel.state import NodeState
 
 ROUND_NS = 2 * NS_PER_S
 ADOPT_NS = 5 * NS_PER_S
-"""How long the engine has to learn a decision that came by gossip, and to decide it again if it does not."""
+"""Time that the engine has to learn a decision that came by gossip, and to decide it again if it does not."""
 
 ADOPTED_MAX = 64
 """Most keys that are proposed again in one batch."""

@@ -175,7 +175,7 @@ class Replication(Feature):
         return found, revision
 
     def _within(self, prefix: str, scope: Scope | None) -> dict[Scope, str]:
-        """How paths begin in one scope, or in each that this node can reach; none before it has joined a pool.
+        """Return the path prefix of one scope, or of each that this node can reach; none before it has joined a pool.
 
         Raises `InvalidInputError` if the one scope means nothing here.
         """
@@ -240,7 +240,7 @@ class Replication(Feature):
             self.tell(full, change, stack)
 
     def merge(self, origin: NodeId, versions: Sequence[tuple[FullKey, bytes]]) -> Sequence[tuple[FullKey, bytes]]:
-        """Take in versions of another node, as if gossip had brought them. Gives the tombstones of the stale ones."""
+        """Merge another node's versions, as if they had arrived by gossip. Return the tombstones of the stale ones."""
         for full, payload in versions:
             stack = next((each for each in self._state.lowest_first() if self.scopes.belongs(each, full)), None)
             if stack is not None:

@@ -36,7 +36,7 @@ def as_decided(pick: Pick) -> Pick:
 
 
 class Engine(Struct, frozen=True):
-    """A consensus engine that follows another one: the swap that brought it, and `number` and `voters` of `Closed`."""
+    """A consensus engine that follows another one: the swap that started it, and `number` and `voters` of `Closed`."""
 
     change: str
     pick: Pick

@@ -69,7 +69,7 @@ class StragglerRepair:
             self._state.send((member.address,), SWAP_CHANNEL, "membership", DecisionItem(stack.pool, item))
 
     def on_decision(self, source: NodeId, decreed: DecisionItem) -> None:
-        """Take the decision as if gossip had brought it."""
+        """Apply the decision as if it had arrived by gossip."""
         stack, item = self._state.stacks.get(decreed.pool), decreed.item
         if stack is None or stack.table.get(source) is None:
             return
