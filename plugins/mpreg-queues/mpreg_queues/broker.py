@@ -19,6 +19,7 @@ from math import inf
 
 from mpreg_client.wire.jobs import FOREVER, JOBS_MAX, End, Given, GivenJob, JobId, Kept, Put, Settle, Take
 from mpreg_core import NS_PER_MS, ConflictError, Decided, NoQuorumError, OverloadedError, ns
+from mpreg_core.units import NEVER_NS
 from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_node.kernel.state import NodeState
 from mpreg_queues.batcher import EnqueueBatcher
@@ -63,8 +64,6 @@ BEGUN_DELAY_NS = 100 * NS_PER_MS
 
 CONSUMERS_MAX = 5_000
 """Workers that may wait at this hub."""
-
-NEVER_NS = 1 << 62
 
 
 class QueueBroker:

@@ -27,12 +27,13 @@ from mpreg_client.wire.jobs import (
 )
 from mpreg_client.wire.outcomes import error_of
 from mpreg_core import NS_PER_MS, NS_PER_S, Decided, NodeStateChanged, PoolLeft, ReadDone, UnavailableError
+from mpreg_core.units import NEVER_NS
 from mpreg_node import Feature, FeatureContext
 from mpreg_node.features.requests.request_state import Outcome
 from mpreg_node.kernel.feature import Usage
 from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_queues.backup import QueueBackup
-from mpreg_queues.broker import NEVER_NS, QueueBroker
+from mpreg_queues.broker import QueueBroker
 from mpreg_queues.options import QueueOptions
 from mpreg_queues.records import DELIVERIES_PREFIX, HISTORY_ID_KEY, PAGE_PREFIX
 from mpreg_queues.waiters import Consumer, Reply
