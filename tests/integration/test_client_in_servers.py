@@ -231,6 +231,27 @@ assert open_files() < before + 10, "each client leaves a file open"
 """
 
 
+EXITING = """
+import atexit, os
+atexit.register(lambda: os._exit(len(os.listdir("/proc/self/task")) - 1))  # after the client's own handler
+from gevent import monkey; monkey.patch_all()
+import gevent.hub
+from mpreg_client.sync import Client
+
+destroy, sleep = gevent.hub.Hub.destroy, monkey.get_original("time", "sleep")
+gevent.hub.Hub.destroy = lambda hub, **how: (sleep(0.1), destroy(hub, **how))  # as on a busy machine
+Client(os.environ["HUB"], connect_timeout=50).members()
+"""
+
+
+@needs("gevent")
+@pytest.mark.skipif(not os.path.isdir("/proc/self/task"), reason="needs /proc")
+def test_under_gevent_no_thread_of_the_client_ends_while_the_interpreter_does(hub, tmp_path):
+    """greenlet would crash the process."""
+    with running(tmp_path, hub, EXITING, "app.py") as program:
+        assert program.wait(WITHIN_S) == 0
+
+
 @needs("gevent")
 def test_under_gevent_a_client_serves_gives_up_at_a_timeout_and_ends(hub, tmp_path):
     with running(tmp_path, hub, GREEN, "app.py") as program:

@@ -5,8 +5,10 @@ the system, so all other greenlets would seem to run in that loop. And a greenle
 others would wait with it. A program may be patched at any time (`gunicorn --preload`), so each call looks anew.
 """
 
+import os
 import sys
 import threading
+import time
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
@@ -14,6 +16,32 @@ from importlib import import_module
 from typing import Any, Generic, TypeVar
 
 T = TypeVar("T")
+
+JOIN_S = 2.0
+"""Most time for which the end of the program waits for the threads that were started under gevent."""
+
+TASKS = "/proc/self/task"
+
+
+class _NativeThread:
+    """A thread that was started beside gevent, which offers no `join` for it."""
+
+    def __init__(self) -> None:
+        self.id = 0
+        self.returned_at: float | None = None
+
+    def is_gone(self) -> bool:
+        """True once the thread has also run its destructors. Where the system does not tell, that is a moment later."""
+        if self.returned_at is None:
+            return False
+        if os.path.isdir(TASKS):
+            return not os.path.exists(f"{TASKS}/{self.id}")
+        return time.monotonic() > self.returned_at + 0.05
+
+
+_native_threads: set[_NativeThread] = set()
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_native_threads.clear)
 
 
 def _gevent() -> Any:
@@ -36,15 +64,31 @@ def start_thread(work: Callable[[], object]) -> None:
         threading.Thread(target=work, daemon=True, name="mpreg").start()
         return
 
+    thread = _NativeThread()
+    _native_threads.difference_update([each for each in tuple(_native_threads) if each.is_gone()])
+    _native_threads.add(thread)
+
     def run() -> None:
+        thread.id = threading.get_native_id()
         hub = gevent.get_hub()  # each socket asks for the one of its thread
         try:
             work()
         finally:
             hub.destroy(destroy_loop=True)
+            thread.returned_at = time.monotonic()
 
     gevent.get_hub()  # the first hub imports modules, and gevent fails if two threads make theirs at once
     unpatched("_thread", "start_new_thread")(run, ())
+
+
+def join_threads() -> None:
+    """Wait for the threads that were started under gevent, at the end of the program.
+
+    greenlet cleans up when a thread ends. If the interpreter shuts down meanwhile, the process crashes.
+    """
+    deadline = time.monotonic() + JOIN_S
+    while not all(each.is_gone() for each in tuple(_native_threads)) and time.monotonic() < deadline:
+        unpatched("time", "sleep")(0.001)
 
 
 def greenlet_starter() -> Callable[[Callable[[], object]], object] | None:

@@ -20,7 +20,7 @@ import anyio
 from anyio import to_thread
 
 from mpreg_client.client import Client
-from mpreg_client.runtime.green import Outcome, greenlet_starter, start_thread, unpatched
+from mpreg_client.runtime.green import Outcome, greenlet_starter, join_threads, start_thread, unpatched
 from mpreg_client.runtime.portal import ClosedError, Portal, Task, elsewhere
 from mpreg_core.errors import InvalidInputError, MpregError
 
@@ -214,6 +214,7 @@ def _at_exit() -> None:
     for each in tuple(_connected):
         if each.process == os.getpid() and not each.ended.is_set:
             _stop(each)
+    join_threads()
 
 
 if hasattr(os, "register_at_fork"):
