@@ -37,6 +37,7 @@ class Recorder(Feature):
     def __init__(self, context: FeatureContext) -> None:
         """Subscribe to the events that trigger a save."""
         self.events = {MemberChanged: self.on_member, StrategyFailed: self.on_strategy}
+        self._has_failed = False
         self._why = ("", "")  # the reason to save the ring after this step, in one word and for people
 
     def __getstate__(self) -> None:
@@ -53,6 +54,9 @@ class Recorder(Feature):
 
     def stop(self, core: Any, error: Exception) -> None:
         """Stop recording after an error of the recorder. The node keeps running."""
+        if self._has_failed:  # the rest of the same step may raise again
+            return
+        self._has_failed = True
         text = "the recorder raised, and this node runs without it"
         logger.error(text, exc_info=error, extra={"event": "RecorderFailed"})
         core.state.count("mpreg_core_errors_total")
