@@ -209,7 +209,9 @@ def _reason(error: BaseException) -> str:
 async def _command(address: str) -> str:
     words = shlex.split(address.partition(":")[2])
     output = b""
-    async with await anyio.open_process(words, stdin=DEVNULL, stderr=STDOUT) as process:
+    with anyio.CancelScope(shield=True):  # a time-out during the start would leave the process and its pipe open
+        process = await anyio.open_process(words, stdin=DEVNULL, stderr=STDOUT)
+    async with process:
         assert process.stdout is not None
         async for part in process.stdout:  # to its end, else the command would wait for a reader
             output += part[: OUTPUT_BYTES_MAX - len(output)]

@@ -1,5 +1,6 @@
 """Health checks over real sockets: what passes, and what is said of what does not."""
 
+import gc
 import ssl
 import struct
 import sys
@@ -93,6 +94,7 @@ async def test_whoever_does_not_answer_in_time_fails():
         ("", 20, ""),
         ("import sys; sys.exit('out of disk')", 20, "exit code 1: out of disk"),
         ("import time; time.sleep(30)", 0.1, "no answer"),
+        ("import time; time.sleep(30)", 0.0001, "no answer"),  # the time is up while the process starts
     ],
 )
 async def test_a_command_passes_with_exit_code_0(code, timeout_s, error):
@@ -100,6 +102,7 @@ async def test_a_command_passes_with_exit_code_0(code, timeout_s, error):
         found = await made.check(f'command:{sys.executable} -c "{code}"', timeout_s)
     assert found.startswith(error)
     assert bool(found) == bool(error)
+    gc.collect()  # a process or a pipe that was left open gives a ResourceWarning
 
 
 async def test_a_command_that_talks_without_end_does_not_fill_the_memory():
