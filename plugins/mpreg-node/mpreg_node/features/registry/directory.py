@@ -10,7 +10,7 @@ So a change costs one small row at each hub. The rows of a member without a tabl
 from its record if it is a node of a local pool (`registry.py`), from its summary if it is a hub of an older release.
 """
 
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from typing import NamedTuple
 
 from mpreg_core.contracts.events import MemberChanged, NodeStateChanged, PoolJoined, PoolLeft, SuccessionChanged
@@ -18,6 +18,7 @@ from mpreg_core.contracts.members import Member
 from mpreg_core.ids import NodeId, PoolTier
 from mpreg_core.limits import REAP_AFTER_NS
 from mpreg_core.units import NEVER_NS, NS_PER_MS, NS_PER_S
+from mpreg_node.features.bounded_cache import BoundedCache
 from mpreg_node.features.registry.instances import Instances
 from mpreg_node.features.registry.rows import (
     COUNT,
@@ -50,6 +51,10 @@ ADVERTISE_NS = 2 * NS_PER_MS
 REPLACED_NS = 5 * NS_PER_S
 """A lost instance is forgotten if its region has another one after this time. Earlier, that one may be lost, too."""
 
+WITHDRAWN_NS = NS_PER_S
+WITHDRAWN_MAX = 65_536
+"""A withdrawn row is remembered for this time. If its node or client moved, the new hub advertises it by then."""
+
 
 class Advertisement(NamedTuple):
     """One member's instances of a service."""
@@ -78,6 +83,7 @@ class Directory(Feature):
         self._table = tables.open(TOPIC, _subscribes, check_row, self._on_rows)
         self._stale: dict[str, None] = {}  # the keys whose rows are to be computed again
         self._ejected: dict[str, set[str]] = {}
+        self._withdrawn: BoundedCache[str, bool] = BoundedCache(WITHDRAWN_MAX)
         self.observers: list[Callable[[str | None], None]] = []
         self.on_local: Callable[[], None] = lambda: None
         self.own_clusters: Callable[[], int] = lambda: 0
@@ -138,6 +144,10 @@ class Directory(Feature):
             and SERVICE + service in self.rows_of(stack, member)
             for stack, member in found
         )
+
+    def was_withdrawn(self, key: str) -> bool:
+        """True if a member has just withdrawn the row with this key, or has left with it."""
+        return self._withdrawn.get(self._state.now_ns, key) is not None
 
     def local_groups(self, service: str) -> Groups:
         """The instances at this node."""
@@ -211,7 +221,12 @@ class Directory(Feature):
         if self.instances.lost:
             self._forgetting.hurry(self._state.now_ns + REPLACED_NS)
 
-    def _on_rows(self, stack: PoolStack, node: NodeId, keys: Iterable[str]) -> None:
+    def _on_rows(self, stack: PoolStack, node: NodeId, keys: Collection[str]) -> None:
+        member, now_ns = stack.table.member(node), self._state.now_ns
+        rows = self.rows_of(stack, member) if member is not None and member.status != "left" else {}
+        for key in keys:
+            if key not in rows:
+                self._withdrawn.keep(now_ns, key, True, now_ns + WITHDRAWN_NS)
         self._touch(COUNT + node if key == COUNT and stack.tier == "global" else key for key in keys)
 
     def _on_member(self, stack: PoolStack, event: MemberChanged) -> None:
@@ -235,6 +250,7 @@ class Directory(Feature):
 
     def clean(self) -> None:
         """Recompute all rows, because reaped members take their rows with them."""
+        self._withdrawn.expire(self._state.now_ns)
         self._on_role()
 
     def keys(self) -> Iterator[str]:

@@ -77,6 +77,7 @@ class ReplyFrame(Struct, frozen=True, array_like=True, tag=2, kw_only=True, gc=F
     - `retry_after_ms` is set by an overloaded node.
     - `hops` has timings, the last node's first, if the request is traced or slow.
     - `was_retried`: a node has tried a second instance or had no retry budget left, so earlier nodes must not retry.
+    - `is_transient`: a node has no route, but had one a moment ago. The first node may hold the request.
     """
 
     id: Name
@@ -90,6 +91,7 @@ class ReplyFrame(Struct, frozen=True, array_like=True, tag=2, kw_only=True, gc=F
     instance: Name = ""
     hops: Annotated[tuple[Hop, ...], Meta(max_length=PATH_NODES_MAX)] = ()
     was_retried: bool = False
+    is_transient: bool = False
 
 
 class CancelFrame(Struct, frozen=True, array_like=True, tag=3):

@@ -6,6 +6,8 @@ held in these cases:
 - This node is moving between two hubs.
 - Its routers have not yet seen a change of a pool.
 - The service was available a moment ago: it replied, or a node or program that served it was lost or is draining.
+- A node on the path has just seen the service withdrawn. A node that moves leaves its old hub before the new one
+  advertises its services, and only the hubs in between see that. They mark their refusal `is_transient`.
 
 A request for a service that was not served recently fails at once, unless a hub has just joined or left. So does a
 request whose target another node chose, because that node may have a second candidate, and any forwarded request at a
@@ -20,7 +22,7 @@ from mpreg_core.units import NS_PER_MS, NS_PER_S
 from mpreg_node.features.bounded_cache import BoundedCache
 from mpreg_node.features.hierarchy import VIEW_NS
 from mpreg_node.features.registry.directory import Directory
-from mpreg_node.features.registry.rows import SERVICE
+from mpreg_node.features.registry.rows import INSTANCE, SERVICE
 from mpreg_node.features.requests.frames import RequestFrame
 from mpreg_node.features.requests.request_state import PendingRequest
 from mpreg_node.kernel.state import NodeState
@@ -75,6 +77,20 @@ class HoldPolicy:
             return None
         return WAITS_NS[min(pending.holds, len(WAITS_NS) - 1)]
 
+    def is_transient(self, pending: PendingRequest) -> bool:
+        """Return True if a request has no route because its target may be moving between hubs."""
+        frame, directory = pending.frame, self._directory
+        if pending.is_transient:
+            return True
+        if frame.node is not None or frame.climb is not None:
+            return False
+        is_stale = frame.hub == self._state.id  # the previous hop still has this hub's row
+        if frame.cluster is not None:
+            return (is_stale or directory.was_withdrawn(INSTANCE + frame.cluster)) and not directory.holders(
+                frame.cluster
+            )
+        return (is_stale or directory.was_withdrawn(SERVICE + frame.service)) and not directory.groups(frame.service)
+
     def _is_expected(self, pending: PendingRequest) -> bool:
         frame = pending.frame
         if pending.previous is not None and (frame.node is not None or frame.hub is not None or self._state.draining):
@@ -87,7 +103,7 @@ class HoldPolicy:
         may_move = is_early or (seen is not None and pending.previous is None and frame.node is None)
         if may_move and any(hub.draining and hub.is_present for hub in self._state.summaries().values()):
             return True  # its clients are moving, and this node may never have called them
-        if is_early and self._has_hub_changed():
+        if is_early and (self.is_transient(pending) or self._has_hub_changed()):
             return True
         lost = self._gone.things(now_ns)
         if pending.previous is not None or not lost:

@@ -86,10 +86,13 @@ class PendingRequest(Struct):
     """Error of the first handler, kept while another instance is tried."""
     overloads: int = 0
     """Backends that refused it as overloaded."""
+    is_transient: bool = False
+    """True if a refusal since the last hold said that the route has only just disappeared."""
 
     def close(self, attempt: Attempt, reply: ReplyFrame) -> bool:
         """Close a failed attempt. Return True if no attempt remains open."""
         attempt.release()
+        self.is_transient = self.is_transient or reply.is_transient
         if reply.delivered and not self.doubt:
             self.doubt = reply.message or reply.code
         self.attempts, self.failed = tuple([each for each in self.attempts if each is not attempt]), attempt

@@ -397,6 +397,7 @@ class Requests(Feature):
         if wait_ns is None:
             return False
         pending.why, pending.holds, pending.tried, pending.failed = why, pending.holds + 1, frozenset(), None
+        pending.is_transient = False
         self._admission.schedule(pending, self._state.now_ns + wait_ns)
         return True
 
@@ -426,6 +427,8 @@ class Requests(Feature):
                     self._record(pending, attempt, "abandoned")
         if reply.code and by is not None and pending.error is not None:
             reply = structs.replace(reply, was_retried=True)
+        if reply.code == outcomes.NO_WAY.code and pending.previous and self._hold_policy.is_transient(pending):
+            reply = structs.replace(reply, is_transient=True)
         stay_ns = self._state.now_ns - pending.started_ns
         is_timed = pending.frame.service not in WAITS
         if is_timed:
