@@ -131,7 +131,7 @@ class ReplyTypeError(RequestError):
 
 
 class NoReceiversError(MpregError):
-    """The node at `where` knows nobody who subscribed to the topic. The message was not published; try again later."""
+    """The node at `where` knows no subscriber of the topic. The message was not published; try again later."""
 
     code = "no_receivers"
     retryable = True
@@ -152,7 +152,7 @@ class ProposalError(MpregError):
 
 
 class NoQuorumError(ProposalError):
-    """Too few voters answered in time. The outcome is open: the proposal may still be decided.
+    """No quorum of voters responded in time. The outcome is open: the proposal may still be decided.
 
     `decision` is the proposal as it is known, if `propose` raised this.
     """
@@ -201,7 +201,7 @@ class CompactedError(MpregError):
 
     def __init__(self, since: int, oldest: int, revision: int, *, where: str = "") -> None:
         super().__init__(
-            f"expected a revision of {oldest} to {revision} to watch from, got {since}: what changed then is not "
+            f"expected a revision of {oldest} to {revision} to watch from, got {since}: the changes since then are not "
             "known here; read the keys, then watch from the revision of that answer",
             where=where,
         )

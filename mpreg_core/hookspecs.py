@@ -1,6 +1,6 @@
 """The hooks. A plugin is a module with functions marked `@hookimpl`. An entry point in the group `mpreg.v1` names it.
 
-A function provides something, such as strategies or commands, or it is told events. mpreg calls a providing function
+A function provides something, such as strategies or commands, or it receives events. mpreg calls a providing function
 once, when it loads the plugins. If the function raises, mpreg reports it, and the plugin provides nothing. Hooks are
 ordinary functions: not async, no wrappers, and none is given the node.
 """
@@ -82,7 +82,7 @@ def mpreg_merge_policies() -> Sequence[MergePolicySpec]:
 
 @hookspec
 def mpreg_callers() -> Sequence[CallerSpec]:
-    """Provide callers: how a hub speaks to registered applications. Called once at load."""
+    """Provide callers: the protocol clients with which a hub calls registered applications. Called once at load."""
     raise AssertionError
 
 
@@ -93,7 +93,7 @@ def mpreg_commands() -> Sequence[CommandSpec] | Typer:
     ```python
     @hookimpl
     def mpreg_commands():
-        return [CommandSpec("ring", "Show who is whose neighbour.", "mpreg_ring.commands:ring")]
+        return [CommandSpec("ring", "Show the ring of members.", "mpreg_ring.commands:ring")]
     ```
 
     Called by `mpreg --help` and by each call of a command that the core does not have, so the plugin's module has to
@@ -105,7 +105,7 @@ def mpreg_commands() -> Sequence[CommandSpec] | Typer:
 
 @hookspec
 def mpreg_on_event(event: Occurrence) -> None:
-    """Hear of an event. Called for every event of every node in the process.
+    """Observe an event. Called for every event of every node in the process.
 
     The function must be quick. If it is too slow, it loses the oldest events. If it raises, this is logged once, and
     it is not called again. What it returns is ignored.

@@ -21,14 +21,13 @@ Plane = Literal["gossip", "membership", "consensus", "routing"]
 PLANES: tuple[Plane, ...] = get_args(Plane)
 
 INTERNAL = "mpreg."
-"""Services whose names begin so are core's own: every node serves them."""
+"""The name prefix of internal services: every node serves them."""
 
 BODY = "body."
-"""A service that takes bodies in parts has a second name that begins so, by which they are opened."""
+"""The prefix of the second name of a service with streamed bodies. It opens a body."""
 
 PARTS = "body-parts."
-"""Services whose names begin so take the parts of bodies that are open. That is running work: a node that drains lets
-it pass."""
+"""The name prefix of the services that receive parts of streamed bodies. A draining node still serves them."""
 
 _ID = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}")
 

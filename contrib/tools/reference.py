@@ -277,8 +277,8 @@ def configuration() -> str:
         "A YAML file for `mpreg run --config FILE`. Every key has a default. `mpreg validate FILE` finds mistakes. "
         "Times are seconds, sizes are bytes.\n\n"
         "`${NAME}` in a value is replaced by the environment variable `NAME`, and `${NAME:-default}` by `default` if "
-        "the variable is not set. [A variable](environment.md) such as `MPREG_NETWORK__LISTEN_PORT` is stronger than "
-        "the file, and the flag `--set network.listen_port=8180` is stronger than both.\n\n"
+        "the variable is not set. [A variable](environment.md) such as `MPREG_NETWORK__LISTEN_PORT` overrides "
+        "the file, and the flag `--set network.listen_port=8180` overrides both.\n\n"
     )
     families = ", ".join(f"`{section}`" for section in SECTION_OF.values())
     text += (

@@ -30,8 +30,8 @@ GROUPS = {
     "health": "Health",
     "status": "The node and the tree",
     "gossip": "Gossip",
-    "consensus": "Decisions",
-    "state": "Values",
+    "consensus": "Consensus",
+    "state": "Keys",
     "registry": "Clusters and services",
     "requests": "Requests and messages",
     "admin": "Operations",
@@ -48,7 +48,7 @@ SAME_GROUP = {
 
 VARIABLES_IN_WORDS = {
     "MPREG_CONFIG_PATH": "the configuration file, if `--config` is not given",
-    "MPREG_API": "the node that commands ask, as `http://host:8080`, if `--api` is not given",
+    "MPREG_API": "the node that commands connect to, as `http://host:8080`, if `--api` is not given",
     "MPREG_TOKEN": "the token that commands send, if `--token` is not given",
     "MPREG_PLUGINS": "`none` loads no plugin at all: for finding out whether a plugin is at fault",
     "MPREG_PLUGINS_BLOCK": "plugins or distributions that are not loaded, separated by commas",
@@ -59,37 +59,37 @@ ADVICE = {
     "invalid_configuration": "Correct the file at the place that the message names. `mpreg validate FILE` checks it.",
     "plugin": "The message names the plugin. Update it, or block it with `plugins.block`.",
     "plugin_load": "The plugin raised an exception when it was imported. `mpreg plugins list` shows it.",
-    "plugin_api": "Install a version of the plugin that fits this mpreg.",
+    "plugin_api": "Install a version of the plugin that is compatible with this mpreg.",
     "plugin_duplicate": "Two plugins bring the same strategy. Uninstall one, or block it with `plugins.block`.",
     "unknown_strategy": "Correct the name, or install the plugin. `mpreg plugins list` shows what there is.",
-    "contract_violation": "The plugin has a bug. Run `mpreg plugins check NAME`, and tell its author.",
-    "protocol": "Something that is no mpreg node of a fitting version sent this. Compare the versions.",
-    "reply_type": "The service gives another type than `reply`. Compare the versions of both programs.",
-    "request_failed": "Ask again if the request is idempotent.",
-    "no_route": "Check that somebody serves it: `mpreg discover SERVICE`. Ask again after a moment.",
-    "budget_spent": "The request passed too many nodes. Compare `routing` in the configurations of the pool.",
-    "timeout": "The service may have run. Ask again if the request is idempotent, or give it more time.",
-    "overloaded": "Wait for `retry_after_s`, then ask again. If it happens often, add nodes or programs that serve.",
+    "contract_violation": "The plugin has a bug. Run `mpreg plugins check NAME`, and report it to the author.",
+    "protocol": "The sender is no mpreg node of a compatible version. Compare the versions.",
+    "reply_type": "The service returns another type than `reply`. Compare the versions of both programs.",
+    "request_failed": "Retry if the request is idempotent.",
+    "no_route": "Check for a healthy instance: `mpreg discover SERVICE`. Retry after a moment.",
+    "budget_spent": "The request exceeded the hop limit. Compare `routing` in the configurations of the pool.",
+    "timeout": "The handler may have run. Retry if the request is idempotent, or raise the timeout.",
+    "overloaded": "Wait for `retry_after_s`, then retry. If it happens often, add nodes or instances.",
     "handler_failed": "The service raised an exception. The message has its text; the service's own log has more.",
-    "no_receivers": "Nobody subscribed to the topic. Start the subscriber, or allow it with `allow_no_receivers`.",
+    "no_receivers": "The topic has no subscriber. Start one, or pass `allow_no_receivers`.",
     "payload_too_large": "Send a larger body in parts, or send a link to it.",
     "proposal_failed": "Read the key, then propose again if it has not changed.",
-    "no_quorum": "Too few voters answered. `mpreg health` shows who is missing. It may still be decided.",
-    "conflict": "Somebody else wrote the key. Read it, then write over the version that you read.",
-    "lease_lost": "The program lost its lock while it held it. Take the lock again, and look at what is half done.",
-    "exists": "The key is there already. If it is a lock, somebody else holds it: try again later.",
+    "no_quorum": "No quorum responded. `mpreg health` lists the missing voters. The write may still commit.",
+    "conflict": "Another client wrote the key. Read it, then retry with the new version.",
+    "lease_lost": "The lease of a held lock expired. Acquire the lock again, and check for unfinished work.",
+    "exists": "The key exists. If it is a lock, another client holds it: retry later.",
     "not_found": "Check the name and the scope.",
-    "compacted": "The changes are too old. Read the keys, then watch from the revision of that answer.",
+    "compacted": "The changes are too old. Read the keys, then watch from the revision of that response.",
     "unauthenticated": "Send a valid token: `mpreg token issue` makes one. Check the clocks if the token is new.",
     "federation": "The hub belongs to another federation. Correct the hub's address, or the argument `federation`.",
     "wire": "The client and the hub are too far apart in version. Update the older one.",
     "forbidden": "Use a token with a stronger role.",
     "invalid": "Correct the argument that the message names.",
-    "unavailable": "Ask another node, or the same one later.",
-    "storage": "Check the disk of `node.data_dir`: its space, its rights and its health.",
+    "unavailable": "Retry at another node, or later.",
+    "storage": "Check the disk of `node.data_dir`: free space, permissions and health.",
     "forbidden_origin": "A page of another site may not change the node. Call it from a program.",
     "method_not_allowed": "Use a method that the header `allow` names.",
-    "body_timeout": "Send the whole body at once.",
+    "body_timeout": "Send the whole body without pauses.",
     "wrong_host": "Call the node by `localhost`, by its id or by its address.",
     "transport": "Check that the node runs, and that its ports are open.",
 }
@@ -111,12 +111,12 @@ def environment() -> str:
     text = f"# Environment variables\n\n{NOTE}\n"
     text += (
         "Every key of the [configuration](configuration.md) has a variable: `MPREG_`, the section, two underscores, "
-        "the key. So `MPREG_NETWORK__LISTEN_PORT=8180` sets `network.listen_port`. A variable is stronger than the "
-        "file, and weaker than `--set`. An unknown variable that begins with `MPREG_` is ignored with a warning.\n\n"
+        "the key. So `MPREG_NETWORK__LISTEN_PORT=8180` sets `network.listen_port`. A variable overrides the "
+        "file, and `--set` overrides both. An unknown variable that begins with `MPREG_` is ignored with a warning.\n\n"
         "Some keys also have a short name:\n\n| variable | key |\n|---|---|\n"
     )
     text += "".join(f"| `{name}` | `{'.'.join(path)}` |\n" for name, path in VARIABLES.items())
-    text += "\nThese variables are no keys:\n\n| variable | is |\n|---|---|\n"
+    text += "\nThese variables are not configuration keys:\n\n| variable | is |\n|---|---|\n"
     return text + "".join(f"| `{name}` | {VARIABLES_IN_WORDS[name]} |\n" for name in OTHER_VARIABLES)
 
 
@@ -128,7 +128,7 @@ def errors() -> str:
         "Python program gets the exception. Two more fields help a program to decide:\n\n"
         "- `retryable`: the same call may succeed later.\n"
         "- `definite`: it is certain that nothing happened. If it is false, the call may have taken effect. An error "
-        "of one call can differ from the table, for instance if the line broke after the request had been sent.\n\n"
+        "of one call can differ from the table, for instance if the connection broke after it was sent.\n\n"
         "| code | HTTP | retryable | definite | exception | what to do |\n|---|---|---|---|---|---|\n"
     )
     places = {name: place for place in (mpreg_core, mpreg_client) for name in place._HOME if name.endswith("Error")}
@@ -147,8 +147,8 @@ def http() -> str:
     """Every endpoint, with what goes in and what comes out."""
     text = f"# HTTP endpoints\n\n{NOTE}\n"
     text += (
-        "[The HTTP API](../API.md) tells how to call these endpoints. The role is the weakest one that may call. "
-        "`none` means everybody. `/openapi.json` at a node describes the same for programs.\n\n"
+        "[The HTTP API](../API.md) explains how to call these endpoints. The role is the minimum that a caller needs. "
+        "`none` needs no token. `/openapi.json` at a node describes the same for programs.\n\n"
     )
     groups: dict[str, list[AnyRoute]] = {group: [] for group in GROUPS}
     for route in ROUTES:
@@ -168,9 +168,9 @@ def _endpoint(route: AnyRoute) -> str:
         text += f"{heading}:\n\n{''.join(fields)}\n" if fields else ""
     if isinstance(route.response, type) and issubclass(route.response, Struct):
         names = ", ".join(f"`{field.encode_name}`" for field in structs.fields(route.response))
-        text += f"The answer has {names}.\n\n"
+        text += f"The response has {names}.\n\n"
     elif route.stream:
-        text += "The answer is a stream of server-sent events.\n\n"
+        text += "The response is a stream of server-sent events.\n\n"
     return text
 
 
@@ -196,7 +196,7 @@ def metrics() -> str:
         "dropped for a new reason. The page also has Python's own metrics of the process, such as "
         "`process_resident_memory_bytes`. The transport counts for itself: `mpreg_transport_bytes_in_total` and "
         "others, with `dropped` and the reason in the name of what it dropped.\n\n"
-        "| metric | type | labels | what it says |\n|---|---|---|---|\n"
+        "| metric | type | labels | description |\n|---|---|---|---|\n"
     )
     labels = _labels()
     for name, (type_, help_text) in sorted({**_histograms(), **_numbers(), **_by_service()}.items()):

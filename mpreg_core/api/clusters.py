@@ -8,7 +8,7 @@ from msgspec.structs import force_setattr
 
 
 class Coordinates(Struct, frozen=True, forbid_unknown_fields=True):
-    """A place on the earth in degrees."""
+    """A latitude and a longitude, in degrees."""
 
     latitude: Annotated[float, Meta(ge=-90, le=90)]
     longitude: Annotated[float, Meta(ge=-180, le=180)]

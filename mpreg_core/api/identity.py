@@ -28,14 +28,14 @@ def client_uri(federation: str, name: str, role: str) -> str:
 
 
 Role = Literal["viewer", "operator", "admin"]
-"""`viewer` reads and subscribes, `operator` also writes, asks, serves and publishes, `admin` also stops nodes."""
+"""`viewer` reads and subscribes, `operator` also writes, calls, serves and publishes, `admin` also stops nodes."""
 
 ROLES: tuple[Role, ...] = get_args(Role)
 """All roles, the weakest first: each may do what those before it may."""
 
 
 class Identity(Struct, frozen=True):
-    """A caller that is known. `expires_ms` is when its token or certificate ends, in Unix milliseconds; 0: never.
+    """An authenticated caller. `expires_ms` is when its token or certificate ends, in Unix milliseconds; 0: never.
 
     `is_node`: its certificate is that of a node of the federation, and `tier` the only tier that it is good for; empty:
     all. `token_id`: the `jti` of its token.

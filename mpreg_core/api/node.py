@@ -82,7 +82,7 @@ class MemberView(Struct, frozen=True):
 
 
 class HubView(Struct, frozen=True):
-    """A hub, and what it sums up of the nodes below it: how many `children` and `clusters` it has, and who failed.
+    """A hub, with a summary of its subtree: the numbers of `children` and `clusters`, and the failed nodes.
 
     `children` and `clusters` are None if this node only knows where the hub is. A node of a local pool is not told of
     `clusters` and `services`, and has to fetch them (`NodeApi.fetch_hubs`).
@@ -135,7 +135,7 @@ class FindingView(Struct, frozen=True):
 
 
 class Setting(Struct, frozen=True, omit_defaults=True):
-    """A key of the configuration, its value in force, and where that was written: `hub.yaml:12`, `--set`, `default`.
+    """A key of the configuration, its effective value, and its source: `hub.yaml:12`, `--set`, `default`.
 
     `waits`: the file has another value now, and the node takes it at its next start. It says why. A secret is `***`.
     """
@@ -204,7 +204,7 @@ class OperationsApi(Protocol):
         idempotent: bool = False,
         hedge: float | None = None,
     ) -> TraceView:
-        """Ask a service, and tell how long the request was at each hop. An error is an outcome, and is not raised.
+        """Send a request, and report the time spent at each hop. An error is an outcome, and is not raised.
 
         Raises `InvalidInputError` or `PayloadTooLargeError` if the request cannot begin.
         """
@@ -213,7 +213,7 @@ class OperationsApi(Protocol):
         """The latest slow and failed requests that began at this node, the newest first."""
 
     def settings(self) -> Sequence[Setting]:
-        """The configuration in force, and where each value comes from. Secrets are hidden."""
+        """The effective configuration, with the source of each value. Secrets are hidden."""
 
     async def gossip_test(self, *, timeout: float = 5.0) -> dict[str, Any]:
         """Send a test message to the node's pools. Returns `{"id", "reached", "of", "seconds"}`."""
@@ -249,7 +249,7 @@ class NodeApi(MessagesApi, OperationsApi, Protocol):
         """
 
     def ready(self) -> bool:
-        """True if the node has joined its pools and takes requests. A node of tier `cluster` also needs a hub."""
+        """True if the node has joined its pools and accepts requests. A node of tier `cluster` also needs a hub."""
 
     def hubs(self) -> Sequence[HubView]:
         """The hubs that this node knows in all tiers, those of its lowest pool first."""
@@ -276,7 +276,7 @@ class NodeApi(MessagesApi, OperationsApi, Protocol):
         """
 
     def proposals(self) -> Sequence[Decision]:
-        """The open proposals of the node's pools, and those that ended lately."""
+        """The open and recently completed proposals of the node's pools."""
 
     async def vote(self, proposal: str, yes: bool) -> Decision:
         """Vote for this node. Raises `NotFoundError`."""
@@ -354,23 +354,23 @@ class NodeApi(MessagesApi, OperationsApi, Protocol):
         """All events from now on, or those of some kinds. If you read too slowly, you lose the oldest ones."""
 
     async def drain(self) -> None:
-        """Take no new requests, finish the running ones, and tell the pools. A second call does nothing."""
+        """Accept no new requests, finish those in flight, and notify the pools. A second call does nothing."""
 
     def remaining(self) -> Remaining:
         """Return the work that can still end or move elsewhere before the node stops."""
 
     async def resume(self) -> None:
-        """Take requests again after a drain."""
+        """Accept requests again after a drain."""
 
     async def reload(self) -> Reloaded:
-        """Read the configuration again. What can change takes effect at once.
+        """Reload the configuration. Keys that need no restart take effect immediately.
 
         If the new configuration is wrong, raise `ConfigProblems`, and change nothing. Raise `InvalidInputError` at a
         node that a program runs: the program decides about the configuration.
         """
 
     async def shutdown(self) -> None:
-        """Drain, tell the pools that the node leaves, and stop. Returns when this has begun."""
+        """Drain, leave the pools gracefully, and stop. Returns when this has begun."""
 
 
 def _warn_renamed(old: str, new: str) -> None:

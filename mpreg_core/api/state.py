@@ -109,7 +109,7 @@ def ended(decision: Decision) -> Decision:
     """A proposal that was decided. Raises `NoQuorumError` if it was not."""
     if decision.status != "timeout":
         return decision
-    message = f"too few of {decision.voters} voters answered in time: proposal {decision.id} is undecided"
+    message = f"no quorum of {decision.voters} voters in time: proposal {decision.id} is undecided"
     error = NoQuorumError(message, where=decision.pool)
     error.decision = decision
     raise error

@@ -5,11 +5,11 @@ from typing import Protocol
 from mpreg_core.api.identity import Identity
 
 ANYBODY = Identity("anybody", "admin")
-"""Every caller, if the configuration asks for no token."""
+"""The identity of every caller if authentication is off."""
 
 
 class Authenticator(Protocol):
-    """Finds out whose a token is."""
+    """Verifies a token, and returns its identity."""
 
     def identify(self, token: str, wall_ms: int) -> Identity:
         """Return the identity in a token at the wall-clock time `wall_ms`.

@@ -10,9 +10,9 @@ class Call:
     """A request for an application.
 
     - `address`: the endpoint with which the application registered.
-    - `service`, `id`: the service that is asked, and the request's own id.
+    - `service`, `id`: the requested service, and the request's own id.
     - `media_type`: `application/json`, or `application/octet-stream` for bytes.
-    - `trace`: the W3C `traceparent` of whoever asks. It may be empty, or any text.
+    - `trace`: the W3C `traceparent` of the caller. It may be empty or malformed.
     - `idempotent`: the application may get the request twice.
     """
 
@@ -26,18 +26,18 @@ class Call:
 
 
 class Caller(Protocol):
-    """Speaks to applications. The core cancels a call that takes too long."""
+    """A protocol client for registered applications. The core cancels a call that takes too long."""
 
     async def post(self, call: Call) -> tuple[str, bytes]:
-        """Post a request; gives the answer's media type and its content.
+        """Post a request, and return the response's media type and content.
 
-        Raises `UnavailableError` if the application certainly did not get the request: then another one is asked. So
-        it is after `OverloadedError`, which does not count against the application's health. After any other error, the
-        application may have acted.
+        Raises `UnavailableError` if the application certainly did not get the request: the hub then retries at another
+        instance. The same holds for `OverloadedError`, which does not count against the application's health. After any
+        other error, the application may have acted.
         """
 
     async def check(self, address: str) -> str:
-        """Ask an application how it is; gives what is wrong, or an empty text."""
+        """Run an application's health check. Return the failure, or an empty string if it is healthy."""
 
     async def close(self) -> None:
         """Close all connections. The node stops."""
@@ -49,7 +49,7 @@ class CallerSpec:
 
     - `name`: lower case, digits, `_`, `-`.
     - `summary`: one line for `mpreg plugins list`.
-    - `schemes`: how the addresses begin that it speaks to, such as `http`. Requests are posted to `http` and `https`
+    - `schemes`: the URL schemes that it supports, such as `http`. Requests are posted to `http` and `https`
       addresses only. A check may have any scheme.
     - `create`: builds the caller for a hub that allows these networks, as `hubs.application_networks` has them. A node
       does this when it needs the caller for the first time.

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 class CommandSpec:
     """A command of `mpreg`.
 
-    - `name`: what people type after `mpreg`. `members` is a command, `plugins check` a command of the group `plugins`.
+    - `name`: the words after `mpreg`. `members` is a command, `plugins check` a command of the group `plugins`.
     - `summary`: its line in help.
     - `target`: `module:name` of a function with typer's annotations, or of a `typer.Typer` with several commands. It is
       imported when the command is called. If the function's docstring ends with `Example: mpreg ...`, so does its help.

@@ -26,7 +26,7 @@ class Proposal(Struct, frozen=True, array_like=True):
     index. It is never committed later.
 
     `above` is a lower bound: the decision gets a higher index than this. The proposer sets it from the clock and from
-    all decisions of the key that it knows. If an engine has lost its memory, its new indexes are therefore above those
+    all decisions of the key that it knows. If an engine has lost its state, its new indexes are therefore above those
     that other nodes still hold. Such an engine may get an `after` that is higher than the newest index it knows. Then
     the condition holds.
 
@@ -92,8 +92,8 @@ class ConsensusEngine(Machine[MessageT], Protocol[MessageT]):
     If an engine needs a leader, `snapshot().leader` names it. If it is empty, the pool decides nothing.
 
     An engine may also have `on_recover(now_ns) -> Effects`. `mpreg recover` calls it at one member if most voters are
-    lost for good: this member is then the only voter, with all that it knows. All others have to come over to it, also
-    lost ones that are back.
+    lost permanently: this member becomes the only voter, with the state that it has. All others must adopt its state,
+    including lost voters that return.
 
     An engine may forget removed keys. Then it has `horizon() -> Horizon` and `holds(key) -> bool`. It emits `Compacted`
     whenever its horizon has moved, also at a restart. It must hold each key that is not removed and had a decision
@@ -108,16 +108,20 @@ class ConsensusEngine(Machine[MessageT], Protocol[MessageT]):
       core proposes it in the next engine. If its `after` does not hold any more, it ends as `rejected`.
     - A read that begins after `Closed` at any member must not succeed here: the next engine may have decided more.
     - After `Closed`, `decided() -> Sequence[Decided]` gives the last decision of each key: the same at every member. If
-      the pool's decision to change is not there, a member has founded this engine apart. The core calls again later.
+      the pool's decision to change is not there, a member has bootstrapped this engine separately. The core calls again
+      later.
     """
 
     def on_members(self, now_ns: int, members: Sequence[Member]) -> Effects:
-        """These members are new or changed: whom you can reach, and whether a leader died. It never says who votes."""
+        """These members are new or changed.
+
+        Use this for reachability and leader failure, never for the set of voters.
+        """
 
     def on_voters(self, now_ns: int, voters: Voters) -> Effects:
-        """The node says who should vote: all members that have not left. The first call comes before any proposal.
+        """The desired voters: all members that have not left. The first call comes before any proposal.
 
-        Nobody is named as long as the node may have forgotten the others. Decide nothing then.
+        The list is empty while the node may have lost its member table. Decide nothing then.
 
         Nodes learn this at different times, so their lists differ for a while. If your engine is safe only with one
         list, let the present voters decide on the next list.
@@ -127,19 +131,21 @@ class ConsensusEngine(Machine[MessageT], Protocol[MessageT]):
         """The present voters, as far as this member knows, sorted. Empty if there is no list yet."""
 
     def forgetful(self) -> Sequence[NodeId]:
-        """The voters that lost their memory and may not vote for now, as far as this member knows, sorted.
+        """The voters that lost their durable state and may not vote for now, as far as this member knows, sorted.
 
         An engine may lack this method. Then such voters count as if they answered.
         """
 
     def may_leave(self) -> bool:
-        """Asked after `on_leave`. False if the others still need this node's vote: then the node stays for a moment."""
+        """Called after `on_leave`.
+
+        False if the others still need this node's vote: then the node stays for a moment.
+        """
 
     def on_proposal(self, now_ns: int, proposal: Proposal) -> Effects:
         """This node proposes. If the same id comes twice, it is one proposal.
 
-        Emit its `Decided` within `timeout_ns`. A second later, the core tells the proposer that the engine did not
-        answer.
+        Emit its `Decided` within `timeout_ns`. A second later, the core reports a timeout to the proposer.
         """
 
     def on_vote(self, now_ns: int, proposal: str, yes: bool) -> Effects:

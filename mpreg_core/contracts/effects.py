@@ -29,7 +29,7 @@ class Send(Struct, frozen=True, tag="send"):
 class Persist(Struct, frozen=True, tag="persist"):
     """Append a record to this machine's journal. The effects after it in the list wait until it is on the disk.
 
-    Then the node calls `on_persisted(token)`. There may be several records at once: they are written in order, and may
+    Then the node calls `on_persisted(token)`. Several records may be in flight: they are written in order, and may
     share a sync. A record with `checkpoint` replaces all earlier records of this machine. If the disk fails, neither
     the later effects nor the call happen. Only for consensus engines.
     """
@@ -40,7 +40,7 @@ class Persist(Struct, frozen=True, tag="persist"):
 
 
 class Emit(Struct, frozen=True, tag="emit"):
-    """Tell a fact to the other machines of the pool and to observers."""
+    """Emit an event to the other machines of the pool and to observers."""
 
     event: Event
 

@@ -1,7 +1,7 @@
 """Events are facts. Strategies and the core emit them. The other machines of the pool get those that concern them.
 
-Observers get every event. An event never asks for anything, and nobody can stop it. A plugin may add its own events as
-subclasses of `Event`: only observers get these.
+Observers get every event. An event is a notification: it has no response, and cannot be vetoed. A plugin may add its
+own events as subclasses of `Event`: only observers get these.
 """
 
 from typing import Literal
@@ -31,10 +31,10 @@ class Occurrence(Struct, frozen=True):
 
 
 class Verdict(Event, frozen=True):
-    """A detector's verdict on a peer. If this is new, the core changes the pool's table and tells the pool.
+    """A detector's verdict on a peer. If this is new, the core updates the member table and gossips the change.
 
     `incarnation` is the peer's incarnation that the detector has judged. If the table has another one, the core ignores
-    the verdict. If the verdict accuses this node itself, the core refutes it with a higher incarnation. `cause` is a
+    the verdict. If the verdict suspects this node itself, the core refutes it with a higher incarnation. `cause` is a
     short word: `probe`, `gossip`, `refused`, `phi`. `by` is the member that found it first.
     """
 
@@ -78,7 +78,7 @@ class Decided(Event, frozen=True):
     index, and every member gives a decision the same index. A committed decision has an index of 1 or more, above
     `Proposal.above`. There may be gaps between two indexes.
 
-    `created_ms` is that of the proposal, for the metrics. 0: not told. `gone` is that of the proposal, for the engine
+    `created_ms` is that of the proposal, for the metrics; 0 if unknown. `gone` is that of the proposal, for the engine
     that follows this one.
     """
 
@@ -121,11 +121,11 @@ class SnapshotInstalled(Event, frozen=True):
 
 
 class Closed(Event, frozen=True):
-    """After `on_close`: nobody can decide more in this engine, and this member was told all that it ever decided.
+    """After `on_close`: this engine commits nothing more, and this member has applied all its decisions.
 
     The next engine gets this event as `ConsensusContext.follows`. `number` and `voters` are the same at every member:
-    these members found it together. `number` grows from engine to engine. `forgot`: this member has lost its memory
-    since then, so it may have voted in the next engine. `reads` were not answered: ask the next engine.
+    these members bootstrap it together. `number` grows from engine to engine. `forgot`: this member has lost its state
+    since then, so it may have voted in the next engine. `reads` are unanswered, and go to the next engine.
     """
 
     number: int
@@ -165,7 +165,7 @@ class MemberChanged(Event, frozen=True):
 
 
 class PoolJoined(Event, frozen=True):
-    """This node became a member of the pool. `via` is the hub that let it in; empty if this node leads the pool."""
+    """This node became a member of the pool. `via` is the hub that admitted it; empty if this node leads the pool."""
 
     via: NodeId
     members: int
@@ -186,7 +186,7 @@ class JoinRefused(Event, frozen=True):
 
 
 class ParentChanged(Event, frozen=True):
-    """This node has another hub above it. None: it has none now."""
+    """This node has a new parent hub. None: it has none now."""
 
     parent: NodeId | None
     previous: NodeId | None
@@ -243,7 +243,7 @@ class ChannelRefused(Event, frozen=True):
 
 
 class FrameDropped(Event, frozen=True):
-    """Bytes from the network were not usable. At most one event a second for each reason; `count` has them all.
+    """An inbound frame was invalid, and was dropped. At most one event a second for each reason; `count` has them all.
 
     `detail` says what is wrong about a certificate, if `reason` is `certificate` or `impostor`.
     """
@@ -265,9 +265,9 @@ class StrategyFailed(Event, frozen=True):
 
 
 class CoreFailed(Event, frozen=True):
-    """mpreg or a feature of a plugin raised while it did `work`. The node dropped what it worked on, and goes on.
+    """mpreg or a feature of a plugin raised while it did `work`. The node dropped that input, and continues.
 
-    `cause` names who sent it, if anybody did. At most one event a second for each place in the code; `count` has them
+    `cause` names the sender, if there is one. At most one event a second for each place in the code; `count` has them
     all.
     """
 
@@ -357,7 +357,7 @@ class RequestDone(Event, frozen=True):
 
 
 class RequestPassed(Event, frozen=True):
-    """A request that somebody follows was answered, and no handler of this node ran it: this node handed it on.
+    """A traced request that this node forwarded got its reply.
 
     It went to another node, or to a client or an application at this one. `trace` is the `traceparent` of the caller.
     """

@@ -18,21 +18,22 @@ Trouble = Literal["refused", "reset", "unreachable", "absent"]
 
 `refused`: the host answered that nobody listens at this port. `reset`: a connection broke, or the peer closed it.
 `unreachable`: there is no route to the host, or the connection attempt timed out. `absent`: a broker says that nobody
-listens under this address now. The peer may live, and be on its way back to the broker: ask it, and never give a
+listens under this address now. The peer may be alive and reconnecting to the broker: probe it, and never give a
 verdict on this alone.
 """
 
 Evidence = Literal[Trouble, "heard"]
-"""Evidence about a peer from the network. `heard`: a frame from it arrived on any plane (told once a second at most).
+"""Evidence about a peer from the network.
 
-`unreachable` also comes if another member says that the peer is gone.
+`heard`: a frame from it arrived on any plane (reported once a second at most). `unreachable` also comes if another
+member says that the peer is gone.
 """
 
 
 class FailureDetector(Machine[MessageT], Protocol[MessageT]):
     """Emits `Verdict` if its opinion of a member changes, and `RoundTrip` if it has measured one.
 
-    It watches the members that are alive or suspect. If a failed member answers, it says `alive`.
+    It watches the members that are alive or suspect. If a failed member responds, its verdict is `alive`.
     """
 
     def on_members(self, now_ns: int, members: Sequence[Member]) -> Effects:
@@ -43,4 +44,4 @@ class FailureDetector(Machine[MessageT], Protocol[MessageT]):
         """
 
     def on_evidence(self, now_ns: int, peer: NodeId, evidence: Evidence) -> Effects:
-        """The network shows something about a member. This is a hint: confirm it before you give a verdict."""
+        """The transport has evidence about a member. This is a hint: confirm it before you give a verdict."""

@@ -17,7 +17,7 @@ from mpreg_core.ids import NodeId
 
 URGENT = 0  # the priority of items about members: they go first
 NORMAL = 1  # the priority of state
-BULK = 2  # the priority of what can wait
+BULK = 2  # the priority of bulk traffic
 
 DIGEST_FANOUT = 64
 
@@ -78,8 +78,9 @@ class GossipStrategy(Machine[MessageT], Protocol[MessageT]):
     def on_members(self, now_ns: int, members: Sequence[Member]) -> Effects:
         """These members are new or changed. The first call has all of them. It comes before items that concern them.
 
-        Forget members that have `left`, but now and then tell one that has `failed`. After a partition, each half takes
-        the other for failed. If the failure detector does not ask failed members, gossip alone can join the halves.
+        Forget members that have `left`, but periodically gossip to one that has `failed`. After a partition, each side
+        considers the other failed. If the failure detector does not probe failed members, gossip alone can join the
+        halves.
         """
 
     def on_publish(self, now_ns: int, item: Item) -> Effects:

@@ -1,7 +1,7 @@
 """The shape of every strategy: a pure state machine.
 
 A machine holds no socket, clock, thread, task, logger or global randomness. It gets the time as `now_ns`, from a clock
-that never goes back. It takes all chance from `context.rng`. It returns what it wants done, as effects. So the same
+that never goes back. It takes all randomness from `context.rng`. It returns its outputs as effects. So the same
 object runs in a real node and in the simulator, and one seed replays any bug.
 
 The conformance kit checks these rules:
@@ -41,10 +41,10 @@ class Machine(Protocol[MessageT]):
         """
 
     def on_leave(self, now_ns: int) -> Effects:
-        """The node leaves this pool for good. Return your last messages, such as a handover.
+        """The node leaves this pool permanently. Return your last messages, such as a handover.
 
-        The pool has been told already. Afterwards only a consensus engine gets calls, as long as the others need its
-        vote.
+        The pool has been notified already. Afterwards only a consensus engine gets calls, as long as the others need
+        its vote.
         """
 
     def snapshot(self) -> Struct:

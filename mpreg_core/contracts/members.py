@@ -12,7 +12,7 @@ from mpreg_core.ids import Family, NodeId, Plane, PoolTier, Region, Tier
 from mpreg_core.limits import INCARNATION_STEP_MAX
 
 GRAVITY: dict[Status, int] = {"alive": 0, "suspect": 1, "failed": 2, "left": 3}
-"""Within one incarnation the graver status wins (SWIM, Das et al. 2002, section 4.2)."""
+"""Within one incarnation the more severe status wins (SWIM, Das et al. 2002, section 4.2)."""
 
 
 def incarnation_limit(wall_ms: int) -> int:
@@ -92,8 +92,8 @@ class Member(Struct, frozen=True, array_like=True, kw_only=True):
     """One member as one pool knows it.
 
     If there are two records of one id, the one with the higher `incarnation` wins. If the incarnations are equal, the
-    graver status wins: `alive` < `suspect` < `failed` < `left` (SWIM, Das et al. 2002, section 4.2). Only the member
-    itself raises its incarnation. New fields come last, with defaults.
+    more severe status wins: `alive` < `suspect` < `failed` < `left` (SWIM, Das et al. 2002, section 4.2). Only the
+    member itself raises its incarnation. New fields come last, with defaults.
     """
 
     id: NodeId

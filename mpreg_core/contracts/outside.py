@@ -32,7 +32,7 @@ class CompanionContext:
 
 
 class Outside(Protocol):
-    """A pure model of what lies outside. In the simulator, all members of a pool ask the same one."""
+    """A pure model of an external system, such as etcd. In the simulator, all members of a pool share one."""
 
     def on_ask(self, now_ns: int, sender: NodeId, question: Struct) -> Sequence[tuple[NodeId, Struct]]:
         """A member asks. Return the answers, each with the member that gets it."""

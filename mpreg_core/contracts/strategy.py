@@ -65,10 +65,10 @@ class ConsensusContext(StrategyContext):
     - `records`: the durable records, in order. If there was a checkpoint, it is the first.
     - `capture()`: the application's state after all decisions emitted so far, for a checkpoint. Another member gets it
       back as `SnapshotInstalled`.
-    - `follows`: how the pool's engine before this one ended. Its `voters` found this one, and nobody founds it alone.
-      If this member `forgot`, it must not vote before it knows what it did.
-    - `decided`: what the engine before had decided. Without `records`, begin with it, and do not tell it again. None:
-      this member does not know it, so the others have to tell.
+    - `follows`: how the pool's engine before this one ended. Its `voters` bootstrap this one together. If this member
+      `forgot` (lost its state), it must not vote before it has recovered it.
+    - `decided`: what the engine before had decided. Without `records`, start from it, and do not emit it again. None:
+      this member must get it from the others.
     """
 
     records: Sequence[bytes]

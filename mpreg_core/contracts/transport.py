@@ -81,7 +81,7 @@ class FrameSink(Protocol):
 
 
 class Transport(Protocol):
-    """Carries frames to other nodes, and takes theirs."""
+    """Sends frames to other nodes, and receives theirs."""
 
     async def serve(
         self,
@@ -100,12 +100,12 @@ class Transport(Protocol):
         """Send one frame as a datagram. Never wait, never raise: if the frame cannot go now, drop it and count it."""
 
     async def send(self, to: Endpoint, plane: Plane, frames: Sequence[bytes]) -> None:
-        """Write several frames to a peer at once, over the open connection or a new one.
+        """Write a batch of frames to a peer, over the open connection or a new one.
 
         Wait if the peer is slow: the caller has a bounded queue. The caller makes one call at a time for each endpoint.
         Raise `TransportError` if the peer cannot be reached, and `PayloadTooLargeError` if a frame is over
-        `limits.FRAME_BYTES_MAX`. After a failure, raise at once for a while, and do not try the peer again each time.
-        If certainly no frame has left, the error has `definite=True`: then requests are rerouted.
+        `limits.FRAME_BYTES_MAX`. After a failure, back off: raise immediately for a while, and do not try the peer
+        again each time. If certainly no frame has left, the error has `definite=True`: then requests are rerouted.
         """
 
     def send_now(self, to: Endpoint, plane: Plane, frames: Sequence[bytes]) -> bool:

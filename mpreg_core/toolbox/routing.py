@@ -50,7 +50,7 @@ class Ways(Struct, frozen=True):
 class Destinations:
     """Finds the members of a pool that lead to a target. Call `update` for each view, then `ways`.
 
-    Why a request cannot go in circles: it goes up only to a hub that leads the pool, and such a hub never sends it up
+    Routes are loop-free: it goes up only to a hub that leads the pool, and such a hub never sends it up
     within the pool. It goes across only to a hub of the target's own region, and down only to a hub that claims the
     target. If claims contradict each other, a request may come back to a hub. Then `avoid` and the core's check of the
     path end it.
@@ -99,7 +99,7 @@ class Destinations:
             if owners := self._owners.get(node):
                 return self._through(owners, f"{node} is below {', '.join(owners)}")
         if hub == view.me:
-            return Refuse(f"{node} is not below {hub}, its hub as the request has it")
+            return Refuse(f"{node} is not below {hub}, the hub that the request names")
         if hub is not None:
             if hub in view.members:
                 return self._through((hub,), f"{hub}, the target's hub, is a member of the pool")

@@ -82,7 +82,8 @@ class Backend:
             except MpregError as error:
                 if waited.cancel_called:
                     _log.error(
-                        "a command that was begun over HTTP failed", extra={"event": "HttpFailed", "error": str(error)}
+                        "a command that was started over HTTP failed",
+                        extra={"event": "HttpFailed", "error": str(error)},
                     )
                 errors.append(error)
             finally:

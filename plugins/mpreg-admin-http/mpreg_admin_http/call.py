@@ -64,7 +64,7 @@ class Call(Generic[QueryT, BodyT]):
         keep.
         """
         if not self.node.ready() and (node := self.node.status().node).state in ("draining", "stopped"):
-            raise UnavailableError(f"{node.id} is draining: it takes nothing new; ask another node", where=node.id)
+            raise UnavailableError(f"{node.id} is draining: it accepts no new work; use another node", where=node.id)
 
     def stream(self, source: Source) -> EventStream:
         """Return an event stream that lasts while the caller's credentials are valid."""
@@ -134,7 +134,7 @@ def decode_body(raw: bytes, type: type[BodyT]) -> BodyT:
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
         raise InvalidInputError(f"expected JSON: {error}", where="body") from None
     except RecursionError:
-        raise InvalidInputError("expected JSON of less depth", where="body") from None
+        raise InvalidInputError("expected JSON with less nesting", where="body") from None
 
 
 async def read_body(scope: Scope, receive: Receive) -> bytes:

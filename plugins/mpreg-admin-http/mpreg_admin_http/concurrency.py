@@ -18,9 +18,9 @@ class ConcurrencyLimiter:
         """Return a permit for one request, without waiting. Raises `OverloadedError`."""
         own, free = self._in_flight.get(caller, 0), self._limit - sum(self._in_flight.values())
         if free <= 0:
-            raise OverloadedError(f"{self._limit} requests are open at this node, and it takes no more; try again soon")
+            raise OverloadedError(f"{self._limit} requests are in flight at this node, which is the limit; retry later")
         if own >= free:
-            why = f"{own} requests of {caller[:100]!r} are open at this node, and the other places are for others"
+            why = f"{own} requests of {caller[:100]!r} are in flight at this node, which is one caller's share"
             raise OverloadedError(why)
         self._in_flight[caller] = own + 1
         return Permit(self._in_flight, caller)

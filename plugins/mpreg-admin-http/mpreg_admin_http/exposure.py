@@ -37,7 +37,7 @@ def refuse_exposure(bound: Endpoint, setting: str) -> None:
     if not is_loopback(bound):
         raise ConfigError(
             f"expected a loopback address, because no authentication is configured, got {bound}: listen on 127.0.0.1, "
-            "configure security.authentication, or set its method to none if the network keeps strangers out",
+            "configure security.authentication, or set its method to none if the network is trusted",
             where=setting,
         )
 

@@ -46,15 +46,15 @@ class Nothing(Input, frozen=True):
 
 
 class Alive(Struct, frozen=True):
-    """The process answers."""
+    """The process responds."""
 
     status: str
 
 
 class Ready(Struct, frozen=True):
-    """Whether the node takes requests; `hub_trouble` says why it has no hub.
+    """Whether the node accepts requests; `hub_trouble` says why it has no hub.
 
-    `state` is its place in its life cycle, or `no_hub` if it is not ready for that reason alone.
+    `state` is its lifecycle state, or `no_hub` if it is not ready for that reason alone.
     """
 
     ready: bool
@@ -66,7 +66,7 @@ class Ready(Struct, frozen=True):
 
 
 class DoctorAnswer(Struct, frozen=True):
-    """What is wrong in the federation, as far as this node knows."""
+    """The problems in the federation that this node knows of."""
 
     findings: list[FindingView]
 
@@ -78,14 +78,14 @@ class FederationAnswer(Struct, frozen=True):
 
 
 class DrainAnswer(Struct, frozen=True):
-    """The node's place in its life cycle, and what is left of its work."""
+    """The node's lifecycle state, and its remaining work."""
 
     state: str
     left: Remaining
 
 
 class SettingsAnswer(Struct, frozen=True):
-    """The configuration in force: each key that is set, in the order of the file."""
+    """The effective configuration: each key that is set, in the order of the file."""
 
     settings: list[Setting]
 
@@ -120,7 +120,7 @@ class Ports(Struct, frozen=True):
 class NetworkAnswer(Struct, frozen=True):
     """Network coordinates (Vivaldi): two nodes are as far apart as their points, plus both heights.
 
-    `error` is how far off estimates were of late: 0.1 is a tenth.
+    `error` is the recent relative error of the estimates: 0.1 is 10 %.
     """
 
     position_ms: tuple[float, float, float]
@@ -131,7 +131,7 @@ class NetworkAnswer(Struct, frozen=True):
 class MemberAnswer(Struct, frozen=True, kw_only=True):
     """A member of one pool. `address` is host and membership port; `since` the time of its last change.
 
-    `rtt_ms` was measured last; `rtt_estimate_ms` is what the network coordinates of both nodes say.
+    `rtt_ms` was measured last; `rtt_estimate_ms` is computed from the network coordinates of both nodes.
     """
 
     id: str
@@ -155,7 +155,7 @@ class MemberAnswer(Struct, frozen=True, kw_only=True):
 
 
 class MembersAnswer(Struct, frozen=True):
-    """By pool and id."""
+    """The members, sorted by pool and id."""
 
     members: list[MemberAnswer]
 
@@ -168,7 +168,7 @@ class RoutesQuery(Input, frozen=True):
 
 
 class RouteAnswer(Struct, frozen=True):
-    """The way from here as far as this node decides it: `path` is this node and the next hop."""
+    """The first hop of a route: `path` is this node and the next hop."""
 
     to: str
     path: list[str]
@@ -195,13 +195,13 @@ class SpreadAnswer(Struct, frozen=True):
 
 
 class ProposeQuery(Input, frozen=True):
-    """Whether to answer only when the proposal ended."""
+    """Whether to wait for the outcome of the proposal."""
 
     wait: bool = True
 
 
 class ProposeBody(Input, frozen=True):
-    """A proposal. Without `timeout` the configured one counts."""
+    """A proposal. Without `timeout`, the configured timeout applies."""
 
     key: Key
     value: Json
@@ -210,13 +210,13 @@ class ProposeBody(Input, frozen=True):
 
 
 class VoteBody(Input, frozen=True):
-    """This node's vote, by hand."""
+    """A manual vote for this node."""
 
     vote: bool | Literal["yes", "no"]
 
 
 class ProposalAnswer(Struct, frozen=True):
-    """A proposal, and the pool that decides. `threshold` is the share of its voters that must say yes."""
+    """A proposal, and the pool that decides. `threshold` is the quorum, as a share of its voters."""
 
     id: str
     key: str
@@ -233,7 +233,7 @@ class ProposalAnswer(Struct, frozen=True):
 
 
 class ProposalsAnswer(Struct, frozen=True):
-    """Open and recently ended ones."""
+    """The open and recently completed proposals."""
 
     proposals: list[ProposalAnswer]
 
@@ -246,7 +246,7 @@ class Tally(Struct, frozen=True):
 
 
 class VotesAnswer(Struct, frozen=True):
-    """Statistics over the proposals known here: how they stand, and how each voter voted."""
+    """Statistics over the proposals known here: counts by status, and votes by voter."""
 
     proposals: int
     by_status: dict[str, int]
@@ -257,7 +257,7 @@ class VotesAnswer(Struct, frozen=True):
 
 
 class StateQuery(Input, frozen=True):
-    """Which copy of a key, and how fresh."""
+    """The scope of a key, and the consistency level."""
 
     scope: KeyScope = DEFAULT_SCOPE
     consistency: Consistency = "eventual"
@@ -273,16 +273,16 @@ class StateListQuery(Input, frozen=True):
 
 
 class DeleteQuery(StateQuery, frozen=True):
-    """Only if the entry still has this version."""
+    """With `if_version`, delete only if the entry still has this version."""
 
     if_version: str | None = None
 
 
 class WatchQuery(Input, frozen=True):
-    """Which copy of a key; with `prefix` of all keys that begin so.
+    """The scope of the key. With `prefix`, the key is a prefix.
 
-    `since` is the revision of an earlier answer of this node: what changed after it comes, and nothing before. Without
-    it the entries come as they are now.
+    `since` is the revision of an earlier response of this node: the stream has only later changes. Without it, the
+    stream starts with the current entries.
     """
 
     scope: KeyScope = DEFAULT_SCOPE
@@ -293,8 +293,8 @@ class WatchQuery(Input, frozen=True):
 class PutBody(Input, frozen=True):
     """A value. With `if_version` only over that version, with `if_absent` only if there is no key; else 409.
 
-    `if_absent` makes the write linearizable. The key ends `ttl` seconds after its last write, an `ephemeral` one when
-    the node asked fails, leaves or restarts.
+    `if_absent` makes the write linearizable. The key expires `ttl` seconds after its last write. An `ephemeral` key is
+    deleted when this node fails, leaves or restarts.
     """
 
     value: Json
@@ -306,7 +306,7 @@ class PutBody(Input, frozen=True):
 
 
 class EntriesAnswer(Struct, frozen=True):
-    """By key. `next` is what to pass as `after` for more, null at the end."""
+    """A page of entries, sorted by key. Pass `next` as `after` for the next page; it is null on the last."""
 
     entries: list[StateEntry]
     revision: int
@@ -329,8 +329,8 @@ class DeletedAnswer(Struct, frozen=True):
 class ClusterBody(Input, frozen=True):
     """A cluster to register with this hub, or with the node's own hub.
 
-    `capacity` is requests at once; `ttl` how many seconds it lives without a heartbeat (null = until deregistered).
-    `check` is where the hub asks how it is: `http://...`, `tcp://host:port`, `grpc://host:port/service`, `command:...`.
+    `capacity` is concurrent requests; `ttl` how many seconds it lives without a heartbeat (null = until deregistered).
+    `check` is its health check: `http://...`, `tcp://host:port`, `grpc://host:port/service`, `command:...`.
     """
 
     id: Name
@@ -348,7 +348,7 @@ class ClusterBody(Input, frozen=True):
 
 
 class HeartbeatBody(Input, frozen=True):
-    """The cluster lives, and how it is."""
+    """A heartbeat, with the cluster's load and status."""
 
     load: Annotated[float, Meta(ge=0)] | None = None
     status: HealthWord | None = None
@@ -368,7 +368,7 @@ class DeregisteredAnswer(Struct, frozen=True):
 
 
 class DiscoverQuery(Input, frozen=True):
-    """`near` is `LATITUDE,LONGITUDE`; without it this node's own place counts."""
+    """`near` is `LATITUDE,LONGITUDE`; the default is this node's location."""
 
     service: Name
     near: str | None = None
@@ -376,7 +376,7 @@ class DiscoverQuery(Input, frozen=True):
 
 
 class DiscoverAnswer(Struct, frozen=True):
-    """Best first."""
+    """The instances of a service, best first."""
 
     service: str
     candidates: list[Candidate]
@@ -386,6 +386,6 @@ class DiscoverAnswer(Struct, frozen=True):
 
 
 class StateAnswer(Struct, frozen=True):
-    """Where the node's life cycle stands as the command was taken."""
+    """The node's lifecycle state when it accepted the command."""
 
     state: str

@@ -34,68 +34,68 @@ MEASURED = (RequestDone, RoundTrip, Delivered, PoolJoined, Decided)
 _GAUGES_CALLED_TOTAL = frozenset({"federation_nodes_total"})
 
 _HELP = {
-    "federation_nodes_healthy": "Nodes of `federation_nodes_total` that are alive and do not drain.",
+    "federation_nodes_healthy": "Nodes of `federation_nodes_total` that are alive and not draining.",
     "federation_nodes_total": "Nodes of the federation that have not left, as the hubs count them.",
-    "membership_failures_total": "Members that failed, as this node's pools saw it.",
-    "mpreg_attached": "1 if the node has a hub above it, or needs none.",
-    "mpreg_breakers_open": "Circuit breakers of this node that are open or half-open, by the reason.",
-    "mpreg_build_info": "The version that runs.",
+    "membership_failures_total": "Members declared failed in this node's pools.",
+    "mpreg_attached": "1 if the node is attached to a parent hub, or needs none.",
+    "mpreg_breakers_open": "Circuit breakers of this node that are open or half-open, by reason.",
+    "mpreg_build_info": "The running version, as a label. Always 1.",
     "mpreg_bytes_in_total": "Bytes received in frames.",
     "mpreg_bytes_out_total": "Bytes sent in frames.",
     "mpreg_certificate_expiry_timestamp_seconds": "When the node's certificate expires, in Unix time. Only with TLS.",
     "mpreg_check_healthy": "1 if the health check is healthy.",
     "mpreg_child_hubs": "Hubs and nodes attached to this hub.",
-    "mpreg_client_strangers_total": "Messages of clients that did not introduce themselves.",
-    "mpreg_clients_forbidden_total": "Calls of clients that their role does not allow.",
-    "mpreg_clients_refused_total": "Clients that were refused, by the error's code.",
-    "mpreg_cluster_checks_total": "Health checks of registered clusters, by their outcome.",
-    "mpreg_core_errors_total": "Errors in mpreg itself. The log tells of each. The node went on.",
-    "mpreg_draining": "1 while the node drains.",
-    "mpreg_event_loop_lag_seconds": "How late the last timer was. If it is high, processor time is short.",
-    "mpreg_events_cut_off_total": "Events that were dropped because strategies answered each other without end.",
-    "mpreg_frames_dropped_total": "Frames from the network that were not valid, and own frames that were too large.",
+    "mpreg_client_strangers_total": "Messages from clients that have not completed the handshake.",
+    "mpreg_clients_forbidden_total": "Client calls denied because of the caller's role.",
+    "mpreg_clients_refused_total": "Client connections refused, by error code.",
+    "mpreg_cluster_checks_total": "Health checks of registered clusters, by outcome.",
+    "mpreg_core_errors_total": "Internal errors of mpreg. Each is logged, and the node continues.",
+    "mpreg_draining": "1 while the node is draining.",
+    "mpreg_event_loop_lag_seconds": "Delay of the last timer, in seconds. A high value means CPU starvation.",
+    "mpreg_events_cut_off_total": "Events dropped to break an endless event loop between strategies.",
+    "mpreg_frames_dropped_total": "Invalid inbound frames, and oversized outbound frames.",
     "mpreg_frames_in_total": "Frames received.",
-    "mpreg_frames_out_dropped_total": "Frames not sent: too much waited already, or the address was unknown.",
+    "mpreg_frames_out_dropped_total": "Outbound frames dropped: send queue full, or address unknown.",
     "mpreg_frames_out_total": "Frames sent.",
-    "mpreg_gossip_items": "Items that a pool keeps and compares by gossip.",
-    "mpreg_http_answers_total": "Answers of the HTTP API and of this page, by their status.",
-    "mpreg_http_connections_dropped_total": "Quiet HTTP connections that had to make room for new ones.",
-    "mpreg_incarnation": "The node's incarnation: how often it had to prove that it is alive.",
+    "mpreg_gossip_items": "Items in a pool's gossip replica.",
+    "mpreg_http_answers_total": "Responses of the HTTP API and the metrics endpoint, by status code.",
+    "mpreg_http_connections_dropped_total": "Idle HTTP connections closed at the connection limit.",
+    "mpreg_incarnation": "The node's SWIM incarnation number. It grows when the node refutes a suspicion.",
     "mpreg_instances": "Instances of services by status. `scope` is as in `mpreg_services`.",
     "mpreg_items_rejected_total": "Gossip items and table deltas that were not valid.",
     "mpreg_breaker_ejections_total": "Times that a circuit breaker opened: for errors, timeouts, slow or unreachable.",
     "mpreg_request_retries_total": "Retries at another instance: those sent, and those that the retry budget refused.",
-    "mpreg_service_records_cut_total": "Times that this node could not tell its hub how many clients serve what.",
-    "mpreg_table_snapshots_total": "Whole tables that were sent to a member, because it was new or missed a delta.",
-    "mpreg_jobs_total": "Jobs that this hub had put, given to workers, done, or given up as dead or as duplicates.",
-    "mpreg_joins_refused_total": "Nodes that this hub refused, by the reason.",
-    "mpreg_leader_changes_total": "How often a pool's consensus leader changed.",
-    "mpreg_limit_exceeded_total": "Things that were dropped for a bound without an error to a caller, by the bound.",
+    "mpreg_service_records_cut_total": "Service reports to the parent hub that were truncated.",
+    "mpreg_table_snapshots_total": "Full table snapshots sent to a member that was new or missed a delta.",
+    "mpreg_jobs_total": "Jobs at this hub: enqueued, delivered, acknowledged, dead-lettered or deduplicated.",
+    "mpreg_joins_refused_total": "Join requests that this hub refused, by reason.",
+    "mpreg_leader_changes_total": "Changes of a pool's consensus leader.",
+    "mpreg_limit_exceeded_total": "Items dropped at a limit without an error to a caller, by limit.",
     "mpreg_member_changes_total": "Changes of a pool's members: joined, suspect, refuted, failed and others.",
-    "mpreg_messages_expired_total": "Messages for at-least-once delivery that were given up.",
-    "mpreg_messages_in_custody": "Messages for at-least-once delivery that this node still keeps.",
-    "mpreg_outbox_bytes": "Bytes that wait to be sent.",
+    "mpreg_messages_expired_total": "At-least-once messages that expired undelivered.",
+    "mpreg_messages_in_custody": "At-least-once messages stored at this node until acknowledged.",
+    "mpreg_outbox_bytes": "Bytes in the send queues.",
     "mpreg_plugin_errors_total": "Errors in plugins.",
-    "mpreg_plugin_info": "The plugins that are installed.",
+    "mpreg_plugin_info": "The installed plugins, as labels. Always 1.",
     "mpreg_pool_members": "Members of a pool by status.",
-    "mpreg_proposals_total": "Proposals that ended, by their outcome.",
-    "mpreg_questions_dropped_total": "Questions to what decides for a pool from outside, dropped for want of room.",
-    "mpreg_ready": "1 if the node takes requests.",
-    "mpreg_records_rejected_total": "Records of members that were refused because they cannot be true.",
-    "mpreg_replies_lost_total": "Replies that could not be delivered, because a node on their way back was gone.",
-    "mpreg_replies_unexpected_total": "Replies that came after their request had ended.",
-    "mpreg_requests_hedged_total": "Requests that were sent to a second place because the first was slow.",
-    "mpreg_requests_pending": "Requests at this node that have no reply yet.",
-    "mpreg_requests_total": "Requests that began at this node, by their outcome: `ok` or the error's code.",
-    "mpreg_router_repeats_total": "How often a router sent a request back to a node that it had visited.",
+    "mpreg_proposals_total": "Completed proposals, by outcome.",
+    "mpreg_questions_dropped_total": "Requests to an external consensus store, such as etcd, dropped at a full queue.",
+    "mpreg_ready": "1 if the node is ready to accept requests.",
+    "mpreg_records_rejected_total": "Member records rejected as invalid.",
+    "mpreg_replies_lost_total": "Replies dropped because a node on the return path was gone.",
+    "mpreg_replies_unexpected_total": "Replies that arrived after their request had ended.",
+    "mpreg_requests_hedged_total": "Hedged requests: sent to a second instance because the first was slow.",
+    "mpreg_requests_pending": "Requests in flight at this node.",
+    "mpreg_requests_total": "Requests that originated at this node, by outcome: `ok` or an error code.",
+    "mpreg_router_repeats_total": "Routing loops: a router chose a node that the request had visited.",
     "mpreg_sends_skipped_total": "Messages that were not sent, because the member is gone or uses another strategy.",
     "mpreg_service_instances": "Instances by service and status: of the 32 worst services, and `mpreg.other`.",
     "mpreg_services": "Services by status: of the `federation` at the highest hubs, elsewhere those of the `node`.",
-    "mpreg_state_bytes": "What the replicated keys of this node take, in bytes. New writes end at 268435456.",
+    "mpreg_state_bytes": "Size of the replicated keys, in bytes. New writes are refused at 268435456.",
     "mpreg_state_keys": "Replicated keys that this node holds.",
-    "mpreg_state_dormant_dropped_total": "Dormant tombstones without room. A node that is away may restore such a key.",
-    "mpreg_state_refused_total": "Writes to replicated keys that were refused, by the error's code.",
-    "mpreg_strategy_info": "The strategies that run.",
+    "mpreg_state_dormant_dropped_total": "Dormant tombstones evicted. A node that rejoins may resurrect such a key.",
+    "mpreg_state_refused_total": "Writes to replicated keys that were refused, by error code.",
+    "mpreg_strategy_info": "The running strategies, as labels. Always 1.",
     "mpreg_uptime_seconds": "Seconds since the node started.",
 }
 
@@ -126,14 +126,14 @@ class NodeMetrics(Collector):
         self._wall = wall
         self._joined_s = wall() - node.status().node.uptime_seconds  # older gossip is catch-up, not latency
         self.counted: Counter[CounterKey] = Counter(OF_HTTP)
-        self._gossip = Histogram("gossip_message_latency", "Seconds until news arrived here.", SECONDS)
-        self._proposals = Histogram("consensus_proposal_time", "Seconds from a proposal to its end.", SECONDS)
-        self._hops = Histogram("mpreg_gossip_hops", "Nodes that a gossip item passed on its way here.", HOPS, "pool")
-        self._rtt = Histogram("mpreg_round_trip_seconds", "Round trips to members, in seconds.", SECONDS, "pool")
-        self._requests = Histogram("mpreg_request_seconds", "Seconds of a request, by its outcome.", SECONDS, "outcome")
-        self._request_hops = Histogram(
-            "mpreg_request_hops", "Nodes on a request's way, by its outcome.", HOPS, "outcome"
+        self._gossip = Histogram("gossip_message_latency", "Gossip propagation delay, in seconds.", SECONDS)
+        self._proposals = Histogram("consensus_proposal_time", "Duration of a proposal, in seconds.", SECONDS)
+        self._hops = Histogram("mpreg_gossip_hops", "Hops of a gossip item from its origin to this node.", HOPS, "pool")
+        self._rtt = Histogram("mpreg_round_trip_seconds", "Round-trip time to members, in seconds.", SECONDS, "pool")
+        self._requests = Histogram(
+            "mpreg_request_seconds", "Request latency in seconds, by outcome.", SECONDS, "outcome"
         )
+        self._request_hops = Histogram("mpreg_request_hops", "Nodes on a request's route, by outcome.", HOPS, "outcome")
         self._services = ServiceMetrics()
         self._registry = CollectorRegistry()
         self._registry.register(self)

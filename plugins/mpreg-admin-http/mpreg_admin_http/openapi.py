@@ -30,7 +30,7 @@ class ErrorDetail(Struct, frozen=True):
 
 
 class Error(Struct, frozen=True):
-    """What went wrong."""
+    """An error response."""
 
     error: ErrorDetail
 

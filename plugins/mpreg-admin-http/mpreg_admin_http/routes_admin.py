@@ -36,11 +36,11 @@ async def _launched(call: Call[Nothing, Nothing], command: Callable[[], Awaitabl
 ROUTES: tuple[AnyRoute, ...] = (
     Route(
         method="POST", path="/admin/drain", role="admin", handler=drain, query=Nothing, body=Nothing,
-        response=StateAnswer, status=202, summary="Lets the node finish its requests and take no new ones.",
+        response=StateAnswer, status=202, summary="Drains the node: it finishes its requests, and accepts no new ones.",
     ),
     Route(
         method="GET", path="/api/drain", role="viewer", handler=remaining, query=Nothing, body=Nothing,
-        response=DrainAnswer, summary="What can end or go elsewhere before the node stops. Empty if nothing is left.",
+        response=DrainAnswer, summary="The work that must finish or move before the node stops. Empty if none is left.",
     ),
     Route(
         method="POST", path="/admin/resume", role="admin", handler=resume, query=Nothing, body=Nothing,
@@ -48,10 +48,10 @@ ROUTES: tuple[AnyRoute, ...] = (
     ),
     Route(
         method="POST", path="/admin/shutdown", role="admin", handler=shutdown, query=Nothing, body=Nothing,
-        response=StateAnswer, status=202, summary="Drains the node, tells the others that it leaves, and stops it.",
+        response=StateAnswer, status=202, summary="Drains the node, leaves its pools gracefully, and stops it.",
     ),
     Route(
         method="POST", path="/admin/reload", role="admin", handler=reload, query=Nothing, body=Nothing,
-        response=Reloaded, summary="Reads the configuration again. Names the keys that need a restart, and why.",
+        response=Reloaded, summary="Reloads the configuration. Lists the keys that need a restart, and why.",
     ),
 )  # fmt: skip

@@ -121,10 +121,10 @@ ROUTES: tuple[AnyRoute, ...] = (
     ),
     Route(
         method="GET", path="/api/quorum", role="viewer", handler=quorum, query=PoolQuery, body=Nothing,
-        response=QuorumAnswer, summary="Whether a pool decides, and what is known of its voters.",
+        response=QuorumAnswer, summary="Whether a pool has a quorum, and the state of its voters.",
     ),
     Route(
         method="POST", path="/admin/recover", role="admin", handler=recover, query=PoolQuery, body=Nothing,
-        response=QuorumAnswer, summary="Has a pool decide again that lost its quorum for good. 409: it decides.",
+        response=QuorumAnswer, summary="Recovers a pool from a permanent loss of quorum. 409: it still has a quorum.",
     ),
 )  # fmt: skip

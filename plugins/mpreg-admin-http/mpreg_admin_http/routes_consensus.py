@@ -86,7 +86,7 @@ ROUTES: tuple[AnyRoute, ...] = (
     ),
     Route(
         method="GET", path="/api/consensus/proposals", role="viewer", handler=proposals, query=Nothing, body=Nothing,
-        response=ProposalsAnswer, summary="The open proposals, and those that ended lately.",
+        response=ProposalsAnswer, summary="The open proposals, and recently completed ones.",
     ),
     Route(
         method="POST", path="/api/consensus/proposals", role="operator", handler=propose, query=ProposeQuery,

@@ -97,15 +97,15 @@ async def traffic(call: Call[Nothing, Nothing]) -> TrafficAnswer:
 ROUTES: tuple[AnyRoute, ...] = (
     Route(
         method="GET", path="/api/traffic", role="viewer", handler=traffic, query=Nothing, body=Nothing,
-        response=TrafficAnswer, summary="Requests of the last hour that began at this node: how many, and how fast.",
+        response=TrafficAnswer, summary="Rate and latency of the requests from this node, for the last hour.",
     ),
     Route(
         method="POST", path="/api/requests", role="operator", handler=request, query=Nothing, body=RequestBody,
-        response=ReplyAnswer, summary="Asks a service at its best place.",
+        response=ReplyAnswer, summary="Sends a request to the best instance of a service.",
     ),
     Route(
         method="POST", path="/api/traces", role="operator", handler=trace, query=Nothing, body=RequestBody,
-        response=TraceView, summary="Asks a service, and tells how long the request was at each hop.",
+        response=TraceView, summary="Sends a request, and reports the time spent at each hop.",
     ),
     Route(
         method="GET", path="/api/traces", role="operator", handler=traces, query=TracesQuery, body=Nothing,
@@ -125,6 +125,6 @@ ROUTES: tuple[AnyRoute, ...] = (
     ),
     Route(
         method="GET", path="/api/locks", role="viewer", handler=locks, query=Nothing, body=Nothing,
-        response=dict[str, Json], summary="Who has the locks, and who waits for them. It needs the plugin `locks`.",
+        response=dict[str, Json], summary="The holders and waiters of locks. It needs the plugin `locks`.",
     ),
 )  # fmt: skip

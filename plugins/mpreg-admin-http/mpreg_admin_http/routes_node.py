@@ -175,11 +175,11 @@ ROUTES: tuple[AnyRoute, ...] = (
     ),
     Route(
         method="GET", path="/livez", role="none", handler=livez, query=Nothing, body=Nothing, response=Alive,
-        summary="Whether the process answers.",
+        summary="Liveness probe: whether the process responds.",
     ),
     Route(
         method="GET", path="/readyz", role="none", handler=readyz, query=Nothing, body=Nothing, response=Ready,
-        others=(503,), summary="Whether the node takes requests (503: it does not), and why it has no hub.",
+        others=(503,), summary="Readiness probe. 503: the node accepts no requests. Also says why it has no hub.",
     ),
     Route(
         method="GET", path="/api/status", role="viewer", handler=status, query=Nothing, body=Nothing,
@@ -196,7 +196,7 @@ ROUTES: tuple[AnyRoute, ...] = (
     ),
     Route(
         method="GET", path="/api/doctor", role="viewer", handler=doctor, query=Nothing, body=Nothing,
-        response=DoctorAnswer, summary="What is wrong anywhere in the federation, the worst first, and what to do.",
+        response=DoctorAnswer, summary="The problems in the whole federation, the most severe first, each with a fix.",
     ),
     Route(
         method="GET", path="/api/federation", role="viewer", handler=federation, query=Nothing, body=Nothing,
@@ -208,19 +208,19 @@ ROUTES: tuple[AnyRoute, ...] = (
     ),
     Route(
         method="GET", path="/api/config", role="viewer", handler=config, query=Nothing, body=Nothing,
-        response=Anything, summary="The configuration in force, without secrets.",
+        response=Anything, summary="The effective configuration, without secrets.",
     ),
     Route(
         method="GET", path="/api/config/settings", role="viewer", handler=settings, query=Nothing, body=Nothing,
-        response=SettingsAnswer, summary="The configuration in force by key, and where each value comes from.",
+        response=SettingsAnswer, summary="The effective configuration by key, with the source of each value.",
     ),
     Route(
         method="GET", path="/api/events", role="viewer", handler=events, query=Nothing, body=Nothing,
-        response=str, stream=True, summary="What happens at this node, from now on or from `Last-Event-ID`.",
+        response=str, stream=True, summary="The events of this node, from now on or from `Last-Event-ID`.",
     ),
     Route(
         method="GET", path="/api/gossip/stats", role="viewer", handler=gossip_stats, query=Nothing, body=Nothing,
-        response=Anything, summary="What each pool's gossip has sent and received, and what waits.",
+        response=Anything, summary="The gossip counters and queue lengths of each pool.",
     ),
     Route(
         method="POST", path="/api/gossip/test-message", role="operator", handler=gossip_test, query=Nothing,
@@ -228,6 +228,6 @@ ROUTES: tuple[AnyRoute, ...] = (
     ),
     Route(
         method="GET", path="/api/routes", role="viewer", handler=route, query=RoutesQuery, body=Nothing,
-        response=RouteAnswer, summary="The way of a request from this node, and why.",
+        response=RouteAnswer, summary="The route of a request from this node, with the reason.",
     ),
 )  # fmt: skip

@@ -30,6 +30,6 @@ ROUTES: tuple[AnyRoute, ...] = (
     Route(
         method="GET", path="/admin/recording", role="admin", handler=recording, query=RecordingQuery, body=Nothing,
         response=str, stream=True, resumes=False,
-        summary="All that a node heard in its latest minutes. Each event is a line of the file.",
+        summary="A recording of the node's inputs in the last minutes. Each event is a line of the file.",
     ),
 )  # fmt: skip

@@ -119,10 +119,10 @@ ROUTES: tuple[AnyRoute, ...] = (
     ),
     Route(
         method="PUT", path="/api/registry/clusters/{id}/heartbeat", role="operator", handler=heartbeat, query=Nothing,
-        body=HeartbeatBody, response=Cluster, summary="Says that a cluster is alive, and how it is.",
+        body=HeartbeatBody, response=Cluster, summary="Sends a heartbeat for a cluster, with its load and status.",
     ),
     Route(
         method="GET", path="/api/registry/discover", role="viewer", handler=discover, query=DiscoverQuery,
-        body=Nothing, response=DiscoverAnswer, summary="Who serves a service, best first, and why.",
+        body=Nothing, response=DiscoverAnswer, summary="The instances of a service, best first, with reasons.",
     ),
 )  # fmt: skip

@@ -190,7 +190,7 @@ def _compacted_revision(state: StateApi) -> int:
         state.changes(-1, most=0)
     except CompactedError as error:
         return max(0, error.oldest - 1)
-    raise AssertionError("no revision is negative")
+    raise AssertionError("expected a revision of 0 or more")
 
 
 def _frame(entry: StateEntry | None, gone: DeletedAnswer) -> bytes:

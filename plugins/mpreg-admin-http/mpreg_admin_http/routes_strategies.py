@@ -96,7 +96,7 @@ ROUTES: tuple[AnyRoute, ...] = (
     ),
     Route(
         method="GET", path="/api/strategies/shadow", role="viewer", handler=shadow, query=ShadowQuery, body=Nothing,
-        response=dict[str, Json], summary="What a strategy in the shadow of another one would do, at each member.",
+        response=dict[str, Json], summary="The results of a strategy that runs in shadow mode, at each member.",
     ),
     Route(
         method="PUT", path="/admin/strategies", role="admin", handler=swap, query=Nothing, body=SwapBody,
@@ -105,6 +105,6 @@ ROUTES: tuple[AnyRoute, ...] = (
     ),
     Route(
         method="DELETE", path="/admin/strategies/shadow", role="admin", handler=end_shadow, query=EndQuery,
-        body=Nothing, response=EndAnswer, summary="Ends a shadow before its time.",
+        body=Nothing, response=EndAnswer, summary="Ends shadow mode early.",
     ),
 )  # fmt: skip

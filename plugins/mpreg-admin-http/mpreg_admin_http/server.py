@@ -102,7 +102,7 @@ async def _run_shielded(
             await server_for(_backend())(app, sock, tls, stopping, ready)
             group.cancel_scope.cancel()
     if not stopping.is_set():
-        raise TransportError("the HTTP server ended by itself; the log tells why", where=str(endpoint_of(sock)))
+        raise TransportError("the HTTP server stopped unexpectedly; see the log", where=str(endpoint_of(sock)))
 
 
 async def _end_requests(app: Guard, stopping: anyio.Event) -> None:
@@ -128,6 +128,6 @@ def server_for(backend: str) -> Callable[[Guard, socket.socket, Tls | None, anyi
     try:
         from mpreg_admin_http.trio_server import serve_trio
     except ImportError:
-        message = "the trio backend needs hypercorn: install mpreg-admin-http[trio], or run with --backend asyncio"
+        message = "the trio backend needs hypercorn: install the package hypercorn, or run with --backend asyncio"
         raise ConfigError(message) from None
     return serve_trio

@@ -23,9 +23,9 @@ REQUESTS, ERRORS = "mpreg_service_requests_total", "mpreg_service_errors_total"
 LATENCY = "mpreg_service_request_seconds"
 
 HELP = {
-    REQUESTS: f"Requests that began at this node: of {SERVICES_MAX} services, failing ones first, and `{OTHER}`.",
+    REQUESTS: f"Requests from this node, for {SERVICES_MAX} services (failing ones first) and `{OTHER}`.",
     ERRORS: f"Those of `{REQUESTS}` that ended with an error.",
-    LATENCY: f"Seconds that the requests of `{REQUESTS}` took.",
+    LATENCY: f"Latency of the requests in `{REQUESTS}`, in seconds.",
 }
 
 

@@ -74,7 +74,7 @@ def check_texts(**texts: object) -> None:
     """Raise `InvalidInputError` for the first of a call's names that is not a text, or that no frame may carry."""
     for name, text in texts.items():
         if not isinstance(text, str):
-            raise InvalidInputError(f"{name}: expected a text, got {text!r:.80}")
+            raise InvalidInputError(f"{name}: expected a string, got {text!r:.80}")
         if len(text) > NAME_CHARACTERS_MAX:
             raise InvalidInputError(f"{name}: expected at most {NAME_CHARACTERS_MAX} characters, got {len(text)}")
 
@@ -88,7 +88,7 @@ def check_choice(name: str, given: object, known: tuple[str, ...]) -> None:
 def check_pattern(pattern: str) -> None:
     """Raise `InvalidInputError` for a pattern that no topic can match."""
     if not is_pattern(pattern):
-        expected = "a pattern of words between dots, with * for one word and a # at the end for all the rest"
+        expected = "a pattern of words between dots, with * for one word and a final # for all remaining words"
         raise InvalidInputError(f"expected {expected}, got {pattern!r:.80}")
 
 

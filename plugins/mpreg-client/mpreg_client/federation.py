@@ -46,8 +46,8 @@ def once(owner: object, worker: int, key: str, scope: Scope, places: int = 1) ->
     mine = id(owner), worker, key, scope
     count = _held.get(mine, 0)
     if count >= places:
-        what = "all places of this semaphore" if key.startswith(SEMAPHORES) else "this lock"
-        raise InvalidInputError(f"whoever asks holds {what} already, and would wait for itself", where=key)
+        what = "all permits of this semaphore" if key.startswith(SEMAPHORES) else "this lock"
+        raise InvalidInputError(f"the caller already holds {what}, and would deadlock", where=key)
     _held[mine] = count + 1
     try:
         yield
@@ -214,7 +214,7 @@ class Federation(MessagesApi, ABC):
         """Return a factory of leases by key. Raises `InvalidInputError`."""
         check_texts(name=name)
         if not name:
-            raise InvalidInputError("expected a name, got an empty text", where="name")
+            raise InvalidInputError("expected a name, got an empty string", where="name")
         if timeout_s is not None and not (isinstance(timeout_s, int | float) and timeout_s > 0):
             raise InvalidInputError(f"expected a timeout over 0 s, or None, got {timeout_s!r:.80}")
         if not isinstance(ttl_s, int | float):

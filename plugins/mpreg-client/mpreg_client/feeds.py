@@ -68,7 +68,7 @@ class Feed(Generic[T]):
         self._drops.count += 1
         self._drops.on_drop()
         if (self.dropped - 1) % EVENT_QUEUE_MAX == 0:
-            text = "a listener has %d unread %s and loses the oldest, %d so far: read them faster"
+            text = "a slow consumer has %d unread %s and loses the oldest, %d so far: read them faster"
             logger.warning(text, EVENT_QUEUE_MAX, self._what, self.dropped, extra={"event": "SlowConsumer"})
 
     def end(self) -> None:

@@ -225,7 +225,7 @@ class HubConnection:
                 self._selector.refusal = error_of(message.code, message.message, message.node)
                 raise BrokenLinkError(message.message)
             elif isinstance(message, Pong) and not message.known:
-                raise BrokenLinkError("the hub has forgotten this client")
+                raise BrokenLinkError("the hub no longer has this client's session")
 
     async def _finish(self, link: Link, calls: HandlerPool) -> None:
         """Close a former connection once the next hub has the services and subscriptions, and all calls in flight have
@@ -243,7 +243,7 @@ class HubConnection:
                 await anyio.sleep(FINISH_LOOK_S)
         finally:
             self.room.leave(number)
-        raise BrokenLinkError(f"{link.hub} was left")
+        raise BrokenLinkError(f"the client disconnected from {link.hub}")
 
     def _ask_elsewhere(self, number: int) -> None:
         """Retry a request that a draining hub refused before it began."""

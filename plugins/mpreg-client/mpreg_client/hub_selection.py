@@ -55,7 +55,7 @@ class HubSelector:
         try:
             token = self._token()
             if not isinstance(token, str):
-                raise TypeError(f"expected a text, got {token!r:.80}")
+                raise TypeError(f"expected a string, got {token!r:.80}")
         except Exception as error:  # user code; a file that is being replaced is there again at the next try
             self.refusal = UnauthenticatedError(f"cannot get a token: {in_words(error)}")
             return None

@@ -162,7 +162,7 @@ class Lease:
             except (ConflictError, NotFoundError):
                 return False
             return True
-        raise RequestTimeoutError("a renewal was not answered in time", where=self._key)
+        raise RequestTimeoutError("a lease renewal timed out", where=self._key)
 
     def _extend(self, asked_at: float) -> None:
         self._ends_at = asked_at + (1 - MARGIN) * self._ttl_s
@@ -194,7 +194,7 @@ class Lease:
         except (ConflictError, NotFoundError):
             pass  # an earlier try did it, or its time was over
         except MpregError as error:
-            logger.info("the lock %s was not given back: %s", self._key, error, extra={"event": "LockKept"})
+            logger.info("the lock %s was not released: %s", self._key, error, extra={"event": "LockKept"})
             return error.definite or not error.retryable  # a node that has stopped says no, and always will
         return True
 
@@ -208,7 +208,7 @@ async def held(lease: Lease, timeout_s: float | None) -> AsyncIterator[Lease]:
             await lease.take(inf if timeout_s is None else timeout_s)
         if not lease.token:
             raise lease.trouble or RequestTimeoutError(
-                f"no answer in {answer_s:g} s, so nobody knows whether the lock is free"
+                f"no answer in {answer_s:g} s, so the state of the lock is unknown"
             )
         with anyio.CancelScope() as body:
             renewing = DelayedTask(lease.pause_s, partial(lease.keep, body))
@@ -221,4 +221,4 @@ async def held(lease: Lease, timeout_s: float | None) -> AsyncIterator[Lease]:
     finally:
         await lease.give_back()
     if lease.is_lost:
-        raise LeaseLostError(str(lease.trouble or "its time was over, or somebody else has it"))
+        raise LeaseLostError(str(lease.trouble or "its lease expired, or another client holds it"))

@@ -167,7 +167,7 @@ class Link:
         if self._out_bytes + len(frame) > OUTBOX_BYTES_MAX:
             full = f"{self._out_bytes} bytes wait to be sent to {self.hub} already"
             if isinstance(message, Ask | Publish):
-                raise UnavailableError(f"{full}; ask again when some have left", where=self.hub)
+                raise UnavailableError(f"{full}; retry when the send buffer has drained", where=self.hub)
             if self._out_bytes > 2 * OUTBOX_BYTES_MAX:
                 self._broken = full
                 self._readiness.stop()

@@ -317,9 +317,13 @@ class Job(Generic[T]):
             try:
                 kept = await self._channel.together.add((Settle, take.queue, take.scope), (end,))
                 if self.given.id in kept.dead:
-                    raise ConflictError(f"the time for the job was over: it is in the queue {take.queue}.dead now")
+                    raise ConflictError(
+                        f"the job's visibility timeout expired: it is in the queue {take.queue}.dead now"
+                    )
                 if end in kept.taken:
-                    raise ConflictError("the time for the job was over: another worker has it, and its key waits")
+                    raise ConflictError(
+                        "the job's visibility timeout expired: another worker has it, and its key waits"
+                    )
                 return
             except MpregError as error:
                 if not error.retryable or self.left_s <= 0:
@@ -410,7 +414,7 @@ class Jobs(Generic[T]):
                     self._ready.clear()
                     channel.give_back(take, [each.unseen for each in given.jobs])
                     raise
-                logger.warning("left out a job, in attempt %d: %s", job.attempt, error, extra={"event": "JobLeftOut"})
+                logger.warning("skipped a job, in attempt %d: %s", job.attempt, error, extra={"event": "JobLeftOut"})
                 channel.give_back(take, [End(job.id, job.attempt, UNFIT_MS)])
             else:
                 self._ready.append(Job(channel, take, job, ends_at, fitting))

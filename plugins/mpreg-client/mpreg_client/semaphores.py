@@ -43,7 +43,7 @@ async def place(
                         await _take(keys, prefix, most, scope, make, tried)
     except ExistsError:
         await _give_back(tried)
-        message = f"all {most} places of the semaphore are taken" if most > 1 else "the semaphore is taken"
+        message = f"all {most} permits of the semaphore are taken" if most > 1 else "the semaphore is taken"
         raise ExistsError(message, where=name) from None
     except BaseException:
         await _give_back(tried)

@@ -42,7 +42,7 @@ class ServiceTable:
 
         served = self._served.get(call.service)
         if served is None:
-            message = f"the client serves {call.service!r} no longer"
+            message = f"the client no longer serves {call.service!r}"
             ended(call.call, NOT_SERVED.code, b"", message, NOT_SERVED.delivered)
             return
         if len(calls) >= CLIENT_CALLS_MAX:

@@ -193,7 +193,7 @@ class Client(_Blocking):
         with once(self, threading.get_ident(), f"{kind}{name}", scope, places), self._thread.entered(opened) as lease:
             yield Lease(self._thread, lease)
             if lease.is_given_back and not (lease.is_lost or is_exiting()):
-                raise LeaseLostError("the client was closed, and gave it back: close the client after the block")
+                raise LeaseLostError("the client was closed, and released it: close the client after the block")
 
     def counter(self, name: str, *, scope: Scope = DEFAULT_SCOPE) -> "Counter":
         """Return a replicated counter that many programs can add to concurrently."""

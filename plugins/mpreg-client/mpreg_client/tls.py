@@ -17,7 +17,7 @@ def tls_context(ca_file: str, cert_file: str = "", key_file: str = "", crl_file:
         try:
             context.load_verify_locations(crl_file)
         except (OSError, ssl.SSLError) as error:
-            raise ConfigError(f"cannot take {crl_file} as a list of revoked certificates: {reason_of(error)}") from None
+            raise ConfigError(f"cannot load {crl_file} as a certificate revocation list: {reason_of(error)}") from None
     return context
 
 
@@ -35,19 +35,19 @@ def context_of(protocol: int, cert_file: str, key_file: str, ca_file: str | None
             context.load_verify_locations(ca_file)
     except (OSError, ssl.SSLError) as error:
         raise ConfigError(
-            f"cannot take {ca_file} as certificates: {reason_of(error)}", where="security.ca_file"
+            f"cannot load CA certificates from {ca_file}: {reason_of(error)}", where="security.ca_file"
         ) from None
     if cert_file:
         try:
             context.load_cert_chain(cert_file, key_file, password=_no_password)
         except (OSError, ssl.SSLError, ValueError) as error:
-            why = f"cannot take {cert_file} with the key {key_file}: {reason_of(error)}"
+            why = f"cannot load {cert_file} with the key {key_file}: {reason_of(error)}"
             raise ConfigError(why, where="security.cert_file") from None
     return context
 
 
 def _no_password() -> str:
-    raise ValueError("the key is encrypted; a node has nobody to ask for its password")
+    raise ValueError("the key is encrypted; use a key without a passphrase")
 
 
 def reason_of(error: Exception) -> str:

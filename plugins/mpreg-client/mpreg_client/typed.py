@@ -51,7 +51,7 @@ def _read_model(kind: Any, payload: Any) -> Any:
     """A pydantic model, by its rules for JSON."""
     validate = getattr(kind, "model_validate_json", None)
     if validate is None:
-        raise _UnreadableTypeError(f"mpreg cannot make a {kind} of JSON")
+        raise _UnreadableTypeError(f"mpreg cannot decode JSON as {kind}")
     return validate(msgspec.json.encode(payload))
 
 

@@ -60,7 +60,7 @@ class QueueBackup:
 
     def _restore_after_read(self, name: str, jobs: Sequence[CopiedJob], reply: Reply, has_quorum: bool) -> None:
         if not has_quorum:
-            reply(NoQuorumError("the pool did not answer in time", where=self._broker.consensus.pool))
+            reply(NoQuorumError("the pool did not respond in time", where=self._broker.consensus.pool))
             return
         missing = [job for job in jobs if name != self.name or not self._is_done(job.at)]
         puts = [

@@ -34,7 +34,9 @@ class EnqueueBatcher:
     def check_room(self, queue: QueueIndex, jobs: list[NewJob], options: QueueOptions) -> None:
         """Raise `OverloadedError` if these jobs have no room now, and `InvalidInputError` if they never have."""
         if len(jobs) > options.max_jobs:
-            raise InvalidInputError(f"the queue {queue.name} takes {options.max_jobs} jobs, got {len(jobs)} at once")
+            raise InvalidInputError(
+                f"the queue {queue.name} takes {options.max_jobs} jobs, got {len(jobs)} in one batch"
+            )
         count, held = queue.count + len(self._jobs.get(queue.name, ())), self._job_index.bytes + self.bytes
         if count + len(jobs) > options.max_jobs:
             raise OverloadedError(f"the queue {queue.name} is full: it has {count} jobs of at most {options.max_jobs}")
@@ -69,7 +71,7 @@ class EnqueueBatcher:
         if is_kept:
             pending.done()
         else:
-            pending.fail(NoQuorumError("this hub stood still, and the time is over", where=self._state.id))
+            pending.fail(NoQuorumError("this hub was paused, and the deadline has passed", where=self._state.id))
         return True
 
     def _propose_page(
@@ -81,7 +83,7 @@ class EnqueueBatcher:
             while waiting:
                 job, pending = waiting.popleft()
                 self.bytes -= len(job.payload)
-                pending.fail(OverloadedError(f"all {PLACES_MAX} places of {self._consensus.pool} have jobs"))
+                pending.fail(OverloadedError(f"queue storage of {self._consensus.pool} is full ({PLACES_MAX} pages)"))
             return
         before = slot.page if slot.unfinished else self._job_index.next_page(slot, queue.name, self._state.wall_ms)
         proposed = OpenProposal(slot, queue.name, [], SlotChange())
@@ -145,8 +147,8 @@ class EnqueueBatcher:
             return
         self._job_index.update_vacancy(proposed.slot)
         pool = self._consensus.pool
-        error: MpregError = NoQuorumError("the pool did not decide in time", where=pool)
+        error: MpregError = NoQuorumError("the pool did not commit in time", where=pool)
         if not has_room:
-            error = OverloadedError("the pool's engine has no room for more jobs", where=pool)
+            error = OverloadedError("the pool's consensus engine has no room for more jobs", where=pool)
         for _, pending in proposed.jobs:
             pending.fail(error)

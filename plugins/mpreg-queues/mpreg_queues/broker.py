@@ -109,9 +109,13 @@ class QueueBroker:
             if not jobs:
                 reply(Kept())
             elif not has_quorum:
-                reply(NoQuorumError("the pool did not answer in time", where=self.consensus.pool, definite=True))
+                reply(NoQuorumError("the pool did not respond in time", where=self.consensus.pool, definite=True))
             elif self.job_index.turnover >= turnover + 1:
-                reply(NoQuorumError("this hub stood still, and missed jobs that may be these", where=self._state.id))
+                reply(
+                    NoQuorumError(
+                        "this hub was paused, and cannot tell whether the jobs were stored", where=self._state.id
+                    )
+                )
             else:
                 self._batcher.add(put.queue, jobs, PendingReply(reply, len(jobs), end_ns))
                 self._advance()
@@ -130,7 +134,7 @@ class QueueBroker:
     def take(self, take: Take, reply: Reply) -> Consumer:
         """Deliver jobs to a worker, now or as soon as there are some (a long poll). Raises `OverloadedError`."""
         if sum(map(len, self._consumers.values())) >= CONSUMERS_MAX:
-            raise OverloadedError(f"{CONSUMERS_MAX} workers wait at this hub already; work at another one")
+            raise OverloadedError(f"{CONSUMERS_MAX} workers wait at this hub already; connect to another hub")
         now_ns = self._state.now_ns
         consumer = Consumer(take, reply, now_ns, now_ns + (take.wait_ms * NS_PER_MS or SEARCH_NS))
         self._consumers.setdefault(take.queue, deque()).append(consumer)
@@ -146,7 +150,7 @@ class QueueBroker:
             return
         if not has_quorum:
             self._consumers[consumer.take.queue].remove(consumer)
-            consumer.reply(NoQuorumError("the pool did not answer in time", where=self.consensus.pool))
+            consumer.reply(NoQuorumError("the pool did not respond in time", where=self.consensus.pool))
         elif reads > 0 or (reads > -SEARCH_READS_MORE and self._is_unsettled(consumer.take.queue)):
             consumer.end_ns = self._state.now_ns + SEARCH_NS
             self.consensus.after_read(partial(self._search, consumer, reads - 1))
@@ -450,7 +454,7 @@ class QueueBroker:
         """Add a worker's ack, nack or new timeout to `found`, unless it is stale or must wait."""
         page, delivery = slot.page.number, found.get(end.id.position, UNDELIVERED)
         if pending.end_ns <= self._state.now_ns:
-            pending.fail(NoQuorumError("the pool did not decide in time", where=self.consensus.pool))
+            pending.fail(NoQuorumError("the pool did not commit in time", where=self.consensus.pool))
         elif end.id.page == page and delivery != slot.delivery(
             end.id.position
         ):  # the engine may yet refuse that change
@@ -477,7 +481,9 @@ class QueueBroker:
             proposed.ends.append((end, pending))
         elif end.id.page < page or end.free_ms == FOREVER or delivery.is_done or not _is_held_by(end, delivery):
             if end.must:
-                pending.fail(ConflictError("the time for the job was over, and another worker has it or did it"))
+                pending.fail(
+                    ConflictError("the job's visibility timeout expired, and another worker has it or finished it")
+                )
             pending.done()
         else:
             found[end.id.position] = delivery.next(end.free_ms, delivery.attempts - bool(end.unseen))

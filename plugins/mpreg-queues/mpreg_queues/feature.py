@@ -102,7 +102,7 @@ class Queues(Feature):
 
     def usage(self) -> Sequence[Usage]:
         """Return the use of each pool's queue storage, and of its longest queue."""
-        options, advice = self.options(), "start more workers, for a full queue refuses new jobs"
+        options, advice = self.options(), "start more workers: a full queue refuses new jobs"
         found: list[Usage] = []
         for pool, broker in self.brokers.items():
             job_index, name = broker.job_index, f"the queue storage of {pool}"

@@ -12,5 +12,5 @@ from mpreg_queues.options import QueueOptions
 @hookimpl
 def mpreg_features() -> Sequence[FeatureSpec[Queues]]:
     """The feature `queues`."""
-    summary = "Keeps jobs until a worker has done them."
+    summary = "Durable job queues with at-least-once delivery."
     return (FeatureSpec(name="queues", summary=summary, create=Queues, api=QueuesApi, options=QueueOptions),)

@@ -125,7 +125,7 @@ TOLD = [
     ),
     (ClusterChanged("shop", "updated", "healthy"), "node", "INFO", "cluster shop is healthy"),
     (NodeStateChanged("ready"), "node", "INFO", "the node is ready"),
-    (StorageFailed("no space"), "node", "ERROR", "the journal cannot be written: no space; durable work waits"),
+    (StorageFailed("no space"), "node", "ERROR", "the journal cannot be written: no space; durable writes are blocked"),
     (NodeStateChanged("draining", "asked to"), "node", "INFO", "the node is draining: asked to"),
     (
         ChannelRefused("b", "gossip", "epidemic/1-1", "plumtree/1-1"),
@@ -141,7 +141,7 @@ TOLD = [
         StrategyFailed("gossip", "ring", "KeyError", False),
         "node",
         "ERROR",
-        "gossip ring in regional:eu: KeyError (started again)",
+        "gossip ring in regional:eu: KeyError (restarted)",
     ),
     (
         StrategyFailed("gossip", "ring", "KeyError", True),
@@ -165,13 +165,13 @@ TOLD = [
         CoreFailed("a timer", "KeyError", "", 1),
         "node",
         "ERROR",
-        "a bug of mpreg or a plugin came up in a timer: KeyError; the cause",
+        "internal error of mpreg or a plugin in a timer: KeyError; the input",
     ),
     (
         CoreFailed("a frame", "KeyError", "from b", 1),
         "node",
         "ERROR",
-        "a bug of mpreg or a plugin came up in a frame, from b: KeyError",
+        "internal error of mpreg or a plugin in a frame, from b: KeyError",
     ),
     (RoundTrip("b", 5), "", "", ""),
 ]

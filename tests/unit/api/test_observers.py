@@ -65,7 +65,7 @@ async def test_an_observer_that_raises_is_logged_once_and_switched_off_alone(err
         listening = await shown(range(4), bad=raising, good=lambda one: seen.append(one.at_ns))
     assert (calls, seen, listening) == ([0], [0, 1, 2, 3], 1)
     assert [record.getMessage() for record in caplog.records] == [
-        "observer bad (dist-bad 0.1.0) raised and is switched off"
+        "observer bad (dist-bad 0.1.0) raised and is disabled"
     ]
 
 

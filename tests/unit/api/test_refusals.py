@@ -84,13 +84,13 @@ async def test_a_disk_that_takes_no_writes_refuses_and_one_that_is_slow_may_have
     async with node("g", "global", "us", durable=True) as g:
         goes_on = threading.Event()
         monkeypatch.setattr(g._driver.journal, "_write", lambda journal, records: goes_on.wait(20))
-        with pytest.raises(UnavailableError, match="the disk did not take the write in time") as late:
+        with pytest.raises(UnavailableError, match="the write was not synced to disk in time") as late:
             await g.state.put("k", 1, timeout=0.01)
         goes_on.set()
         assert not late.value.definite
         assert (await g.state.get("k")).value == 1
         monkeypatch.setattr(g._driver.journal, "failure_of", lambda journal: f"no space for {journal}")
-        with pytest.raises(UnavailableError, match="the disk takes no writes: no space for state") as refused:
+        with pytest.raises(UnavailableError, match="the disk is not writable: no space for state") as refused:
             await g.state.put("k", 2)
         assert refused.value.definite
         assert (await g.state.get("k")).value == 1
@@ -129,7 +129,7 @@ async def test_without_a_quorum_only_what_is_here_can_be_read_and_each_call_ends
             for act in (g.state.get, partial(g.state.put, value=2)):
                 with pytest.raises(NoQuorumError):
                     await act("k", consistency="linearizable", timeout=0.2)
-            with pytest.raises(NoQuorumError, match="too few of 2 voters answered in time") as open_:
+            with pytest.raises(NoQuorumError, match="no quorum of 2 voters in time") as open_:
                 await g.propose("k", 2, timeout=0.2)
             assert (open_.value.decision.status, open_.value.definite) == ("timeout", False)
             asked = {"key": "k", "value": 2, "scope": "federation", "timeout": 0.2}

@@ -57,7 +57,7 @@ async def test_what_can_change_takes_effect_and_the_answer_names_the_rest(node):
         ]  # fmt: skip
         assert done.waiting == {
             "node.region": "other nodes know this node by it",
-            "consensus.threshold": "the engine must keep what it has promised to the other voters",
+            "consensus.threshold": "the consensus engine must keep its promises to the other voters",
         }
         (me,) = g.members()
         assert (me.member.region, me.member.tags) == ("us", {"zone": "a"})
@@ -80,7 +80,7 @@ async def test_the_health_of_a_node_says_that_its_new_configuration_is_wrong(nod
             await g.reload()
         check = g.health().checks["configuration"]
         assert (g.health().status, check.status) == ("degraded", "degraded")
-        assert check.details["reasons"] == [f"the new configuration is wrong, and is not used: {wrong.value}"]
+        assert check.details["reasons"] == [f"the new configuration is invalid, and is not applied: {wrong.value}"]
         assert [each.kind for each in g.findings()] == ["configuration"]
         file.sections = {}
         await g.reload()
@@ -109,7 +109,7 @@ async def test_a_wrong_configuration_changes_nothing(node, wrong, caplog):
             await g.reload()
         assert g.settings() == before
         assert g._driver.core.state.settings.cleanup_ns == 300e9
-    assert "is not used" in caplog.text
+    assert "configuration reload failed, keeping the old one" in caplog.text
 
 
 async def test_what_stays_and_what_changes_must_go_together(node):
@@ -187,7 +187,7 @@ async def test_a_program_decides_about_the_configuration_of_its_node(node):
         with pytest.raises(InvalidInputError, match=r"Node\.change"):
             await g.reload()
         logs = structs.replace(runner._config.logging, level="ERROR")
-        with pytest.raises(ConfigProblems, match="the program in which this node runs decides about the log"):
+        with pytest.raises(ConfigProblems, match="the program that embeds this node configures logging"):
             runner.change(structs.replace(runner._config, logging=logs))
 
 

@@ -113,7 +113,7 @@ def test_a_way_leads_to_a_node_a_region_or_a_service(fed, at, to, next_hop, pool
 
 
 def test_the_way_to_a_node_that_left_or_that_nobody_knows_says_so(fed):
-    with pytest.raises(NoRouteError, match="no way to 'nobody'"):
+    with pytest.raises(NoRouteError, match="no route to 'nobody'"):
         reads(fed, "g").route("nobody")
     fed.world.leave("c-us-1-1")
     fed.world.run(3)

@@ -286,7 +286,7 @@ async def test_a_service_that_takes_bodies_is_listed_by_the_name_that_somebody_g
 
 
 async def test_a_request_without_a_body_is_told_how_to_ask(client):
-    with pytest.raises(InvalidInputError, match=r"ask with mpreg_client\.request_body"):
+    with pytest.raises(InvalidInputError, match=r"call it with mpreg_client\.request_body"):
         await client.request("digest", {"hi": 1})
 
 
@@ -369,7 +369,7 @@ async def test_a_reply_that_was_read_to_its_end_is_asked_for_no_more():
 
 @pytest.mark.slow_except_first
 async def test_a_reply_body_is_asked_for_as_such(copier, client):
-    with pytest.raises(InvalidInputError, match=r"ask with mpreg_client\.reply_body"):
+    with pytest.raises(InvalidInputError, match=r"call it with mpreg_client\.reply_body"):
         await request_body(copier, "copy", [b"x"], 2)
     async with reply_body(client, "digest", "name", [b"x"]) as parts:
         assert [part async for part in parts] == []
@@ -494,7 +494,7 @@ async def test_a_reply_that_nobody_reads_is_given_up(node, monkeypatch):
         await anext(parts)
         with anyio.fail_after(5):
             await closed.wait()
-        with pytest.raises(RequestTimeoutError, match="nobody asked for part"):
+        with pytest.raises(RequestTimeoutError, match="the caller did not fetch part"):
             [part async for part in parts]
 
 
@@ -531,7 +531,7 @@ async def test_parts_that_are_not_in_bytes_are_the_fault_of_whoever_made_them(no
         assert not caught.value.definite, "the handler had begun"
         with pytest.raises(HandlerError, match="expected the parts of a body in bytes, got str"):
             await fetched(asker, "text")
-        with pytest.raises(HandlerError, match="the handler's answer: expected a payload"):
+        with pytest.raises(HandlerError, match="the handler's reply: expected a payload"):
             await request_body(asker, "none", b"")
         assert (await request_body(asker, "hexed", [bytearray(b"a"), memoryview(b"b")])).payload == "6162"
 
@@ -545,7 +545,7 @@ async def test_a_service_that_takes_no_body_is_not_run_for_one(node):
     async with hub_and_client(node) as (hub, asker):
         await hub.serve("charge", charge)
         for ask in (request_body, fetched):
-            with pytest.raises(NoRouteError, match="ask such a service with `request`") as caught:
+            with pytest.raises(NoRouteError, match="call such a service with `request`") as caught:
                 await ask(asker, "charge", b"")
             assert caught.value.definite
     assert ran == []

@@ -306,7 +306,7 @@ async def test_which_exceptions_stop_a_task():
     ("answer", "code", "says"),
     [
         ("x" * REQUEST_BYTES_MAX, "payload_too_large", "expected a reply of at most"),
-        (object(), "handler_failed", "the handler's answer: expected a payload"),
+        (object(), "handler_failed", "the handler's reply: expected a payload"),
     ],
 )
 async def test_an_answer_that_cannot_be_sent_is_the_error_of_a_handler_that_ran(answer, code, says):

@@ -576,7 +576,12 @@ async def test_a_token_that_cannot_be_had_now_is_asked_for_again(node):
 
 @pytest.mark.parametrize(
     ("wrong", "why"),
-    [(None, "a text, got"), (5, "a text, got"), (b"x", "a text, got"), ("x" * 257, "at most 256 characters, got 257")],
+    [
+        (None, "a string, got"),
+        (5, "a string, got"),
+        (b"x", "a string, got"),
+        ("x" * 257, "at most 256 characters, got 257"),
+    ],
     ids=["nothing", "a number", "bytes", "too long"],
 )
 async def test_a_name_that_no_frame_can_carry_is_refused_at_once(node, wrong, why):

@@ -190,5 +190,5 @@ async def test_a_service_that_answers_a_body_with_something_else_has_failed(hub_
 
     for service in ("body.odd", "odd"):
         await hub.serve(service, answers)
-    with pytest.raises(HandlerError, match=r"expected an answer from mpreg_client\.serving_body"):
+    with pytest.raises(HandlerError, match=r"expected a response from mpreg_client\.serving_body"):
         await request_body(client, "odd", b"")

@@ -110,7 +110,7 @@ async def test_wrong_input_is_an_error_of_mpreg_that_says_what_to_do(node):
         with pytest.raises(InvalidInputError, match="expected a JSON value"):
             await client.state.put("a", object())
         for way in (client.state.put, hub.state.put, client.propose):
-            with pytest.raises(InvalidInputError, match="expected a JSON value, got bytes: put them as a text"):
+            with pytest.raises(InvalidInputError, match="expected a JSON value, got bytes: encode them as a string"):
                 await way("a", b"a photo")
         with pytest.raises(InvalidInputError, match="expected a timeout over 0"):
             await client.state.get("a", timeout="soon")

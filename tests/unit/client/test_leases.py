@@ -67,7 +67,7 @@ async def test_a_program_hears_of_it_if_its_lock_cannot_be_renewed_for_whatever_
 
 
 async def test_if_no_hub_answers_nobody_says_that_somebody_has_the_lock():
-    with pytest.raises(RequestTimeoutError, match="nobody knows whether the lock is free"), anyio.fail_after(1):
+    with pytest.raises(RequestTimeoutError, match="the state of the lock is unknown"), anyio.fail_after(1):
         async with leases.held(leases.Lease(Silent(), "k", "me", 5, "pool"), 0.01):
             pytest.fail("it has no lock")
 
@@ -101,7 +101,7 @@ async def test_a_program_can_try_a_lock_without_waiting_for_it(node, monkeypatch
 async def test_the_same_task_cannot_take_a_lock_twice(node):
     async with node("hub", "local", "us") as hub:
         async with hub.lock("a", scope="pool"):
-            with pytest.raises(InvalidInputError, match="holds this lock already"):
+            with pytest.raises(InvalidInputError, match="already holds this lock"):
                 async with hub.lock("a", scope="pool"):
                     pass
         async with hub.lock("a", scope="pool", timeout=5):

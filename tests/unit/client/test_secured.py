@@ -93,7 +93,7 @@ async def test_a_client_with_the_list_of_revoked_certificates_does_not_take_a_st
         with pytest.raises(UnavailableError, match=r"no hub answers in 0\.5 s.*its certificate was revoked"):
             async with Client(port_of(hub), tls=tls, connect_timeout=0.5):
                 pass
-    with pytest.raises(ConfigError, match=r"cannot take /no\.pem as a list of revoked certificates"):
+    with pytest.raises(ConfigError, match=r"cannot load /no\.pem as a certificate revocation list"):
         tls_context(files.ca, crl_file="/no.pem")
 
 

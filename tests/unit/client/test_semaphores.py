@@ -40,7 +40,7 @@ async def test_whoever_finds_all_places_taken_hears_it_in_time_and_leaves_nothin
         held = one.semaphore("db", 2, scope="pool"), one.semaphore("db", 2, scope="pool")
         async with held[0], held[1]:
             assert len(await one.state.list("mpreg.semaphores/")) == 2
-            with pytest.raises(ExistsError, match="all 2 places of the semaphore are taken"):
+            with pytest.raises(ExistsError, match="all 2 permits of the semaphore are taken"):
                 async with two.semaphore("db", 2, scope="pool", timeout=0.3):
                     pass
             async with two.semaphore("db", 3, scope="pool", timeout=5):
@@ -59,7 +59,7 @@ async def test_a_task_that_has_all_places_does_not_wait_for_itself(node):
             async with who.semaphore("db", 2, scope="pool"):
                 for _ in range(2):  # a place that was given back does not count
                     async with who.semaphore("db", 2, scope="pool"):
-                        with pytest.raises(InvalidInputError, match="holds all places of this semaphore already"):
+                        with pytest.raises(InvalidInputError, match="already holds all permits of this semaphore"):
                             await who.semaphore("db", 2, scope="pool", timeout=1).__aenter__()
 
 

@@ -121,13 +121,13 @@ async def test_a_plain_program_holds_a_lock_and_hears_that_it_is_lost(address):
             assert 25 < job.left_s <= 30
             with client.semaphore("db", 2, scope="pool"), client.semaphore("db", 2, scope="pool") as place:
                 assert 13 < place.left_s <= 13.5
-                with pytest.raises(InvalidInputError, match="holds all places of this semaphore already"):
+                with pytest.raises(InvalidInputError, match="already holds all permits of this semaphore"):
                     client.semaphore("db", 2, scope="pool", timeout=1).__enter__()
             assert client.barrier("start", 1, scope="pool").wait(5) == 0
             with client.lock("a", scope="pool", timeout=5) as lock:
                 assert lock.token > 0
                 assert 13 < lock.left_s <= 13.5
-                with pytest.raises(InvalidInputError, match="holds this lock already"), client.lock("a", scope="pool"):
+                with pytest.raises(InvalidInputError, match="already holds this lock"), client.lock("a", scope="pool"):
                     pass
             with pytest.raises(KeyError), client.lock("a", scope="pool", timeout=5):
                 raise KeyError("mine")

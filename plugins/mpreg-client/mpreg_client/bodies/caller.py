@@ -72,7 +72,7 @@ async def request_body(
     async with _exchange(asker, service, payload, target, timeout) as exchange:
         reply, is_body = await exchange.send(body)
         if is_body:
-            message = f"{service} replies with a body in parts: ask with mpreg_client.reply_body"
+            message = f"{service} replies with a body in parts: call it with mpreg_client.reply_body"
             raise InvalidInputError(message, definite=False)  # its handler ran
         return reply
 
@@ -161,7 +161,7 @@ class Exchange:
                 opening(service), begin, target=target, timeout=self._timeout_s, trace=trace
             )
         except (NoRouteError, NotFoundError) as error:
-            error.message += f"; {service} may be a service that takes no body: ask such a service with `request`"
+            error.message += f"; {service} may be a service that takes no body: call such a service with `request`"
             raise
         opened = _read(answer, Opened)
         self._body, self._parts, self._server = opened.body, opened.parts, answer.served_by
@@ -226,7 +226,7 @@ def _read(reply: Reply, kind: type[T]) -> T:
     try:
         return msgspec.convert(reply.payload, kind)
     except msgspec.ValidationError as error:
-        why = f"expected an answer from mpreg_client.serving_body, got something else: {error}"
+        why = f"expected a response from mpreg_client.serving_body, got something else: {error}"
         raise HandlerError(why, where=reply.served_by) from None
 
 

@@ -76,7 +76,9 @@ class Outgoing:
             with anyio.move_on_after(IDLE_S) as scope:
                 await self._changed.wait()
             if scope.cancelled_caught:
-                raise RequestTimeoutError(f"nobody asked for part {self._wanted + 1} of the reply in {IDLE_S:g} s")
+                raise RequestTimeoutError(
+                    f"the caller did not fetch part {self._wanted + 1} of the reply within {IDLE_S:g} s"
+                )
 
     def _put(self, part: Part) -> None:
         self._parts[part.number] = part

@@ -128,10 +128,10 @@ class BodyServer:
         try:
             opened = msgspec.convert(request.payload, Open)
         except msgspec.ValidationError as error:
-            why = f"{request.service} takes a body in parts: ask with mpreg_client.request_body ({error})"
+            why = f"{request.service} takes a body in parts: call it with mpreg_client.request_body ({error})"
             raise InvalidInputError(why) from None
         if sum(not incoming.over.is_set() for incoming in self._open.values()) >= BODIES_OPEN_MAX:
-            raise OverloadedError(f"{BODIES_OPEN_MAX} bodies are open at this program, and it takes no more")
+            raise OverloadedError(f"{BODIES_OPEN_MAX} bodies are open at this program, which is the limit")
         incoming = Incoming()
         self._open[incoming.name] = incoming
         self._tasks.start_soon(self._run, msgspec.structs.replace(request, payload=opened.whole), incoming)
@@ -226,14 +226,14 @@ class BodyServer:
 
 
 def _not_open(body: str) -> NotFoundError:
-    return NotFoundError(f"no body {body!r} is open here: it is over, or this server is another one")
+    return NotFoundError(f"no body {body!r} is open here: it has ended, or another instance has it")
 
 
 def _carried(answer: Body) -> tuple[Json, bytes | None]:
     try:
         return carry(answer)
     except InvalidInputError as error:
-        raise HandlerError(f"the handler's answer: {error.message}") from None
+        raise HandlerError(f"the handler's reply: {error.message}") from None
 
 
 @asynccontextmanager

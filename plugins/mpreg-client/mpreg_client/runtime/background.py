@@ -30,7 +30,7 @@ def spawn_detached(work: Work) -> bool:
         except MpregError:
             pass  # nobody waits for it
         except Exception:  # trio would end the program
-            logger.exception("something that nobody waited for has failed", extra={"event": "TaskFailed"})
+            logger.exception("a background task failed", extra={"event": "TaskFailed"})
 
     trio = sys.modules.get("trio")
     if trio is not None and trio.lowlevel.in_trio_run():

@@ -79,7 +79,7 @@ class HandlerPool:
                 await self._run(scope, *await given)
 
     async def _run(self, scope: anyio.CancelScope, number: int, call: str, run: Run, ended: Ended) -> None:
-        outcome: Ran | None = "timeout", b"", "the time was up before the handler began", False
+        outcome: Ran | None = "timeout", b"", "the deadline passed before the handler started", False
         try:
             if number in self._scopes:
                 self._scopes[number], outcome = scope, None

@@ -57,9 +57,7 @@ async def fetch(ask: Ask, service: str, call: msgspec.Struct, kind: type[T]) -> 
         part = _decode(await ask(CATALOG_PART, PartCall(part.answer, len(data))), Part)
         data += part.data
     if len(data) != part.size:
-        raise UnavailableError(
-            f"expected an answer of {part.size} bytes, got {len(data)}; ask again, for fewer services"
-        )
+        raise UnavailableError(f"expected an answer of {part.size} bytes, got {len(data)}; retry with a smaller limit")
     return _decode(data, kind)
 
 

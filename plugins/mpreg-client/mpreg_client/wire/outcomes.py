@@ -54,21 +54,23 @@ class Ending(Struct, frozen=True):
 # before a handler was asked
 
 NOT_SENT = Ending("timeout", False, "the client found no hub in time to send the request to")
-NO_WAY = Ending("no_route", False, "no live way to the service or target is known")
-HOPS_SPENT = Ending("budget_spent", False, "the request passed too many nodes")
-TIME_SPENT = Ending("timeout", False, "the time was up before a way was found")
-FULL = Ending("overloaded", False, "a node on the way has too many requests, or the serving program too many calls")
-DRAINING = Ending("unavailable", False, "the node that serves it drains and takes no new requests", DRAIN_RETRY_MS)
-NOT_SERVED = Ending("not_found", False, "the node or program that was asked does not serve it any more")
-NOT_CONNECTED = Ending("unavailable", False, "the endpoint of a registered cluster took no connection")
+NO_WAY = Ending("no_route", False, "no route to a healthy instance or to the target is known")
+HOPS_SPENT = Ending("budget_spent", False, "the request exceeded the hop limit")
+TIME_SPENT = Ending("timeout", False, "the deadline passed before a route was found")
+FULL = Ending("overloaded", False, "a node on the route, or the instance, has too many requests in flight")
+DRAINING = Ending(
+    "unavailable", False, "the node that serves it is draining and accepts no new requests", DRAIN_RETRY_MS
+)
+NOT_SERVED = Ending("not_found", False, "the chosen node or program no longer serves it")
+NOT_CONNECTED = Ending("unavailable", False, "the endpoint of a registered cluster refused the connection")
 
 # after that
 
-NODE_LOST = Ending("no_route", True, "a node on the way was lost after the request had been sent to it")
+NODE_LOST = Ending("no_route", True, "a node on the route was lost after the request had been sent to it")
 PROGRAM_LOST = Ending("unavailable", True, "the program that ran the handler ended or lost its connection")
 HUB_LOST = Ending("unavailable", True, "the client's connection to its hub broke before the answer came")
 NODE_STOPPED = Ending("unavailable", True, "the program's own node stopped before the answer came")
-NO_ROOM = Ending("overloaded", True, "too many bytes waited on the way back, so the answer was dropped", 1_000)
+NO_ROOM = Ending("overloaded", True, "a send buffer on the return path was full, so the reply was dropped", 1_000)
 NO_ANSWER = Ending("timeout", True, "no answer came in time after the request had been sent")
 HANDLER_FAILED = Ending("handler_failed", True, "the handler raised an exception, or an error of mpreg with its code")
 

@@ -21,7 +21,7 @@ _BYTES = (bytes, bytearray, memoryview)
 _ROWS = (list, tuple, set, frozenset)
 _SCALARS = frozenset({str, int, float, bool, type(None)})
 _DONE = _SCALARS | {msgspec.Raw}
-_NO_NUMBER = "JSON cannot hold NaN or an infinity; send None or a text instead"
+_NO_NUMBER = "JSON cannot hold NaN or an infinity; send None or a string instead"
 _NAN_PACKED = re.compile(rb"\xcb[\x7f\xff][\xf0-\xff]")
 """MessagePack's prefix of a float whose exponent has all bits set. Other values may have these bytes, too."""
 _NO_JSON = (msgspec.MsgspecError, RecursionError, UnicodeDecodeError)

@@ -233,7 +233,7 @@ class WatchAnswer(msgspec.Struct, omit_defaults=True):
 
 
 _BYTES = (bytes, bytearray, memoryview)
-_NO_BYTES = "expected a JSON value, got bytes: put them as a text, `base64.b64encode(value).decode()`"
+_NO_BYTES = "expected a JSON value, got bytes: encode them as a string, `base64.b64encode(value).decode()`"
 
 
 def to_json(value: object, *, from_program: bool = False) -> Json:

@@ -22,7 +22,7 @@ def check_call(call: CatalogCall) -> None:
         raise InvalidInputError(f"expected {', '.join(INSTANCE_STATUSES)}, got {call.status!r:.40}", where="status")
     for field, text in (("name", call.name), ("region", call.region), ("after", call.after)):
         if not isinstance(text, str) or len(text) > NAME_CHARACTERS_MAX:
-            message = f"expected a text of at most {NAME_CHARACTERS_MAX} characters, got {text!r:.80}"
+            message = f"expected a string of at most {NAME_CHARACTERS_MAX} characters, got {text!r:.80}"
             raise InvalidInputError(message, where=field)
     for tag in call.tags:
         if not isinstance(tag, str) or not tag.partition("=")[0]:

@@ -113,7 +113,7 @@ class Commands:
 
         def write(core: NodeCore, answer: Answer) -> None:
             if failure := self._driver.journal.failure_of(journal):
-                message = f"the disk takes no writes: {failure}; retry when it takes them again"
+                message = f"the disk is not writable: {failure}; retry when it is"
                 raise UnavailableError(message, where=core.state.id)
             result = change(core)
             journaled = (core.replication if journal == STATE_JOURNAL else core.clusters).journaled
@@ -127,7 +127,7 @@ class Commands:
             with anyio.fail_after(timeout_s):
                 return await written
         except TimeoutError:
-            message = "the disk did not take the write in time; it is in force, but this node may forget it in a crash"
+            message = "the write was not synced to disk in time; it is applied, but this node may lose it in a crash"
             raise UnavailableError(message, where=self._driver.core.state.id, definite=False) from None
 
     async def decide(

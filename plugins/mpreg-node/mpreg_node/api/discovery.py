@@ -114,7 +114,7 @@ def samples(service: str, offer: Advertisement, *, is_reached: bool = True) -> I
             tags=dict(member.tags) if is_node else {},
             zone=group.zone,
             coordinates=member.coordinates,
-            output=group.reason if is_reached else f"no way leads there now, last known as {status}",
+            output=group.reason if is_reached else f"no route to it now, last known as {status}",
             rtt_ms=0.0,
         )
         if group.sample:

@@ -154,8 +154,8 @@ def _breaker(pool: str, event: BreakerChanged) -> Line | None:
 
 def _core_failed(pool: str, event: CoreFailed) -> Line:
     cause = f", {event.cause}" if event.cause else ""
-    what = f"a bug of mpreg or a plugin came up in {event.work}{cause}: {event.error}"
-    return ERROR, f"{what}; the cause was dropped, the node goes on; please report the bug"
+    what = f"internal error of mpreg or a plugin in {event.work}{cause}: {event.error}"
+    return ERROR, f"{what}; the input was dropped and the node continues; please report the bug"
 
 
 _DISCOVERY_EVENTS = frozenset((PoolJoined, PoolLeft, ParentChanged, JoinRefused, MemberChanged))
@@ -181,7 +181,7 @@ LINES: dict[type, Callable[[str, Any], Line | None]] = {
     MemberChanged: _member,
     NameConflict: lambda pool, event: (
         ERROR,
-        f"two nodes have the id {event.id}: the one at {event.kept} stays, the one at {event.refused} steps aside",
+        f"two nodes have the id {event.id}: the one at {event.kept} stays, the one at {event.refused} steps down",
     ),
     NodeStateChanged: lambda pool, event: (INFO, f"the node is {event.state}{_because(event.reason)}"),
     ParentChanged: _parent,
@@ -198,10 +198,13 @@ LINES: dict[type, Callable[[str, Any], Line | None]] = {
         "check node.region and node.coordinates of both",
     ),
     RequestDone: lambda pool, event: (INFO, f"a request for {event.service!r} ended with {event.outcome}"),
-    StorageFailed: lambda pool, event: (ERROR, f"the journal cannot be written: {event.error}; durable work waits"),
+    StorageFailed: lambda pool, event: (
+        ERROR,
+        f"the journal cannot be written: {event.error}; durable writes are blocked",
+    ),
     StrategyFailed: lambda pool, event: (
         ERROR,
-        f"{event.family} {event.strategy} in {pool}: {event.error} ({'stopped' if event.stopped else 'started again'})",
+        f"{event.family} {event.strategy} in {pool}: {event.error} ({'stopped' if event.stopped else 'restarted'})",
     ),
     SuccessionChanged: lambda pool, event: (
         WARNING,

@@ -248,5 +248,5 @@ class InstanceFetcher:
         """A later part of an answer. Raises `UnavailableError` if the answer is no longer kept."""
         data = self._responses.get(clock.now_ns(), call.answer)
         if data is None:
-            raise UnavailableError("this answer is no longer kept; ask again, for fewer services")
+            raise UnavailableError("this response is no longer cached; retry with a smaller limit")
         return msgpack.encode(Part(call.answer, len(data), data[call.offset : call.offset + PART_BYTES]))

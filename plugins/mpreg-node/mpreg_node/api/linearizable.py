@@ -105,7 +105,7 @@ class LinearizableAccess:
         while True:
             left_s = seconds(end_ns - clock.now_ns())
             if left_s <= 0:
-                message = "other decisions about the key came first until the time was up: nothing was written"
+                message = "concurrent writes to the key won until the deadline: nothing was written"
                 raise NoQuorumError(message, where=call.key, definite=True)
             try:
                 if call.if_version is not None:
@@ -137,7 +137,7 @@ class LinearizableAccess:
         if holder not in ("", caller):
             message = (
                 f"node {holder} holds the lease of this key, not {caller}: nothing was removed; "
-                f"to remove the key all the same, name its version: if_version {version}"
+                f"to remove the key anyway, name its version: if_version {version}"
             )
             raise ConflictError(message, where=call.key)
 

@@ -165,24 +165,24 @@ class Node:
     async def reload(self) -> Reloaded:
         """See `NodeApi`."""
         if self._read is None:
-            message = "this node runs in a program, which decides about its configuration: use `Node.change` there"
+            message = "this node is embedded in a program, which owns its configuration: use `Node.change` there"
             raise InvalidInputError(message, where=self._config.node.id)
         try:
             after, waits = await anyio.to_thread.run_sync(self._read_again, self._read)
             changed = [dotted(path) for path in differing(self._config, after.config)]
             self._apply(after, waits)
         except MpregError as error:
-            text = "the configuration was read again, and is not used: %s"
+            text = "configuration reload failed, keeping the old one: %s"
             logger.error(text, error, extra={"event": "ReloadRefused"})
             self._set_config_check(
-                Check("degraded", {"reasons": [f"the new configuration is wrong, and is not used: {error}"]})
+                Check("degraded", {"reasons": [f"the new configuration is invalid, and is not applied: {error}"]})
             )
             raise
         self._set_config_check(Check("healthy", {}))
-        text = "the configuration was read again; changed: %s"
+        text = "configuration reloaded; changed: %s"
         logger.info(text, ", ".join(changed) or "nothing", extra={"event": "Reloaded"})
         for key, reason in waits.items():
-            logger.warning("%s changes when the node starts again: %s", key, reason, extra={"event": "RestartNeeded"})
+            logger.warning("%s changes at the next restart: %s", key, reason, extra={"event": "RestartNeeded"})
         return Reloaded(changed, dict(waits))
 
     def _set_config_check(self, check: Check) -> None:
@@ -340,7 +340,7 @@ async def observe(plugin: Loaded, events: Broadcast, *, task_status: TaskStatus[
             except KeyboardInterrupt:
                 raise
             except BaseException:  # SystemExit too: an observer does not decide over the process
-                text = "observer %s (%s) raised and is switched off"
+                text = "observer %s (%s) raised and is disabled"
                 logger.exception(text, plugin.found.name, plugin.found.source, extra={"event": "ObserverFailed"})
                 return
             seen += 1

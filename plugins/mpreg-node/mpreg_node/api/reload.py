@@ -20,11 +20,11 @@ KNOWN = "other nodes know this node by it"
 OPEN = "its ports are open"
 JOURNAL = "its journal is open"
 LOADED = "plugins are loaded once"
-PROMISED = "the engine must keep what it has promised to the other voters"
+PROMISED = "the consensus engine must keep its promises to the other voters"
 INCOMPATIBLE = "the other members of the pool would not understand the new strategy"
 CONNECTED = "connections that are open would stay as they are"
 MADE = "it is read when the node starts"
-LOGS = "the program in which this node runs decides about the log"
+LOGS = "the program that embeds this node configures logging"
 
 FIXED: Mapping[str, str] = {
     **dict.fromkeys(("node.id", "node.region", "node.hub_tier", "node.stands_by_for", "federation.name"), KNOWN),

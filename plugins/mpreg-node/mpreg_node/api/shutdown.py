@@ -50,7 +50,7 @@ async def finish(driver: Driver, within_s: float) -> None:
     core = driver.core
     driver.carry_out(core.drain(clock.now_ns()))
     if driver.under_way:
-        text = "requests that still run: %d; the node waits for %g s at most"
+        text = "requests in flight: %d; the node waits for %g s at most"
         logger.info(text, driver.under_way, within_s, extra={"event": "DrainWaits"})
     with anyio.move_on_after(within_s):
         busy_at = anyio.current_time()
@@ -77,7 +77,7 @@ async def leave(driver: Driver) -> None:
         return
     driver.carry_out(core.leave(clock.now_ns()))
     if not core.may_stop():
-        text = "the node votes on for %g s at most, until the other voters can go on without it"
+        text = "the node keeps voting for %g s at most, until the other voters have a quorum without it"
         logger.info(text, STAY_S, extra={"event": "DrainWaits"})
     with anyio.move_on_after(STAY_S):
         while not core.may_stop():

@@ -203,7 +203,7 @@ def _check_condition(if_version: str | None, consistency: Consistency, *, if_abs
     if consistency != "eventual":
         check_choice("consistency", consistency, get_args(Consistency))
     if if_version == "":
-        message = "expected the version of an answer, got an empty one; to create a key if there is none: if_absent"
+        message = "expected the version of an entry, got an empty one; to create a key if there is none: if_absent"
         raise InvalidInputError(message, where="if_version")
     if if_absent and if_version is not None:
         raise InvalidInputError("expected if_version or if_absent, got both", where="if_absent")

@@ -201,7 +201,7 @@ class NodeViews:
             return RouteView(to, route.next_hop, stack.pool, cost_ms, alternatives, why + route.reason, is_known)
         if frame.node is None:
             raise NoRouteError(requests.locator.why_not(frame, reason), where=state.id)
-        raise NoRouteError(f"no way to {to!r} ({self._gone(to)}{reason})", where=state.id)
+        raise NoRouteError(f"no route to {to!r} ({self._gone(to)}{reason})", where=state.id)
 
     def _request_to(self, to: str, policy: Policy) -> RequestFrame:
         """A request to a service, a region, a cluster or a node of that name; to a node if nobody knows the name."""

@@ -150,7 +150,7 @@ class CatchUp:
             return
         message = (
             f"this node may be behind what the watch has seen, and reaches too few voters of {span.full.pool} to "
-            "catch up; retry, or go on at another node"
+            "catch up; retry, or resume at another node"
         )
         raise UnavailableError(message, where=self._core.state.id)
 

@@ -46,7 +46,7 @@ def error_of(answer):
         ("POST", "/api/requests", b'{"service": 7}', "body.service", "Expected `str`, got `int`"),
         ("POST", "/api/requests", b'{"service": "s", "timeout": 0}', "body.timeout", "> 0"),
         ("POST", "/api/requests", b'{"service": "s", "timeout": 301}', "body.timeout", "<= 300"),
-        ("POST", "/api/requests", b'{"service": "s", "payload": ' + b"[" * 100_000, "body", "less depth"),
+        ("POST", "/api/requests", b'{"service": "s", "payload": ' + b"[" * 100_000, "body", "less nesting"),
         ("POST", "/api/requests", b'{"service": "s", "payload_base64": "?"}', "body.payload_base64", "base64"),
         ("POST", "/api/messages", b'{"topic": "t", "payload": 1, "payload_base64": ""}', "body", "got both"),
         ("POST", "/api/registry/clusters", b'{"id": "k", "services": ["s", 3]}', "body.services[1]", "got `int`"),

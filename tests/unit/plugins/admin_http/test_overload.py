@@ -70,10 +70,10 @@ def test_each_caller_leaves_as_many_places_as_it_takes():
             for caller, limit in [("a", 6), ("b", 3), ("c", 2)]:
                 for _ in range(limit):
                     taken.enter_context(limiter.acquire(caller))
-                with pytest.raises(OverloadedError, match=f"{limit} requests of '{caller}' are open"):
+                with pytest.raises(OverloadedError, match=f"{limit} requests of '{caller}' are in flight"):
                     taken.enter_context(limiter.acquire(caller))
             taken.enter_context(limiter.acquire("d"))
-            with pytest.raises(OverloadedError, match="12 requests are open at this node"):
+            with pytest.raises(OverloadedError, match="12 requests are in flight at this node"):
                 taken.enter_context(limiter.acquire("e"))
 
 
@@ -85,7 +85,7 @@ def test_who_gives_one_place_back_still_has_the_others():
         with limiter.acquire("a"):
             pass
         taken.enter_context(limiter.acquire("a"))
-        with pytest.raises(OverloadedError, match="4 requests of 'a' are open"):
+        with pytest.raises(OverloadedError, match="4 requests of 'a' are in flight"):
             taken.enter_context(limiter.acquire("a"))
     assert not limiter._in_flight, "no caller is remembered"
 

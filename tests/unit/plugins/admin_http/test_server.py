@@ -247,7 +247,7 @@ def test_a_backend_whose_server_is_not_installed_is_refused_before_it_runs(monke
     place = Endpoint("127.0.0.1", 8080)
     plans = [ServicePlan(http=place, metrics=place, backend=name, config={}, authenticated=False) for name in BACKENDS]
     SPEC.check(plans[0], AdminHttpOptions())
-    with pytest.raises(ConfigError, match=r"install mpreg-admin-http\[trio\]"):
+    with pytest.raises(ConfigError, match=r"install the package hypercorn"):
         SPEC.check(plans[1], AdminHttpOptions())
 
 

@@ -159,7 +159,7 @@ async def test_a_queue_of_letters_gives_letters_and_other_jobs_go_to_the_dead_le
                         await job.ack()
                     tasks.cancel_scope.cancel()
             assert sorted(found[2:], key=str) == [b"ann", {"to": 3}]
-    assert "left out a job, in attempt 1: mail: expected a value of type Letter, got b'ann'" in caplog.text
+    assert "skipped a job, in attempt 1: mail: expected a value of type Letter, got b'ann'" in caplog.text
 
 
 async def test_a_job_that_its_type_or_nobody_can_read_costs_no_other_job(node, caplog):
@@ -334,5 +334,5 @@ async def test_more_jobs_than_a_queue_ever_takes_are_a_wrong_call_which_harms_no
             for count in (1, 4, 6):  # those that wait for the first one go out together
                 tasks.start_soon(put, count)
         assert len(refused) == 1
-        assert "the queue mail takes 5 jobs, got 6 at once" in refused[0]
+        assert "the queue mail takes 5 jobs, got 6 in one batch" in refused[0]
         assert [queue.waiting for queue in await running.feature("queues").seen("pool")] == [5]
