@@ -3,14 +3,14 @@
 import pytest
 from reader import PAGES, ROOT, Reader
 
-QUICK = ("README.md", "docs/index.md", "docs/tutorial/service.md")
+QUICK = ("README.md", "docs/tutorial.md")
 
 
 @pytest.mark.integration
 @pytest.mark.timeout(180)  # each page starts several processes
 @pytest.mark.parametrize(
     "page",
-    [pytest.param(page, marks=() if page in QUICK else pytest.mark.slow) for page in PAGES if (ROOT / page).exists()],
+    [pytest.param(page, marks=() if page in QUICK else pytest.mark.slow) for page in PAGES],
 )
 def test_a_newcomer_gets_what_the_page_shows(page, tmp_path):
     Reader(tmp_path).follow((ROOT / page).read_text(encoding="utf-8"))

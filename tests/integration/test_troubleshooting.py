@@ -7,7 +7,7 @@ import pytest
 from reader import PATIENCE_S, ROOT, Reader
 
 PAGE = (ROOT / "docs" / "TROUBLESHOOTING.md").read_text(encoding="utf-8")
-MESSAGES = re.findall(r"^### `(.+)`$", PAGE, re.MULTILINE)
+MESSAGES = re.findall(r"^\| `(.+?)` \| ", PAGE.partition("## Read the logs")[0], re.MULTILINE)
 
 NODE = "mpreg run --set node.region=eu --set network.listen_host=127.0.0.2 --node-id"
 ABOVE = "--parent-hub us --set federation.peers.us=127.0.0.1"

@@ -1,4 +1,4 @@
-"""What the tutorial shows works as printed: the draft fails as told, the mended one conforms and finds a crash."""
+"""`docs/plugins.md` works as printed: the draft fails as described, and the fixed one conforms and detects a crash."""
 
 import ast
 import re
@@ -11,13 +11,13 @@ import pytest
 from mpreg_node.plugins.discovery import load_plugins
 from mpreg_testkit import Fleet, Plan, Run, check_strategy, installed_parts, parse_faults
 
-PAGE = (Path(__file__).resolve().parents[2] / "docs" / "tutorial" / "detector.md").read_text()
+PAGE = (Path(__file__).resolve().parents[2] / "docs" / "plugins.md").read_text()
 BLOCKS = re.findall(r"^```python\n(.*?)^```", PAGE, re.DOTALL | re.MULTILINE)
 
 pytestmark = [pytest.mark.timeout(180), pytest.mark.slow]  # the whole conformance kit, beside other tests
 
 
-def mended():
+def fixed():
     """The draft with the methods replaced that the page replaces."""
     draft, methods = BLOCKS
     lines = draft.splitlines(keepends=True)
@@ -56,15 +56,15 @@ def test_the_draft_fails_as_the_page_says(checked):
     assert [name for name in failed if f"- **{name}**" not in PAGE] == []
 
 
-def test_the_mended_one_conforms_in_sixty_lines(checked):
-    assert checked(mended()).splitlines()[0] == told(1)
-    assert len([line for line in mended().splitlines() if line.strip() and not line.startswith("#")]) <= 60
+def test_the_fixed_one_conforms_in_sixty_lines(checked):
+    assert checked(fixed()).splitlines()[0] == told(1)
+    assert len([line for line in fixed().splitlines() if line.strip() and not line.startswith("#")]) <= 60
 
 
 @pytest.fixture
 def installed(tmp_path, monkeypatch):
     """As `pip install .` would leave it."""
-    (tmp_path / "heartbeat.py").write_text(mended())
+    (tmp_path / "heartbeat.py").write_text(fixed())
     made = tmp_path / "heartbeat-0.1.dist-info"
     made.mkdir()
     (made / "METADATA").write_text("Metadata-Version: 2.1\nName: heartbeat\nVersion: 0.1\n")

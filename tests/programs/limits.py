@@ -19,7 +19,7 @@ async def raise_limit(client: Client, by: int) -> None:
             await client.state.put("limits/orders", value, if_version=now.version)
             return
         except ConflictError:
-            pass  # somebody else was quicker: look again
+            pass  # another writer won: retry
 
 
 async def main(*hubs: str) -> None:

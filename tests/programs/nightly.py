@@ -5,7 +5,7 @@ from mpreg_client import Client, LeaseLostError
 
 
 async def write_report(client: Client, day: str) -> None:
-    async with client.lock(f"reports/{day}") as lock:  # one program at a time
+    async with client.lock(f"reports/{day}") as lock:  # one holder at a time
         await client.request("store.write", {"day": day, "token": lock.token})
 
 
@@ -17,7 +17,7 @@ async def run_nightly(client: Client, day: str) -> None:
                 print(f"wrote the report of {day}")
                 return
         except LeaseLostError:
-            pass  # another program leads now: wait for the next turn
+            pass  # leadership was lost: campaign again
 
 
 async def main(*hubs: str) -> None:

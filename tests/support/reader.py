@@ -29,11 +29,9 @@ from free_ports import WORKER, WORKERS_MAX
 ROOT = Path(__file__).resolve().parents[2]
 PAGES = (
     "README.md",
-    "docs/index.md",
     "docs/API.md",
-    "docs/how-to/backup.md",
-    "docs/tutorial/federation.md",
-    "docs/tutorial/service.md",
+    "docs/backup.md",
+    "docs/tutorial.md",
 )
 """The pages that are followed from top to bottom, by `tests/integration/test_followed_pages.py`."""
 

@@ -1,10 +1,10 @@
-"""Every promise in `docs/SECURITY.md` names a test that keeps it, and each of these tests is there."""
+"""Every promise in `docs/reference/security.md` names a test that keeps it, and each of these tests is there."""
 
 import re
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
-PAGE = (ROOT / "docs/SECURITY.md").read_text(encoding="utf-8")
+PAGE = (ROOT / "docs/reference/security.md").read_text(encoding="utf-8")
 TABLE = re.compile(r"^\|.*\| test \|\n\|[-|]+\|\n((?:\|.*\n)+)", re.MULTILINE)
 """A table whose last column says which test keeps the promise of the row."""
 

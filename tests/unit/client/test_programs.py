@@ -14,7 +14,9 @@ from mpreg_client import Client
 
 ROOT = Path(__file__).parents[3]
 PROGRAMS = {path.name: path for path in (ROOT / "tests/programs").glob("*.py")}
-PAGES = "".join((ROOT / f"docs/how-to/{name}.md").read_text() for name in ("client", "locks", "queues", "values"))
+PAGES = "".join((ROOT / f"docs/{name}.md").read_text() for name in ("client", "state"))
+NOT_SHOWN = {"billing.py", "loading.py", "payments.py", "test_report.py", "test_start.py"}
+"""The pages have only an excerpt of these, or point to them."""
 
 pytestmark = pytest.mark.anyio
 
@@ -26,7 +28,7 @@ def main_of(program):
 def test_the_page_shows_the_programs_that_are_tested():
     shown = {re.match(r"# (\S+)\n|", block)[1]: block for block in re.findall(r"```python\n(.*?)```", PAGES, re.DOTALL)}
     shown.pop(None)
-    assert shown == {name: path.read_text() for name, path in PROGRAMS.items()}
+    assert shown == {name: path.read_text() for name, path in PROGRAMS.items() if name not in NOT_SHOWN}
 
 
 async def test_a_program_asks_serves_publishes_and_subscribes(node, capsys):

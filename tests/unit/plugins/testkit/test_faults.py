@@ -80,5 +80,5 @@ def test_nonsense_is_told(text, words):
 
 
 def test_every_kind_is_documented():
-    page = (Path(__file__).resolve().parents[4] / "docs" / "how-to" / "simulate.md").read_text()
+    page = (Path(__file__).resolve().parents[4] / "docs" / "reference" / "sim.md").read_text()
     assert [name for name, kind in KINDS.items() if f"| `{name}` | " not in page or kind.says not in page] == []
