@@ -15,7 +15,7 @@ from mpreg_client import Client
 ROOT = Path(__file__).parents[3]
 PROGRAMS = {path.name: path for path in (ROOT / "tests/programs").glob("*.py")}
 PAGES = "".join((ROOT / f"docs/{name}.md").read_text() for name in ("client", "state"))
-NOT_SHOWN = {"billing.py", "loading.py", "payments.py", "test_report.py", "test_start.py"}
+NOT_SHOWN = {"billing.py", "loading.py", "test_report.py", "test_start.py"}
 """The pages have only an excerpt of these, or point to them."""
 
 pytestmark = pytest.mark.anyio
