@@ -13,10 +13,21 @@ FRAMEWORK_PACKAGES = ("mpreg_core", "mpreg_client", "mpreg_node", "anyio", "trio
 
 
 class MpregError(Exception):
-    """Base of all errors. `where` names the file and key, node, peer or pool.
+    """The base of all errors of mpreg.
 
-    `retryable`: the same call may succeed later, after `retry_after_s` if that is known. `definite`: it is certain that
-    the call changed nothing.
+    :ivar code: a stable name of the error, the same as in the HTTP API.
+    :ivar message: the description, without `where`.
+    :ivar where: the node, pool, key or setting that the error is about.
+    :ivar retryable: the same call may succeed later.
+    :ivar retry_after_s: seconds to wait before a retry, or 0 if unknown.
+    :ivar definite: the call certainly had no effect. If False, its outcome is unknown.
+
+    Example::
+
+        try:
+            await client.state.get("no/such/key")
+        except MpregError as error:
+            assert (error.code, error.retryable, error.definite) == ("not_found", False, True)
     """
 
     code = "internal"
@@ -67,7 +78,7 @@ def did_you_mean(name: str, known: Sequence[str]) -> str:
 
 
 class ConfigError(MpregError):
-    """The configuration of a node or a client is wrong. Nothing was started. Mend it; a retry alone does not help."""
+    """The configuration of a node or a client is invalid. Nothing was started. Fix it; a retry does not help."""
 
     code = "invalid_configuration"
 
@@ -79,7 +90,7 @@ class ProtocolError(MpregError):
 
 
 class RequestError(MpregError):
-    """A request had no reply. `where` is the node that gave up."""
+    """The base of the errors of a request. `where` is the node that gave up."""
 
     code = "request_failed"
     retryable = True
@@ -124,7 +135,7 @@ class HandlerError(RequestError):
 
 
 class ReplyTypeError(RequestError):
-    """The service answered, but the reply is not of the type that the caller asked for. The handler has run."""
+    """The handler ran, but its reply is not of the type that the caller expects."""
 
     code = "reply_type"
     retryable = False
@@ -164,7 +175,7 @@ class NoQuorumError(ProposalError):
 class ConflictError(MpregError):
     """The key has another version than `if_version`, or another policy. Nothing was written.
 
-    The same call fails again: read the key, then write over the version that it has, or by its policy.
+    Read the key again, then retry with its version or its policy.
     """
 
     code = "conflict"
@@ -178,7 +189,7 @@ class ExistsError(ConflictError):
 
 
 class LeaseLostError(MpregError):
-    """The program lost its lock while it held it. What it did since may have met the next holder. Take it again."""
+    """The lease of a held lock was lost. Work since then may overlap with that of the next holder."""
 
     code = "lease_lost"
     retryable = True
@@ -186,7 +197,7 @@ class LeaseLostError(MpregError):
 
 
 class NotFoundError(MpregError):
-    """The named thing is not known to this node."""
+    """The key, service, registration or feature does not exist at this node."""
 
     code = "not_found"
 
@@ -222,20 +233,20 @@ class ForbiddenError(MpregError):
 
 
 class InvalidInputError(MpregError):
-    """The caller's argument is wrong. Nothing was done."""
+    """An argument is invalid or unknown. Nothing was done."""
 
     code = "invalid"
 
 
 class UnavailableError(MpregError):
-    """The node cannot do this now: it drains, stops, has a full disk or is not in the pool. Try later or elsewhere."""
+    """The node is unreachable, draining, out of disk space or not in the pool. Retry later or at another node."""
 
     code = "unavailable"
     retryable = True
 
 
 class WrongFederationError(RequestError):
-    """The hub belongs to another federation than the client. Nothing was asked. Correct the federation or the hubs."""
+    """The hub belongs to another federation than the client. Nothing was sent. Fix `federation` or the hubs."""
 
     code = "federation"
     retryable = False
@@ -243,7 +254,7 @@ class WrongFederationError(RequestError):
 
 
 class WrongVersionError(RequestError):
-    """The hub and the client use different versions of the protocol. Nothing was asked. Update the older one."""
+    """The hub and the client use incompatible protocol versions. Nothing was sent. Update the older one."""
 
     code = "wire"
     retryable = False

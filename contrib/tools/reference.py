@@ -1,6 +1,6 @@
 """Writes the reference pages that follow from code: `python contrib/tools/reference.py`.
 
-The pages are contracts, hooks, effects, events, options and the public Python names. The options are those of the
+The pages are contracts, hooks, effects, events, options and the Python API. The options are those of the
 strategies that are installed, so run it where all of mpreg's own plugins are.
 """
 
@@ -11,6 +11,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from importlib import import_module
 from itertools import pairwise, zip_longest
 from pathlib import Path
+from runpy import run_path
 from types import ModuleType
 from typing import get_args, get_type_hints
 
@@ -22,9 +23,6 @@ import mpreg_core
 import mpreg_core.toolbox
 from mpreg_cli.program.option_docs import descriptions, rows
 from mpreg_core import hookspecs
-from mpreg_core.api.messages import MessagesApi
-from mpreg_core.api.node import NodeApi, OperationsApi
-from mpreg_core.api.state import KeysApi, StateApi
 from mpreg_core.contracts import effects, events, failure_detector, machine, router, service
 from mpreg_core.contracts.caller import Call, Caller, CallerSpec
 from mpreg_core.contracts.command import CommandSpec
@@ -99,7 +97,7 @@ HOOK_EXAMPLES = {
 BROUGHT = (CommandSpec, CallerSpec, Caller, Call, FeatureSpec, FeatureContext, FeatureAccess, Feature, Timed)
 """What the hooks name."""
 
-SERVICES = (ServiceSpec, ServicePlan, ServiceContext, NodeApi, OperationsApi, MessagesApi, StateApi, KeysApi)
+SERVICES = (ServiceSpec, ServicePlan, ServiceContext)
 
 
 def pages() -> dict[str, str]:
@@ -166,7 +164,7 @@ def services() -> str:
     text = f"# Services\n\n{NOTE}\n{_prose(service.__doc__)}\n\n"
     text += (
         "A plugin provides services by the hook `mpreg_services`. A program that enters `mpreg_node.Node` gets the "
-        "same `NodeApi`.\n\n"
+        "same [`NodeApi`](python.md#nodeapi).\n\n"
     )
     return (text + _contracts(SERVICES)).rstrip() + "\n"
 
@@ -193,8 +191,9 @@ def _contracts(kinds: Iterable[type]) -> str:
 
 
 def python() -> str:
-    """The public names, by the alphabet, each with the first sentence that its own module says of it."""
-    text = f"# Python names\n\n{NOTE}\n"
+    """The API of the client and the node. Then the public names, each with the first sentence of its docstring."""
+    api = run_path(str(Path(__file__).with_name("python_api.py")))["page"]()
+    text = f"# Python API\n\n{NOTE}\n{api}## Public names\n\n"
     text += (
         "These names are public: `from mpreg_core import NAME`. The list is `mpreg_core/__init__.pyi`. Every other "
         "name may move at any time. If your plugin needs one that is missing here, ask for it in an issue.\n\n"
@@ -241,10 +240,12 @@ def _said(path: Path, name: str) -> str:
             target = node.targets[0] if isinstance(node, ast.Assign) else node.target
             if ast.unparse(target) != name:
                 continue
-            if isinstance(after, ast.Expr) and isinstance(after.value, ast.Constant):
-                return _first_sentence(str(after.value.value))
             comment = source.splitlines()[node.lineno - 1].partition("  # ")[2]
-            return f"`{ast.unparse(node.value)}`" + (f": {comment}" if comment else "")
+            value = f"`{ast.unparse(node.value)}`" + (f": {comment}" if comment else "")
+            if not (isinstance(after, ast.Expr) and isinstance(after.value, ast.Constant)):
+                return value
+            sentence = _first_sentence(str(after.value.value))  # that of a limit says only what happens beyond it
+            return f"{value}. {sentence}" if path.name == "limits.py" else sentence
     raise AssertionError(f"{path}: expected {name} at its top level")
 
 

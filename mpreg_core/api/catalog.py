@@ -42,11 +42,11 @@ class Instance(Struct, frozen=True, kw_only=True):
     """One instance of a service.
 
     - `id`: that of the application or the node, or the name of the client. A request can have it as its `target`.
-    - `node`: the node that hands requests to it. `hub` is that node, or the hub above it.
+    - `node`: the node that forwards requests to it. `hub` is that node, or the hub above it.
     - `check`: its health check. `output` says why it is not healthy: what the check found, or how it was lost.
-    - `breaker`: the state of a circuit breaker on the route from the asked node to it. `breaker_reason` says why it
+    - `breaker`: the state of a circuit breaker on the route from the queried node to it. `breaker_reason` says why it
       opened, and at which node.
-    - `distance_km`, `rtt_ms`: from the asked node, if known. The round trip is the sum of the hops that lead there.
+    - `distance_km`, `rtt_ms`: from the queried node, if known. The round trip is the sum of the hops that lead there.
     """
 
     service: str

@@ -23,10 +23,10 @@ class Cluster(Struct, frozen=True, kw_only=True):
     """An application cluster registered with a hub.
 
     - `endpoints`: URLs that take a request as a POST, if the cluster is no member of the federation.
-    - `capacity`: how many requests it can take at once.
+    - `capacity`: how many concurrent requests it can serve.
     - `ttl`: how many seconds it lives without a heartbeat. None: until it is deregistered.
-    - `check`: how its hub finds out every `check_interval` seconds whether it is healthy. `http(s)://...` expects a
-      status of 2xx, `tcp://host:port` a connection, `command:...` exit code 0. `grpc://host:port[/service]` asks
+    - `check`: the health check that its hub runs every `check_interval` seconds. `http(s)://...` expects a
+      status of 2xx, `tcp://host:port` a connection, `command:...` exit code 0. `grpc://host:port[/service]` calls
       grpc.health.v1, and `grpcs://...` does so with TLS. A passed check counts as a heartbeat.
     - `check_error`: what the last check found, if it failed.
     - `home`: the hub that it registered with, if that one is gone or drains, and another one serves it meanwhile.
@@ -85,9 +85,8 @@ class Candidate(Struct, frozen=True):
     `status` is the cluster's status. It is `unknown` if no route leads there now: then the other fields have what was
     known last.
 
-    `age_seconds` is how long ago the asked node last heard from the node that vouches for the cluster. That is the
-    member that serves, or the hub that tells of it. It is 0 for what the node has itself, and may be a second too high.
-    It is None if the node never heard that one directly.
+    `age_seconds` is the time since the last contact with the member that serves the cluster, or the hub that reports
+    it. It is 0 for the node's own clusters, may be a second too high, and is None without a direct contact.
 
     `breaker` and `breaker_reason` are as in `Instance`.
     """

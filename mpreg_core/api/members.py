@@ -8,13 +8,13 @@ from mpreg_core.api.clusters import Coordinates
 from mpreg_core.names import Name, Tier
 
 Status = Literal["alive", "suspect", "failed", "left"]
-"""A member that is `suspect` can still refute that. `failed`: considered dead. `left`: it said good-bye."""
+"""A member that is `suspect` can still refute that. `failed`: considered dead. `left`: it left gracefully."""
 
 
 class MemberSeen(Struct, frozen=True, omit_defaults=True):
     """A member of a pool. `since`: wall-clock seconds of the last change of its status.
 
-    `pool` is empty if the member stands in the list of a pool.
+    `pool` is empty inside a `PoolSeen`.
     """
 
     id: Name

@@ -41,14 +41,12 @@ Payload: TypeAlias = Value | bytes
 
 
 class Request(Struct, frozen=True):
-    """A request at its handler. `path` are the nodes that the request visited, from the caller's node to this one.
+    """The argument of a handler.
 
-    `client` is the name of the client that asked, at the node `caller`. Clients choose their names: use it for logs,
-    and never to decide what somebody may do. It is empty if the request came over HTTP or from a program that runs the
-    node.
-
-    `trace` is the caller's `traceparent` (W3C Trace Context): a handler can continue the trace with it. It is empty if
-    the caller's node does not trace.
+    - `caller`: the node at which the request originated. `path` are the nodes from there to this one.
+    - `client`: the name of the calling client; empty for HTTP and embedded callers. Clients choose their names, so use
+      it for logs and never for authorization.
+    - `trace`: the caller's W3C `traceparent`; empty if the caller does not trace.
     """
 
     id: str
@@ -61,10 +59,11 @@ class Request(Struct, frozen=True):
 
 
 class Reply(Struct, frozen=True):
-    """The answer to a request. `path` are the nodes from the caller to `served_by`, which served it.
+    """The response to a request.
 
-    `instance` names the client or the registered cluster that answered at that node. It is empty if the node itself
-    did.
+    - `served_by`: the node that served it. `path` are the nodes from the caller to that one.
+    - `seconds`: the latency, as the caller measured it.
+    - `instance`: the client or registered application that replied; empty if the node itself did.
     """
 
     payload: Any
@@ -75,11 +74,11 @@ class Reply(Struct, frozen=True):
 
 
 class Message(Struct, frozen=True):
-    """A published message.
+    """A published message. `origin` is the node at which it was published.
 
-    `receivers` is for the publisher of a message with `at_least_once`: for how many the message was kept. Each
-    subscriber at the publisher's node counts as one. So does each other node that leads to subscribers, and each queue
-    group. For other messages it is None.
+    `receivers` tells the publisher of an at-least-once message for how many it was stored. Each subscriber at the
+    publisher's node counts as one, as does each other node that leads to subscribers, and each queue group. For other
+    messages it is None.
     """
 
     topic: str
@@ -123,7 +122,7 @@ def typed_request(method: Callable[..., Awaitable[Any]]) -> Requesting:
 
 
 class MessagesApi(Protocol):
-    """Request-reply and publish-subscribe, at a client or a node."""
+    """Request-reply and publish-subscribe, at a client or a node. `mpreg_client.Client` documents the parameters."""
 
     @typed_request
     async def request(
@@ -138,34 +137,22 @@ class MessagesApi(Protocol):
         hedge: float | None = None,
         trace: str = "",
     ) -> Any:
-        """Ask a service at its best place. If `idempotent`, try another place after a failure or `hedge` seconds.
+        """Send a request to the nearest healthy instance of a service, and return its `Reply`.
 
-        It gives a `Reply`. With `reply=Paid`, it gives the payload alone, as a value of that type: a Struct, a
-        dataclass, a pydantic model, or whatever JSON can hold. Raises `ReplyTypeError` if the payload is none.
-
-        `trace` is the `traceparent` of the caller (W3C Trace Context). By default, it is that of the program's current
-        OpenTelemetry span, if there is one.
+        With `reply=Paid`, it returns the payload as that type. An `idempotent` request is retried at another instance
+        after a failure, or after `hedge` seconds.
         """
 
     async def serve(self, service: str, handler: Handler) -> None:
-        """Offer a service from now on. The whole federation can call it.
-
-        The handler takes a `Request`. With `async def pay(order: Order)`, it takes the payload as an `Order`. If a
-        payload is no `Order`, the handler does not run, and the caller gets `InvalidInputError`.
-
-        Each call runs in a copy of the `contextvars` context in which `serve` was called.
-        """
+        """Register a handler as an instance of a service. The whole federation can call it."""
 
     async def stop_serving(self, service: str) -> None:
-        """Stop offering a service. Running calls are still answered."""
+        """Withdraw a service. Requests in flight still get their replies."""
 
     async def publish(
         self, topic: str, payload: Payload, *, at_least_once: bool = False, allow_no_receivers: bool = False
     ) -> Message:
-        """Publish a message. With `at_least_once`, the node keeps it until the next node or subscriber has it.
-
-        If then nobody has subscribed, it raises `NoReceiversError`, unless `allow_no_receivers`.
-        """
+        """Publish a message. With `at_least_once`, each hop stores it until the next hop has it."""
 
     def subscribe(self, pattern: str, *, queue: str = "") -> AbstractAsyncContextManager[AsyncIterator[Message]]:
-        """The messages whose topic matches, as `orders.#`. Of all subscribers with the same `queue`, one gets each."""
+        """Subscribe to a topic pattern, such as `orders.#`. Each message goes to one member of a `queue` group."""

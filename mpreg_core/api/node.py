@@ -120,7 +120,7 @@ class HealthReport(Struct, frozen=True):
 
 
 class FindingView(Struct, frozen=True):
-    """Something that is wrong in the federation. `where` is a node or a pool; `since` wall-clock seconds.
+    """A problem in the federation. `where` is a node or a pool; `since` wall-clock seconds.
 
     `kind` is the rule that found it: a name for scripts, which stays the same.
     """
@@ -181,17 +181,34 @@ class RouteView(Struct, frozen=True):
 
 
 class OperationsApi(Protocol):
-    """Diagnosis and overview of a federation: the node's feature `operations`.
+    """Diagnosis of the whole federation, as methods of `NodeApi`.
 
-    Without it, these methods raise `NotFoundError`.
+    They need the built-in plugin `operations`, and raise `NotFoundError` if it is blocked.
+
+    Example::
+
+        is_critical = any(finding.severity == "critical" for finding in node.findings())
     """
 
     def findings(self) -> Sequence[FindingView]:
-        """Return the problems anywhere in the federation that this node knows of, the most severe first."""
+        """List the known problems of the whole federation, as `mpreg doctor` does.
+
+        :returns: each `FindingView`, the most severe first.
+
+        Example::
+
+            for finding in node.findings():
+                print(finding.severity, finding.what, finding.do)
+        """
 
     async def federation(self) -> Sequence[PoolSeen]:
-        """Return all pools of the federation, as their hubs report them. For a hub that does not respond, its last
-        report counts.
+        """List all pools of the federation, as their hubs report them. For an unreachable hub, its last report counts.
+
+        :returns: a `PoolSeen` for each pool, with its members.
+
+        Example::
+
+            sizes = {pool.id: len(pool.members) for pool in await node.federation()}
         """
 
     async def trace(
@@ -204,82 +221,235 @@ class OperationsApi(Protocol):
         idempotent: bool = False,
         hedge: float | None = None,
     ) -> TraceView:
-        """Send a request, and report the time spent at each hop. An error is an outcome, and is not raised.
+        """Send a request, and report the time spent at each hop. A failed request is an outcome, and raises nothing.
 
-        Raises `InvalidInputError` or `PayloadTooLargeError` if the request cannot begin.
+        :param service: the name of the service.
+        :param payload: bytes or a JSON value.
+        :param target: the id of a node or an instance that must serve the request.
+        :param timeout: the deadline, in seconds.
+        :param idempotent: the request may be retried.
+        :param hedge: seconds after which a second instance gets the request.
+        :returns: the `TraceView`.
+        :raises PayloadTooLargeError: the payload is too large.
+
+        Example::
+
+            trace = await node.trace("billing.total", {"items": [1, 2]})
+            assert trace.outcome == "ok"
         """
 
     def traces(self) -> Sequence[TraceView]:
-        """The latest slow and failed requests that began at this node, the newest first."""
+        """List the latest slow and failed requests that originated at this node.
+
+        :returns: each `TraceView`, the newest first.
+
+        Example::
+
+            failed = [trace for trace in node.traces() if trace.outcome != "ok"]
+        """
 
     def settings(self) -> Sequence[Setting]:
-        """The effective configuration, with the source of each value. Secrets are hidden."""
+        """List the effective configuration. Secrets are hidden.
+
+        :returns: a `Setting` for each key, with the source of its value.
+
+        Example::
+
+            sources = {setting.key: setting.source for setting in node.settings()}
+        """
 
     async def gossip_test(self, *, timeout: float = 5.0) -> dict[str, Any]:
-        """Send a test message to the node's pools. Returns `{"id", "reached", "of", "seconds"}`."""
+        """Gossip a test message in the node's pools, and measure its propagation.
+
+        :param timeout: seconds to wait for all members.
+        :returns: a dict with `id`, `reached`, `of` and `seconds`.
+
+        Example::
+
+            spread = await node.gossip_test()
+            assert spread["reached"] == spread["of"]
+        """
 
 
 class NodeApi(MessagesApi, OperationsApi, Protocol):
-    """A running node. It also has the methods of `MessagesApi` and `OperationsApi`."""
+    """A running node, from `Node`. It has the methods of `Federation` and `OperationsApi`, and those below.
+
+    Example::
+
+        reply = await node.request("billing.total", {"items": [1, 2]})
+        print(node.status().node.id, reply.path)
+    """
 
     @property
     def state(self) -> StateApi:
-        """The replicated keys."""
+        """The replicated key-value store: a `StateApi`.
+
+        Example::
+
+            await node.state.put("flags/beta", False)
+        """
 
     def status(self) -> Status:
-        """This node, its pools, and the hubs above and below it."""
+        """Describe this node, as `GET /api/status` does.
+
+        :returns: the node, its pools, its parent hub and its children.
+
+        Example::
+
+            assert node.status().node.state == "ready"
+        """
 
     def members(self) -> Sequence[MemberView]:
-        """The members of all pools of this node, sorted by pool and id."""
+        """List the members of this node's pools.
+
+        :returns: a `MemberView` for each, sorted by pool and id.
+
+        Example::
+
+            statuses = {view.member.id: view.member.status for view in node.members()}
+        """
 
     def health(self) -> HealthReport:
-        """The checks of the node.
+        """Run the health checks, as `GET /health` does.
 
-        They are `gossip_protocol`, `membership_protocol`, `consensus_manager`, `transport`, `storage`, `certificates`,
-        `hub`, `clock` and `reachability`.
+        The checks are `gossip_protocol`, `membership_protocol`, `consensus_manager`, `transport`, `storage`,
+        `certificates`, `hub`, `clock` and `reachability`.
+
+        :returns: a `HealthReport`, whose `status` is that of the worst check, or `draining`.
+
+        Example::
+
+            failing = [name for name, check in node.health().checks.items() if check.status != "healthy"]
         """
 
     def feature(self, name: str) -> Any:
-        """Return the API of a plugin's feature. Raises `NotFoundError`, which says what to install."""
+        """Get the API of a plugin's feature.
+
+        :param name: the name of the feature.
+        :returns: the object that the feature's `FeatureSpec.api` made.
+        :raises NotFoundError: the feature is not installed, or is blocked.
+
+        Example::
+
+            operations = node.feature("operations")
+        """
 
     def add_check(self, name: str, check: AddedCheck) -> None:
-        """Add a check to the node's health. If there is one with this name, replace it. The check must be quick.
+        """Add a health check, or replace the one with this name. If the check raises, the node is unhealthy.
 
-        If the check raises, the node is unhealthy.
+        :param name: the name under which `health` reports it.
+        :param check: a function that gets the built-in checks by name, and returns a `Check`. It must not block.
+
+        Example::
+
+            node.add_check("database", lambda checks: Check("healthy", {"connections": 4}))
+            assert node.health().checks["database"].status == "healthy"
         """
 
     def ready(self) -> bool:
-        """True if the node has joined its pools and accepts requests. A node of tier `cluster` also needs a hub."""
+        """Check readiness, as `GET /readyz` does.
+
+        :returns: True if the node has joined its pools and accepts requests. A node of tier `cluster` also needs a hub.
+
+        Example::
+
+            while not node.ready():
+                await anyio.sleep(0.1)
+        """
 
     def hubs(self) -> Sequence[HubView]:
-        """The hubs that this node knows in all tiers, those of its lowest pool first."""
+        """List the hubs of all tiers that this node knows, without a network call.
+
+        :returns: a `HubView` for each, those of the node's lowest pool first.
+
+        Example::
+
+            regions = {hub.region for hub in node.hubs()}
+        """
 
     async def fetch_hubs(self) -> Sequence[HubView]:
-        """As `hubs`. A node of a local pool asks its hub which clusters and services are below each."""
+        """As `hubs`, but a node of a local pool fetches the `clusters` and `services` of each from its hub.
+
+        :returns: a `HubView` for each hub.
+
+        Example::
+
+            services = {hub.id: hub.services for hub in await node.fetch_hubs()}
+        """
 
     def gossip_stats(self) -> dict[str, Any]:
-        """Return the gossip counters and queue lengths of each pool."""
+        """Report the state of gossip.
+
+        :returns: the counters and queue lengths of each pool, as JSON.
+
+        Example::
+
+            print(node.gossip_stats())
+        """
 
     def consensus_status(self) -> dict[str, Any]:
-        """Return the state of each pool's consensus engine: strategy, voters, quorum, leader and open proposals."""
+        """Report the state of the consensus engines.
+
+        :returns: the strategy, voters, quorum, leader and open proposals of each pool, as JSON.
+
+        Example::
+
+            print(node.consensus_status())
+        """
 
     def counters(self) -> Mapping[tuple[str, tuple[tuple[str, str], ...]], float]:
-        """Every counter and gauge of the node: (metric name, sorted label pairs) -> value."""
+        """Read the node's counters and gauges.
+
+        :returns: a mapping from (metric name, sorted label pairs) to the value.
+
+        Example::
+
+            requests = sum(value for (name, _), value in node.counters().items() if name == "mpreg_requests_total")
+        """
 
     async def propose(
         self, key: str, value: Value, *, scope: Scope = DEFAULT_SCOPE, timeout: float | None = None, wait: bool = True
     ) -> Decision:
-        """Propose a value in the pool of a scope, and wait for the end. If not `wait`, return at once.
+        """Propose a value for a key, as `Federation.propose` does, optionally without waiting.
 
-        The answer's `status` is `committed` or `rejected`. Raises `NoQuorumError` if too few voters answer in time,
-        `InvalidInputError` if this node cannot reach the scope, `UnavailableError` or `OverloadedError`.
+        :param key: the key to write.
+        :param value: a JSON value, a dataclass, a msgspec Struct or a pydantic model.
+        :param scope: the scope whose pool votes. The default is `federation.default_scope`.
+        :param timeout: seconds to wait for a quorum. The default is the engine's `proposal_timeout`.
+        :param wait: if False, and this node is a member of that pool, return immediately.
+        :returns: the `Decision`. Its `status` is `committed` or `rejected`, or `pending` without `wait`.
+        :raises NoQuorumError: no quorum responded in time. The proposal may still commit.
+        :raises OverloadedError: too many proposals are open.
+
+        Example::
+
+            decision = await node.propose("max_queue", 500, wait=False)
+            print(decision.id, decision.status)
         """
 
     def proposals(self) -> Sequence[Decision]:
-        """The open and recently completed proposals of the node's pools."""
+        """List the open and recently completed proposals of the node's pools.
+
+        :returns: a `Decision` for each.
+
+        Example::
+
+            pending = [each.id for each in node.proposals() if each.status == "pending"]
+        """
 
     async def vote(self, proposal: str, yes: bool) -> Decision:
-        """Vote for this node. Raises `NotFoundError`."""
+        """Cast this node's vote on a proposal manually. If the node has voted already, nothing changes.
+
+        :param proposal: the `Decision.id`.
+        :param yes: the vote.
+        :returns: the `Decision` after the vote.
+        :raises NotFoundError: the node does not know this proposal.
+
+        Example::
+
+            decision = await node.propose("maintenance", True, wait=False)
+            await node.vote(decision.id, yes=True)
+        """
 
     async def register(self, cluster: Cluster) -> Cluster:
         """Register a cluster with this hub, or with the hub above. Raises `InvalidInputError` or `UnavailableError`."""
@@ -306,13 +476,34 @@ class NodeApi(MessagesApi, OperationsApi, Protocol):
         return await self.heartbeat(cluster, load=load, status=status)
 
     def topology(self) -> dict[str, Any]:
-        """Return the `nodes`, `edges`, `pools` and `clusters` that this node knows, without asking its hub."""
+        """Describe the topology that this node knows, without a network call.
+
+        :returns: a dict with `nodes`, `edges`, `pools` and `clusters`.
+
+        Example::
+
+            print(len(node.topology()["nodes"]), "nodes")
+        """
 
     def registry_status(self) -> dict[str, Any]:
-        """Return the clusters, services and hubs that this node knows, counted by region, without asking its hub."""
+        """Count the registrations that this node knows, without a network call.
+
+        :returns: the numbers of clusters, services and hubs by region, as JSON.
+
+        Example::
+
+            print(node.registry_status())
+        """
 
     def clusters(self) -> Sequence[Cluster]:
-        """The clusters that this node knows in full, sorted by id."""
+        """List the registered clusters whose full records this node has.
+
+        :returns: each `Cluster`, sorted by id.
+
+        Example::
+
+            unhealthy = [cluster.id for cluster in node.clusters() if cluster.status == "unhealthy"]
+        """
 
     async def discover(self, service: str, *, near: Coordinates | None = None, limit: int = 10) -> Sequence[Candidate]:
         """The instances of a service, in the order in which requests prefer them; with `near`, from that place."""
@@ -345,32 +536,87 @@ class NodeApi(MessagesApi, OperationsApi, Protocol):
         """Yield the result of `services`, then again after each change."""
 
     def route(self, to: str, policy: Policy = "optimal") -> RouteView:
-        """Return the route to a node, cluster, service or region. Raises `NoRouteError`."""
+        """Explain the first hop of a route, without sending anything.
+
+        :param to: a node, cluster, service or region.
+        :param policy: the metric: `optimal` (latency), `fastest` (hops), `balanced` (load) or `geographic` (distance).
+        :returns: a `RouteView` with the next hop, its cost, the alternatives and the reason.
+        :raises NoRouteError: there is no route.
+
+        Example::
+
+            route = node.route("billing.total")
+            print(route.next_hop, route.reason)
+        """
 
     recent: Any
     """The latest events with their numbers: an `EventRing`."""
 
     def events(self, *kinds: type[Event]) -> AbstractAsyncContextManager[AsyncIterator[Occurrence]]:
-        """All events from now on, or those of some kinds. If you read too slowly, you lose the oldest ones."""
+        """Stream the node's events from now on. A slow consumer loses the oldest.
+
+        :param kinds: event classes from `mpreg_core`. The default is all events.
+        :returns: a context manager that yields an iterator of `Occurrence`.
+
+        Example::
+
+            async with node.events(StateChanged) as events:
+                await node.state.put("deploy/stage", "canary")
+                async for occurrence in events:
+                    print(occurrence.event.key)
+                    break
+        """
 
     async def drain(self) -> None:
-        """Accept no new requests, finish those in flight, and notify the pools. A second call does nothing."""
+        """Start draining: accept no new requests, and finish those in flight. It does not wait; see `remaining`.
+
+        Example::
+
+            await node.drain()
+            assert not node.ready()
+        """
 
     def remaining(self) -> Remaining:
-        """Return the work that can still end or move elsewhere before the node stops."""
+        """Report the progress of a drain.
+
+        :returns: the requests, clients, nodes, clusters and leaderships that must still finish or move.
+
+        Example::
+
+            print(node.remaining().requests, "requests in flight")
+        """
 
     async def resume(self) -> None:
-        """Accept requests again after a drain."""
+        """End a drain, and accept requests again.
+
+        Example::
+
+            await node.drain()
+            await node.resume()
+        """
 
     async def reload(self) -> Reloaded:
         """Reload the configuration. Keys that need no restart take effect immediately.
 
-        If the new configuration is wrong, raise `ConfigProblems`, and change nothing. Raise `InvalidInputError` at a
-        node that a program runs: the program decides about the configuration.
+        :returns: the keys that changed, and those that wait for a restart.
+        :raises ConfigProblems: the new configuration is invalid. Nothing has changed.
+        :raises InvalidInputError: the `Node` has no `read` function; use `Node.change`.
+
+        Example::
+
+            async with Node(load_config("hub.yaml"), read=lambda: load_config("hub.yaml")) as node:
+                assert (await node.reload()).changed == []
         """
 
     async def shutdown(self) -> None:
-        """Drain, leave the pools gracefully, and stop. Returns when this has begun."""
+        """Drain the node, and request its stop. It returns when the drain has begun.
+
+        Under `mpreg run`, the node then leaves its pools and exits. An embedded node stops when its context ends.
+
+        Example::
+
+            await node.shutdown()
+        """
 
 
 def _warn_renamed(old: str, new: str) -> None:

@@ -45,15 +45,17 @@ DEFAULT_SCOPE: Scope = cast("Scope", DefaultScope.DEFAULT_SCOPE)
 
 
 class StateEntry(Struct, Generic[T], frozen=True):
-    """A replicated key. `version` changes with the value: compare two versions, but do not read them.
+    """A key with its value and metadata.
 
-    - `conflicts`: other values that were written at the same time.
-    - `expires`: when the key ends, in wall-clock seconds.
-    - `holder`: the key ends if this node fails or leaves.
-    - `pool`: the pool that the scope means at the node that answered.
-    - `index`: for a linearizable key, the index of the decision that wrote it; else 0. A later write has a higher
-      index, so you can use it as a fencing token.
-    - `note`: tells people that the pool cannot be reached, so that the key may have another value there.
+    - `version`: an opaque string that changes with the value. Pass it as `if_version`.
+    - `revision`: the node's revision at the last change.
+    - `conflicts`: concurrent values that the policy keeps.
+    - `expires`: when the key expires, in Unix seconds.
+    - `holder`: the node whose failure deletes an ephemeral key.
+    - `pool`: the pool that the scope means at the responding node.
+    - `index`: for a linearizable key, the consensus index of its write; else 0. It grows with each write, so it is a
+      fencing token.
+    - `note`: a warning that the pool is unreachable, so that the value may be stale.
     """
 
     key: str
@@ -86,9 +88,9 @@ class StateChange(Struct, Generic[T], frozen=True):
 
 
 class Decision(Struct, frozen=True):
-    """A proposal, and how it ended: `status` is `committed`, `rejected`, `pending` or `timeout`, which means undecided.
+    """A proposal and its outcome: `status` is `committed`, `rejected`, `pending`, or `timeout` (undecided).
 
-    `threshold` is the configured share of the voters that must say yes. The voters of `pool` decide.
+    The voters of `pool` decide. `needed` is the quorum, and `threshold` its configured share of the voters.
     """
 
     id: str
@@ -116,11 +118,25 @@ def ended(decision: Decision) -> Decision:
 
 
 class KeysApi(Protocol):
-    """The replicated key-value store, at a client or a node."""
+    """The replicated key-value store: `client.state` and `node.state`.
+
+    Reads and writes are eventually consistent by default: they are local to the node, and gossip replicates them.
+    Linearizable ones go through the consensus engine. After a failover, a client retries reads, but not writes.
+
+    Example::
+
+        await client.state.put("config/timeout", 2.5)
+        assert (await client.state.get("config/timeout")).value == 2.5
+    """
 
     @property
     def default_scope(self) -> Scope:
-        """The scope of a call that names none. See `federation.default_scope`."""
+        """The scope of a call that names none: the setting `federation.default_scope`.
+
+        Example::
+
+            assert client.state.default_scope in ("pool", "region", "federation")
+        """
 
     async def put(
         self,
@@ -136,20 +152,52 @@ class KeysApi(Protocol):
         ttl: float | None = None,
         ephemeral: bool = False,
     ) -> StateEntry:
-        """Write a key. It ends `ttl` seconds after its last write. If `ephemeral`, it ends with this node's process.
+        """Write a key.
 
-        With `if_version`, it writes only if the key still has that version, or raises `ConflictError`. With
-        `if_absent`, it only creates the key, or raises `ExistsError`. Both are decided by the pool, as with
-        `consistency="linearizable"`: of several such writes, one succeeds. Raises also `InvalidInputError`,
-        `NoQuorumError`, `PayloadTooLargeError` or `UnavailableError`.
+        A conditional write is linearizable: of several concurrent ones, one succeeds. From then on, the key has the
+        policy `consensus`.
+
+        :param key: up to 400 bytes.
+        :param value: a JSON value, a dataclass, a msgspec Struct or a pydantic model.
+        :param scope: where the key is replicated: `pool`, `region` or `federation`. The default is
+            `federation.default_scope`.
+        :param policy: how concurrent writes merge: `last_write_wins`, `first_write_wins`, `vector_clock`, `counter`,
+            `set`, `map`, `sequence`, `custom:<name>` or `consensus`.
+        :param if_version: compare-and-swap: write only if the key has this `StateEntry.version`.
+        :param if_absent: write only if the key does not exist.
+        :param consistency: `eventual`, or `linearizable` to commit the write with a quorum.
+        :param timeout: seconds to wait for the disk or the quorum.
+        :param ttl: delete the key so many seconds after its last write: 1 second to 30 days.
+        :param ephemeral: delete the key when the node fails, leaves or restarts. For a client, that node is its hub.
+        :returns: the new `StateEntry`.
+        :raises ConflictError: the key has another version than `if_version`, or another policy.
+        :raises ExistsError: with `if_absent`, the key exists.
+        :raises NoQuorumError: no quorum responded in time. The write may still commit.
+        :raises PayloadTooLargeError: the value is too large.
+
+        Example::
+
+            entry = await client.state.put("limits/orders", 100, if_absent=True)
+            await client.state.put("limits/orders", entry.value + 50, if_version=entry.version)
         """
 
     async def take(self, key: str, value: Json, *, ttl: float, wait: float, scope: Scope = DEFAULT_SCOPE) -> StateEntry:
-        """Create a key as soon as there is none. Callers wait in a line, and the first one gets the key.
+        """Wait in a FIFO queue until a key is absent, then create it. `Federation.lock` is built on this and `renew`.
 
-        The value must be unlike that of all other callers. If nobody gives the key back for `wait` seconds, it raises
-        `ExistsError`. Whoever asks again within a second, with the same value, keeps its place in the line. The `ttl`
-        counts from this call, so choose a `wait` that is much shorter. `Client.lock` does all this for you.
+        :param key: the key to create.
+        :param value: a JSON value that no other caller uses. A caller that retries with the same value within a second
+            keeps its position.
+        :param ttl: seconds until the key expires, counted from this call.
+        :param wait: seconds to wait. Choose much less than `ttl`.
+        :param scope: where the key is replicated: `pool`, `region` or `federation`. The default is
+            `federation.default_scope`.
+        :returns: the new `StateEntry`. Its `index` is a fencing token.
+        :raises ExistsError: the key still exists after `wait`.
+
+        Example::
+
+            entry = await client.state.take("owners/shard-1", "worker-7", ttl=30, wait=2)
+            await client.state.delete("owners/shard-1", if_version=entry.version)
         """
 
     async def get(
@@ -161,13 +209,33 @@ class KeysApi(Protocol):
         consistency: Consistency = "eventual",
         timeout: float = 5.0,
     ) -> StateEntry[T]:
-        """Read a key. Raises `NotFoundError` or `NoQuorumError`.
+        """Read a key.
 
-        Raises `InvalidInputError` if the value is not of the type `kind`, or if the node has no such scope.
+        :param key: the key to read.
+        :param kind: the type of the value: a dataclass, a msgspec Struct, a pydantic model, or a JSON type such as
+            `list[int]`.
+        :param scope: where the key is replicated: `pool`, `region` or `federation`. The default is
+            `federation.default_scope`.
+        :param consistency: `eventual` reads the node's replica. `linearizable` sees every write that committed before
+            the call.
+        :param timeout: seconds to wait for a quorum.
+        :returns: the `StateEntry`, with its `value` and `version`.
+        :raises NotFoundError: the key does not exist.
+        :raises NoQuorumError: no quorum responded in time.
+        :raises InvalidInputError: the value is not of the type `kind`, or the node has no such scope.
+
+        Example::
+
+            await client.state.put("ports", [80, 443], consistency="linearizable")
+            entry = await client.state.get("ports", list[int], consistency="linearizable")
+            assert entry.value == [80, 443]
         """
 
     async def find(self, key: str, scope: Scope, consistency: Consistency, timeout: float) -> StateEntry:
-        """Read a key. `get` is made of this."""
+        """Read a key. `get` is built on this.
+
+        :meta private:
+        """
 
     async def delete(
         self,
@@ -177,71 +245,182 @@ class KeysApi(Protocol):
         if_version: str | None = None,
         consistency: Consistency = "eventual",
     ) -> int:
-        """Remove a key. Returns the new revision. Raises `NotFoundError` or `ConflictError`.
+        """Delete a key.
 
-        With `if_version`, the pool decides, and removes the key only if it still has that version.
-        Without `if_version`, only the node that holds the lease of a linearizable key can remove that key.
+        :param key: the key to delete.
+        :param scope: where the key is replicated: `pool`, `region` or `federation`. The default is
+            `federation.default_scope`.
+        :param if_version: delete only if the key has this version. This is linearizable. Without it, a linearizable key
+            with a lease can be deleted only through the node that holds the lease.
+        :param consistency: `eventual`, or `linearizable` to commit the deletion with a quorum.
+        :returns: the new revision of the store.
+        :raises NotFoundError: the key does not exist.
+        :raises ConflictError: the key has another version, or another node holds its lease.
+        :raises NoQuorumError: no quorum responded in time.
+
+        Example::
+
+            await client.state.put("sessions/42", "ada")
+            await client.state.delete("sessions/42")
         """
 
     async def renew(self, key: str, index: int, *, scope: Scope = DEFAULT_SCOPE, timeout: float = 3.0) -> None:
-        """Let the `ttl` of a linearizable key begin anew. `index` is that of the write that gave you the key.
+        """Restart the TTL of a linearizable key.
 
-        Raises `ConflictError` if the key is gone or was written since, `NoQuorumError` or `UnavailableError`.
+        :param key: the key to renew.
+        :param index: the `StateEntry.index` of the write that created the lease.
+        :param scope: where the key is replicated: `pool`, `region` or `federation`. The default is
+            `federation.default_scope`.
+        :param timeout: seconds to wait for a quorum.
+        :raises ConflictError: the key has expired, or was written since.
+        :raises NoQuorumError: no quorum responded in time.
+
+        Example::
+
+            entry = await client.state.put("owners/shard-2", "worker-7", if_absent=True, ttl=30)
+            await client.state.renew("owners/shard-2", entry.index)
         """
 
     def watch(
         self, key: str, kind: TypeForm[T] = ANYTHING, *, default: "D" = NOTHING, scope: Scope = DEFAULT_SCOPE
     ) -> "AsyncIterator[T | D]":
-        """The value of a key now, then each new value that the node gets. It goes on if a node or a connection fails.
+        """Watch a key: yield its current value, then each new one. The watch survives a failover.
 
-        It never misses the last value. It may miss earlier ones, because gossip carries only the newest value of a key.
-        If every value matters, use a queue. It never goes back: at a node that is behind, it waits.
+        It never misses the last value, and never goes back to an older one. It may skip intermediate values, because
+        gossip carries only the newest. If every value matters, use a queue.
 
-        While there is no such key, the value is `default`; without one, the watch waits for the key. If a value is not
-        of the type `kind`, the watch raises `InvalidInputError`.
+        :param key: the key to watch.
+        :param kind: the type of the value: a dataclass, a msgspec Struct, a pydantic model, or a JSON type such as
+            `list[int]`.
+        :param default: the value to yield while the key does not exist. Without it, the watch waits for the key.
+        :param scope: where the key is replicated: `pool`, `region` or `federation`. The default is
+            `federation.default_scope`.
+        :returns: a `Watch`, which iterates over the values.
+        :raises InvalidInputError: during iteration, if a value is not of the type `kind`.
+
+        Example::
+
+            async for level in client.state.watch("log/level", str, default="info"):
+                assert level == "info"
+                break
         """
 
     def watch_prefix(
         self, prefix: str, kind: TypeForm[T] = ANYTHING, *, scope: Scope = DEFAULT_SCOPE
     ) -> AsyncIterator[StateChange[T]]:
-        """The keys that begin with `prefix` as they are now, then their changes. It goes on and misses as `watch` does.
+        """Watch all keys with a prefix: yield the current entries, then each change, with the guarantees of `watch`.
 
-        Each item is a `StateChange`. Its `entry` is None if the key was removed. If a value is not of the type `kind`,
-        it raises `InvalidInputError`, whose `where` is the key. Loop over the same watch again: it goes on after that.
+        :param prefix: the prefix of the keys.
+        :param kind: the type of the value: a dataclass, a msgspec Struct, a pydantic model, or a JSON type such as
+            `list[int]`.
+        :param scope: where the key is replicated: `pool`, `region` or `federation`. The default is
+            `federation.default_scope`.
+        :returns: an iterator of `StateChange`. The `entry` of a deleted key is None.
+        :raises InvalidInputError: during iteration, if a value is not of the type `kind`. Its `where` is the key.
+            Iterate over the same watch again to continue after it.
+
+        Example::
+
+            await client.state.put("weights/eu", 3)
+            async for change in client.state.watch_prefix("weights/", int):
+                assert (change.key, change.value) == ("weights/eu", 3)
+                break
         """
 
     async def look(self, call: Any) -> Any:
-        """The next change of a key, or of a prefix. `watch` and `watch_prefix` are made of such calls."""
+        """Long-poll for the next change of a key or a prefix. The watches are built on this.
+
+        :meta private:
+        """
 
 
 class StateApi(KeysApi, Protocol):
-    """The replicated keys at this node. It also has the methods of `KeysApi`."""
+    """`node.state`: all methods of `KeysApi`, and direct access to the node's local replica.
+
+    Example::
+
+        await node.state.put("local/answer", 42)
+        entries, revision = node.state.list("local/")
+    """
 
     def list(
         self, prefix: str = "", kind: TypeForm[T] = ANYTHING, *, scope: Scope | None = None
     ) -> tuple[Sequence[StateEntry[T]], int]:
-        """The entries here whose keys begin with `prefix`, sorted by key, and the store's revision."""
+        """List the local entries whose keys start with a prefix.
+
+        :param prefix: the prefix of the keys. The default lists all.
+        :param kind: the type of the value: a dataclass, a msgspec Struct, a pydantic model, or a JSON type such as
+            `list[int]`.
+        :param scope: only keys of this scope. The default lists all scopes.
+        :returns: the entries, sorted by key, and the revision of the store.
+        :raises InvalidInputError: a value is not of the type `kind`.
+
+        Example::
+
+            entries, revision = node.state.list("limits/")
+        """
 
     def iterate(
         self, prefix: str = "", *, scope: Scope | None = None, after: tuple[str, str] = ("", "")
     ) -> tuple[Iterator[StateEntry], int]:
-        """Iterate over the entries of `list`, from after a key and its scope. Each is read when it is reached."""
+        """Iterate lazily over the entries of `list`. Each is read when it is reached.
+
+        :param prefix: the prefix of the keys. The default lists all.
+        :param scope: only keys of this scope. The default lists all scopes.
+        :param after: start after this pair of a key and its scope.
+        :returns: an iterator of `StateEntry`, and the revision of the store.
+
+        Example::
+
+            entries, revision = node.state.iterate("limits/")
+            first = next(entries, None)
+        """
 
     def changes(
         self, since: int, prefix: str = "", *, scope: Scope | None = None, most: int | None = None
     ) -> tuple[Sequence[StateChange], int]:
-        """The changes since a revision of keys that begin with `prefix`, oldest first, and the store's revision.
+        """List the changes after a revision. Each node counts its own revisions.
 
-        If there are more than `most` changes of any keys, only these are looked at. Then the revision is that of the
-        last one. Each node counts its own revisions. Raises `CompactedError`.
+        :param since: a revision of this node.
+        :param prefix: only keys with this prefix.
+        :param scope: only keys of this scope.
+        :param most: examine at most so many changes, of any keys.
+        :returns: the changes, oldest first, and the revision from which to continue.
+        :raises CompactedError: the node no longer has the history since that revision.
+
+        Example::
+
+            _, revision = node.state.list("audit/")
+            await node.state.put("audit/1", "login")
+            changes, revision = node.state.changes(revision, "audit/")
+            assert [change.key for change in changes] == ["audit/1"]
         """
 
     async def catch_up(self, revision: int, key: str, *, scope: Scope = DEFAULT_SCOPE, is_prefix: bool = False) -> None:
-        """Get a key, or the keys that begin with it, at least as far as they were at a revision of any node.
+        """Wait until the local replica is at least as new as a revision of another node. Call it to resume a watch.
 
-        Call it before you go on with a watch that began elsewhere. Raises `UnavailableError` if this node reaches too
-        few others to be sure.
+        :param revision: the last revision that the watch saw, at any node.
+        :param key: the watched key or prefix.
+        :param scope: where the key is replicated: `pool`, `region` or `federation`. The default is
+            `federation.default_scope`.
+        :param is_prefix: `key` is a prefix.
+        :raises UnavailableError: this node reaches too few voters to be sure.
+
+        Example::
+
+            _, revision = node.state.list("audit/")
+            await node.state.catch_up(revision, "audit/", is_prefix=True)
         """
 
     def pool(self, scope: Scope = DEFAULT_SCOPE) -> PoolId:
-        """The pool that a scope means at this node. Raises `InvalidInputError` or `UnavailableError`."""
+        """Resolve a scope to a pool.
+
+        :param scope: `pool`, `region` or `federation`. The default is `federation.default_scope`.
+        :returns: the id of the pool that the scope means at this node.
+        :raises InvalidInputError: the node has no such scope.
+        :raises UnavailableError: the node has not joined that pool yet.
+
+        Example::
+
+            assert node.state.pool("federation") == "global"
+        """

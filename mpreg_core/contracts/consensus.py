@@ -70,7 +70,7 @@ class Horizon(Struct, frozen=True, array_like=True):
 class ProposalView(Struct, frozen=True):
     """A proposal that is open or ended lately, as this member sees it. `status` is as in `Decided`, or `pending`.
 
-    `threshold` is the configured share of the voters that must say yes. So `needed` of the `voters` must say yes.
+    `threshold` is the configured share of the voters that form a quorum. So `needed` of the `voters` must say yes.
     """
 
     proposal: Proposal

@@ -33,9 +33,16 @@ GATE_S = 120.0
 
 @explains_wrong_calls
 class Barrier:
-    """A reusable barrier for `parties` programs anywhere in a scope. `Federation.barrier` creates it.
+    """A reusable distributed barrier, from `Federation.barrier`. Programs wait at it until `parties` have arrived.
 
-    position = await client.barrier("start", 5).wait(timeout=60)
+    Example::
+
+        async def worker() -> None:  # usually, each worker is a program of its own
+            await client.barrier("load", 3).wait(timeout=60)
+
+        async with anyio.create_task_group() as workers:
+            for _ in range(3):
+                workers.start_soon(worker)
     """
 
     def __init__(self, keys: KeyValueBase, name: str, parties: int, scope: Scope, make: Callable[[str], Lease]) -> None:
@@ -46,11 +53,19 @@ class Barrier:
         self._make = make
 
     async def wait(self, timeout: float | None = None) -> int:
-        """Wait until `parties` programs wait, and return this program's position in the order of arrival, from 0.
+        """Wait until `parties` programs wait at the barrier.
 
-        Raises `RequestTimeoutError` if too few arrive in `timeout` seconds. A program that dies or is partitioned while
-        it waits counts for up to 15 more seconds. If it is partitioned for that long, it gets `LeaseLostError`, and the
-        others may have passed.
+        A waiter that dies or is partitioned still counts for up to 15 seconds.
+
+        :param timeout: seconds to wait. None waits forever.
+        :returns: this program's index in the order of arrival, from 0. Use it to pick one program for a task.
+        :raises RequestTimeoutError: too few arrived within `timeout`. This program no longer counts as a waiter.
+        :raises LeaseLostError: this program was partitioned for 15 seconds. The others may have passed.
+
+        Example::
+
+            if await client.barrier("done", 1).wait(timeout=60) == 0:
+                print("the first to arrive cleans up")
         """
         mine, came = f"{self._prefix}{token_hex(8)}", dict[str, StateEntry]()
         end = anyio.current_time() + (inf if timeout is None else timeout)

@@ -86,25 +86,30 @@ _CHOICES = {"scope": get_args(Scope), "consistency": get_args(Consistency)}
 
 @explains_wrong_calls
 class Client(Federation):
-    """A program's connection to a federation. It uses the nearest healthy hub.
+    """A connection to a federation, as an async context manager for asyncio or trio.
 
-    - `hubs`: their addresses, `host:routing_port`.
-    - `name`: what others see as `request.client` and `reply.instance`: 1 to 63 letters, digits, `.`, `_` and `-`. It
-      must not be the id of a node.
-    - `federation`: if it is given, the client refuses hubs of other federations.
-    - `token`: it tells the hubs who this is, if they ask. Tokens expire, so it may be a function: the client calls it
-      each time it connects.
-    - `tls`: for hubs that encrypt; `tls_context` makes it. If it has a certificate of the client, no token is needed.
-    - `connect_timeout`: how many seconds entering may take. After that, a call waits for a hub until its own time is
-      up.
-    - `drain_timeout`: at the end of the context, the client withdraws its services and waits at most so many seconds
-      for running handlers. It does not wait if an exception or a cancellation ends the context.
+    The client uses the nearest healthy hub. If that hub fails, it reconnects to another one, and restores its services
+    and subscriptions.
 
-    Raises `ConfigError` if an address is wrong. Entering raises `UnavailableError` if no hub answers, or the error with
-    which all hubs refused.
+    :param hubs: the addresses of hubs, as `host:routing_port`.
+    :param name: the name that others see as `Request.client` and `Reply.instance`: 1 to 63 letters, digits, `.`, `_`
+        and `-`. It must not be the id of a node. The default is a random name.
+    :param federation: if given, the client refuses hubs of other federations.
+    :param token: a bearer token, or a function that returns one. The function is called at each connect.
+    :param tls: the context for hubs that use TLS, from `tls_context`. With a client certificate, no token is needed.
+    :param connect_timeout: seconds to wait for the first connection. Later, each call waits for a hub until its own
+        timeout.
+    :param drain_timeout: seconds to wait for running handlers when the context ends. The client does not wait if an
+        exception or a cancellation ends it.
+    :raises ConfigError: an address or an option is invalid.
+    :raises UnavailableError: on entering, if no hub responds.
+    :raises UnauthenticatedError: on entering, if the hubs refuse the token.
+    :raises WrongFederationError: on entering, if the hubs belong to another federation.
 
-        async with Client("hub-1:8084", "hub-2:8084") as client:
-            reply = await client.request("billing.total", {"customer": 7}, timeout=2.0)
+    Example::
+
+        async with Client("hub-1:8084", "hub-2:8084", name="shop-1") as client:
+            reply = await client.request("billing.total", {"items": [1, 2]})
     """
 
     def __init__(
@@ -147,7 +152,12 @@ class Client(Federation):
 
     @property
     def hub(self) -> str | None:
-        """The id of the connected hub, or None."""
+        """The id of the connected hub, or None while the client is disconnected.
+
+        Example::
+
+            print("connected to", client.hub)
+        """
         link = self._entered.link if self._entered is not None else None
         return link.hub if link is not None else None
 
@@ -230,12 +240,32 @@ class Client(Federation):
         hedge: float | None = None,
         trace: str = "",
     ) -> Any:
-        """Send a request to the best instance of a service, or to `target`, the id of a node or a cluster.
+        """Send a request to the nearest healthy instance of a service, and wait for the reply.
 
-        Raises a `RequestError`, `InvalidInputError`, `PayloadTooLargeError` or `UnavailableError`. An error is
-        `definite` if the request certainly had no effect. An `idempotent` request is retried after an indefinite
-        failure, and is also sent to a second instance after `hedge` seconds without a reply. `reply` and `trace` are as
-        in `MessagesApi.request`.
+        Cancelling the call cancels the handler. If an error is `definite`, no handler ran.
+
+        :param service: the name of the service.
+        :param payload: bytes, a JSON value, a dataclass, a msgspec Struct or a pydantic model, up to 512 KiB.
+        :param reply: a type. If given, the call returns the reply's payload as this type.
+        :param target: the id of a node or an instance that must serve the request.
+        :param timeout: the deadline for all attempts, in seconds, up to 300.
+        :param idempotent: the handler may run twice, so the request is retried after a failure with an unknown outcome.
+        :param hedge: after so many seconds without a reply, also send the request to a second instance. Needs
+            `idempotent`.
+        :param trace: a W3C `traceparent`. The default is that of the current OpenTelemetry span.
+        :returns: a `Reply`, or a value of the type `reply`.
+        :raises NoRouteError: there is no healthy instance, or the route broke.
+        :raises RequestTimeoutError: no reply arrived before the deadline.
+        :raises OverloadedError: a node or the instance is at its limit. Retry after `retry_after_s`.
+        :raises HandlerError: the handler raised an exception. An `MpregError` of a handler keeps its code.
+        :raises ReplyTypeError: the reply is not of the type `reply`.
+        :raises PayloadTooLargeError: the payload is too large; use `request_body`.
+
+        Example::
+
+            reply = await client.request("billing.total", {"items": [1, 2]}, timeout=2.0)
+            assert reply.payload == 3
+            assert await client.request("billing.total", {"items": [4]}, reply=int, idempotent=True) == 4
         """
         encoded = request_payload(service, payload, target, timeout, hedge, idempotent=idempotent)
         begun = time.monotonic()
@@ -265,12 +295,25 @@ class Client(Federation):
         allow_no_receivers: bool = False,
         timeout: float = 5.0,
     ) -> Message:
-        """Publish a message to all subscribers, and return when the hub has accepted it. Raises as `request` does.
+        """Publish a message to the subscribers of a topic, and return when the hub has accepted it.
 
-        With `at_least_once`, the hub stores the message, on disk if it has one, until the next nodes have stored it.
-        The result's `receivers` counts those. If nobody subscribes within two seconds, or within a shorter `timeout`,
-        it raises `NoReceiversError`, unless `allow_no_receivers`. If the connection ends before the hub responds, the
-        message is published again: it may arrive twice, and out of order.
+        Delivery is at most once by default. With `at_least_once`, each hop stores the message, on disk if it has one,
+        until the next hop has it. Such a message may arrive twice, and out of order.
+
+        :param topic: words separated by dots, such as `orders.eu.created`.
+        :param payload: as in `request`, up to 128 KiB.
+        :param at_least_once: store and forward the message until its subscribers have it.
+        :param allow_no_receivers: with `at_least_once`, do not raise if the topic has no subscriber.
+        :param timeout: seconds to wait for the hub's response.
+        :returns: the `Message`, with its `id` and, with `at_least_once`, the number of `receivers`.
+        :raises NoReceiversError: with `at_least_once`, no subscriber appeared within two seconds, or within a shorter
+            `timeout`.
+        :raises PayloadTooLargeError: the payload is too large.
+
+        Example::
+
+            message = await client.publish("orders.eu.created", {"id": 7})
+            print(message.id)
         """
         check_texts(topic=topic)
         check_timeout(timeout)
@@ -289,13 +332,28 @@ class Client(Federation):
     async def subscribe(
         self, pattern: str, *, queue: str = "", timeout: float = 5.0
     ) -> AsyncIterator[AsyncIterator[Message]]:
-        """Subscribe to a topic pattern while the context is open, and iterate over the messages.
+        """Subscribe to a topic pattern while the context is open.
 
-        A slow consumer loses the oldest messages. While no hub is connected, messages are lost.
+        A consumer with 10,000 unread messages loses the oldest. Messages that are published while no hub is connected
+        are lost, unless they are at-least-once.
 
-        A member of a `queue` group acknowledges an at-least-once message when it asks for the next one, or leaves the
+        A member of a queue group acknowledges an at-least-once message when it fetches the next one, or leaves the
         context without an exception. Otherwise, or after a minute, the message is redelivered to another member. If
         several tasks iterate, each acknowledges its own message.
+
+        :param pattern: a topic, in which `*` matches one word and a final `#` matches all remaining words.
+        :param queue: the name of a queue group. Each message goes to one member of the group.
+        :param timeout: seconds to wait for the hub's response.
+        :returns: a context manager that yields an iterator of `Message`.
+        :raises OverloadedError: the client or the node has too many subscriptions.
+
+        Example::
+
+            async with client.subscribe("orders.#") as messages:
+                await client.publish("orders.eu.created", {"id": 7})
+                async for message in messages:
+                    assert message.payload == {"id": 7}
+                    break
         """
         check_texts(pattern=pattern, queue=queue)
         check_pattern(pattern)
@@ -315,10 +373,25 @@ class Client(Federation):
                 attached.put(Subscribe(0, pattern, False, queue))
 
     async def serve(self, service: str, handler: Handler, *, timeout: float = 5.0) -> None:
-        """Serve from now on, at whatever hub the client is connected to, until it closes or `stop_serving`.
+        """Register this program as an instance of a service, until `stop_serving` or until the client closes.
 
-        Each call runs in a copy of the `contextvars` context in which `serve` was called. If this raises or is
-        cancelled, the client does not serve it.
+        The registration follows the client to another hub. Each call runs in a copy of the `contextvars` context in
+        which `serve` was called. If `serve` raises or is cancelled, the service is not registered.
+
+        :param service: the name of the service.
+        :param handler: an async function that takes a `Request` and returns the reply's payload. If its parameter is
+            annotated with another type, it gets the payload as that type, and a caller with a payload of another type
+            gets `InvalidInputError`.
+        :param timeout: seconds to wait for the hub's response.
+        :raises InvalidInputError: the name is invalid, or the handler is not an async function with one parameter.
+
+        Example::
+
+            async def greet(request: Request) -> str:
+                return f"hello, {request.payload}"
+
+            await client.serve("greet", greet)
+            assert await client.request("greet", "Ada", reply=str) == "hello, Ada"
         """
         check_texts(service=service)
         check_timeout(timeout)
@@ -333,7 +406,15 @@ class Client(Federation):
             raise
 
     async def stop_serving(self, service: str, *, timeout: float = 5.0) -> None:
-        """Withdraw a service. Running calls are still answered."""
+        """Withdraw a service of this program. Requests in flight still get their replies.
+
+        :param service: the name of the service.
+        :param timeout: seconds to wait for the hub's response.
+
+        Example::
+
+            await client.stop_serving("greet")
+        """
         check_texts(service=service)
         self._serving.remove(service)
         await self._done(lambda number: Offer(number, service, False), timeout, again=False)
@@ -353,20 +434,14 @@ class Client(Federation):
 
     @property
     def state(self) -> HubKeys:
-        """The replicated keys, as the hub knows them."""
         return HubKeys(self._ask, lambda: self._default_scope)
 
     async def propose(self, key: str, value: Value, *, scope: Scope = DEFAULT_SCOPE, timeout: float = 10.0) -> Decision:
-        """Have the pool of a scope decide on a value. The answer's `status` is `committed` or `rejected`.
-
-        Raises `NoQuorumError` if too few voters answer in time.
-        """
         value = calls.to_json(value, from_program=True)
         call = calls.ProposeCall(key, value, scope, timeout)
         return ended(await self._ask(calls.PROPOSE, call, Decision, timeout))
 
     async def discover(self, service: str, *, near: Coordinates | None = None, limit: int = 10) -> Sequence[Candidate]:
-        """Return the instances of a service in the order in which requests try them; with `near`, from that place."""
         call = calls.DiscoverCall(service, near, limit)
         return await self._ask(calls.DISCOVER, call, list[Candidate], idempotent=True)
 
@@ -395,11 +470,6 @@ class Client(Federation):
             raise
 
     async def register(self, cluster: Cluster) -> Cluster:
-        """Register an application that takes requests over HTTP, or change it. Raises `InvalidInputError`.
-
-        If the hub dies, another hub of its region takes the application over. If none does, the client registers it
-        at its next hub. If the call is cancelled, an application that this client had not registered yet is removed.
-        """
         check_cluster(cluster)
         registered, call = self._registered, calls.ClustersCall("register", cluster)
         registered.under_way.append(cluster.id)
@@ -415,7 +485,6 @@ class Client(Federation):
         return kept
 
     async def deregister(self, cluster: str) -> None:
-        """Remove a registered cluster. Raises `NotFoundError`."""
         self._registered.clusters.pop(cluster, None)
         try:
             await self._remove(cluster)
@@ -439,10 +508,6 @@ class Client(Federation):
             await self._remove(cluster)
 
     async def heartbeat(self, cluster: str, *, load: float | None = None, status: str | None = None) -> Cluster:
-        """Report that a registered cluster is alive. If the hub does not know it, the client registers it there.
-
-        Raises `NotFoundError` if another program registered it.
-        """
         call = calls.ClustersCall("heartbeat", id=cluster, load=load, status=status)
         try:
             return await self._ask(calls.CLUSTERS, call, Cluster, idempotent=True)
@@ -453,7 +518,15 @@ class Client(Federation):
         return await self._ask(calls.CLUSTERS, call, Cluster, idempotent=True)
 
     async def members(self) -> Sequence[MemberSeen]:
-        """Return the members of the hub's pools, by pool and id."""
+        """List the members of the hub's pools.
+
+        :returns: a `MemberSeen` for each member, sorted by pool and id.
+
+        Example::
+
+            for member in await client.members():
+                print(member.pool, member.id, member.status)
+        """
         found: list[MemberSeen] = []
         call = calls.MembersCall()
         while more := await self._ask(calls.MEMBERS, call, list[MemberSeen], idempotent=True):
@@ -466,7 +539,19 @@ class Client(Federation):
 
     @asynccontextmanager
     async def events(self) -> AsyncIterator[Events]:
-        """Iterate over the hub's events from now on. If the hub fails, those of the next hub follow."""
+        """Stream the hub's events from now on. After a failover, the events of the next hub follow.
+
+        :returns: a context manager that yields an iterator of `Happening`. The iterator's `lost` counts the events that
+            a slow consumer missed.
+
+        Example::
+
+            async with client.events() as events:
+                await client.state.put("deploy/version", "1.4")
+                async for each in events:
+                    if each.event["type"] == "StateChanged":
+                        break
+        """
         begun = await self._happened(calls.EventsCall())
         yield Events(self._happened, calls.EventsCall(begun.last, begun.at, WAIT_S))
 

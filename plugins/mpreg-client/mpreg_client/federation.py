@@ -57,13 +57,20 @@ def once(owner: object, worker: int, key: str, scope: Scope, places: int = 1) ->
 
 
 class Federation(MessagesApi, ABC):
-    """The operations that a `Client` and an embedded node share. A function can take either:
+    """The operations that a `Client` and an embedded node share. Use it to annotate a function that takes either.
 
-        async def nightly(federation: Federation) -> None:
-            async with federation.lock("nightly"): ...
+    Both take the same arguments, return the same results and raise the same errors. It also has `request`, `serve`,
+    `stop_serving`, `publish` and `subscribe`, as `Client` documents them.
 
-    Both take the same arguments, give the same results and raise the same errors. It also has the methods of
-    `MessagesApi`. `name` is what others see as the holder of a lock.
+    :ivar name: the name that others see, for example as the holder of a lock.
+
+    Example::
+
+        async def next_invoice(federation: Federation) -> int:
+            async with federation.lock("invoices") as lease:
+                return lease.token
+
+        assert await next_invoice(client) < await next_invoice(client)
     """
 
     name: str
@@ -71,37 +78,106 @@ class Federation(MessagesApi, ABC):
     @property
     @abstractmethod
     def state(self) -> KeyValueBase:
-        """The replicated keys."""
+        """The replicated key-value store. `KeysApi` has its methods.
+
+        Example::
+
+            await client.state.put("flags/dark-mode", True)
+        """
 
     # Subclasses of release 0.1.0 lack the methods that raise `NotImplementedError`, so those are not abstract.
 
     async def propose(self, key: str, value: Value, *, scope: Scope = DEFAULT_SCOPE, timeout: float = 10.0) -> Decision:
-        """Have the pool of a scope decide on a value. The result's `status` is `committed` or `rejected`.
+        """Propose a value for a key, and wait until the consensus engine has decided.
 
-        Raises `NoQuorumError` if too few voters answer in time.
+        :param key: the key to write.
+        :param value: a JSON value, a dataclass, a msgspec Struct or a pydantic model.
+        :param scope: the scope whose pool votes. The default is `federation.default_scope`.
+        :param timeout: seconds to wait for a quorum.
+        :returns: the `Decision`, whose `status` is `committed` or `rejected`.
+        :raises NoQuorumError: no quorum responded in time. The proposal may still commit.
+
+        Example::
+
+            decision = await client.propose("max_load", 0.8)
+            assert decision.status == "committed"
         """
         raise NotImplementedError
 
     async def fetch_members(self) -> Sequence[MemberSeen]:
-        """Return the members of the node's pools, by pool and id. A client asks its hub."""
+        """List the members of the node's pools; for a client, those of its hub.
+
+        :returns: a `MemberSeen` for each member, sorted by pool and id.
+
+        Example::
+
+            alive = [member.id for member in await client.fetch_members() if member.status == "alive"]
+        """
         raise NotImplementedError
 
     # services
 
     async def discover(self, service: str, *, near: Coordinates | None = None, limit: int = 10) -> Sequence[Candidate]:
-        """Return the instances of a service in the order in which requests try them; with `near`, from that place."""
+        """List the instances of a service, in the order in which requests prefer them.
+
+        :param service: the name of the service.
+        :param near: rank by the distance from these coordinates, instead of from the node.
+        :param limit: the maximum number of instances.
+        :returns: a `Candidate` for each instance, best first.
+
+        Example::
+
+            for candidate in await client.discover("billing.total", near=Coordinates(48.1, 11.6)):
+                print(candidate.cluster, candidate.region, candidate.why)
+        """
         raise NotImplementedError
 
     async def register(self, cluster: Cluster) -> Cluster:
-        """Register an application that takes requests over HTTP, or change it. Raises `InvalidInputError`."""
+        """Register an HTTP application as an instance of its services, or update its registration.
+
+        If its hub fails, another hub of the region takes the registration over. If none does, a client registers it
+        again at its next hub. If a client's call is cancelled, a new registration is removed.
+
+        :param cluster: the application's id, services, endpoints, and health check or TTL.
+        :returns: the `Cluster` as it is registered, with its `hub` and `region`.
+        :raises InvalidInputError: a field is invalid, or the hub does not allow the endpoint.
+
+        Example::
+
+            shop = Cluster(id="shop-1", services=["shop"], endpoints=["http://127.0.0.1:8000/"], ttl=30)
+            print((await client.register(shop)).hub)
+        """
         raise NotImplementedError
 
     async def deregister(self, cluster: str) -> None:
-        """Remove a registered cluster. Raises `NotFoundError`."""
+        """Remove a registration, whichever hub has it.
+
+        :param cluster: the id of the registered application.
+        :raises NotFoundError: no hub has this id.
+
+        Example::
+
+            await client.register(Cluster(id="shop-2", services=["shop"]))
+            await client.deregister("shop-2")
+        """
         raise NotImplementedError
 
     async def heartbeat(self, cluster: str, *, load: float | None = None, status: str | None = None) -> Cluster:
-        """Report that a registered cluster is alive. Raises `NotFoundError`."""
+        """Renew the TTL of a registration, and optionally update its load and status.
+
+        If the hub has lost a registration that this client made, the client registers it again.
+
+        :param cluster: the id of the registered application.
+        :param load: its utilization: 0 is idle, 1 is full.
+        :param status: `healthy`, `degraded` or `unhealthy`.
+        :returns: the updated `Cluster`.
+        :raises NotFoundError: no hub has this id.
+
+        Example::
+
+            await client.register(Cluster(id="shop-3", services=["shop"], ttl=30))
+            assert (await client.heartbeat("shop-3", load=0.4)).load == 0.4
+        """
         raise NotImplementedError
 
     async def catalog(
@@ -114,20 +190,40 @@ class Federation(MessagesApi, ABC):
         after: str = "",
         limit: int = SERVICES_LISTED,
     ) -> Catalog:
-        """One page of the catalog: `limit` services after the name `after`, and the nodes that did not answer.
+        """Fetch one page of the service catalog. `services` fetches all pages.
 
-        The other arguments and the errors are those of `services`.
+        :param name: only this service, or the instance with this id.
+        :param tags: only instances with all these tags, each as `name` or `name=value`.
+        :param region: only instances in this region.
+        :param status: only instances with this status.
+        :param after: start after this service name: the `next` of the previous page.
+        :param limit: the maximum number of services, up to 2,000.
+        :returns: a `Catalog`, which also names the nodes that did not respond.
+        :raises NotFoundError: the name, a tag or the region is unknown.
+
+        Example::
+
+            page = await client.catalog(limit=100)
+            print([service.name for service in page.services], page.next, page.unreachable)
         """
         raise NotImplementedError
 
     async def services(
         self, name: str = "", *, tags: Sequence[str] = (), region: str = "", status: InstanceStatus | None = None
     ) -> Sequence[Service]:
-        """The services of the whole federation, each with its instances, the nearest available one first.
+        """List the services of the whole federation, with their instances, health and traffic.
 
-        `name` is that of one service, or the id of one instance. Only instances are listed that have all `tags`, each
-        given as `name` or `name=value`, and the `region` and the `status`. Raises `NotFoundError` for a name, a tag or
-        a region that is unknown.
+        :param name: only this service, or the instance with this id.
+        :param tags: only instances with all these tags, each as `name` or `name=value`.
+        :param region: only instances in this region.
+        :param status: only instances with this status.
+        :returns: each `Service`, sorted by name. The nearest available instance comes first.
+        :raises NotFoundError: the name, a tag or the region is unknown.
+
+        Example::
+
+            (billing,) = await client.services("billing.total")
+            assert billing.status == "healthy"
         """
         found: list[Service] = []
         after = ""
@@ -147,6 +243,19 @@ class Federation(MessagesApi, ABC):
         With a `name`, a change shows in about a second. A change of traffic, load or round-trip time alone does not
         count. While the name, a tag or the region is unknown, the list is empty. While the hub is unreachable, the
         watch waits.
+
+        :param name: only this service, or the instance with this id.
+        :param tags: only instances with all these tags, each as `name` or `name=value`.
+        :param region: only instances in this region.
+        :param status: only instances with this status.
+        :returns: a context manager that yields an iterator of lists of `Service`.
+
+        Example::
+
+            async with client.watch_services("billing.total") as updates:
+                async for services in updates:
+                    if services and services[0].available:
+                        break
         """
         yield ServiceWatch(partial(self.services, name, tags=tags, region=region, status=status), is_one=bool(name))
 
@@ -155,39 +264,89 @@ class Federation(MessagesApi, ABC):
     def lock(
         self, name: str, *, ttl: float = 15.0, scope: Scope = "federation", timeout: float | None = None
     ) -> AbstractAsyncContextManager[Lease]:
-        """Hold a distributed lock while the context is open. Waiters get it in FIFO order. The context gives the
-        `Lease`.
+        """Hold a distributed lock while the context is open. Waiters acquire it in FIFO order. It is not reentrant.
 
-        If the lease is lost, the body is cancelled, at the latest nine tenths of `ttl` after the last renewal, and the
-        context raises `LeaseLostError`. If the holder dies, the lock is free after `ttl` seconds. If another program
-        holds it for `timeout` seconds, it raises `ExistsError`; if no hub answers, another error. `timeout=0` only
-        tries the lock.
+        The lock is a lease, which is renewed in the background. If the lease is lost, the body is cancelled, at the
+        latest 0.9 `ttl` after the last renewal. A paused process can outlive its lease, so send `Lease.token` with each
+        write.
+
+        :param name: the name of the lock.
+        :param ttl: seconds after which the lock of a dead holder is free, at least 1.
+        :param scope: `pool`, `region` or `federation`. Programs must use the same name and scope.
+        :param timeout: seconds to wait for the lock. None waits forever, and 0 tries once.
+        :returns: a context manager that yields the `Lease`.
+        :raises ExistsError: another program held the lock until `timeout`.
+        :raises LeaseLostError: the lease was lost while the body ran.
+        :raises RequestTimeoutError: no hub responded within `timeout`.
+        :raises InvalidInputError: this task or thread already holds the lock.
+
+        Example::
+
+            async with client.lock("reports", timeout=10) as lease:
+                await client.state.put("reports/last", {"token": lease.token})
         """
         return self._lease(LOCKS, name, ttl, scope, timeout)
 
     def lead(
         self, name: str, *, ttl: float = 5.0, scope: Scope = "federation", timeout: float | None = None
     ) -> AbstractAsyncContextManager[Lease]:
-        """Run a leader election: the body runs in one program of the scope at a time.
+        """Run a leader election: wait until this program is the leader, and stay the leader while the context is open.
 
         It works as `lock` does, in a namespace of its own and with a shorter `ttl`. So a dead leader is replaced
         sooner, and a partitioned one steps down sooner.
+
+        :param name: the name of the election.
+        :param ttl: seconds after which a dead leader is replaced, at least 1.
+        :param scope: `pool`, `region` or `federation`. Programs must use the same name and scope.
+        :param timeout: seconds to wait for leadership. None waits forever, and 0 tries once.
+        :returns: a context manager that yields the `Lease`.
+        :raises ExistsError: another program was the leader until `timeout`.
+        :raises LeaseLostError: leadership was lost while the body ran. Call `lead` again to be a candidate again.
+
+        Example::
+
+            async with client.lead("scheduler") as lease:
+                print("leading, with the fencing token", lease.token)
         """
         return self._lease(LEADERS, name, ttl, scope, timeout)
 
     def semaphore(
         self, name: str, places: int, *, ttl: float = 15.0, scope: Scope = "federation", timeout: float | None = None
     ) -> AbstractAsyncContextManager[Lease]:
-        """Hold one of `places` permits of a distributed semaphore while the context is open.
+        """Hold one permit of a distributed semaphore while the context is open. Waiters acquire permits in FIFO order.
 
-        It waits for its turn and a free permit, so `timeout` must be above 0. All else is as with `lock`. All programs
-        should pass the same `places`.
+        A permit is a lease, as with `lock`. Acquiring it takes two consensus rounds, and a lock takes one.
+
+        :param name: the name of the semaphore.
+        :param places: the number of permits, 1 to 1,000. All programs must pass the same number.
+        :param ttl: seconds after which the permit of a dead holder is free, at least 1.
+        :param scope: `pool`, `region` or `federation`. Programs must use the same name and scope.
+        :param timeout: seconds to wait for a permit, above 0. None waits forever.
+        :returns: a context manager that yields the `Lease`.
+        :raises ExistsError: no permit became free within `timeout`.
+        :raises LeaseLostError: the permit was lost while the body ran.
+        :raises InvalidInputError: this task or thread already holds all permits.
+
+        Example::
+
+            async with client.semaphore("database", 2):
+                print("at most two programs are here at a time")
         """
         _check_number("places", places)
         return self._place(name, places, scope, self._leases(name, ttl, scope, timeout), timeout)
 
     def barrier(self, name: str, parties: int, *, scope: Scope = "federation") -> "Barrier":
-        """Return a barrier: its `wait` returns in all programs once `parties` of them wait."""
+        """Return a handle of a reusable barrier. This sends nothing.
+
+        :param name: the name of the barrier.
+        :param parties: how many programs must wait before all continue, 1 to 1,000.
+        :param scope: `pool`, `region` or `federation`. Programs must use the same name and scope.
+        :returns: the `Barrier`.
+
+        Example::
+
+            start = client.barrier("start", 5)
+        """
         from mpreg_client.barriers import Barrier
 
         _check_number("parties", parties)
@@ -222,13 +381,30 @@ class Federation(MessagesApi, ABC):
         return lambda key: Lease(self.state, key, self.name, ttl_s, scope)
 
     def counter(self, name: str, *, scope: Scope = DEFAULT_SCOPE) -> "Counter":
-        """Return a replicated counter that many programs can add to concurrently."""
+        """Return a handle of a replicated counter. This sends nothing.
+
+        :param name: the key that holds the counter.
+        :param scope: where the key is replicated: `pool`, `region` or `federation`. The default is
+            `federation.default_scope`.
+        :returns: the `Counter`.
+
+        Example::
+
+            await client.counter("hits").add()
+        """
         return Counter(self.state, name, scope)
 
     def queue(self, name: str, kind: TypeForm[T] = ANYTHING, *, scope: Scope = "federation") -> "Queue[T]":
-        """Return a durable job queue, which the hubs of a scope replicate. The nodes need `mpreg-queues`.
+        """Return a handle of a durable job queue. This sends nothing. The hubs need the plugin `mpreg-queues`.
 
-        With `queue("mail", Letter)`, each job is a `Letter`, for producers and for workers.
+        :param name: the name of the queue. It exists as long as it has jobs.
+        :param kind: the type of the jobs: a dataclass, a msgspec Struct, a pydantic model, or a JSON type.
+        :param scope: `pool`, `region` or `federation`: the scope whose hubs replicate the jobs.
+        :returns: the `Queue`.
+
+        Example::
+
+            await client.queue("thumbnails", str).put("cat.png")
         """
         from mpreg_client.queues import Queue  # most programs need none
 
@@ -248,7 +424,17 @@ def _check_number(name: str, number: int) -> None:
 
 @explains_wrong_calls
 class Counter:
-    """A PN-counter (CRDT). Each node adds to its own share, so no addition waits for others or is lost."""
+    """A replicated counter (a PN-counter CRDT), from `Federation.counter`.
+
+    Each node adds to its own share, so additions need no quorum, and concurrent ones all count. Reads are eventually
+    consistent.
+
+    Example::
+
+        visits = client.counter("visits")
+        await visits.add(2)
+        assert await visits.get() == 2
+    """
 
     def __init__(self, keys: KeyValueBase, name: str, scope: Scope) -> None:
         self._keys = keys
@@ -256,13 +442,28 @@ class Counter:
         self._scope: Scope = scope
 
     async def add(self, amount: int = 1) -> int:
-        """Add an integer, which may be negative, and return the sum as the hub knows it."""
+        """Add to the counter. If an error is not `definite`, the addition may have been counted.
+
+        :param amount: an integer, which may be negative.
+        :returns: the new sum, as the hub knows it.
+        :raises ConflictError: the key exists with another policy.
+
+        Example::
+
+            assert await client.counter("stock/tea").add(-1) == -1
+        """
         entry = await self._keys.put(self._name, amount, policy="counter", scope=self._scope)
         return int(entry.value)
 
     async def get(self) -> int:
-        """Return the sum as the hub knows it. Raises `InvalidInputError` if the key holds something other than a
-        number.
+        """Read the counter.
+
+        :returns: the sum as the hub knows it, or 0 if the key does not exist.
+        :raises InvalidInputError: the key holds something other than an integer.
+
+        Example::
+
+            assert await client.counter("stock/coffee").get() == 0
         """
         try:
             return (await self._keys.get(self._name, int, scope=self._scope)).value

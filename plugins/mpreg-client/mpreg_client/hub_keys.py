@@ -82,9 +82,18 @@ class HubKeys(KeyValueBase):
     async def list(
         self, prefix: str = "", kind: TypeForm[T] = ANYTHING, *, scope: Scope | None = None
     ) -> Sequence[StateEntry[T]]:
-        """The entries whose keys begin with `prefix`, by key and scope.
+        """The same as `scan`. At an embedded node, `list` is not async and also returns the revision: prefer `scan`.
 
-        Raises `InvalidInputError` if a value is not of the type `kind`.
+        :param prefix: the prefix of the keys. The default lists all.
+        :param kind: the type of the value: a dataclass, a msgspec Struct, a pydantic model, or a JSON type such as
+            `list[int]`.
+        :param scope: only keys of this scope. The default lists all scopes.
+        :returns: each `StateEntry`, sorted by key and scope.
+        :raises InvalidInputError: a value is not of the type `kind`.
+
+        Example::
+
+            keys = [entry.key for entry in await client.state.list("quotas/")]
         """
         found: list[StateEntry] = []
         call = calls.ListCall(prefix, scope)

@@ -56,7 +56,18 @@ GIVE_UP_S = 0.25
 
 
 class Lease:
-    """A held lock. `token` is its fencing token: larger than that of every earlier holder of the same lock."""
+    """A held lock, leadership or semaphore permit.
+
+    :ivar token: the fencing token. It is larger than that of every earlier holder of the same lock, so a resource can
+        refuse writes with a lower one.
+
+    Example::
+
+        async with client.lock("ledger") as first:
+            pass
+        async with client.lock("ledger") as second:
+            assert second.token > first.token
+    """
 
     def __init__(self, keys: KeyValueBase, key: str, who: str, ttl_s: float, scope: Scope) -> None:
         self.token = 0
@@ -74,7 +85,13 @@ class Lease:
 
     @property
     def left_s(self) -> float:
-        """Seconds for which the lock is certainly held, even without a renewal. 0 if it is lost."""
+        """Seconds for which the lease is certainly held, even without a renewal. 0 if it is lost or released.
+
+        Example::
+
+            async with client.lock("ledger", ttl=15) as lease:
+                assert 0 < lease.left_s <= 15
+        """
         return 0.0 if self.is_lost or self.is_given_back else max(0.0, self._ends_at - self._now())
 
     # taking
@@ -83,6 +100,8 @@ class Lease:
         """Wait in the lock's queue, and acquire it. Raises errors that are not retryable.
 
         Within `timeout_s`, `trouble` names the holder. With 0, it ends as soon as another holder is known.
+
+        :meta private:
         """
         end = self._now() + timeout_s
         while self._entry is None:
@@ -128,8 +147,9 @@ class Lease:
     # holding
 
     async def keep(self, body: anyio.CancelScope) -> None:
-        """Renew while the body runs. Cancel the body if the lease is about to expire, or if another program holds the
-        lock.
+        """Renew while the body runs. Cancel the body if the lease is about to expire, or is lost.
+
+        :meta private:
         """
         try:
             while not self.is_lost and self.left_s > 0:
@@ -169,7 +189,10 @@ class Lease:
         self.pause_s = max(0.0, asked_at + RENEW * self._ttl_s - self._now())
 
     async def give_back(self) -> None:
-        """Release the lock, also if it was only requested. If no hub does that in time, the lease expires."""
+        """Release the lock, also if it was only requested. If no hub does that in time, the lease expires.
+
+        :meta private:
+        """
         self.is_given_back = True
         if self.is_lost:
             return

@@ -188,12 +188,15 @@ class QueueChannel:
 
 @explains_wrong_calls
 class Queue(Generic[T]):
-    """A durable job queue with at-least-once delivery. `Federation.queue` creates it. Its jobs are of the type `kind`.
+    """A durable job queue with at-least-once delivery, from `Federation.queue`.
 
-    mail = client.queue("mail")
-    await mail.put({"to": "ada@example.org"})
-    async for job in mail.work():
-        await job.ack()
+    Example::
+
+        mail = client.queue("mail")
+        await mail.put({"to": "ada@example.org"})
+        async for job in mail.work(until_empty=True):
+            print("sending to", job.payload["to"])
+            await job.ack()
     """
 
     def __init__(self, desk: QueueChannel, name: str, scope: Scope, kind: Any = ANYTHING) -> None:
@@ -207,13 +210,20 @@ class Queue(Generic[T]):
         self._kind = kind
 
     async def put(self, *payloads: T, key: str = "") -> None:
-        """Enqueue one job or several, and return when a quorum of hubs has stored them.
+        """Enqueue jobs, and return when a quorum of hubs has stored them.
 
-        Jobs with the same `key` are delivered one at a time, in the order in which they were put. If a hub fails
-        meanwhile, the client retries at another one, and the jobs are deduplicated.
+        If a hub fails during the call, the client retries at another one, and the jobs are deduplicated.
 
-        Raises `OverloadedError` if the queue is full. Raises `InvalidInputError` if the queue can never take so many
-        jobs at once, or if a job is not of the queue's type.
+        :param payloads: one job or several, each up to 128 KiB: bytes, JSON values or objects of the queue's type.
+        :param key: an ordering key. Jobs with the same key are delivered one at a time, in the order in which they were
+            put.
+        :raises OverloadedError: the queue is full.
+        :raises PayloadTooLargeError: a job is too large.
+        :raises InvalidInputError: a job is not of the queue's type, or the call has more jobs than the queue can hold.
+
+        Example::
+
+            await client.queue("orders").put({"step": "pay"}, {"step": "ship"}, key="customer-7")
         """
         check_texts(key=key)
         jobs, size = [], 0
@@ -230,19 +240,28 @@ class Queue(Generic[T]):
             await self._channel.together.add((Put, self._name, self._scope), jobs, size)
 
     def work(self, *, within: float = 30.0, attempts: int = 5, ahead: int = 1, until_empty: bool = False) -> "Jobs[T]":
-        """Iterate over jobs as a worker, without end. Several tasks may share the iterator.
+        """Consume jobs as a worker. Several tasks may share the iterator.
 
-        `within` is the visibility timeout: a job that is not acknowledged in so many seconds is redelivered. After
-        `attempts` deliveries, it goes to the dead-letter queue `<name>.dead`. A job that is not of the queue's type is
-        skipped and logged, which counts as an attempt.
+        A job that is not of the queue's type is skipped and logged, which counts as an attempt.
 
-        `ahead` is the prefetch count. The visibility timeout of prefetched jobs begins when they are fetched. If the
-        worker dies, those that the loop had not reached are not charged an attempt. After `async with
-        queue.work(ahead=10) as jobs:`, all prefetched jobs are back in the queue.
+        The visibility timeout of a prefetched job starts when it is fetched. Prefetched jobs return to the queue,
+        without being charged an attempt, if half of `within` passes, if the worker dies, or when an `async with` around
+        the iterator ends.
 
-        With `until_empty`, the loop ends when no job is visible. It waits for no job that another worker has, or that
-        is delayed. But if a hub fails during the loop, jobs may be lost on their way to this worker; then the loop
-        waits until they are visible again.
+        :param within: the visibility timeout: a job that is not acknowledged in so many seconds is redelivered. Up to
+            one day.
+        :param attempts: after so many deliveries, a job goes to the dead-letter queue `<name>.dead`.
+        :param ahead: the prefetch count, 1 to 256.
+        :param until_empty: end when no job is visible, without waiting for delayed jobs or those of other workers. If a
+            hub fails during the loop, it waits for the jobs that were in transit to this worker.
+        :returns: an iterator of `Job`, which is also a context manager.
+
+        Example::
+
+            await client.queue("resize").put("a.png", "b.png")
+            async with client.queue("resize").work(within=60, ahead=10, until_empty=True) as jobs:
+                async for job in jobs:
+                    await job.ack()
         """
         if not (isinstance(within, int | float) and 0 < within <= TIME_S_MAX):
             raise InvalidInputError(f"expected a time over 0 and up to {TIME_S_MAX:g} s, got {within!r:.80}")
@@ -256,7 +275,19 @@ class Queue(Generic[T]):
 
 @explains_wrong_calls
 class Job(Generic[T]):
-    """A delivered job. `attempt` is its delivery count, from 1."""
+    """A delivered job. Settle it with `ack` or `nak` before its visibility timeout ends.
+
+    :ivar payload: the job, as it was put.
+    :ivar attempt: its delivery count, from 1.
+    :ivar key: its ordering key, or an empty string.
+
+    Example::
+
+        await client.queue("invoices").put({"id": 7}, key="customer-7")
+        async for job in client.queue("invoices").work(until_empty=True):
+            assert (job.payload, job.attempt, job.key) == ({"id": 7}, 1, "customer-7")
+            await job.ack()
+    """
 
     def __init__(self, desk: QueueChannel, take: Take, given: GivenJob, ends_at: float, payload: T) -> None:
         self.payload = payload
@@ -276,26 +307,61 @@ class Job(Generic[T]):
 
     @property
     def left_s(self) -> float:
-        """Seconds until the visibility timeout ends, and another worker may get the job."""
+        """Seconds until the visibility timeout ends, and another worker may get the job.
+
+        Example::
+
+            await client.queue("exports").put("march.csv")
+            async for job in client.queue("exports").work(within=30, until_empty=True):
+                print(f"{job.left_s:.0f} s left")
+                await job.ack()
+        """
         return max(0.0, self._ends_at - anyio.current_time())
 
     async def ack(self) -> None:
-        """Acknowledge the job, and return when the pool has committed that. Then the job is never redelivered.
+        """Acknowledge the job, and return when that is committed. The job is then never redelivered.
 
-        Raises `ConflictError` if the visibility timeout ended and the job is a dead letter now, or if it has a key and
-        another worker has it.
+        Without a quorum, it retries until the visibility timeout ends. A late acknowledgement usually still counts.
+
+        :raises ConflictError: the visibility timeout expired, and the job is a dead letter now, or it has a key and
+            another worker has it.
+
+        Example::
+
+            await client.queue("sms").put("+15550100")
+            async for job in client.queue("sms").work(until_empty=True):
+                await job.ack()
         """
         await self._settle(FOREVER)
 
     async def nak(self, delay: float = 0.0) -> None:
-        """Reject the job: it is redelivered, after `delay` seconds at the earliest."""
+        """Reject the job, so that it is redelivered. The delivery counts as an attempt.
+
+        :param delay: seconds before the job is visible again, up to one day.
+
+        Example::
+
+            await client.queue("webhooks").put("order.paid")
+            async for job in client.queue("webhooks").work(until_empty=True):
+                await job.nak(delay=60)
+        """
         if not (isinstance(delay, int | float) and 0 <= delay <= TIME_S_MAX):
             raise InvalidInputError(f"expected a delay of 0 to {TIME_S_MAX:g} s, got {delay!r:.80}", where="delay")
         await self._settle(round(delay * 1000))
         self._ends_at = 0.0
 
     async def extend(self) -> None:
-        """Restart the visibility timeout. Raises `ConflictError` if another worker has the job."""
+        """Restart the visibility timeout. Call it periodically during a long job.
+
+        :raises ConflictError: another worker has the job.
+
+        Example::
+
+            await client.queue("videos").put("talk.mp4")
+            async for job in client.queue("videos").work(within=30, until_empty=True):
+                await job.extend()
+                await job.ack()
+        """
         asked_at, take = anyio.current_time(), self._take
         end = End(self.given.id, self.given.attempt, take.within_ms, must=True)
         await self._channel.ask(Settle(take.queue, take.scope, (end,)))

@@ -6,9 +6,12 @@ import anyio
 
 
 async def until_stopped() -> None:
-    """Wait until somebody stops the program: with Ctrl-C, or with SIGTERM, as systemd and Kubernetes do.
+    """Wait for SIGINT or SIGTERM. Then leave the client's context, which drains its requests in flight.
 
-    Then leave the client's context. The client takes no new requests, and waits for those that run.
+    Example::
+
+        async with Client("hub-1:8084", drain_timeout=20) as client:
+            await until_stopped()
     """
     with anyio.open_signal_receiver(signal.SIGINT, signal.SIGTERM) as signals:
         async for _ in signals:

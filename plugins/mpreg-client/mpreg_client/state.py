@@ -31,9 +31,19 @@ class KeyValueBase(KeysApi, Protocol):
     async def scan(
         self, prefix: str = "", kind: TypeForm[T] = ANYTHING, *, scope: Scope | None = None
     ) -> Sequence[StateEntry[T]]:
-        """Return the entries whose keys begin with `prefix`, by key and scope: `list`, alike at a client and a node.
+        """List the entries whose keys start with a prefix, from the node's local replica.
 
-        Raises `InvalidInputError` if a value is not of the type `kind`.
+        :param prefix: the prefix of the keys. The default lists all.
+        :param kind: the type of the value: a dataclass, a msgspec Struct, a pydantic model, or a JSON type such as
+            `list[int]`.
+        :param scope: only keys of this scope. The default lists all scopes.
+        :returns: each `StateEntry`, sorted by key and scope.
+        :raises InvalidInputError: a value is not of the type `kind`.
+
+        Example::
+
+            await client.state.put("quotas/ada", 10)
+            assert {entry.key: entry.value for entry in await client.state.scan("quotas/")} == {"quotas/ada": 10}
         """
         raise NotImplementedError
 
@@ -48,4 +58,7 @@ class KeyValueBase(KeysApi, Protocol):
         return PrefixWatch(self.look, prefix, kind, scope)
 
     async def look(self, call: WatchCall) -> WatchAnswer:
-        """Long-poll for the next change of a key or a prefix."""
+        """Long-poll for the next change of a key or a prefix.
+
+        :meta private:
+        """

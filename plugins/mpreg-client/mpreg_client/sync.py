@@ -4,6 +4,7 @@ import threading
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, contextmanager
 from functools import partial, update_wrapper, wraps
+from inspect import getdoc, unwrap
 from operator import attrgetter
 from os import getpid
 from types import TracebackType
@@ -59,6 +60,7 @@ def _blocking(
         return thread.run(lambda client: method(of(client), *args, **kwargs))
 
     update_wrapper(call, method)
+    call.__doc__ = getdoc(method) or getdoc(unwrap(method))  # it may be inherited from a protocol
     return call
 
 
@@ -70,14 +72,15 @@ def _as(
 
 
 class Client(_Blocking):
-    """A client for programs that are not async. It takes the same arguments as `mpreg_client.Client`.
+    """The blocking client, for scripts, Django and Celery. It takes the same arguments as `mpreg_client.Client`.
 
     It connects when a `with` block begins, or at its first call. It closes at the end of the block, by `close`, or when
-    the program ends. Threads, or the greenlets of gevent, may share it. After a fork, the child's first call connects
-    anew.
+    the program exits. Threads and gevent greenlets may share it. After a fork, the child's first call reconnects.
 
-        with Client("hub-1:8084", "hub-2:8084") as client:
-            reply = client.request("billing.total", {"customer": 7}, timeout=2.0)
+    Example::
+
+        with sync.Client("hub-1:8084", "hub-2:8084") as client:
+            reply = client.request("billing.total", {"items": [1, 2]})
     """
 
     @_as(AsyncClient.__init__)  # type: ignore[arg-type]  # mypy dislikes `self` beside unknown options
@@ -95,7 +98,15 @@ class Client(_Blocking):
         self.close()
 
     def close(self) -> None:
-        """Withdraw the services, wait for handlers that run, and disconnect. A later call connects again."""
+        """Withdraw the services, wait for running handlers, and disconnect. A later call reconnects.
+
+        It releases all locks: their `left_s` is 0, and their blocks end with `LeaseLostError`. A call that waits in
+        another thread raises `UnavailableError`.
+
+        Example::
+
+            client.close()
+        """
         self._thread.stop()
 
     if TYPE_CHECKING:
@@ -126,7 +137,7 @@ class Client(_Blocking):
     fetch_members = _blocking(AsyncClient.fetch_members)
 
     def serve(self, service: str, handler: Callable[[Any], Payload], *, timeout: float = 5.0) -> None:
-        """Offer a service from now on. The handler is a plain function. Each of its calls has a thread of its own."""
+        """Register an instance of a service. The handler is a plain function, and each call runs in its own thread."""
         check_plain_handler(handler)
         handle = in_worker(handler)
         handle.__annotations__["payload"] = taken_by(handler)
@@ -135,17 +146,17 @@ class Client(_Blocking):
     def subscribe(
         self, pattern: str, *, queue: str = "", timeout: float = 5.0
     ) -> AbstractContextManager[Iterator[Message]]:
-        """Subscribe to a topic pattern while the context is open. See `mpreg_client.Client.subscribe`."""
+        """Subscribe to a topic pattern while the context is open."""
         return self._open(lambda client: client.subscribe(pattern, queue=queue, timeout=timeout))
 
     def watch_services(
         self, name: str = "", *, tags: Sequence[str] = (), region: str = "", status: InstanceStatus | None = None
     ) -> AbstractContextManager[Iterator[Sequence[Service]]]:
-        """Yield the result of `services`, then again after each change. See `mpreg_client.Federation`."""
+        """Watch the catalog: yield the result of `services`, then again after each change."""
         return self._open(lambda client: client.watch_services(name, tags=tags, region=region, status=status))
 
     def events(self) -> AbstractContextManager[Iterator[Happening]]:
-        """Iterate over the hub's events from now on. See `mpreg_client.Client.events`."""
+        """Stream the hub's events from now on."""
         return self._open(lambda client: client.events())
 
     @contextmanager
@@ -158,27 +169,28 @@ class Client(_Blocking):
     def lock(
         self, name: str, *, ttl: float = 15.0, scope: Scope = "federation", timeout: float | None = None
     ) -> "AbstractContextManager[Lease]":
-        """Hold a distributed lock while the context is open. See `mpreg_client.Federation.lock`.
+        """Hold a distributed lock while the context is open.
 
-        A thread cannot be cancelled if the lease is lost: check `Lease.left_s`.
+        A thread cannot be cancelled if the lease is lost, so check `Lease.left_s` before each step that needs the lock.
+        The end of the block then raises `LeaseLostError`.
         """
         return self._lease(LOCKS, name, scope, lambda it: it.lock(name, ttl=ttl, scope=scope, timeout=timeout))
 
     def lead(
         self, name: str, *, ttl: float = 5.0, scope: Scope = "federation", timeout: float | None = None
     ) -> "AbstractContextManager[Lease]":
-        """Run a leader election: the body runs in one program at a time. See `mpreg_client.Federation.lead`."""
+        """Wait until this program is the leader, and lead while the context is open. Check `Lease.left_s`."""
         return self._lease(LEADERS, name, scope, lambda it: it.lead(name, ttl=ttl, scope=scope, timeout=timeout))
 
     def semaphore(
         self, name: str, places: int, *, ttl: float = 15.0, scope: Scope = "federation", timeout: float | None = None
     ) -> "AbstractContextManager[Lease]":
-        """Hold one of `places` permits while the context is open. See `mpreg_client.Federation.semaphore`."""
+        """Hold one permit of a distributed semaphore while the context is open. Check `Lease.left_s`."""
         how: dict[str, Any] = {"ttl": ttl, "scope": scope, "timeout": timeout}
         return self._lease(SEMAPHORES, name, scope, lambda it: it.semaphore(name, places, **how), places)
 
     def barrier(self, name: str, parties: int, *, scope: Scope = "federation") -> "Barrier":
-        """Return a barrier for `parties` programs. See `mpreg_client.Federation.barrier`."""
+        """Return a handle of a reusable barrier."""
         return Barrier(self._thread, name, parties, scope)
 
     @contextmanager
@@ -200,12 +212,12 @@ class Client(_Blocking):
         return Counter(self._thread, name, scope)
 
     def queue(self, name: str, kind: TypeForm[T] = ANYTHING, *, scope: Scope = "federation") -> "Queue[T]":
-        """Return a durable job queue. See `mpreg_client.Federation.queue`."""
+        """Return a handle of a durable job queue."""
         return Queue(self._thread, name, scope, kind)
 
     @property
     def state(self) -> "Keys":
-        """The replicated keys, as the hub knows them."""
+        """The replicated key-value store."""
         return Keys(self._thread)
 
 
@@ -224,7 +236,14 @@ class Lease(_Blocking):
 
 
 class Barrier(_Blocking):
-    """A reusable barrier for a fixed number of programs."""
+    """A reusable distributed barrier.
+
+    Example::
+
+        with ThreadPoolExecutor(3) as threads:  # usually, each worker is a program of its own
+            order = threads.map(lambda _: client.barrier("load", 3).wait(timeout=60), range(3))
+            assert sorted(order) == [0, 1, 2]
+    """
 
     def __init__(self, thread: ClientThread, name: str, parties: int, scope: Scope) -> None:
         super().__init__(thread)
@@ -233,7 +252,7 @@ class Barrier(_Blocking):
         self._scope: Scope = scope
 
     def wait(self, timeout: float | None = None) -> int:
-        """Wait until as many programs wait as the barrier needs. See `mpreg_client.barriers.Barrier`."""
+        """Wait until `parties` programs wait at the barrier."""
         return self._thread.run(
             lambda client: client.barrier(self._name, self._parties, scope=self._scope).wait(timeout)
         )
@@ -266,11 +285,11 @@ class Queue(_Blocking, Generic[T]):
         self._kind = kind
 
     def put(self, *payloads: T, key: str = "") -> None:
-        """Enqueue one job or several, and return when a quorum has stored them. See `mpreg_client.Queue.put`."""
+        """Enqueue jobs, and return when a quorum of hubs has stored them."""
         self._thread.run(lambda client: client.queue(self._name, self._kind, scope=self._scope).put(*payloads, key=key))
 
     def work(self, *, within: float = 30.0, attempts: int = 5, ahead: int = 1, until_empty: bool = False) -> "Jobs[T]":
-        """Iterate over jobs as a worker. See `mpreg_client.Queue.work`."""
+        """Consume jobs as a worker. Threads may share the iterator."""
 
         async def work(client: AsyncClient) -> AsyncJobs[T]:
             queue = client.queue(self._name, self._kind, scope=self._scope)
@@ -363,13 +382,13 @@ class _Watching(Each[V]):
 
 
 class Watch(_Watching[V]):
-    """Values of a key, for one `for`. `entry` and `gaps` are as `mpreg_client.Watch` has them."""
+    """An iterator over the values of one key."""
 
     _items: AsyncWatch[V]
 
     @property
     def entry(self) -> StateEntry | None:
-        """The whole entry of the last value, None if there is no such key."""
+        """The `StateEntry` of the last value, or None if the key does not exist."""
         return self._items.entry
 
 
@@ -378,7 +397,7 @@ class PrefixWatch(_Watching[StateChange[T]]):
 
 
 class Keys(_Blocking):
-    """The replicated keys."""
+    """The replicated key-value store: `client.state`."""
 
     put = _blocking(HubKeys.put, attrgetter("state"))
     take = _blocking(HubKeys.take, attrgetter("state"))
@@ -401,13 +420,13 @@ class Keys(_Blocking):
     def watch(
         self, key: str, kind: TypeForm[T] = ANYTHING, *, default: "D" = NOTHING, scope: Scope = DEFAULT_SCOPE
     ) -> "Watch[T | D]":
-        """The value of a key now, then newer ones. It may miss some, but not the last. See `mpreg_client.Client`."""
+        """Watch a key: yield its current value, then each new one."""
         return Watch(self._thread, AsyncWatch(self._look, key, kind, default, scope))
 
     def watch_prefix(
         self, prefix: str, kind: TypeForm[T] = ANYTHING, *, scope: Scope = DEFAULT_SCOPE
     ) -> "PrefixWatch[T]":
-        """The keys that begin with `prefix` now, then their changes. See `mpreg_client.Client`."""
+        """Watch all keys with a prefix: yield the current entries, then each change."""
         return PrefixWatch(self._thread, AsyncPrefixWatch(self._look, prefix, kind, scope))
 
     async def _look(self, call: WatchCall) -> WatchAnswer:

@@ -6,10 +6,18 @@ from mpreg_core.errors import ConfigError
 
 
 def tls_context(ca_file: str, cert_file: str = "", key_file: str = "", crl_file: str = "") -> ssl.SSLContext:
-    """Return the `SSLContext` for hubs that use TLS: it trusts the CA in `ca_file`, and may have a client certificate.
+    """Build the TLS 1.3 context for a client of hubs that use TLS.
 
-    With a client certificate (mutual TLS), the client needs no token. With the CA's revocation list, `crl_file`, it
-    refuses a hub whose certificate is revoked. Raises `ConfigError` if a file cannot be used.
+    :param ca_file: the PEM file of the federation's CA.
+    :param cert_file: a client certificate, for mutual TLS. With it, the client needs no token.
+    :param key_file: its private key, without a passphrase. The default is `cert_file`.
+    :param crl_file: the CA's revocation list. With it, the client refuses a hub whose certificate is revoked.
+    :returns: an `SSLContext` for the option `tls` of `Client`.
+    :raises ConfigError: a file cannot be loaded.
+
+    Example::
+
+        secure = Client("hub-1:8084", tls=tls_context("ca.pem"))
     """
     context = context_of(ssl.PROTOCOL_TLS_CLIENT, cert_file, key_file or cert_file, ca_file)
     if crl_file:

@@ -46,10 +46,19 @@ async def with_retries(ask: Callable[[], Awaitable[A]]) -> A:
 
 
 class Watch(Generic[T]):
-    """Values of a key, for one `async for`. `entry` is the whole entry of the last value, None if there is no such key.
+    """An async iterator over the values of one key, from `KeysApi.watch`.
 
-    `gaps` counts how often values may have been missed: when another node answered, or when the program read slowly.
-    It is the client's form of HTTP's `compacted`. It cannot count values that gossip never brought to the node.
+    :ivar entry: the `StateEntry` of the last value, or None if the key does not exist.
+    :ivar gaps: how often values may have been missed, after a failover or because the consumer was slow. Values that
+        gossip never delivered to the node are not counted.
+
+    Example::
+
+        await client.state.put("limits/mail", 50)
+        watch = client.state.watch("limits/mail", int)
+        async for limit in watch:
+            print(limit, watch.entry.version, watch.gaps)
+            break
     """
 
     def __init__(

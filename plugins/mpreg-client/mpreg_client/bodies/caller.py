@@ -64,9 +64,27 @@ async def request_body(
     target: str | None = None,
     timeout: float = 60.0,
 ) -> Reply:
-    """Ask a service with a large body, up to `BODY_BYTES_MAX`. The client sends it in parts.
+    """Send a request with a body of up to 64 MiB, streamed in parts, to a service of `serving_body`.
 
-    `timeout` is for all parts together. Raises the errors of `request`.
+    It also raises the errors of `Client.request`.
+
+    :param asker: a client or an embedded node.
+    :param service: the name of the service.
+    :param body: bytes, or an iterator or async iterator of bytes.
+    :param payload: a small payload beside the body, which the handler gets as `Request.payload`.
+    :param target: the id of a node or an instance that must serve the request.
+    :param timeout: the deadline for the whole exchange, in seconds.
+    :returns: the `Reply`.
+    :raises InvalidInputError: the service replied with a body; use `reply_body`.
+
+    Example::
+
+        async def size(request: Request, parts: AsyncIterator[bytes]) -> int:
+            return sum([len(part) async for part in parts])
+
+        async with serving_body(client, "files.size", size):
+            reply = await request_body(client, "files.size", bytes(1_000_000))
+            assert reply.payload == 1_000_000
     """
     check_body(body)
     async with _exchange(asker, service, payload, target, timeout) as exchange:
@@ -87,10 +105,29 @@ async def reply_body(
     target: str | None = None,
     timeout: float = 60.0,
 ) -> AsyncIterator[ReplyBody]:
-    """Ask a service that replies with a large body, and read its parts in order while the context is open.
+    """Send a request to a service of `serving_body`, and stream its reply while the context is open.
 
-    The service sends only a little more than you have read. `timeout` includes your reading. Raises the errors of
-    `request_body`. If the handler fails midway, the iteration raises.
+    The service sends only a little more than you have read. It raises the errors of `Client.request`, also during
+    iteration if the handler fails midway.
+
+    :param asker: a client or an embedded node.
+    :param service: the name of the service.
+    :param payload: a small payload, which the handler gets as `Request.payload`.
+    :param body: a request body, as in `request_body`.
+    :param target: the id of a node or an instance that must serve the request.
+    :param timeout: the deadline for the whole exchange, including your reading, in seconds.
+    :returns: a context manager that yields the `ReplyBody`.
+
+    Example::
+
+        async def echo(request: Request, parts: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
+            async def reply() -> AsyncIterator[bytes]:
+                yield request.payload.encode()
+
+            return reply()
+
+        async with serving_body(client, "files.echo", echo), reply_body(client, "files.echo", "hello") as body:
+            assert b"".join([part async for part in body]) == b"hello"
     """
     check_body(body)
     async with _exchange(asker, service, payload, target, timeout) as exchange:

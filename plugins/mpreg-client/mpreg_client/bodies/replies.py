@@ -91,7 +91,19 @@ class Outgoing:
 
 
 class ReplyBody:
-    """A streamed reply. Iterate over its parts, in order. If the reply is a plain payload, `reply` has it."""
+    """A streamed reply, from `reply_body`: an async iterator over its parts, in order.
+
+    :ivar reply: the `Reply`. If the handler returned a plain payload, it is here, and there are no parts.
+
+    Example::
+
+        async def missing(request: Request, parts: AsyncIterator[bytes]) -> str:
+            return "no such file"
+
+        async with serving_body(client, "files.get", missing), reply_body(client, "files.get") as body:
+            assert [part async for part in body] == []
+            assert body.ended and body.reply.payload == "no such file"
+    """
 
     def __init__(self, reply: Reply, fetch: Callable[[int], Awaitable[Part]] | None, tasks: TaskGroup) -> None:
         self.reply = reply

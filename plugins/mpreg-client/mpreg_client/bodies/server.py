@@ -240,12 +240,23 @@ def _carried(answer: Body) -> tuple[Json, bytes | None]:
 async def serving_body(
     server: MessagesApi, service: str, handler: BodyHandler, *, drain_timeout: float = 30.0
 ) -> AsyncIterator[None]:
-    """Serve a service with large bodies while the context is open.
+    """Serve a service with streamed bodies of up to 64 MiB while the context is open.
 
-    The handler gets the request and an iterator over the parts of its body. It returns the reply's payload, or an
-    iterator over the parts of a large body, up to `BODY_BYTES_MAX`. This iterator is closed if the reader is gone.
-    Leaving the context waits for open bodies, at most `drain_timeout` seconds. If an exception ends the context, they
-    end at once.
+    :param server: a client or an embedded node.
+    :param service: the name of the service.
+    :param handler: an async function that takes the `Request` and an async iterator over the parts of its body. It
+        returns the reply's payload, or an iterator over the parts of a reply body, which is closed if the caller goes
+        away.
+    :param drain_timeout: seconds to wait for open bodies when the context ends. After an exception, it does not wait.
+    :returns: a context manager.
+
+    Example::
+
+        async def count_lines(request: Request, parts: AsyncIterator[bytes]) -> int:
+            return sum([len(part.splitlines()) async for part in parts])
+
+        async with serving_body(client, "files.lines", count_lines):
+            assert (await request_body(client, "files.lines", b"one line")).payload == 1
     """
     with unwrapped():
         async with anyio.create_task_group() as tasks:

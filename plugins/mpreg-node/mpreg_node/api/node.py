@@ -54,15 +54,28 @@ OBSERVED_MAX = 256
 
 
 class Node:
-    """A node that runs as long as the context is open. Entering the context gives its `NodeApi`.
+    """A node embedded in a program, as an async context manager for asyncio or trio. Entering yields its `NodeApi`.
 
-    - `plugins`: by default, all that are installed. `specs`: as the flag `--plugins`.
-    - `services`: whether service plugins, such as the HTTP API, run beside the node.
-    - `read` reads the configuration again, for a node that has the process for itself. Only such a node can be
-      reloaded. If a reload changes the section `logging`, `write_log` is called.
+    Leaving the context drains the node, leaves its pools gracefully, and stops it.
 
-    Leaving the context drains the node, tells the others that it leaves, and stops it. If the node cannot start, it
-    raises `ConfigError`, `PluginError`, `StorageError` or `TransportError`.
+    :param config: the configuration, from `load_config`.
+    :param plugins: the loaded plugins. The default is all that are installed.
+    :param specs: strategy choices, as the flag `--plugins` takes them.
+    :param services: also run service plugins, such as the HTTP API.
+    :param seed: the seed of the node's random numbers. The default is random.
+    :param read: a function that reads the configuration again. Only a node with it supports `reload`.
+    :param write_log: called with the new configuration if a reload changes the section `logging`.
+    :ivar endpoints: the bound address of each plane. Clients connect to `endpoints["routing"]`.
+    :ivar served: the bound addresses of service plugins, by name.
+    :raises ConfigError: the configuration is invalid.
+    :raises PluginError: a required plugin is missing or failed to load.
+    :raises StorageError: on entering, if the data directory cannot be used.
+    :raises TransportError: on entering, if a port cannot be bound.
+
+    Example::
+
+        async with Node(load_config("hub.yaml")) as node:
+            await node.state.put("started", True)
     """
 
     def __init__(
@@ -96,7 +109,7 @@ class Node:
 
     @property
     def departed(self) -> bool:
-        """True once the node has announced that it leaves."""
+        """True once the node has announced that it leaves its pools."""
         return self.driver is not None and self.driver.core.state.phase == "stopped"
 
     async def __aenter__(self) -> RunningNode:
@@ -151,10 +164,19 @@ class Node:
         return node
 
     def change(self, config: NodeConfig) -> None:
-        """Apply another configuration. Options of strategies, connections and services change at once.
+        """Apply a new configuration to the running node, atomically.
 
-        Raises `ConfigProblems` if the configuration is wrong, or if it changes what only a restart can change. Then
-        everything stays as it is. The HTTP API starts anew if it has to listen elsewhere, or to ask for tokens.
+        Options of strategies, connections and services change immediately. The HTTP API restarts if its address or its
+        authentication changes.
+
+        :param config: the whole new configuration.
+        :raises ConfigProblems: it is invalid, or changes a key that needs a restart. Nothing has changed.
+
+        Example::
+
+            embedded = Node(load_config("hub.yaml"))
+            async with embedded:
+                embedded.change(load_config("hub.yaml", sets=["node.drain_timeout=10"]))
         """
         assert self.driver is not None, "the node does not run"
         after = self._planned(config)
@@ -163,7 +185,10 @@ class Node:
         self._apply(after, {})
 
     async def reload(self) -> Reloaded:
-        """See `NodeApi`."""
+        """Implements `NodeApi.reload`.
+
+        :meta private:
+        """
         if self._read is None:
             message = "this node is embedded in a program, which owns its configuration: use `Node.change` there"
             raise InvalidInputError(message, where=self._config.node.id)
@@ -232,13 +257,30 @@ class Node:
             self._serving.cancel()
 
     async def finish(self, within_s: float) -> None:
-        """Drain the node, and wait for its running requests, for `within_s` at most."""
+        """Drain the node, and wait for its requests in flight. Leaving the context does this, too.
+
+        :param within_s: the longest wait, in seconds.
+
+        Example::
+
+            embedded = Node(load_config("hub.yaml"))
+            async with embedded:
+                await embedded.finish(5.0)
+        """
         assert self.driver is not None, "the node does not run"
         self.grace_s = 0.0  # they have had their time
         await finish(self.driver, within_s)
 
     async def leave(self) -> None:
-        """Announce that this node leaves. It no longer takes part, and is to be stopped."""
+        """Leave the pools gracefully. The node then takes no part in the federation: end the context next.
+
+        Example::
+
+            embedded = Node(load_config("hub.yaml"))
+            async with embedded:
+                await embedded.leave()
+                assert embedded.departed
+        """
         assert self.driver is not None, "the node does not run"
         assert self._node is not None
         await self._node.keys.give_back()
@@ -310,7 +352,15 @@ class Node:
                 self._event_log.tell_health(report, logged_ns)
 
     async def wait_stopped(self) -> None:
-        """Wait until somebody asks the node to stop."""
+        """Wait until a stop is requested, by `NodeApi.shutdown` or over HTTP.
+
+        Example::
+
+            embedded = Node(load_config("hub.yaml"))
+            async with embedded as node:
+                await node.shutdown()
+                await embedded.wait_stopped()
+        """
         assert self._node is not None
         await self._node.stopping.wait()
 
