@@ -43,15 +43,15 @@ def configured(name, tier, parent=None):
     return config
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="module")
 def api(federation):
     """The URL of `hub`, a local hub below `region`, a regional one, below `world`: all ready."""
     return federation["hub"]
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="module")
 def federation():
-    """The URLs of `hub` and `region`."""
+    """The URLs of `hub` and `region`. They stop with the module: later tests patch globals that nodes use."""
     urls, ends = Future(), threading.Event()
 
     async def federation():
