@@ -7,6 +7,8 @@ import sys
 import time
 from collections.abc import Callable, Iterator
 from contextlib import closing
+from math import inf
+from typing import TYPE_CHECKING
 
 from mpreg_cli.http import Answer, NodeHttp, Unreachable, reaching
 from mpreg_cli.output import Asked, Draw, console, drawn, print_drawn, write
@@ -14,6 +16,12 @@ from mpreg_cli.program.exits import say
 from mpreg_cli.program.progress_bar import waiting
 from mpreg_cli.program.text import clean, to_json
 from mpreg_cli.render import clock, stack
+
+if TYPE_CHECKING:
+    from rich.console import RenderableType
+
+STALE_S = 4.0
+"""Time by which a poll may be overdue before a live screen treats its data as stale."""
 
 LOST_S = 30.0
 """Time for which a watch retries without its node, which may be restarting."""
@@ -45,20 +53,52 @@ def _watch(read: Callable[[], Answer], draw: Draw, asked: Asked, every_s: float)
                     print(flush=True)
             before = answer
     from rich.live import Live
-    from rich.text import Text
 
-    with Live(console=console(), auto_refresh=False) as live:
-        for answer in _readings(read, every_s):
-            note = Text(f"{clock(time.time())}, every {every_s:g} s until Ctrl-C", style="dim")
-            live.update(stack(drawn(draw, answer), note), refresh=True)
+    frame = Frame(every_s)
+    with Live(frame, console=console(), refresh_per_second=1) as live:  # its thread redraws while `read` hangs
+        for answer in _readings(read, every_s, on_lost=frame.expire):
+            frame.replace(drawn(draw, answer))
+            live.refresh()
 
 
-def _readings(read: Callable[[], Answer], every_s: float) -> Iterator[Answer]:
+class Frame:
+    """The screen of `--watch`: the latest result while it is fresh, and then a warning in its place."""
+
+    def __init__(self, every_s: float) -> None:
+        self._every_s = every_s
+        self._latest: tuple[RenderableType, str] | None = None
+        """The result, and the time of day at which it was read."""
+        self._fresh_until = inf
+
+    def replace(self, result: "RenderableType") -> None:
+        """Show a new result."""
+        self._latest = result, clock(time.time())
+        self._fresh_until = time.monotonic() + self._every_s + STALE_S
+
+    def expire(self) -> None:
+        """Stop showing the latest result: the node is unreachable."""
+        self._fresh_until = -inf
+
+    def __rich__(self) -> "RenderableType":
+        from rich.text import Text
+
+        if self._latest is None:
+            return Text()
+        result, at = self._latest
+        if time.monotonic() > self._fresh_until:
+            return Text(f"No response from the node since {at}: its state is unknown.", style="bold red")
+        return stack(result, Text(f"{at}, every {self._every_s:g} s until Ctrl-C", style="dim"))
+
+
+def _readings(
+    read: Callable[[], Answer], every_s: float, on_lost: Callable[[], None] = lambda: None
+) -> Iterator[Answer]:
     patience = ReconnectPolicy()
     while True:
         try:
             answer = read()
         except Unreachable as error:
+            on_lost()
             patience.lost(error)
             continue
         patience.heard()
@@ -76,7 +116,7 @@ class ReconnectPolicy:
     def heard(self) -> None:
         """The node answered."""
         if self._until is not None:
-            say("mpreg: the node answers again")
+            say("mpreg: the node is reachable again")
         self._seen, self._until = True, None
 
     def lost(self, error: Unreachable) -> None:
@@ -86,7 +126,7 @@ class ReconnectPolicy:
             raise error
         if self._until is None:
             self._until = now + LOST_S
-            say(f"mpreg: {clean(str(error))}; trying for {LOST_S:.0f} s more")
+            say(f"mpreg: {clean(str(error))}; retrying for {LOST_S:.0f} s more")
         time.sleep(RETRY_S)
 
 
@@ -108,8 +148,8 @@ def print_event(kind: str, data: str, line: Callable[[Answer], str], asked: Aske
     """Print one event of a stream; a gap in it is said."""
     event = json.loads(data)
     if kind == "gap":
-        say(f"mpreg: {event['lost']} events were lost: they came faster than they were read")
+        say(f"mpreg: {event['lost']} events were lost: they arrived faster than they were read")
     elif kind == "compacted":
-        say(f"mpreg: the changes up to revision {event['revision']} are no longer known; what follows is as it is now")
+        say(f"mpreg: the changes up to revision {event['revision']} are compacted; the current state follows")
     else:
         print(to_json(event) if asked.json else line(event), flush=True)

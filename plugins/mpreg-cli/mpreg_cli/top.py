@@ -1,17 +1,20 @@
 """`mpreg top`: the whole federation on one screen, which redraws itself."""
 
 import sys
+import threading
 import time
 from collections import Counter
 from collections.abc import Iterator, Sequence
-from math import ceil
+from itertools import chain
+from math import ceil, inf
 from typing import TYPE_CHECKING
 
 from mpreg_cli.federation import TIERS, members_of
 from mpreg_cli.http import Answer, NodeHttp, Unreachable, reaching
+from mpreg_cli.keyboard import key_presses
 from mpreg_cli.options import API_URL, ApiOption, TokenOption
 from mpreg_cli.output import Asked, console
-from mpreg_cli.poll import show
+from mpreg_cli.poll import STALE_S, show
 from mpreg_cli.program.options import OutputOption
 from mpreg_cli.program.text import clean
 from mpreg_cli.render import age, cell, clock, millis, standing
@@ -21,6 +24,7 @@ if TYPE_CHECKING:
     from rich.text import Text
 
 EVERY_S = 2.0
+REDRAW_S = 1.0
 STEPS_SHOWN = 60
 """Points in the chart of requests, ten seconds each."""
 
@@ -29,7 +33,7 @@ _WORST_FIRST = ("failed", "unknown", "suspect", "draining", "alive")
 
 
 def command(api: ApiOption = API_URL, token: TokenOption = "", output: OutputOption = None) -> None:
-    """Show nodes, requests and findings on one screen until Ctrl-C. In a pipe, print them once.
+    """Show nodes, requests and findings on one screen until q or Ctrl-C. In a pipe, print them once.
 
     Example: mpreg top --api http://127.0.0.1:8180
     """
@@ -40,20 +44,40 @@ def command(api: ApiOption = API_URL, token: TokenOption = "", output: OutputOpt
     from rich.live import Live
 
     with reaching(api, token) as node:
-        picture = Picture(read(node))
-        with Live(picture, console=console(), screen=True, auto_refresh=False) as live:
+        poller = Poller(node)
+        with key_presses() as pressed, Live(console=console(), screen=True, auto_refresh=False) as live:
             while True:
-                live.update(picture, refresh=True)
-                time.sleep(EVERY_S)
-                picture = _next(node, picture)
+                live.update(poller.picture(), refresh=True)
+                if b"q" in pressed(REDRAW_S).lower():
+                    return
 
 
-def _next(node: NodeHttp, before: "Picture") -> "Picture":
-    """Return the current picture; if the node does not respond, the last one and its age."""
-    try:
-        return Picture(read(node))
-    except Unreachable:
-        return Picture(before.answer, before.lost_at or time.time())
+class Poller:
+    """Polls the node in a thread, so that a hung node blocks neither the screen nor the keyboard."""
+
+    def __init__(self, node: NodeHttp) -> None:
+        self._node = node
+        self._answer = read(node)
+        self._fresh_until = time.monotonic() + EVERY_S + STALE_S
+        self._error: Exception | None = None
+        threading.Thread(target=self._poll, name="mpreg top", daemon=True).start()
+
+    def picture(self) -> "Picture":
+        """Return the latest data. Raises the error that ended the polling, such as a refused token."""
+        if self._error is not None:
+            raise self._error
+        return Picture(self._answer, is_stale=time.monotonic() > self._fresh_until)
+
+    def _poll(self) -> None:
+        while self._error is None:
+            time.sleep(EVERY_S)
+            try:
+                self._answer = read(self._node)
+                self._fresh_until = time.monotonic() + EVERY_S + STALE_S
+            except Unreachable:
+                self._fresh_until = -inf
+            except Exception as error:
+                self._error = error
 
 
 def read(node: NodeHttp) -> Answer:
@@ -70,14 +94,17 @@ def read(node: NodeHttp) -> Answer:
 
 
 class Picture:
-    """An answer of `read` as lines: the worst first, as many as there is room for. `lost_at`: since when it is old."""
+    """Renders a result of `read`, worst first, as far as it fits. If it is stale, every status is unknown."""
 
-    def __init__(self, answer: Answer, lost_at: float | None = None) -> None:
-        self.answer, self.lost_at = answer, lost_at
+    def __init__(self, answer: Answer, *, is_stale: bool = False) -> None:
+        self.answer, self.is_stale = answer, is_stale
+        unknown = {"status": "unknown", "since": answer["at"], "draining": False}
+        self.nodes = [each | unknown for each in answer["nodes"]] if is_stale else answer["nodes"]
 
     def __rich_console__(self, console: "Console", options: "ConsoleOptions") -> "RenderResult":
         height = options.height or sys.maxsize  # in a pipe, there is room for all
-        above = [*self._head(), *self._requests(), *self._findings(height // 3)]
+        summary = self._unreachable() if self.is_stale else chain(self._requests(), self._findings(height // 3))
+        above = [*self._head(), *summary]
         for line in [*above, *self._nodes(height - len(above))]:
             line.no_wrap, line.overflow = True, "ellipsis"
             yield line
@@ -86,11 +113,16 @@ class Picture:
         from rich.text import Text
 
         answer = self.answer
-        seen = f", as {clean(answer['node'])} sees it at {clock(answer['at'])}: "
-        yield Text.assemble((clean(answer["federation"]), "bold"), seen, _tally(answer["nodes"]))
-        if self.lost_at is not None:
-            text = f"{answer['node']} does not answer since {clock(self.lost_at)}; this is from before; trying again"
-            yield Text(clean(text), style="bold red")
+        seen = f", as {clean(answer['node'])} {'saw' if self.is_stale else 'sees'} it at {clock(answer['at'])}: "
+        yield Text.assemble((clean(answer["federation"]), "bold"), seen, _tally(self.nodes))
+
+    def _unreachable(self) -> "Iterator[Text]":
+        from rich.text import Text
+
+        yield Text()
+        node, at = clean(self.answer["node"]), self.answer["at"]
+        yield Text(f"{node} is unreachable: no response for {age(at)}; retrying", style="bold red")
+        yield Text("The state of the federation is unknown. Try another node with --api.")
 
     def _requests(self) -> "Iterator[Text]":
         from rich.text import Text
@@ -99,15 +131,15 @@ class Picture:
         ended = [ok + failed for ok, failed in zip(told["ok"], told["failed"], strict=True)]
         yield Text()
         if not any(ended):
-            yield Text(f"No requests began at {clean(self.answer['node'])} of late.")
+            yield Text(f"No recent requests from {clean(self.answer['node'])}.")
             return
         step, most = told["step"], max(ended)
         if ended[-1]:
-            share = f"{100 * told['failed'][-1] / ended[-1]:.1f} % fail" if told["failed"][-1] else "none fails"
-            yield Text(f"{ended[-1] / step:.1f} requests a second began at {clean(self.answer['node'])}, {share}")
-            yield Text(f"half took up to {millis(told['half_ms'][-1])}, 99 of 100 up to {millis(told['most_ms'][-1])}")
+            share = f"{100 * told['failed'][-1] / ended[-1]:.1f} % errors" if told["failed"][-1] else "no errors"
+            yield Text(f"{ended[-1] / step:.1f} requests/s from {clean(self.answer['node'])}, {share}")
+            yield Text(f"p50 {millis(told['half_ms'][-1])}, p99 {millis(told['most_ms'][-1])}")
         else:
-            yield Text(f"No requests began at {clean(self.answer['node'])} in the last {step:.0f} s.")
+            yield Text(f"No requests from {clean(self.answer['node'])} in the last {step:.0f} s.")
         bars = "".join(_BARS[ceil((len(_BARS) - 1) * each / most)] for each in ended)
         yield Text.assemble((bars, "cyan"), f" {len(ended) * step / 60:.0f} minutes")
 
@@ -116,8 +148,11 @@ class Picture:
 
         findings: Sequence[Answer] = self.answer["findings"]
         yield Text()
-        if not findings:
-            yield Text("Nothing is wrong, as far as this node knows.", style="green")
+        doubtful = [each for each in self.nodes if standing(each) != "alive"]
+        if not findings and doubtful:
+            yield Text.assemble("No findings yet, but not all nodes are healthy: ", _tally(doubtful))
+        elif not findings:
+            yield Text("No problems found, as far as this node knows.", style="green")
         shown = findings if len(findings) <= room else findings[: room - 1]
         for each in shown:
             yield Text.assemble(cell(each["severity"]), f"  {clean(each['what'])} (for {age(each['since'])})")
@@ -130,7 +165,7 @@ class Picture:
         def order(node: Answer) -> tuple[int, int, str]:
             return _WORST_FIRST.index(standing(node)), TIERS.index(node["tier"]), node["id"]
 
-        nodes = sorted(self.answer["nodes"], key=order)
+        nodes = sorted(self.nodes, key=order)
         rows = [("NODE", "TIER", "REGION", "VERSION", "STATUS", "FOR")]
         rows += [
             (each["id"], each["tier"], each["region"], each["version"], standing(each), age(each["since"]))

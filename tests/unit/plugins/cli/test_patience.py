@@ -35,7 +35,7 @@ def test_a_node_that_answered_is_waited_for(clock, capsys):
         patience.lost(GONE)
     with pytest.raises(Unreachable):
         patience.lost(GONE)
-    assert capsys.readouterr().err == f"mpreg: cannot reach it; trying for {LOST_S:.0f} s more\n"
+    assert capsys.readouterr().err == f"mpreg: cannot reach it; retrying for {LOST_S:.0f} s more\n"
 
 
 def test_a_node_that_comes_back_has_the_whole_time_again(clock, capsys):
@@ -46,7 +46,7 @@ def test_a_node_that_comes_back_has_the_whole_time_again(clock, capsys):
         clock[0] += LOST_S - 2 * RETRY_S
         patience.lost(GONE)
     patience.heard()
-    assert capsys.readouterr().err.count("mpreg: the node answers again\n") == 3
+    assert capsys.readouterr().err.count("mpreg: the node is reachable again\n") == 3
 
 
 PROPOSAL = {
@@ -90,17 +90,17 @@ def test_an_error_tells_where_and_what_may_have_happened(cli, canned):
     url, _ = canned(504, {"error": error})
     result = cli("request", "s", "1", "--api", url)
     expected = "mpreg: timeout: no answer (hub-b); "
-    expected += "what was asked for may have taken effect; retry only what may happen twice\n"
+    expected += "the operation may have taken effect; retry only if the operation is idempotent\n"
     assert (result.exit_code, result.stderr) == (1, expected)
 
 
-@pytest.mark.parametrize(("method", "effect"), [("GET", ""), ("POST", "; what was asked for may have taken effect")])
+@pytest.mark.parametrize(("method", "effect"), [("GET", ""), ("POST", "; the operation may have taken effect")])
 def test_a_node_that_is_silent_may_have_done_what_it_was_asked_for_but_reading_does_nothing(method, effect):
     with socket.create_server(("127.0.0.1", 0)) as silent:
         node = NodeHttp(f"http://127.0.0.1:{silent.getsockname()[1]}", "")
         with closing(node), pytest.raises(Unreachable) as error:
             node.call(method, "/api/status", timeout_s=0.05)
-    assert str(error.value) == f"{node.url}: no answer within 0.05 s{effect}"
+    assert str(error.value) == f"{node.url}: no response within 0.05 s{effect}"
 
 
 def test_a_long_list_of_keys_is_read_page_by_page(cli, canned):
@@ -123,7 +123,8 @@ def test_lost_events_and_a_stream_that_ends_too_soon_are_said(cli, canned):
     result = cli("events", "--api", url)
     assert (result.exit_code, result.stdout) == (3, "")
     assert result.stderr == (
-        f"mpreg: 7 events were lost: they came faster than they were read\nmpreg: {url}: the node ended the stream\n"
+        "mpreg: 7 events were lost: they arrived faster than they were read\n"
+        f"mpreg: {url}: the node closed the stream\n"
     )
 
 

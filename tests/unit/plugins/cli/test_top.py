@@ -8,8 +8,10 @@ import select
 import signal
 import subprocess
 import sys
+import termios
 import threading
 import time
+from contextlib import closing
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import msgspec
@@ -20,6 +22,7 @@ from mpreg_cli.federation import members_of
 from mpreg_cli.top import Picture
 
 DEADLINE_S = 30.0
+HEALTHY = "No problems found, as far as this node knows."
 CODES = re.compile(r"\x1b\[[0-9;?]*[a-zA-Z]")
 
 
@@ -64,10 +67,25 @@ def test_a_thousand_nodes_and_many_findings_fit_on_a_small_screen():
 
 def test_the_requests_of_the_last_seconds_are_told():
     shown = lines(Picture(answer(ok=(5, 15), failed=(0, 5))))
-    assert "2.0 requests a second began at hub, 25.0 % fail" in shown
-    assert "half took up to 2.00 ms, 99 of 100 up to 9.50 ms" in shown
-    assert "No requests began at hub in the last 10 s." in lines(Picture(answer(ok=(5, 0))))
-    assert "No requests began at hub of late." in lines(Picture(answer(ok=(0, 0))))
+    assert "2.0 requests/s from hub, 25.0 % errors" in shown
+    assert "p50 2.00 ms, p99 9.50 ms" in shown
+    assert "No requests from hub in the last 10 s." in lines(Picture(answer(ok=(5, 0))))
+    assert "No recent requests from hub." in lines(Picture(answer(ok=(0, 0))))
+
+
+def test_stale_data_shows_nothing_as_healthy():
+    text = "\n".join(lines(Picture(answer([node("n1")]), is_stale=True)))
+    assert "hub is unreachable" in text
+    assert "1 unknown" in text
+    assert not re.search("No problems|alive|requests/s", text)
+
+
+@pytest.mark.parametrize("status", ["suspect", "unknown", "failed"])
+def test_a_node_in_doubt_is_reported_before_there_is_a_finding(status):
+    shown = lines(Picture(answer([node("n1"), node("n2", status)])))
+    assert f"No findings yet, but not all nodes are healthy: 1 {status}" in shown
+    assert HEALTHY not in shown
+    assert HEALTHY in lines(Picture(answer([node("n1")])))
 
 
 def test_a_node_whose_hub_is_silent_is_unknown_since_the_hub_last_told_of_it():
@@ -98,8 +116,13 @@ class Hub:
             "/api/doctor": {"findings": []},
         }
 
+        running = self.running = threading.Event()
+        """While it is clear, the node hangs."""
+        running.set()
+
         class Handler(BaseHTTPRequestHandler):
             def do_GET(self):
+                running.wait()
                 content = msgspec.json.encode(answers[self.path])
                 self.send_response(200)
                 self.send_header("content-type", "application/json")
@@ -111,54 +134,87 @@ class Hub:
                 """Quietly."""
 
         self.server = ThreadingHTTPServer(("127.0.0.1", port), Handler)
+        self.server.handle_error = lambda *_: None  # a client that gave up on the hung node
         self.port = self.server.server_port
         threading.Thread(target=self.server.serve_forever, args=(0.01,), daemon=True).start()
 
     def close(self):
+        self.running.set()
         self.server.shutdown()
         self.server.server_close()
 
 
-@pytest.fixture
-def screen():
-    """`screen(port)` starts `mpreg top` in a terminal of 80x24; `until(text)` reads on until it shows a text."""
-    running = []
+class Screen:
+    """A command in a pseudo-terminal of 80x24."""
 
-    def start(port):
-        near, far = pty.openpty()
-        size = {"COLUMNS": "80", "LINES": "24", "TERM": "xterm"}
-        env = os.environ | size | {"MPREG_API": f"http://127.0.0.1:{port}"}
-        command = [sys.executable, "-m", "mpreg_cli", "top"]
-        process = subprocess.Popen(command, env=env, stdin=far, stdout=far, stderr=subprocess.PIPE)
-        os.close(far)
-        running.append((near, process))
+    def __init__(self, port, *words):
+        self.near, self.far = pty.openpty()
+        self.mode = termios.tcgetattr(self.far)
+        env = os.environ | {"COLUMNS": "80", "LINES": "24", "TERM": "xterm", "MPREG_API": f"http://127.0.0.1:{port}"}
+        command = [sys.executable, "-m", "mpreg_cli", *words]
+        self.process = subprocess.Popen(command, env=env, stdin=self.far, stdout=self.far, stderr=subprocess.PIPE)
 
-        def until(text):
-            seen, end = "", time.monotonic() + DEADLINE_S
-            while text not in CODES.sub("", seen):
-                assert time.monotonic() < end, seen
-                if select.select([near], [], [], 0.1)[0]:
-                    seen += os.read(near, 65536).decode(errors="replace")
+    def until(self, text):
+        """Read until new output has the text, with or without its escape codes. Returns that output."""
+        seen, end = "", time.monotonic() + DEADLINE_S
+        while text not in seen and text not in CODES.sub("", seen):
+            assert time.monotonic() < end, seen
+            if select.select([self.near], [], [], 0.1)[0]:
+                seen += os.read(self.near, 65536).decode(errors="replace")
+        return seen
 
-        return process, until
+    def exit_code(self):
+        """Wait for the exit, and check that the terminal is restored."""
+        self.until("\x1b[?1049l")  # leaves the alternate screen
+        code = self.process.wait(DEADLINE_S)
+        assert termios.tcgetattr(self.far) == self.mode
+        assert self.process.stderr.read() == b""
+        return code
 
-    yield start
-    for near, process in running:
-        process.kill()
-        process.communicate()
-        os.close(near)
+    def close(self):
+        self.process.kill()
+        self.process.communicate()
+        os.close(self.near)
+        os.close(self.far)
 
 
 @pytest.mark.slow
-def test_it_goes_on_when_its_node_comes_back_and_ends_with_ctrl_c(screen):
-    hub = Hub()
-    process, until = screen(hub.port)
-    until("shop, as hub sees it")
-    hub.close()
-    until("hub does not answer since")
-    hub = Hub(hub.port)
-    until("1 alive" + " " * 39 + "\r\n" + " " * 80)  # the line of the trouble is empty again
-    process.send_signal(signal.SIGINT)
-    assert process.wait(DEADLINE_S) == 130
-    assert process.stderr.read() == b""
-    hub.close()
+def test_top_reports_a_dead_node_recovers_and_ends_on_ctrl_c():
+    with closing(Hub()) as hub, closing(Screen(hub.port, "top")) as screen:
+        screen.until(HEALTHY)
+        hub.close()
+        screen.until("hub is unreachable")
+        assert HEALTHY not in screen.until("hub is unreachable")  # the next frame
+        with closing(Hub(hub.port)):
+            screen.until(HEALTHY)
+            screen.process.send_signal(signal.SIGINT)
+            assert screen.exit_code() == 130
+
+
+@pytest.mark.slow
+def test_top_reports_a_hung_node_and_ends_on_q_meanwhile():
+    with closing(Hub()) as hub, closing(Screen(hub.port, "top")) as screen:
+        screen.until(HEALTHY)
+        assert termios.tcgetattr(screen.far) != screen.mode
+        hub.running.clear()
+        screen.until("hub is unreachable")
+        os.write(screen.near, b"q")
+        assert screen.exit_code() == 0
+
+
+@pytest.mark.slow
+def test_top_restores_the_terminal_on_sigterm():
+    with closing(Hub()) as hub, closing(Screen(hub.port, "top")) as screen:
+        screen.until(HEALTHY)
+        screen.process.terminate()
+        assert screen.exit_code() == 143
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("fault", [Hub.close, lambda hub: hub.running.clear()], ids=["dead", "hung"])
+def test_a_watch_replaces_its_last_result_while_the_node_does_not_respond(fault):
+    with closing(Hub()) as hub, closing(Screen(hub.port, "doctor", "--watch", "0.2")) as screen:
+        screen.until(HEALTHY)
+        fault(hub)
+        screen.until("its state is unknown")
+        assert HEALTHY not in screen.until("its state is unknown")  # the next frame
