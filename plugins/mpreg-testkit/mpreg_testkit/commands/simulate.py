@@ -1,4 +1,4 @@
-"""`mpreg simulate`: a fleet in the simulator, with faults, and what it promised looked at."""
+"""`mpreg simulate`: runs a federation in the simulator under faults, and checks its invariants."""
 
 import json
 import shlex
@@ -13,7 +13,7 @@ import typer
 
 from mpreg_cli.program.exits import DONE, NO, REFUSED, USAGE, fail, say
 from mpreg_cli.program.options import OutputOption, wants_json
-from mpreg_cli.program.text import facts, to_json
+from mpreg_cli.program.text import to_json
 
 if TYPE_CHECKING:
     from mpreg_testkit.sim.faults import Schedule
@@ -42,7 +42,9 @@ def command(
         list[str] | None, typer.Option(metavar="SPEC", help="Run it again with these strategies, and compare.")
     ] = None,
     seed: Annotated[int, typer.Option(metavar="N", min=0, help="The same seed gives the same run.")] = 1,
-    duration: Annotated[float, typer.Option(metavar="S", min=1, max=86_400, help="Simulated seconds of work.")] = 60.0,
+    duration: Annotated[
+        float, typer.Option(metavar="S", min=1, max=86_400, help="Simulated seconds of workload.")
+    ] = 60.0,
     faults: Annotated[
         str,
         typer.Option(metavar="SPEC", help="none, default, or KIND[:TARGET][*AMOUNT][@AT[+FOR]], comma-separated."),
@@ -60,11 +62,12 @@ def command(
         typer.Option(metavar="NAME", help="The matrix to use, if that file has several.", show_default=False),
     ] = None,
     report: Annotated[
-        Path | None, typer.Option(metavar="DIR", help="Write report.html and figures.json there.", show_default=False)
+        Path | None,
+        typer.Option(metavar="DIR", help="Write report.html and figures.json to this directory.", show_default=False),
     ] = None,
     output: OutputOption = None,
 ) -> None:
-    """Run a fleet with faults in the simulator. Exit code 1: a promise was broken.
+    """Simulate a federation under injected faults, and check its invariants. Exit code 1: one was violated.
 
     Example: mpreg simulate --shape 1x4x5 --faults region-loss:us-east@10+30
     """
@@ -170,7 +173,7 @@ def _listed(faults: str) -> str:
     found, _ = read_file(Path(faults))
     listed = found.get("faults") if isinstance(found, dict) else None
     if not isinstance(listed, list) or not all(isinstance(fault, str) for fault in listed):
-        raise InvalidInputError(f"expected a list of texts under the key faults, got {listed!r:.80}", where=faults)
+        raise InvalidInputError(f"expected a list of strings under the key faults, got {listed!r:.80}", where=faults)
     return ",".join(listed) or "none"
 
 
@@ -197,13 +200,13 @@ def _progress(name: str) -> Iterator[Callable[[float], None]]:
 
 def _write(outcomes: Sequence[tuple[str, "Outcome"]], as_json: bool, report: Path | None, again: str) -> None:
     from mpreg_testkit.sim.report import figures, page
+    from mpreg_testkit.sim.summary import summary
 
     found = [figures(name, outcome) for name, outcome in outcomes]
     if as_json:
         print(to_json(found if len(found) > 1 else found[0], indent=2))
     else:
-        for each in found:
-            print(facts({name.replace("_", " "): value for name, value in each.items() if value not in (None, [])}))
+        print("\n\n".join(summary(name, outcome) for name, outcome in outcomes))
     if report is not None:
         report.mkdir(parents=True, exist_ok=True)
         (report / "report.html").write_text(page(outcomes, again))
@@ -234,7 +237,7 @@ def _explain(name: str, outcome: "Outcome", run: Wanted, config: str | None) -> 
         say(f"mpreg: {name}: {check.replace('_', ' ')}: {what}")
     wanted = outcome.plan
     if wanted.faults and outcome.formed_s is not None:
-        say(f"mpreg: looking for fewer faults that do it, in at most {SHRINK_RUNS_MAX} runs ...")
+        say(f"mpreg: shrinking the fault schedule, in at most {SHRINK_RUNS_MAX} runs ...")
         fewer = shrunk(wanted, runs_max=SHRINK_RUNS_MAX)
     else:
         fewer = wanted.faults

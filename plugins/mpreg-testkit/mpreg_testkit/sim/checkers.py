@@ -13,17 +13,17 @@ GROWTH_SHARE, GROWTH_OBJECTS = 0.05, 1_500
 
 
 def strategies_work(seen: Seen) -> str:
-    """No strategy raised or broke its contract. It comes first: it often explains the others."""
+    """No strategy raises or breaks its contract."""
     return f"{seen.broken[0]} ({len(seen.broken)} times in all)" if seen.broken else ""
 
 
 def whole_again(seen: Seen) -> str:
-    """After the faults every node has found its place and every pool agrees on its members."""
-    return "" if seen.healed_s is not None else "the federation was not whole again after the faults"
+    """After the faults, every node rejoins and every pool agrees on its members."""
+    return "" if seen.healed_s is not None else "the federation did not recover after the faults"
 
 
 def state_converges(seen: Seen) -> str:
-    """Every write of the workload is on every node that runs, the same everywhere."""
+    """Every write converges on every running node."""
     for key in sorted(seen.written):
         values = {repr(value) for value in seen.fleet.values(key).values()}
         if len(values) != 1:
@@ -32,7 +32,7 @@ def state_converges(seen: Seen) -> str:
 
 
 def requests_end_once(seen: Seen) -> str:
-    """Every request and proposal of a node that lived has exactly one outcome, in its time."""
+    """Every request and proposal ends once, with a result or an error, by its deadline."""
     for asked in seen.asked:
         node = seen.fleet.world.nodes[asked.at]
         if node.life != asked.life:
@@ -47,7 +47,7 @@ def requests_end_once(seen: Seen) -> str:
 
 
 def answers_belong(seen: Seen) -> str:
-    """Every answer is the one to its request: what was sent comes back."""
+    """Every response matches its request."""
     for asked in seen.asked:
         _, result = seen.outcomes.get((asked.at, asked.life, asked.token), (0.0, None))
         if asked.kind != "request" or not isinstance(result, Outcome) or result.reply.code:
@@ -58,7 +58,7 @@ def answers_belong(seen: Seen) -> str:
 
 
 def handled_at_most_once(seen: Seen) -> str:
-    """No handler ran twice for a request that was not marked idempotent, wherever it was sent again."""
+    """A request that is not idempotent runs at most once."""
     for payload, times in sorted(seen.fleet.handled.items()):
         if times > 1:
             return f"the request {payload.decode()} was handled {times} times"
@@ -66,7 +66,7 @@ def handled_at_most_once(seen: Seen) -> str:
 
 
 def paths_do_not_loop(seen: Seen) -> str:
-    """No request visits a node twice, none takes more hops than allowed."""
+    """No request visits a node twice or exceeds the hop limit."""
     for (at, _, _), (_, result) in sorted(seen.outcomes.items(), key=lambda item: item[0]):
         if isinstance(result, Outcome):
             path = result.reply.path
@@ -76,7 +76,7 @@ def paths_do_not_loop(seen: Seen) -> str:
 
 
 def decisions_agree(seen: Seen) -> str:
-    """One decision for a key and index, one value for a proposal, for ever and everywhere."""
+    """All nodes commit the same value for a key and index."""
     places: dict[tuple[str, int], tuple[str, bytes]] = {}
     values: dict[str, bytes] = {}
     for node, made in seen.decided:
@@ -84,14 +84,14 @@ def decisions_agree(seen: Seen) -> str:
             continue
         known = places.setdefault((made.key, made.index), (made.proposal, made.value))
         if made.index and known != (made.proposal, made.value):
-            return f"{made.key} at {made.index} was decided twice: {known[0]} and, at {node}, {made.proposal}"
+            return f"{made.key} at {made.index} was committed twice: {known[0]} and, at {node}, {made.proposal}"
         if values.setdefault(made.proposal, made.value) != made.value:
             return f"proposal {made.proposal} has two values"
     return ""
 
 
 def decisions_are_linearizable(seen: Seen) -> str:
-    """A proposal that begins after another was answered is decided after it."""
+    """Commits are linearizable."""
     history = []
     for asked in seen.asked:
         if asked.kind == "proposal":
@@ -105,7 +105,7 @@ def decisions_are_linearizable(seen: Seen) -> str:
 
 
 def pools_decide_again(seen: Seen) -> str:
-    """After the faults every pool that was asked for one more decision made it."""
+    """After the faults, pools commit again."""
     for at, status in sorted(seen.last.items()):
         if status != "committed":
             return f"the last proposal of {at} ended as {status}"
@@ -113,20 +113,23 @@ def pools_decide_again(seen: Seen) -> str:
 
 
 def nobody_is_wronged(seen: Seen) -> str:
-    """No node that ran and could be reached was failed."""
+    """No running, reachable node is declared failed."""
     if not seen.accused:
         return ""
     at_s, by, who = seen.accused[0]
-    return f"{who} was failed at {by} after {at_s:.1f} s, though it ran ({len(seen.accused)} times in all)"
+    return (
+        f"{who} was declared failed by {by} after {at_s:.1f} s, though it was running ({len(seen.accused)} times in "
+        "all)"
+    )
 
 
 def the_dead_are_found(seen: Seen) -> str:
-    """Completeness: some member declared each node failed that was down for long."""
-    return "".join(f"{who} was dead for {down_s:.0f} s and nobody noticed" for who, down_s in seen.missed[:1])
+    """Every node that stays down is declared failed."""
+    return "".join(f"{who} was dead for {down_s:.0f} s and no member detected it" for who, down_s in seen.missed[:1])
 
 
 def nothing_piles_up(seen: Seen) -> str:
-    """At rest no node holds requests that nobody waits for, records that are not written, or frames not taken."""
+    """An idle node holds no pending requests, unwritten records or queued frames."""
     for name in seen.fleet.alive():
         node = seen.fleet.world.nodes[name]
         held = {
@@ -141,7 +144,7 @@ def nothing_piles_up(seen: Seen) -> str:
 
 
 def memory_is_bounded(seen: Seen) -> str:
-    """A node at rest holds, after a while, about as many objects as before."""
+    """An idle node's memory does not grow."""
     for name, (before, after) in sorted(seen.grown.items()):
         if after > before * (1 + GROWTH_SHARE) + GROWTH_OBJECTS:
             return f"{name} grew from {before} objects to {after} while nothing happened"
@@ -164,10 +167,13 @@ CHECKERS = (
     nothing_piles_up,
     memory_is_bounded,
 )
-"""Each gives what is wrong, or an empty text."""
+"""Each returns the violation, or an empty string. Its docstring is the invariant that `mpreg simulate` prints.
+
+`strategies_work` comes first, because it often explains the others.
+"""
 
 
 def violations(seen: Seen) -> Sequence[tuple[str, str]]:
-    """(checker, what is wrong) for every promise that was not kept."""
+    """(checker, what is wrong) for every violated invariant."""
     found = ((checker.__name__, checker(seen)) for checker in CHECKERS)
     return [(name, wrong) for name, wrong in found if wrong]

@@ -48,6 +48,7 @@ def figures(name: str, outcome: Outcome) -> dict[str, Json]:
         "idle_bytes_per_node_s": round(outcome.idle.bytes_s, 1),
         "requests": outcome.requests,
         "requests_answered": outcome.answered,
+        "requests_failed": dict(outcome.failures.most_common()),
         "request_ms_p50": _quantile(outcome.request_ms, 0.5),
         "request_ms_p99": _quantile(outcome.request_ms, 0.99),
         "detection_s_p50": _quantile(outcome.detection_s, 0.5),
@@ -93,18 +94,17 @@ def page(runs: Sequence[tuple[str, Outcome]], command: str) -> str:
         "<h2>Nodes that are ready</h2>"
         + lines([[(at, 100 * share) for at, share in outcome.curve] for outcome in outcomes], "s", "%"),
         *([] if recordings else ["<h2>Faults</h2>" + _faults(first)]),
-        "<h2>From death to being known, first observer</h2>"
-        + shares([outcome.detection_s for outcome in outcomes], "s"),
-        "<h2>From a write to each node that has it</h2>"
+        "<h2>Failure detection time, first observer</h2>" + shares([outcome.detection_s for outcome in outcomes], "s"),
+        "<h2>Replication latency of a write</h2>"
         + shares([[1000 * each for each in outcome.spread_s] for outcome in outcomes], "ms"),
-        "<h2>Time of a request</h2>" + shares([outcome.request_ms for outcome in outcomes], "ms"),
-        *(f"<h2>Who sends most{_of(name, runs)}</h2>" + _busiest(outcome) for name, outcome in runs),
+        "<h2>Request latency</h2>" + shares([outcome.request_ms for outcome in outcomes], "ms"),
+        *(f"<h2>Top senders{_of(name, runs)}</h2>" + _busiest(outcome) for name, outcome in runs),
         *(
             f"<h2>By the size of a node's largest pool{_of(name, runs)}</h2>" + _pools(outcome)
             for name, outcome in runs
         ),
         *_growth(runs),
-        f"<h2>Again</h2><p><code>{escape(command)}</code></p>",
+        f"<h2>Reproduce</h2><p><code>{escape(command)}</code></p>",
     ]
     if len(runs) > 1:
         legend = " ".join(
@@ -147,7 +147,7 @@ def _growth(runs: Sequence[tuple[str, Outcome]]) -> list[str]:
         points = [(float(nodes), (load.frames_s, load.bytes_s)[at]) for nodes, load in sizes]
         ratio = points[-1][1] / points[0][1] if points[0][1] else 0.0
         drawings.append(
-            f"<h2>{what} per node at rest, against the number of nodes</h2>"
+            f"<h2>{what} per node when idle, against the number of nodes</h2>"
             + lines([points], "nodes", unit, by_decades=True)
             + f'<p class="dim">{ratio:.2f}x from {sizes[0][0]:,} to {sizes[-1][0]:,} nodes</p>'
         )
@@ -156,9 +156,9 @@ def _growth(runs: Sequence[tuple[str, Outcome]]) -> list[str]:
 
 def _verdict(name: str, outcome: Outcome) -> str:
     if outcome.held:
-        return f'<b class="good">{escape(name)}: every promise was kept.</b>'
+        return f'<b class="good">{escape(name)}: all invariants held.</b>'
     broken = "".join(f"<br>{escape(check)}: {escape(what)}" for check, what in outcome.violations)
-    return f'<b class="bad">{escape(name)}: not every promise was kept.</b>{broken}'
+    return f'<b class="bad">{escape(name)}: an invariant was violated.</b>{broken}'
 
 
 def _table(runs: Sequence[tuple[str, Outcome]]) -> str:
@@ -176,7 +176,7 @@ def _table(runs: Sequence[tuple[str, Outcome]]) -> str:
 
 def _shown(value: Json) -> str:
     if isinstance(value, dict):
-        return ", ".join(f"{name} {_shown(each)}" for name, each in value.items())
+        return ", ".join(f"{name} {_shown(each)}" for name, each in value.items()) or "-"
     if isinstance(value, float):
         return f"{value:,.3g}" if abs(value) < 1000 else f"{value:,.0f}"
     return (

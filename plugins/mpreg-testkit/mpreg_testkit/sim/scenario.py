@@ -4,6 +4,7 @@ Everything is drawn from the seed, so the same seed gives the same run, frame by
 """
 
 import gc
+from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
@@ -67,7 +68,8 @@ class Outcome:
     `formed_s` is None if the fleet did not form; `curve` is (time, share of nodes that are ready); `spread_s` how long
     writes took to each node; `tiers` and `pools` are averages by tier and by the size of a node's largest pool,
     `busiest` the nodes that send most. `recording` is for the dashboard, if it was asked for. `probes` are the
-    requests that measured the stretch.
+    requests that measured the stretch. `failures` counts the requests that were not answered, by error code; one
+    without any outcome counts as `caller_stopped`, or as `no_outcome` if its caller still runs.
     """
 
     plan: Plan
@@ -92,10 +94,11 @@ class Outcome:
     curve: list[tuple[float, float]] = field(default_factory=list)
     recording: dict[str, Json] | None = None
     probes: Sequence[Probe] = ()
+    failures: Counter[str] = field(default_factory=Counter)
 
     @property
     def held(self) -> bool:
-        """True if every promise was kept."""
+        """True if the federation formed and no invariant was violated."""
         return self.formed_s is not None and not self.violations
 
 
@@ -277,6 +280,11 @@ class Run:
                 outcome.answered += 1
                 took_ms = result.duration_ns / 1e6  # type: ignore[attr-defined]
                 outcome.request_ms.append(took_ms)
+            elif reply is not None:
+                outcome.failures[reply.code] += 1
+            else:
+                is_running = self.world.nodes[asked.at].life == asked.life
+                outcome.failures["no_outcome" if is_running else "caller_stopped"] += 1
             ended.append((at_s - self._begun_s, took_ms))
         if self.recording is not None:
             outcome.recording = self.recording.as_json(self.plan.faults, self._worked_s - self._begun_s, ended)

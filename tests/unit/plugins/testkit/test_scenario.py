@@ -150,7 +150,7 @@ def test_the_report_needs_nothing_from_elsewhere_and_shows_what_was_broken(plan)
     good = Run(plan(faults=(Fault("crash", 2.0, 3.0, "us-east-1"),))).play()
     bad = replace(good, violations=(("whole_again", "<never>"),))
     text = page([("swim", good), ("phi", bad)], "mpreg simulate --seed 1")
-    assert "every promise was kept" in text
+    assert "all invariants held" in text
     assert "&lt;never&gt;" in text
     assert "crash:us-east-1@2+3" in text
     assert "http" not in text
@@ -170,7 +170,7 @@ def grow(held=[]):
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "words"),
-    [("spin", "one call did not come back in 0.5 s: plugin.py, line "), ("grow", "MB of memory and did not come back")],
+    [("spin", "one call did not return in 0.5 s: plugin.py, line "), ("grow", "MB of memory and did not return")],
 )
 def test_a_strategy_that_never_comes_back_is_ended_and_its_line_named(name, words, fleet):
     names = {}
@@ -186,5 +186,5 @@ def test_a_strategy_that_never_comes_back_is_ended_and_its_line_named(name, word
 def test_sizes_side_by_side_are_plotted_against_the_number_of_nodes(plan):
     small, large = Run(plan(duration_s=1.0)).play(), Run(replace(plan(duration_s=1.0), shape=(1, 2, 3, 2))).play()
     text = page([("1x2x2", small), ("1x2x3x2", large)], "mpreg simulate")
-    assert "Bytes per node at rest" in text
+    assert "Bytes per node when idle" in text
     assert f"x from {small.nodes} to {large.nodes} nodes" in text

@@ -1,0 +1,42 @@
+"""The text that `mpreg simulate` prints: every request is accounted for, and every invariant is named."""
+
+import re
+from dataclasses import replace
+
+import pytest
+
+from mpreg_testkit import Run
+from mpreg_testkit.commands.simulate import plan
+from mpreg_testkit.sim.checkers import CHECKERS
+from mpreg_testkit.sim.report import figures
+from mpreg_testkit.sim.summary import EXPECTED_FAILURES, summary
+
+
+@pytest.fixture(scope="module")
+def outcome():
+    return Run(plan("1x2x1", None, (), 1, 15.0, "region-loss:us-east@2+10")).play()
+
+
+def test_failed_requests_are_counted_by_cause_beside_the_invariants_that_held(outcome):
+    failed = figures("run", outcome)["requests_failed"]
+    assert 0 < sum(failed.values()) == outcome.requests - outcome.answered
+    assert "no_outcome" not in failed
+    text = summary("run", outcome)
+    assert f"{outcome.requests} sent, {outcome.answered} answered, {sum(failed.values())} failed" in text
+    assert all(f"{count} {cause}" in text for cause, count in failed.items())
+    assert len(re.findall(r"^held  ", text, re.MULTILINE)) == len(CHECKERS)
+    assert text.endswith(EXPECTED_FAILURES)
+    assert not re.search(r'[{}"]|true|null|None', text)
+
+
+def test_a_violated_invariant_is_marked_and_failures_are_not_excused(outcome):
+    text = summary("run", replace(outcome, violations=[("answers_belong", "a wrong payload")]))
+    assert f"VIOLATED: 1 of {len(CHECKERS)} invariants" in text
+    assert re.findall(r"^VIOLATED +(.*)", text, re.MULTILINE) == ["Every response matches its request."]
+    assert EXPECTED_FAILURES not in text
+
+
+def test_no_invariant_is_said_to_hold_if_the_federation_did_not_form(outcome):
+    text = summary("run", replace(outcome, formed_s=None, violations=[("forms", "the fleet did not form")]))
+    assert "did not form" in text
+    assert "held" not in text
