@@ -1,4 +1,4 @@
-# Who reaches the pods of mpreg in Kubernetes: kubectl apply -f network-policy.yaml
+# Restricts access to the pods of mpreg: kubectl apply -f network-policy.yaml
 # Your network plugin must support policies, and the pods need the label `app.kubernetes.io/name: mpreg`.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy

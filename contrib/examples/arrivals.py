@@ -1,4 +1,4 @@
-"""A feature: each node remembers who came into its pools last, and tells programs and other nodes."""
+"""A feature: each node tracks the members that joined its pools last, and reports them to programs and other nodes."""
 
 from collections import deque
 
@@ -9,7 +9,7 @@ KEPT_MAX = 10
 
 
 class Arrivals(Feature):
-    """The inner part. It hears of members, as other features of the node do."""
+    """The state machine. It receives membership events, as the built-in features do."""
 
     def __init__(self, context: FeatureContext) -> None:
         self.events = {MemberChanged: lambda pool, event: self._on_member(event)}
@@ -21,7 +21,7 @@ class Arrivals(Feature):
 
 
 class Board:
-    """The outer part: `node.feature("arrivals").last()`."""
+    """The async API: `node.feature("arrivals").last()`."""
 
     def __init__(self, arrivals: Arrivals, access: FeatureAccess) -> None:
         self._arrivals = arrivals
@@ -38,4 +38,4 @@ class Board:
 @hookimpl
 def mpreg_features() -> list[FeatureSpec[Arrivals]]:
     """The feature `arrivals`."""
-    return [FeatureSpec(name="arrivals", summary="Remembers who came last.", create=Arrivals, api=Board)]
+    return [FeatureSpec(name="arrivals", summary="Tracks the members that joined last.", create=Arrivals, api=Board)]

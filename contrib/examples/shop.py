@@ -23,7 +23,7 @@ class Order:
 
 @dataclass
 class Taken:
-    """What the stock answers: how many are left, or a negative number if there are too few."""
+    """The stock's response: how many are left, or a negative number if there are too few."""
 
     left: int
 

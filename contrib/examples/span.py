@@ -1,4 +1,4 @@
-"""A policy for keys that hold a span `[low, high]`: if two nodes write at once, the result covers both spans."""
+"""A policy for keys that hold a span `[low, high]`: if two nodes write concurrently, the result covers both spans."""
 
 from collections.abc import Sequence
 

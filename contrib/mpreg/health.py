@@ -26,7 +26,8 @@ class HealthChecker:
         """
         if iscoroutinefunction(check):
             raise InvalidInputError(
-                f"{name}: expected a plain function, not an async one; it can return what a task of yours has found"
+                f"{name}: expected a plain function, not an async one; it can return the latest result of a "
+                "background task"
             )
         owner = getattr(check, "__self__", None)
         if isinstance(owner, NodeCheck):  # its own health is being asked for when this is called

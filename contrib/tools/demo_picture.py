@@ -24,10 +24,10 @@ async def main() -> None:
         async with anyio.create_task_group() as tasks:
             fleet = Fleet(shape_of("1x2x2"), load_plugins(), (), Path(data), 8080, tasks)
             tour = Tour(fleet, perf_counter())
-            view = View(fleet, tour, "Ctrl-C ends it")
+            view = View(fleet, tour, "Ctrl-C to stop")
 
             def on_change(step: Step) -> None:
-                if step.name == "hub back" and step.state == "runs":
+                if step.name == "failback" and step.state == "runs":
                     console.print(view)
 
             await fleet.start_all()

@@ -62,4 +62,4 @@ def test_health_checks_of_a_busy_hub(figure, tmp_path, scripts):
                 took.append((time.perf_counter() - begun) * 1_000)
                 time.sleep(0.005)
             writers.kill()
-    figure(f"99 of 100 health checks, while {WRITERS} clients write", "ms", 50.0, [sorted(took)[CHECKS * 99 // 100]])
+    figure(f"p99 of health checks, while {WRITERS} clients write", "ms", 50.0, [sorted(took)[CHECKS * 99 // 100]])

@@ -125,7 +125,7 @@ def test_a_plugin_of_another_contract_is_never_imported_and_the_reason_is_told(t
     code, _, err = tools.mpreg("run", "--config", tools.guide, "--plugins", "routing=ring", env=env)
     assert code == 78
     assert "mpreg-routing-ring 1.4" in err
-    assert "built for mpreg.v2, this core speaks mpreg.v1" in err
+    assert "built for mpreg.v2, this core supports mpreg.v1" in err
     assert not proof.exists()
 
 

@@ -12,7 +12,7 @@ import pytest
 from free_ports import free_ports
 
 DEMO = [sys.executable, "-m", "mpreg_cli", "demo", "--no-browser"]
-STEPS = ["formation", "discovery", "request", "state", "proposal", "gossip", "hub loss", "hub back"]
+STEPS = ["formation", "discovery", "request", "state", "proposal", "gossip", "hub loss", "failback"]
 
 
 def demo(*args, within_s=90):
@@ -24,7 +24,7 @@ def test_every_step_of_the_tour_holds():
     assert done.returncode == 0, done.stdout + done.stderr
     summary = done.stdout.rpartition("\n\n")[2]
     assert [line[2:11].strip() for line in summary.splitlines() if line.startswith("✓ ")] == STEPS
-    assert " says: " not in summary, "the steps are the last thing that one reads"
+    assert " reports: " not in summary, "the steps are the last thing that one reads"
     print(summary)
 
 

@@ -56,7 +56,7 @@ def test_the_pool_decides_as_long_as_etcd_answers_and_one_node_lives(nodes, serv
 
     servers.signal(signal.SIGSTOP)
     tools.until(lambda: consensus(hub)[0] == "degraded", 20, "the health check says that nothing can be decided")
-    assert f"local:hub: etcd at {servers.endpoints[0]}: it does not answer" in consensus(hub)[1]
+    assert f"local:hub: etcd at {servers.endpoints[0]}: it does not respond" in consensus(hub)[1]
     servers.signal(signal.SIGCONT)
     tools.until(lambda: consensus(hub) == ("healthy", ""), 20, lambda: f"all is well again: {consensus(hub)}")
     assert write(two, "second") == 200

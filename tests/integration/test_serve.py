@@ -31,7 +31,7 @@ def serving(node, service, program, *options):
     process = subprocess.Popen(
         (*command, *options, "--", sys.executable, "-c", program), stderr=subprocess.PIPE, text=True
     )
-    assert process.stderr.readline() == f"serves {service} at hub; Ctrl-C ends it\n"
+    assert process.stderr.readline() == f"serves {service} at hub; Ctrl-C to stop\n"
     return process
 
 
@@ -87,7 +87,7 @@ def test_a_command_that_fails_fails_the_call_with_what_it_said(hub):
         status, answer = ask(hub, "broken")
         assert status != 200
         assert answer["error"]["code"] == "handler_failed"
-        assert answer["error"]["message"].endswith("ended with 1: it is broken")
+        assert answer["error"]["message"].endswith("exited with 1: it is broken")
         process.kill()
 
 
@@ -100,4 +100,4 @@ def test_without_a_node_it_says_so(tools):
 
 def test_a_program_that_is_not_there_is_told_before_anything_is_served(tools):
     code, _, err = tools.mpreg("serve", "x", "--hub", "127.0.0.1:1", "--", "/no/such/program")
-    assert (code, err) == (1, "mpreg: there is no program /no/such/program to run here\n")
+    assert (code, err) == (1, "mpreg: command not found: /no/such/program\n")

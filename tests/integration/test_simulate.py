@@ -37,7 +37,7 @@ def test_a_report_of_two_strategies_is_written(tmp_path):
     figures = json.loads((where / "figures.json").read_text())
     assert [run["name"] for run in figures["runs"]] == ["as configured", "phi"]
     assert "region-loss:us-east@5+10" in figures["again"]
-    assert "every promise was kept" in (where / "report.html").read_text()
+    assert "all invariants held" in (where / "report.html").read_text()
 
 
 MATRICES = {"near": {"eu": {"us": 5}}, "far": {"eu": {"us": 80, "ap": 300}, "us": {"ap": 120}}}

@@ -34,7 +34,7 @@ def test_a_killed_regional_hub_is_stood_in_for_until_it_is_back(nodes, tools):
     tools.until(lambda: voters() == [LOCAL, FIRST, SECOND], 10, lambda: f"all vote, not only {voters()}")
     code, out, _ = tools.mpreg("status", "--api", second.address("listen_port"), "--output", "table")
     assert code == 0
-    assert f"stands by for {FIRST}" in " ".join(out.split())
+    assert f"standby for {FIRST}" in " ".join(out.split())
 
     nodes[FIRST].kill()
     took_s = tools.until(lambda: local.parent() == SECOND, 10, "the local hub is attached to the second one")

@@ -72,7 +72,7 @@ def test_a_detector_with_more_patience_does_not_accuse_a_member_that_was_slow(fl
         assert [*members] == ["c-us-1-1"]
         lines = [*lines_of(as_json(comparison, lambda at_ns: f"2026-12-24T00:00:{seconds(at_ns):06.3f}"))]
         assert lines[0] == f"local:l-us-1: swim as recorded, and {name} in a model"
-        assert lines[2] == "    did not answer from 00:00:11.071 to 00:00:14.010: it had not failed"
+        assert lines[2] == "    did not respond from 00:00:11.071 to 00:00:14.010: it had not failed"
         assert lines[3:] == ["    swim: suspect at 00:00:12.071", f"    {name}: {says}"]
 
 
@@ -156,8 +156,8 @@ def test_options_that_both_detectors_have_are_those_of_the_recorded_one():
 @pytest.mark.parametrize(
     ("spec", "error"),
     [
-        ("gossip=hybrid", "what another gossip strategy would have sent is not in a recording"),
-        ("consensus=raft", "depends on votes that are not in a recording"),
+        ("gossip=hybrid", "a recording lacks the messages that another gossip strategy would have sent"),
+        ("consensus=raft", "lacks the votes that another engine would have needed"),
         ("phi", r"expected membership=NAME, got 'phi'"),
         ("membership=phy", "phi"),
     ],

@@ -61,8 +61,8 @@ def test_orphans_spread_over_full_hubs_are_reached_there_and_go_home(fleet, tier
     over = findings(fed, "over_limit")
     key = {"regional": "max_child_hubs", "local": "max_clusters"}[tier]
     assert sorted(over) == ["b", "c"]
-    assert over["b"].what == f"b has 6 nodes under it, and hubs.{key} is 4; 2 of them belong to a"
-    assert over["b"].do.startswith("Start the hub that the nodes belong to")
+    assert over["b"].what == f"b has 6 child nodes, and hubs.{key} is 4; 2 of them belong to a"
+    assert over["b"].do.startswith("Restart the nodes' parent hub")
     for number in range(4):
         fed.world.command(f"a{number}", lambda core: core.registry.serve(f"at.{core.state.id}"))
         fed.world.nodes[f"a{number}"].handlers[f"at.a{number}"] = lambda invoke: ("", b"1")

@@ -133,7 +133,7 @@ def test_a_node_without_a_hub_says_so_and_what_it_tries_next():
     assert status().parent_hub is None
     assert lost == "us-east-1 failed"
     assert refusal.startswith("no_answer: no hub answers at us-east-1:2")
-    assert plan == "next it asks us-east at us-east:2, global-1 at global-1:2, us-east-1 at us-east-1:2"
+    assert plan == "next it tries us-east at us-east:2, global-1 at global-1:2, us-east-1 at us-east-1:2"
     check = assess(Observed(status=status())).checks["hub"]
     assert (check.status, check.details["reasons"][1:]) == ("degraded", [lost, refusal, plan])
     assert node.core.uplink.is_stranded(), "and so not ready"

@@ -71,7 +71,7 @@ def test_a_pool_whose_voters_nobody_knows_is_a_critical_finding_at_each(
         engine = fleet.world.nodes[hub].core.state.stacks["global"].consensus.machine
         monkeypatch.setattr(engine, "voters", tuple)
         monkeypatch.setattr(engine, "forgetful", lambda hub=hub: [hub])
-    assert found(fleet, HUBS) == {(hub, "undecided", "this node does not know who votes", True) for hub in HUBS}
+    assert found(fleet, HUBS) == {(hub, "undecided", "this node does not know the voters", True) for hub in HUBS}
 
 
 @pytest.mark.slow
@@ -85,7 +85,7 @@ def test_voters_that_came_back_without_memory_are_named_and_each_node_calls_it_c
     for hub in lost:
         fleet.world.replace(hub)
     fleet.world.run(20)
-    memory = "running, but without their memory: eu-west, global-1; with their memory: us-east"
-    what = f"1 of 3 voters can vote, and 2 are needed; {memory}"
+    memory = "running, but without their state: eu-west, global-1; with their state: us-east"
+    what = f"1 of 3 voters can vote, and the quorum is 2; {memory}"
     nodes = [*HUBS, "us-east-1"]
     assert found(fleet, nodes) == {(node, "no_quorum", what, True) for node in nodes}

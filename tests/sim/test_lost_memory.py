@@ -140,7 +140,7 @@ def test_a_node_that_nobody_can_have_known_decides_at_once_alone() -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("engine", [(), ("consensus=raft",)], ids=["quorum", "raft"])
 def test_a_dead_hub_votes_until_another_one_with_its_id_says_good_bye(engine: tuple[str, ...]) -> None:
-    """As docs/how-to/hub.md has it done."""
+    """As docs/operations.md has it done."""
     fleet = Fleet.of_shape(installed_parts(*engine), 1, 3, 0, 0)
     world = fleet.world
     assert world.run_until(fleet.is_whole, 30) < 30
@@ -174,9 +174,9 @@ def test_voters_that_lost_their_memory_do_not_count_as_voters_that_answer(engine
         (found,) = [each for each in core.plugin_features["operations"].findings.known() if "quorum" in each.kind]
         assert (found.kind, found.is_critical) == ("no_quorum", True)
         # In Raft, only the log says who votes, and nobody sends it. So us-east counts the members that it has met.
-        voters, silent = (2, "") if engine and hub == "us-east" else (3, "; silent: eu-west")
-        memory = "; running, but without their memory: us-east; with their memory: global-1"
-        assert found.what == f"pool global: 1 of {voters} voters can vote, and 2 are needed{silent}{memory}"
+        voters, silent = (2, "") if engine and hub == "us-east" else (3, "; unreachable: eu-west")
+        memory = "; running, but without their state: us-east; with their state: global-1"
+        assert found.what == f"pool global: 1 of {voters} voters can vote, and the quorum is 2{silent}{memory}"
     world.start("eu-west")
     world.run(20)
     core = world.nodes["global-1"].core

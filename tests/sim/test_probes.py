@@ -62,7 +62,7 @@ def test_without_udp_all_goes_by_tcp_until_udp_is_back(fleet, combination, rule)
         assert fed.values("k") == {node}
     assert fed.propose(ONE, "d", 1, timeout_s=1).applied
     assert fed.complete()
-    assert f"UDP gets no answer between {ONE} and {TWO}, {HUB}" in reasons(fed, ONE)["reachability"]
+    assert f"UDP gets no response between {ONE} and {TWO}, {HUB}" in reasons(fed, ONE)["reachability"]
     assert {kind for kind, _, _ in doctor(fed.world, TWO)} == {"udp_blocked"}
     fed.world.network.closed.clear()
     fed.world.run(5)
@@ -97,7 +97,7 @@ def test_gossip_that_arrives_nowhere_is_found(fleet, monkeypatch, writes, within
         put(fed, ONE, 1)
     for _ in range(within_s):
         fed.world.run(1)
-        if is_found := "has not taken gossip of this node" in reasons(fed, ONE).get("gossip_protocol", ""):
+        if is_found := "has not acknowledged gossip of this node" in reasons(fed, ONE).get("gossip_protocol", ""):
             break
     assert is_found
     monkeypatch.undo()

@@ -32,7 +32,7 @@ def shown(fleet):
 
 def test_a_picture_has_each_change_and_who_was_silent(shown):
     (bar,) = shown["faults"]
-    assert (bar["name"], round(bar["for"])) == ("c-us-1-1 did not answer", 20)
+    assert (bar["name"], round(bar["for"])) == ("c-us-1-1 did not respond", 20)
     states = [(at, status) for at, name, status, *_ in shown["changes"] if name == "c-us-1-1"]
     assert [status for _, status in states] == ["alive", "failed", "alive"]
     assert states[1][0] == pytest.approx(bar["at"], abs=2)

@@ -61,7 +61,7 @@ def test_a_replay_says_why_a_member_was_declared_failed(fleet):
     Replay(hub.snapshots[0][1]).run(hub.segments, search.observe)
     assert search.lines[-1].says.startswith("c-us-1-1 in local:l-us-1: failed")
     heard, *after = search.why()
-    assert (heard.says[:28], heard.at_ns < crashed_ns) == ("c-us-1-1 was last heard, fro", True)
+    assert (heard.says[:28], heard.at_ns < crashed_ns) == ("c-us-1-1 was last seen, fro", True)
     assert any(line.says.endswith("could not be reached: refused") for line in after)
 
 
@@ -83,7 +83,7 @@ def test_only_what_happened_since_a_member_was_last_heard_explains_its_failure(f
     Replay(hub.snapshots[0][1]).run(hub.segments, search.observe)
     heard, *after = search.why()
     assert frozen_ns - heard.at_ns < 1e9
-    assert [line.says for line in after if "without an answer" not in line.says] == []
+    assert [line.says for line in after if "without a response" not in line.says] == []
 
 
 def test_a_replay_says_who_told_the_node_that_a_member_failed():
@@ -94,4 +94,4 @@ def test_a_replay_says_who_told_the_node_that_a_member_failed():
     )
     news = MemberChanged("failed", failed, "suspect", "gossip")
     search.observe(Step(7, "on_frames", ("gossip", ("10.0.0.2", 8081), [frame]), [Occurrence(7, "a", "local:a", news)]))
-    assert search.why()[-1] == (7, "b told this node by gossip")
+    assert search.why()[-1] == (7, "b reported it by gossip")

@@ -173,7 +173,7 @@ def test_one_of_another_region_is_refused_with_what_to_correct(fleet):
     fleet.add("eu-west-b", "regional", "eu-west", "g1", stands_by_for="us-east")
     fleet.world.run(3)
     refusal = fleet.world.nodes["eu-west-b"].core.joining.refusal
-    assert "eu-west-b of region eu-west cannot stand by in region us-east" in refusal
+    assert "eu-west-b of region eu-west cannot be a standby in region us-east" in refusal
     assert "node.stands_by_for" in refusal
 
 

@@ -275,7 +275,7 @@ def test_a_member_that_cannot_begin_has_the_pool_go_back(fleet):
     begin.begin = broken
     outcome = pool.outcome(pool.swap("gossip", "plumtree", within_s=5))
     assert isinstance(outcome, UnavailableError)
-    assert "c-us-1-2 did not follow in time" in outcome.message
+    assert "c-us-1-2 did not switch in time" in outcome.message
     pool.world.run(10)
     assert pool.runs("gossip") == {("hybrid",)}
 
@@ -402,12 +402,12 @@ def test_a_strategy_in_the_shadow_says_what_it_would_do_and_ends(fleet):
     for node in pool.members():
         seen = pool.world.nodes[node].core.plugin_features["swap"].compare(POOL)
         assert (seen.node, round(seen.seconds), len(seen.differences)) == (node, 30, 1)
-        assert seen.differences[0].startswith("it noticed ")
-        assert seen.differences[0].endswith("that c-us-1-2 is gone")
+        assert seen.differences[0].startswith("it detected ")
+        assert seen.differences[0].endswith("the failure of c-us-1-2")
         assert 0 < seen.shadow_bytes < 5 * seen.sent_bytes
     pool.world.run(20)
     assert pool.runs("failure_detector") == {("swim",)}
-    assert (pool.record().epoch, pool.record().undone) == (0, "the shadow is over")
+    assert (pool.record().epoch, pool.record().undone) == (0, "the shadow run has ended")
 
 
 @pytest.mark.slow_except_first
@@ -528,5 +528,5 @@ def test_all_members_come_to_want_the_transport_that_the_pool_has_decided(fleet,
         pool.world.run(20)
         assert wanted() == {use}
         assert pool.fed.complete()
-    with pytest.raises(InvalidInputError, match="cannot work side by side"):
+    with pytest.raises(InvalidInputError, match="cannot run side by side"):
         pool.swap("transport", "nats", shadow=True)

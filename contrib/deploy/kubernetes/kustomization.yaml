@@ -4,7 +4,7 @@
 #         --from-literal=JWT_SECRET_KEY="$(openssl rand -base64 32)"
 #     kubectl apply --kustomize contrib/deploy/kubernetes
 #
-# Put your image into `images`. `network-policy.yaml` in the folder above says who may reach the pods.
+# Put your image into `images`. `network-policy.yaml` in the parent directory restricts access to the pods.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources: [service.yaml, global, regional, local]

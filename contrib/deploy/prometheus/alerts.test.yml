@@ -44,7 +44,7 @@ tests:
         alertname: MpregNodesMissing
         exp_alerts:
           - exp_labels: {severity: warning, job: mpreg}
-            exp_annotations: {summary: "a node of the federation is dead or drains: `mpreg doctor` names it"}
+            exp_annotations: {summary: "a node of the federation is dead or draining: `mpreg doctor` names it"}
 
   - name: a node is in trouble
     interval: 1m
@@ -61,7 +61,7 @@ tests:
       - eval_time: 30m
         alertname: MpregNotReady
         exp_alerts:
-          - {exp_labels: {severity: critical, instance: a}, exp_annotations: {summary: "a takes no requests"}}
+          - {exp_labels: {severity: critical, instance: a}, exp_annotations: {summary: "a is not ready for requests"}}
       - eval_time: 30m
         alertname: MpregWithoutHub
         exp_alerts:
@@ -75,12 +75,12 @@ tests:
         alertname: MpregCertificateEnds
         exp_alerts:
           - exp_labels: {severity: warning, instance: a}
-            exp_annotations: {summary: "a: the certificate ends in 1d 0h 0m 0s"}
+            exp_annotations: {summary: "a: the certificate expires in 1d 0h 0m 0s"}
       - eval_time: 30m
         alertname: MpregBusy
         exp_alerts:
           - exp_labels: {severity: warning, instance: a}
-            exp_annotations: {summary: "a has too little processor time"}
+            exp_annotations: {summary: "a has a lagging event loop: it is short of CPU"}
       - eval_time: 15m
         alertname: MpregBug
         exp_alerts:
@@ -95,7 +95,7 @@ tests:
         alertname: MpregSlowPeer
         exp_alerts:
           - exp_labels: {severity: warning, instance: a}
-            exp_annotations: {summary: "a: a peer takes data too slowly, or cannot be reached"}
+            exp_annotations: {summary: "a: a peer reads too slowly, or is unreachable"}
 
   - name: requests fail, and are slow
     interval: 1m
@@ -114,7 +114,7 @@ tests:
         alertname: MpregRequestsSlow
         exp_alerts:
           - exp_labels: {severity: warning}
-            exp_annotations: {summary: "one request in a hundred takes more than 4.92s"}
+            exp_annotations: {summary: "p99 request latency is 4.92s"}
 
   - name: somebody knocks who does not belong here, and members are suspected
     interval: 1m
@@ -128,22 +128,22 @@ tests:
         alertname: MpregCertificateRefused
         exp_alerts:
           - exp_labels: {severity: warning, instance: a, reason: certificate}
-            exp_annotations: {summary: "a: a certificate or key ended a connection"}
+            exp_annotations: {summary: "a: a connection was refused because of a certificate or key"}
       - eval_time: 15m
         alertname: MpregOtherKey
         exp_alerts:
           - exp_labels: {severity: warning, instance: a, reason: forged}
-            exp_annotations: {summary: "a hears a node that has another gossip key, or none"}
+            exp_annotations: {summary: "a receives traffic from a node with another gossip key, or none"}
       - eval_time: 15m
         alertname: MpregImpostor
         exp_alerts:
           - exp_labels: {severity: critical, instance: a, reason: impostor}
-            exp_annotations: {summary: "a: a node spoke under the id of another node"}
+            exp_annotations: {summary: "a: a node used the id of another node"}
       - eval_time: 30m
         alertname: MpregSuspicions
         exp_alerts:
           - exp_labels: {severity: warning, instance: a, pool: global, change: refuted}
-            exp_annotations: {summary: "a: living members of global are suspected"}
+            exp_annotations: {summary: "a: live members of global are suspected"}
 
   - name: services are in trouble
     interval: 1m

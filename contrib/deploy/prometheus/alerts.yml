@@ -1,4 +1,4 @@
-# What to wake somebody for. docs/MONITORING.md has the same list, with the first step for each.
+# Alerting rules. docs/MONITORING.md has the same list, with the first step for each.
 groups:
   - name: mpreg
     rules:
@@ -11,7 +11,7 @@ groups:
         expr: mpreg_ready == 0
         for: 2m
         labels: {severity: critical}
-        annotations: {summary: "{{ $labels.instance }} takes no requests"}
+        annotations: {summary: "{{ $labels.instance }} is not ready for requests"}
       - alert: MpregWithoutHub
         expr: mpreg_attached == 0
         for: 2m
@@ -21,7 +21,7 @@ groups:
         expr: min by (job) (federation_nodes_healthy) < max by (job) (federation_nodes_total)
         for: 10m
         labels: {severity: warning}
-        annotations: {summary: "a node of the federation is dead or drains: `mpreg doctor` names it"}
+        annotations: {summary: "a node of the federation is dead or draining: `mpreg doctor` names it"}
       - alert: MpregCheckFails
         expr: mpreg_check_healthy == 0
         for: 5m
@@ -30,24 +30,24 @@ groups:
       - alert: MpregCertificateEnds
         expr: mpreg_certificate_expiry_timestamp_seconds - time() < 14 * 86400
         labels: {severity: warning}
-        annotations: {summary: "{{ $labels.instance }}: the certificate ends in {{ $value | humanizeDuration }}"}
+        annotations: {summary: "{{ $labels.instance }}: the certificate expires in {{ $value | humanizeDuration }}"}
       - alert: MpregCertificateRefused
         expr: increase(mpreg_frames_dropped_total{reason="certificate"}[10m]) > 0
         labels: {severity: warning}
-        annotations: {summary: "{{ $labels.instance }}: a certificate or key ended a connection"}
+        annotations: {summary: "{{ $labels.instance }}: a connection was refused because of a certificate or key"}
       - alert: MpregOtherKey
         expr: increase(mpreg_frames_dropped_total{reason=~"forged|unsealed"}[10m]) > 0
         labels: {severity: warning}
-        annotations: {summary: "{{ $labels.instance }} hears a node that has another gossip key, or none"}
+        annotations: {summary: "{{ $labels.instance }} receives traffic from a node with another gossip key, or none"}
       - alert: MpregImpostor
         expr: increase(mpreg_frames_dropped_total{reason="impostor"}[10m]) > 0
         labels: {severity: critical}
-        annotations: {summary: "{{ $labels.instance }}: a node spoke under the id of another node"}
+        annotations: {summary: "{{ $labels.instance }}: a node used the id of another node"}
       - alert: MpregSuspicions
         expr: rate(mpreg_member_changes_total{change="refuted"}[10m]) > 0.01
         for: 10m
         labels: {severity: warning}
-        annotations: {summary: "{{ $labels.instance }}: living members of {{ $labels.pool }} are suspected"}
+        annotations: {summary: "{{ $labels.instance }}: live members of {{ $labels.pool }} are suspected"}
       - alert: MpregServiceDown
         expr: max by (job, service) (mpreg_service_instances{scope="federation", service!="mpreg.other", status=~"healthy|degraded"}) == 0
         for: 1m
@@ -82,17 +82,17 @@ groups:
         expr: histogram_quantile(0.99, sum by (le) (rate(mpreg_request_seconds_bucket[5m]))) > 1
         for: 5m
         labels: {severity: warning}
-        annotations: {summary: "one request in a hundred takes more than {{ $value | humanizeDuration }}"}
+        annotations: {summary: "p99 request latency is {{ $value | humanizeDuration }}"}
       - alert: MpregBusy
         expr: mpreg_event_loop_lag_seconds > 0.2
         for: 5m
         labels: {severity: warning}
-        annotations: {summary: "{{ $labels.instance }} has too little processor time"}
+        annotations: {summary: "{{ $labels.instance }} has a lagging event loop: it is short of CPU"}
       - alert: MpregSlowPeer
         expr: increase(mpreg_frames_out_dropped_total[5m]) > 0
         for: 5m
         labels: {severity: warning}
-        annotations: {summary: "{{ $labels.instance }}: a peer takes data too slowly, or cannot be reached"}
+        annotations: {summary: "{{ $labels.instance }}: a peer reads too slowly, or is unreachable"}
       - alert: MpregPluginErrors
         expr: increase(mpreg_plugin_errors_total[10m]) > 0
         labels: {severity: warning}

@@ -6,12 +6,12 @@ from msgspec import Meta, Struct
 
 
 class RingOptions(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """How far a node looks along the ring, and how often it compares. Times are seconds.
+    """Ring fanout and anti-entropy. Times are seconds.
 
-    - `successors`: members after this one that it passes an item on to. An item costs the pool so many copies for each
-      member, and reaches the last one of n after about n / `successors` steps. That many dead neighbours in a row cut
-      the ring, until the detector says so or a comparison goes around them.
-    - `interval`: between two comparisons with a random member.
+    - `successors`: how many following members a node forwards an item to. An item costs this many copies per member,
+      and reaches the last of n members after about n / `successors` steps. That many consecutive dead members cut the
+      ring, until the failure detector removes them or anti-entropy bypasses them.
+    - `interval`: the interval of anti-entropy with a random member.
     """
 
     successors: Annotated[int, Meta(ge=1, le=16)] = 3

@@ -9,7 +9,7 @@ from mpreg_gossip_ring.options import RingOptions
 
 SPEC: GossipSpec[RingOptions, RingMessage] = GossipSpec(
     name="ring",
-    summary="Gossip along a ring of hashes, repaired by comparing with a random member.",
+    summary="Gossip along a hash ring, with anti-entropy against a random member.",
     options=RingOptions,
     messages=MESSAGES,
     create=RingGossip,

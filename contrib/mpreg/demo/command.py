@@ -16,11 +16,11 @@ API_PORT = 8080
 
 def command(
     shape: Annotated[
-        str, typer.Option(metavar="AxBxC", help="Global hubs, regions, local hubs in each region.")
+        str, typer.Option(metavar="AxBxC", help="Global hubs x regions x local hubs per region.")
     ] = "1x2x2",
     duration: Annotated[
         float | None,
-        typer.Option(metavar="S", min=0, max=86_400, help="End after this time, but not before the tour is over."),
+        typer.Option(metavar="S", min=0, max=86_400, help="Exit after this time, but not before the tour ends."),
     ] = None,
     api_port: Annotated[
         int | None,
@@ -29,11 +29,9 @@ def command(
         ),
     ] = None,
     plugins: Annotated[list[str] | None, typer.Option(metavar="SPEC", help="Like `mpreg run --plugins`.")] = None,
-    no_browser: Annotated[
-        bool, typer.Option("--no-browser", help="Changes nothing: the demo opens no browser.")
-    ] = False,
+    no_browser: Annotated[bool, typer.Option("--no-browser", help="No effect: the demo opens no browser.")] = False,
 ) -> None:
-    """Run a federation on this machine, and show what it can do. Exit code 1: a step failed.
+    """Run a federation on this machine, and play a tour of its features. Exit code 1: a step failed.
 
     Example: mpreg demo --shape 1x3x2 --duration 60
     """
@@ -51,7 +49,7 @@ def command(
     except MpregError as error:
         fail(str(error), NO)
     if failed is not None:
-        fail(f"the step {failed.name!r} did not hold: {failed.seen}", NO)
+        fail(f"step {failed.name!r} failed: {failed.seen}", NO)
     raise SystemExit(DONE)
 
 
@@ -81,6 +79,6 @@ def _port(asked: int | None) -> int:
         try:
             trial.bind(("127.0.0.1", API_PORT))
         except OSError:
-            say(f"mpreg: port {API_PORT} is in use: the HTTP API takes a free one")
+            say(f"mpreg: port {API_PORT} is in use: the HTTP API uses a free port")
             return 0
     return API_PORT

@@ -55,7 +55,7 @@ class Fleet:
     def __getitem__(self, node: NodeId) -> RunningNode:
         running = self.seats[node].node
         if running is None:
-            raise LookupError(f"{node} does not run")
+            raise LookupError(f"{node} is not running")
         return running
 
     @property
@@ -190,17 +190,19 @@ def told(place: Place, occurrence: Occurrence) -> str:
         return f"{event.family} strategy {event.strategy} failed at {place.id}: {event.error}"
     if isinstance(event, MemberChanged) and occurrence.pool in _led_by(place) and event.member.id != place.id:
         by = f" ({event.cause}{' by ' + event.by if event.by else ''})" if event.change in ("suspect", "failed") else ""
-        return f"{place.id} says: {event.member.id} {_CHANGES.get(event.change, '')}{by}" * (event.change in _CHANGES)
+        return f"{place.id} reports: {event.member.id} {_CHANGES.get(event.change, '')}{by}" * (
+            event.change in _CHANGES
+        )
     return ""
 
 
 _CHANGES = {
     "joined": "joined",
-    "suspect": "does not answer",
-    "failed": "is dead",
+    "suspect": "is suspected",
+    "failed": "has failed",
     "left": "left",
     "recovered": "is back",
-    "refuted": "lives after all",
+    "refuted": "refuted the suspicion",
 }
 
 

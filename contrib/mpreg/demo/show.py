@@ -40,7 +40,7 @@ async def show(wanted: Wanted, console: Console) -> Step | None:
         async with anyio.create_task_group() as tasks:
             fleet = Fleet(wanted.shape, wanted.plugins, wanted.specs, Path(data), wanted.api_port, tasks)
             tour = Tour(fleet, begun_s)
-            hint = "Ctrl-C ends it" if wanted.duration_s is None else f"ends after {wanted.duration_s:g} s"
+            hint = "Ctrl-C to stop" if wanted.duration_s is None else f"ends after {wanted.duration_s:g} s"
             with Screen(View(fleet, tour, hint), console) as say:
                 fleet.on_event = lambda line: say(f"{_at(begun_s)}    {line}")
                 with anyio.CancelScope() as wanted_on:
@@ -60,7 +60,7 @@ async def _play(tour: Tour, fleet: Fleet, wanted: Wanted, begun_s: float, say: C
         if step.state != "runs":
             say(f"{_at(begun_s)}  {step.name}: {step.seen}")
 
-    say(f"{_at(begun_s)}  {len(fleet.running)} nodes run; API http://{fleet.served.get('http')}")
+    say(f"{_at(begun_s)}  {len(fleet.running)} nodes running; API http://{fleet.served.get('http')}")
     end_s = math.inf if wanted.duration_s is None else begun_s + wanted.duration_s
     await tour.play(on_change, end_s)
     if tour.failed is not None:
@@ -68,7 +68,7 @@ async def _play(tour: Tour, fleet: Fleet, wanted: Wanted, begun_s: float, say: C
     if wanted.duration_s is not None:
         await anyio.sleep(max(0.0, end_s - perf_counter()))
         return
-    say(f"{_at(begun_s)}  the tour is over; the federation runs on until Ctrl-C")
+    say(f"{_at(begun_s)}  the tour is over; the federation keeps running until Ctrl-C")
     await anyio.sleep_forever()
 
 

@@ -51,14 +51,14 @@ class Tour:
         clusters = shape.of("cluster")
         self._here, self._there = clusters[0], clusters[-1]
         self.steps: Sequence[Step] = (
-            Step("formation", "every node finds its pools", self._formation, 30),
-            Step("discovery", "a program serves, another region finds it", self._discovery, 15),
+            Step("formation", "every node joins its pools", self._formation, 30),
+            Step("discovery", "a service is discovered across regions", self._discovery, 15),
             Step("request", "a request crosses regions", self._request, 15),
-            Step("state", "one write, read on every node", self._state, 15),
-            Step("proposal", "the hubs agree on a value", self._proposal, 15),
+            Step("state", "a write replicates to every node", self._state, 15),
+            Step("proposal", "the hubs commit a value by quorum", self._proposal, 15),
             Step("gossip", "a test message reaches a pool", self._gossip, 15),
-            Step("hub loss", "a hub dies, its clusters move on", self._hub_loss, 60),
-            Step("hub back", "it returns, they come home", self._hub_back, 60),
+            Step("hub loss", "a hub dies, its clusters fail over", self._hub_loss, 60),
+            Step("failback", "the hub returns, its clusters fail back", self._hub_back, 60),
         )
 
     @property
@@ -84,7 +84,7 @@ class Tour:
         fleet = self._fleet
         await until(fleet.is_whole)
         seconds = perf_counter() - self._begun_s
-        return f"all {len(fleet.running)} nodes found their places in {seconds:.2f} s"
+        return f"all {len(fleet.running)} nodes joined in {seconds:.2f} s"
 
     async def _discovery(self) -> str:
         fleet, here, there = self._fleet, self._here, self._there
@@ -124,8 +124,8 @@ class Tour:
             raise NotHeldError(f"the proposal ended as {made.status}, votes {made.votes}")
         yes = sum(made.votes.values())
         if not made.votes:  # the engine keeps a log, on whose entries nobody votes
-            return f"decided in {_ms(begun)}: {made.needed} of {made.voters} voters have it, or more"
-        return f"decided in {_ms(begun)}: {yes} of {made.voters} voters said yes, {made.needed} were needed"
+            return f"committed in {_ms(begun)}: replicated on at least {made.needed} of {made.voters} voters"
+        return f"committed in {_ms(begun)} with {yes} votes of {made.voters} voters (quorum {made.needed})"
 
     async def _gossip(self) -> str:
         answer = await self._fleet[self._fleet.shape.region_names[0]].gossip_test(timeout=5.0)
@@ -154,7 +154,7 @@ class Tour:
         await until(lambda: child.status().parent_hub not in (None, lost.id) and child.ready())
         moved, home = _ms(begun), child.status().parent_hub
         await self._answered(child_id)
-        return f"{lost.id} was killed; {child_id} moved to {home} in {moved}"
+        return f"{lost.id} was killed; {child_id} failed over to {home} in {moved}"
 
     async def _hub_back(self) -> str:
         fleet, lost = self._fleet, self._victim
@@ -166,9 +166,9 @@ class Tour:
         await until(lambda: _status(above.members(), lost.id) == "alive")
         now = _incarnation(above.members(), lost.id)
         if now <= before:
-            raise NotHeldError(f"{lost.id} came back with incarnation {now}, it had {before}")
+            raise NotHeldError(f"{lost.id} restarted with incarnation {now}, previously {before}")
         await until(lambda: child.status().parent_hub == lost.id and fleet.is_whole())
-        return f"{lost.id} runs again; {lost.id}-app moved back after {_ms(begun)}"
+        return f"{lost.id} restarted; {lost.id}-app failed back after {_ms(begun)}"
 
     async def _answered(self, node: NodeId) -> None:
         """Ask the node from far away until it answers."""
@@ -190,7 +190,7 @@ async def _play(step: Step) -> State:
         step.seen = f"skipped: {reason}"
         return "skipped"
     except TimeoutError:
-        step.seen = f"not within {step.within_s:g} s"
+        step.seen = f"timed out after {step.within_s:g} s"
         return "failed"
     except (NotHeldError, MpregError, LookupError) as error:
         step.seen = str(error)

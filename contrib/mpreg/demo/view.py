@@ -52,7 +52,7 @@ class View:
             locals_ = shape.of("local", place.region)
             if len(shape.region_names) > REGIONS_IN_FULL or len(locals_) > REGIONS_IN_FULL:
                 up = sum(self._fleet.seats[local.id].node is not None for local in locals_)
-                branch.add(Text(f"{up} of {len(locals_)} local hubs run"))
+                branch.add(Text(f"{up} of {len(locals_)} local hubs running"))
                 continue
             for local in locals_:
                 branch.add(self._line([local, *homes.get(local.id, ())]))

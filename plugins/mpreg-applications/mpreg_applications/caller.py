@@ -84,7 +84,7 @@ class ApplicationCaller:
         await self._close_unused()
         pool = self._pools.get(call.address) or self._pools.setdefault(call.address, Pool(self._client(idle=IDLE_MAX)))
         if pool.active >= self._active_max:
-            raise OverloadedError(f"{call.address} has not answered {pool.active} requests yet, and gets no more")
+            raise OverloadedError(f"{call.address} has {pool.active} requests in flight, which is the limit")
         pool.active += 1
         self._unused.pop(call.address, None)
         try:
@@ -98,7 +98,7 @@ class ApplicationCaller:
             if not pool.active:
                 self._unused[call.address] = anyio.current_time()
         if body is None:
-            raise PayloadTooLargeError(f"expected an answer of at most {REQUEST_BYTES_MAX} bytes")
+            raise PayloadTooLargeError(f"expected a response of at most {REQUEST_BYTES_MAX} bytes")
         if not response.is_success:
             raise HandlerError(f"{call.address} answered {response.status_code}")
         return response.headers.get("content-type", ""), body

@@ -18,7 +18,7 @@ def health_request(service: str) -> bytes:
 def health_status(response_body: bytes, headers: Mapping[str, str]) -> str:
     """Decode the status of a `HealthCheckResponse`. A failed call has none, but may have a reason in its headers."""
     if len(response_body) < 5:
-        return unquote(headers.get("grpc-message", "")) or "no answer from the health service"
+        return unquote(headers.get("grpc-message", "")) or "no response from the health service"
     fields = response_body[5:]
     number = fields[1] if len(fields) == 2 and fields[0] == 0x08 else 0
     return STATUSES[number] if number < len(STATUSES) else f"status {number}"

@@ -18,7 +18,7 @@ def mpreg_callers() -> Sequence[CallerSpec]:
     return (
         CallerSpec(
             name="applications",
-            summary="Posts requests to applications over HTTP, and checks applications.",
+            summary="Forwards requests to applications over HTTP, and runs their health checks.",
             schemes=("http", "https", "tcp", "grpc", "grpcs", "command"),
             create=create,
         ),

@@ -28,10 +28,10 @@ def renew(authority: Authority, cert_file: Path, now: datetime, days: int) -> x5
         (_,) = names.get_values_for_type(x509.UniformResourceIdentifier)
     except (InvalidSignature, ValueError, TypeError, x509.ExtensionNotFound):
         raise ConfigError(
-            "expected the certificate of a node or client that this authority has made", where=str(cert_file)
+            "expected the certificate of a node or client that this CA issued", where=str(cert_file)
         ) from None
     key = old.public_key()
-    assert isinstance(key, ec.EllipticCurvePublicKey), "the authority signs no others"
+    assert isinstance(key, ec.EllipticCurvePublicKey), "the CA signs no other certificates"
     certificate = sign(authority, names, key, now, days)
     newer = cert_file.with_name(f"{cert_file.name}.new")
     newer.write_bytes(certificate.public_bytes(serialization.Encoding.PEM))
@@ -44,7 +44,7 @@ def _read(cert_file: Path) -> x509.Certificate:
     try:
         return x509.load_pem_x509_certificate(cert_file.read_bytes())
     except ValueError:
-        raise ConfigError("expected a certificate as PEM", where=str(cert_file)) from None
+        raise ConfigError("expected a PEM certificate", where=str(cert_file)) from None
 
 
 def load_authority(cert_file: Path, key_file: Path) -> Authority:
@@ -54,11 +54,11 @@ def load_authority(cert_file: Path, key_file: Path) -> Authority:
         key = serialization.load_pem_private_key(key_file.read_bytes(), password=None)
     except OSError as error:
         why = f"{error.filename}: {(error.strerror or '').lower()}"
-        raise ConfigError(f"cannot read the authority: {why}; --dir names its folder") from None
+        raise ConfigError(f"cannot read the CA: {why}; --dir sets its directory") from None
     except (ValueError, TypeError) as error:
-        raise ConfigError(f"cannot read the authority: {error}", where=str(cert_file.parent)) from None
+        raise ConfigError(f"cannot read the CA: {error}", where=str(cert_file.parent)) from None
     if not isinstance(key, ec.EllipticCurvePrivateKey) or key.public_key() != certificate.public_key():
-        raise ConfigError("expected the key of the authority's certificate, got another", where=str(key_file))
+        raise ConfigError("expected the private key of the CA certificate, got another key", where=str(key_file))
     return Authority(certificate, key)
 
 

@@ -23,27 +23,27 @@ TIERS = ("global", "regional", "local")
 
 PoolOption = Annotated[
     str,
-    typer.Option("--pool", metavar="POOL", help="A pool of the node. Default: its highest one.", show_default=False),
+    typer.Option("--pool", metavar="POOL", help="A pool of the node. Default: its highest pool.", show_default=False),
 ]
 
 
 def command(
-    file: Annotated[str, typer.Argument(metavar="FILE", help="Where to write the copy.", show_default=False)],
+    file: Annotated[str, typer.Argument(metavar="FILE", help="The backup file to write.", show_default=False)],
     pool: PoolOption = "",
     api: ApiOption = API_URL,
     token: TokenOption = "",
     output: OutputOption = None,
 ) -> None:
-    """Copy the keys, the decisions and the jobs of a pool to a file, while the node runs.
+    """Back up the keys, consensus state and jobs of a pool to a file, while the node runs.
 
     Example: mpreg backup global.copy
     """
     with reaching(api, token) as node:
         pool = pool or highest(node)
-        with waiting(f"copying {pool}"):
+        with waiting(f"backing up {pool}"):
             copy = save(Path(file), _lines(node, pool))
     if not copy.complete:
-        say(f"mpreg: {pool} decides nothing now, so its latest decisions may be missing in the copy")
+        say(f"mpreg: {pool} has no quorum, so the backup may lack its latest commits")
     write(copy._asdict(), draw, Asked(api, token, output))
 
 

@@ -17,7 +17,7 @@ from mpreg_cli.render import Rows, facts
 from mpreg_cli.watch_option import WatchCommand, WatchOption
 
 app = group(
-    "Register, list and remove application clusters.",
+    "Register, list and deregister clusters (service instances).",
     "mpreg clusters register shop-eu --service pay --endpoint http://10.0.0.7/",
 )
 
@@ -33,9 +33,7 @@ def register(
     cluster: IdArgument,
     services: Annotated[
         list[str],
-        typer.Option(
-            "--service", "--services", help="The services, with commas between them, or repeated.", show_default=False
-        ),
+        typer.Option("--service", "--services", help="Service names, comma-separated or repeated.", show_default=False),
     ],
     endpoints: Annotated[
         list[str] | None,
@@ -48,11 +46,11 @@ def register(
         ),
     ] = None,
     coordinates: Annotated[
-        str | None, typer.Option(metavar="LAT,LON", help="Its place on the earth, in degrees.", show_default=False)
+        str | None, typer.Option(metavar="LAT,LON", help="Its latitude and longitude, in degrees.", show_default=False)
     ] = None,
-    capacity: Annotated[float, typer.Option(min=1e-9, help="How many requests it can take at once.")] = 1.0,
+    capacity: Annotated[float, typer.Option(min=1e-9, help="Its limit of concurrent requests.")] = 1.0,
     load: Annotated[float, typer.Option(min=0, help="Its load; 1 is full.")] = 0.0,
-    status: Annotated[ClusterStatus, typer.Option(help="Its health.")] = "healthy",
+    status: Annotated[ClusterStatus, typer.Option(help="Its health status.")] = "healthy",
     node: Annotated[
         str, typer.Option(metavar="ID", help="The member that serves it, if one does.", show_default=False)
     ] = "",
@@ -62,23 +60,25 @@ def register(
     ttl: Annotated[
         float | None,
         typer.Option(
-            min=1e-9, metavar="SECONDS", help="Remove it after this time without a heartbeat.", show_default=False
+            min=1e-9, metavar="SECONDS", help="Deregister it after this time without a heartbeat.", show_default=False
         ),
     ] = None,
     check: Annotated[
         str,
         typer.Option(
-            metavar="WHERE", help="How the hub checks it: http://, tcp://, grpc://, command:.", show_default=False
+            metavar="WHERE",
+            help="The health check that the hub runs: http://, tcp://, grpc://, command:.",
+            show_default=False,
         ),
     ] = "",
     check_interval: Annotated[
-        float, typer.Option(min=1, max=3600, metavar="SECONDS", help="The time between two checks.")
+        float, typer.Option(min=1, max=3600, metavar="SECONDS", help="The health check interval.")
     ] = 10.0,
     api: ApiOption = API_URL,
     token: TokenOption = "",
     output: OutputOption = None,
 ) -> None:
-    """Register a cluster, or change a registered one. A node that is no hub asks its hub.
+    """Register a cluster, or update a registered one. A leaf node forwards the call to its hub.
 
     Example: mpreg clusters register shop-eu --service pay --endpoint http://10.0.0.7/
     """
@@ -104,20 +104,20 @@ def register(
 def list_clusters(
     api: ApiOption = API_URL, token: TokenOption = "", output: OutputOption = None, watch: WatchOption = None
 ) -> None:
-    """List the clusters that the node knows in full.
+    """List the clusters whose full registration the node holds.
 
     Example: mpreg clusters list --watch
     """
     answer = show(lambda node: node.get("/api/registry/clusters"), draw, Asked(api, token, output, watch))
     if not answer["clusters"]:
-        say("mpreg: this node knows no cluster in full; `mpreg discover` lists the services of the federation")
+        say("mpreg: this node holds no cluster registration; `mpreg discover` lists the services of the federation")
 
 
 @app.command("deregister", cls=VerbCommand)
 def deregister(
     cluster: IdArgument, api: ApiOption = API_URL, token: TokenOption = "", output: OutputOption = None
 ) -> None:
-    """Remove a cluster. Exit code 1: there is no such cluster.
+    """Deregister a cluster. Exit code 1: there is no such cluster.
 
     Example: mpreg clusters deregister shop-eu
     """
@@ -128,12 +128,12 @@ def deregister(
 def heartbeat(
     cluster: IdArgument,
     load: Annotated[float | None, typer.Option(min=0, help="Its load; 1 is full.", show_default=False)] = None,
-    status: Annotated[ClusterStatus | None, typer.Option(help="Its health.", show_default=False)] = None,
+    status: Annotated[ClusterStatus | None, typer.Option(help="Its health status.", show_default=False)] = None,
     api: ApiOption = API_URL,
     token: TokenOption = "",
     output: OutputOption = None,
 ) -> None:
-    """Say that a cluster is alive, and how it is. Exit code 1: there is no such cluster.
+    """Send a cluster's heartbeat, with its load and health. Exit code 1: there is no such cluster.
 
     Example: mpreg clusters heartbeat shop-eu --load 0.4
     """

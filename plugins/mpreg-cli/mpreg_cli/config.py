@@ -35,4 +35,4 @@ def draw(answer: Answer) -> "RenderableType":
 def _source(setting: Answer) -> str:
     if not setting.get("waits"):
         return str(setting["source"])
-    return f"{setting['source']}; the file has another value, which waits for a restart: {setting['waits']}"
+    return f"{setting['source']}; the file has another value, which needs a restart: {setting['waits']}"

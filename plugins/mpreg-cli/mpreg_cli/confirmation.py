@@ -12,5 +12,5 @@ def sure(question: str, *, yes: bool) -> None:
     if yes:
         return
     if not sys.stdin.isatty():
-        fail(f"{question} Add --yes if you are sure", USAGE)
+        fail(f"{question} Add --yes to confirm", USAGE)
     typer.confirm(question, abort=True, err=True)

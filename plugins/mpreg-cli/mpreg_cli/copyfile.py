@@ -42,7 +42,7 @@ def save(file: Path, lines: Iterable[str]) -> Copy:
         os.fsync(folder)
         os.close(folder)
     except OSError as error:
-        fail(f"{file}: cannot write the copy: {error.strerror}")
+        fail(f"{file}: cannot write the backup: {error.strerror}")
     finally:
         with suppress(OSError):  # it may have been refused, too
             beside.unlink()
@@ -60,10 +60,10 @@ def check(file: Path) -> Copy:
                 if not line.startswith(b'{"total"'):
                     digest.update(line)
     except OSError as error:
-        fail(f"{file}: cannot read the copy: {error.strerror}")
+        fail(f"{file}: cannot read the backup: {error.strerror}")
     end = _json(line)
     if not line.endswith(b"\n") or end.get("sha256") != digest.hexdigest():
-        fail(f"{file}: the copy is damaged or not whole: its SHA-256 is another one; take another copy")
+        fail(f"{file}: the backup is corrupt or truncated: SHA-256 mismatch; take another backup")
     return Copy(**{name: header[name] for name in ("pool", "node", "taken", "complete")}, **end)
 
 
@@ -78,9 +78,9 @@ def parts(file: Path, kind: str) -> Iterator[dict[str, Any]]:
 def _header(file: Path, line: bytes) -> dict[str, Any]:
     header = _json(line)
     if header.get("mpreg") != "backup":
-        fail(f"{file}: expected a copy that `mpreg backup` made, got another file")
+        fail(f"{file}: expected a file from `mpreg backup`, got another file")
     if header["version"] > VERSION:
-        fail(f"{file}: the copy has version {header['version']} of the format; this mpreg reads {VERSION}: update it")
+        fail(f"{file}: the backup has format version {header['version']}; this mpreg reads {VERSION}: update it")
     return header
 
 

@@ -23,14 +23,14 @@ def command(
         str | None,
         typer.Argument(
             metavar="SERVICE",
-            help="A service, or the id of an instance. Without it, the names of all services are listed.",
+            help="A service name or instance id. Default: list the names of all services.",
             show_default=False,
             autocompletion=completion.services,
         ),
     ] = None,
     near: Annotated[
         str | None,
-        typer.Option(metavar="LAT,LON", help="As seen from this place, not from the node.", show_default=False),
+        typer.Option(metavar="LAT,LON", help="Rank from this location instead of the node's.", show_default=False),
     ] = None,
     limit: Annotated[int, typer.Option(min=1, max=1000, help="Show at most this many.")] = 10,
     api: ApiOption = API_URL,
@@ -38,7 +38,7 @@ def command(
     output: OutputOption = None,
     watch: WatchOption = None,
 ) -> None:
-    """List who serves a service, in the order in which requests try them. Exit code 1: nobody can be reached.
+    """List the instances of a service, in the order in which requests try them. Exit code 1: none is reachable.
 
     Example: mpreg discover payments --near 51.5,-0.1
     """
@@ -54,10 +54,10 @@ def command(
         asked,
     )
     if not answer["candidates"]:
-        say(f"mpreg: no cluster that serves {clean(service)!r} is known here")
+        say(f"mpreg: no known instance of {clean(service)!r}")
         raise SystemExit(NO)
     if all(found["status"] == "unknown" for found in answer["candidates"]):
-        say(f"mpreg: no way leads to a cluster that serves {clean(service)!r} now; `mpreg status` says why")
+        say(f"mpreg: no route to an instance of {clean(service)!r}; `mpreg status` shows why")
         raise SystemExit(NO)
 
 
@@ -70,7 +70,7 @@ def _names(node: NodeHttp) -> Answer:
             raise
         return {"services": node.get("/api/registry/status")["services"]}
     if catalog["unreachable"]:
-        say(f"mpreg: {clean(', '.join(catalog['unreachable']))} did not answer, so services may be missing")
+        say(f"mpreg: {clean(', '.join(catalog['unreachable']))} did not respond, so services may be missing")
     return {"services": [service["name"] for service in catalog["services"]]}
 
 

@@ -24,7 +24,7 @@ MANY, NAMED_MAX = 3, 10
 def command(
     api: ApiOption = API_URL, token: TokenOption = "", output: OutputOption = None, watch: WatchOption = None
 ) -> None:
-    """Say what is wrong anywhere in the federation, the worst first, and what to do. Exit code 1: it is critical.
+    """Diagnose the federation: list findings by severity, each with a fix. Exit code 1: a finding is critical.
 
     Example: mpreg doctor --watch 10
     """
@@ -38,10 +38,10 @@ def draw(answer: Answer) -> "RenderableType":
 
     findings = answer["findings"]
     if not findings:
-        return Text("Nothing is wrong, as far as this node knows.", style="green")
+        return Text("No problems found, as far as this node knows.", style="green")
     dead = [clean(each["where"]) for each in findings if each["kind"] in ("dead_hub", "dead_node")]
     more = f" and {len(dead) - NAMED_MAX} more" if len(dead) > NAMED_MAX else ""
-    head = f"{len(findings)} findings." + (f" No answer from {', '.join(dead[:NAMED_MAX])}{more}." if dead else "")
+    head = f"{len(findings)} findings." + (f" No response from {', '.join(dead[:NAMED_MAX])}{more}." if dead else "")
     alike = groupby(findings, lambda each: (each["severity"], each["affects"], each["do"]))
     paragraphs = [_paragraph(list(same)) for _, same in alike]
     return stack(*([Text(head, style="bold")] if len(findings) >= MANY else []), *paragraphs)

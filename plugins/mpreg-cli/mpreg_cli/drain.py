@@ -18,17 +18,16 @@ if TYPE_CHECKING:
 
 
 def command(
-    wait: Annotated[bool, typer.Option(help="Wait until nothing is left.")] = True,
-    timeout: Annotated[
-        float, typer.Option(min=0, max=86_400, metavar="SECONDS", help="Wait this long at most.")
-    ] = 300.0,
+    wait: Annotated[bool, typer.Option(help="Wait until the drain is complete.")] = True,
+    timeout: Annotated[float, typer.Option(min=0, max=86_400, metavar="SECONDS", help="Timeout of the wait.")] = 300.0,
     api: ApiOption = API_URL,
     token: TokenOption = "",
     output: OutputOption = None,
 ) -> None:
-    """Let a node finish its requests and take no new ones, and show what is left until nothing is.
+    """Drain a node: it finishes requests in flight and accepts no new ones. Shows the progress.
 
-    Its clients, nodes and clusters go to other hubs. `mpreg resume` undoes this. Exit code 1: something stays.
+    Its clients, nodes and clusters move to other hubs. `mpreg resume` undoes this. Exit code 1: the drain is
+    incomplete.
 
     Example: mpreg drain --api http://127.0.0.1:8180
     """
@@ -39,7 +38,7 @@ def command(
             answer = empty(node, timeout, lambda left: say(f"mpreg: {clean(left)}"))
         write(answer, draw, asked)
     if answer.get("left"):
-        fail(f"no other place was found for {clean(in_words(answer['left']))}; `mpreg shutdown` ends it")
+        fail(f"drain incomplete: nothing took over {clean(in_words(answer['left']))}; `mpreg shutdown` stops the node")
 
 
 def draw(answer: Answer) -> "RenderableType":

@@ -27,12 +27,12 @@ PATH, ALL = "/api/events", "all"
 
 
 def command(
-    follows: Annotated[bool, typer.Option("--follow", "-f", help="Also show new events.")] = False,
+    follows: Annotated[bool, typer.Option("--follow", "-f", help="Keep printing new events.")] = False,
     api: ApiOption = API_URL,
     token: TokenOption = "",
     output: OutputOption = None,
 ) -> None:
-    """List the latest events of the node, oldest first. With --follow, go on until Ctrl-C.
+    """List the latest events of the node, oldest first. With --follow, continue until Ctrl-C.
 
     Example: mpreg events --follow --output json
     """

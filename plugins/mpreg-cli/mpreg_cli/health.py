@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 def command(
     api: ApiOption = API_URL, token: TokenOption = "", output: OutputOption = None, watch: WatchOption = None
 ) -> None:
-    """Show the node's health checks. Exit code 1: it is unhealthy, or it drains.
+    """Show the node's health checks. Exit code 1: it is unhealthy, or draining.
 
     Example: mpreg health --api http://127.0.0.1:8180
     """

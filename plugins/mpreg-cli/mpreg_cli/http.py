@@ -134,7 +134,7 @@ class NodeHttp:
         except Unreachable as error:
             error.quiet = error.quiet and opened
             raise
-        raise Unreachable(f"{self.url}: the node ended the stream")
+        raise Unreachable(f"{self.url}: the node closed the stream")
 
     def _answer(self, response: "httpx2.Response", also: Sequence[int]) -> Answer:
         if not (response.is_success or response.status_code in also):
@@ -153,8 +153,8 @@ class NodeHttp:
     def _odd(self, response: "httpx2.Response") -> Unreachable:
         kind = response.headers.get("content-type", "no content type")
         return Unreachable(
-            f"{self.url}: expected the answer of an mpreg node, got status {response.status_code} with {kind}; "
-            "name a node's listen_port with --api or MPREG_API"
+            f"{self.url}: expected the response of an mpreg node, got status {response.status_code} with {kind}; pass "
+            "a node's listen_port in --api or MPREG_API"
         )
 
     @contextmanager
@@ -162,17 +162,17 @@ class NodeHttp:
         """Map what goes wrong on the way to `Unreachable`."""
         import httpx2
 
-        effect = "" if method == "GET" else "; what was asked for may have taken effect"
+        effect = "" if method == "GET" else "; the operation may have taken effect"
         try:
             yield
         except (httpx2.ConnectError, httpx2.ConnectTimeout) as error:
             reason = _REASON.sub("", str(error)).lower() or f"no connection within {CONNECT_S:.0f} s"
-            advice = "does a node with mpreg-admin-http run there? name another with --api or MPREG_API"
+            advice = "check that a node with mpreg-admin-http runs there, or set --api or MPREG_API"
             if "certificate verify failed" in reason:
-                advice = "set SSL_CERT_FILE to the certificate of the authority that signed the node's, such as ca.pem"
+                advice = "set SSL_CERT_FILE to the CA certificate that signed the node's, such as ca.pem"
             raise Unreachable(f"cannot reach {self.url}: {reason}; {advice}") from None
         except httpx2.ReadTimeout:
-            raise Unreachable(f"{self.url}: no answer within {timeout_s:g} s{effect}", quiet=True) from None
+            raise Unreachable(f"{self.url}: no response within {timeout_s:g} s{effect}", quiet=True) from None
         except (httpx2.TransportError, httpx2.DecodingError) as error:
             reason = _REASON.sub("", str(error)) or type(error).__name__
             raise Unreachable(f"{self.url}: the connection broke: {reason}{effect}") from None
@@ -190,11 +190,11 @@ def error_text(error: Answer) -> str:
     is_named = message.startswith(f"{place} ") or repr(place) in message
     where = f" ({place})" if place and not is_named else ""
     is_definite, may_retry = error.get("definite", True), error.get("retryable")
-    effect = "" if is_definite else "what was asked for may have taken effect; "
+    effect = "" if is_definite else "the operation may have taken effect; "
     if not may_retry:
         retry = "a retry will not help"
     else:
-        retry = "a retry may succeed" if is_definite else "retry only what may happen twice"
+        retry = "a retry may succeed" if is_definite else "retry only if the operation is idempotent"
     return f"{error['code']}: {message}{where}; {effect}{retry}"
 
 

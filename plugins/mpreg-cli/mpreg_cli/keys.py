@@ -11,7 +11,7 @@ from mpreg_cli.program.groups import group
 from mpreg_cli.program.options import VerbCommand
 
 app = group(
-    "Make, change and compare the keys that all nodes of a federation have. No node is asked.", "mpreg keys generate"
+    "Generate, rotate and compare the federation's shared encryption keys. Works offline.", "mpreg keys generate"
 )
 
 KEY_BYTES = 32
@@ -19,7 +19,7 @@ KEY_BYTES = 32
 STEPS = (
     "1. On every node, one after another. The new key is accepted:",
     "2. When all have it, on every node. The new key encrypts:",
-    "3. When all have done that, on every node. The old key is gone:",
+    "3. When all have done that, on every node. The old key is removed:",
 )
 
 
@@ -34,13 +34,13 @@ def generate() -> None:
 
 @app.command("rotate", cls=VerbCommand)
 def rotate(config: ConfigOption = None) -> None:
-    """Print the steps that replace a key while all nodes serve.
+    """Print the steps that rotate a key without downtime.
 
     Example: mpreg keys rotate --config hub.yaml
     """
     old, *others = _keys_of(config)
     if others:
-        fail("the configuration has several keys: finish the change that has begun, then begin another one", REFUSED)
+        fail("the configuration has several keys: finish the current rotation before you start another", REFUSED)
     new = new_key()
     for step, keys in zip(STEPS, ([old, new], [new, old], [new]), strict=True):
         print(f"# {step}\n{_section(keys)}")
@@ -74,5 +74,5 @@ def _keys_of(config: str | None) -> tuple[str, ...]:
     except ConfigError as error:
         fail(str(error), REFUSED)
     if not keys:
-        fail("the configuration has no security.gossip_keys: make a key with `mpreg keys generate`", REFUSED)
+        fail("the configuration has no security.gossip_keys: generate one with `mpreg keys generate`", REFUSED)
     return keys

@@ -16,7 +16,7 @@ SHOWN_MAX = 3
 def command(
     api: ApiOption = API_URL, token: TokenOption = "", output: OutputOption = None, watch: WatchOption = None
 ) -> None:
-    """List the locks, leaders, semaphores and barriers of programs: who holds them, who waits, and since when.
+    """List the locks, leaders, semaphores and barriers, with their holders, waiters and ages.
 
     Example: mpreg locks --watch 1
     """

@@ -28,7 +28,7 @@ def command(
         MemberStatus | None, typer.Option(help="Only members with this status.", show_default=False)
     ] = None,
     federation: Annotated[
-        bool, typer.Option("--federation", help="All pools of all tiers, and how old each part is.")
+        bool, typer.Option("--federation", help="All pools of all tiers, with the age of each pool's data.")
     ] = False,
     api: ApiOption = API_URL,
     token: TokenOption = "",

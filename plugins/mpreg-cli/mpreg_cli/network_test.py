@@ -42,8 +42,8 @@ LARGE_BYTES = 10_000
 """More than fits into one packet, also with jumbo frames."""
 
 LARGE_LOST = (
-    "small packets pass, and large ones get no answer: compare the MTU of both machines with that of the line, and "
-    "let the firewalls pass ICMP"
+    "small packets pass, and large ones are lost: compare the MTU of both machines with the path MTU, and allow ICMP "
+    "in the firewalls"
 )
 
 CHUNK_BYTES = 64 * 1024
@@ -79,11 +79,9 @@ def command(
     ] = "",
     key_file: Annotated[str, typer.Option(metavar="FILE", help="With TLS: its key.")] = "",
     ca_file: Annotated[
-        str, typer.Option(metavar="FILE", help="With TLS: the authority that signed the node's certificate.")
+        str, typer.Option(metavar="FILE", help="With TLS: the CA that signed the node's certificate.")
     ] = "",
-    timeout: Annotated[
-        float, typer.Option(metavar="SECONDS", min=0.1, max=60, help="Wait this long for each answer.")
-    ] = 3.0,
+    timeout: Annotated[float, typer.Option(metavar="SECONDS", min=0.1, max=60, help="Timeout of each probe.")] = 3.0,
     output: OutputOption = None,
 ) -> None:
     """Test whether this machine reaches a node: each port by TCP and UDP, its round trip, TLS and versions.
@@ -128,7 +126,7 @@ def look(host: str, port: int, files: Files, timeout_s: float) -> Answer:
     udp = udp_answers(host, member, token, seals, timeout_s)
     planes = [each | {"udp": udp.get(plane)} for plane, each in zip(PLANES, planes, strict=True)]
     if silent := [str(member.address.port(plane)) for plane, answers in udp.items() if not answers]:
-        why = f"UDP gets no answer on port {', '.join(silent)}: a firewall drops it in one direction or both"
+        why = f"UDP gets no response on port {', '.join(silent)}: a firewall drops it in one direction or both"
         unsealed = ", or the node has keys and needs --config" if tls and seals is None else ""
         answer["problem"] = f"{why}{unsealed}; nodes use TCP instead"
     context = (_own_context(files) or _context_of(files)) if tls else None
@@ -168,7 +166,7 @@ def ask_secured(
             return version, None, f"the TLS handshake hangs: {LARGE_LOST}"
         why = reason_of(error) if isinstance(error, OSError) else str(error)
         if not files.cert and own is None:
-            why += "; the node answers only nodes: give --config, or --cert-file and --key-file"
+            why += "; the node accepts only nodes: pass --config, or --cert-file and --key-file"
         return version, None, why
 
 
@@ -222,20 +220,20 @@ def ask(host: str, port: int, context: ssl.SSLContext | None, timeout_s: float, 
                 while chunk := connected.recv(CHUNK_BYTES):
                     first = first or chunk
                     if first.startswith(TLS_RECORDS):
-                        raise Ended("it speaks TLS", speaks_tls=True)
+                        raise Ended("it expects TLS", speaks_tls=True)
                     if first.startswith(b"HTTP/"):
-                        raise Ended("an HTTP server listens there: name the node's gossip or membership port")
+                        raise Ended("an HTTP server listens there: use the node's gossip or membership port")
                     for frame in framer.feed(chunk):
                         return member_in(frame, token)
                     if framer.fault:
-                        raise Ended("its answer is not that of a node")
+                        raise Ended("its response is not that of an mpreg node")
     except TimeoutError:
-        raise Ended("no node answers there: name its gossip or membership port") from None
+        raise Ended("no mpreg node responds there: use its gossip or membership port") from None
     except OSError as error:
         raise Ended(reason_of(error), speaks_tls=context is None) from None
     except ProtocolError as error:
-        raise Ended(f"the node speaks another version: {error}") from None
-    raise Ended("it ended the connection", speaks_tls=context is None)
+        raise Ended(f"the node uses another wire version: {error}") from None
+    raise Ended("it closed the connection", speaks_tls=context is None)
 
 
 def carries_large_packets(host: str, port: int, context: ssl.SSLContext | None, timeout_s: float, token: int) -> bool:

@@ -28,17 +28,20 @@ ApiOption = Annotated[str, typer.Option("--api", metavar="URL", envvar="MPREG_AP
 TokenOption = Annotated[
     str,
     typer.Option(
-        "--token", metavar="TOKEN", envvar="MPREG_TOKEN", show_default=False, help="The token that says who you are."
+        "--token", metavar="TOKEN", envvar="MPREG_TOKEN", show_default=False, help="Bearer token for the HTTP API."
     ),
 ]
 ScopeOption = Annotated[
     Scope | None,
     typer.Option(
-        "--scope", callback=_if_given, help="Which nodes hold the key. federation.default_scope changes the default."
+        "--scope",
+        callback=_if_given,
+        help="Which nodes replicate the key. federation.default_scope changes the default.",
     ),
 ]
 ConsistencyOption = Annotated[
-    Consistency, typer.Option("--consistency", help="eventual: ask only this node. linearizable: ask a quorum.")
+    Consistency,
+    typer.Option("--consistency", help="eventual: use only this node's replica. linearizable: use a quorum."),
 ]
 ServiceArgument = Annotated[
     str,
@@ -62,13 +65,11 @@ DataArgument = Annotated[
 ]
 TIMEOUT_S_MAX = 300
 """The API's bound."""
-TimeoutOption = Annotated[
-    float, typer.Option(min=0.001, max=TIMEOUT_S_MAX, metavar="SECONDS", help="Wait this long for the answer.")
-]
+TimeoutOption = Annotated[float, typer.Option(min=0.001, max=TIMEOUT_S_MAX, metavar="SECONDS", help="Request timeout.")]
 ConfigOption = Annotated[
     str | None, typer.Option("--config", metavar="FILE", help="Configuration file. Default: MPREG_CONFIG_PATH.")
 ]
-YesOption = Annotated[bool, typer.Option("--yes", "-y", help="Do not ask whether you are sure.")]
+YesOption = Annotated[bool, typer.Option("--yes", "-y", help="Skip the confirmation prompt.")]
 
 
 def place(text: str, option: str) -> tuple[float, float]:

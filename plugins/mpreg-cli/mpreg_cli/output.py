@@ -66,4 +66,7 @@ def drawn(draw: Draw, answer: Any) -> "RenderableType":
     try:
         return draw(answer)
     except KeyError as error:
-        fail(f"the answer has no {error}: is the node of another version? --output json shows all", UNREACHABLE)
+        fail(
+            f"the response has no {error}: the node may run another version; --output json shows the raw response",
+            UNREACHABLE,
+        )

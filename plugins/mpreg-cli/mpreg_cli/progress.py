@@ -24,12 +24,12 @@ class Progress:
         try:
             self._file = self.path.open("a+")
         except OSError as error:
-            fail(f"{self.path}: cannot note how far the update has come: {error.strerror}")
+            fail(f"{self.path}: cannot save the progress of the update: {error.strerror}")
         try:
             fcntl.flock(self._file, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
             self._file.close()
-            fail(f"{self.path}: another rolling update is at work with this file")
+            fail(f"{self.path}: another rolling update is using this file")
         self._file.seek(0)
         line = "\n"
         for line in self._file:

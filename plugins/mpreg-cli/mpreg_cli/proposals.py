@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 def command(
     api: ApiOption = API_URL, token: TokenOption = "", output: OutputOption = None, watch: WatchOption = None
 ) -> None:
-    """List the open proposals of the node's pools, and those that ended lately.
+    """List the pending proposals of the node's pools, and those that finished recently.
 
     Example: mpreg proposals --output json
     """
@@ -51,8 +51,8 @@ def votes(proposal: Answer) -> str:
     """`2 yes, 0 no; 3 of 5 decide`: votes cast, votes needed, voters. An engine with a log has none to show."""
     cast = list(proposal["votes"].values())
     if not cast and proposal["status"] == "committed":
-        return f"on {proposal['needed']} of {proposal['voters']} at least" if "needed" in proposal else "-"
-    needed = f"; {proposal['needed']} of {proposal['voters']} decide" if "needed" in proposal else ""
+        return f"on at least {proposal['needed']} of {proposal['voters']}" if "needed" in proposal else "-"
+    needed = f"; quorum {proposal['needed']} of {proposal['voters']}" if "needed" in proposal else ""
     return f"{sum(cast)} yes, {len(cast) - sum(cast)} no{needed}"
 
 

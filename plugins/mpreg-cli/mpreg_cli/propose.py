@@ -14,7 +14,7 @@ from mpreg_cli.proposals import draw_one
 
 
 def command(
-    key: Annotated[str, typer.Argument(metavar="KEY", help="The key that gets the value.", show_default=False)],
+    key: Annotated[str, typer.Argument(metavar="KEY", help="The key to write.", show_default=False)],
     value: ValueArgument,
     scope: ScopeOption = "federation",
     timeout: Annotated[

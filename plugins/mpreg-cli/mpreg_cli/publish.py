@@ -18,15 +18,16 @@ if TYPE_CHECKING:
 
 def command(
     topic: Annotated[
-        str, typer.Argument(metavar="TOPIC", help="Words with dots between them: user.7.login.", show_default=False)
+        str, typer.Argument(metavar="TOPIC", help="Dot-separated words: user.7.login.", show_default=False)
     ],
     data: DataArgument,
     file: FileOption = False,
     at_least_once: Annotated[
-        bool, typer.Option("--at-least-once", help="Keep the message until it has arrived. It may come twice.")
+        bool,
+        typer.Option("--at-least-once", help="Store the message until it is delivered. It may be delivered twice."),
     ] = False,
     allow_no_receivers: Annotated[
-        bool, typer.Option("--allow-no-receivers", help="With --at-least-once: do not fail if nobody has subscribed.")
+        bool, typer.Option("--allow-no-receivers", help="With --at-least-once: do not fail if there is no subscriber.")
     ] = False,
     api: ApiOption = API_URL,
     token: TokenOption = "",

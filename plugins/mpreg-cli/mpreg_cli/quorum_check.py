@@ -57,5 +57,5 @@ def weak(now: Mapping[str, Pool], before: Mapping[str, Pool]) -> str:
             return f"in {name}, {pool.voters} of {usual} members vote"
         can_lose_one = pool.voters > pool.needed
         if pool.reachable - can_lose_one < pool.needed:
-            return f"{name} needs {pool.needed} voters to decide, and {pool.reachable} of {pool.voters} answer"
+            return f"{name} needs a quorum of {pool.needed} voters, and {pool.reachable} of {pool.voters} are reachable"
     return ""

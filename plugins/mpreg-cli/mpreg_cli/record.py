@@ -29,7 +29,7 @@ PoolOption = Annotated[
 OWN = 0o600
 """A recording has the keys of the federation: only its owner may read it."""
 
-app = group("Save what nodes heard in their latest minutes.", "mpreg record save incident.rec")
+app = group("Save flight recordings: the recent inputs of nodes.", "mpreg record save incident.rec")
 
 
 @app.command(cls=VerbCommand)
@@ -39,7 +39,7 @@ def save(
     token: TokenOption = "",
     output: OutputOption = None,
 ) -> None:
-    """Save what a node heard in its latest minutes. `mpreg replay` runs it again. The file has the node's secrets.
+    """Save a node's recent inputs for `mpreg replay`. The file contains the node's secrets.
 
     Example: mpreg record save incident.rec
     """
@@ -57,10 +57,10 @@ def collect(
     token: TokenOption = "",
     output: OutputOption = None,
 ) -> None:
-    """Save what all members of a pool heard in their latest minutes. The files have the nodes' secrets.
+    """Save the recent inputs of all members of a pool. The files contain the nodes' secrets.
 
-    Ask the hub that leads the pool: a node gives its recording only to hubs of its own tier or above. The files are
-    FOLDER/NODE.rec. If a member gives no recording, the others are saved, and the exit code is 1.
+    Run it against the hub that leads the pool: a node sends its recording only to hubs of its own tier or above. The
+    files are FOLDER/NODE.rec. If a member sends no recording, the others are saved, and the exit code is 1.
 
     Example: mpreg record collect --pool global incident
     """
@@ -74,7 +74,7 @@ def collect(
         for step, member in enumerate(members, 1):
             name = member["id"]
             if not is_id(name):  # the hub may lie, and a name could lead out of the folder
-                missing[name] = "no node can have this name"
+                missing[name] = "not a valid node id"
                 continue
             path = Path(folder) / f"{name}.rec"
             if member["status"] in ("failed", "left"):
@@ -108,7 +108,7 @@ def _make(folder: Path) -> None:
     try:
         folder.mkdir(parents=True, exist_ok=True)
     except OSError as error:
-        fail(f"{folder}: cannot make the folder: {error.strerror}")
+        fail(f"{folder}: cannot create the directory: {error.strerror}")
 
 
 def _save(node: NodeHttp, name: str, path: Path) -> None:

@@ -21,9 +21,9 @@ def command(
     api: ApiOption = API_URL,
     token: TokenOption = "",
 ) -> None:
-    """Have a pool decide again after most of its voters lost their disks. It says what may be lost, and asks first.
+    """Restore a pool's quorum after most voters lost their disks. Shows what may be lost, and asks to confirm.
 
-    The asked node goes on with what it knows, and the other members follow it.
+    The pool continues from the state of the node at --api.
 
     Example: mpreg recover --api http://127.0.0.1:8180
     """
@@ -31,18 +31,18 @@ def command(
         pool = pool or highest(node)
         found = node.get("/api/quorum", pool=pool)
         if found["decides"]:
-            say(f"mpreg: {pool} decides, so there is nothing to recover")
+            say(f"mpreg: {pool} has a quorum, so there is nothing to recover")
             raise SystemExit(DONE)
         say(_losses(found))
-        sure(f"Go on without the voters that {pool} has lost?", yes=yes)
+        sure(f"Continue without the voters that {pool} has lost?", yes=yes)
         found = node.call("POST", "/admin/recover", pool=pool)
         ends = time.monotonic() + DECIDE_S
         while not found["decides"]:
             if time.monotonic() >= ends:
-                fail(f"after {DECIDE_S:.0f} s, {pool} still decides nothing; run the same command again")
+                fail(f"after {DECIDE_S:.0f} s, {pool} still has no quorum; run the same command again")
             time.sleep(LOOK_S)
             found = node.get("/api/quorum", pool=pool)
-        say(f"mpreg: {pool} decides again")
+        say(f"mpreg: {pool} has a quorum again")
         print_drawn(Rows(("VOTER", "STATUS"), found["voters"].items()))
 
 
@@ -50,12 +50,11 @@ def _losses(found: Answer) -> str:
     """Describe what a recovery may lose."""
     voters = ", ".join(f"{name} ({word})" for name, word in found["voters"].items())
     newest = time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(found["newest_ms"] / 1000))
-    known = f"the newest decision or restore that this node knows is of {newest}"
+    known = f"the latest commit or restore that this node knows is from {newest}"
     if not found["newest_ms"]:
-        known = "this node knows no decision"
-    return clean(f"mpreg: {found['pool']} decides nothing. Its voters: {voters or 'unknown'}.") + (
-        "\nIf a voter lives, it may have lost its disk all the same: then it may not vote."
-        f"\nA decision is lost if only lost voters knew it: {known}."
-        "\nA lock that a program holds may get a second holder."
-        "\nIf a voter still runs where this node cannot reach it, stop that voter first: it may decide something else."
+        known = "this node knows no commit"
+    return clean(f"mpreg: {found['pool']} has no quorum. Its voters: {voters or 'unknown'}.") + (
+        "\nA running voter may still have lost its disk: then it may not vote.\nA commit is lost if only lost voters "
+        f"had it: {known}.\nA held lock may get a second holder.\nIf a voter still runs where this node cannot reach "
+        "it, stop that voter first, or you risk a split brain."
     )

@@ -14,9 +14,9 @@ if TYPE_CHECKING:
 
 
 def command(api: ApiOption = API_URL, token: TokenOption = "", output: OutputOption = None) -> None:
-    """Have a node read its configuration again. What can change takes effect at once, and the answer names the rest.
+    """Reload a node's configuration. Reloadable keys apply immediately; the output lists those that need a restart.
 
-    If the configuration is wrong, nothing changes. SIGHUP does the same.
+    If the configuration is invalid, nothing changes. SIGHUP does the same.
 
     Example: mpreg reload --api http://127.0.0.1:8180
     """

@@ -32,18 +32,23 @@ def command(
     target: TargetOption = None,
     timeout: TimeoutOption = 5.0,
     idempotent: Annotated[
-        bool, typer.Option("--idempotent", help="The request may run twice, so try again elsewhere if it fails.")
+        bool,
+        typer.Option(
+            "--idempotent", help="The request is safe to run twice: retry it on another instance if it fails."
+        ),
     ] = False,
     hedge: Annotated[
         float | None,
-        typer.Option(metavar="SECONDS", help="Also ask another place after this time.", show_default=False),
+        typer.Option(
+            metavar="SECONDS", help="Send a hedged request to another instance after this time.", show_default=False
+        ),
     ] = None,
     raw: Annotated[bool, typer.Option("--raw", help="Print only the payload. Bytes are not changed.")] = False,
     api: ApiOption = API_URL,
     token: TokenOption = "",
     output: OutputOption = None,
 ) -> None:
-    """Ask a service, and show the answer and its path. Exit code 1: there was no answer.
+    """Send a request to a service, and show the response and its path. Exit code 1: the request failed.
 
     Example: mpreg request payments '{"amount": 12}' --timeout 2
     """

@@ -24,32 +24,32 @@ PUT_S = 60.0
 
 
 def command(
-    file: Annotated[str, typer.Argument(metavar="FILE", help="What `mpreg backup` wrote.", show_default=False)],
+    file: Annotated[str, typer.Argument(metavar="FILE", help="A file from `mpreg backup`.", show_default=False)],
     yes: YesOption = False,
     api: ApiOption = API_URL,
     token: TokenOption = "",
 ) -> None:
-    """Bring a pool back to a copy, also if its members hold newer state. All that is newer is lost. It asks first.
+    """Restore a pool from a backup. Any newer state of its members is lost. Asks to confirm.
 
-    If it breaks off, the pool has a part of the copy. Run the same command again.
+    If it is interrupted, the pool has part of the backup: run the same command again.
 
     Example: mpreg restore global.copy
     """
     copy = check(Path(file))
     with reaching(api, token) as node:
         _check_members(node, copy.pool)
-        sure(f"Bring {copy.pool} back to the copy of {copy.taken}? All that is newer is lost.", yes=yes)
+        sure(f"Restore {copy.pool} to the backup of {copy.taken}? All newer data is lost.", yes=yes)
         with waiting(f"restoring {copy.pool}"):
             _put_back(node, Path(file), copy)
             others = _wait(node, copy.pool)
     jobs = f" and {copy.jobs} jobs" if copy.jobs else ""
-    say(f"mpreg: {copy.pool} is back at the copy of {copy.taken}, with {copy.total} keys{jobs}")
+    say(f"mpreg: {copy.pool} is restored to the backup of {copy.taken}, with {copy.total} keys{jobs}")
     failed = [name for name, why in others.items() if why == "failed"]
     if failed:
-        say(f"mpreg: members that are away take the copy when they are back: {', '.join(failed)}")
+        say(f"mpreg: unreachable members restore the backup when they return: {', '.join(failed)}")
     if late := {name: why for name, why in others.items() if why != "failed"}:
         reasons = "; ".join(f"{name}: {why}" for name, why in late.items())
-        fail(f"after {AGREE_S:.0f} s, members hold something else: {reasons}; `mpreg doctor` may say why", NO)
+        fail(f"after {AGREE_S:.0f} s, members still differ from the backup: {reasons}; `mpreg doctor` may show why", NO)
 
 
 def _check_members(node: NodeHttp, pool: str) -> None:
@@ -57,11 +57,14 @@ def _check_members(node: NodeHttp, pool: str) -> None:
     others = _others(node, pool)
     if unable := [name for name, why in others.items() if why == "unable"]:
         names = ", ".join(unable)
-        fail(f"{names} would keep what is newer: update mpreg there, or unblock its plugin backup; nothing changed", NO)
+        fail(f"{names} would keep newer data: update mpreg there, or unblock its backup plugin; nothing changed", NO)
     if not node.get("/api/quorum", pool=pool, also=(CONFLICT,)).get("decides"):
-        say(f"mpreg: {pool} decides nothing now, because no majority answers")
+        say(f"mpreg: {pool} has no quorum: a majority of its voters is unreachable")
     if away := [name for name, why in others.items() if why == "failed"]:
-        say(f"mpreg: these members are away: {', '.join(away)}. What is newer than the copy will be lost there, too")
+        say(
+            f"mpreg: these members are unreachable: {', '.join(away)}. Data newer than the backup will be lost there, "
+            "too"
+        )
 
 
 def _put_back(node: NodeHttp, file: Path, copy: Copy) -> None:

@@ -8,7 +8,7 @@ from mpreg_cli.render import facts
 
 
 def command(api: ApiOption = API_URL, token: TokenOption = "", output: OutputOption = None) -> None:
-    """Let a drained node take requests again.
+    """Undo a drain: the node accepts requests again.
 
     Example: mpreg resume --api http://127.0.0.1:8180
     """

@@ -36,7 +36,7 @@ def revoke(authority: Authority, directory: Path, owner: str, now: datetime) -> 
     rows = [line.split(" ") for line in noted.read_text("utf-8").splitlines()] if noted.exists() else []
     serials = {int(serial, 16) for serial, uri in rows if f"{uri}/".startswith(f"{owner}/")}
     if not serials:
-        raise ConfigError(f"this authority has signed nothing for {owner}", where=str(noted))
+        raise ConfigError(f"this CA has issued no certificate for {owner}", where=str(noted))
     entries = {entry.serial_number: entry for entry in _read(crl_file)} if crl_file.exists() else {}
     for serial in serials - set(entries):
         entries[serial] = x509.RevokedCertificateBuilder().serial_number(serial).revocation_date(now).build()
@@ -48,7 +48,7 @@ def _read(crl_file: Path) -> x509.CertificateRevocationList:
     try:
         return x509.load_pem_x509_crl(crl_file.read_bytes())
     except ValueError:
-        raise ConfigError("expected a list of revoked certificates", where=str(crl_file)) from None
+        raise ConfigError("expected a certificate revocation list", where=str(crl_file)) from None
 
 
 def write_revoked(authority: Authority, directory: Path, entries: list[x509.RevokedCertificate], now: datetime) -> None:

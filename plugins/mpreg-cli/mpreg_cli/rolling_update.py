@@ -46,13 +46,15 @@ class DownError(ProblemError):
 
 
 def command(
-    file: Annotated[str, typer.Argument(metavar="FILE", help="Names the nodes, and the command that updates one.")],
+    file: Annotated[
+        str, typer.Argument(metavar="FILE", help="A file with the nodes, and the command that updates one.")
+    ],
     token: TokenOption = "",
 ) -> None:
-    """Update nodes one after the other: drain one, run the command of FILE, wait until the node is well.
+    """Update nodes one at a time: drain one, run the command of FILE, wait until the node is healthy.
 
-    It goes on only if the node's pools would survive the loss of one more node. It stops at the first problem. Then the
-    same command goes on from there.
+    It continues only if the node's pools would survive the loss of one more node. It stops at the first problem. Run
+    the same command again to resume.
 
     Example: mpreg rolling-update update.yaml
     """
@@ -87,13 +89,13 @@ def _tell_of_resumption(update: Update, progress: Progress) -> None:
     done = [name for name in update.nodes if progress.is_done(name)]
     if done:
         ago = age(max(progress.steps[name][1] for name in done))
-        say(f"mpreg: goes on after {', '.join(done)}, updated {ago} ago; to begin anew, delete {progress.path}")
+        say(f"mpreg: resuming after {', '.join(done)}, updated {ago} ago; to start over, delete {progress.path}")
 
 
 def _give_up(file: str, update: Update, progress: Progress, node: str, error: Exception) -> NoReturn:
     lines = [
         f"{node}: {clean(str(error))}",
-        f"The update has stopped. Once this is mended, `mpreg rolling-update {file}` goes on with {node}.",
+        f"The update has stopped. After you fix the cause, `mpreg rolling-update {file}` resumes with {node}.",
     ]
     if node in progress.steps:
         lines.append(f"{node} may take no requests until then: `mpreg resume --api {update.nodes[node]}` undoes that.")
@@ -126,7 +128,7 @@ class NodeUpdate:
             self._update.command, shell=True, env=env, check=False, stdin=subprocess.DEVNULL
         ).returncode
         if code:
-            raise ProblemError(f"the command ended with {code}")
+            raise ProblemError(f"the command exited with {code}")
         after = self._until_sound(before.pools if before else {}, before, must_be_well=True)
         self._progress.note(self._name, "done")
         versions = after.version if before is None else f"{before.version} -> {after.version}"
@@ -138,7 +140,7 @@ class NodeUpdate:
         """
         ends, told = time.monotonic() + self._update.timeout, ""
         while True:
-            waits, problem = "waits until it answers", ProblemError
+            waits, problem = "waiting until it responds", ProblemError
             try:
                 now = look(self._node)
                 is_old = old is not None and now.started < old.started + JITTER_S

@@ -29,14 +29,14 @@ def command(
         ),
     ],
     policy: Annotated[
-        RoutePolicy, typer.Option(help="What makes a way good: latency, hops, load or distance.")
+        RoutePolicy, typer.Option(help="The metric to minimize: latency, hops, load or distance.")
     ] = "optimal",
     api: ApiOption = API_URL,
     token: TokenOption = "",
     output: OutputOption = None,
     watch: WatchOption = None,
 ) -> None:
-    """Show the way of a request from this node to a target, and why. Exit code 1: there is no way.
+    """Show the route of a request from this node to a target, and why. Exit code 1: there is no route.
 
     Example: mpreg routes payments --policy geographic
     """

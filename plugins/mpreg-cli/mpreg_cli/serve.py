@@ -35,7 +35,7 @@ def command(
     service: ServiceArgument,
     program: Annotated[
         list[str],
-        typer.Argument(metavar="-- COMMAND", help="The command that answers."),
+        typer.Argument(metavar="-- COMMAND", help="The command that handles each request."),
     ],
     hub: Annotated[
         list[str] | None,
@@ -48,9 +48,7 @@ def command(
     token: TokenOption = "",
     ca_file: Annotated[
         str,
-        typer.Option(
-            metavar="FILE", help="With TLS: the authority that signed the hub's certificate.", show_default=False
-        ),
+        typer.Option(metavar="FILE", help="With TLS: the CA that signed the hub's certificate.", show_default=False),
     ] = "",
     cert_file: Annotated[
         str,
@@ -62,22 +60,24 @@ def command(
         str, typer.Option(metavar="FILE", help="With TLS: the certificate's key.", show_default=False)
     ] = "",
 ) -> None:
-    """Serve a service with a command, until Ctrl-C or SIGTERM. The command runs once for each call.
+    """Serve a service with a command, until Ctrl-C or SIGTERM.
 
-    It gets the payload on its standard input, as JSON or as bytes. What it prints is the answer: JSON, text, or bytes
-    with --bytes. If it does not end with 0, the call fails, and the caller gets its last error line. These variables
-    say who asks: MPREG_SERVICE, MPREG_CALLER (a node), MPREG_CLIENT (its client, or empty) and MPREG_REQUEST.
-    MPREG_CONTENT_TYPE is application/json or application/octet-stream.
+    The command runs once for each request. It gets the payload on its standard input, as JSON or as bytes. Its output
+    is the response: JSON, text, or bytes with --bytes. If its exit code is not 0, the request fails, and the caller
+    gets its last error line.
 
-    When it ends, it takes no new calls, and waits for those that run. A second signal ends it at once. Exit code 1: no
-    hub takes it any more, because its token has expired.
+    These variables identify the caller: MPREG_SERVICE, MPREG_CALLER (a node), MPREG_CLIENT (its client, or empty) and
+    MPREG_REQUEST. MPREG_CONTENT_TYPE is application/json or application/octet-stream.
+
+    On shutdown, it accepts no new requests, and waits for those in flight. A second signal stops it immediately. Exit
+    code 1: its token has expired, so no hub accepts it.
 
     Example: mpreg serve billing.total -- python3 total.py
     """
     import anyio
 
     if shutil.which(program[0]) is None:
-        fail(f"there is no program {clean(program[0])} to run here")
+        fail(f"command not found: {clean(program[0])}")
     tls = _tls(ca_file, cert_file, key_file) if ca_file else None
     hubs = hub or [_routing_of(api, token)]
     try:
@@ -119,7 +119,7 @@ async def _serve(
     try:
         async with Client(*hubs, name=f"serve-{platform.node()[:40]}-{os.getpid()}", token=token, tls=tls) as client:
             await client.serve(service, partial(_run, program, answers_bytes, places))
-            say(f"serves {service} at {client.hub}; Ctrl-C ends it")
+            say(f"serving {service} at {client.hub}; Ctrl-C to stop")
             refusals: list[MpregError] = []
             async with anyio.create_task_group() as tasks:
 
@@ -184,7 +184,7 @@ async def _run(program: list[str], answers_bytes: bool, places: "anyio.CapacityL
             raise HandlerError(f"{program[0]} cannot be run: {error.strerror}") from None
     if done.returncode:
         said = done.stderr.decode(errors="replace").strip().splitlines()
-        raise HandlerError(f"{program[0]} ended with {done.returncode}{': ' + said[-1] if said else ''}")
+        raise HandlerError(f"{program[0]} exited with {done.returncode}{': ' + said[-1] if said else ''}")
     if answers_bytes:
         return done.stdout
     try:

@@ -27,7 +27,7 @@ def command(
         str | None,
         typer.Argument(
             metavar="NAME",
-            help="A service, or the id of an instance. Without it, all services are listed.",
+            help="A service name or instance id. Default: list all services.",
             show_default=False,
             autocompletion=completion.services,
         ),
@@ -58,9 +58,9 @@ def command(
     else:
         answer = show(lambda node: read_all(node, **filters), draw_services, asked)
     if answer["unreachable"]:
-        say(f"mpreg: {clean(', '.join(answer['unreachable']))} did not answer, so instances may be missing")
+        say(f"mpreg: {clean(', '.join(answer['unreachable']))} did not respond, so instances may be missing")
     if name and not answer["instances"]:
-        say(f"mpreg: no instance of {clean(name)!r} passes the filters")
+        say(f"mpreg: no instance of {clean(name)!r} matches the filters")
         raise SystemExit(NO)
     if name and answer["status"] in ("unhealthy", "unknown"):
         say(f"mpreg: {clean(name)!r} has no healthy instance")

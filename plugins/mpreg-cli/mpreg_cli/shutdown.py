@@ -14,7 +14,7 @@ from mpreg_cli.render import facts
 def command(
     yes: YesOption = False, api: ApiOption = API_URL, token: TokenOption = "", output: OutputOption = None
 ) -> None:
-    """Drain a node, tell the others that it leaves, and stop it. In a terminal, it asks first.
+    """Drain a node, leave the federation gracefully, and stop it. In a terminal, asks to confirm.
 
     Example: mpreg shutdown --yes --api http://127.0.0.1:8180
     """

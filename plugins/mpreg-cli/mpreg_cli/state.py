@@ -29,7 +29,9 @@ KeyArgument = Annotated[
 IfVersionOption = Annotated[
     str | None,
     typer.Option(
-        metavar="VERSION", help="Only if the key has this version. A quorum decides this.", show_default=False
+        metavar="VERSION",
+        help="Compare-and-swap: only if the key has this version. Needs a quorum.",
+        show_default=False,
     ),
 ]
 
@@ -59,7 +61,9 @@ def put(
     value: ValueArgument,
     policy: Annotated[
         str | None,
-        typer.Option(metavar="POLICY", help="What happens if two nodes write at the same time.", show_default=False),
+        typer.Option(
+            metavar="POLICY", help="The conflict resolution policy for concurrent writes.", show_default=False
+        ),
     ] = None,
     ttl: Annotated[
         float | None, typer.Option(metavar="SECONDS", help="Remove the key after this time.", show_default=False)
@@ -69,7 +73,7 @@ def put(
     ] = False,
     if_version: IfVersionOption = None,
     if_absent: Annotated[
-        bool, typer.Option("--if-absent", help="Only if the key does not exist. A quorum decides this.")
+        bool, typer.Option("--if-absent", help="Only if the key does not exist. Needs a quorum.")
     ] = False,
     scope: ScopeOption = "federation",
     consistency: ConsistencyOption = "eventual",
@@ -77,7 +81,7 @@ def put(
     token: TokenOption = "",
     output: OutputOption = None,
 ) -> None:
-    """Write a key. Exit code 1: it has another version than --if-version, or --if-absent found it.
+    """Write a key. Exit code 1: the condition of --if-version or --if-absent failed.
 
     Example: mpreg state put limits/eu '{"requests": 500}'
     """

@@ -39,7 +39,7 @@ def draw(answer: Answer) -> "RenderableType":
         "federation": node.get("federation"),
         "parent hub": answer["parent_hub"],
         **({"no hub because": "; ".join(answer["hub_trouble"])} if answer.get("hub_trouble") else {}),
-        **({"stands by for": node["stands_by_for"]} if node.get("stands_by_for") else {}),
+        **({"standby for": node["stands_by_for"]} if node.get("stands_by_for") else {}),
         "children": answer["children"],
         "up": duration(node["uptime_seconds"]),
         "incarnation": node["incarnation"],

@@ -20,7 +20,7 @@ from mpreg_cli.render import Rows, facts
 if TYPE_CHECKING:
     from rich.console import RenderableType
 
-app = group("Show the strategies of pools, and change them while the pools serve.", "mpreg strategy list")
+app = group("List the strategies of pools, and swap them without downtime.", "mpreg strategy list")
 
 DAY_S = 86_000
 PATIENCE_S = 15.0
@@ -29,7 +29,7 @@ PATIENCE_S = 15.0
 
 @app.command("list", cls=VerbCommand)
 def list_(api: ApiOption = API_URL, token: TokenOption = "", output: OutputOption = None) -> None:
-    """List what each pool of a node runs. BESIDE is at work, too, while the pool changes.
+    """List the strategies of a node's pools. BESIDE is the second strategy that runs during a swap.
 
     Example: mpreg strategy list
     """
@@ -43,19 +43,23 @@ def swap(
     options: Annotated[
         Path | None, typer.Option(metavar="FILE", help="The strategy's options, as YAML or JSON.", show_default=False)
     ] = None,
-    dry_run: Annotated[bool, typer.Option("--dry-run", help="Only ask all members if they could run it.")] = False,
+    dry_run: Annotated[bool, typer.Option("--dry-run", help="Only check that all members can run it.")] = False,
     timeout: Annotated[
-        float, typer.Option(min=1, max=300, metavar="SECONDS", help="Go back if it takes longer.")
+        float, typer.Option(min=1, max=300, metavar="SECONDS", help="Roll back if the swap takes longer.")
     ] = 30.0,
     shadow: Annotated[
         str | None,
-        typer.Option(metavar="TIME", help="Only show for so long what it would do, such as 10m.", show_default=False),
+        typer.Option(
+            metavar="TIME",
+            help="Only run it in shadow mode for this long, such as 10m, and compare.",
+            show_default=False,
+        ),
     ] = None,
     api: ApiOption = API_URL,
     token: TokenOption = "",
     output: OutputOption = None,
 ) -> None:
-    """Change a strategy of a pool while the pool serves. All members run both until the new one leads.
+    """Swap a strategy of a pool without downtime. All members run both until the new one takes over.
 
     Example: mpreg strategy swap --pool local:hub-1 failure_detector=phi
     """
@@ -74,10 +78,10 @@ def swap(
     if shadow_s:
         body["shadow"] = shadow_s + PATIENCE_S
     with reaching(api, token) as node:
-        with waiting(f"asking the members of {pool}"):
+        with waiting(f"checking the members of {pool}"):
             answer = node.call("PUT", "/admin/strategies", body=body, timeout_s=timeout + PATIENCE_S)
         if answer["shadow"]:
-            with waiting(f"{name} works in the shadow for {shadow}", takes_s=shadow_s):
+            with waiting(f"{name} runs in shadow mode for {shadow}", takes_s=shadow_s):
                 seen = _watch(node, pool, answer["shadow"], shadow_s)
             write(seen, draw_shadow, Asked(api, token, output))
             return
@@ -95,14 +99,14 @@ def _watch(node: NodeHttp, pool: str, shadow: str, shadow_s: float) -> Answer:
     finally:
         is_whole = node.call("DELETE", "/admin/strategies/shadow", pool=pool, shadow=shadow)["ended"]
     if not is_whole:
-        fail(f"another swap in {pool} has ended this shadow before its time")
+        fail(f"another swap in {pool} ended this shadow run early")
     return seen
 
 
 def _seconds(text: str) -> float:
     unit = {"s": 1, "m": 60, "h": 3600}.get(text[-1:], 0)
     if not unit or not text[:-1].isdigit() or not 0 < int(text[:-1]) * unit < DAY_S:
-        raise typer.BadParameter(f"expected a time such as 30s, 10m or 2h, got {text!r}", param_hint="--shadow")
+        raise typer.BadParameter(f"expected a duration such as 30s, 10m or 2h, got {text!r}", param_hint="--shadow")
     return float(int(text[:-1]) * unit)
 
 
@@ -124,7 +128,7 @@ def draw(answer: Answer) -> "RenderableType":
     can = "runs it" if answer["done"] else "can run it; nothing was changed"
     told = {answer["family"]: answer["strategy"], "pool": f"{answer['pool']} {can}", "members": answer["members"]}
     if answer.get("away"):
-        told["away"] = f"{', '.join(answer['away'])}; they follow when they return"
+        told["unreachable"] = f"{', '.join(answer['away'])}; they switch when they return"
     return facts(told)
 
 

@@ -15,11 +15,14 @@ from mpreg_cli.program.text import clean, shown
 
 def command(
     pattern: Annotated[
-        str, typer.Argument(metavar="PATTERN", help="* is one word, # is all the rest: orders.#", show_default=False)
+        str,
+        typer.Argument(metavar="PATTERN", help="* matches one word, # matches the rest: orders.#", show_default=False),
     ],
     queue: Annotated[
         str,
-        typer.Option(metavar="NAME", help="Share the messages with all subscribers of this queue.", show_default=False),
+        typer.Option(
+            metavar="NAME", help="Queue group: each message goes to one of its subscribers.", show_default=False
+        ),
     ] = "",
     api: ApiOption = API_URL,
     token: TokenOption = "",

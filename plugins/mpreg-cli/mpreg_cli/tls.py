@@ -13,20 +13,20 @@ if TYPE_CHECKING:
     from mpreg_node.security.authority import Authority
 
 app = group(
-    "Make a federation's certificates: an authority, then one for each node and client. No node is asked.",
+    "Create a federation's certificates: a CA, then one for each node and client. Works offline.",
     "mpreg tls ca create --federation planet --dir ca",
 )
-ca = group("Make an authority.", "mpreg tls ca create --federation planet --dir ca")
-cert = group("Make certificates.", "mpreg tls cert create --node hub-1 --dir ca --out hub-1")
+ca = group("Create a certificate authority (CA).", "mpreg tls ca create --federation planet --dir ca")
+cert = group("Create, renew and revoke certificates.", "mpreg tls cert create --node hub-1 --dir ca --out hub-1")
 app.add_typer(ca, name="ca")
 app.add_typer(cert, name="cert")
 
 DAYS_MAX = 36_500
 CA_CERT, CA_KEY = "ca.pem", "ca.key"
 
-DirOption = Annotated[Path, typer.Option("--dir", metavar="DIR", help="The folder of ca.pem and ca.key.")]
+DirOption = Annotated[Path, typer.Option("--dir", metavar="DIR", help="The directory of ca.pem and ca.key.")]
 DaysOption = Annotated[int, typer.Option("--days", metavar="DAYS", min=1, max=DAYS_MAX, help="How long it is valid.")]
-OutOption = Annotated[Path, typer.Option("--out", metavar="DIR", help="Write NAME.pem and NAME.key to this folder.")]
+OutOption = Annotated[Path, typer.Option("--out", metavar="DIR", help="Write NAME.pem and NAME.key to this directory.")]
 
 
 @ca.callback()
@@ -40,7 +40,7 @@ def create_ca(
     directory: DirOption = Path("."),
     days: DaysOption = 3650,
 ) -> None:
-    """Write ca.pem and revoked.pem, which every node needs, and ca.key, which only you may have.
+    """Write ca.pem and revoked.pem, which every node needs, and ca.key, which you must keep secret.
 
     Example: mpreg tls ca create --federation planet --dir ca
     """
@@ -85,7 +85,7 @@ def create_cert(
         typer.Option(
             "--host",
             metavar="HOST",
-            help="A name or address by which HTTPS reaches the node, beside its id and localhost.",
+            help="A DNS name or IP address of the node for HTTPS, in addition to its id and localhost.",
             show_default=False,
         ),
     ] = None,
@@ -132,11 +132,11 @@ def create_cert(
 
 @cert.command("renew", cls=VerbCommand)
 def renew_certs(
-    files: Annotated[list[Path], typer.Argument(metavar="FILE...", help="Certificates that this authority signed.")],
+    files: Annotated[list[Path], typer.Argument(metavar="FILE...", help="Certificates that this CA signed.")],
     directory: DirOption = Path("."),
     days: DaysOption = 90,
 ) -> None:
-    """Replace certificates by new ones that last longer. Their names and keys stay the same.
+    """Renew certificates. Their names and keys stay the same.
 
     Example: mpreg tls cert renew hub-1/hub-1.pem --dir ca
     """
@@ -203,9 +203,9 @@ def _load(directory: Path, days: int) -> "Authority":
         fail(str(error))
     now = datetime.now(UTC)
     if authority.ends <= now:
-        fail(f"the authority in {directory} has expired: create another one with `mpreg tls ca create`")
+        fail(f"the CA in {directory} has expired: create another one with `mpreg tls ca create`")
     if authority.ends < now + timedelta(days=days):
-        say(f"the authority in {directory} expires on {authority.ends:%Y-%m-%d}, and the certificates with it")
+        say(f"the CA in {directory} expires on {authority.ends:%Y-%m-%d}, and the certificates with it")
     return authority
 
 

@@ -10,7 +10,7 @@ from mpreg_cli.program.groups import group
 from mpreg_cli.program.options import VerbCommand
 
 app = group(
-    "Issue bearer tokens, signed with a configuration's secret. No node is asked.",
+    "Issue bearer tokens, signed with a configuration's secret. Works offline.",
     "mpreg token issue --role operator --subject ops --config hub.yaml",
 )
 
@@ -32,7 +32,7 @@ def issue(
             show_default=False,
         ),
     ],
-    subject: Annotated[str, typer.Option(metavar="NAME", help="The owner's name in the token.")] = "mpreg-cli",
+    subject: Annotated[str, typer.Option(metavar="NAME", help="The token's subject (`sub` claim).")] = "mpreg-cli",
     expires_in: Annotated[
         int | None,
         typer.Option(
@@ -42,7 +42,7 @@ def issue(
     config: ConfigOption = None,
     sets: Annotated[
         list[str] | None,
-        typer.Option("--set", metavar="SECTION.KEY=VALUE", help="Set a key. This is stronger than the file."),
+        typer.Option("--set", metavar="SECTION.KEY=VALUE", help="Set a configuration key. This overrides the file."),
     ] = None,
 ) -> None:
     """Print a token for MPREG_TOKEN, a client or Prometheus. Exit code 78: the configuration has no secret.

@@ -76,7 +76,7 @@ def draw(answer: Answer) -> "Tree":
             tree.add(_cluster(cluster))
     for pool in answer["federation"]:
         if is_old(pool):
-            tree.add(f"pool {clean(pool['id'])} is shown as {clean(pool['seen_by'])} saw it {age(pool['at'])} ago")
+            tree.add(f"pool {clean(pool['id'])} as {clean(pool['seen_by'])} reported it {age(pool['at'])} ago")
     return tree
 
 

@@ -18,7 +18,7 @@ from mpreg_cli.render import Rows, clock, facts, millis, stack
 if TYPE_CHECKING:
     from rich.console import RenderableType
 
-NONE = "No such request was slow or failed of late."
+NONE = "No recent slow or failed request matches."
 
 
 def command(
@@ -26,15 +26,15 @@ def command(
         str | None,
         typer.Argument(
             metavar="SERVICE",
-            help="The service. With --past, also a trace id of the log.",
+            help="The service. With --past, also a trace id from the log.",
             show_default=False,
             autocompletion=services,
         ),
     ] = None,
-    data: Annotated[str, typer.Argument(metavar="DATA", help="What the service gets: JSON or text.")] = "null",
+    data: Annotated[str, typer.Argument(metavar="DATA", help="The payload: JSON or text.")] = "null",
     file: FileOption = False,
     past: Annotated[
-        bool, typer.Option("--past", help="Ask nothing. Show the slow and failed requests of late.")
+        bool, typer.Option("--past", help="Send no request. Show recent slow and failed requests.")
     ] = False,
     target: TargetOption = None,
     timeout: TimeoutOption = 5.0,
@@ -42,7 +42,7 @@ def command(
     token: TokenOption = "",
     output: OutputOption = None,
 ) -> None:
-    """Ask a service, and show how long the request is at each hop. Exit code 1: there was no answer.
+    """Send a request to a service, and show its latency at each hop. Exit code 1: the request failed.
 
     Example: mpreg trace payments '{"amount": 12}'
     """
@@ -64,7 +64,7 @@ def command(
 def draw(trace: Answer) -> "RenderableType":
     """The outcome, a row for each hop, and where most of the time went."""
     rows = Rows(
-        ("HOP", "WAY THERE", "TIME THERE", "QUEUE", "LAG"),
+        ("HOP", "TRANSIT", "AT NODE", "QUEUE", "LAG"),
         (
             (
                 hop["node"],
@@ -75,7 +75,7 @@ def draw(trace: Answer) -> "RenderableType":
             )
             for hop in trace["hops"]
         ),
-        right=("WAY THERE", "TIME THERE", "QUEUE", "LAG"),
+        right=("TRANSIT", "AT NODE", "QUEUE", "LAG"),
         drop=("LAG", "QUEUE"),
     )
     summary = {
@@ -99,7 +99,7 @@ def longest(trace: Answer) -> str:
     parts = [(hop["here_seconds"], f"at {hop['node']}") for hop in hops]
     parts += [(hop["way_seconds"], f"between {before['node']} and {hop['node']}") for before, hop in pairwise(hops)]
     if len(hops) > 1 and hops[-2]["node"] == trace["where"]:  # nobody knows whether it was the line or the node
-        parts[-1] = (hops[-1]["way_seconds"], f"without an answer from {hops[-1]['node']}")
+        parts[-1] = (hops[-1]["way_seconds"], f"without a response from {hops[-1]['node']}")
     most, where = max(((took, where) for took, where in parts if took is not None), default=(None, ""))
     return f"{_millis(most)} {where}".rstrip()
 

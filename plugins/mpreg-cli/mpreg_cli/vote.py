@@ -23,7 +23,7 @@ def command(
     token: TokenOption = "",
     output: OutputOption = None,
 ) -> None:
-    """Vote on a proposal for this node, if its pool votes by hand.
+    """Vote on a proposal for this node, if its pool uses manual voting.
 
     Example: mpreg vote hub-1-12 yes
     """

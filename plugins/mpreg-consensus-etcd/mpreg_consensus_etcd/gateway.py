@@ -20,13 +20,13 @@ T = TypeVar("T")
 OK = 200
 
 MEANINGS = {
-    "database space exceeded": "it has no space left: compact and defragment it, then disarm the alarm NOSPACE",
+    "database space exceeded": "out of space: compact and defragment it, then disarm the NOSPACE alarm",
     "no leader": "it has no leader: start its other members again",
-    "request timed out": "it has no majority, or its disk is slow: start its other members again",
+    "request timed out": "it has no quorum, or its disk is slow: start its other members again",
     "permission denied": "this user may not use the keys of the pool: grant it readwrite below the prefix",
-    "user name is empty": "it asks for a user: set username and password_file",
-    "authentication failed": "it does not know this user with this password",
-    "too many requests": "it has too much to do",
+    "user name is empty": "it requires authentication: set username and password_file",
+    "authentication failed": "it rejected the user name or password",
+    "too many requests": "it is overloaded",
 }
 """Text of an etcd error -> its cause and remedy."""
 
@@ -202,7 +202,7 @@ class Gateway:
 
     def _describe(self, error: Exception) -> str:
         if isinstance(error, httpcore2.TimeoutException):
-            return f"it does not answer within {self._options.timeout:g} s"
+            return f"it does not respond within {self._options.timeout:g} s"
         return f"it cannot be reached: {str(error) or type(error).__name__}"
 
 
@@ -214,7 +214,7 @@ def _decode_response(content: bytes, kind: type[T]) -> T:
     try:
         return msgspec.json.decode(content, type=kind, strict=False)
     except msgspec.MsgspecError as error:
-        raise _FailoverError(f"this is no etcd, or one older than 3.4: {error}") from error
+        raise _FailoverError(f"the endpoint is not etcd, or is older than 3.4: {error}") from error
 
 
 def _watched(line: bytes) -> WatchResponse:

@@ -135,7 +135,7 @@ class Etcd:
 
     def on_read(self, now_ns: int, read: str, timeout_ns: int) -> Effects:
         if len(self._reads) >= self._options.max_proposals or self._closure.is_over:
-            return [Emit(ReadDone(read, False, "the pool has another engine, or too many reads wait"))]
+            return [Emit(ReadDone(read, False, "the pool has another engine, or too many reads are pending"))]
         self._wake(now_ns + min(RETRY_NS, timeout_ns))
         return self._watch() if self._reads.add(read, now_ns + timeout_ns) else NOTHING
 
@@ -319,7 +319,7 @@ class Etcd:
         is_idle = self._loaded is None and not (self._reads or is_behind) and now_ns - self._last_response_ns < RETRY_NS
         effects = [] if is_idle else self._watch(again=is_behind)
         if now_ns - self._last_response_ns > IDLE_POLL_NS + self._silence_ns:
-            self._silent = "it does not answer"
+            self._silent = "it does not respond"
         if self._write_error:
             effects.append(Ask(WriteProbe()))
         if self._loaded is None:
@@ -331,7 +331,7 @@ class Etcd:
             effects.append(self._end(now_ns, pending.proposal, "timeout", 0))
         for key in list(self._waiting):
             effects += self._write(now_ns, key)
-        why = f"etcd did not answer in time: {self.health() or 'it is slow'}"
+        why = f"etcd did not respond in time: {self.health() or 'it is slow'}"
         effects += [Emit(ReadDone(read, False, why)) for read in self._reads.overdue(now_ns)]
         ends = [pending.until_ns for pending in self._open.values()] + self._reads.ends()
         busy = bool(ends) or self._loaded is not None or self._closure.is_due or self._takeover.is_pending
@@ -371,7 +371,7 @@ class Etcd:
 
     def health(self) -> str:
         if self._is_early:
-            return "most members use another engine: it decides until they have this one, too"
+            return "most members use another engine: it stays active until they have this one, too"
         why = self._read_error or self._silent or self._write_error
         return f"etcd at {', '.join(self._options.endpoints)}: {why}" if why else ""
 

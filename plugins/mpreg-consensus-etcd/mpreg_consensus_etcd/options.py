@@ -8,16 +8,15 @@ from mpreg_core import PROPOSALS_MAX
 
 
 class EtcdOptions(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """Where etcd is, and how to get in.
+    """Endpoints and credentials of the etcd cluster.
 
-    - `endpoints`: the URLs of its client ports. Name all members of the etcd cluster. If one fails, the next is asked.
-    - `prefix`: how all keys begin. The names of the federation and of the pool follow.
-    - `username`, `password_file`: who this node is, if etcd asks for that. The file holds the password.
-    - `ca_file`: the certificates of the authorities that etcd's own certificate may come from. By default, those of
-      this machine.
-    - `cert_file`, `key_file`: this node's own certificate, if etcd asks for one.
-    - `timeout`: if etcd is silent for so many seconds, the next endpoint is asked. `mpreg health` tells it, too.
-    - `max_proposals`: proposals of this node that may be open at once. Further ones are refused.
+    - `endpoints`: the client URLs. List all members of the etcd cluster. If one fails, the next is tried.
+    - `prefix`: the prefix of all keys. The names of the federation and of the pool follow it.
+    - `username`, `password_file`: the credentials, if etcd has authentication enabled. The file holds the password.
+    - `ca_file`: the CA certificates that verify etcd's certificate. By default, the system's.
+    - `cert_file`, `key_file`: this node's client certificate, if etcd requires one.
+    - `timeout`: seconds without a response before the next endpoint is tried. `mpreg health` reports it, too.
+    - `max_proposals`: proposals of this node that may be in flight. Further ones are refused.
     """
 
     endpoints: Annotated[tuple[str, ...], Meta(min_length=1, max_length=99)] = ("http://127.0.0.1:2379",)

@@ -30,7 +30,7 @@ def outside(options: EtcdOptions) -> Outside:
 
 SPEC: ConsensusSpec[EtcdOptions, Any] = ConsensusSpec(
     name="etcd",
-    summary="An etcd cluster that you already run decides.",
+    summary="Delegates consensus to an etcd cluster that you already run.",
     options=EtcdOptions,
     messages=(),
     create=create,

@@ -9,23 +9,22 @@ from mpreg_core import PROPOSALS_MAX
 
 
 class QuorumOptions(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """How many must agree, and how long to try.
+    """Quorum size, voters and timeouts.
 
-    - `threshold`: the share of the voters that must say yes. It is always more than half, even if you write less.
-      0.6 needs 3 of 5 and 5 of 7. With 1, a single dead voter stops all decisions.
-    - `proposal_timeout`: how long the engine tries to finish a decision that a dead proposer left half done. A
-      proposal brings its own time.
-    - `max_proposals`: proposals of this node that may be open at once. Further ones are refused. The node also
-      remembers so many that have ended.
-    - `retry_interval`: how long to wait for answers before asking again. Each wait is twice as long as the one
-      before, up to eight times this. Choose it above the slowest round trip of the pool, with the time of the
-      disks.
-    - `voters_max`: how many members of a pool vote: those that came first. More voters make decisions slower. If a
-      voter leaves, another member takes its place.
-    - `voting`: `auto` says yes to every valid proposal at once. `manual` lets the operator of each node vote;
-      proposals then need hours, not seconds.
-    - `starts_alone`: for the only hub of a test. If true, a node that is alone in a new pool decides at once. By
-      default, it waits half a second for other members, because they may have decisions already.
+    - `threshold`: the quorum, as a fraction of the voters. It is always a majority, even if you set less. 0.6 needs 3
+      of 5 and 5 of 7. With 1, a single failed voter blocks all commits.
+    - `proposal_timeout`: how long the engine tries to complete a round that a failed proposer left unfinished. A
+      proposal has its own timeout.
+    - `max_proposals`: proposals of this node that may be in flight. Further ones are refused. The node also retains
+      this many finished ones.
+    - `retry_interval`: the first retransmission timeout. It doubles with each retry, up to eight times this. Set it
+      above the pool's slowest round trip plus the disk sync time.
+    - `voters_max`: how many members of a pool vote: those that joined first. More voters make commits slower. If a
+      voter leaves, another member replaces it.
+    - `voting`: `auto` accepts every valid proposal immediately. `manual` lets the operator of each node vote; proposals
+      then need timeouts of hours, not seconds.
+    - `starts_alone`: for a single hub in a test. If true, a node that is alone in a new pool bootstraps immediately. By
+      default, it waits half a second for other members, because they may already have commits.
     """
 
     threshold: Annotated[float, Meta(gt=0, le=1)] = 0.6

@@ -34,7 +34,7 @@ def create(context: ConsensusContext, options: QuorumOptions) -> ConsensusEngine
 
 SPEC: ConsensusSpec[QuorumOptions, QuorumMessage] = ConsensusSpec(
     name="quorum",
-    summary="Decides each question by a vote, without a leader (Paxos).",
+    summary="Leaderless consensus: each key is committed by a quorum of voters (Paxos).",
     options=QuorumOptions,
     messages=(
         Prepare,

@@ -82,7 +82,9 @@ class Reader:
         if read in self._waiting:
             return
         if len(self._waiting) >= READS_MAX or timeout_ns <= 0:
-            self._state.out.emit(ReadDone(read, False, f"{READS_MAX} reads wait" if timeout_ns > 0 else "no time left"))
+            self._state.out.emit(
+                ReadDone(read, False, f"{READS_MAX} reads are pending" if timeout_ns > 0 else "deadline exceeded")
+            )
             return
         self._waiting[read] = None
         self._state.timers.set(("read", read), now_ns + timeout_ns)

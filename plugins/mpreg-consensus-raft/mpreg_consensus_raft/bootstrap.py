@@ -1,7 +1,7 @@
 """Cluster bootstrap: the voter with the lowest id creates the log after asking whether another member has one.
 
 All other members adopt the log that they are sent. Members that cannot reach each other may bootstrap two logs. These
-never merge: the younger is discarded with all its decisions (docs/explanation/raft.md).
+never merge: the younger is discarded with all its decisions (docs/consensus.md).
 """
 
 from collections.abc import Sequence

@@ -11,22 +11,21 @@ ELECTION_S: dict[PoolTier, float] = {"local": 0.5, "regional": 1.0, "global": 2.
 
 
 class RaftOptions(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """How soon a silent leader is replaced, and what is kept.
+    """Election timing, voters and log compaction.
 
-    - `election_timeout`: how long the leader may be silent. After one to two times this, the others elect a new
-      one. Choose it well above the slowest round trip of the pool, with the time of the disks. By default: 0.5 in
-      a local pool, 1 in a regional one, 2 in the global one. If the failure detector reports the leader as dead,
-      it is replaced at once.
-    - `heartbeat_interval`: how often an idle leader says that it is there. At most half of `election_timeout`; by
-      default, a fifth of it.
-    - `lease_reads`: If true, the leader answers strict reads without asking the others, which is faster. This is
-      safe only if the clocks of the voters run equally fast, within a fifth. A dead leader is then not replaced
+    - `election_timeout`: after one to two times this without a heartbeat, followers start an election. Set it well
+      above the pool's slowest round trip plus the disk sync time. By default: 0.5 in a local pool, 1 in a regional one,
+      2 in the global one. If the failure detector declares the leader dead, the election starts immediately.
+    - `heartbeat_interval`: the interval of an idle leader's heartbeats. At most half of `election_timeout`; by default,
+      a fifth of it.
+    - `lease_reads`: if true, the leader serves linearizable reads from its lease without a quorum round, which is
+      faster. This is safe only if the voters' clock rates differ by at most 20 %. A dead leader is then not replaced
       early. Set it for all voters of a pool, or for none.
-    - `voters_max`: how many members vote. The others follow the log, and replace voters that leave or that have
-      been dead for a minute. Odd numbers are best: 7 voters go on if 3 of them fail.
-    - `max_proposals`: proposals of this node that may be open at once. Further ones are refused. The node also
-      remembers so many that have ended.
-    - `snapshot_after`: after so many entries, the log is replaced by a snapshot of their result.
+    - `voters_max`: how many members vote. The others are learners, and replace voters that leave or that have been dead
+      for a minute. Odd numbers are best: 7 voters tolerate 3 failures.
+    - `max_proposals`: proposals of this node that may be in flight. Further ones are refused. The node also retains
+      this many finished ones.
+    - `snapshot_after`: the number of entries after which the log is compacted into a snapshot.
     """
 
     election_timeout: Annotated[float, Meta(ge=0.05, le=600)] | None = None
@@ -42,7 +41,7 @@ class RaftOptions(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True)
             if heartbeat_s * 2 > election_s:
                 raise ValueError(
                     f"expected a heartbeat_interval of at most half of election_timeout ({election_s} s), got "
-                    f"{heartbeat_s}: one lost heartbeat would be an election"
+                    f"{heartbeat_s}: one lost heartbeat would trigger an election"
                 )
 
     def times_s(self, tier: PoolTier) -> tuple[float, float]:

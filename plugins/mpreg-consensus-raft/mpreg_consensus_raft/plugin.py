@@ -16,7 +16,7 @@ def create(context: ConsensusContext, options: RaftOptions) -> ConsensusEngine[R
 
 SPEC: ConsensusSpec[RaftOptions, RaftMessage] = ConsensusSpec(
     name="raft",
-    summary="Elects a leader, which puts all decisions into one order (Raft).",
+    summary="Leader-based consensus with one replicated log (Raft).",
     options=RaftOptions,
     messages=MESSAGES,
     create=create,

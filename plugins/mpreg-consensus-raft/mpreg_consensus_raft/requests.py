@@ -137,7 +137,7 @@ class LocalRequests:
         if read in self._reads:
             return
         if len(self._reads) >= READS_MAX or timeout_ns <= 0 or self._is_closed:
-            reason = f"{READS_MAX} reads wait" if timeout_ns > 0 else "no time left"
+            reason = f"{READS_MAX} reads are pending" if timeout_ns > 0 else "deadline exceeded"
             reason = "the pool has another engine" if self._is_closed else reason
             self._state.emit(ReadDone(read, False, reason))
             return

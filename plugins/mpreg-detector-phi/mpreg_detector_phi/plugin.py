@@ -16,7 +16,7 @@ def create(context: StrategyContext, options: PhiOptions) -> FailureDetector[Phi
 
 SPEC: FailureDetectorSpec[PhiOptions, PhiMessage] = FailureDetectorSpec(
     name="phi",
-    summary="Learns how fast each member answers, and suspects it if its silence is too unlikely (phi accrual).",
+    summary="Suspects a member if its silence is unlikely, given its past response times (phi accrual).",
     options=PhiOptions,
     messages=(Heartbeat, HeartbeatAck, Suspect),
     create=create,

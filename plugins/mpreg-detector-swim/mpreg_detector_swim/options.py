@@ -6,20 +6,20 @@ from msgspec import Meta, Struct
 
 
 class SwimOptions(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """How often to probe, how long to wait, and how long a suspect may defend itself.
+    """Probe timing, suspicion and dissemination.
 
-    - `probe_interval`: how often this node probes a member. It probes one at a time, so its load does not grow
-      with the pool. A dead member is suspected after 1.6 intervals on average.
-    - `probe_timeout`: how long to wait for an answer. After that, other members are asked to probe, and get the
-      same time. Choose it above the slowest round trip of the pool. It may be longer than the interval.
-    - `suspicion_timeout`: how long a suspect may defend itself at most. By default, in a pool of n:
-      `suspicion_mult * max(1, log10(n)) * probe_interval`. If other members agree, the time shrinks to a third.
-    - `indirect_checks`: how many other members are asked to probe a silent member, too.
-    - `suspicion_mult`: a higher number gives a suspect more time. If `suspicion_mult - 2` others agree, the time
-      is the shortest.
-    - `retransmit_mult`: how often a node repeats a piece of news: `retransmit_mult * ceil(log10(n + 1))` times.
-    - `awareness_max`: a node that is itself in trouble probes more slowly, up to so many times. This prevents
-      false alarms (Lifeguard).
+    - `probe_interval`: how often this node probes a member. It probes one at a time, so its load does not grow with the
+      pool. A dead member is suspected after 1.6 intervals on average.
+    - `probe_timeout`: how long to wait for an ack. Indirect probes follow, with the same timeout. Set it above the
+      slowest round trip of the pool. It may be longer than the interval.
+    - `suspicion_timeout`: the longest time that a suspect has to refute. By default, in a pool of n:
+      `suspicion_mult * max(1, log10(n)) * probe_interval`. Confirmations by other members shrink it to a third.
+    - `indirect_checks`: how many other members probe an unresponsive member indirectly.
+    - `suspicion_mult`: a higher number gives a suspect more time. The time is shortest after `suspicion_mult - 2`
+      confirmations.
+    - `retransmit_mult`: a node retransmits each membership update `retransmit_mult * ceil(log10(n + 1))` times.
+    - `awareness_max`: a node that is itself degraded slows its probes by up to this factor. This prevents false
+      positives (Lifeguard's local health multiplier).
     """
 
     probe_interval: Annotated[float, Meta(ge=0.05, le=60)] = 1.0

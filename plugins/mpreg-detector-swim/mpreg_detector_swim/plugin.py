@@ -16,7 +16,7 @@ def create(context: StrategyContext, options: SwimOptions) -> FailureDetector[Sw
 
 SPEC: FailureDetectorSpec[SwimOptions, SwimMessage] = FailureDetectorSpec(
     name="swim",
-    summary="Probes members, also over others, and lets a suspect defend itself (SWIM with Lifeguard).",
+    summary="Probes members directly, then indirectly, and lets a suspect refute (SWIM with Lifeguard).",
     options=SwimOptions,
     messages=(Ping, Ack, PingRequest, Nack, NotMe, News),
     create=create,

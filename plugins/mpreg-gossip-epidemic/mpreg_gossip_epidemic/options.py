@@ -8,18 +8,18 @@ from mpreg_gossip_epidemic.recent import MESSAGES_MAX
 
 
 class EpidemicOptions(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """How many members to tell, how often to compare, and how much to put into one message.
+    """Fanout, anti-entropy and batching.
 
-    - `interval`: how often a node compares what it has with another one, while there is something new. This finds
-      what got lost. A pool at rest does it up to eight times less often. News does not wait for it.
-    - `fanout`: how many members a node tells of something new. More is faster and costs more traffic. With 1, a
-      dead neighbour delays news until the next comparison.
-    - `max_message_size`: the size of a message with several items. A larger item goes alone.
-    - `compression_enabled`: whether messages of several KB are compressed. Without it, the node needs less
-      processor time and more traffic.
-    - `batch_size`: items that come within a few milliseconds are sent together, up to so many. 1 sends each at
-      once, which is good for a pool with few items.
-    - `max_gossip_messages`: messages that are kept for some seconds, for members that missed them. They take 8 MiB
+    - `interval`: the anti-entropy interval while there are updates. Anti-entropy repairs lost updates. An idle pool
+      runs it up to eight times less often. Updates are pushed without waiting for it.
+    - `fanout`: how many members a node pushes an update to. More is faster and costs more traffic. With 1, a dead
+      neighbour delays an update until the next anti-entropy round.
+    - `max_message_size`: the size limit of a batch of items. A larger item is sent alone.
+    - `compression_enabled`: whether messages of several KB are compressed. Without it, the node needs less CPU and more
+      bandwidth.
+    - `batch_size`: the most items in a batch, which collects them for a few milliseconds. 1 sends each immediately,
+      which suits a pool with few items.
+    - `max_gossip_messages`: messages that are buffered for some seconds, for members that missed them. They take 8 MiB
       at most.
     """
 

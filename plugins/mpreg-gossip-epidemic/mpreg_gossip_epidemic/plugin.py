@@ -22,15 +22,15 @@ def _spec(name: str, summary: str) -> EpidemicSpec:
 
 
 SPECS: tuple[EpidemicSpec, ...] = (
-    _spec("random", "Tells members chosen at random: for pools in one place."),
-    _spec("proximity", "Tells near members most of the time, by round trip or distance, and sometimes far ones."),
+    _spec("random", "Gossips to random members: for pools in one location."),
+    _spec("proximity", "Gossips mostly to near members, by round trip or distance, and sometimes to far ones."),
     _spec(
         "topology_aware",
-        "Tells members of the same region, and sends an item to each other region once or twice.",
+        "Gossips within the region, and sends an item to each other region once or twice.",
     ),
     _spec(
         "hybrid",
-        "Tells near members first, and sends little between regions.",
+        "Gossips to near members first, and limits traffic between regions.",
     ),
 )
 

@@ -16,7 +16,7 @@ def create(context: GossipContext, options: PlumtreeOptions) -> GossipStrategy[P
 
 SPEC: GossipSpec[PlumtreeOptions, PlumtreeMessage] = GossipSpec(
     name="plumtree",
-    summary="Sends each item along a tree, so that a member gets it about once: for large pools.",
+    summary="Broadcasts along a spanning tree, so that a member gets each item about once: for large pools.",
     options=PlumtreeOptions,
     messages=MESSAGES,
     create=create,

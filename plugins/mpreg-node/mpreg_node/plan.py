@@ -34,8 +34,8 @@ ResultT = TypeVar("ResultT")
 
 LOOPBACK_ONLY = "no authentication is configured: the HTTP API listens on loopback only"
 NO_KEYS = (
-    "no keys are configured: this node talks only to nodes and programs on its own machine; for others, run "
-    "`mpreg keys generate` and paste what it prints into the configuration of every node"
+    "no keys are configured: this node talks only to nodes and programs on its own machine; for others, run `mpreg "
+    "keys generate` and paste its output into the configuration of every node"
 )
 NO_HTTP = (
     "nothing serves the HTTP API, which `mpreg members` and most other commands need: install mpreg-admin-http, "
@@ -183,10 +183,12 @@ def check_relays(relays: Mapping[PoolTier, Chosen], security: SecuritySection, b
             raise ConfigError(f"{name} runs on {' or '.join(chosen.spec.backends)} only, not on {backend}", where=where)
         if security.tls_enabled:
             raise ConfigError(
-                f"{name} shows no certificates: use security.gossip_keys without tls_enabled", where=where
+                f"{name} does not support certificates: use security.gossip_keys without tls_enabled", where=where
             )
         if security.gossip_keys_optional or not (security.gossip_keys or security.strangers_are_nodes):
-            why = f"{name} needs security.gossip_keys, which must not be optional: whoever reaches it would be a node"
+            why = (
+                f"{name} needs security.gossip_keys, which must not be optional: anyone who reaches it would be a node"
+            )
             raise ConfigError(why, where=where)
 
 
@@ -201,8 +203,8 @@ def _check_host(config: NodeConfig) -> None:
     is_loopback = all(ip_address(str(address[0]).partition("%")[0]).is_loopback for *_, address in found)
     if _has_host(config) and not is_loopback and not _may_meet_others(config):
         raise ConfigError(
-            f"expected a loopback address, because no keys are configured, got {host}: whoever reaches the ports would "
-            "count as a node; paste what `mpreg keys generate` prints into the configuration of every node",
+            f"expected a loopback address, because no keys are configured, got {host}: anyone who reaches the ports "
+            "would count as a node; paste the output of `mpreg keys generate` into the configuration of every node",
             where="network.listen_host",
         )
 

@@ -13,7 +13,9 @@ from mpreg_recorder.recording import head_of, lines_of
 
 POLL_S = 0.02
 
-NOTHING = "this node records nothing: `recorder.minutes` is 0, or the recorder failed, and the log of the node says why"
+NOTHING = (
+    "this node records nothing: `recorder.minutes` is 0, or the recorder failed, and the log of the node shows why"
+)
 
 
 class RecorderApi:

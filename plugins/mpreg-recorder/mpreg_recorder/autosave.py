@@ -55,7 +55,7 @@ class Saver:
                 text = "%s, and the recording of this node cannot be written: %s"
                 logger.warning(text, what, error, extra={"event": "RecorderFailed"})
             else:
-                text = "%s: `mpreg replay %s` runs the latest minutes of this node again"
+                text = "%s: `mpreg replay %s` replays the last minutes of this node"
                 logger.warning(text, what, path, extra={"event": "RecordingSaved"})
 
     def _write(self, name: str, snapshot: Snapshot, segments: Iterable[Segment]) -> Path:

@@ -58,7 +58,7 @@ class Collector:
                 begin += len(content)
                 *lines, rest = (rest + content).split(b"\n")
                 if len(rest) > LINE_BYTES_MAX or begin > RECORDING_BYTES_MAX:
-                    raise HandlerError(f"{node} sends more than a recording can have", where=node)
+                    raise HandlerError(f"{node} exceeds the size limit of a recording", where=node)
                 for line in lines:
                     yield line.decode()
         except NoRouteError as error:
@@ -80,7 +80,9 @@ class Collector:
         ticket = str(request.payload)
         answer = await self._request(IS_WANTED, ticket, target=request.caller, idempotent=True)
         if answer.payload is not True:
-            raise ForbiddenError("a recording has secrets: only an admin gets it, by `mpreg record collect`")
+            raise ForbiddenError(
+                "a recording contains secrets: only an admin may fetch it, with `mpreg record collect`"
+            )
         file = TemporaryFile()  # noqa: SIM115 - it stays until the other node has read it
         async with aclosing(self._recording()) as lines:  # type: ignore[type-var]
             async for line in lines:

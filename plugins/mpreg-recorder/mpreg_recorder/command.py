@@ -49,37 +49,49 @@ class Requested(NamedTuple):
 def command(
     files: Annotated[
         list[str],
-        typer.Argument(metavar="FILE...", help="From `mpreg record`. Several share one time line.", show_default=False),
+        typer.Argument(
+            metavar="FILE...",
+            help="Files from `mpreg record`. Several are merged into one timeline.",
+            show_default=False,
+        ),
     ],
     until: Annotated[
         str,
         typer.Option(
-            metavar="TEXT", help="Stop at the first event with these words, or from a time on, and say what led there."
+            metavar="TEXT", help="Stop at the first event that matches these words or this time, and show its causes."
         ),
     ] = "",
     route: Annotated[
-        str, typer.Option(metavar="TARGET", help="Say which way a request then takes from the node, and why.")
+        str,
+        typer.Option(
+            metavar="TARGET", help="Show the route that a request would take from the node at that point, and why."
+        ),
     ] = "",
     plugins: Annotated[
-        str, typer.Option(metavar="SPEC", help="membership=NAME: would this failure detector have decided better?")
+        str, typer.Option(metavar="SPEC", help="membership=NAME: compare this failure detector with the recorded one.")
     ] = "",
     to_test: Annotated[
         str,
         typer.Option(metavar="test_NAME.py", help="Write a test that fails while the event of --until happens."),
     ] = "",
     report: Annotated[
-        str, typer.Option(metavar="DIR", help="Write report.html there: the dashboard with a slider through time.")
+        str, typer.Option(metavar="DIR", help="Write report.html to this directory: the dashboard with a time slider.")
     ] = "",
     redact: Annotated[
-        str, typer.Option(metavar="DIR", help="Write copies there without keys, tokens and what programs said.")
+        str,
+        typer.Option(
+            metavar="DIR", help="Write redacted copies, without keys, tokens and payloads, to this directory."
+        ),
     ] = "",
     trust: Annotated[
         list[str] | None,
-        typer.Option(metavar="MODULE", help="Let recordings name this module of Python, which is not of a node."),
+        typer.Option(
+            metavar="MODULE", help="Allow recordings to refer to this Python module, which is not part of a node."
+        ),
     ] = None,
     output: OutputOption = None,
 ) -> None:
-    """Run a recording again, and say whether the node decides as it did. Exit code 1: it does not.
+    """Replay a recording, and check that the node takes the same decisions. Exit code 1: the replay diverges.
 
     The replay starts no process, opens no connection and writes no file but those that you ask for.
 
@@ -92,7 +104,7 @@ def command(
     trusted.update(trust or ())
     detector, test = _wanted(plugins, to_test, until)
     if len(files) > 1 and (route or detector or test or report):
-        fail("several files go only with --until: name one file", USAGE)
+        fail("several files need --until: name one file", USAGE)
     requested = Requested(until, route, detector, bool(redact), bool(report), test is not None)
     results = run_sandboxed(partial(_analyze, files, requested))
     for file, copy in results["copies"]:
@@ -177,7 +189,7 @@ def _not_replayed(recording: "Recording", file: str, requested: Requested) -> di
     say(f"mpreg: {file}: this release shows what it holds, but cannot run it: {recording.head.install_hint}")
     flags = ("--until", "--route", "--plugins", "--redact", "--report", "--to-test")
     if ignored := [flag for flag, is_given in zip(flags, requested, strict=True) if is_given]:
-        say(f"mpreg: {file}: without a replay, nothing is done for {', '.join(ignored)}")
+        say(f"mpreg: {file}: without a replay, these options are ignored: {', '.join(ignored)}")
     try:
         return _without_replay(recording) | {"contents": contents_of(recording, partial(_time, recording))}
     except BadRecordingError as error:
@@ -216,7 +228,7 @@ def _warn_of_other_code(recording: "Recording") -> bool:
     if differing := recording.differing():
         release = recording.head.exact_release
         say(f"mpreg: the node ran release {release}, and this machine has other code for {', '.join(differing)}")
-        say("mpreg: so the replay may decide otherwise, or fail: install the release of the node")
+        say("mpreg: so the replay may diverge, or fail: install the release of the node")
     return bool(differing)
 
 
@@ -245,7 +257,7 @@ def _write_test(made: dict[str, Any], until: str, path: "Path") -> None:
         write_test(path, until, made)
     except OSError as error:
         fail(f"{path}: cannot write the test: {error.strerror}")
-    say(f"mpreg: run `pytest {path}`; {path.with_suffix('.rec')} beside it has secrets of the node")
+    say(f"mpreg: run `pytest {path}`; {path.with_suffix('.rec')} beside it contains secrets of the node")
 
 
 def _redact(recording: "Recording", secret: bytes, file: str) -> dict[str, Any]:
@@ -268,7 +280,7 @@ def _write_copy(copy: dict[str, Any], file: str, folder: str) -> None:
             out.writelines(f"{line}\n" for line in copy["lines"])
     except OSError as error:
         fail(f"{path}: cannot write the copy: {error.strerror}")
-    say(f"mpreg: {path} is the copy; its node does something else in {copy['others']} of {copy['steps']} steps")
+    say(f"mpreg: {path} is the copy; its replay diverges in {copy['others']} of {copy['steps']} steps")
 
 
 def _write_report(picture: tuple[dict[str, Any], str], folder: str) -> None:
@@ -307,7 +319,7 @@ def _run(recording: "Recording", until: str, *, collects: bool) -> "Run":
     try:
         replay = Replay(recording.frozen)
     except Exception as error:
-        fail(f"the node in the recording cannot be made with the code of this machine: {error}")
+        fail(f"the node in the recording cannot be restored with the code of this machine: {error}")
     search, reachability, picture = (
         search_for(recording, until, replay),
         Reachability(replay.core),
@@ -359,9 +371,9 @@ def _write(found: list[dict[str, Any]], moments: list[dict[str, Any]], *, as_jso
     for text in _lines_of(answer, is_moment=bool(moments)) if len(found) == 1 else timeline.lines_of(answer):
         _print(text)
     for each in found:
-        same = "the replay took the same decisions" if each["same"] else f"other decisions from {each['differs']} on"
+        same = "the replay matches the recording" if each["same"] else f"the replay diverges at {each['differs']}"
         if each["same"] is None:
-            same = f"not replayed, for that takes mpreg {each['replay_with']}"
+            same = f"not replayed, which needs mpreg {each['replay_with']}"
             for text in contents.lines_of(each["node"], each["contents"]):
                 _print(text)
         _print(f"{each['node']}, {each['begun'][:23]} to {each['taken'][11:23]} UTC: {same}")

@@ -26,10 +26,10 @@ CLOCK = slice(11, 23)
 FAMILY_NAMES = ("membership", "failure_detector")
 
 REFUSED = {
-    "gossip": "what another gossip strategy would have sent is not in a recording",
-    "consensus": "what another engine would have decided depends on votes that are not in a recording",
-    "routing": "what another router would have heard from the others is not in a recording",
-    "transport": "a recording begins behind the transport",
+    "gossip": "a recording lacks the messages that another gossip strategy would have sent",
+    "consensus": "a recording lacks the votes that another engine would have needed",
+    "routing": "a recording lacks the advertisements that another router would have received",
+    "transport": "a recording is taken above the transport",
 }
 """Family -> why its strategies cannot be compared."""
 
@@ -159,24 +159,24 @@ def lines_of(found: dict[str, Any]) -> Iterator[str]:
     """Format the result of `as_json` as text, with times of day."""
     yield f"{found['pool']}: {found['was']} as recorded, and {found['name']} in a model"
     for swap in found["swaps"]:
-        yield f"  {swap['strategy']} led from {swap['at'][CLOCK]} on"
+        yield f"  {swap['strategy']} was active from {swap['at'][CLOCK]} on"
     for pause in found["pauses"]:
-        yield f"  the node itself stood still from {pause['begun'][CLOCK]} to {pause['ended'][CLOCK]}"
+        yield f"  the node itself was paused from {pause['begun'][CLOCK]} to {pause['ended'][CLOCK]}"
     for each in found["members"]:
         yield f"  {each['member']}"
         for silence in each["silences"]:
-            yield f"    did not answer from {silence['begun'][CLOCK]} {_end_of(silence)}"
+            yield f"    did not respond from {silence['begun'][CLOCK]} {_end_of(silence)}"
         if not each["silences"]:
             yield "    answered all the time"
         for name, formatted in ((found["was"], each["recorded"]), (found["name"], each["tried"])):
             words = ", ".join(f"{accusation['status']} at {accusation['at'][CLOCK]}" for accusation in formatted)
             yield f"    {name}: {words or 'nothing'}"
     if not found["members"]:
-        yield "  all members answered all the time, and neither detector accused one"
+        yield "  all members answered all the time, and neither detector suspected one"
 
 
 def _end_of(silence: dict[str, Any]) -> str:
     if silence["ended"] is None:
         return "to the end of the recording"
-    truth = "it was started again" if silence["restarted"] else "it had not failed"
+    truth = "it was restarted" if silence["restarted"] else "it had not failed"
     return f"to {silence['ended'][CLOCK]}: {truth}"

@@ -39,7 +39,7 @@ def contents_of(recording: Recording, time: Callable[[int], str]) -> dict[str, A
             for node, count in sorted(frames.items())
         ]
     except (msgspec.MsgspecError, ValueError, TypeError, LookupError, OverflowError):
-        raise BadRecordingError("the recording is damaged: save it again") from None
+        raise BadRecordingError("the recording is corrupt: save it again") from None
     return {
         "snapshot_bytes": len(recording.frozen),
         "inputs": dict(inputs.most_common()),
@@ -59,7 +59,7 @@ def _sender(frame: bytes) -> str:
 def lines_of(node: str, contents: dict[str, Any]) -> Iterator[str]:
     """Format the result of `contents_of` as text."""
     yield f"the recording of {node} holds a snapshot of {contents['snapshot_bytes']:,} bytes, and:"
-    for title, counts in (("inputs", contents["inputs"]), ("calls of programs", contents["calls"])):
+    for title, counts in (("inputs", contents["inputs"]), ("API calls", contents["calls"])):
         if counts:
             yield f"{title}:"
         yield from (f"  {count:>9,}  {name}" for name, count in counts.items())

@@ -68,7 +68,7 @@ class EventSearch:
             except msgspec.MsgspecError:
                 continue
             self._last_received[source] = Line(
-                step.now_ns, f"{source} was last heard, from {host}:{port} on the {plane} port"
+                step.now_ns, f"{source} was last seen, from {host}:{port} on the {plane} port"
             )
         return source
 
@@ -110,7 +110,7 @@ class EventSearch:
 
     def _about(self, member: Member) -> Iterator[Line]:
         received = self._last_received.get(
-            member.id, Line(0, f"nothing was ever heard from {member.id} in this recording")
+            member.id, Line(0, f"nothing was received from {member.id} in this recording")
         )
         yield received
         address = member.address
@@ -118,7 +118,7 @@ class EventSearch:
             endpoint = Endpoint(address.host, port)
             unanswered = [at_ns for at_ns in self._sent.get(endpoint, ()) if at_ns > received.at_ns]
             if unanswered:
-                yield Line(unanswered[0], f"the first of {len(unanswered)} frames to {endpoint} without an answer")
+                yield Line(unanswered[0], f"the first of {len(unanswered)} frames to {endpoint} without a response")
             error = self._errors.get(endpoint)
             if error is not None and error.at_ns >= received.at_ns:
                 yield error
@@ -127,4 +127,4 @@ class EventSearch:
         if event.by in self._last_received:
             yield self._last_received[event.by]
         elif self._sender and event.cause == "gossip":
-            yield Line(self.lines[-1].at_ns, f"{self._sender} told this node by gossip")
+            yield Line(self.lines[-1].at_ns, f"{self._sender} reported it by gossip")

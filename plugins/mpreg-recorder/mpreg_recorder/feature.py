@@ -79,7 +79,7 @@ class Recorder(Feature):
     def on_end(self) -> None:
         """Save the ring, because the node has ended without leaving."""
         if time.monotonic_ns() - self._begun_ns >= ns(UPTIME_S_MIN):
-            self._save_soon("ended", "this node ended without leaving")
+            self._save_soon("ended", "this node exited without leaving")
             if self.log is not None:
                 self.log.flush()
 

@@ -30,7 +30,7 @@ OWN = 0o600
 
 TEST = '''"""{begun}: {says}. This was wrong.
 
-What led there:
+Causes:
 {why}
 """
 
@@ -39,7 +39,7 @@ from pathlib import Path
 from mpreg_recorder.incident import first_event
 
 RECORDING = Path(__file__).with_suffix(".rec")
-"""What {node} heard. It has secrets of the node: do not publish it."""
+"""The inputs of {node}. It contains secrets of the node: do not publish it."""
 
 
 def test_{name}():
@@ -100,7 +100,7 @@ def _first_event(file: Path, text: str) -> tuple[str, str]:
     try:
         replay = Replay(recording.frozen)
     except Exception as error:
-        return "", f"the node in {file} cannot be made with this code: {error!r}; {recording.head.install_hint}"
+        return "", f"the node in {file} cannot be restored with this code: {error!r}; {recording.head.install_hint}"
     search = search_for(recording, text, replay)
     seek(replay, recording.segments, search, lambda step: None)
     return search.lines[-1].says if search.is_found else "", ""
@@ -140,7 +140,7 @@ def write_test(path: Path, text: str, made: Mapping[str, Any]) -> None:
         os.fchmod(out.fileno(), OWN)
         out.writelines(made["recording"])
     words = {name: _plain(f"{made[name]}") for name in ("begun", "says", "why", "node")}
-    words["why"] = words["why"] or "- the recording does not say"
+    words["why"] = words["why"] or "- the recording shows no cause"
     name = re.sub(r"\W+", "_", f"{made['name']}".lower(), flags=re.ASCII).strip("_")
     with path.open("x", encoding="utf-8") as out:
         out.write(TEST.format(**words, name=name, text=json.dumps(text)))

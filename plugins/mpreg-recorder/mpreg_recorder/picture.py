@@ -46,8 +46,8 @@ class ReportView:
         end_s, node = self._since(reachability.now_ns), self._core.state.id
         self._note(end_s)
         silences = [(member, silence) for member, all_ in reachability.silences.items() for silence in all_]
-        bars = [self._bar(f"{member} did not answer", silence, end_s) for member, silence in silences]
-        bars += [self._bar(f"{node} stood still", silence, end_s) for silence in reachability.pauses]
+        bars = [self._bar(f"{member} did not respond", silence, end_s) for member, silence in silences]
+        bars += [self._bar(f"{node} was paused", silence, end_s) for silence in reachability.pauses]
         shown = self._picture.as_json(end_s, self._members, sorted(bars, key=lambda bar: bar["at"]))
         return {"name": f"{node}, as recorded", "node": node, **shown}
 

@@ -12,7 +12,7 @@ if TYPE_CHECKING:
     from mpreg_node import FeatureSpec
     from mpreg_recorder.feature import Recorder
 
-REPLAY = CommandSpec("replay", "Run the latest minutes of a node again.", "mpreg_recorder.command:command", "Operate")
+REPLAY = CommandSpec("replay", "Replay a node's flight recording.", "mpreg_recorder.command:command", "Operate")
 
 
 @hookimpl
@@ -22,7 +22,7 @@ def mpreg_features() -> "Sequence[FeatureSpec[Recorder]]":
     from mpreg_recorder.api import RecorderApi
     from mpreg_recorder.feature import NAME, Recorder, watch
 
-    summary = "Keeps the latest minutes of the node, so that they can be run again."
+    summary = "Flight recorder: keeps the node's recent inputs for replay."
     return (FeatureSpec(name=NAME, summary=summary, create=Recorder, api=RecorderApi, watch=watch),)
 
 

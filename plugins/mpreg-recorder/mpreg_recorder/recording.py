@@ -146,13 +146,13 @@ def read(lines: Iterable[str]) -> Recording:
     if head is None:
         raise BadRecordingError("expected a recording that `mpreg record` made, got another file")
     if end != len(segments):
-        raise BadRecordingError("the recording is not whole: save it again")
+        raise BadRecordingError("the recording is truncated: save it again")
     return Recording(head, bytes(frozen), segments)
 
 
 def _head(found: dict[str, Any]) -> Head:
     if found.get("mpreg") != "recording":
-        raise ValueError("its first line is no head")
+        raise ValueError("its first line is not a header")
     if found["format"] > FORMAT:
         raise BadRecordingError(f"the recording has the format {found['format']}; this mpreg reads {FORMAT}: update it")
     return msgspec.convert(found, Head)

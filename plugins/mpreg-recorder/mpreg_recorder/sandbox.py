@@ -33,7 +33,7 @@ REFUSED = frozenset(
 FRAMES = frozenset(("gi_frame", "cr_frame", "ag_frame"))
 """Attributes that expose a frame, and with it every object of the interpreter."""
 
-WEAK = "mpreg: this system cannot confine the replay: replay only recordings of people whom you trust\n"
+WEAK = "mpreg: this system cannot sandbox the replay: replay only recordings of people whom you trust\n"
 
 
 def run_sandboxed(work: Callable[[], Any]) -> Any:
@@ -57,7 +57,7 @@ def run_sandboxed(work: Callable[[], Any]) -> Any:
     finally:
         _, status = os.waitpid(child, 0)
     if not answer:
-        raise RuntimeError(f"the process of the replay ended with {os.waitstatus_to_exitcode(status)}")
+        raise RuntimeError(f"the replay process exited with {os.waitstatus_to_exitcode(status)}")
     result, errors, code = msgpack.decode(answer)
     sys.stderr.write("".join(each if each == "\n" or each.isprintable() else "?" for each in errors))
     if code is not None:

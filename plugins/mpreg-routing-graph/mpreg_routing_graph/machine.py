@@ -168,7 +168,7 @@ class GraphRouter:
         left = [path for path in decision.paths if avoid.isdisjoint(path)]
         if not left:
             hops = ", ".join(path[0] for path in decision.paths)
-            return Refuse(f"no way left but by {hops}, to be avoided: {reason_of(decision.route)}")
+            return Refuse(f"only ejected hops are left ({hops}): {reason_of(decision.route)}")
         return self._forward(left, f"{reason_of(decision.route)}; avoiding {decision.paths[0][0]}")
 
     def _decide(self, target: Target, policy: Policy) -> Decision:
@@ -188,7 +188,7 @@ class GraphRouter:
     def _forward(self, paths: list[tuple[NodeId, ...]], reason: str) -> Forward:
         best = paths[0]
         cost = self._topology.cost_us(best, self._direct_us(best[0]))
-        over = f"; over {', '.join(best[:-1])}" if best[1:] else ""
+        over = f"; via {', '.join(best[:-1])}" if best[1:] else ""
         return Forward(best[0], cost * 1_000, reason + over, tuple(path[0] for path in paths[1:]))
 
     def _ranked(self, ways: Ways, policy: Policy, margin: float) -> list[tuple[NodeId, ...]]:

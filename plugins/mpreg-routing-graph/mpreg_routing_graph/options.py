@@ -8,26 +8,26 @@ from mpreg_routing_graph.messages import LINKS_MAX
 
 
 class GraphOptions(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """What nodes tell about their links, and how readily the router changes its way.
+    """Link-state advertisements, route damping and outlier ejection.
 
-    - `hysteresis`: a link gets a new cost at once only if its round trip changed by this share. 0.2 is a fifth. A
+    - `hysteresis`: a link's cost changes immediately only if its round trip changed by this fraction. 0.2 is 20 %. A
       rise must also exceed the link's jitter, twice in a row.
-    - `margin`: a way over other members is taken at once only if it is cheaper than the direct link by this share. A
-      way to a hub is then kept until the direct link is cheaper, or another way is cheaper by this share.
-    - `settle_time`: after so long, a quarter of `margin` is enough for a way to a hub, and a quarter of `hysteresis`
-      for a fall of a cost. 0 means never.
-    - `max_links`: how many of its links a node tells the others: those to the hubs, the nearest ones, and some
-      others.
-    - `update_interval`: the shortest time between two reports of a node's links (MinLSInterval in RFC 2328). If
-      nothing changes, the time doubles with each report.
-    - `refresh_interval`: the longest time between two reports. It is longer in large pools, so that a member gets
-      at most 100 reports a second.
-    - `flood_direct`: in a pool of up to so many members, a node tells all of them directly.
-    - `flood_fanout`: in a larger pool, each member passes a report on to so many others.
-    - `max_graph_cache_size`: how many decisions are remembered for each policy.
-    - `eject_after`: after so many failures in a row, the next node is avoided for a while.
-    - `eject_time`: how long it is avoided the first time. The time grows if it fails again.
-    - `eject_time_max`: how long it is avoided at most.
+    - `margin`: a route via other members is taken immediately only if it is cheaper than the direct link by this
+      fraction. A route to a hub is then kept until the direct link is cheaper, or another route is cheaper by this
+      fraction.
+    - `settle_time`: after this time, a quarter of `margin` is enough for a route to a hub, and a quarter of
+      `hysteresis` for a drop in cost. 0 means never.
+    - `max_links`: how many of its links a node advertises: those to the hubs, the nearest ones, and some others.
+    - `update_interval`: the minimum time between two advertisements of a node (MinLSInterval in RFC 2328). If nothing
+      changes, the time doubles with each advertisement.
+    - `refresh_interval`: the maximum time between two advertisements. It is longer in large pools, so that a member
+      receives at most 100 a second.
+    - `flood_direct`: in a pool of up to this many members, a node sends its advertisement to all directly.
+    - `flood_fanout`: in a larger pool, each member forwards an advertisement to this many others.
+    - `max_graph_cache_size`: entries in the route cache of each policy.
+    - `eject_after`: consecutive failures after which a next hop is ejected.
+    - `eject_time`: the duration of the first ejection. It grows if the hop fails again.
+    - `eject_time_max`: the maximum duration of an ejection.
     """
 
     hysteresis: Annotated[float, Meta(ge=0.0, le=0.9)] = 0.2

@@ -16,7 +16,7 @@ def create(context: StrategyContext, options: GraphOptions) -> Router[LinkState]
 
 SPEC: RouterSpec[GraphOptions, LinkState] = RouterSpec(
     name="graph",
-    summary="Chooses the cheapest path over the measured links of the pool, also over other members.",
+    summary="Link-state routing: the cheapest path over the pool's measured links, direct or via other members.",
     options=GraphOptions,
     messages=MESSAGES,
     create=create,

@@ -117,7 +117,7 @@ class HubRouter:
             return decision.route
         left = [hop for hop in decision.hops if hop not in avoid]
         if not left:
-            return Refuse(f"no way left but {', '.join(decision.hops)}, to be avoided: {reason_of(decision.route)}")
+            return Refuse(f"only ejected hops are left ({', '.join(decision.hops)}): {reason_of(decision.route)}")
         return self._forward(left, f"{reason_of(decision.route)}; avoiding {decision.hops[0]}")
 
     def _decide(self, target: Target, policy: Policy) -> Decision:

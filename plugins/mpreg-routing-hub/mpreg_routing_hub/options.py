@@ -6,14 +6,13 @@ from msgspec import Meta, Struct
 
 
 class HubOptions(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """How readily the router changes its way.
+    """Route damping and outlier ejection.
 
-    - `hysteresis`: if several hubs lead to a target, the router changes to another one only if it is better by
-      this share. 0.2 means 20 % less round trip, load or distance. 0 follows every measurement.
-    - `eject_after`: after so many failures in a row, the next node is avoided for a while.
-    - `eject_time`: how long it is avoided the first time. The time grows by as much with each further time in a
-      row.
-    - `eject_time_max`: how long it is avoided at most.
+    - `hysteresis`: if several hubs lead to a target, the router switches only to one that is better by this fraction.
+      0.2 means 20 % less round trip, load or distance. 0 follows every measurement.
+    - `eject_after`: consecutive failures after which a next hop is ejected.
+    - `eject_time`: the duration of the first ejection. Each consecutive ejection adds this much.
+    - `eject_time_max`: the maximum duration of an ejection.
     """
 
     hysteresis: Annotated[float, Meta(ge=0.0, le=0.9)] = 0.2

@@ -18,7 +18,7 @@ def create(context: StrategyContext, options: HubOptions) -> Router[Struct]:
 
 SPEC: RouterSpec[HubOptions, Struct] = RouterSpec(
     name="hub",
-    summary="Follows the tree of hubs: up only as far as needed, across, and down.",
+    summary="Routes along the hub tree: up only as far as needed, across, and down.",
     options=HubOptions,
     messages=MESSAGES,
     create=create,

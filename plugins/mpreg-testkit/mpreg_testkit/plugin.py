@@ -6,9 +6,9 @@ from mpreg_core import CommandSpec, hookimpl
 
 HOME = "mpreg_testkit.commands"
 COMMANDS = (
-    CommandSpec("simulate", "Try a fleet with faults in the simulator.", f"{HOME}.simulate:command", section="Run"),
-    CommandSpec("plugins check", "Find out whether a strategy keeps its contract.", f"{HOME}.check:command"),
-    CommandSpec("plugins new", "Begin a plugin project that works and has tests.", f"{HOME}.new:command"),
+    CommandSpec("simulate", "Simulate a federation under injected faults.", f"{HOME}.simulate:command", section="Run"),
+    CommandSpec("plugins check", "Run the conformance checks on a strategy.", f"{HOME}.check:command"),
+    CommandSpec("plugins new", "Create a working plugin project with tests.", f"{HOME}.new:command"),
 )
 
 

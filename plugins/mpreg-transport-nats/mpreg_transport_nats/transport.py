@@ -100,7 +100,7 @@ class NatsTransport:
         assert self._link is not None
         is_up, failure = self._link.client is not None, self._link.failure
         for peer in self._peers.values():
-            peer.settle(failure or "the connection to the server is new")
+            peer.settle(failure or "reconnected to the server")
         self._partial_frames.clear()
         self._sink.on_link(is_up, failure)
 
@@ -126,7 +126,7 @@ class NatsTransport:
                 self._report_evidence(source, "absent")
             peer = self._peers.get((source, plane))
             if peer is not None and kind == ACK:
-                peer.settle("nobody listens there now" if is_absent else "")
+                peer.settle("no responders" if is_absent else "")
             elif peer is not None:
                 peer.is_reachable = False
         elif kind == CLAIM:
@@ -191,7 +191,7 @@ class NatsTransport:
         client = self._link.client if self._link is not None else None
         if client is None:
             failure = self._link.failure if self._link is not None else "the transport does not serve yet"
-            raise TransportError(f"no way to NATS: {failure}", where=str(to))
+            raise TransportError(f"no connection to NATS: {failure}", where=str(to))
         needs_ack = not peer.is_reachable or peer.unacked_bytes + len(piece) > WINDOW_BYTES
         peer.ack = asyncio.get_running_loop().create_future() if needs_ack else None
         try:

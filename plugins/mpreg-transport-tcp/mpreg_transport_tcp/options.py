@@ -6,19 +6,18 @@ from msgspec import Meta, Struct
 
 
 class TcpOptions(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """How connections are opened and kept.
+    """Connection settings.
 
-    - `tcp_nodelay`: send at once, and do not wait for more data (RFC 896, Nagle). Turn it off only for lines that
-      cost money for each packet.
-    - `tcp_keepalive`: test idle connections (RFC 9293, 3.8.4). A machine that vanished is then noticed after two
-      and a half minutes.
-    - `connection_pooling`: keep connections open. If it is off, each batch opens a connection and closes it: for
+    - `tcp_nodelay`: disables Nagle's algorithm (RFC 896). Turn it off only for links that are billed per packet.
+    - `tcp_keepalive`: probes idle connections (RFC 9293, 3.8.4). A vanished host is then detected after two and a half
+      minutes.
+    - `connection_pooling`: keeps connections open. If it is off, each batch opens a connection and closes it: for
       networks that cut idle connections.
-    - `max_connections_per_node`: how many connections every remote machine may always have. It may have more while
-      less than half of all places are taken. After that, one of its connections that has sent nothing is closed, or the
-      new one is refused (`too_many_connections`).
-    - `connection_timeout`: how long a connection may hang: while it opens, in the middle of a message, or because
-      the other side takes no data.
+    - `max_connections_per_node`: the connections that every remote host is guaranteed. It may have more while less than
+      half of the total limit is used. After that, one of its connections that has sent nothing is closed, or the new
+      one is refused (`too_many_connections`).
+    - `connection_timeout`: how long a connection may stall: while connecting, in the middle of a message, or because
+      the peer does not read.
     """
 
     tcp_nodelay: bool = True

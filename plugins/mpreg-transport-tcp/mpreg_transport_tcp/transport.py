@@ -194,7 +194,7 @@ class TcpTransport:
                 async with self._handshakes.slot_for(incoming):
                     connected, identity = await from_peer(accepted, tls, plane)
             if incoming.scope.cancelled_caught:
-                raise ConnectionAbortedError("it made room for another one")
+                raise ConnectionAbortedError("it was evicted for a new connection")
             is_node = plane != "routing" or (identity is not None and identity.is_node)
             is_duplicate = (plane, remote) in self._by_remote
             if is_duplicate or not (is_node or self._admission.admit_client(incoming)):

@@ -270,7 +270,7 @@ def test_nodes_use_tcp_and_name_udp_while_datagrams_to_one_of_them_are_dropped(p
         words = ("network-test", "--target", f"{ONE}:8082", "--config", str(pool[TWO].file))
         command = ("ip", "netns", "exec", hosts.of[TWO], sys.executable, "-m", "mpreg_cli", *words)
         done = subprocess.run(command, capture_output=True, text=True, check=False)
-        return done.returncode, "UDP gets no answer on port 8081, 8082, 8083" in done.stdout
+        return done.returncode, "UDP gets no response on port 8081, 8082, 8083" in done.stdout
 
     def health():
         return {node.ask("GET", "/health")[1]["checks"]["reachability"]["status"] for node in pool.values()}

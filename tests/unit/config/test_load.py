@@ -290,7 +290,7 @@ def test_a_variable_takes_the_type_of_its_key(tmp_path: Path) -> None:
         ),
         (
             "security: {authentication: {secret_key: 12}}",
-            "security.authentication.secret_key: expected a text that is not",
+            "security.authentication.secret_key: expected a non-empty string",
         ),
         (
             "node: {region: '${ABSENT}'}",
@@ -425,8 +425,8 @@ def test_a_bad_key_is_one_problem_and_not_also_a_missing_one() -> None:
         (TLS, None),
         (TLS | {"tls_optional": True}, "nodes without a certificate are accepted, too"),
         ({"gossip_keys": [KEY], "cert_file": "a.pem"}, "the certificate is not used, because tls_enabled is false"),
-        ({"gossip_keys": [KEY], "crl_file": "a.pem"}, "nobody is refused, because there is no ca_file"),
-        ({"strangers_are_nodes": True}, "whoever reaches this node's ports counts as a node"),
+        ({"gossip_keys": [KEY], "crl_file": "a.pem"}, "has no effect, because no ca_file is set"),
+        ({"strangers_are_nodes": True}, "anyone who reaches this node's ports counts as a node"),
         ({"strangers_are_nodes": True, "gossip_keys": [KEY]}, None),
     ],
 )
@@ -454,7 +454,7 @@ def test_a_node_that_cannot_join_anybody_is_odd(federation: dict[str, object], a
 def test_a_hub_that_is_not_among_the_peers_is_odd(peers: dict[str, object], is_odd: bool) -> None:
     data = {"node": {"parent_hub": "europe", "hub_tier": "local"}, "federation": {"peers": peers}}
     told = [str(warning) for warning in read_config(data=data, env={})[0].warnings]
-    name = "node.parent_hub: not in federation.peers, so it is taken as the name of a host, did you mean 'europa'?"
+    name = "node.parent_hub: not in federation.peers, so it is resolved as a host name, did you mean 'europa'?"
     assert told == [name] * is_odd
 
 

@@ -293,10 +293,10 @@ def test_a_removed_map_keeps_the_fields_written_after_the_removal() -> None:
 @pytest.mark.parametrize(
     ("policy", "value", "expected"),
     [
-        ("counter", "1", "whole number"),
-        ("counter", True, "whole number"),
-        ("counter", 1.5, "whole number"),
-        ("counter", {"add": 1, "remove": 2}, "whole number"),
+        ("counter", "1", "an integer"),
+        ("counter", True, "an integer"),
+        ("counter", 1.5, "an integer"),
+        ("counter", {"add": 1, "remove": 2}, "an integer"),
         ("counter", 1 << 62, "at or under"),
         ("sequence", {"add": [1]}, "a list"),
         ("set", [1], "remove"),

@@ -291,7 +291,7 @@ def test_only_a_decision_changes_a_consensus_key(store: Replica) -> None:
     store.decide("k", "first", index=1, wall_ms=WALL_MS)
     assert store.get("k").policy == "consensus"
     for attempt in (lambda: put(store, "k", 1), lambda: str(store.delete("k", wall_ms=WALL_MS))):
-        with pytest.raises(ConflictError, match="decision"):
+        with pytest.raises(ConflictError, match="the key is linearizable"):
             attempt()
     with pytest.raises(ConflictError, match="decision"):
         put(store, "new", 1, "consensus")
@@ -323,7 +323,7 @@ def test_no_eventual_write_takes_the_place_of_a_decision(store: Replica) -> None
     other.delete("k", wall_ms=WALL_MS + 1)
     put(other, "k", "mine", after_ms=2)  # another policy than before: a new epoch
     store.decide("k", None, index=1, gone=True, wall_ms=WALL_MS)
-    with pytest.raises(ConflictError, match="only a decision changes the key"):
+    with pytest.raises(ConflictError, match="the key is linearizable: write it with"):
         put(store, "k", "eventual")
     with pytest.raises(ConflictError, match="not set; use another key"):
         put(store, "k", {"add": [1]}, "set")
@@ -567,7 +567,7 @@ def test_a_merge_over_the_limit_is_refused_and_is_no_news(store: Replica, monkey
     put(other, "k", {"add": ["y" * 150]}, "set")
     held = store.payload("k")
     assert not store.is_news("k", other.payload("k"), wall_ms=WALL_MS)
-    with pytest.raises(PayloadTooLargeError, match="with what the key keeps"):
+    with pytest.raises(PayloadTooLargeError, match="including the key's metadata"):
         send(other, store)
     assert store.payload("k") == held
 

@@ -38,10 +38,10 @@ def test_a_hub_that_does_not_die_fails_the_step_of_its_loss_and_ends_the_tour(mo
     monkeypatch.setattr(Fleet, "kill", lives_on)
     monkeypatch.setattr(tour.Tour, "__init__", hasty)
     failed, printed = played("1x1x2")
-    assert (failed.name, failed.seen) == ("hub loss", "not within 0.3 s")
+    assert (failed.name, failed.seen) == ("hub loss", "timed out after 0.3 s")
     lines = printed.splitlines()
-    assert "✗ hub loss  not within 0.3 s" in lines
-    assert "· hub back  it returns, they come home" in lines, "later steps are not played"
+    assert "✗ hub loss  timed out after 0.3 s" in lines
+    assert "· failback  the hub returns, its clusters fail back" in lines, "later steps are not played"
 
 
 def test_a_step_that_the_shape_cannot_show_is_skipped_and_says_why():

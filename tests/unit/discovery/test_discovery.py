@@ -143,7 +143,7 @@ def test_another_value_of_mpreg_plugins_is_refused() -> None:
 def test_a_plugin_for_another_contract_is_listed_and_never_imported(install: Install) -> None:
     install("dist-a", "raise SystemExit", group="mpreg.v2")
     plugins = load(install("dist-b", "raise SystemExit", group="other.v1"))
-    reason = "built for mpreg.v2, this core speaks mpreg.v1"
+    reason = "built for mpreg.v2, this core supports mpreg.v1"
     assert [(skipped.found.distribution, skipped.reason) for skipped in plugins.skipped] == [("dist-a", reason)]
     assert "made_dist_a" not in sys.modules
 
@@ -499,7 +499,7 @@ def test_the_list_tells_of_every_plugin_and_why_one_provides_nothing(install: In
             "distribution": "dist-c",
             "version": "0.1.0",
             "status": "skipped",
-            "error": "built for mpreg.v9, this core speaks mpreg.v1",
+            "error": "built for mpreg.v9, this core supports mpreg.v1",
         },
     ]
 

@@ -72,7 +72,7 @@ def test_it_steps_aside_for_an_older_process_that_answers(node):
     assert (conflict.kept, conflict.refused, conflict.ours) == ("elsewhere:2", "l-us-1:2", True)
     assert (list(node.state.stacks), node.state.phase) == (["local:l-us-1"], "joining")
     assert node.core.joining.refusal == (
-        "id_in_use: l-us-1 is alive at elsewhere:2, and was there first (give this node another id: node.id)"
+        "id_in_use: l-us-1 is already in use by a live node at elsewhere:2 (give this node another id: node.id)"
     )
     assert node.conflicts.due_ns == NEVER_NS
 

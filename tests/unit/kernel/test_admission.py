@@ -75,13 +75,13 @@ REFUSALS = {
     ),
     "to stand by in another region": (
         "r-us", lambda world: hello(newcomer(world, tier="regional", region="eu", stands_by_for="r-us"), "regional"),
-        "region", "new of region eu cannot stand by in region us",
+        "region", "new of region eu cannot be a standby in region us",
     ),
     "an id in use": (
         "l-us-1", lambda world: hello(replace(newcomer(world, "c1"), address=ELSEWHERE)),
         "id_in_use", "c1 is alive at c1:2",
     ),
-    "a full hub": ("l-us-1", lambda world: hello(newcomer(world)), "full", "l-us-1 is full: it has 2 nodes under it"),
+    "a full hub": ("l-us-1", lambda world: hello(newcomer(world)), "full", "l-us-1 is full: it has 2 child nodes"),
 }  # fmt: skip
 
 

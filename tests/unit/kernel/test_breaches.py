@@ -77,9 +77,9 @@ def arriving(**more):
 @pytest.mark.parametrize(
     ("frame", "code", "message"),
     [
-        (arriving(path=("c", "l-us-1", "r-us")), "no_route", "been here before"),
-        (arriving(hops_left=0), "budget_spent", "too many hops"),
-        (arriving(budget_ms=0), "timeout", "time of the request was up"),
+        (arriving(path=("c", "l-us-1", "r-us")), "no_route", "already passed this node"),
+        (arriving(hops_left=0), "budget_spent", "exceeded its hop limit"),
+        (arriving(budget_ms=0), "timeout", "deadline expired in transit"),
     ],
 )
 def test_a_request_that_has_been_here_or_has_nothing_left_to_spend_is_refused(fed, frame, code, message):

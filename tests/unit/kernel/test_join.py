@@ -104,24 +104,24 @@ def test_a_node_that_only_heard_of_hubs_asks_them_at_once(federation):
         (
             {"parent": None}, (), "nobody",
             "no_hub: this node of tier cluster knows no hub to join (set node.parent_hub or federation.seeds)",
-            "it knows nobody to ask",
+            "it knows no other hub to try",
         ),
         (
             {"seeds": SEEDS}, (), "home",
             "no_answer: no hub answers at home:2, seed:2 (start it, compare the keys, or correct "
             "node.parent_hub, federation.peers or federation.seeds)",
-            "next it asks home at home:2, seed:2",
+            "next it tries home at home:2, seed:2",
         ),
         (
             {"parent": None, "seeds": SEEDS}, (), "seed:2",
             "no_answer: no hub answers at seed:2 (start it, compare the keys, or correct "
             "node.parent_hub, federation.peers or federation.seeds)",
-            "next it asks seed:2",
+            "next it tries seed:2",
         ),
         (
             {"parent": None}, [hub("a"), *(hub(f"r{number}", "regional") for number in range(4))], "nobody",
-            "no_answer: none of the hubs that this node has heard of answers (start one of them)",
-            "next it asks a at a:2, r0 at r0:2, r1 at r1:2 and 1 more",
+            "no_answer: none of the known hubs responds (start one of them)",
+            "next it tries a at a:2, r0 at r0:2, r1 at r1:2 and 1 more",
         ),
     ],
 )  # fmt: skip
@@ -160,7 +160,7 @@ def test_a_hub_that_refuses_names_others_and_they_are_asked_soon(federation):
     assert seeker.joining.refusal == "full: all taken (go on)"
     refused = seeker.told(JoinRefused)[-1]
     assert (refused.by, refused.reason) == ("home", "full: all taken")
-    assert refused.hint == "go on; next it asks a at a:2, home at home:2"
+    assert refused.hint == "go on; next it tries a at a:2, home at home:2"
     seeker.core.step(seeker.now_ns)
     seeker.joining.on_refused("x", Refused("local", "full", "no", "", (hub("b"),), token + 1))
     assert seeker.joining.due_ns > seeker.now_ns + FIRST_WAIT_NS, "nobody asked x"
@@ -184,7 +184,7 @@ def test_a_global_hub_whose_seeds_do_not_answer_leads_alone_and_asks_on(federati
         lives.append(seeker.state.phase)
         assert seeker.asks() == ["seed"]
     assert lives == ["joining"] * HOME_TRIES + ["ready"] * 2
-    assert seeker.told(NodeStateChanged)[-1].reason == "no seed answers: it leads the pool alone"
+    assert seeker.told(NodeStateChanged)[-1].reason == "no seed responds: it leads the pool alone"
     assert [event.by for event in seeker.told(JoinRefused)] == ["seed:2"]
 
 
@@ -198,7 +198,7 @@ def test_a_global_hub_joins_others_only_if_it_knows_some(federation):
 
 def test_the_same_refusal_again_is_told_now_and_then_and_hurries_nobody(federation):
     seeker = Seeker(federation)
-    assert seeker.joining.trouble() == ["next it asks home at home:2"]
+    assert seeker.joining.trouble() == ["next it tries home at home:2"]
     for _ in range(5):
         seeker.asks()
     told = []
@@ -259,7 +259,7 @@ def test_a_node_that_loses_its_hub_says_why_and_what_it_does(fed, change, why):
     changes = [each.event for each in core.finish() if isinstance(each, Occurrence)]
     (changed,) = [event for event in changes if isinstance(event, ParentChanged)]
     assert (changed.parent, changed.previous) == (None, "l-us-1")
-    assert changed.reason.startswith(f"it {why}; next it asks ")
+    assert changed.reason.startswith(f"it {why}; next it tries ")
     assert core.joining.trouble()[0] == f"l-us-1 {why}"
     assert (core.uplink.is_moving(), core.uplink.is_stranded()) == (True, False)
     core.step(now_ns + MOVING_NS)

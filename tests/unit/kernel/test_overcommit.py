@@ -62,5 +62,5 @@ def test_a_guest_that_lost_its_hub_before_this_one_heard_of_it_takes_no_room(par
 
 def test_the_children_of_the_hub_that_one_stands_in_for_are_its_own():
     children = [child("c1", "primary"), child("c2", "me")]
-    assert limit(2, "primary").refusal(child("new", "primary"), children) == "me is full: it has 2 nodes under it"
+    assert limit(2, "primary").refusal(child("new", "primary"), children) == "me is full: it has 2 child nodes"
     assert limit(2).refusal(child("new", "primary"), children) == ""

@@ -92,7 +92,7 @@ def test_a_node_speaks_as_the_tier_in_its_certificate_only(fed, plane, message, 
     """Here, `g` has told the pool that it is the global hub."""
     pool = fed.world.nodes["r"].core.state.stacks["global"]
     monkeypatch.setitem(Certified.tiers, "g", "local")
-    says = "the certificate of node 'g' is for the tier local, and it says that it is global"
+    says = "the certificate of node 'g' is for the tier local, and the node claims to be global"
     assert hears(fed, "g", "g", plane, *message(fed, pool))[1] == [("impostor", says)]
     monkeypatch.setitem(Certified.tiers, "g", "global")
     assert hears(fed, "g", "g", plane, *message(fed, pool))[1] == []
@@ -101,7 +101,7 @@ def test_a_node_speaks_as_the_tier_in_its_certificate_only(fed, plane, message, 
 def test_nobody_joins_or_leads_a_pool_as_another_tier_than_that_of_the_certificate(fed, monkeypatch):
     monkeypatch.setitem(Certified.tiers, "l", "local")
     record = global_hub(fed, id="l", tier="regional")
-    says = "the certificate of node 'l' is for the tier local, and it says that it is regional"
+    says = "the certificate of node 'l' is for the tier local, and the node claims to be regional"
     for message in (Hello("test", record, "regional", WIRE_VERSION), Welcome("global", (record,)), NodeHere(1, record)):
         assert hears(fed, "l", "l", "membership", CONTROL_CHANNEL, message)[1] == [("impostor", says)]
         fed.world.run(1.1)

@@ -58,7 +58,7 @@ def test_records_of_nodes_that_do_not_exist_take_a_bounded_room(fed, record, are
             core.topics.take(stack, item)
             taken += len(item.payload)
     assert UNHEARD_BYTES_MAX * 0.9 < TIMES * taken < UNHEARD_BYTES_MAX
-    with pytest.raises(ValueError, match="never heard"):
+    with pytest.raises(ValueError, match="never contacted this node"):
         core.topics.take(stack, item)
 
     newcomer = replace(stack.table.member("c-us-1-2"), id="new")

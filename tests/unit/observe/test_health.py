@@ -96,8 +96,8 @@ def test_what_is_seen_decides_the_check_and_the_worst_check_the_whole(seen, chec
     ("pool", "says"),
     [
         (structs.replace(POOL, tier="global"), "2 other members of the pool above are alive"),
-        (structs.replace(ALONE, tier="global"), "nobody else of the pool above is alive"),
-        (structs.replace(POOL, tier="regional"), "nobody else of the pool above is alive"),
+        (structs.replace(ALONE, tier="global"), "no other member of the pool above is alive"),
+        (structs.replace(POOL, tier="regional"), "no other member of the pool above is alive"),
     ],
 )
 def test_a_regional_hub_without_a_global_one_does_not_say_that_others_are_out_of_reach(pool, says):
@@ -121,7 +121,7 @@ def test_the_checks_are_those_of_the_contract():
 
 def test_members_that_speak_another_protocol_are_named_the_first_few_of_them():
     words = [f"local:a: c-{number} speaks phi/1-1, this node swim/1-1" for number in range(8)]
-    effect = "this node cannot tell whether it is alive; select one strategy for the whole pool"
+    effect = "this node cannot detect its failure; select one strategy for the whole pool"
     told = [f"{text}: {effect}" for text in words[:5]]
     for incompatible, reasons in ((words[:5], told), (words, [*told, "and 3 more"])):
         check = assess(observed(incompatible={"failure_detector": incompatible})).checks["membership_protocol"]
@@ -166,7 +166,7 @@ def test_a_check_says_how_long_a_certificate_is_good(left, days, says):
 
 def test_a_reason_names_the_pool_and_the_figures():
     (reason,) = assess(observed(quorums={"local:a": Quorum(3, 1)})).checks["consensus_manager"].details["reasons"]
-    assert reason == "local:a: 1 voters are reachable, 3 are needed"
+    assert reason == "local:a: 1 voters are reachable, the quorum is 3"
 
 
 @pytest.mark.parametrize("has_majority", [True, False])

@@ -55,7 +55,7 @@ async def callers(shops):
         return shops[-1]
 
     return Callers(
-        [CallerSpec(name="shop", summary="speaks to shops", schemes=("shop", "shops"), create=create)], ["10.0.0.0/8"]
+        [CallerSpec(name="shop", summary="can call shops", schemes=("shop", "shops"), create=create)], ["10.0.0.0/8"]
     )
 
 
@@ -91,6 +91,6 @@ async def test_one_caller_is_made_when_it_is_needed_and_closed_at_the_end(caller
 
 async def test_an_address_that_no_plugin_speaks_to_is_refused_when_its_application_registers(callers):
     callers.need(["shop:a", "shops:b"])
-    with pytest.raises(InvalidInputError, match=r"no plugin on this hub speaks to bank:x \(known: shop, shops\)"):
+    with pytest.raises(InvalidInputError, match=r"no plugin on this hub can call bank:x \(known: shop, shops\)"):
         callers.need(["shop:a", "bank:x"])
-    assert "no plugin on this hub speaks to bank:x" in await callers.check("bank:x", 5)
+    assert "no plugin on this hub can call bank:x" in await callers.check("bank:x", 5)

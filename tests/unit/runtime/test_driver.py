@@ -145,7 +145,7 @@ async def test_a_journal_that_refused_a_record_is_written_anew_and_the_node_says
         with anyio.fail_after(5):
             await core.woken.wait()
         tasks.cancel_scope.cancel()
-    why = f"the disk is too slow, so a record was refused; journals to be written anew: state ({tmp_path})"
+    why = f"the disk is too slow, so a record was refused; journals to be rewritten: state ({tmp_path})"
     assert done == [1, StorageFailed(why), "shown", 4]
 
 
@@ -256,8 +256,8 @@ async def test_the_node_and_the_log_learn_why_nobody_is_reached(caplog):
         await driver.outbox.flush(10)
         assert state.troubles == {OTHER: "refused"}
     assert caplog.messages == [
-        "the transport of the global pool reaches nobody: no server",
-        "the transport of the global pool reaches others again",
+        "the transport of the global pool reaches no peer: no server",
+        "the transport of the global pool is connected again",
     ]
 
 
@@ -453,7 +453,7 @@ async def test_the_event_loops_lag_and_the_wall_clock_are_looked_at_again_and_ag
     async with running([]) as driver:
         driver.lag_s = 100
         await until(lambda: driver.lag_s == pytest.approx(lag_s))
-        assert ("this node stood still for 5 s" in caplog.text) is bool(step_s)
+        assert ("this node was paused for 5 s" in caplog.text) is bool(step_s)
         await until(lambda: driver.core.state.system_offset_ns)
 
 

@@ -64,7 +64,7 @@ def test_a_file_that_is_no_good_is_named(files, tmp_path, broken, names, says):
         ("nobody", "no such file"),
         ("text", "it has none"),
         ("broken", "unable to parse|error parsing|MalformedFraming|invalid"),
-        ("others", "no authority in .*ca.pem has signed it"),
+        ("others", "no CA in .*ca.pem has signed it"),
     ],
 )
 def test_a_list_of_revoked_certificates_that_is_no_good_is_named(files, others, tmp_path, whose, says):
@@ -74,7 +74,7 @@ def test_a_list_of_revoked_certificates_that_is_no_good_is_named(files, others, 
     elif whose != "nobody":
         crl.write_text("hello" if whose == "text" else "-----BEGIN X509 CRL-----\nAAAA\n-----END X509 CRL-----\n")
     with pytest.raises(
-        ConfigError, match=f"(?i)cannot take {crl} as a list of revoked certificates: .*({says})"
+        ConfigError, match=f"(?i)cannot load {crl} as a certificate revocation list: .*({says})"
     ) as refused:
         configured(**files.security(crl_file=str(crl)))
     assert refused.value.where == "security.crl_file"

@@ -87,7 +87,7 @@ def test_wrong_files_change_nothing_until_right_ones_come(config, files, caplog,
     renew(tls, config)
     renew(tls, config)
     (told,) = caplog.messages
-    assert told.startswith("the certificate files have changed and are not used: ")
+    assert told.startswith("the certificate files have changed and were not loaded: ")
     assert says in told
     assert says in tls.refused
     assert (contexts(tls), tls.ends_ms) == (before, ends_ms)

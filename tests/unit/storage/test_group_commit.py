@@ -151,7 +151,7 @@ async def test_after_a_record_that_did_not_fit_a_journal_takes_nothing_until_a_c
 
     def refused(name):
         assert [token for journal, token in done if journal == "state"] == [1], "and all before it"
-        assert "to be written anew: state" in journal.failure
+        assert "to be rewritten: state" in journal.failure
         journal.append(WriteRecord("state", 5, b"", False))  # there is room again, the gap is still there
         journal.append(WriteRecord(name, 6, b"more than ten bytes", True))
         journal.append(WriteRecord("state", 7, b"", False))

@@ -195,7 +195,7 @@ def test_a_segment_that_is_torn_although_another_follows_it_refuses_to_start(tmp
     segments.close()
     first, _ = sorted(tmp_path.iterdir())
     first.write_bytes(first.read_bytes().replace(b"1234", b"12\0\0"))
-    with pytest.raises(StorageError, match=r"00000001\.log at byte 48: the journal is damaged"):
+    with pytest.raises(StorageError, match=r"00000001\.log at byte 48: the journal is corrupt"):
         reopened(tmp_path)
 
 
@@ -254,7 +254,7 @@ def test_damage_in_what_was_acknowledged_refuses_to_start_and_names_the_place(tm
     data = bytearray(newest(tmp_path).read_bytes())
     data[at] ^= 1
     newest(tmp_path).write_bytes(data)
-    with pytest.raises(StorageError, match=r"00000001\.log at byte \d+: the journal is damaged"):
+    with pytest.raises(StorageError, match=r"00000001\.log at byte \d+: the journal is corrupt"):
         reopened(tmp_path)
 
 
@@ -264,7 +264,7 @@ def test_a_damaged_checkpoint_refuses_to_start(tmp_path):
     segments.checkpoint(b"base")
     segments.close()
     newest(tmp_path).write_bytes(newest(tmp_path).read_bytes().replace(b"base", b"vase"))
-    with pytest.raises(StorageError, match=r"00000001\.base\.log at byte 0: the journal is damaged"):
+    with pytest.raises(StorageError, match=r"00000001\.base\.log at byte 0: the journal is corrupt"):
         reopened(tmp_path)
 
 

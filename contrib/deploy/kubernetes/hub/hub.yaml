@@ -5,14 +5,14 @@ metadata:
 spec:
   serviceName: mpreg
   replicas: 1
-  podManagementPolicy: Parallel # a pool needs most of its voters, so do not wait for one after the other
+  podManagementPolicy: Parallel # a pool needs most of its voters, so start them in parallel
   selector:
     matchLabels: {app.kubernetes.io/name: mpreg}
   template:
     metadata:
       labels: {app.kubernetes.io/name: mpreg}
     spec:
-      terminationGracePeriodSeconds: 45 # longer than node.drain_timeout, so that requests can end
+      terminationGracePeriodSeconds: 45 # longer than node.drain_timeout, so that requests in flight can finish
       securityContext:
         runAsNonRoot: true
         runAsUser: 900

@@ -18,7 +18,7 @@ variable "address" {
 }
 
 variable "parent" {
-  description = "The hub above, as id and address. Empty for the highest hub."
+  description = "The parent hub, as id and address. Empty for the highest hub."
   type        = map(string)
   default     = {}
 }

@@ -82,7 +82,7 @@ class Repeated(logging.Filter):
         since, count = self._told.pop(line, (now, 0))
         if now - since >= SAME_S:
             if count > SAME_MAX:
-                record.msg, record.args = f"{line[1]} ({count - SAME_MAX} more like this were left out)", ()
+                record.msg, record.args = f"{line[1]} ({count - SAME_MAX} similar lines suppressed)", ()
             since, count = now, 0
         if len(self._told) >= DIFFERENT_MAX:
             del self._told[next(iter(self._told))]

@@ -49,9 +49,9 @@ class MainGroup(Group):
 app = typer.Typer(
     name="mpreg",
     cls=MainGroup,
-    help="Run a federation of mpreg nodes, and ask it what it knows.\n\nExample: mpreg doctor --api http://127.0.0.1:8080",
-    epilog="Exit codes: 0 done; 1 the answer is no; 2 wrong usage; 3 the node could not be reached; "
-    "78 `run` refuses the configuration, a plugin or the data directory.",
+    help="Run, inspect and operate a federation of mpreg nodes.\n\nExample: mpreg doctor --api http://127.0.0.1:8080",
+    epilog="Exit codes: 0 success; 1 negative result; 2 usage error; 3 node unreachable; 78 `run` refuses the "
+    "configuration, a plugin or the data directory.",
     no_args_is_help=True,
     pretty_exceptions_enable=False,
     rich_markup_mode=None,  # plain help: rich would cost 0.3 s

@@ -12,7 +12,7 @@ import msgspec
 from msgspec import Struct
 
 _ITEM = re.compile(r"^- ((?:`\w+`(?:, )?)+): ", re.MULTILINE)
-_WORDS = {"string": "text", "integer": "whole number", "boolean": "true or false", "object": "mapping"}
+_WORDS = {"string": "text", "integer": "integer", "boolean": "true or false", "object": "mapping"}
 """A type of JSON Schema -> the word for people."""
 
 _SIDES = {"minimum": "at least", "exclusiveMinimum": "above", "maximum": "up to", "exclusiveMaximum": "below"}

@@ -49,7 +49,7 @@ def plugin_commands(env: Mapping[str, str] = os.environ, *, imports_all: bool = 
             if len(bringers[path]) == 1:
                 found[path] = pending
                 continue
-            both = f"{' and '.join(sorted(map(_source, bringers[path])))} both bring"
+            both = f"{' and '.join(sorted(map(_source, bringers[path])))} both provide"
             text = f"{both} `mpreg {path}`; uninstall one of them, or name it in MPREG_PLUGINS_BLOCK"
             found[path] = LazyCommand(path, f"{both} it.", pending.section, partial(fail, text))
     return dict(sorted(found.items()))
@@ -137,7 +137,7 @@ def hidden_commands(plugins: "Sequence[Loaded]") -> Iterator[str]:
         for path in _paths_of(plugin):
             taken = [name for name in BUILT_IN if path == name or (name != "plugins" and path.startswith(f"{name} "))]
             if taken:  # below `plugins` there is room for more
-                text = f"cannot bring `mpreg {path}`: `mpreg {taken[0]}` is built in; choose another name"
+                text = f"cannot add `mpreg {path}`: `mpreg {taken[0]}` is built in; choose another name"
                 yield f"{plugin.found} {text}"
 
 

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
     from mpreg_node.plugins.registry import Found, Loaded, Plugins
 
-app = group("Show the installed plugins. Check and create your own ones. No node is needed.", "mpreg plugins show swim")
+app = group("Show the installed plugins. Check and create your own. No node is needed.", "mpreg plugins show swim")
 
 ConfigOption = Annotated[
     str | None,
@@ -44,10 +44,11 @@ def list_plugins(
     sets: SetsOption = None,
     output: OutputOption = None,
     imports: Annotated[
-        bool, typer.Option("--import/--no-import", help="Import the plugins, or only say what would be imported.")
+        bool, typer.Option("--import/--no-import", help="Import the plugins, or only show what would be imported.")
     ] = True,
 ) -> None:
-    """List the plugins: what they provide, or why they failed. Exit code 1: the configuration needs another one.
+    """List the plugins: what they provide, or why they failed. Exit code 1: the configuration needs a plugin that is
+    not loaded.
 
     Example: mpreg plugins list --config hub.yaml
     """

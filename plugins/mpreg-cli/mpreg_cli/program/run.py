@@ -36,14 +36,14 @@ def command(
     hub_tier: Annotated[
         str | None, typer.Option(metavar="TIER", help="global, regional, local or cluster: node.hub_tier.")
     ] = None,
-    parent_hub: Annotated[str | None, typer.Option(metavar="ID", help="The hub above: node.parent_hub.")] = None,
+    parent_hub: Annotated[str | None, typer.Option(metavar="ID", help="The parent hub: node.parent_hub.")] = None,
     plugins: Annotated[
         list[str] | None,
         typer.Option(metavar="SPEC", help="Strategies to run: [TIER:][FAMILY=]NAME, comma-separated or repeated."),
     ] = None,
     sets: Annotated[
         list[str] | None,
-        typer.Option("--set", metavar="SECTION.KEY=VALUE", help="Set a key. This is stronger than the file."),
+        typer.Option("--set", metavar="SECTION.KEY=VALUE", help="Set a configuration key. This overrides the file."),
     ] = None,
     log_level: Annotated[
         str | None, typer.Option(metavar="LEVEL", help="DEBUG, INFO, WARNING, ERROR: logging.level.")
@@ -52,7 +52,7 @@ def command(
     metrics_enabled: Annotated[bool | None, typer.Option(help="Serve metrics: monitoring.metrics_enabled.")] = None,
     backend: BackendOption = "asyncio",
 ) -> None:
-    """Run a node until SIGTERM or SIGINT. A second signal stops it at once.
+    """Run a node until SIGTERM or SIGINT. A second signal stops it immediately.
 
     Example: mpreg run --config hub.yaml --set network.listen_port=8180
     """
@@ -152,8 +152,8 @@ async def _main(
             log.info("node %s (%s) listens: %s%s", *told, extra={"event": "Listening"})
             if config.node.data_dir is None:
                 log.info(
-                    "values are in memory only, and a pool decides nothing more if most of its voters restart at once; "
-                    "set node.data_dir to keep all on disk",
+                    "state is in memory only, and a pool loses its quorum if most of its voters restart together; "
+                    "set node.data_dir to persist it",
                     extra={"event": "MemoryOnly"},
                 )
             notify("READY=1")

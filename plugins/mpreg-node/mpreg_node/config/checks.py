@@ -54,7 +54,10 @@ def _node(config: NodeConfig, report: Report) -> None:
     elif node.parent_hub == node.id:
         report(("node", "parent_hub"), f"expected another node's id, got {own}")
     if node.stands_by_for is not None and node.hub_tier not in ("global", "regional"):
-        report(("node", "stands_by_for"), f"only a global or regional hub stands by, and hub_tier is {node.hub_tier}")
+        report(
+            ("node", "stands_by_for"),
+            f"only a global or regional hub can be a standby, and hub_tier is {node.hub_tier}",
+        )
     elif node.stands_by_for == node.id:
         report(("node", "stands_by_for"), f"expected another hub's id, got {own}")
     if len(node.tags) > TAGS_MAX:
@@ -141,7 +144,7 @@ def _roles(config: NodeConfig, report: Report) -> None:
         return
     path = ("security", "authorization", "listed_roles_only")
     if not roles.rbac_enabled:
-        report(path, "rbac_enabled is false, so every token may do everything: remove one of the two keys")
+        report(path, "rbac_enabled is false, so every token has full access: remove one of the two keys")
     elif not (roles.admin_roles or roles.operator_roles or roles.viewer_roles):
         report(path, "expected a name in admin_roles, operator_roles or viewer_roles, or no token is accepted")
 
@@ -164,7 +167,7 @@ def _hub_to_join(config: NodeConfig, report: Report) -> None:
         )
     elif federation.peers and node.parent_hub not in federation.peers:
         near = did_you_mean(node.parent_hub, list(federation.peers))
-        report(("node", "parent_hub"), f"not in federation.peers, so it is taken as the name of a host{near}")
+        report(("node", "parent_hub"), f"not in federation.peers, so it is resolved as a host name{near}")
 
 
 def _half_secured(config: NodeConfig, report: Report) -> None:
@@ -178,9 +181,9 @@ def _half_secured(config: NodeConfig, report: Report) -> None:
     if security.cert_file and not security.tls_enabled:
         report(("security", "cert_file"), "the certificate is not used, because tls_enabled is false")
     if security.crl_file and not security.ca_file:
-        report(("security", "crl_file"), "nobody is refused, because there is no ca_file whose certificates it revokes")
+        report(("security", "crl_file"), "has no effect, because no ca_file is set")
     if security.strangers_are_nodes and not security.gossip_keys and not security.tls_enabled:
-        why = "whoever reaches this node's ports counts as a node, and can read and change everything"
+        why = "anyone who reaches this node's ports counts as a node, and can read and change everything"
         report(("security", "strangers_are_nodes"), why)
 
 
@@ -192,6 +195,6 @@ def _outside_roles(config: NodeConfig, report: Report) -> None:
         who = "every token" if roles and not roles.rbac_enabled else "a token with the role `admin`"
         report(
             ("security", "authentication", "keys_file"),
-            f"{who} of this issuer is an administrator's here: list your roles in security.authorization, "
-            "and set listed_roles_only: true",
+            f"{who} of this issuer has admin access here: list your roles in security.authorization, and set "
+            "listed_roles_only: true",
         )

@@ -164,7 +164,7 @@ def _complaint(kind: Any, bare: Any, value: object, secret: bool, error: msgspec
         return "not a valid value" if secret else str(error)
     got = shown(value, secret)
     if isinstance(value, bool) and bare is str:
-        return f"expected {expected}, got {got}: YAML reads yes, no, on and off as true and false, so quote the text"
+        return f"expected {expected}, got {got}: YAML reads yes, no, on and off as true and false, so quote the string"
     guess = did_you_mean(value, get_args(bare)) if get_origin(bare) is Literal and isinstance(value, str) else ""
     return f"expected {expected}, got {got}{guess}"
 

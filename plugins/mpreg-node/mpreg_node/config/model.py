@@ -37,7 +37,7 @@ Seconds = Annotated[float, Meta(gt=0, le=31_536_000)]
 Count = Annotated[int, Meta(ge=1, le=1_000_000)]
 Host = Annotated[str, Meta(min_length=1, max_length=253, pattern=r"^[^\s/@]+$", description="a host name or address")]
 File = Annotated[str, Meta(min_length=1, max_length=4096, description="a path")]
-Secret = Annotated[str, Meta(min_length=1, description="a text that is not empty", extra=SECRET)]
+Secret = Annotated[str, Meta(min_length=1, description="a non-empty string", extra=SECRET)]
 Options: TypeAlias = Mapping[str, object]
 
 

@@ -86,7 +86,10 @@ def resolve(
     if problems:
         raise ConfigProblems(problems) from work.cause
     whole, others = ({tier: pool for tier, pool in some.items() if pool is not None} for some in (pools, elsewhere))
-    failed = [Problem("", 0, "", f"{failure.error}; nothing was chosen from it") for failure in plugins.failures]
+    failed = [
+        Problem("", 0, "", f"{failure.error}; the configuration selects nothing from it")
+        for failure in plugins.failures
+    ]
     return Resolved(whole, others, services, tuple(dict.fromkeys((*work.warnings, *failed))))
 
 

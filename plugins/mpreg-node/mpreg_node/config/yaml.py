@@ -21,7 +21,7 @@ NODES_MAX = 200_000
 _TAG = "tag:yaml.org,2002:"
 _QUOTED = re.compile(r"'([^']*)'|\"([^\"]*)\"")
 _HARMLESS = re.compile(r".{0,2}|<[a-z ]+>")  # a mark, or the parser's own name of a token
-_TAGGED = "tags are not allowed; a text that begins with ! needs quotes"
+_TAGGED = "tags are not allowed; a string that begins with ! needs quotes"
 _TOO_DEEP = f"nested deeper than {DEPTH_MAX} levels"
 
 
@@ -124,7 +124,7 @@ class _Reader:
         mapping: dict[str, object] = {}
         for key, value in node.value:
             if not isinstance(key, yaml.ScalarNode):
-                self._problem(key, path, "expected a text as key, got a mapping or list")
+                self._problem(key, path, "expected a string as key, got a mapping or list")
                 continue
             # The text as written: an id such as 123 or `no` is a fine key.
             name: str = key.value
@@ -155,7 +155,7 @@ class _Reader:
                     return number
             except (ValueError, OverflowError):
                 pass
-            return self._problem(node, path, "not a number that can be read")
+            return self._problem(node, path, "not a valid number")
         return self._problem(node, path, _TAGGED)
 
     def _place(self, node: yaml.Node, path: Path) -> None:

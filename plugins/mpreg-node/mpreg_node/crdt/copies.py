@@ -81,7 +81,7 @@ class Copies:
         for scope, path, payload in part:
             full = _read(scope, path)
             if full.pool != pool:
-                message = f"the copy has keys of pool {full.pool}, expected keys of {pool}"
+                message = f"the backup has keys of pool {full.pool}, expected keys of {pool}"
                 raise InvalidInputError(message, where=full.key)
             if full.key in PRESENT:  # copies of earlier versions have them
                 continue

@@ -49,5 +49,5 @@ class PNCounter(State, frozen=True, array_like=True, tag=4):
 def _amount(value: Json) -> int:
     amount = value["add"] if isinstance(value, dict) and value.keys() == {"add"} else value
     if isinstance(amount, bool) or not isinstance(amount, int):
-        raise InvalidInputError(f'expected a whole number or {{"add": number}} for a counter, got {value!r:.80}')
+        raise InvalidInputError(f'expected an integer or {{"add": number}} for a counter, got {value!r:.80}')
     return amount

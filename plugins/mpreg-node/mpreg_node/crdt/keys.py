@@ -59,7 +59,7 @@ def check_key(key: str) -> None:
     try:
         size = len(key.encode())
     except AttributeError:
-        raise InvalidInputError(f"expected a key as a text, got {key!r:.80}") from None
+        raise InvalidInputError(f"expected a key as a string, got {key!r:.80}") from None
     except UnicodeEncodeError:
         raise InvalidInputError(f"expected a key in Unicode without lone surrogates, got {key!r:.80}") from None
     if not 1 <= size <= STATE_KEY_BYTES_MAX:

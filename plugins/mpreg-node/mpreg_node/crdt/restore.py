@@ -20,7 +20,7 @@ from mpreg_node.crdt.version import Version, decode, decode_checked, encode
 RESTORED = "mpreg.restored"
 """Marker key of a restored domain. Its value describes the backup."""
 
-PRESENT = {"mpreg.lead": "a hub that stands by", "mpreg.strategies": "`mpreg strategy swap`"}
+PRESENT = {"mpreg.lead": "a standby hub", "mpreg.strategies": "`mpreg strategy swap`"}
 """Keys that describe a pool's current operation, with their writers. Backups and restores skip them."""
 
 _WRITERS = {RESTORED: "`mpreg restore`", **PRESENT}

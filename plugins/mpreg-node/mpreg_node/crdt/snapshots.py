@@ -24,7 +24,7 @@ def read_snapshot(data: bytes) -> tuple[Snapshot, Sequence[tuple[FullKey, bytes]
     try:
         snapshot = msgspec.msgpack.decode(data, type=Snapshot)
     except (ValueError, msgspec.MsgspecError) as error:
-        raise ProtocolError(f"expected a snapshot of the store, got bytes that are none: {error}") from None
+        raise ProtocolError(f"expected a snapshot of the store, got invalid bytes: {error}") from None
     return snapshot, read_entries(snapshot.entries)
 
 
@@ -33,4 +33,4 @@ def read_entries(entries: Sequence[tuple[Scope, str, bytes]]) -> Sequence[tuple[
     try:
         return [(read_path(scope, path), payload) for scope, path, payload in entries]
     except ValueError as error:
-        raise ProtocolError(f"expected a snapshot of the store, got bytes that are none: {error}") from None
+        raise ProtocolError(f"expected a snapshot of the store, got invalid bytes: {error}") from None

@@ -148,7 +148,7 @@ class StateStore:
         state: AnyState = base.state.write(value, Write(stamp, self._node, self._actor))
         if lease is not None:
             if not isinstance(state, LWWRegister):
-                message = f"expected policy last_write_wins for a key that ends by itself, got {policy_of(state)}"
+                message = f"expected policy last_write_wins for an expiring or ephemeral key, got {policy_of(state)}"
                 raise InvalidInputError(message, where=full.key)
             state = structs.replace(state, lease=lease)
         version = Version(base.epoch, state)
@@ -434,7 +434,7 @@ class StateStore:
 
     def _check_size(self, full: FullKey, payload: bytes) -> None:
         if len(payload) > limits.ITEM_BYTES_MAX:
-            message = f"expected at most {limits.ITEM_BYTES_MAX} bytes with what the key keeps, got {len(payload)}"
+            message = f"expected at most {limits.ITEM_BYTES_MAX} bytes including the key's metadata, got {len(payload)}"
             raise PayloadTooLargeError(message, where=full.key)
 
     def _drop_older(self, mark: FullKey) -> None:

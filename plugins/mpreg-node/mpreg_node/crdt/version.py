@@ -93,7 +93,7 @@ def decode_checked(payload: bytes) -> Version:
         version = _decoder.decode(payload)
         version.state.check()
     except (ValueError, RecursionError, msgspec.MsgspecError) as error:
-        raise ProtocolError(f"expected a version of a key, got {len(payload)} bytes that are none: {error}") from None
+        raise ProtocolError(f"expected a version of a key, got {len(payload)} invalid bytes: {error}") from None
     return version
 
 

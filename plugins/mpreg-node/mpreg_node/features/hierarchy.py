@@ -149,7 +149,7 @@ class Hierarchy(Feature):
     def _read(self, item: Item) -> HubSummary:
         summary = decode_summary(item.payload)
         if item.key != f"{HUB}/{summary.hub}" or not summary.is_credible(self._state.wall_ms):
-            raise ValueError(f"a hub's summary that cannot be true: {summary.hub!r:.80}")
+            raise ValueError(f"invalid hub summary: {summary.hub!r:.80}")
         return summary
 
     def _on_item(self, stack: PoolStack, item: Item) -> None:

@@ -183,7 +183,7 @@ class NodeIdConflicts(Feature):
         kept, refused = listens_at(other.address), listens_at(settings.address)
         if (other.started_ms, kept) >= (settings.started_ms, refused):
             return False
-        reason = f"{state.id} is alive at {kept}, and was there first"
+        reason = f"{state.id} is already in use by a live node at {kept}"
         state.emit(None, NameConflict(state.id, kept, refused, ours=True))
         upper = state.upper_stack()
         if upper is not None:

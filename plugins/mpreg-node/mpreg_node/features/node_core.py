@@ -105,7 +105,7 @@ class NodeCore(Kernel):
             try:
                 self.plugin_features[spec.name] = spec.create(context)
             except Exception as error:
-                self.state.core_errors.add(f"making the feature {spec.name}", error)
+                self.state.core_errors.add(f"creating the feature {spec.name}", error)
 
     def _start_features(self) -> None:
         """Start all features. A built-in one that raises stops the node; a plugin's is left out."""

@@ -132,7 +132,7 @@ class Notices(Generic[NoticeT, HeldT]):
             raise ValueError("a notice under another key")
         if not self._is_possible(notice):
             self._state.exceeded("CLOCK_AHEAD_MS_MAX")
-            raise ValueError(f"a notice from a life in the future: {notice.life}")
+            raise ValueError(f"a notice from a future process run: {notice.life}")
         return notice
 
     def _is_possible(self, notice: Notice) -> bool:

@@ -145,10 +145,10 @@ BUILT_IN = ("backup", LOCKS, OPERATIONS, "swap")
 def missing(feature: str, installed: Collection[str]) -> NotFoundError:
     """Return the error for a feature that the node lacks. `installed` are the features that it should have."""
     if feature in installed:
-        return NotFoundError(f"the feature {feature!r} failed when this node started: the log of the node says why")
-    source = "mpreg-queues" if feature == "queues" else "the distribution that brings it"
+        return NotFoundError(f"the feature {feature!r} failed when this node started: the log of the node shows why")
+    source = "mpreg-queues" if feature == "queues" else "the distribution that provides it"
     remedy = f"unblock the plugin {feature}" if feature in BUILT_IN else f"install {source}"
-    return NotFoundError(f"this node has no feature {feature!r}: {remedy} there, and start the node again")
+    return NotFoundError(f"this node has no feature {feature!r}: {remedy} there, and restart the node")
 
 
 def missing_service(service: str) -> str:

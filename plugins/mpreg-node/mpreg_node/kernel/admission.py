@@ -57,7 +57,7 @@ class Admission:
         held = stack.table.member(member.id)
         self._take(stack, member)
         if stack.table.get(member.id) is None and len(stack.table) >= MEMBERS_PER_POOL_MAX:
-            reason = f"pool {stack.pool} is full: it has {MEMBERS_PER_POOL_MAX} members, the most that a pool can have"
+            reason = f"pool {stack.pool} is full: it has {MEMBERS_PER_POOL_MAX} members, which is the limit"
             self._refuse(hello, "full", reason, "join another hub")
             return
         hubs, page = self._book.named_to(member), _fitting(_page(stack, held))
@@ -99,7 +99,7 @@ class Admission:
             hint = "name a global hub in federation.seeds" if is_top else "name a hub one tier above as parent"
             return "tier", reason, hint
         if member.stands_by_for is not None and wants == "regional" and member.region != settings.region:
-            reason = f"{member.id} of region {member.region} cannot stand by in region {settings.region}"
+            reason = f"{member.id} of region {member.region} cannot be a standby in region {settings.region}"
             return "region", reason, "correct node.region or node.stands_by_for"
         held = stack.table.member(member.id)
         if held is not None and held.status in ("alive", "suspect"):
@@ -108,7 +108,11 @@ class Admission:
             if (held.id, "failure_detector") in stack.refused:
                 self._state.emit(stack, MemberIdContested(held))
             reason = f"{member.id} is {held.status} at {listens_at(held.address)}"
-            return "id_in_use", reason, "give this node another id, or wait until the other is known to be gone"
+            return (
+                "id_in_use",
+                reason,
+                ("give this node another id, or wait until the other has left or is declared failed"),
+            )
         if stack.tier != settings.tier or self._state.stands_by or member.tier == settings.tier:
             return None  # it becomes no child of this node
         if awaited := stack.awaited():  # the node would vote, and could found the pool's engine without this hub

@@ -116,5 +116,5 @@ def member_in(frame: bytes, token: int) -> Member:
     answer = _answers.decode(decode_frame(frame).body)
     assert isinstance(answer, NodeHere)
     if answer.token != token:
-        raise FrameError("unexpected", "the answer to another question")
+        raise FrameError("unexpected", "a response to another request")
     return answer.member

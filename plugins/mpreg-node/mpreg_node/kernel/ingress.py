@@ -93,7 +93,7 @@ class Ingress:
                 self._state.paths.heard[envelope.source, plane] = self._state.now_ns
         elif envelope.channel in self._pools.channels:
             self._pools.channels[envelope.channel][1].decoder.decode(envelope.body)  # no message: counted as such
-            raise FrameError("not_sealed", "a datagram of a pool without the seal of its members")
+            raise FrameError("not_sealed", "an unauthenticated datagram for a pool")
         elif (own := self._channels.get(envelope.channel)) is not None:
             may_come = any(kind in self._datagrams for kind in own.handlers)
             message = own.decoder.decode(envelope.body) if may_come else None
@@ -135,5 +135,5 @@ def check_plane(plane: Plane, expected: tuple[Plane, ...]) -> None:
 def require_node(shown: Identity | None) -> None:
     """Raise `FrameError` unless the certificate is that of a node."""
     if shown is None or not shown.is_node:
-        who = f"{shown.subject[:100]!r}" if shown is not None else "who showed no certificate"
+        who = f"{shown.subject[:100]!r}" if shown is not None else "a peer without a certificate"
         raise FrameError("not_a_node", f"from {who}")

@@ -174,7 +174,7 @@ class Joiner:
             return HOME_GUIDE_NS if missing else CHECK_NS
         if self._attempts >= HOME_TRIES:
             self._report_silence()
-            self._settle("no seed answers: it leads the pool alone")
+            self._settle("no seed responds: it leads the pool alone")
         self._hello(state.settings.seeds, self._others())
         return self._backoff()
 
@@ -436,9 +436,7 @@ class Joiner:
             reason = f"no_hub: this node of tier {self._state.settings.tier} knows no hub to join"
             self._report("nobody", reason, "set node.parent_hub or federation.seeds")
         else:
-            self._report(
-                "nobody", "no_answer: none of the hubs that this node has heard of answers", "start one of them"
-            )
+            self._report("nobody", "no_answer: none of the known hubs responds", "start one of them")
 
     def _describe(self, address: Address) -> str:
         """Format an address with the error of the transport, if there is one."""
@@ -451,6 +449,6 @@ class Joiner:
         asked += [f"{self._state.home_hub} at {listens_at(address)}" for address in self._home()]
         asked += map(listens_at, self._state.settings.seeds)
         if not asked:
-            return "it knows nobody to ask"
+            return "it knows no other hub to try"
         more = f" and {len(asked) - PLAN_MAX} more" if len(asked) > PLAN_MAX else ""
-        return f"next it asks {', '.join(asked[:PLAN_MAX])}{more}"
+        return f"next it tries {', '.join(asked[:PLAN_MAX])}{more}"

@@ -235,7 +235,7 @@ class Kernel:
         """A frame of this node was dropped: its endpoint is unreachable, as `why` says, or its outbox is full."""
         self.step(now_ns)
         envelope = decode_frame(frame)  # this node made it
-        self._notify_features("a frame without room", lambda feature: feature.on_unsent(to, envelope, why))
+        self._notify_features("a frame for a full send buffer", lambda feature: feature.on_unsent(to, envelope, why))
         return self.finish()
 
     def on_deadline(self, now_ns: int) -> list[Action]:

@@ -52,7 +52,7 @@ class ChildLimit:
         state, capacity = self._state, self._state.settings.capacity
         if not capacity or len(children) < capacity:
             return ""
-        full = f"{state.id} is full: it has {len(children)} nodes under it"
+        full = f"{state.id} is full: it has {len(children)} child nodes"
         if len(children) >= OVERCOMMIT_MAX * capacity:
             return f"{full}, and takes at most {OVERCOMMIT_MAX * capacity} during a failover"
         hubs = self._hubs()

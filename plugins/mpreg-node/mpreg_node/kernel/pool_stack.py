@@ -327,7 +327,7 @@ class PoolStack:
             self.refused.pop((member.id, family), None)
         for family, (ours, theirs) in strange.items():
             if (member.id, family) not in self.refused:
-                self.refused[member.id, family] = f"{member.id} speaks {theirs}, this node {ours}"
+                self.refused[member.id, family] = f"{member.id} runs {theirs}, this node {ours}"
                 self.state.emit(self, ChannelRefused(member.id, family, ours, theirs))
 
     def review_protocols(self) -> None:
@@ -435,7 +435,7 @@ class PoolStack:
             return self.trouble() or ""
         if awaited := self.awaited():
             expected = self.state.settings.bootstrap_expect
-            return f"it has met {expected - awaited} of the {expected} global hubs of federation.bootstrap_expect"
+            return f"it has found {expected - awaited} of the {expected} global hubs of federation.bootstrap_expect"
         return self._leaderless() or self.engine_failure
 
     def _leaderless(self) -> str:
@@ -443,7 +443,7 @@ class PoolStack:
         if is_new or self.consensus.stopped or self.state.id not in self.voters.ids:
             return ""
         if not self.counted():
-            return "this node does not know who votes"
+            return "this node does not know the voters"
         return "its voters have no leader" if getattr(self.consensus.machine.snapshot(), "leader", None) == "" else ""
 
     def drop_record(self, topic: str, node: NodeId) -> None:

@@ -198,7 +198,7 @@ class NodeState:
 
     def refusal(self) -> UnavailableError:
         """The error for new work while the node drains."""
-        refusal = UnavailableError(f"{self.id} is draining: it takes nothing new; ask another node", where=self.id)
+        refusal = UnavailableError(f"{self.id} is draining: it accepts no new work; use another node", where=self.id)
         refusal.retry_after_s = DRAIN_RETRY_MS / MS_PER_S
         return refusal
 
@@ -280,7 +280,9 @@ class NodeState:
         if owner != name and self.shown != UNNAMED_NODE:
             raise FrameError(IMPOSTOR, f"expected the certificate of node {name[:100]!r}, got that of node {owner!r}")
         if certified and member is not None and member.tier != certified:
-            why = f"the certificate of node {name!r} is for the tier {certified}, and it says that it is {member.tier}"
+            why = (
+                f"the certificate of node {name!r} is for the tier {certified}, and the node claims to be {member.tier}"
+            )
             raise FrameError(IMPOSTOR, why)
 
     def drop(self, plane: Plane, reason: str, source: Endpoint, count: int = 1, detail: str = "") -> None:

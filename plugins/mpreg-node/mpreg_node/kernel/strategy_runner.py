@@ -143,7 +143,7 @@ class StrategyRunner:
     def receive(self, source: NodeId, body: Raw) -> None:
         """Decode a frame's body, and pass it to the machine. Raises `FrameError` if it does not decode."""
         if (source, self.part.family) in self.stack.refused:
-            raise FrameError("channel_refused", f"{source} speaks another version of {self.part.family}")
+            raise FrameError("channel_refused", f"{source} uses another wire version of {self.part.family}")
         message = self.decoder.decode(body)
         self.heard_ns = self._state.now_ns
         self.call("on_message", source, message)
@@ -246,7 +246,7 @@ class StrategyRunner:
 
     def change(self, part: StrategyBinding) -> None:
         """Rebuild with other options, or another strategy of the same protocol. Not for engines: they made promises."""
-        assert part.family != "consensus", "an engine keeps its options until the node starts again"
+        assert part.family != "consensus", "an engine keeps its options until the node restarts"
         self.part = part
         if not self.stopped:
             self.renew()

@@ -85,7 +85,7 @@ class Topics:
         """Pass an item to its topic. Raises one of `UNREADABLE`."""
         topic = self.topic(item)
         if topic is None:
-            raise ValueError(f"{item.key!r} has an unknown topic, or is kept though it should pass, or passes")
+            raise ValueError(f"{item.key!r} has an unknown topic, or its retention does not match its topic")
         own = self._own(topic, item)
         if own is None:
             self._take(stack, topic, item)
@@ -105,7 +105,7 @@ class Topics:
                 for evicted in stack.unverified.keep(name, node, len(item.payload), topic.own.quota):
                     stack.drop_record(name, evicted)
         else:
-            raise ValueError("too many records of nodes that were never heard")
+            raise ValueError("too many records of nodes that never contacted this node")
 
     def _own(self, topic: Topic, item: Item) -> OwnRecord | None:
         """The topic's `own`, if an item has the key of this node's own record."""
@@ -126,7 +126,7 @@ class Topics:
         except UNREADABLE:
             self._state.count("mpreg_items_rejected_total", pool=stack.pool)
         except Exception as error:  # the strategy that asks is not at fault
-            self._state.core_errors.add("judging an item", error, f"{item.key!r:.80} of {item.origin!r:.80}")
+            self._state.core_errors.add("validating an item", error, f"{item.key!r:.80} of {item.origin!r:.80}")
         return False
 
 

@@ -189,18 +189,20 @@ def _consensus(observed: Observed) -> CheckResult:
 
 def lacking(pool: PoolId, reachable: int, needed: int) -> str:
     """The reason if a pool has too few voters."""
-    return f"{pool}: {reachable} voters are reachable, {needed} are needed"
+    return f"{pool}: {reachable} voters are reachable, the quorum is {needed}"
 
 
 def _transport(observed: Observed) -> CheckResult:
     found = _silence(observed, observed.heard_age_s, "frame")
     if observed.outbox_bytes > OUTBOX_FULL_SHARE * OUTBOX_BYTES_MAX:
-        reason = f"{observed.outbox_bytes:.0f} bytes wait for one peer; the bound is {OUTBOX_BYTES_MAX}"
+        reason = f"{observed.outbox_bytes:.0f} bytes are queued for one peer; the limit is {OUTBOX_BYTES_MAX}"
         found.append(("degraded", reason))
     if observed.locked_out_s > LOCKED_OUT_S:
-        reason = "no datagram of other nodes can be opened: compare security.gossip_keys by `mpreg keys list`"
+        reason = "no datagram of other nodes can be decrypted: compare security.gossip_keys with `mpreg keys list`"
         found.append(("degraded", reason))
-    found += [("degraded", f"nobody in the {tier} pool is reached: {why}") for tier, why in observed.cut_off.items()]
+    found += [
+        ("degraded", f"no member of the {tier} pool is reachable: {why}") for tier, why in observed.cut_off.items()
+    ]
     if observed.address_doubt:
         found.append(("degraded", observed.address_doubt))
     return {"outbox_bytes": observed.outbox_bytes}, found
@@ -236,9 +238,9 @@ def _clock(observed: Observed) -> CheckResult:
     if node:
         reason = f"is {abs(ahead_s):.0f} s {'ahead of' if ahead_s > 0 else 'behind'} that of {node}, whose time is used"
         if not observed.has_majority_time:
-            reason += "; no majority says which is right, so check both"
+            reason += "; no majority shows which is right, so check both"
     else:
-        reason = f"was set {'forward' if ahead_s > 0 else 'back'} by {abs(ahead_s):.0f} s; the time before is used"
+        reason = f"was set {'forward' if ahead_s > 0 else 'back'} by {abs(ahead_s):.0f} s; the previous time is used"
     return {"ahead_s": round(ahead_s, 1)}, [("degraded", f"the system clock {reason}")]
 
 
@@ -248,7 +250,7 @@ def _certificates(observed: Observed) -> CheckResult:
         return {}, []
     found = [finding] if (finding := judge(own)) else []
     if own.refused:
-        found.append(("degraded", f"the files have changed and are not used: {own.refused}"))
+        found.append(("degraded", f"the files have changed and were not loaded: {own.refused}"))
     return {"days_left": round(own.left_s / DAY_S, 1) + 0.0}, found  # never -0.0
 
 
@@ -273,7 +275,7 @@ def _hub(observed: Observed) -> CheckResult:
         found = [("unhealthy", f"the node is {node.state}")]
     elif parent is None and node.hub_tier != "global":
         others = max((_peers(pool) for pool in status.pools if pool.tier != node.hub_tier), default=0)
-        who = {0: "nobody else", 1: "one other member"}.get(others, f"{others} other members")
+        who = {0: "no other member", 1: "one other member"}.get(others, f"{others} other members")
         left = f"{who} of the pool above {'are' if others > 1 else 'is'} alive"
         found = [("unhealthy" if observed.is_stranded else "degraded", f"no hub; as far as this node knows, {left}")]
     if found:
@@ -284,10 +286,10 @@ def _hub(observed: Observed) -> CheckResult:
 
 
 _STRATEGIES: dict[str, tuple[Family, str]] = {
-    "gossip_protocol": ("gossip", "the two do not exchange news"),
-    "membership_protocol": ("failure_detector", "this node cannot tell whether it is alive"),
+    "gossip_protocol": ("gossip", "the two do not exchange gossip"),
+    "membership_protocol": ("failure_detector", "this node cannot detect its failure"),
     "consensus_manager": ("consensus", "the two do not count each other's votes"),
-    "hub": ("routing", "requests may take a longer way"),
+    "hub": ("routing", "requests may take a longer route"),
 }
 """Check -> the family that it is about, and what follows if a member speaks another protocol of that family."""
 

@@ -142,7 +142,7 @@ def find_plugins(entry_points: Iterable[metadata.EntryPoint] | None = None) -> l
 def why_skipped(found: Found, block: Sequence[str] = (), env: Mapping[str, str] = os.environ) -> str | None:
     """Why a plugin is not imported; None if it is."""
     if found.group != ENTRY_POINT_GROUP:
-        return f"built for {found.group}, this core speaks {ENTRY_POINT_GROUP}"
+        return f"built for {found.group}, this core supports {ENTRY_POINT_GROUP}"
     blocked = {normalised(name.strip()) for name in (*block, *env.get("MPREG_PLUGINS_BLOCK", "").split(","))}
     if normalised(found.distribution) in MERGED_DISTRIBUTIONS:
         return f"{NODE} has taken its place; uninstall {found.distribution}"

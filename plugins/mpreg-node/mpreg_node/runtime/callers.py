@@ -64,7 +64,7 @@ class Callers:
                 return str(error) or type(error).__name__
             except Exception as error:  # a check never raises
                 return in_words(error)
-        return f"no answer within {timeout_s:g} s"
+        return f"no response within {timeout_s:g} s"
 
     async def close(self) -> None:
         """Close all connections to applications."""
@@ -74,6 +74,6 @@ class Callers:
     def _nobody(self, address: str) -> str:
         known = ", ".join(sorted(self._specs)) or "none"
         return (
-            f"no plugin on this hub speaks to {address} (known: {known}): install the plugin mpreg-applications "
-            "there, or register with another hub"
+            f"no plugin on this hub can call {address} (known: {known}): install the plugin mpreg-applications there, "
+            "or register with another hub"
         )

@@ -251,10 +251,10 @@ class Driver:
         """From the transport of the pools of these tiers."""
         for tier in tiers:
             if up and self.cut_off.pop(tier, None) is not None:
-                text = "the transport of the %s pool reaches others again"
+                text = "the transport of the %s pool is connected again"
                 logger.info(text, tier, extra={"event": "TransportChanged"})
             elif not up and self.cut_off.get(tier) != reason:
-                text = "the transport of the %s pool reaches nobody: %s"
+                text = "the transport of the %s pool reaches no peer: %s"
                 logger.warning(text, tier, reason, extra={"event": "TransportChanged"})
                 self.cut_off[tier] = reason
         if self._has_core:
@@ -353,7 +353,9 @@ class Driver:
         """Send the deferred consensus frames, then pass events to observers. Commands have their results by now."""
         self._in_turn = self._is_answered = False
         while self._deferred:
-            self.core.state.core_errors.attempt("sending what an engine says", self._transmit, self._deferred.popleft())
+            self.core.state.core_errors.attempt(
+                "sending an engine's messages", self._transmit, self._deferred.popleft()
+            )
         self.outbox.write()
         while self._occurrences:
             shown = self._occurrences.popleft()
@@ -413,7 +415,7 @@ class Driver:
             await anyio.sleep(LAG_EVERY_S)
             self.lag_s = max(0.0, seconds(clock.now_ns() - before) - LAG_EVERY_S)
             if self.lag_s > FROZEN_S:
-                text = "this node stood still for %.0f s: the others may have taken it for dead"
+                text = "this node was paused for %.0f s: other nodes may have declared it failed"
                 logger.warning(text, self.lag_s, extra={"event": "StoodStill"})
             for name, value in (("lag_ns", ns(self.lag_s)), ("system_offset_ns", clock.wall_offset_ns())):
                 if abs(value - getattr(self.core.itself.state, name)) >= NS_PER_MS:  # the recorder keeps each change

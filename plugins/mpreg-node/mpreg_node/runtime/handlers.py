@@ -51,7 +51,7 @@ class Handlers:
                 served.run, invoke.call, invoke.service, invoke.payload, invoke.path, invoke.client, invoke.trace
             )
         elif not self._by_name:  # every node serves something as soon as it has started
-            message = "the node has just started, and serves nothing yet; ask again"
+            message = "the node has just started, and serves nothing yet; retry"
             self._handled(invoke.call, UnavailableError.code, b"", message, False)
             return
         else:

@@ -55,7 +55,7 @@ def renew(tls: Certificates, config: NodeConfig) -> None:
         tls.become(newer)
     except ConfigError as error:
         tls.refused = str(error)
-        text = "the certificate files have changed and are not used: %s"
+        text = "the certificate files have changed and were not loaded: %s"
         logger.error(text, error, extra={"event": "CertificateRefused"})
     else:
         text = "new connections use the certificate in %s from now on"

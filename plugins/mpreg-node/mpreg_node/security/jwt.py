@@ -73,7 +73,7 @@ class Tokens:
         self._public, self._revoked = public_keys(keys_file), revocations(revoked_file)
         self._errors = read_revocations(revoked_file)[1]
         for each in self._errors:
-            logger.warning("a revocation may be without effect: %s", each, extra={"event": "TokenFileRefused"})
+            logger.warning("a revocation may have no effect: %s", each, extra={"event": "TokenFileRefused"})
 
     def _read_again(self, wall_ms: int) -> None:
         """If a file has changed, use it. Looks once a second.
@@ -95,7 +95,7 @@ class Tokens:
         except ConfigError as error:
             self._errors.append(error)
         for each in self._errors:
-            logger.error("a file has changed and is not used in full: %s", each, extra={"event": "TokenFileRefused"})
+            logger.error("a file has changed and was not fully loaded: %s", each, extra={"event": "TokenFileRefused"})
         self._known.clear()
 
     def problems(self, wall_ms: int) -> list[str]:

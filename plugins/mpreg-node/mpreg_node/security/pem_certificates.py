@@ -59,7 +59,7 @@ class Certificates:
             raise ForbiddenError("its certificate was revoked")
         authority = certificate.get("authority") if certificate else None
         if authority is not None and authority not in self._authorities:
-            raise ForbiddenError("the authority of its certificate is not trusted any more")
+            raise ForbiddenError("the CA of its certificate is not trusted any more")
         return identify(certificate, self._federation)
 
     def become(self, other: "Certificates") -> None:
@@ -85,9 +85,9 @@ def _revoked_in(crl_file: str, ca_file: str) -> frozenset[int]:
         for each in lists:
             signers = [ca.public_key() for ca in authorities if ca.subject == each.issuer]
             if not any(each.is_signature_valid(key) for key in signers):  # type: ignore[arg-type]
-                raise ValueError(f"no authority in {ca_file} has signed it")
+                raise ValueError(f"no CA in {ca_file} has signed it")
     except (OSError, ValueError) as error:
-        why = f"cannot take {crl_file} as a list of revoked certificates: {reason_of(error)}"
+        why = f"cannot load {crl_file} as a certificate revocation list: {reason_of(error)}"
         raise ConfigError(why, where="security.crl_file") from None
     return frozenset(entry.serial_number for each in lists for entry in each)
 

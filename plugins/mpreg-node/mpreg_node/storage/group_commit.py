@@ -85,7 +85,7 @@ class JournalWriter:
 
     def _too_slow(self, refusing: Collection[str]) -> str:
         names = ", ".join(sorted(refusing))
-        why = f"the disk is too slow, so a record was refused; journals to be written anew: {names} ({self._folder})"
+        why = f"the disk is too slow, so a record was refused; journals to be rewritten: {names} ({self._folder})"
         return why if names else ""
 
     def check(self) -> None:

@@ -181,6 +181,8 @@ def _read(name: Path, *, is_last: bool) -> tuple[list[bytes], int]:
         at = begin + size
     marks = (found.start() for found in re.compile(_MARK).finditer(data, at))
     if any(data[at:]) and (not is_last or any(data.startswith(_mark(each), each) for each in marks)):
-        message = "the journal is damaged in the middle; restore the file, or remove the folder to start without memory"
+        message = (
+            "the journal is corrupt in the middle; restore the file, or remove the directory to start with empty state"
+        )
         raise StorageError(message, where=f"{name} at byte {at}")
     return records, at

@@ -80,10 +80,10 @@ def _checked(name: str, spec: "AnySpec | MergePolicySpec", options: dict[str, An
         with waiting(f"checking {spec.name}"):
             done = _run(command, limit_s)
     except subprocess.TimeoutExpired:
-        return _hopeless(spec, f"no end of the checks after {limit_s} s: it loops, or does far too much")
+        return _hopeless(spec, f"the checks timed out after {limit_s} s: the strategy loops, or does far too much work")
     if done.returncode != 0:
-        said = done.stderr.strip().rpartition("\n")[2] or f"the process ended with {done.returncode}"
-        return _hopeless(spec, f"the checks could not be played: {said}")
+        said = done.stderr.strip().rpartition("\n")[2] or f"the process exited with {done.returncode}"
+        return _hopeless(spec, f"the checks could not be run: {said}")
     found: dict[str, Any] = json.loads(done.stdout)
     return found
 
@@ -116,7 +116,7 @@ def _hopeless(spec: "AnySpec | MergePolicySpec", why: str) -> dict[str, Any]:
     from mpreg_testkit.conformance.report import Finding, Report
 
     report = Report(spec.name, _family(spec), "")
-    report.findings.append(Finding("the checks end", "All checks can be played to their end.", "failed", why))
+    report.findings.append(Finding("the checks end", "All checks run to completion.", "failed", why))
     found: Any = report.as_json()
     return {**found, "card": str(report)}
 

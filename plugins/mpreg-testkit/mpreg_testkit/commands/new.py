@@ -46,8 +46,8 @@ TEMPLATES = {
         hook="mpreg_failure_detectors",
         contract="FailureDetector",
         spec="FailureDetectorSpec",
-        option='    - `silence_s`: a member that is not heard for so long is failed.\n    """\n\n'
-        "    silence_s: Annotated[float, Meta(gt=0, le=3600)] = 8.0\n",
+        option='    - `silence_s`: a member that is silent for this long is declared failed.\n    """\n\n    '
+        "silence_s: Annotated[float, Meta(gt=0, le=3600)] = 8.0\n",
         edits={
             "    silence_ns = 8 * NS_PER_S\n\n": "",
             "        self.me = context.me.id\n": "        self.me = context.me.id\n"
@@ -62,8 +62,8 @@ TEMPLATES = {
         hook="mpreg_gossip_strategies",
         contract="GossipStrategy",
         spec="GossipSpec",
-        option='    - `fanout`: how many members hear of news at once.\n    """\n\n'
-        "    fanout: Annotated[int, Meta(ge=1, le=100)] = 4\n",
+        option='    - `fanout`: how many members an update is pushed to.\n    """\n\n    fanout: Annotated[int, '
+        "Meta(ge=1, le=100)] = 4\n",
         edits={
             "    fanout = 4\n\n": "",
             "        self.context = context\n": "        self.context = context\n"
@@ -78,8 +78,8 @@ TEMPLATES = {
         hook="mpreg_routers",
         contract="Router",
         spec="RouterSpec",
-        option='    - `hop_cost_ms`: what each hop is said to cost.\n    """\n\n'
-        "    hop_cost_ms: Annotated[float, Meta(gt=0, le=60_000)] = 1.0\n",
+        option='    - `hop_cost_ms`: the cost of each hop.\n    """\n\n    hop_cost_ms: Annotated[float, Meta(gt=0, '
+        "le=60_000)] = 1.0\n",
         edits={
             "        self.view: View | None = None\n": "        self.view: View | None = None\n"
             "        self.cost_ns = ns(options.hop_cost_ms / 1000)\n",
@@ -91,11 +91,11 @@ TEMPLATES = {
 
 
 def command(
-    folder: Annotated[Path, typer.Argument(metavar="DIR", help="A new or empty folder.")],
+    folder: Annotated[Path, typer.Argument(metavar="DIR", help="A new or empty directory.")],
     family: Annotated[str, typer.Option(metavar="FAMILY", help=f"{', '.join(TEMPLATES)}.")] = "failure_detector",
     name: Annotated[
         str | None,
-        typer.Option(metavar="NAME", help="The strategy's name. Default: the folder's name.", show_default=False),
+        typer.Option(metavar="NAME", help="The strategy's name. Default: the directory's name.", show_default=False),
     ] = None,
 ) -> None:
     """Create a plugin project for a failure detector, gossip strategy or router. It works and has tests.
@@ -119,7 +119,7 @@ def command(
     if problem := _unusable(chosen, family):
         fail(f"--name: {problem}", USAGE)
     if folder.exists() and (not folder.is_dir() or any(folder.iterdir())):
-        fail(f"{folder} is there already: name a folder that is not, or an empty one", NO)
+        fail(f"{folder} already exists: use a new or empty directory", NO)
     source = installed_from()
     try:
         for path, text in project(chosen, family, source).items():
@@ -132,7 +132,7 @@ def command(
     for step in next_steps(folder, chosen):
         print(f"  {step}")
     if source == UNKNOWN_SOURCE:
-        print(f"\nBefore you run tox, replace {UNKNOWN_SOURCE} in tox.ini by the git URL or the folder of mpreg.")
+        print(f"\nBefore you run tox, replace {UNKNOWN_SOURCE} in tox.ini by the git URL or the directory of mpreg.")
 
 
 def _unusable(name: str, family: str) -> str:
@@ -142,7 +142,10 @@ def _unusable(name: str, family: str) -> str:
     if not NAME.fullmatch(name):
         return f"expected lower-case letters, digits and _, beginning with a letter, got {name!r}"
     if _class_name(name) in _taken_names(name, family):
-        return f"its class would be called {_class_name(name)}, as something that it uses is: choose another name"
+        return (
+            f"its class would be called {_class_name(name)}, which clashes with a name that it imports: choose "
+            "another name"
+        )
     for strategy in load_plugins().strategies.values():
         if (strategy.spec.family, strategy.spec.name) == (family, name):
             return f"{strategy.found.distribution} has a {family} strategy {name}: choose another name"
@@ -251,7 +254,8 @@ def _machine(template: Template, kind: str, package: str) -> str:
     top += ["from typing import Any"] if "Any)" in source else []
     own = ", ".join(sorted(filter(None, ("Snapshot", template.message))))
     return (
-        '"""The strategy: a pure machine. Time and chance come in, effects go out; see mpreg\'s contracts."""\n\n'
+        '"""The strategy: a pure machine. Time and randomness come in, effects go out; see mpreg\'s '
+        'contracts."""\n\n'
         + "\n".join(top)
         + "\n\nfrom mpreg_core import (\n"
         + "".join(f"    {each},\n" for each in template.needs.split(", "))
@@ -263,7 +267,7 @@ def _machine(template: Template, kind: str, package: str) -> str:
 def _messages(template: Template) -> str:
     from mpreg_testkit.conformance import stand_ins
 
-    head = '"""What goes over the wire. Fields are only ever appended, with defaults."""\n\n'
+    head = '"""Wire messages. Fields are only ever appended, with defaults."""\n\n'
     imports = "from msgspec import Struct\n"
     if template.message:
         made: Any = getattr(stand_ins, template.message)
@@ -278,7 +282,7 @@ _MESSAGE_IMPORT = "from {package}.messages import {message}\n"
 SNAPSHOT = '''
 
 class Snapshot(Struct, frozen=True):
-    """What `mpreg status` and checkers see of it."""
+    """The state shown to `mpreg status` and to checkers."""
 
     known: int
 '''
@@ -311,19 +315,19 @@ The {family} strategy `{name}` for mpreg.
 
 | command | what it does |
 |---|---|
-| `pip install -e '.[test]'` | installs the plugin where mpreg is installed; your changes count at once |
-| `pytest` | plays the conformance kit, and your own tests |
+| `pip install -e '.[test]'` | installs the plugin where mpreg is installed; changes take effect immediately |
+| `pytest` | runs the conformance kit, and your own tests |
 | `tox` | does so with each Python, in environments of its own |
-| `mpreg plugins check {dist}` | plays the kit and prints a report card |
+| `mpreg plugins check {dist}` | runs the kit and prints a report card |
 | `mpreg demo --plugins {name}` | runs a federation with it, over real sockets |
 | `mpreg simulate --plugins {name}` | runs a federation with it in the simulator, under faults |
 
 | file in `{package}/` | what it holds |
 |---|---|
 | `machine.py` | the strategy |
-| `options.py` | what an operator may set |
-| `messages.py` | what goes over the wire |
-| `plugin.py` | what the entry point names |
+| `options.py` | its options |
+| `messages.py` | its wire messages |
+| `plugin.py` | the entry point |
 """
 
 TOX = """# `tox` tests with each Python that is installed; `tox -e py` with one.
@@ -333,7 +337,7 @@ env_list = py311, py312, py313, py314
 skip_missing_interpreters = true
 
 [testenv]
-# mpreg is on no package index, so this line names its git URL or its folder. The plugin's requirements come with it.
+# mpreg is on no package index, so this line names its git URL or its directory. The plugin's requirements come with it.
 deps =
     mpreg @ {source}
     pytest
@@ -348,11 +352,11 @@ from msgspec import Meta, Struct
 
 
 class {kind}Options(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """What an operator may set. Times are seconds.
+    """Options of the strategy. Times are seconds.
 
 <option>'''
 
-PLUGIN = '''"""What the entry point names: the spec of `{name}`."""
+PLUGIN = '''"""The entry point: the spec of `{name}`."""
 
 from collections.abc import Sequence
 from typing import Any

@@ -41,7 +41,7 @@ def one_truth(subject: Subject) -> None:
 
 
 def crashes_change_nothing(subject: Subject) -> None:
-    """If members crash and restart with their journals, committed decisions stay."""
+    """If members crash and restart with their journals, no commit is lost."""
     for seed in _seeds(subject):
         pool = subject.pool(NODES, seed, loss=0.02)
         pool.world.run(5)
@@ -66,9 +66,9 @@ def crashes_change_nothing(subject: Subject) -> None:
 
 
 def a_minority_decides_nothing(subject: Subject) -> None:
-    """A minority that is cut off decides nothing, and says so in time. The others go on.
+    """A partitioned minority commits nothing, and reports that in time. The majority continues.
 
-    If something outside decides, it is with the others.
+    An external engine is on the majority's side.
     """
     for seed in subject.seeds:
         pool = subject.pool(NODES, seed)
@@ -79,7 +79,7 @@ def a_minority_decides_nothing(subject: Subject) -> None:
         lonely, served = pool.propose(few[0], "few", 1), pool.propose(most[1], "most", 2)
         pool.world.run(TIMEOUT_S + SLACK_S)
         if pool.outcome(few[0], lonely) is None:
-            raise NotConformingError(f"an answer {SLACK_S:g} s after the time-out", "none", seed)
+            raise NotConformingError(f"an answer {SLACK_S:g} s after the timeout", "none", seed)
         _not_committed(pool, few[0], lonely)
         _committed(pool, most[1], served)
         pool.world.run(60)  # long enough for the few to have failed the others
@@ -87,7 +87,7 @@ def a_minority_decides_nothing(subject: Subject) -> None:
         pool.world.run(TIMEOUT_S + SLACK_S)
         _not_committed(pool, few[0], again)
         pool.world.network.heal()
-        pool.expect(pool.is_whole, 120, "the pool whole again")
+        pool.expect(pool.is_whole, 120, "the pool to recover")
         last = pool.propose(few[0], "after", 4)
         pool.world.run(TIMEOUT_S + SLACK_S)
         _committed(pool, few[0], last)
@@ -95,7 +95,7 @@ def a_minority_decides_nothing(subject: Subject) -> None:
 
 
 def a_restart_of_all_forgets_nothing(subject: Subject) -> None:
-    """If all members crash at once and restart with their journals, all decisions are there, and new ones are made."""
+    """If all members crash together and restart with their journals, all commits survive, and new ones succeed."""
     pool = subject.pool(NODES, subject.seeds[0])
     pool.world.run(5)
     token = pool.propose("n01", "restart", "before")
@@ -107,7 +107,7 @@ def a_restart_of_all_forgets_nothing(subject: Subject) -> None:
     pool.world.run(1)
     for node in pool.ids:
         pool.world.start(node)
-    pool.expect(pool.is_whole, 60, "the pool whole again")
+    pool.expect(pool.is_whole, 60, "the pool to recover")
     pool.world.run(5)
     token = pool.propose("n02", "other", "after")
     pool.world.run(TIMEOUT_S + SLACK_S)
@@ -119,7 +119,7 @@ def a_restart_of_all_forgets_nothing(subject: Subject) -> None:
 
 
 def a_new_beginning_is_later(subject: Subject) -> None:
-    """If all members restart without their journals, the next decision of a key still has a higher index."""
+    """If all members restart without their journals, the next commit of a key still has a higher index."""
     pool = subject.pool(NODES, subject.seeds[0])
     pool.world.run(5)
     for value in range(3):
@@ -129,7 +129,7 @@ def a_new_beginning_is_later(subject: Subject) -> None:
     pool.world.run(1)
     for node in pool.ids:
         pool.world.replace(node)
-    pool.expect(pool.is_whole, 60, "the pool whole again")
+    pool.expect(pool.is_whole, 60, "the pool to recover")
     pool.world.run(5)
     after = _committed(pool, "n02", pool.propose("n02", "anew", "later"))
     if after.index <= before.index:
@@ -139,7 +139,7 @@ def a_new_beginning_is_later(subject: Subject) -> None:
 
 
 def decisions_are_ordered(subject: Subject) -> None:
-    """A later decision of a key has a higher index, and the same index at every member."""
+    """A later commit of a key has a higher index, and the same index at every member."""
     for seed in subject.seeds:
         pool = subject.pool(NODES, seed, loss=0.02)
         pool.world.run(5)
@@ -156,7 +156,7 @@ def decisions_are_ordered(subject: Subject) -> None:
 
 
 def compare_and_set(subject: Subject) -> None:
-    """If several proposals must follow the same decision, one is committed. Other keys do not disturb this."""
+    """Of several compare-and-swap proposals on one version, one is committed. Other keys do not interfere."""
     for seed in subject.seeds:
         pool = subject.pool(NODES, seed, loss=0.02)
         pool.world.run(5)
@@ -172,15 +172,15 @@ def compare_and_set(subject: Subject) -> None:
         words = {node: _words(end) for node, end in ends.items()}
         winners = [node for node, word in words.items() if word == "committed"]
         if len(winners) != 1 or set(words.values()) != {"committed", "rejected"}:
-            raise NotConformingError("one of five rivals committed, the others rejected", f"{words}", seed)
+            raise NotConformingError("one of five competing proposals committed, the others rejected", f"{words}", seed)
         if not all(isinstance(end, Decided) and end.index for end in ends.values()):
-            raise NotConformingError("a rejected rival to have the index of the key's newest decision", "0", seed)
+            raise NotConformingError("a rejected proposal to have the index of the key's newest decision", "0", seed)
         if set(pool.values("counted").values()) != set(winners):
             raise NotConformingError("the winner's value at every member", f"{pool.values('counted')}", seed)
 
 
 def reads_are_fresh(subject: Subject) -> None:
-    """A linearizable read sees every earlier decision, or it fails."""
+    """A linearizable read sees every earlier commit, or it fails."""
     for seed in subject.seeds:
         pool = subject.pool(NODES, seed)
         pool.world.run(5)
@@ -188,7 +188,7 @@ def reads_are_fresh(subject: Subject) -> None:
             pool.world.network.partition([OUTSIDE, *(node for node in pool.ids if node != "n04")])
             _committed(pool, "n01", pool.propose("n01", "fresh", value))
             if pool.read("n04", TIMEOUT_S):
-                raise NotConformingError("no read without a quorum", "n04 may read, though it is cut off", seed)
+                raise NotConformingError("no read without a quorum", "n04 may read, though it is partitioned", seed)
             pool.world.network.heal()
             pool.expect(lambda p=pool: p.read("n04", TIMEOUT_S), 60, "a read at n04 after the network healed")  # type: ignore[misc]
             if pool.values("fresh")["n04"] != value:
@@ -206,18 +206,20 @@ def a_time_out_is_told(subject: Subject) -> None:
         pool.world.run(TIMEOUT_S + SLACK_S)
         outcome = pool.outcome("n04", token)
         if not isinstance(outcome, Decided):
-            raise NotConformingError(f"an answer of the engine {SLACK_S:g} s after the time-out", "none", seed)
+            raise NotConformingError(f"an answer of the engine {SLACK_S:g} s after the timeout", "none", seed)
         pool.world.network.heal()
-        pool.expect(pool.is_whole, 120, "the pool whole again")
+        pool.expect(pool.is_whole, 120, "the pool to recover")
         pool.world.run(20)
         ends = {node: [event.status for event in events] for node, events in _ends(pool, outcome.proposal).items()}
         for node, seen in ends.items():
             final = seen[1:] if seen[:1] == ["timeout"] else seen
             if len(final) > 1 or "timeout" in final:
-                raise NotConformingError("one end of a proposal, perhaps after a `timeout`", f"at {node} {seen}", seed)
+                raise NotConformingError(
+                    "one outcome per proposal, perhaps after a `timeout`", f"at {node} {seen}", seed
+                )
         committed = [node for node, seen in ends.items() if "committed" in seen]
         if committed and len(committed) != NODES:
-            raise NotConformingError("what one member committed to be so at every member", f"{ends}", seed)
+            raise NotConformingError("a commit at one member to hold at every member", f"{ends}", seed)
 
 
 def _seeds(subject: Subject) -> Sequence[int]:

@@ -35,7 +35,7 @@ def crash_is_found(subject: Subject) -> None:
         pool.expect(
             lambda p=pool, o=others: all(p.status(node, "n03") == "failed" for node in o),  # type: ignore[misc]
             CRASH_S,
-            f"a member that hangs failed at all others in {CRASH_S} s",
+            f"a hung member declared failed by all others in {CRASH_S} s",
         )
 
 
@@ -47,11 +47,11 @@ def nobody_is_accused(subject: Subject) -> None:
             pool.world.run(QUIET_S)
             wrong = _failed(pool)
             if wrong:
-                raise NotConformingError(f"nobody failed with {loss:.0%} loss", f"failed: {wrong}", seed)
+                raise NotConformingError(f"no false positive with {loss:.0%} loss", f"failed: {wrong}", seed)
 
 
 def round_trips_are_true(subject: Subject) -> None:
-    """If it reports a round trip, that is how long the network took, in nanoseconds."""
+    """If it reports a round trip, that is the network's round-trip time, in nanoseconds."""
     for seed in subject.seeds:
         pool = subject.pool(NODES, seed, delay_s=DELAY_S)
         pool.world.run(LIFE_S / 2)
@@ -62,7 +62,7 @@ def round_trips_are_true(subject: Subject) -> None:
 
 
 def an_absence_convicts_nobody(subject: Subject) -> None:
-    """If a broker says that a member is absent, and the member answers, nobody reports it as failed."""
+    """If a broker reports a member absent, and the member responds, it is not declared failed."""
     for seed in subject.seeds:
         pool = subject.pool(NODES, seed)
         for _ in range(ABSENCES):
@@ -70,7 +70,7 @@ def an_absence_convicts_nobody(subject: Subject) -> None:
                 pool.world.command(node, _say_absent)
             pool.world.run(1)
         if wrong := _failed(pool):
-            raise NotConformingError("nobody failed who answers", f"failed: {wrong}", seed)
+            raise NotConformingError("no responsive member declared failed", f"failed: {wrong}", seed)
 
 
 def _say_absent(core: NodeCore) -> None:
@@ -78,7 +78,7 @@ def _say_absent(core: NodeCore) -> None:
 
 
 def those_who_left_are_forgotten(subject: Subject) -> None:
-    """A member that said good-bye is not reported as failed, and gets no more messages."""
+    """A member that left gracefully is not reported as failed, and gets no more messages."""
     watch = Watch(subject.messages, subject.family)
     pool = subject.pool(NODES, subject.seeds[0], watch=watch, loss=0.05)
     pool.world.run(5)
@@ -88,13 +88,15 @@ def those_who_left_are_forgotten(subject: Subject) -> None:
     watch.targets.clear()
     pool.world.run(CRASH_S)
     if not pool.everybody_says("n02", "left") or "n02" in _failed(pool):
-        raise NotConformingError("one that left to stay so", "it was failed or alive afterwards", pool.seed)
+        raise NotConformingError(
+            "a member that left to keep that status", "it was failed or alive afterwards", pool.seed
+        )
     if "n02" in watch.targets:
-        raise NotConformingError("nothing sent to one that left", "messages to it", pool.seed)
+        raise NotConformingError("nothing sent to a member that left", "messages to it", pool.seed)
 
 
 def a_pause_convicts_nobody(subject: Subject) -> None:
-    """A process that was paused accuses nobody afterwards, and the others accept it again."""
+    """A process that was paused suspects no member afterwards, and the others accept it again."""
     for seed in subject.seeds:
         pool = subject.pool(NODES, seed)
         pool.world.run(5)
@@ -111,12 +113,14 @@ def a_pause_convicts_nobody(subject: Subject) -> None:
             if isinstance(event.event, MemberChanged) and event.event.change == "failed" and event.event.by == "n01"
         ]
         if accused:
-            raise NotConformingError("no accusation by one that was paused itself", f"it failed {accused}", seed)
-        pool.expect(pool.is_whole, CRASH_S, "one that was paused back in the pool")
+            raise NotConformingError(
+                "no member declared failed by a node that was itself paused", f"it declared {accused} failed", seed
+            )
+        pool.expect(pool.is_whole, CRASH_S, "a paused member to rejoin the pool")
 
 
 def the_dead_come_back(subject: Subject) -> None:
-    """After a restart or a healed partition, all members see each other as alive, and that stays so."""
+    """After a restart or a healed partition, all members see each other as alive, and membership stays stable."""
     for seed in subject.seeds:
         pool = subject.pool(NODES, seed)
         pool.world.run(LIFE_S)
@@ -139,7 +143,9 @@ def _expect_peace(pool: Pool, for_s: float, when: str) -> None:
     before = _failures(pool)
     pool.world.run(for_s)
     if again := _failures(pool) - before:
-        raise NotConformingError(f"peace {when}", f"members that run were failed again, {again} times", pool.seed)
+        raise NotConformingError(
+            f"stable membership {when}", f"running members were declared failed again, {again} times", pool.seed
+        )
 
 
 def _failures(pool: Pool) -> int:

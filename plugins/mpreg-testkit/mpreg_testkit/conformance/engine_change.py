@@ -52,7 +52,9 @@ class DecisionHistory:
         if event.index > self.newest.get(event.key, 0):
             self.newest[event.key] = event.index
             if self.closed:
-                self.complaints.append(f"{node} told {event.proposal}, after {min(self.closed)} had said `Closed`")
+                self.complaints.append(
+                    f"{node} emitted {event.proposal}, after {min(self.closed)} had emitted `Closed`"
+                )
 
     def on_closed(self, node: NodeId, event: Closed, decided: Sequence[Decided]) -> None:
         """Record that a member's engine has closed."""
@@ -60,9 +62,9 @@ class DecisionHistory:
             return
         missing = [key for key, index in self.newest.items() if self.heard[node].get(key, 0) < index]
         if missing:
-            self.complaints.append(f"{node} said `Closed` before it told the last decisions of {missing[:3]}")
+            self.complaints.append(f"{node} emitted `Closed` before it emitted the last decisions of {missing[:3]}")
         if event.forgot:
-            self.complaints.append(f"{node} has its journal, and said that it `forgot`")
+            self.complaints.append(f"{node} has its journal, and reported that it `forgot`")
         given = {each.key: each.index for each in decided}
         all_ = self.newest if self.before is None else {**self.before.newest, **self.newest}
         lacking = [key for key, index in all_.items() if given.get(key, 0) < index]
@@ -70,7 +72,7 @@ class DecisionHistory:
             self.complaints.append(f"`decided()` at {node} lacks the last decisions of {lacking[:3]}")
         by, (first, told) = next(iter(self.closed.items()), (node, (event, decided)))
         if (first.number, first.voters) != (event.number, event.voters):
-            self.complaints.append(f"{node} said {event}, and {by} {first}")
+            self.complaints.append(f"{node} emitted {event}, and {by} {first}")
         if [(each.proposal, each.index) for each in told] != [(each.proposal, each.index) for each in decided]:
             self.complaints.append(f"`decided()` gives {len(decided)} decisions at {node}, and other ones at {by}")
         self.closed[node] = event, decided

@@ -35,7 +35,7 @@ def items_reach_all(subject: Subject) -> None:
 
 
 def messages_come_once(subject: Subject) -> None:
-    """If nothing is lost on the way, every member gets a message once."""
+    """Without packet loss, every member gets a message once."""
     for seed in subject.seeds:
         pool = subject.pool(NODES, seed)
         pool.listen()

@@ -22,7 +22,7 @@ AGAIN_NS = ns(1.0)
 
 
 def an_engine_hands_over(subject: Subject) -> None:
-    """A pool changes to another engine while members write. Nothing is lost, and nobody decides in the old one."""
+    """A pool changes to another engine while members write. Nothing is lost, and the old one commits nothing more."""
     for seed in range(1, 31) if subject.deep else (*subject.seeds, 3, 4):
         change(subject, subject.parts().consensus, seed)
 
@@ -111,7 +111,7 @@ def change(old: Subject, following: StrategyBinding, seed: int) -> Pool:
         world.command(node, lambda core: core.change.begin(core.state.stacks[POOL]))  # type: ignore[attr-defined]
     pool.expect(lambda: len(then.closed) == NODES, 10, "the end of the next engine, too")
     for complaint in (*told.complaints, *then.complaints)[:1]:
-        raise NotConformingError("nothing to be decided that a closed member was not told", complaint, seed)
+        raise NotConformingError("nothing to be decided that a closed member did not receive", complaint, seed)
     if fault := traffic.fault():
         raise NotConformingError("a linearizable history over both engines", fault, seed)
     for key in (CHANGE, *KEYS, *(f"last-{node}" for node in pool.ids)):

@@ -36,7 +36,7 @@ def a_pool_forms(subject: Subject) -> None:
 
 
 def purity(subject: Subject) -> None:
-    """It uses no clock, socket, thread, log, file or random number of its own."""
+    """The strategy uses no clock, socket, thread, log, file or random number of its own."""
     free = Watch(subject.messages, subject.family)
     subject.pool(1, subject.seeds[0], watch=free)  # a plugin may import the machine now: an import opens files
     found = impure_import(type(free.machines[0]).__module__)
@@ -109,7 +109,7 @@ def _busy(subject: Subject, watch: Watch | None, seed: int) -> Pool:
 
 
 def no_errors(subject: Subject) -> None:
-    """It does not raise while it works."""
+    """It does not raise in normal operation."""
     _refuse(_watched(subject), "no errors")
 
 
@@ -119,7 +119,7 @@ def effects(subject: Subject) -> None:
 
 
 def wire(subject: Subject) -> None:
-    """Its messages have tags, are compact and frozen, and are the same after they were sent."""
+    """Its messages have tags, are compact and frozen, and survive encoding and decoding."""
     for kind in subject.messages:
         config = kind.__struct_config__
         if not (config.array_like and config.frozen and config.tag is not None):
@@ -145,11 +145,11 @@ def deadlines(subject: Subject) -> None:
         watch.call(machine, "on_deadline", max(at_ns, due))
         at_ns, calls = max(at_ns, due), calls + 1
         if calls > 10 * CALLS_PER_S_MAX:
-            raise NotConformingError(f"at most {CALLS_PER_S_MAX} deadlines a second at rest", "more")
+            raise NotConformingError(f"at most {CALLS_PER_S_MAX} deadlines a second when idle", "more")
 
 
 def hostile_input(subject: Subject) -> None:
-    """Whatever it gets from anybody, it does not raise, and its memory does not grow."""
+    """Hostile input neither makes it raise nor makes its memory grow."""
     if not subject.messages:
         raise NotApplicableError("it has no messages")
     watch = Watch(subject.messages, subject.family)
@@ -176,7 +176,7 @@ def hostile_input(subject: Subject) -> None:
 
 
 def options(subject: Subject) -> None:
-    """Its options are strict, and each has a default and an explanation. No allowed number breaks it."""
+    """It rejects unknown options, and each option has a default and a description. No allowed number breaks it."""
     kind = subject.spec.options
     config = kind.__struct_config__
     if not (config.frozen and config.forbid_unknown_fields):
@@ -188,7 +188,7 @@ def options(subject: Subject) -> None:
     text = kind.__doc__ if "__doc__" in kind.__dict__ else ""
     for name in kind.__struct_fields__:
         if f"`{name}`" not in (text or ""):
-            raise NotConformingError(f"the docstring of {kind.__name__} to tell of `{name}`", "it does not")
+            raise NotConformingError(f"the docstring of {kind.__name__} to describe `{name}`", "it does not")
         value = getattr(made, name)
         if isinstance(value, int | float) and not isinstance(value, bool):
             for extreme in (-1, 0, 10**12, float("inf")):
@@ -241,7 +241,7 @@ def churn(subject: Subject) -> None:
 
 
 def a_long_life(subject: Subject) -> None:
-    """Its memory does not grow while the same goes on for a long time."""
+    """Its memory does not grow under a long, steady workload."""
     watch = Watch(subject.messages, subject.family)
     pool = subject.pool(2, subject.seeds[0], watch=watch)
     grown: list[int] = []

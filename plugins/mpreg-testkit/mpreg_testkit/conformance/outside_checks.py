@@ -48,7 +48,7 @@ def _pool(subject: Subject, seed: int, watch: Watch | None = None) -> tuple[Pool
     """A pool whose outside repeats itself."""
     spec: Any = subject.spec
     if getattr(spec, "outside", None) is None:
-        raise NotApplicableError("it asks nothing outside")
+        raise NotApplicableError("it uses no external system")
     made: list[Repeating] = []
 
     def outside(options: Struct) -> Repeating:
@@ -58,12 +58,14 @@ def _pool(subject: Subject, seed: int, watch: Watch | None = None) -> tuple[Pool
     pool = replace(subject, spec=replace(spec, outside=outside)).pool(NODES, seed, watch=watch)
     pool.world.run(5)
     if not made:
-        raise NotConformingError("an engine that finds out soon whether it can decide", "it has asked nothing", seed)
+        raise NotConformingError(
+            "an engine that checks its external system soon after it starts", "it has sent no request", seed
+        )
     return pool, made[0]
 
 
 def stale_answers_change_nothing(subject: Subject) -> None:
-    """If answers from outside come twice, late or out of order, each member tells each decision once."""
+    """If external responses are duplicated, late or reordered, each member emits each decision once."""
     for seed in subject.seeds:
         pool, _ = _pool(subject, seed)
         pool.world.network.faults.reorder = 0.3
@@ -83,11 +85,11 @@ def stale_answers_change_nothing(subject: Subject) -> None:
             told = sorted(event.proposal for event in events if event.proposal in proposals)
             if told != sorted(proposals):
                 got = f"{len(told)} ends, of {len(set(told))} proposals"
-                raise NotConformingError(f"{node} to tell each of {len(proposals)} decisions once", got, seed)
+                raise NotConformingError(f"{node} to emit each of {len(proposals)} decisions once", got, seed)
 
 
 def hostile_answers(subject: Subject) -> None:
-    """Whatever comes from outside, it does not raise, and its memory does not grow."""
+    """Hostile external responses neither make it raise nor make its memory grow."""
     watch = Watch(subject.messages, subject.family)
     pool, outside = _pool(subject, subject.seeds[0], watch)
     pool.propose("n01", "k", 1)
@@ -108,12 +110,12 @@ def hostile_answers(subject: Subject) -> None:
 
 
 def silence_is_told(subject: Subject) -> None:
-    """If what is outside is silent for a minute, the engine says so, and proposals end in time. Then it goes on."""
+    """If the external system is down for a minute, the engine reports it, proposals time out, and it recovers."""
     for seed in subject.seeds:
         pool, _ = _pool(subject, seed)
         engine = pool.world.nodes["n01"].core.state.stacks[POOL]
         if why := engine.trouble():
-            raise NotConformingError("a healthy engine while all is well", why, seed)
+            raise NotConformingError("a healthy engine without faults", why, seed)
         pool.world.network.partition((OUTSIDE,))
         token = pool.propose("n01", "silent", 1)
         pool.world.run(TIMEOUT_S + SLACK_S)
@@ -122,7 +124,7 @@ def silence_is_told(subject: Subject) -> None:
             raise NotConformingError("the proposal to end as `timeout` in time", f"{outcome!r:.200}", seed)
         pool.world.run(SILENCE_S - TIMEOUT_S - SLACK_S)
         if not engine.trouble():
-            raise NotConformingError("`health()` to say why the pool cannot decide", "it says that all is well", seed)
+            raise NotConformingError("`health()` to report why the pool cannot commit", "it reports healthy", seed)
         pool.world.network.heal()
         pool.world.run(BACK_S)
         if why := engine.trouble():

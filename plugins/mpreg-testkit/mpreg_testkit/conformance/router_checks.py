@@ -53,18 +53,18 @@ def _try(machine: Router[Any], view: View, target: Target, policy: Policy, seed:
                 raise NotConformingError("a reason with every refusal", "none", seed)
             return
         if isinstance(route, Local):
-            raise NotConformingError(f"a way to {target}", "Local, at another node", seed)
+            raise NotConformingError(f"a route to {target}", "Local, at another node", seed)
         for hop in (route.next_hop, *route.alternatives):
             if hop not in view.members or hop in avoid or hop == view.me:
                 raise NotConformingError(f"a member beside {sorted(avoid)}", f"{hop} towards {target}", seed)
         if not route.reason or not isinstance(route.cost_ns, int) or route.cost_ns < 0:
-            raise NotConformingError("a cost in whole ns and a reason with every way", f"{route}", seed)
+            raise NotConformingError("a cost in whole ns and a reason with every route", f"{route}", seed)
         avoid.add(route.next_hop)
-    raise NotConformingError("an end of the ways", "more ways than members", seed)
+    raise NotConformingError("a finite number of routes", "more routes than members", seed)
 
 
 def members_are_reached(subject: Subject) -> None:
-    """It reaches every living member, and all nodes below one."""
+    """It reaches every live member, and all nodes below one."""
     for seed in subject.seeds:
         rng = Random(f"reach/{seed}")
         for number in range(GRAPHS):
@@ -72,7 +72,7 @@ def members_are_reached(subject: Subject) -> None:
             machine = _machine(subject, view, seed)
             for target in _targets(view):
                 if not isinstance(machine.route(target, frozenset((view.me,)), "optimal"), Forward):
-                    raise NotConformingError(f"a way to {target}", "none", seed)
+                    raise NotConformingError(f"a route to {target}", "none", seed)
 
 
 def requests_arrive(subject: Subject) -> None:
@@ -84,7 +84,7 @@ def requests_arrive(subject: Subject) -> None:
             if path is None:
                 raise NotConformingError(f"{at} to reach {to}", "no reply", seed)
             if len(set(path)) != len(path) or len(path) - 1 > HOPS_MAX:
-                raise NotConformingError(f"at most {HOPS_MAX} hops, nobody twice", " > ".join(path), seed)
+                raise NotConformingError(f"at most {HOPS_MAX} hops, no node twice", " > ".join(path), seed)
 
 
 def what_is_gone_is_not_taken(subject: Subject) -> None:
@@ -100,13 +100,15 @@ def what_is_gone_is_not_taken(subject: Subject) -> None:
         for target in (*_targets(view), Target(node=lost)):
             route = machine.route(target, frozenset((view.me,)), "optimal")
             if isinstance(route, Forward) and lost in (route.next_hop, *route.alternatives):
-                raise NotConformingError(f"{lost} not to be a way once it is gone", f"it is, towards {target}", seed)
+                raise NotConformingError(
+                    f"{lost} not to be a next hop once it is gone", f"it is, towards {target}", seed
+                )
         pool = _tree(subject, seed)
         pool.world.crash("l-2-1")
         pool.world.run(40)
         path = path_taken(pool, "c-1-1", "c-2-1")
         if path is None or "l-2-1" in path:
-            raise NotConformingError("another way to the clusters of a lost hub", f"{path}", seed)
+            raise NotConformingError("another route to the clusters of a lost hub", f"{path}", seed)
 
 
 def _machine(subject: Subject, view: View, seed: int) -> Router[Any]:

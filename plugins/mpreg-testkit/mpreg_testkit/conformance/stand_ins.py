@@ -330,7 +330,7 @@ class Straight:
         for way in ways:
             if way is not None and way not in avoid and way != view.me and way in view.members:
                 return Forward(way, NS_PER_MS, "straight")
-        return Refuse(f"nobody in the {view.tier} pool leads there")
+        return Refuse(f"no member of the {view.tier} pool has a route there")
 
     def on_outcome(self, now_ns: int, next_hop: NodeId, ok: bool, duration_ns: int) -> Effects:
         return NOTHING
@@ -352,12 +352,22 @@ class Straight:
 
 
 HEARTBEATS = FailureDetectorSpec(
-    name="heartbeats", summary="Silence is death.", options=NoOptions, messages=(Beat,), create=Heartbeats
+    name="heartbeats",
+    summary="Declares a member failed after a fixed silence.",
+    options=NoOptions,
+    messages=(Beat,),
+    create=Heartbeats,
 )
 RUMOURS = GossipSpec(
-    name="rumours", summary="News to a few, all to one.", options=NoOptions, messages=(Told,), create=Rumours
+    name="rumours",
+    summary="Pushes updates to a few members, and syncs in full with one.",
+    options=NoOptions,
+    messages=(Told,),
+    create=Rumours,
 )
 DICTATOR = ConsensusSpec(
     name="dictator", summary="The first voter decides.", options=NoOptions, messages=(Decree,), create=Dictator
 )
-STRAIGHT = RouterSpec(name="straight", summary="Straight there, else up.", options=NoOptions, create=Straight)
+STRAIGHT = RouterSpec(
+    name="straight", summary="Routes directly, else to the parent hub.", options=NoOptions, create=Straight
+)

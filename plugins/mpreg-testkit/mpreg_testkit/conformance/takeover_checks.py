@@ -17,7 +17,7 @@ BESIDE_S, LINGER_S = 3.0, 5.0
 
 
 def a_strategy_hands_over(subject: Subject) -> None:
-    """The pool changes to another strategy and back while it serves. Nobody is taken for dead, and nothing is lost."""
+    """The pool swaps to another strategy and back under load. No member is declared failed, and nothing is lost."""
     other = part_of(STAND_INS[subject.family], NoOptions())
     own = next(part for part in subject.parts() if part.family == subject.family)
     for seed in subject.seeds:
@@ -52,7 +52,7 @@ def _look(pool: Pool) -> None:
     """Nobody was called dead, and each member got each message once."""
     for node, event in pool.events(MemberChanged):
         if event.change == "failed":
-            raise NotConformingError("nobody called dead", f"{event.member.id} by {node}", pool.seed)
+            raise NotConformingError("no member declared failed", f"{event.member.id} by {node}", pool.seed)
     got = [(node, event.topic) for node, event in pool.events(Published)]
     topics = {topic for _, topic in got}
     for node in pool.ids:

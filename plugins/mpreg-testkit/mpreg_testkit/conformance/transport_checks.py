@@ -112,7 +112,7 @@ def _run(check: Callable[[Subject], Awaitable[None]]) -> Callable[[Subject], Non
         try:
             anyio.run(within)
         except TimeoutError:
-            raise NotConformingError("an end in a minute", "it hangs") from None
+            raise NotConformingError("completion within a minute", "it hangs") from None
         except BaseExceptionGroup as group:
             found = group.subgroup(NotConformingError)
             if found is None:
@@ -167,7 +167,7 @@ async def datagrams_arrive(subject: Subject) -> None:
         sender.cast(Endpoint(HOST, 9), "membership", b"nobody")
         await until(lambda: ("membership", b"hello") in sink.frames, "the datagram")
         if sink.lanes != {"datagram"}:
-            raise NotConformingError("a datagram that is told of as one", f"it came by {', '.join(sink.lanes)}")
+            raise NotConformingError("a datagram that is reported as one", f"it came by {', '.join(sink.lanes)}")
 
 
 @_run
@@ -185,7 +185,7 @@ async def large_frames_pass_larger_do_not(subject: Subject) -> None:
 
 @_run
 async def nobody_there_is_told(subject: Subject) -> None:
-    """If nobody listens at an address, sending soon raises TransportError, and reports `refused` or `absent`."""
+    """If nothing listens at an address, sending soon raises TransportError, and reports `refused` or `absent`."""
     async with serving(subject) as (sender, sink, _):
         with socket.socket() as free:
             free.bind((HOST, 0))
@@ -196,7 +196,7 @@ async def nobody_there_is_told(subject: Subject) -> None:
                     await sender.send(nowhere, "routing", [b"x"])
             except TransportError:
                 continue
-            raise NotConformingError("TransportError", "the send came back as if it had worked")
+            raise NotConformingError("TransportError", "the send returned as if it had worked")
         told = {(nowhere, "refused"), (nowhere, "absent")}
         await until(lambda: not told.isdisjoint(sink.evidence), "the evidence `refused` or `absent`")
 
@@ -222,7 +222,7 @@ async def a_peer_that_returns_is_reached(subject: Subject) -> None:
 
 @_run
 async def a_source_is_the_sender(subject: Subject) -> None:
-    """What is sent to the `source` of a frame reaches its sender, and nobody else."""
+    """What is sent to the `source` of a frame reaches only its sender."""
     async with serving(subject) as (hub, heard, bound), serving(subject) as (one, of_one, _), serving(subject) as (
         two, of_two, _
     ):  # fmt: skip
@@ -233,7 +233,7 @@ async def a_source_is_the_sender(subject: Subject) -> None:
             await hub.send(source, "gossip", [name])
         await until(lambda: len(of_one.frames) + len(of_two.frames) == 2, "an answer for each sender")
         if (of_one.frames, of_two.frames) != ([("gossip", b"one")], [("gossip", b"two")]):
-            raise NotConformingError("each answer at who sent the frame", "another one got it")
+            raise NotConformingError("each response at the sender of the frame", "another one got it")
 
 
 def _need_ports(subject: Subject) -> None:
@@ -281,7 +281,7 @@ async def a_taken_port_is_told(subject: Subject) -> None:
 
 @_run
 async def a_slow_peer_is_waited_for(subject: Subject) -> None:
-    """If a peer does not read, sending waits, can be cancelled, and needs a bounded memory."""
+    """If a peer does not read, sending blocks, can be cancelled, and uses bounded memory."""
     _need_ports(subject)
     async with serving(subject) as (sender, _, _):
         with socket.create_server((HOST, 0)) as deaf:
@@ -290,12 +290,12 @@ async def a_slow_peer_is_waited_for(subject: Subject) -> None:
             with anyio.move_on_after(1.0) as scope:
                 await sender.send(endpoint, "gossip", frames)
             if not scope.cancelled_caught:
-                raise NotConformingError("a send that waits for its peer", "64 MB were taken by nobody")
+                raise NotConformingError("a send that blocks on a slow peer", "64 MB were accepted with no reader")
 
 
 @_run
 async def garbage_is_dropped(subject: Subject) -> None:
-    """Bytes that are no frames are dropped and counted, and the transport goes on."""
+    """Bytes that are not frames are dropped and counted, and the transport keeps working."""
     _need_ports(subject)
     async with serving(subject) as (sender, _, _), serving(subject) as (_, sink, bound):
         async with await anyio.connect_tcp(HOST, bound["gossip"].port) as stream:

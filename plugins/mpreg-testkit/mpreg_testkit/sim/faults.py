@@ -114,7 +114,7 @@ def _firewall(rules: Callable[[Sequence[NodeId]], Sequence[Closed]]) -> tuple[Ac
 def _closed_port(plane: str) -> Kind:
     """TCP and UDP, also the answers on connections that the node has opened."""
     acts = _firewall(lambda nodes: [Closed(lane, "", nodes[0], plane) for lane in ("datagram", "stream")])
-    return Kind(f"a firewall drops all that comes to a node's {plane} port", "node", *acts, blames="anyone")
+    return Kind(f"a firewall drops all traffic to a node's {plane} port", "node", *acts, blames="anyone")
 
 
 def _slow(world: World, fault: Fault, nodes: Sequence[NodeId]) -> None:
@@ -206,7 +206,7 @@ def _start(world: World, fault: Fault, nodes: Sequence[NodeId]) -> None:
 
 
 KINDS: Mapping[str, Kind] = {
-    "crash": Kind("the process dies, and starts again with its disk", "node", _crash, _start, kills=True),
+    "crash": Kind("the process dies, and restarts with its disk", "node", _crash, _start, kills=True),
     "replace": Kind(
         "the machine dies; another takes its id, with an empty disk",
         "node",
@@ -215,20 +215,20 @@ KINDS: Mapping[str, Kind] = {
         kills=True,
     ),
     "pause": Kind(
-        "the process is stopped (SIGSTOP), and goes on",
+        "the process is stopped (SIGSTOP), and resumes",
         "node",
         _each(World.pause, alive=True),
         _each(World.resume, alive=True),
         kills=True,
     ),
-    "leave": Kind("the node says good-bye, and comes back", "node", _each(World.leave, alive=True), _start),
+    "leave": Kind("the node leaves gracefully, and rejoins", "node", _each(World.leave, alive=True), _start),
     "region-loss": Kind("every process of a region dies", "region", _crash, _start, kills=True),
     "rolling-restart": Kind("the nodes of a region restart, one after the other", "region", _roll, _start),
     "join-storm": Kind(
-        "so many new nodes join a region's hubs at once, and leave", "region", _storm, _calm, 20.0, "nobody"
+        "this many new nodes join a region's hubs concurrently, and leave", "region", _storm, _calm, 20.0, "nobody"
     ),
-    "partition": Kind("a region is cut off from all others", "region", _partition, _heal, blames="anyone"),
-    "block": Kind("nothing goes one way between two nodes", "pair", _block, _unblock, blames="anyone"),
+    "partition": Kind("a region is partitioned from all others", "region", _partition, _heal, blames="anyone"),
+    "block": Kind("a one-way partition between two nodes", "pair", _block, _unblock, blames="anyone"),
     "link-loss": Kind(
         "a share of datagrams is lost one way between two nodes", "pair", _link, _unlink, 0.5, blames="anyone"
     ),
@@ -248,27 +248,31 @@ KINDS: Mapping[str, Kind] = {
         blames="anyone",
     ),
     **{f"closed-{plane}": _closed_port(plane) for plane in PLANES},
-    "slow": Kind("all from and to a node is late, in seconds", "node", _slow, _fast, 0.2),
+    "slow": Kind("all traffic from and to a node is delayed, in seconds", "node", _slow, _fast, 0.2),
     "loss": Kind("a share of all datagrams is lost", "", *_set("loss"), 0.1, "anyone"),
-    "burst": Kind("losses come in bursts of so many datagrams", "", *_set("burst"), 10.0, "anyone"),
-    "duplicate": Kind("a share of all datagrams comes twice", "", *_set("duplicate"), 0.1),
-    "reorder": Kind("a share of all datagrams is overtaken", "", *_set("reorder"), 0.2),
-    "delay": Kind("every way takes longer, in seconds", "", *_set("delay_s"), 0.1, "anyone"),
-    "jitter": Kind("every way varies more, in seconds", "", *_set("jitter_s"), 0.05),
+    "burst": Kind("losses come in bursts of this many datagrams", "", *_set("burst"), 10.0, "anyone"),
+    "duplicate": Kind("a share of all datagrams is duplicated", "", *_set("duplicate"), 0.1),
+    "reorder": Kind("a share of all datagrams is reordered", "", *_set("reorder"), 0.2),
+    "delay": Kind("added latency on every link, in seconds", "", *_set("delay_s"), 0.1, "anyone"),
+    "jitter": Kind("added jitter on every link, in seconds", "", *_set("jitter_s"), 0.05),
     "bandwidth": Kind(
-        "each node sends at most so many bytes a second", "", *_set("bandwidth_bytes_s"), 50_000.0, "anyone"
+        "each node sends at most this many bytes a second", "", *_set("bandwidth_bytes_s"), 50_000.0, "anyone"
     ),
     "disk-full": Kind("the disk has no space", "node", _disk(full=True), _disk(full=False)),
     "disk-failing": Kind("every write fails", "node", _disk(failing=True), _disk(failing=False)),
     "disk-slow": Kind("every write takes longer, in seconds", "node", _disk(slow_s=-1), _disk(slow_s=0.0), 0.5),
     "disk-torn": Kind(
-        "a crash leaves some of the records under way on the disk, the next cut short",
+        "a crash persists only some in-flight records, and tears the next",
         "node",
         _disk(torn=True),
         _disk(torn=False),
     ),
     "disk-forgets": Kind(
-        "a crash takes so many records that the disk called durable", "node", _disk(forgets=-1), _disk(forgets=0.0), 1.0
+        "a crash loses this many records that the disk reported as durable",
+        "node",
+        _disk(forgets=-1),
+        _disk(forgets=0.0),
+        1.0,
     ),
     "clock-drift": Kind("the clock runs fast, in parts per million", "node", _drift, _no_drift, 500.0),
     "clock-jump": Kind("the wall clock is set forward, and back, in seconds", "node", _jump(1), _jump(-1), 30.0),

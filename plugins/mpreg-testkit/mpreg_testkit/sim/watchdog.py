@@ -72,9 +72,9 @@ def _watch(
         if still_s < stuck_s and grown < greedy_bytes:
             continue
         if grown >= greedy_bytes:
-            verdict.append(f"one call took {grown // 1024**2} MB of memory and did not come back")
+            verdict.append(f"one call took {grown // 1024**2} MB of memory and did not return")
         else:
-            verdict.append(f"one call did not come back in {stuck_s:g} s")
+            verdict.append(f"one call did not return in {stuck_s:g} s")
         ctypes.pythonapi.PyThreadState_SetAsyncExc(ctypes.c_ulong(target), ctypes.py_object(_Stuck))
         return
 

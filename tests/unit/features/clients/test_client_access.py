@@ -62,7 +62,7 @@ def test_without_authentication_only_programs_of_this_host_are_taken(state, host
     if is_taken:
         assert admit(state, Endpoint(host, 1), hello, None, 0) == ANYBODY
     else:
-        with pytest.raises(ForbiddenError, match="clients of other machines"):
+        with pytest.raises(ForbiddenError, match="remote clients"):
             admit(state, Endpoint(host, 1), hello, None, 0)
 
 
@@ -111,6 +111,6 @@ def test_each_channel_has_its_plane(federation, plane, channel, is_right):
 
 def test_only_a_certificate_of_a_node_lets_somebody_speak_as_a_node():
     require_node(NODE)
-    for shown, who in ((None, "who showed no certificate"), (BILL, "'bill'")):
+    for shown, who in ((None, "a peer without a certificate"), (BILL, "'bill'")):
         with pytest.raises(FrameError, match=who):
             require_node(shown)

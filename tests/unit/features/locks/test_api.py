@@ -16,7 +16,7 @@ async def test_a_renewal_that_was_not_decided_is_to_be_asked_for_again(node, mon
     async with node("g", "global", "us", recorder={"minutes": 0}) as g:
         leases = g._core.plugin_features["locks"].leases
         monkeypatch.setattr(leases, "renew", lambda answer, *which: answer(undecided))
-        with pytest.raises(UnavailableError, match="the renewal was not decided"):
+        with pytest.raises(UnavailableError, match="the renewal was not committed"):
             await g.keys.decided.act(StateCall("renew", "k", "federation", 1.0))
 
 

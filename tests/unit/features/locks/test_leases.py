@@ -114,9 +114,9 @@ def test_a_holder_that_lost_the_key_renews_it_no_more(fed):
     assert holders(fed) == {"r-eu"}
     core.plugin_features["locks"].leases._renewed(LOCK, before, fed.world.now_ns, ReadReady())  # a late answer
     assert core.plugin_features["locks"].leases.due_ns == NEVER_NS
-    with pytest.raises(ConflictError, match="the lease is over"):
+    with pytest.raises(ConflictError, match="the lease has ended"):
         core.plugin_features["locks"].leases.renew(print, "federation", "lock", entry.index)
-    with pytest.raises(UnavailableError, match="not heard of the lease yet"):
+    with pytest.raises(UnavailableError, match="has not replicated to this node yet"):
         core.plugin_features["locks"].leases.renew(print, "federation", "lock", 1 << 60)
 
 
@@ -173,7 +173,7 @@ def test_a_holder_that_writes_its_key_anew_keeps_it_whatever_the_answers_about_t
     full, lease = LOCK, me.leases.lease(None, ephemeral=True)
     before = me.plugin_features["locks"].leases._mine[full]
     second = take(fed, "r-us", ephemeral=True)
-    me.plugin_features["locks"].leases._renewed(full, before, asked_ns, ConflictError("the lease is over"))
+    me.plugin_features["locks"].leases._renewed(full, before, asked_ns, ConflictError("the lease has ended"))
     me.plugin_features["locks"].leases.hold(first, lease, asked_ns)
     assert me.plugin_features["locks"].leases._mine[full].entry.index == second.index
     fed.world.run(3 * SESSION_S)

@@ -147,7 +147,7 @@ def test_if_another_hub_gives_the_key_away_whoever_waits_here_is_sent_there(prog
 def test_a_node_has_room_for_so_many_programs(programs, monkeypatch):
     monkeypatch.setattr(lines, "WAITING_MAX", 1)
     programs.take("a", "b")
-    with pytest.raises(OverloadedError, match="1 programs wait"):
+    with pytest.raises(OverloadedError, match="limit of 1 lock waiters"):
         programs.take("c")
 
 

@@ -238,7 +238,7 @@ def test_a_full_node_acknowledges_nothing(giver, monkeypatch):
         assert bool(giver.gets(id, payload)) == is_taken, id
     looked, look = [], giver.custody._is
     monkeypatch.setattr(giver.custody, "_is", lambda *place: looked.append(place) or look(*place))
-    why = "2 messages wait at this node until others have taken them on"
+    why = "the store-and-forward buffer of this node is full: 2 messages are unacknowledged"
     for _ in range(3):
         assert giver.publishes() == []
         assert [(each.code, each.message) for each in giver.told] == [("overloaded", why)]

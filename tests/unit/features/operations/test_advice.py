@@ -13,7 +13,7 @@ FOLDER = Path(mpreg_node.features.operations.__file__).parent
 
 
 def test_a_pool_with_too_few_voters_is_one_finding_whoever_tells_of_it():
-    quorum, reason = {"needed": 2, "reachable": 1}, "regional:eu: 1 voters are reachable, 2 are needed"
+    quorum, reason = {"needed": 2, "reachable": 1}, "regional:eu: 1 voters are reachable, the quorum is 2"
 
     def found(*reasons):
         check = Check("degraded", {"regional:eu": quorum, "reasons": list(reasons)})
@@ -54,7 +54,7 @@ def test_a_pool_whose_engine_is_outside_and_silent_is_one_critical_finding():
     report = HealthReport("degraded", {"consensus_manager": check})
     (found,) = findings_of(report, "r-eu", 0, {"regional:eu": (why, True)})
     assert (found.where, found.is_critical) == ("regional:eu", True)
-    assert found.what == f"pool regional:eu decides nothing at r-eu: {why}"
+    assert found.what == f"pool regional:eu cannot commit at r-eu: {why}"
 
 
 def test_a_long_text_is_cut_after_a_word():

@@ -123,7 +123,7 @@ def test_a_dead_node_is_not_forgotten_if_the_hub_dies_that_told_of_it(federation
     fed.world.run(20)
     for name in ("g", "l-us-2", "c-eu-1-1"):
         known = {each.kind: each for each in all_known(fed.world.nodes[name].core)}
-        assert known["lost_nodes"].what == "nothing is known of nodes that were below r-us: l-us-1"
+        assert known["lost_nodes"].what == "the state of the nodes below r-us is unknown: l-us-1"
         assert not known["lost_nodes"].is_critical, "nothing more is missing than before"
 
 
@@ -323,12 +323,12 @@ def test_voters_that_left_or_that_the_pool_does_not_know_do_not_answer(federatio
 
     fed.world.crash("c-us-1-1")
     fed.world.run(10)
-    assert votes() == ["3 of 5 voters can vote, and 3 are needed; silent: c-us-1-1, unknown"]
+    assert votes() == ["3 of 5 voters can vote, and the quorum is 3; unreachable: c-us-1-1, unknown"]
     fed.world.leave("c-us-1-2")
     fed.world.run(1)
-    assert votes() == ["3 of 5 voters can vote, and 3 are needed; silent: c-us-1-1, unknown"], "it still votes"
+    assert votes() == ["3 of 5 voters can vote, and the quorum is 3; unreachable: c-us-1-1, unknown"], "it still votes"
     fed.world.run(5)
-    assert votes() == ["2 of 5 voters can vote, and 3 are needed; silent: c-us-1-1, c-us-1-2, unknown"]
+    assert votes() == ["2 of 5 voters can vote, and the quorum is 3; unreachable: c-us-1-1, c-us-1-2, unknown"]
 
 
 def test_voters_that_stay_at_another_hub_are_not_called_silent(federation, monkeypatch):
@@ -346,7 +346,7 @@ def test_voters_that_stay_at_another_hub_are_not_called_silent(federation, monke
     fed.world.command("l-us-1", lambda core: core.resume(fed.world.now_ns))
     fed.world.run(5)
     (found,) = [each for each in all_known(hub) if each.kind == "no_quorum"]
-    why = "1 of 2 voters can vote, and 2 are needed; running, but below another hub: stays"
+    why = "1 of 2 voters can vote, and the quorum is 2; running, but attached to another hub: stays"
     assert found.what == f"pool local:l-us-1: {why}"
     assert "mpreg recover" in advise(found).do
 
@@ -359,7 +359,7 @@ def test_a_dead_voter_is_not_said_to_run_because_of_an_old_word_of_it(fed):
     summaries = core.state.stacks["regional:us"].summaries
     summaries["l-us-2"] = replace(summaries["l-us-2"], status="alive")
     assert [each.what.rpartition("; ")[2] for each in all_known(core) if each.where == "regional:us"] == [
-        "silent: l-us-2"
+        "unreachable: l-us-2"
     ]
 
 
@@ -370,7 +370,7 @@ def test_a_dead_hub_is_named_with_its_host_before_all_other_warnings(fed):
     fed.world.crash("l-us-2")
     fed.world.run(15)
     first, *others = all_known(fed.world.nodes["g"].core)
-    assert first.what == "local hub l-us-2 of region us does not answer at l-us-2"
+    assert first.what == "local hub l-us-2 of region us is unreachable at l-us-2"
     assert "c-eu-1-1" in [each.where for each in others]
 
 
@@ -385,9 +385,9 @@ def test_voters_whose_disks_are_full_do_not_vote(federation):
     fed.world.crash("c-us-1-2")
     fed.world.run(10)
     (found,) = [each for each in all_known(fed.world.nodes["l-us-1"].core) if "quorum" in each.kind]
-    why = "1 of 3 voters can vote, and 2 are needed; silent: c-us-1-2; running, but with a full disk: c-us-1-1"
+    why = "1 of 3 voters can vote, and the quorum is 2; unreachable: c-us-1-2; running, but with a full disk: c-us-1-1"
     assert (found.kind, found.what) == ("no_quorum", f"pool local:l-us-1: {why}")
-    assert advise(found).do.endswith(" Make room on the full disk.")
+    assert advise(found).do.endswith(" Free space on the full disk.")
 
 
 def test_different_versions_in_a_pool_are_found(fed):

@@ -35,7 +35,7 @@ async def test_a_disk_that_is_nearly_full_a_closed_port_and_a_wrong_clock_are_kn
         found = kinds(g)
         assert found["storage"].what == "r: the disk of node.data_dir is nearly full: 477 MiB are left"
         assert found["closed_port"].do.startswith("Open the port")
-        assert found["wrong_clock"].do.startswith("Have the clock set")
+        assert found["wrong_clock"].do.startswith("Synchronize the clock")
 
 
 @pytest.mark.slow
@@ -77,7 +77,7 @@ async def test_if_one_member_alone_does_not_reach_etcd_its_pool_is_no_critical_f
         await until(lambda: all("undecided" in kinds(each) for each in (g, h, r)))
         for each in (g, h, r):
             (found,) = [view for view in each.findings() if view.where == "global"]
-            assert (found.severity, found.what) == ("warning", "pool global decides nothing at r: etcd is away")
+            assert (found.severity, found.what) == ("warning", "pool global cannot commit at r: etcd is away")
 
 
 @pytest.mark.slow
@@ -104,7 +104,7 @@ async def test_members_with_different_strategies_are_known_elsewhere(node, monke
     ):
         await until(lambda: "mixed_strategies" in kinds(g))
         found = kinds(g)["mixed_strategies"]
-        words = ("l speaks phi/1-1, r swim/1-1", "r speaks swim/1-1, l phi/1-1")
+        words = ("l runs phi/1-1, r swim/1-1", "r runs swim/1-1, l phi/1-1")
         assert found.what in [f"pool regional:us: {each}" for each in words]
         assert (found.where, "membership_protocol" in kinds(g)) == ("regional:us", False)
 

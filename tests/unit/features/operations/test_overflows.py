@@ -41,7 +41,7 @@ def found(fed, kind="limit_exceeded", at="c-eu-1-1"):
 def test_drops_add_up_in_one_finding_that_ends_when_they_are_long_over(fed, monkeypatch):
     assert (found(fed), found(fed, "unlisted_nodes")) == ({}, {})
     fed.world.command(HUB, lambda core: core.state.exceeded("QUESTIONS_MAX", 3))
-    lost = "questions to the external consensus engine were dropped"
+    lost = "requests to the external consensus engine were dropped"
     assert found(fed) == {HUB: f"{HUB}: {lost} (QUESTIONS_MAX, 3 times)"}
     fed.world.command(HUB, lambda core: core.state.exceeded("QUESTIONS_MAX", 2))
     [finding] = fed.world.nodes[HUB].core.plugin_features["operations"].overflows.found()
@@ -154,7 +154,7 @@ def test_doctor_names_the_nodes_that_a_summary_leaves_out(federation, monkeypatc
     fed.add("z", "cluster", "us", HUB)
     assert fed.world.run_until(fed.complete, 10) < 10
     fed.world.run(2)
-    what = "r-us has 4 nodes below it, and tells other hubs of 3; not of z"
+    what = "r-us has 4 nodes below it, and advertises only 3 to other hubs; not z"
     assert found(fed, "unlisted_nodes") == {"r-us": what}
     codes = {node: fed.request("c-eu-1-1", "mpreg.echo", node=node).reply.code for node in (LEAF, SIBLING, HUB, "z")}
     assert codes == {LEAF: "", SIBLING: "", HUB: "", "z": "no_route"}

@@ -267,7 +267,7 @@ def test_a_member_that_confirms_no_change_is_named_until_it_has_caught_up(fed, m
         patch.setattr(Table, "on_rows", lambda table, *args: table._state is deaf or on_rows(table, *args))
         register(fed, "l-us-1", "a", "orders")
         (finding,) = until_all_know(fed, ("outdated_directory", "l-us-1"), kinds=kinds, within_s=22)[:1]
-        assert "directory of l-us-2 is outdated" in finding.what
+        assert "directory of l-us-2 is stale" in finding.what
     until_all_know(fed, kinds=kinds, within_s=40)
 
 

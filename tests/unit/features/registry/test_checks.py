@@ -86,7 +86,9 @@ def test_a_cluster_that_registers_anew_without_a_check_is_asked_no_more(fed):
 
 def test_a_hub_runs_commands_for_others_only_if_its_operator_says_so(fed):
     cluster = Cluster(id="shop", services=("pay",), endpoints=("http://x/",), check="command:/bin/true")
-    with pytest.raises(InvalidInputError, match=r"this hub runs no commands for others; set hubs\.check_commands"):
+    with pytest.raises(
+        InvalidInputError, match=r"command health checks are disabled on this hub; set hubs\.check_commands"
+    ):
         fed.world.nodes["l-us-1"].core.clusters.register(cluster)
 
 

@@ -27,7 +27,7 @@ def test_thousands_of_services_are_all_known_and_reached(pay):
     assert pay.core("c-1").directory.services() == set(), "it has a default route"
     pay.world.nodes["l-eu-1"].handlers["service-149-31"] = lambda invoke: ("", b"1")
     assert pay.fed.request("c-1", "service-149-31").reply.instance == "shop-149"
-    assert pay.fed.request("c-1", "service-150-0").reply.message.startswith("nobody serves 'service-150-0'")
+    assert pay.fed.request("c-1", "service-150-0").reply.message.startswith("no known instance of 'service-150-0'")
 
 
 def test_a_load_below_the_capacity_changes_no_row_and_other_regions_hear_only_of_the_first_instance(pay):

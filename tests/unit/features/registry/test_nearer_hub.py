@@ -50,7 +50,7 @@ def test_a_full_hub_names_others_with_room(fed):
     fed.world.run(3)
     for name in ("a", "b"):
         register(fed, name, NEW_YORK)
-    with pytest.raises(UnavailableError, match="register with another hub, as l-us-2"):
+    with pytest.raises(UnavailableError, match="register with another hub, such as l-us-2"):
         register(fed, "c", NEW_YORK)
     stack = fed.world.nodes["l-us-1"].core.state.stacks["regional:us"]
     summary = stack.summaries["l-us-2"]

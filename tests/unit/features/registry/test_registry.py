@@ -82,7 +82,7 @@ def test_a_node_serves_named_services_up_to_a_bound(fed, monkeypatch, node, boun
     monkeypatch.setattr(registry_module, bound, value)
     do(fed, node, "serve", "s" * 128)
     for bad in ("", "mpreg.echo", "s" * 129):
-        with pytest.raises(InvalidInputError, match="expected a service of 1 to 128 letters"):
+        with pytest.raises(InvalidInputError, match="expected a service of 1 to 128 characters"):
             registry(fed, node).serve(bad)
     for number in range(1, 200):
         do(fed, node, "serve", f"s{number:03}")

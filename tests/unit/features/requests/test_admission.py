@@ -47,7 +47,7 @@ def test_a_host_that_watches_all_it_can_leaves_room_for_the_watches_and_locks_of
         return places.enter(PendingRequest(arriving(id, service=service), 1_000, 0, None, None, host))
 
     assert [enter(f"{number}", "a", "mpreg.watch") for number in range(2)] == ["", ""]
-    refused = "2 requests from a wait for news here, and the other places are for others"
+    refused = "2 blocking queries from a are open here, which is the limit per host"
     for service in ("mpreg.take", "mpreg.events", "mpreg.queues.work"):
         assert enter("2", "a", service) == refused
     assert enter("3", "b", "mpreg.take") == enter("4", "a", "pay") == ""
@@ -64,7 +64,7 @@ def test_a_host_with_large_requests_leaves_as_many_bytes_free_as_it_takes_and_ge
         return places.enter(PendingRequest(arriving(id, payload=bytes(size)), 1_000, 0, None, None, host))
 
     assert [enter(str(number), "a", 200) for number in range(3)] == ["", "", ""]
-    assert enter("3", "a", 200) == "requests from a take 600 bytes here, and the other room is for others"
+    assert enter("3", "a", 200) == "requests from a hold 600 bytes here, which is the limit per host"
     assert enter("4", "b", 200) == enter("own", "", 5_000) == ""
     places.leave("0")
     places.leave("1")
@@ -81,7 +81,7 @@ def test_a_neighbour_that_takes_all_it_can_leaves_room_for_others_and_gets_its_p
     # It signs as another node, on another connection.
     ((to, refused),) = desk.is_asked("r-us", arriving("3"), host="liar")
     assert (to, refused.code, refused.delivered) == ("r-us", "overloaded", False)
-    assert refused.message == "2 requests from liar are open here, and the other places are for others"
+    assert refused.message == "2 requests from liar are in flight here, which is the limit per host"
     assert refused.retry_after_ms > 0
     assert [frame.id for _, frame in desk.is_asked("r-us", arriving("4"))] == ["4"]
     desk.does(lambda requests: requests.on_cancel("liar", CancelFrame("1")))

@@ -106,16 +106,16 @@ def test_to_a_node_below_a_failed_hub_there_may_be_a_way(world, monkeypatch, sta
 @pytest.mark.parametrize(
     ("target", "why"),
     [
-        ({"node": "x"}, "no way to node x is known here"),
-        ({"cluster": "x"}, "no way to cluster x is known here"),
+        ({"node": "x"}, "no route to node x"),
+        ({"cluster": "x"}, "no route to cluster x"),
         ({"climb": "regional"}, "this node has no hub towards the regional pool"),
-        ({"service": "lend"}, "nobody serves 'lend', as far as this node knows"),
+        ({"service": "lend"}, "no known instance of 'lend'"),
     ],
 )
 def test_a_refusal_says_what_is_not_known(world, target, why):
     why_not = world.nodes["g"].core.requests.locator.why_not
     assert why_not(asking(**target)) == why
-    beginning = "no way to a cluster that serves 'lend': " if "service" in target else ""
+    beginning = "no route to an instance of 'lend': " if "service" in target else ""
     assert why_not(asking(**target), "the link is down") == f"{beginning}the link is down"
 
 

@@ -135,17 +135,17 @@ def test_the_caller_hears_who_did_not_answer(desk):
     assert [to for to, _ in desk.later(HEDGE_MS)] == [second]
     assert desk.later(5 * HEDGE_MS) == [], "there is no third way"
     ((_, reply),) = desk.later(1_000)
-    assert reply.message == f"no reply in time from {first} and {second}"
+    assert reply.message == f"timed out waiting for a reply from {first} and {second}"
     desk.does(lambda requests: requests.ask(desk.tell, "mpreg.echo", b"1", NS_PER_S, node="l-us-1"))
     ((_, reply),) = desk.later(1_000)
-    assert reply.message == "no reply in time from the handler"
+    assert reply.message == "timed out waiting for a reply from the handler"
 
 
 @pytest.mark.parametrize("path", [("l-us-1", "a"), ("a",)], ids=["in a circle", "forged"])
 def test_a_request_of_its_own_that_comes_back_is_refused_and_the_answer_is_still_waited_for(desk, path):
     id, first, _ = desk.asks()
     ((to, reply),) = desk.is_asked("a", arriving(id=id, path=path))
-    assert (to, reply.code, reply.message) == ("a", "no_route", "the request has been here before")
+    assert (to, reply.code, reply.message) == ("a", "no_route", "routing loop: the request already passed this node")
     assert [to for to, _ in desk.hears(first, id)] == ["caller"]
 
 

@@ -77,8 +77,8 @@ def test_a_node_without_a_hub_says_so_and_still_reaches_its_own_pool(fed):
     fed.world.run(15)
     assert served_by(fed, "c-b-3") == {"c-b-2": 3}
     refusal = fed.request("c-b-1", "pay").reply.message
-    assert refusal.startswith("no way to a cluster that serves 'pay': "), refusal
-    with pytest.raises(NoRouteError, match="nobody in the local pool leads there"):
+    assert refusal.startswith("no route to an instance of 'pay': "), refusal
+    with pytest.raises(NoRouteError, match="no member of the local pool has a route there"):
         NodeViews(fed.world.nodes["c-b-1"].core, "tcp").route("pay", "optimal")
 
 

@@ -46,7 +46,7 @@ def test_what_may_have_run_at_a_lost_node_is_not_called_undelivered_because_the_
     assert desk.refuses(second, id) == [], "the lost service may come back in time"
     ((_, reply),) = desk.later(1_000)
     assert (reply.code, reply.delivered) == ("timeout", True)
-    assert f"an earlier try may have run: {first} cannot be reached" in reply.message
+    assert f"an earlier attempt may have run: {first} cannot be reached" in reply.message
 
 
 def test_a_caller_is_told_of_the_first_try_that_may_have_run(desk):
@@ -54,7 +54,7 @@ def test_a_caller_is_told_of_the_first_try_that_may_have_run(desk):
     for node in (first, second, "r-us"):
         desk.loses(node)
     ((_, reply),) = desk.later(1_000)
-    assert f"an earlier try may have run: {first} cannot be reached" in reply.message
+    assert f"an earlier attempt may have run: {first} cannot be reached" in reply.message
 
 
 def test_what_certainly_did_not_run_goes_elsewhere_and_what_may_have_run_does_not(desk):

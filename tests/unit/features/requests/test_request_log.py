@@ -111,7 +111,7 @@ def test_the_node_that_does_not_answer_is_the_last_hop_and_has_the_wait(desk):
         ("l-us-1", None, 0.0),
         (silent, 1.0, None),
     ]
-    assert longest(to_builtins(trace)) == f"1000 ms without an answer from {silent}"
+    assert longest(to_builtins(trace)) == f"1000 ms without a response from {silent}"
 
 
 def test_earlier_tries_are_no_part_of_the_last_way_if_that_fails_too(desk):

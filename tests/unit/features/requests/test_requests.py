@@ -180,7 +180,7 @@ def test_a_request_that_finds_no_room_goes_to_another_place_or_is_refused_at_onc
     fed.crowd("c-us-2-1", "l-us-2")
     begun_ns = fed.world.now_ns
     reply = fed.request("c-us-2-1", "orders").reply
-    assert (reply.code, reply.delivered, reply.message) == ("overloaded", False, "too many bytes wait for l-us-2")
+    assert (reply.code, reply.delivered, reply.message) == ("overloaded", False, "the send buffer for l-us-2 is full")
     assert reply.retry_after_ms > 0
     assert fed.world.now_ns - begun_ns < NS_PER_S
 

@@ -166,7 +166,7 @@ def test_too_many_or_too_large_proposals_are_refused_and_an_answer_makes_room(hu
     hub.state.settings = replace(hub.state.settings, proposals_max=2)
     _, first = propose(hub)
     propose(hub)
-    with pytest.raises(OverloadedError, match="2 proposals are open at this node"):
+    with pytest.raises(OverloadedError, match="2 proposals are in flight at this node"):
         propose(hub)
     decide(hub, first, 5)
     with pytest.raises(PayloadTooLargeError, match=f"at most {ITEM_BYTES_MAX} bytes"):
@@ -250,7 +250,7 @@ def test_an_engine_that_has_stopped_has_no_proposals_and_takes_none(hub):
 def test_a_node_below_the_pool_that_decides_cannot_propose_by_itself(federation):
     fed = federation()
     fed.add("l", "local", "us", None)
-    with pytest.raises(UnavailableError, match="not in pool global, which decides this key"):
+    with pytest.raises(UnavailableError, match="not in pool global, whose voters commit this key"):
         fed.world.nodes["l"].core.decisions.propose(1, "federation", "k", 1, NS_PER_S)
 
 

@@ -151,7 +151,7 @@ def test_a_lease_goes_with_the_last_write_only_and_has_bounds(fed):
     for ttl in (0, 0.5, float("nan"), 1e9):
         with pytest.raises(InvalidInputError, match=r"expected a ttl of 1\.0 to 2592000\.0 s, got"):
             core.leases.lease(ttl, ephemeral=False)
-    with pytest.raises(InvalidInputError, match="for a key that ends by itself, got set"):
+    with pytest.raises(InvalidInputError, match="for an expiring or ephemeral key, got set"):
         core.replication.put("s", {"add": [1]}, "pool", "set", None, core.leases.lease(5, ephemeral=False))
 
 

@@ -159,7 +159,7 @@ def test_a_write_that_the_store_does_not_take_is_an_error_though_it_was_committe
     monkeypatch.setattr(fed.world.nodes["r-eu"].core.replication.store, "decide", full)
     made = propose(fed, "r-eu", "k", 1, scope="federation")
     assert (made.decided.status, made.applied, made.overtaken) == ("committed", False, False)
-    with pytest.raises(UnavailableError, match="the store did not take it") as caught:
+    with pytest.raises(UnavailableError, match="the store did not apply it") as caught:
         made.check_taken("k")
     assert not caught.value.definite
 

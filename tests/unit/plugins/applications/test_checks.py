@@ -84,8 +84,8 @@ async def test_where_nobody_listens_the_reason_is_told(kind):
 
 async def test_whoever_does_not_answer_in_time_fails():
     async with serving(silent) as place, checker() as made:
-        assert await made.check(f"http://{place}/", 0.1) == "no answer within 0.1 s"
-        assert await made.check(f"grpc://{place}", 0.1) == "no answer within 0.1 s"
+        assert await made.check(f"http://{place}/", 0.1) == "no response within 0.1 s"
+        assert await made.check(f"grpc://{place}", 0.1) == "no response within 0.1 s"
 
 
 @pytest.mark.parametrize(
@@ -93,8 +93,8 @@ async def test_whoever_does_not_answer_in_time_fails():
     [
         ("", 20, ""),
         ("import sys; sys.exit('out of disk')", 20, "exit code 1: out of disk"),
-        ("import time; time.sleep(30)", 0.1, "no answer"),
-        ("import time; time.sleep(30)", 0.0001, "no answer"),  # the time is up while the process starts
+        ("import time; time.sleep(30)", 0.1, "no response"),
+        ("import time; time.sleep(30)", 0.0001, "no response"),  # the time is up while the process starts
     ],
 )
 async def test_a_command_passes_with_exit_code_0(code, timeout_s, error):
@@ -171,7 +171,7 @@ def reply(connection, call, answers, service):
         (b"\x08", "expected SERVING, got UNKNOWN"),
         (100 * SERVING, "expected SERVING, got UNKNOWN"),
         ("not%20here", "expected SERVING, got not here"),
-        ("", "expected SERVING, got no answer from the health service"),
+        ("", "expected SERVING, got no response from the health service"),
     ],
 )
 async def test_grpc_passes_with_a_service_that_serves(message, error):
@@ -182,7 +182,7 @@ async def test_grpc_passes_with_a_service_that_serves(message, error):
 async def test_a_service_that_hangs_does_not_keep_grpc_from_asking_another_there():
     async with serving(health({"shop.Pay": SERVING}, [])) as place, checker() as made:
         assert await made.check(f"grpc://{place}/shop.Pay", 2) == ""
-        assert await made.check(f"grpc://{place}/hangs", 0.2) == "no answer within 0.2 s"
+        assert await made.check(f"grpc://{place}/hangs", 0.2) == "no response within 0.2 s"
         assert await made.check(f"grpc://{place}/shop.Pay", 2) == ""
 
 

@@ -68,7 +68,7 @@ async def test_a_slow_application_keeps_no_other_waiting_and_too_many_requests_a
         await until(lambda: app.requests == 110)
         assert await app.post("pay") == ("", True)
         assert await app.post("slow") == ("overloaded", False)
-        assert app.message.endswith("/slow has not answered 110 requests yet, and gets no more")
+        assert app.message.endswith("/slow has 110 requests in flight, which is the limit")
         app.go_on.set()
         while await app.post("slow") != ("", True):
             await anyio.sleep(0.01)

@@ -23,7 +23,7 @@ def test_a_pool_goes_back_to_its_copy(ask, copy):
     assert ask("state", "put", "added", "2", "--scope", "pool").exit_code == 0
     restored = ask("restore", str(copy), "--yes")
     assert (restored.exit_code, restored.stdout) == (0, "")
-    assert f"mpreg: {POOL} is back at the copy of" in restored.stderr
+    assert f"mpreg: {POOL} is restored to the backup of" in restored.stderr
     assert json.loads(ask("state", "get", "copied", "--scope", "pool").stdout)["value"] == 1
     assert ask("state", "get", "added", "--scope", "pool").exit_code == 1
     source = json.loads(ask("state", "get", "mpreg.restored", "--scope", "pool").stdout)["value"]
@@ -45,7 +45,7 @@ def test_nothing_changes_if_a_member_knows_no_restores(ask, copy, monkeypatch):
     assert ask("state", "put", "copied", "2", "--scope", "pool").exit_code == 0
     refused = ask("restore", str(copy), "--yes")
     assert refused.exit_code == 1
-    assert "old would keep what is newer: update mpreg there" in refused.stderr
+    assert "old would keep newer data: update mpreg there" in refused.stderr
     assert json.loads(ask("state", "get", "copied", "--scope", "pool").stdout)["value"] == 2
 
 
@@ -53,16 +53,18 @@ def test_a_restore_says_first_who_is_away_and_that_no_majority_answers(ask, copy
     async def has_no_quorum(self, pool):
         return False
 
-    assert "away" not in ask("restore", str(copy)).stderr
+    assert "unreachable" not in ask("restore", str(copy)).stderr
     monkeypatch.setattr("mpreg_node.features.backup.api.BackupApi.others", others_of({"b": "failed", "c": "failed"}))
     monkeypatch.setattr("mpreg_node.features.backup.api.BackupApi._has_quorum", has_no_quorum)
     told = ask("restore", str(copy)).stderr.splitlines()
-    assert told[0] == f"mpreg: {POOL} decides nothing now, because no majority answers"
-    assert told[1].startswith("mpreg: these members are away: b, c. What is newer than the copy will be lost there")
-    assert "Add --yes if you are sure" in told[2]
+    assert told[0] == f"mpreg: {POOL} has no quorum: a majority of its voters is unreachable"
+    assert told[1].startswith(
+        "mpreg: these members are unreachable: b, c. Data newer than the backup will be lost there"
+    )
+    assert "Add --yes to confirm" in told[2]
     restored = ask("restore", str(copy), "--yes")
     assert restored.exit_code == 0
-    assert "members that are away take the copy when they are back: b, c" in restored.stderr
+    assert "unreachable members restore the backup when they return: b, c" in restored.stderr
 
 
 def others_of(found):
@@ -75,7 +77,7 @@ def others_of(found):
 def test_a_script_has_to_say_that_it_is_sure(ask, copy):
     refused = ask("restore", str(copy))
     assert refused.exit_code == 2
-    assert "All that is newer is lost. Add --yes if you are sure" in refused.stderr
+    assert "All newer data is lost. Add --yes to confirm" in refused.stderr
 
 
 def test_the_highest_pool_is_copied_unless_another_is_named(ask, tmp_path):
@@ -92,12 +94,12 @@ def test_a_copy_that_fails_leaves_the_one_before(ask, copy):
 @pytest.mark.parametrize(
     ("change", "complaint"),
     [
-        (lambda text: text.replace('"copied', '"c0pied').replace("/copied", "/c0pied"), "damaged or not whole"),
-        (lambda text: text[: text.rindex("\n", 0, -1) + 1], "damaged or not whole"),
-        (lambda text: text[:-1], "damaged or not whole"),
-        (lambda text: text.replace('"version": 1', '"version": 2', 1), "version 2 of the format"),
-        (lambda text: "node: {}\n", "expected a copy that `mpreg backup` made"),
-        (lambda text: "", "damaged or not whole"),
+        (lambda text: text.replace('"copied', '"c0pied').replace("/copied", "/c0pied"), "corrupt or truncated"),
+        (lambda text: text[: text.rindex("\n", 0, -1) + 1], "corrupt or truncated"),
+        (lambda text: text[:-1], "corrupt or truncated"),
+        (lambda text: text.replace('"version": 1', '"version": 2', 1), "format version 2"),
+        (lambda text: "node: {}\n", "expected a file from `mpreg backup`"),
+        (lambda text: "", "corrupt or truncated"),
     ],
 )
 def test_a_file_that_is_no_whole_copy_changes_nothing(ask, copy, change, complaint):
@@ -109,7 +111,7 @@ def test_a_file_that_is_no_whole_copy_changes_nothing(ask, copy, change, complai
 
 def test_a_pool_that_decides_is_left_alone(ask):
     told = ask("recover", "--yes", "--pool", POOL)
-    assert (told.exit_code, told.stderr) == (0, f"mpreg: {POOL} decides, so there is nothing to recover\n")
+    assert (told.exit_code, told.stderr) == (0, f"mpreg: {POOL} has a quorum, so there is nothing to recover\n")
 
 
 def test_losses_are_told_before_anything_happens(cli, canned):

@@ -32,7 +32,7 @@ def test_each_change_is_shown_until_nothing_is_left(cli, canned):
     done = cli("drain", "--api", url)
     assert (done.exit_code, json.loads(done.stdout)) == (0, {"state": "draining", "left": {}})
     assert done.stderr.splitlines() == [
-        "mpreg: left: 2 requests, 1 client, nodes c1 c2, the lead of regional:eu",
+        "mpreg: left: 2 requests, 1 client, nodes c1 c2, the leadership of regional:eu",
         "mpreg: left: 1 request, clusters shop",
     ]
     assert [each.path for each in asked] == ["/admin/drain"] + ["/api/drain"] * 4
@@ -51,7 +51,9 @@ def test_what_has_no_other_place_is_named(cli, canned, clock, left, args, took_s
     url, _ = canned(200, *answers(left))
     done = cli("drain", "--api", url, *args)
     assert done.exit_code == 1
-    assert done.stderr.splitlines()[-1].startswith(f"mpreg: no other place was found for 1 {next(iter(left))[:-1]};")
+    assert done.stderr.splitlines()[-1].startswith(
+        f"mpreg: drain incomplete: nothing took over 1 {next(iter(left))[:-1]};"
+    )
     assert clock[0] - 100 == pytest.approx(took_s, abs=emptying.LOOK_S)
 
 

@@ -118,7 +118,7 @@ def test_a_stream_that_broke_goes_on_where_it_ended(start, canned):
     assert [one.headers.get("last-event-id") for one in asked[:2]] == ["all", "e-1"]
     code, words = follower.interrupt()
     assert code == INTERRUPTED
-    assert "the node ended the stream; trying for 30 s more" in words
+    assert "the node closed the stream; retrying for 30 s more" in words
 
 
 @pytest.mark.slow

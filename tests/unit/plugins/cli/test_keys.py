@@ -40,8 +40,8 @@ def test_nodes_are_compared_by_fingerprints_that_tell_no_key(cli, tmp_path):
 @pytest.mark.parametrize(
     ("verb", "text", "why"),
     [
-        ("list", "node: {id: a}", "has no security.gossip_keys: make a key with `mpreg keys generate`"),
-        ("rotate", f"security: {{gossip_keys: [{'A' * 43}=, {'B' * 42}A=]}}", "finish the change that has begun"),
+        ("list", "node: {id: a}", "has no security.gossip_keys: generate one with `mpreg keys generate`"),
+        ("rotate", f"security: {{gossip_keys: [{'A' * 43}=, {'B' * 42}A=]}}", "finish the current rotation"),
     ],
 )
 def test_what_cannot_be_done_is_said(cli, tmp_path, verb, text, why):

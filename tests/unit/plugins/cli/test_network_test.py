@@ -49,7 +49,7 @@ def test_a_person_gets_a_table(cli, ports):
 def test_an_http_port_is_told_apart(cli, api):
     result = cli("network-test", "--target", api.removeprefix("http://"))
     assert result.exit_code == 1
-    assert "an HTTP server listens there: name the node's gossip or membership port" in result.stdout
+    assert "an HTTP server listens there: use the node's gossip or membership port" in result.stdout
 
 
 @contextmanager
@@ -76,7 +76,8 @@ def listening(answer):
 
 
 @pytest.mark.parametrize(
-    ("answer", "problem"), [(b"SSH-2.0-x\r\n", "its answer is not that of a node"), (None, "no node answers there")]
+    ("answer", "problem"),
+    [(b"SSH-2.0-x\r\n", "its response is not that of an mpreg node"), (None, "no mpreg node responds there")],
 )
 def test_a_stranger_is_told_apart(cli, answer, problem):
     with listening(answer) as target:
@@ -113,7 +114,7 @@ def test_a_node_with_tls_answers_those_who_show_a_certificate(cli, node, files):
     anyio.run(run)
     stranger, member = (json.loads(result.stdout) for result in results)
     assert (stranger["tls"], stranger["node"], results[0].exit_code) == ("TLSv1.3", None, 1)
-    assert "give --config, or --cert-file and --key-file" in stranger["problem"]
+    assert "pass --config, or --cert-file and --key-file" in stranger["problem"]
     assert (member["tls"], member["node"]["id"], results[1].exit_code) == ("TLSv1.3", "hub", 0)
 
 

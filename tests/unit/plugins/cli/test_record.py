@@ -88,7 +88,7 @@ def test_recordings_of_several_nodes_share_one_time_line(ask, federation, tmp_pa
     assert stopped["events"] == found["events"][: len(stopped["events"])]
     assert stopped["events"][-1]["node"] == "region"
     ended = replay(*files, "--route", "world")
-    assert (ended.returncode, "several files go only with --until" in ended.stderr) == (2, True)
+    assert (ended.returncode, "several files need --until" in ended.stderr) == (2, True)
 
 
 def test_a_member_that_gives_no_recording_is_named(ask, tmp_path, monkeypatch):
@@ -117,7 +117,7 @@ def test_a_hub_that_lies_writes_no_file_outside_the_folder(ask, tmp_path, monkey
 
     monkeypatch.setattr(record.NodeHttp, "get", lie)
     found = json.loads(ask("record", "collect", "--pool", "local:hub", str(tmp_path / "incident")).stdout)
-    assert found["missing"] == {"../outside": "no node can have this name"}
+    assert found["missing"] == {"../outside": "not a valid node id"}
     assert [file.name for file in tmp_path.iterdir()] == ["incident"]
 
 
@@ -132,7 +132,7 @@ def test_a_place_that_takes_no_recording_is_named(ask, tmp_path):
     file = tmp_path / "hub.yaml"
     file.write_text("a: 1")
     ended = ask("record", "collect", "--pool", "regional:eu", str(file))
-    assert (ended.exit_code, ended.stderr) == (1, f"mpreg: {file}: cannot make the folder: File exists\n")
+    assert (ended.exit_code, ended.stderr) == (1, f"mpreg: {file}: cannot create the directory: File exists\n")
     for path, why in (
         (file / "x.rec", "Not a directory"),
         (tmp_path / "missing" / "x.rec", "No such file or directory"),
@@ -174,7 +174,7 @@ def test_another_detector_gets_the_silences_of_a_recording(recording):
     (compared, *_) = json.loads(ended.stdout)["compared"]
     assert (compared["was"], compared["name"], compared["pool"]) == ("swim", "phi", "local:hub")
     ended = replay(recording, "--plugins", "consensus=raft")
-    assert (ended.returncode, "depends on votes that are not in a recording" in ended.stderr) == (2, True)
+    assert (ended.returncode, "lacks the votes that another engine would have needed" in ended.stderr) == (2, True)
 
 
 @pytest.mark.slow

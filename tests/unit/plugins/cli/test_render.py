@@ -317,7 +317,7 @@ warning  node n1 takes no new requests (for 1m 15s)
          What to do: Stop it.
 """,
     "doctor with many": """\
-3 findings. No answer from a, b.
+3 findings. No response from a, b.
 
 warning  a is ill (for 5s)
 warning  b is ill (for 5s)
@@ -329,7 +329,7 @@ warning  c is ill (for 5s)
          What to do: Look.
 """,
     "doctor without any": """\
-Nothing is wrong, as far as this node knows.
+No problems found, as far as this node knows.
 """,
     "members without any": """\
 no such member in the pools of this node; `mpreg topology` shows all pools of
@@ -360,7 +360,7 @@ federation: 6 nodes, 1 cluster
 │   ├── serves greet
 │   └── hub-b  local, us  failed
 │       └── n9  cluster, us  unknown
-└── pool local:hub-b is shown as hub-b saw it 1m 15s ago
+└── pool local:hub-b as hub-b reported it 1m 15s ago
 """,
     "topology in a circle": """\
 federation: 2 nodes, 1 cluster
@@ -393,8 +393,8 @@ mail       12        3   4096        0   1m 4s  global
 """,
     "proposals": """\
 ID       KEY       VALUE  STATUS   POOL         VOTES              PROPOSER  AGE
-hub-a-1  max_load  0.8    pending  regional:eu  1 yes, 1 no; 2 of  hub-a     4s
-                                                3 decide
+hub-a-1  max_load  0.8    pending  regional:eu  1 yes, 1 no;      hub-a     4s
+                                                quorum 2 of 3
 """,
     "state list": """\
 KEY        VALUE            SCOPE       POOL         POLICY           REVISION

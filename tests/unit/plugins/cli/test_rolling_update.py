@@ -98,13 +98,13 @@ def test_each_node_is_drained_restarted_and_waited_for(cli, nodes, capfd):
 def test_it_stops_at_the_first_problem_and_the_same_command_goes_on(cli, nodes):
     failing = cli("rolling-update", nodes.file('test "$NODE" != b && echo "$NODE" >> restarts'))
     assert failing.exit_code == 1
-    assert "b: the command ended with 1\n" in failing.stderr
-    assert "goes on with b.\nb may take no requests until then: `mpreg resume --api http://127" in failing.stderr
+    assert "b: the command exited with 1\n" in failing.stderr
+    assert "resumes with b.\nb may take no requests until then: `mpreg resume --api http://127" in failing.stderr
     assert nodes.order() == ["a"]
 
     done = cli("rolling-update", nodes.file())
     assert done.exit_code == 0, done.stderr
-    assert "goes on after a, updated 0s ago; to begin anew, delete " in done.stderr
+    assert "resuming after a, updated 0s ago; to start over, delete " in done.stderr
     assert nodes.order() == ["a", "b", "c"]
 
 
@@ -143,13 +143,13 @@ def test_two_updates_do_not_use_one_file_at_once(cli, nodes):
     with Progress(file):
         done = cli("rolling-update", file)
     assert (done.exit_code, nodes.calls) == (1, [])
-    assert "another rolling update is at work" in done.stderr
+    assert "another rolling update is using" in done.stderr
 
 
 @pytest.mark.parametrize(
     ("fault", "command", "why"),
     [
-        ({"reachable": 2}, "true", "a: after 0.3 s, global needs 2 voters to decide, and 2 of 3 answer"),
+        ({"reachable": 2}, "true", "a: after 0.3 s, global needs a quorum of 2 voters, and 2 of 3 are reachable"),
         ({}, "true", "a: after 0.3 s, the command has not restarted it"),
         ({"ill": {"a"}}, 'echo "$NODE" >> restarts', "a: after 0.3 s, it is degraded: consensus_manager"),
     ],

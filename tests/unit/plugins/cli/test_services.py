@@ -43,7 +43,7 @@ def elsewhere(ask, federation):
         (("cat.pay",), 0, ["cat-1", "cat-2"], ""),
         (("cat.pay", "--tag", "v", "--tag", "gpu=a"), 0, ["cat-1"], ""),
         (("cat.pay", "--status", "unhealthy", "--region", "eu"), 0, ["cat-2"], ""),
-        (("cat.pay", "--tag", "v=3"), 1, [], "passes the filters"),
+        (("cat.pay", "--tag", "v=3"), 1, [], "matches the filters"),
         (("cat-1",), 0, ["cat-1"], ""),
         (("watch",), 1, ["cat-3"], "has no healthy instance"),
         (("cat.pey",), 1, None, "did you mean 'cat.pay'"),
@@ -96,7 +96,7 @@ def test_all_pages_are_read_and_silent_nodes_are_named(cli, canned):
     )
     result = cli("services", "--api", url, *JSON)
     assert [each["name"] for each in json.loads(result.stdout)["services"]] == ["a", "b"]
-    assert (asked[1].path, "r-us did not answer" in result.stderr) == ("/api/services?after=a", True)
+    assert (asked[1].path, "r-us did not respond" in result.stderr) == ("/api/services?after=a", True)
 
 
 def test_a_watch_outlives_its_service():

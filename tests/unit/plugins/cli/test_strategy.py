@@ -40,8 +40,8 @@ def text_of(picture):
 
 def test_members_that_are_away_are_named():
     answer = {"family": "gossip", "strategy": "plumtree", "pool": POOL, "members": 2, "done": True}
-    assert "away" not in text_of(draw(answer))
-    assert "a, b; they follow when they return" in text_of(draw({**answer, "away": ["a", "b"]}))
+    assert "unreachable" not in text_of(draw(answer))
+    assert "a, b; they switch when they return" in text_of(draw({**answer, "away": ["a", "b"]}))
 
 
 @pytest.mark.slow
@@ -97,7 +97,7 @@ def test_who_watches_a_shadow_hears_that_another_swap_has_ended_it(ask, at_once)
     at_once(other)
     seen = ask(*SHADOW)
     assert (seen.exit_code, seen.stdout) == (1, "")
-    assert "another swap in regional:eu has ended this shadow before its time" in seen.stderr
+    assert "another swap in regional:eu ended this shadow run early" in seen.stderr
 
 
 @pytest.mark.parametrize(
@@ -107,8 +107,8 @@ def test_who_watches_a_shadow_hears_that_another_swap_has_ended_it(ask, at_once)
         (("gossip=plumtre",), "plumtree"),
         (("transport=nats",), "hub: nats needs security.gossip_keys"),
         (("colour=blue",), "expected consensus, failure_detector, gossip, routing or transport, got 'colour'"),
-        (("gossip=plumtree", "--shadow", "10"), "expected a time such as 30s, 10m or 2h, got '10'"),
-        (("consensus=raft", "--shadow", "10m"), "cannot work side by side"),
+        (("gossip=plumtree", "--shadow", "10"), "expected a duration such as 30s, 10m or 2h, got '10'"),
+        (("consensus=raft", "--shadow", "10m"), "cannot run side by side"),
     ],
 )
 def test_a_swap_that_cannot_be_says_why(ask, arguments, complaint):

@@ -44,7 +44,7 @@ def test_a_certificate_and_its_key_go_together_and_the_key_is_its_owners(cli, fo
         (("--node", "a", "--hub-tier", "town"), 2, "expected one of global, regional, local, cluster"),
         (("--client", "a", "--hub-tier", "local"), 2, "for a node"),
         (("--node", "a", "--days", "0"), 2, "days"),
-        (("--node", "a", "--dir", "/nowhere"), 1, "authority: /nowhere/ca.pem: no such file or directory; --dir names"),
+        (("--node", "a", "--dir", "/nowhere"), 1, "CA: /nowhere/ca.pem: no such file or directory; --dir sets"),
     ],
 )
 def test_what_is_asked_wrongly_is_said(cli, folder, args, code, says):
@@ -113,7 +113,7 @@ def test_a_revoked_certificate_is_not_renewed_because_its_key_may_be_stolen(cli,
 
 def test_what_was_never_signed_cannot_be_revoked(cli, folder):
     for args, code, says in [
-        (("--node", "a"), 1, "this authority has signed nothing for spiffe://planet/node/a"),
+        (("--node", "a"), 1, "this CA has issued no certificate for spiffe://planet/node/a"),
         ((), 2, "expected --node ID or --client NAME"),
         (("--node", "a", "--client", "b"), 2, "expected --node ID or --client NAME"),
     ]:
@@ -126,7 +126,7 @@ def test_an_authority_renews_only_what_it_signed(cli, folder, tmp_path_factory):
     other = tmp_path_factory.mktemp("other")
     assert cli("tls", "ca", "create", "--federation", "planet", "--dir", str(other)).exit_code == 0
     foreign, key = created(cli, other, "--node", "a")
-    wrong = {foreign: "this authority has made", key: "as PEM", folder / "no.pem": "no such file"}
+    wrong = {foreign: "this CA issued", key: "a PEM certificate", folder / "no.pem": "no such file"}
     wrong[folder / "ca.pem"] = "expected the certificate of a node or client"
     before = foreign.read_bytes()
     good, _ = created(cli, folder, "--node", "b")

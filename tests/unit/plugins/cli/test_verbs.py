@@ -180,7 +180,7 @@ def test_a_proposal_is_committed_and_listed(ask):
     assert (decided["status"], decided["value"]) == ("committed", 0.8)
     listed = data(ask("proposals", *JSON))["proposals"]
     assert decided["id"] in [proposal["id"] for proposal in listed]
-    assert "1 yes, 0 no; 1 of 1 decide" in ask("proposals", *TABLE).stdout
+    assert "1 yes, 0 no; quorum 1 of 1" in ask("proposals", *TABLE).stdout
 
 
 def test_a_vote_on_an_unknown_proposal_is_refused(ask):
@@ -234,7 +234,7 @@ def test_a_service_that_is_nowhere_is_said_and_is_1(ask):
     result = ask("discover", "nowhere", *JSON)
     assert result.exit_code == 1
     assert json.loads(result.stdout)["candidates"] == []
-    assert result.stderr == "mpreg: no cluster that serves 'nowhere' is known here\n"
+    assert result.stderr == "mpreg: no known instance of 'nowhere'\n"
 
 
 @pytest.mark.parametrize(("statuses", "code"), [(["unknown"], 1), (["degraded", "unknown"], 0)])
@@ -242,7 +242,7 @@ def test_a_service_that_no_way_leads_to_is_1(ask, monkeypatch, statuses, code):
     candidates = [{"status": status} for status in statuses]
     monkeypatch.setattr("mpreg_cli.discover.show", lambda *_: {"candidates": candidates})
     result = ask("discover", "pay")
-    assert (result.exit_code, "no way leads to a cluster that serves 'pay' now" in result.stderr) == (code, bool(code))
+    assert (result.exit_code, "no route to an instance of 'pay'" in result.stderr) == (code, bool(code))
 
 
 def test_a_request_is_answered_with_its_path(ask):
@@ -321,7 +321,7 @@ def test_a_drained_node_is_unhealthy_until_it_resumes(ask):
     drained = ask("health")
     assert (drained.exit_code, json.loads(drained.stdout)["status"]) == (1, "draining")
     refused = ask("clusters", "register", "shop", "--service", "pay").stderr
-    assert refused.startswith("mpreg: unavailable: hub is draining: it takes nothing new; ask another node")
+    assert refused.startswith("mpreg: unavailable: hub is draining: it accepts no new work; use another node")
     assert ask("members", *TABLE).stdout.count("draining") == 2
     assert data(ask("resume"))["state"] == "ready"
     assert ask("health").exit_code == 0
@@ -340,8 +340,8 @@ def test_a_request_is_followed_to_the_node_that_answers(ask):
 def test_a_request_without_an_answer_is_shown_and_kept(ask):
     failed = ask("trace", "nobody-has-this", *TABLE)
     assert failed.exit_code == 1
-    assert "no_route (world): nobody serves 'nobody-has-this'" in failed.stdout
-    assert ask("trace", "a-quiet-service", "--past", *TABLE).stdout == "No such request was slow or failed of late.\n"
+    assert "no_route (world): no known instance of 'nobody-has-this'" in failed.stdout
+    assert ask("trace", "a-quiet-service", "--past", *TABLE).stdout == "No recent slow or failed request matches.\n"
     failed = json.loads(ask("trace", "nor-this", "--timeout", "0.01", *JSON).stdout)["trace_id"]
     assert [each["service"] for each in data(ask("trace", failed, "--past", *JSON))["traces"]] == ["nor-this"]
     past = ask("trace", "nobody-has-this", "--past", *TABLE)

@@ -123,7 +123,7 @@ def stranger():
 def test_a_server_that_is_no_node_is_3(cli, stranger, args):
     result = cli(*args, "--api", stranger)
     assert (result.exit_code, result.stdout) == (3, "")
-    assert "expected the answer of an mpreg node, got status 200 with text/html" in result.stderr
+    assert "expected the response of an mpreg node, got status 200 with text/html" in result.stderr
 
 
 def test_the_url_may_come_from_the_environment_and_a_flag_is_stronger(cli, api, stranger, monkeypatch):

@@ -23,7 +23,7 @@ class Busy:
     at = 0
 
     async def call(self, path, body, kind):
-        raise EtcdError("it has too much to do")
+        raise EtcdError("it is overloaded")
 
 
 def busy():
@@ -52,7 +52,7 @@ async def test_after_each_error_the_next_try_comes_later(monkeypatch):
         tasks.start_soon(companion._write)
     assert slept[:4] == [DELAY_S, 2 * DELAY_S, 4 * DELAY_S, 8 * DELAY_S]
     assert slept[-1] == DELAY_S_MAX
-    assert set(companion.heard) == {Failure("it has too much to do", writing=True)}
+    assert set(companion.heard) == {Failure("it is overloaded", writing=True)}
 
 
 class Website(BaseHTTPRequestHandler):
@@ -70,7 +70,7 @@ async def test_an_endpoint_that_is_no_etcd_is_told():
     with HTTPServer(("127.0.0.1", 0), Website) as server:
         Thread(target=server.serve_forever, daemon=True).start()
         async with Gateway(EtcdOptions(endpoints=(f"http://127.0.0.1:{server.server_port}",))) as gateway:
-            with pytest.raises(EtcdError, match="this is no etcd"):
+            with pytest.raises(EtcdError, match="the endpoint is not etcd"):
                 await gateway.call("/v3/kv/range", {}, RangeResponse)
         server.shutdown()
 

@@ -193,7 +193,7 @@ def test_health_says_what_is_wrong_until_it_works_again(desk):
     desk.hear(Progress(1, 7, 11))
     assert desk.engine.health() == ""
     desk.wait(5.5)
-    assert "it does not answer" in desk.engine.health()
+    assert "it does not respond" in desk.engine.health()
 
 
 def test_while_most_members_use_another_engine_nothing_is_decided(desk):

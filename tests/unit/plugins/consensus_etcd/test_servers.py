@@ -61,7 +61,7 @@ async def test_an_etcd_without_space_says_what_to_do_and_goes_on_when_it_has_som
                 members.ask("a", Write(0, record(f"k{number}", b"x" * 100_000)))
             trouble = await told(members)
             assert trouble.writing
-            assert trouble.why.startswith("it has no space left: compact and defragment it, then disarm the alarm")
+            assert trouble.why.startswith("out of space: compact and defragment it, then disarm the NOSPACE alarm")
             await members.reached("a", Watch(0, 2))  # reads go on
             end = servers.call("/v3/kv/deleterange", key="/", range_end="0")["header"]["revision"]
             servers.call("/v3/kv/compaction", revision=end, physical=True)
@@ -103,7 +103,7 @@ async def test_users_and_their_rights(tmp_path):
         password.write_text("wrong")
         async with companions(servers, **login) as members:
             members.ask("a", Load())
-            assert "it does not know this user with this password" in (await told(members)).why
+            assert "it rejected the user name or password" in (await told(members)).why
 
 
 async def test_tls_with_certificates_on_both_sides(tmp_path, files):  # noqa: F811

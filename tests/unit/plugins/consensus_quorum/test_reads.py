@@ -79,7 +79,7 @@ def test_too_many_reads_are_refused(make_pool: Any) -> None:
     pool = make_pool(3)
     pool.partition(["n0"], ["n1", "n2"])
     reads = [pool.read("n0", timeout=1) for _ in range(1_001)]
-    assert pool.read_done(reads[-1]).reason == "1000 reads wait"
+    assert pool.read_done(reads[-1]).reason == "1000 reads are pending"
     pool.run(2)
     assert [pool.read_done(read).ok for read in reads] == [False] * 1_001
     assert pool.nodes["n0"].machine.snapshot().reads == 0

@@ -108,7 +108,7 @@ def test_all_reads_that_wait_are_one_question_and_done_when_enough_is_applied() 
     assert isinstance(first, ReadIndex)
     assert read(lone, "r2") == read(lone, "r3") == []
     lone.hear("n1", ReadIndexResponse(first.nonce - 1, 1))
-    assert read_done(lone) == [], "the answer to another question"
+    assert read_done(lone) == [], "a response to another request"
     lone.hear("n1", ReadIndexResponse(first.nonce, 2))
     assert read_done(lone) == [], "entry 2 is not applied"
     (_, second) = lone.hear("n1", heartbeat(1, 2, 2))[::-1]
@@ -163,9 +163,9 @@ def test_reads_are_bounded() -> None:
             read(lone, name)
         assert (read_done(lone), lone.machine.snapshot().reads) == ([], 2)
         read(lone, "c")
-        assert read_done(lone) == [ReadDone("c", False, "2 reads wait")]
+        assert read_done(lone) == [ReadDone("c", False, "2 reads are pending")]
     read(lone, "d", 0)
-    assert read_done(lone) == [ReadDone("d", False, "no time left")]
+    assert read_done(lone) == [ReadDone("d", False, "deadline exceeded")]
 
 
 def test_a_leader_answers_reads_when_a_majority_has_confirmed_that_it_leads() -> None:

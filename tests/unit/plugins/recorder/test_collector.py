@@ -24,7 +24,7 @@ async def test_a_member_that_sends_without_an_end_is_cut_off(monkeypatch, conten
 
     node = SimpleNamespace(request=request)
     hub = Collector(SimpleNamespace(node=node, serve=lambda service, handler: None), lambda: None)
-    with pytest.raises(HandlerError, match="liar sends more than a recording can have"):
+    with pytest.raises(HandlerError, match="liar exceeds the size limit of a recording"):
         async for _ in hub.lines_of("liar"):
             pass
     assert len(asked) < 30

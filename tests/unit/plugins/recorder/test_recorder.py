@@ -169,7 +169,7 @@ def kept_bytes(node):
 async def test_a_file_that_is_not_whole_is_refused(node):
     async with node("g", "global", "world") as g:
         lines = await recorded(g)
-    with pytest.raises(BadRecordingError, match="is not whole"):
+    with pytest.raises(BadRecordingError, match="is truncated"):
         read(lines[:-1])
     with pytest.raises(BadRecordingError, match="expected a recording"):
         read(['{"mpreg": "backup"}'])

@@ -50,9 +50,9 @@ def test_nothing_that_needs_a_replay_is_written_for_an_old_recording(old, tmp_pa
     wanted = ("--until", "ready", "--report", tmp_path, "--redact", tmp_path, "--to-test", tmp_path / "test_a.py")
     ended = replay(old, *wanted, "--output", "table")
     assert (ended.returncode, [*tmp_path.iterdir()]) == (1, [])
-    assert "nothing is done for --until, --redact, --report, --to-test" in ended.stderr
+    assert "these options are ignored: --until, --redact, --report, --to-test" in ended.stderr
     assert "  3  requests/ask\n" in ended.stdout
-    assert ended.stdout.endswith("not replayed, for that takes mpreg 0.1.0 (commit 2c48a603)\n")
+    assert ended.stdout.endswith("not replayed, which needs mpreg 0.1.0 (commit 2c48a603)\n")
 
 
 def test_a_test_that_was_made_from_an_old_recording_does_not_pass_in_silence(old):

@@ -87,7 +87,7 @@ def test_one_that_ends_the_process_is_named_with_the_reason_in_json_too(tmp_path
     (report,) = json.loads(done.stdout)
     (finding,) = report["findings"]
     assert (done.returncode, report["passed"], finding["verdict"]) == (1, False, "failed")
-    assert finding["detail"] == "the checks could not be played: the process ended with 3"
+    assert finding["detail"] == "the checks could not be run: the process exited with 3"
 
 
 @pytest.mark.slow_except_first

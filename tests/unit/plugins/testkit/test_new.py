@@ -55,9 +55,13 @@ def test_the_folder_that_one_is_in_gives_the_name(cli, tmp_path, monkeypatch):
         (("new", "--family", "transport"), 2, "Copy plugins/mpreg-transport-tcp of mpreg's repository"),
         (("new", "--name", "My-Name"), 2, "expected lower-case letters, digits and _"),
         (("new", "--name", "swim"), 2, "mpreg-detector-swim has a failure_detector strategy swim: choose another name"),
-        (("new", "--name", "node_id"), 2, "its class would be called NodeId, as something that it uses is"),
-        (("new", "--name", "struct"), 2, "its class would be called Struct, as something that it uses is"),
-        (("full",), 1, "is there already"),
+        (
+            ("new", "--name", "node_id"),
+            2,
+            "its class would be called NodeId, which clashes with a name that it imports",
+        ),
+        (("new", "--name", "struct"), 2, "its class would be called Struct, which clashes with a name that it imports"),
+        (("full",), 1, "already exists"),
         (("full/mine.txt/new",), 1, "cannot be written: Not a directory"),
     ],
 )

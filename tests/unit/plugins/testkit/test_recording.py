@@ -71,5 +71,5 @@ def test_the_report_shows_the_federation_at_each_moment(outcome, tmp_path):
         window.run("document.querySelector('.faults button').click()")
         assert "1 failed, 10 alive" in window.text("#verdict")
         assert "us-east-1 failed" in window.text("#feed-list")
-        assert "every promise was kept" in window.text("#figures")
+        assert "all invariants held" in window.text("#figures")
         assert window.complaints() == []

@@ -90,7 +90,7 @@ async def test_if_the_server_is_away_nobody_is_failed_and_all_are_back_soon_afte
             server.stop()
             await until(lambda: federation.r.health().checks["transport"].status == "degraded", 5)
             reasons = str(federation.r.health().checks["transport"].details)
-            assert f"nobody in the global pool is reached: {server.url}: " in reasons, reasons
+            assert f"no member of the global pool is reachable: {server.url}: " in reasons, reasons
             await anyio.sleep(AWAY_S)
             server.start()
             await federation.until_it_answers(BACK_S)

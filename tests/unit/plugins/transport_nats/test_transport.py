@@ -135,7 +135,7 @@ async def test_a_server_that_hangs_is_noticed(monkeypatch):
         async with serving(server.url) as (node, sink):
             server.freeze()
             await until(lambda: sink.links[-1] == f"{server.url}: the connection broke")
-            with pytest.raises(TransportError, match="no way to NATS"):
+            with pytest.raises(TransportError, match="no connection to NATS"):
                 await node.send(THERE["gossip"], "gossip", [b"x"])
 
 

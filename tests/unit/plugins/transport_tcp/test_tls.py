@@ -258,7 +258,7 @@ async def test_an_authority_that_counts_no_more_ends_the_connections_that_are_op
             await other.sink.until(lambda other=other, hello=hello: hello in other.sink.bodies)
         hubs.become(Certificates(*files.node(), files.ca, "mpreg"))
         await hub.sink.until(lambda: bool(hub.sink.details))
-        assert hub.sink.details == ["the authority of its certificate is not trusted any more"]
+        assert hub.sink.details == ["the CA of its certificate is not trusted any more"]
         assert friend.transport.stats()["connections_open"] == 1
 
 

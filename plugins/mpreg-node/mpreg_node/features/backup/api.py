@@ -1,7 +1,7 @@
 """Async API of the feature `backup`: `node.feature("backup")`, which the HTTP API uses.
 
 A backup is JSON Lines. The first line is a header, then come chunks of keys, and the last has the SHA-256 of all
-lines before. `docs/how-to/backup.md` describes the format.
+lines before. `docs/backup.md` describes the format.
 """
 
 import json
@@ -110,7 +110,7 @@ class BackupApi:
     def _refuse_outside(self, pool: PoolId) -> None:
         """Raise `ConflictError` if the pool uses an external consensus service that is failing."""
         if why := self._backup.stack(pool).trouble():
-            raise ConflictError(f"{why}. Repair that: `recover` is only for pools whose members vote", where=pool)
+            raise ConflictError(f"{why}. Fix that: `recover` is only for pools whose members vote", where=pool)
 
     # a restore
 
@@ -200,7 +200,7 @@ class BackupApi:
         """Force a new quorum in a pool that has lost its own for good. Raises `ConflictError` if it has a quorum."""
         self._refuse_outside(pool)
         if await self._has_quorum(pool):
-            raise ConflictError(f"pool {pool} decides, so there is nothing to recover", where=pool)
+            raise ConflictError(f"pool {pool} has a quorum, so there is nothing to recover", where=pool)
         with self._access.step():
             self._backup.recover(pool)
         with suppress(NotFoundError):

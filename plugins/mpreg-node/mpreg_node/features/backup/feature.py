@@ -63,7 +63,9 @@ class Backup(Feature):
         stack = self._state.stacks.get(pool)
         if stack is None:
             pools = " and ".join(sorted(self._state.stacks)) or "no pool yet"
-            raise NotFoundError(f"this node is not in pool {pool}, but in {pools}; ask a member of it", where="pool")
+            raise NotFoundError(
+                f"this node is not in pool {pool}, but in {pools}; use a member of that pool", where="pool"
+            )
         return stack
 
     def copies(self, pool: PoolId) -> Copies:
@@ -120,7 +122,7 @@ class Backup(Feature):
         stack = self.stack(pool)
         engine = stack.consensus
         if getattr(engine.machine, "on_recover", None) is None:
-            raise InvalidInputError(f"the engine {engine.part.strategy} cannot go on without its voters", where=pool)
+            raise InvalidInputError(f"the engine {engine.part.strategy} cannot recover without its voters", where=pool)
         me, present = self._state.id, {member.id for member in stack.table.present()}
         others = sorted(present.intersection(stack.counted() or present).difference(stack.forgetful(), {me}))
         if me not in stack.forgetful() or not others:
@@ -128,4 +130,4 @@ class Backup(Feature):
             if me in stack.counted():
                 return
         where = f"run `mpreg recover` at {' or '.join(others[:NAMED])}" if others else "restart all its hubs"
-        raise ConflictError(f"this node has lost what {pool} decided; {where}", where=me)
+        raise ConflictError(f"this node has lost the consensus state of {pool}; {where}", where=me)

@@ -9,5 +9,5 @@ from mpreg_node.features.backup.feature import Backup
 @hookimpl
 def mpreg_features() -> list[FeatureSpec[Backup]]:
     """The feature `backup`."""
-    summary = "Copies the state of a pool, brings a pool back to a copy, and recovers a pool without a quorum."
+    summary = "Backs up and restores the state of a pool, and recovers a pool without a quorum."
     return [FeatureSpec(name="backup", summary=summary, create=Backup, api=BackupApi)]

@@ -22,7 +22,7 @@ from mpreg_core.units import MS_PER_S
 from mpreg_node.kernel.state import NodeState
 
 _REQUIRED_ROLES: dict[type[Struct], tuple[Role, str]] = {
-    Ask: ("operator", "asking a service"),
+    Ask: ("operator", "calling a service"),
     Offer: ("operator", "serving"),
     Publish: ("operator", "publishing"),
     Subscribe: ("viewer", "subscribing"),
@@ -46,7 +46,7 @@ def admit(state: NodeState, source: Endpoint, hello: ClientHello, shown: Identit
     if state.draining:
         raise state.refusal()
     if connected >= CLIENTS_MAX:
-        raise OverloadedError(f"{CLIENTS_MAX} clients are connected to this hub, and it takes no more; use another hub")
+        raise OverloadedError(f"this hub is at its limit of {CLIENTS_MAX} clients; use another hub")
     return identity
 
 
@@ -55,9 +55,7 @@ def _identify(state: NodeState, source: Endpoint, token: str) -> Identity:
     if settings.authenticator is not None:
         return settings.authenticator.identify(token, state.wall_ms)
     if not settings.open_to_all and not _is_loopback(source.host):
-        raise ForbiddenError(
-            "this node takes clients of other machines only if its security.authentication is configured"
-        )
+        raise ForbiddenError("this node accepts remote clients only if its security.authentication is configured")
     return ANYBODY
 
 
@@ -67,7 +65,7 @@ def check_request(state: NodeState, ask: Ask) -> None:
         raise state.refusal()
     if not 0 < ask.budget_ms <= REQUEST_TIMEOUT_S_MAX * MS_PER_S or len(ask.payload) > REQUEST_BYTES_MAX:
         raise InvalidInputError(
-            f"expected a time-out of 1 ms to {REQUEST_TIMEOUT_S_MAX} s, up to {REQUEST_BYTES_MAX} bytes of payload"
+            f"expected a timeout of 1 ms to {REQUEST_TIMEOUT_S_MAX} s, up to {REQUEST_BYTES_MAX} bytes of payload"
         )
 
 

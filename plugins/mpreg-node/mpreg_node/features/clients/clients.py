@@ -197,7 +197,7 @@ class Clients(Feature):
         """Handle a frame that was not sent: retry a call elsewhere, or replace a response by a short error."""
         message = _sent.decode(envelope.body) if envelope.channel == CLIENT_CHANNEL else None
         if isinstance(message, Call):
-            self._refused(message.call, to, FULL.code, why or "too many bytes wait for the client that serves it")
+            self._refused(message.call, to, FULL.code, why or "the send buffer of the client that serves it is full")
         elif isinstance(message, Answer) and message.payload and not why:
             send_to_client(self._state, to, answer_of(message.number, no_room("", self._state.id)))
 
@@ -244,7 +244,7 @@ class Clients(Feature):
         self.subscriptions.retire(session)
         for request_id in tuple(session.asked.values()):
             self._requests.cancel(request_id)
-        self._services.retire(session, f"its connection to {self._state.id} has ended")
+        self._services.retire(session, f"its connection to {self._state.id} has closed")
         for call in tuple(session.calls):
             lost = PROGRAM_LOST
             self._requests.on_handled(call, lost.code, b"", lost.when, delivered=lost.delivered, client=str(source))

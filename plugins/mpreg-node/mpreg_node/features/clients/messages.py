@@ -80,7 +80,7 @@ class ClientMessages:
                     self._messages.custody.on_gone(str(session.source), subscribe.queue)
         elif key not in session.wants:
             if len(session.wants) >= CLIENT_SUBSCRIPTIONS_MAX:
-                advice = "end some, use wildcards, or connect another client"
+                advice = "unsubscribe from some, use wildcards, or connect another client"
                 raise OverloadedError(f"a client may have at most {CLIENT_SUBSCRIPTIONS_MAX} subscriptions; {advice}")
             token = session.wants[key] = self._messages.subscribe(*key, client=str(session.source))
             if subscribe.queue:

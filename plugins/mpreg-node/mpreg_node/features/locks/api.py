@@ -106,7 +106,7 @@ class LocksApi:
             raise
         made.check(call.key, self._locks.node)
         if not made.applied:
-            raise UnavailableError("another decision about the key came first; ask again", where=call.key)
+            raise UnavailableError("a concurrent write to the key was committed first; retry", where=call.key)
         return made.written(call.key)
 
     async def _renew(self, call: StateCall) -> None:
@@ -114,7 +114,7 @@ class LocksApi:
             lambda _, answer: self._locks.leases.renew(answer, call.scope, call.key, call.index)
         )
         if not made.applied:
-            raise UnavailableError("the renewal was not decided; ask again", where=call.key)
+            raise UnavailableError("the renewal was not committed; retry", where=call.key)
 
     # listing
 
@@ -174,4 +174,4 @@ class LocksApi:
         try:
             await self._access.node.state.delete(entry.key, scope=entry.scope, if_version=entry.version)
         except MpregError as error:
-            logger.info("the key %s was not given back: %s", entry.key, error, extra={"event": "LockKept"})
+            logger.info("the key %s was not released: %s", entry.key, error, extra={"event": "LockKept"})

@@ -132,9 +132,9 @@ class LockLeases:
         full = self._replication.scopes.full(scope, key)
         held = self._replication.store.state(full)
         if not isinstance(held, Decision) or held.newest < index:
-            raise UnavailableError("this node has not heard of the lease yet", where=key)
+            raise UnavailableError("the lease has not replicated to this node yet", where=key)
         if held.index != index or not held.alive():
-            raise ConflictError("the lease is over: the key is gone, or somebody else wrote it", where=key)
+            raise ConflictError("the lease has ended: the key was deleted or overwritten", where=key)
         self._decisions.follow(answer, full, held, TRY_NS, gone=False)
 
     def _renew_mine(self, full: FullKey, mine: OwnLease) -> None:

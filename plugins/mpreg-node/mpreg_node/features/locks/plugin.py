@@ -11,5 +11,5 @@ from mpreg_node.features.locks.feature import Locks
 @hookimpl
 def mpreg_features() -> Sequence[FeatureSpec[Locks]]:
     """The feature `locks`."""
-    summary = "Gives a lock to one program after the other, and ends it if its holder dies."
+    summary = "Distributed locks with a wait queue; a lock is released if its holder dies."
     return (FeatureSpec(name="locks", summary=summary, create=Locks, api=LocksApi),)

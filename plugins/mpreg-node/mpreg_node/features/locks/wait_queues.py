@@ -89,9 +89,9 @@ class WaitQueues:
         if before is not None:  # this node may have missed that the key is gone
             self._decisions.read(lambda _: None, scope, timeout_ns)
             if before.answer is not None:
-                before.answer(UnavailableError("the program asked again", where=key))
+                before.answer(UnavailableError("superseded by a newer request of the same client", where=key))
         elif self._waiting >= WAITING_MAX:
-            message = f"{WAITING_MAX} programs wait for keys at this node already"
+            message = f"this node is at its limit of {WAITING_MAX} lock waiters"
             raise OverloadedError(message, where=self._state.id)
         else:
             self._waiting += 1
@@ -138,7 +138,9 @@ class WaitQueues:
         """Return the error that explains why a waiter did not get the key."""
         entry = self._replication.store.entry(full)
         if entry is None:
-            return NoQuorumError("the key is free, but the pool has not decided in time who gets it", where=full.key)
+            return NoQuorumError(
+                "the lock is free, but the pool did not commit its next holder in time", where=full.key
+            )
         holder = entry.value.get("holder") if isinstance(entry.value, dict) else None
         return ExistsError(f"{holder or 'another program'} holds it", where=full.key)
 

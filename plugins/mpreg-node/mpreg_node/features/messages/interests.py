@@ -34,7 +34,7 @@ def read_key(key: str) -> Interest:
     """The interest of a row. Raises `ValueError`."""
     pattern, space, queue = key.partition(" ")
     if max(len(pattern), len(queue)) > TOPIC_CHARACTERS_MAX or not is_pattern(pattern) or (space and not queue):
-        raise ValueError(f"expected a pattern, and perhaps a space and a queue group, got {key!r:.80}")
+        raise ValueError(f"expected a pattern, optionally followed by a space and a queue group, got {key!r:.80}")
     return pattern, queue
 
 

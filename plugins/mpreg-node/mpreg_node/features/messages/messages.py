@@ -118,7 +118,7 @@ class Messages(Feature):
 
     def _record(self, topic: str, payload: bytes, *, at_least_once: bool) -> MessageRecord:
         if len(topic) > TOPIC_CHARACTERS_MAX or not is_topic(topic):
-            raise InvalidInputError(f"expected a topic of words between dots, without * and #, got {topic!r:.80}")
+            raise InvalidInputError(f"expected a topic of dot-separated words, without * and #, got {topic!r:.80}")
         if len(payload) > MESSAGE_BYTES_MAX:
             raise PayloadTooLargeError(f"expected a message of at most {MESSAGE_BYTES_MAX} bytes, got {len(payload)}")
         if not is_payload(payload):
@@ -128,7 +128,7 @@ class Messages(Feature):
     def _refuse_if_full(self, held: HeldMessage) -> bool:
         if self.custody.has_room(len(held.record.payload), held.publisher):
             return False
-        why = f"{len(self.custody)} messages wait at this node until others have taken them on"
+        why = f"the store-and-forward buffer of this node is full: {len(self.custody)} messages are unacknowledged"
         held.done(OverloadedError(why, where=self._state.id))
         return True
 

@@ -147,7 +147,7 @@ class Spool:
         try:
             changes = _changes.decode(record)
         except MsgspecError as error:
-            raise ProtocolError(f"expected a record of messages, got bytes that are none: {error}") from None
+            raise ProtocolError(f"expected a record of messages, got invalid bytes: {error}") from None
         for change in changes:
             if isinstance(change, SpooledMessage):
                 self.put(SpoolEntry(change))

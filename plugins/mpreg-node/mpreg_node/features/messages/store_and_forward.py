@@ -62,7 +62,7 @@ class StoreAndForward:
         self._state = state
         self._fanout = fanout
         self.kept = Spool()
-        self.journaled = JournaledStore(state, self.kept, CUSTODY_JOURNAL, "the messages in it are lost then")
+        self.journaled = JournaledStore(state, self.kept, CUSTODY_JOURNAL, "its messages are then lost")
         self._recent: BoundedCache[str, MessageRecord] = BoundedCache(RECENT_MESSAGES_MAX, RECENT_BYTES_MAX)
         self._asked: OrderedDict[Key, NodeId] = OrderedDict()  # who asked for a group's messages that were taken on
         self._purged_ns = -NS_PER_S

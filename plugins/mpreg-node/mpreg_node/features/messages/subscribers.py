@@ -42,7 +42,7 @@ class Subscribers:
             expected = f"a pattern and a queue of at most {TOPIC_CHARACTERS_MAX} characters each"
             raise InvalidInputError(f"expected {expected}, got {pattern!r:.80} and {queue!r:.80}")
         if len(self._by_token) >= SUBSCRIPTIONS_MAX:
-            advice = "end some, or subscribe at another node"
+            advice = "unsubscribe from some, or subscribe at another node"
             raise OverloadedError(f"{SUBSCRIPTIONS_MAX} subscriptions are open at this node; {advice}")
         token = next(self._tokens)
         self._by_token[token] = Subscriber(pattern, queue, client)

@@ -126,7 +126,7 @@ class UnclaimedMessages:
     def _ask(self, held: HeldMessage) -> None:
         topic, size = held.record.topic, len(held.record.payload)
         if self._asking_count >= CUSTODY_MESSAGES_MAX or self._asking_bytes + size > CUSTODY_BYTES_MAX:
-            why = f"{self._asking_count} messages wait at this node for an answer of its hub; publish more slowly"
+            why = f"{self._asking_count} messages wait at this node for its hub's acknowledgement; publish more slowly"
             held.done(OverloadedError(why, where=self._state.id))
             return
         if topic not in self._asking:

@@ -20,41 +20,41 @@ from mpreg_node.observe.health import ONE_STRATEGY, STOPPED, lacking
 
 ADVICE: dict[str, tuple[str, str]] = {
     "dead_hub": (
-        "The nodes below it join other hubs. If some do not, they are listed here, too.",
-        "Start it again. If the machine is lost, start a new one with the same id. If it runs, see `mpreg health` "
-        "there, and check its `network.advertise_host` and the firewalls.",
+        "Its child nodes fail over to other hubs. Those that do not are listed here, too.",
+        "Restart it. If the machine is lost, start a new one with the same id. If it runs, see `mpreg health` there, "
+        "and check its `network.advertise_host` and the firewalls.",
     ),
     "lost_nodes": (
-        "They may be dead, or cut off with their hub. What only they served is missing.",
-        "Look whether their machines run. Start the hub again, or let them join another one.",
+        "They may be dead, or cut off with their hub. Services that only they served are unavailable.",
+        "Check that their machines are up. Restart the hub, or let them join another one.",
     ),
     "lost_clusters": (
-        "Nobody finds these applications.",
-        "Start the hub again: it knows them if it has a `node.data_dir`. Otherwise, register them again. A hub on "
+        "These applications cannot be discovered.",
+        "Restart the hub: it restores them if it has a `node.data_dir`. Otherwise, register them again. A hub on "
         "another machine does not take over an application that has a loopback address.",
     ),
     "no_healthy_instance": (
         "Requests to the service fail.",
-        "Repair an instance, or start one: `mpreg services` shows each with its check. If one is gone for good, "
-        "`mpreg clusters deregister ID` ends this report. If the node that lost it has failed, start it.",
+        "Fix or start an instance: `mpreg services` shows each with its health check. If one is permanently gone, "
+        "`mpreg clusters deregister ID` clears this finding. If the node that lost it has failed, restart that node.",
     ),
     "served_from_far_away": (
         "Requests from these regions go to another region, and take longer.",
-        "Repair or start an instance there: `mpreg services` shows each with its check. If an instance is gone for "
-        "good, `mpreg clusters deregister ID` ends this report.",
+        "Fix or start an instance there: `mpreg services` shows each with its health check. If one is permanently "
+        "gone, `mpreg clusters deregister ID` clears this finding.",
     ),
     "service_degraded": (
-        "The service answers, but has less capacity.",
+        "The service is available, but with less capacity.",
         "See which instances are not healthy, and why: `mpreg services NAME`.",
     ),
     "service_failing": (
-        "Most requests end in an error or a time-out. No instance is ejected, because none is known to do better.",
+        "Most requests fail or time out. No instance is ejected, because none is known to do better.",
         "Read the logs of the instances, which `mpreg services NAME` lists. Look for a cause that they share: a "
         "database, a new release, or a caller that sends bad payloads.",
     ),
     "breaker_open": (
         "That node sends the requests to other instances, if there are any.",
-        "Read the log of the instance, and test the line to it. The breaker closes by itself after a good probe.",
+        "Read the log of the instance, and test the network path to it. The breaker closes after a successful probe.",
     ),
     "outdated_directory": (
         "These members may send requests to instances that are gone, and may not find new ones.",
@@ -62,141 +62,153 @@ ADVICE: dict[str, tuple[str, str]] = {
         "directory is too large: move services to another hub.",
     ),
     "service_record_cut": (
-        "Its services are found, but each counts as one healthy instance, and its clients are not found by name.",
-        "Connect some of the clients to a hub, or to another node. The finding ends five minutes after the last cut.",
+        "Its services are discoverable, but each counts as one healthy instance, and its clients cannot be addressed "
+        "by name.",
+        "Connect some of the clients to a hub, or to another node. The finding clears five minutes after the last "
+        "truncation.",
     ),
     "dead_node": (
-        "Requests go to other nodes that serve the same. What only this node served is missing.",
-        "Start it again. If it runs, check its `network.advertise_host` and the firewalls: `mpreg network-test`.",
+        "Requests go to other instances. Services that only this node served are unavailable.",
+        "Restart it. If it runs, check its `network.advertise_host` and the firewalls: `mpreg network-test`.",
     ),
     "no_quorum": (
-        "The pool decides nothing: linearizable writes, locks and leaders wait or fail.",
-        "Start the other voters again, each with its old `node.data_dir`.",
+        "The pool has no quorum: linearizable writes, locks and leader elections block or fail.",
+        "Restart the other voters, each with its old `node.data_dir`.",
     ),
     "undecided": (
-        "Linearizable writes, locks and leaders wait or fail there. If it is critical, most members are affected.",
-        "If etcd decides for the pool, repair it, or the way to it. Otherwise, see `mpreg network-test`. If all voters "
-        "restarted without a disk, stop them all, and start them together.",
+        "Linearizable writes, locks and leader elections block or fail there. If it is critical, most members are "
+        "affected.",
+        "If the pool uses etcd, fix etcd or the network path to it. Otherwise, see `mpreg network-test`. If all "
+        "voters restarted without a disk, stop them all, and start them together.",
     ),
     "quorum_at_risk": (
-        "If one more voter is lost, the pool decides nothing.",
-        "Start the other voters again, each with its old `node.data_dir`.",
+        "If one more voter is lost, the pool loses its quorum.",
+        "Restart the other voters, each with its old `node.data_dir`.",
     ),
     "queue_groups_truncated": (
-        "Messages that pass an older node do not reach the queue groups that it has not heard of.",
+        "Messages that pass an older node do not reach the queue groups that it does not know.",
         "Update the older nodes of that pool. Until then, use fewer subscriptions with a queue: wildcards help.",
     ),
     "mixed_versions": (
-        "Nothing, while an update is under way.",
+        "None, while a rolling update is in progress.",
         "Finish the update. `mpreg members` shows the version of each node.",
     ),
     "broken_strategy": (
-        "The node does not do this work in that pool.",
+        "That strategy no longer runs on the node in that pool.",
         "Read the error in the log of the node, and restart the node. If it stops again, give the pool another "
         "strategy: `mpreg strategy swap`.",
     ),
     "mixed_strategies": (
-        "These members ignore each other in this work. So news, decisions or a dead node may be missed.",
-        "Give all members the same strategy: `mpreg strategy swap` does it at once. Then correct their configurations.",
+        "These members drop each other's messages of this strategy. Updates, commits or node failures may be missed.",
+        "Give all members the same strategy: `mpreg strategy swap` does it for the whole pool. Then correct their "
+        "configurations.",
     ),
     "closed_port": (
-        "All that goes through this port is late or lost: news, decisions or requests.",
-        "Open the port in the firewall. If it is open, the line may lose large packets (MTU): run `mpreg network-test "
-        "--target HOST:PORT` at the one node, with the gossip port of the other.",
+        "All traffic on this port is delayed or lost: gossip, consensus or requests.",
+        "Open the port in the firewall. If it is open, the network may drop large packets (MTU): run `mpreg "
+        "network-test --target HOST:PORT` on one node, with the gossip port of the other.",
     ),
     "udp_blocked": (
-        "Nothing is lost, because the nodes use TCP instead. That takes a connection to each port of each member.",
+        "Nothing is lost, because the nodes fall back to TCP. That takes a connection to each port of each member.",
         "Allow UDP in both directions on the gossip, membership and consensus ports, or find out why datagrams are "
-        "lost. `mpreg network-test` shows whether it worked. The nodes go back to UDP by themselves.",
+        "lost. `mpreg network-test` shows whether it worked. The nodes return to UDP automatically.",
     ),
     "unresponsive_node": (
-        "Requests and decisions that need this node wait, or time out.",
-        "Look whether it is frozen or overloaded, and test the line: `mpreg network-test`. If one node says this of "
-        "all others, the cause is at that node.",
+        "Requests and commits that need this node are delayed, or time out.",
+        "Check whether it is paused or overloaded, and run `mpreg network-test`. If one node reports this of all "
+        "others, the cause is at that node.",
     ),
     "different_keys": (
-        "A node or a program there cannot join: one of the two refuses the key or the certificate of the other.",
-        "Compare `mpreg keys list` on both: nodes need the same key. One authority signs all certificates.",
+        "A node or a client there cannot join: one of the two refuses the key or the certificate of the other.",
+        "Compare `mpreg keys list` on both: nodes need the same key. One CA must sign all certificates.",
     ),
     "wrong_clock": (
-        "Tokens and certificates may be refused there. If it reaches no other node, its writes may get a wrong order.",
-        "Have the clock set by NTP: `timedatectl` shows whether it is.",
+        "Tokens and certificates may be refused there. If it reaches no other node, its writes may be ordered wrongly.",
+        "Synchronize the clock with NTP: `timedatectl` shows the status.",
     ),
     "late_work": (
-        "Requests and answers wait there, and others may take the node for dead.",
-        "If other programs use the processor, move them away. If not, a plugin or a handler takes too long at once.",
+        "Requests and responses are delayed there, and others may declare the node failed.",
+        "If other processes use the CPU, move them away. If not, a plugin or a handler blocks the event loop.",
     ),
     "over_limit": (
-        "The hub does more work than it is configured for, and has less room if another hub fails.",
-        "Start the hub that the nodes belong to: they go back, unless `node.goes_home` is off. If it is gone for good, "
+        "The hub is over its configured capacity, and has less headroom if another hub fails.",
+        "Restart the nodes' parent hub: they fail back, unless `node.goes_home` is off. If it is permanently gone, "
         "give them another `node.parent_hub`, or raise the limit.",
     ),
     "limit_exceeded": (
-        "What the finding names is lost or late at this node. The finding ends five minutes after the last drop.",
+        "The named data is dropped or delayed at this node. The finding clears five minutes after the last drop.",
         "Remove the cause: a slow listener or peer, a missing hub or worker, too many subscriptions, too many or too "
-        "large keys, a wrong clock. The metric `mpreg_limit_exceeded_total` shows whether it goes on.",
+        "large keys, a wrong clock. The metric `mpreg_limit_exceeded_total` shows whether it continues.",
     ),
     "unlisted_nodes": (
-        "Requests that name one of these nodes fail if they come from outside this hub. Its services are still found.",
-        "Move some nodes or local hubs to another hub, or ask them by a service instead of by their id.",
+        "Requests addressed to one of these nodes fail if they come from outside this hub. Its services are still "
+        "discoverable.",
+        "Move some nodes or local hubs to another hub, or address them by service instead of by id.",
     ),
     "no_failover_room": (
-        "Nothing now. If this hub fails, some of its nodes may find no other hub.",
-        "Raise the limit of the other hubs, add a hub, or let one stand by for this hub: `node.stands_by_for`.",
+        "None yet. If this hub fails, some of its nodes may find no other hub.",
+        "Raise the limit of the other hubs, add a hub, or add a standby for this hub: `node.stands_by_for`.",
     ),
     "draining": (
         "New requests go to other nodes, and the nodes below it join other hubs.",
-        "Stop it, or let it go on: `mpreg resume`.",
+        "Stop it, or undo the drain: `mpreg resume`.",
     ),
-    "gossip_protocol": ("News reaches this node late, or not at all.", "See `mpreg health` and the log of this node."),
+    "gossip_protocol": (
+        "Gossip reaches this node late, or not at all.",
+        "See `mpreg health` and the log of this node.",
+    ),
     "membership_protocol": (
-        "This node may be cut off from the others.",
-        "See `mpreg members` there, and test the line with `mpreg network-test`.",
+        "This node may be partitioned from the others.",
+        "See `mpreg members` there, and run `mpreg network-test`.",
     ),
     "consensus_manager": (
-        "Linearizable writes, locks and leaders wait or fail in this pool.",
-        "See `mpreg health` there: what does not answer must come back.",
+        "Linearizable writes, locks and leader elections block or fail in this pool.",
+        "See `mpreg health` there, and restore the voters or the engine that it reports as unreachable.",
     ),
-    "transport": ("Messages to other nodes are late or lost.", "See `mpreg health` there, and test the line."),
+    "transport": (
+        "Messages to other nodes are late or lost.",
+        "See `mpreg health` there, and run `mpreg network-test`.",
+    ),
     "storage": (
-        "A full store refuses new keys or jobs. What is written while the disk is full is lost if the node restarts.",
-        "Make room in the store that is named, or on the disk of `node.data_dir`. The node goes on by itself.",
+        "A full store refuses new keys or jobs. Writes made while the disk is full are lost if the node restarts.",
+        "Free space in the named store, or on the disk of `node.data_dir`. The node recovers automatically.",
     ),
     "certificates": (
         "Other nodes and clients refuse the node as soon as its certificate has expired.",
-        "Write a new certificate over the old file: the node takes it without a restart.",
+        "Write a new certificate over the old file: the node reloads it without a restart.",
     ),
     "tokens": (
-        "A token that was to be revoked may still be accepted, or a new key of the issuer is not known.",
-        "Correct the file that the finding names. The node reads it again within a second.",
+        "A revoked token may still be accepted, or a new key of the issuer is not known.",
+        "Correct the file that the finding names. The node reloads it within a second.",
     ),
     "configuration": (
-        "The node goes on with its old configuration, and could not start again with the new one.",
-        "Correct its file. `mpreg validate` says what is wrong, and `mpreg reload` takes it.",
+        "The node keeps its old configuration, and would fail to restart with the new one.",
+        "Correct its file. `mpreg validate` shows the errors, and `mpreg reload` applies it.",
     ),
     "hub": (
-        "The node, and what is below it, may be cut off from nodes that are not in its pools.",
-        "See `mpreg status` there. It says which hubs were asked, and what they answered.",
+        "The node, and its subtree, may be partitioned from nodes that are not in its pools.",
+        "See `mpreg status` there. It shows which hubs were tried, and their responses.",
     ),
 }
 """Kind of a finding -> its impact and its remedy."""
 
 VOTERS = {
-    SILENT: "Start the silent voters again, each with its old `node.data_dir`. If they run, repair the line to them.",
-    MOVED: "Voters below another hub vote again when they come back. If they stay there, run `mpreg recover` for this "
-    "pool, with `--pool`, at a voter that can still vote.",
-    AWAITED: "Start the other global hubs, with the same `federation.seeds`. If they run, `mpreg health` there says "
+    SILENT: "Restart the unreachable voters, each with its old `node.data_dir`. If they run, fix the network path to "
+    "them.",
+    MOVED: "Voters that failed over to another hub vote again after failback. If they stay there, run `mpreg recover` "
+    "for this pool, with `--pool`, at a voter that can still vote.",
+    AWAITED: "Start the other global hubs, with the same `federation.seeds`. If they run, `mpreg health` there shows "
     "why they do not join. If there are no more, lower `federation.bootstrap_expect`.",
-    FULL: "Make room on the full disk.",
-    FORGETFUL: "Voters without their memory get it from the others. If the pool decides nothing for longer than ten "
-    "seconds, run `mpreg recover` at one with its memory.",
+    FULL: "Free space on the full disk.",
+    FORGETFUL: "Voters that lost their state get it from the others. If the pool has no quorum for over ten seconds, "
+    "run `mpreg recover` at a voter that kept its state.",
 }
 """Remedy for voters that do not vote, by reason."""
 
 BOOTSTRAP_KEY = "federation.bootstrap_expect"
 """Ends the reason of a pool that waits for its first hubs."""
 
-OWN_CHECK = ("What the program checks there.", "See `mpreg health` at this node.")
+OWN_CHECK = ("Depends on the application's own health check.", "See `mpreg health` at this node.")
 """For the checks that a program adds."""
 
 
@@ -215,7 +227,7 @@ def findings_of(
     mixed: dict[PoolId, list[str]] = {}
     broken: list[str] = []
     if report.status == "draining":
-        yield Finding("draining", node, f"node {node} takes no new requests", wall_ms)
+        yield Finding("draining", node, f"node {node} is draining", wall_ms)
     for name, check in report.checks.items():
         if check.status != "healthy" and name != "reachability":  # that one has findings of its own
             reasons = check.details.get("reasons")
@@ -229,7 +241,7 @@ def findings_of(
                 undecided = {pool: why for pool, why in undecided.items() if pool not in few}
                 yield from (Finding("no_quorum", pool, f"pool {reason}", wall_ms, True) for pool, reason in few.items())
                 for pool, (why, is_critical) in undecided.items():
-                    what = shortened(f"pool {pool} decides nothing at {node}: {why}")
+                    what = shortened(f"pool {pool} cannot commit at {node}: {why}")
                     missing = (AWAITED,) if why.endswith(BOOTSTRAP_KEY) else ()
                     yield Finding("undecided", pool, what, wall_ms, is_critical, lacking=missing)
                 reported = {*few.values(), *(f"{pool}: {why}" for pool, (why, _) in undecided.items())}

@@ -24,7 +24,7 @@ def _over_limit(state: NodeState, below: Sequence[Member]) -> Iterator[Finding]:
     """A hub that stands by is admitted also to a full pool, so it does not count."""
     capacity, count = state.settings.capacity, sum(each.stands_by_for is None for each in below)
     if capacity and count > capacity:
-        what = f"{state.id} has {count} nodes under it, and {LIMIT_KEYS[state.settings.tier]} is {capacity}"
+        what = f"{state.id} has {count} child nodes, and {LIMIT_KEYS[state.settings.tier]} is {capacity}"
         homes = [each.home for each in below if each.home is not None and is_guest(state, each)]
         if homes:
             what += f"; {len(homes)} of them belong to {', '.join(sorted({*homes}))}"

@@ -49,9 +49,9 @@ NEW_CAUSE_NS = 4 * NS_PER_S
 FINDINGS_PER_NOTICE_MAX = 32
 """Most findings that one node publishes to a pool."""
 
-SILENT, MOVED = "silent", "running, but below another hub"
-FULL, FORGETFUL = "running, but with a full disk", "running, but without their memory"
-AWAITED = "not met yet"
+SILENT, MOVED = "unreachable", "running, but attached to another hub"
+FULL, FORGETFUL = "running, but with a full disk", "running, but without their state"
+AWAITED = "not joined yet"
 """Why voters do not vote."""
 
 LOST = ("lost_nodes", "lost_clusters")
@@ -69,7 +69,7 @@ OTHER_SERVICES = "mpreg.other"
 
 OF_SERVICES = {
     "no_healthy_instance": (8, "without a healthy instance"),
-    "served_from_far_away": (3, "served only from far away"),
+    "served_from_far_away": (3, "served only from other regions"),
     "service_degraded": (3, "degraded"),
     "service_failing": (3, "failing most requests"),
     "breaker_open": (3, "with an open circuit breaker"),
@@ -300,7 +300,7 @@ def _dead(state: NodeState, stack: PoolStack) -> Iterator[Finding]:
         member = entry.member
         if member.status == "failed":
             kind = "dead_node" if member.tier == "cluster" else "dead_hub"
-            what = shortened(f"{_named(member)} does not answer at {member.address.host}")
+            what = shortened(f"{_named(member)} is unreachable at {member.address.host}")
             since_ms = _wall_ms(state, entry.since_ns)
             is_critical = member.leads(stack.tier) and not is_led
             yield Finding(kind, member.id, what, since_ms, is_critical, run_version_of(member))
@@ -327,7 +327,7 @@ def _lost(context: FeatureContext, stack: PoolStack, moved: MovedInstances) -> I
         gone = [node for node in known_below if node not in nodes and not _is_here(state, node)]
         unclaimed_ids = _unclaimed_clusters(context, stack, entry.member, moved.setdefault(name, set()))
         for kind, what, lost in (
-            ("lost_nodes", f"nothing is known of nodes that were below {name}", gone),
+            ("lost_nodes", f"the state of the nodes below {name} is unknown", gone),
             ("lost_clusters", f"no hub has the clusters that were registered with {name}", unclaimed_ids),
         ):
             if lost:
@@ -409,9 +409,9 @@ def _votes(state: NodeState, stack: PoolStack, full: Mapping[NodeId, int]) -> It
             MOVED: moved,
             FULL: full.keys(),
             FORGETFUL: lost,
-            "with their memory": {*voters} - silent.keys() if lost else set[NodeId](),
+            "with their state": {*voters} - silent.keys() if lost else set[NodeId](),
         }
-        what = f"pool {stack.pool}: {left} of {len(voters)} voters can vote, and {needed} are needed"
+        what = f"pool {stack.pool}: {left} of {len(voters)} voters can vote, and the quorum is {needed}"
         what += "".join(f"; {how}: {listed(sorted(nodes))}" for how, nodes in named.items() if nodes)
         kind = "no_quorum" if left < needed else "quorum_at_risk"
         lacking = tuple(how for how in (SILENT, MOVED, FULL, FORGETFUL) if named[how])

@@ -24,20 +24,20 @@ LOST = {
     "CLOCK_AHEAD_MS_MAX": "records that are dated over a day ahead were ignored",
     "CUSTODY_BYTES_MAX": "at-least-once messages for failed hubs or absent workers were dropped to make room",
     "CUSTODY_MESSAGES_MAX": "at-least-once messages for failed hubs or absent workers were dropped to make room",
-    "CUSTODY_S_MAX": "at-least-once messages were dropped because nobody took them in ten minutes",
+    "CUSTODY_S_MAX": "at-least-once messages were dropped because no subscriber took them in ten minutes",
     "EVENTS_PER_STEP_MAX": "events between strategies were dropped",
     "EVENT_QUEUE_MAX": "messages or events were dropped for a listener that reads too slowly",
     "FRAME_BYTES_MAX": "frames were too large to send",
     "ITEM_BYTES_MAX": "records or merged values were too large to replicate",
     "LOST_INSTANCES_MAX": "services that have lost their last instance are no longer reported",
-    "MEMBERS_PER_POOL_MAX": "a pool takes no more members or hubs",
-    "OUTBOX_BYTES_MAX": "frames were dropped for a peer that takes them too slowly",
-    "OUTBOX_PEERS_MAX": "frames were dropped because too many peers were waited for",
-    "QUESTIONS_MAX": "questions to the external consensus engine were dropped",
+    "MEMBERS_PER_POOL_MAX": "a pool is at its limit of members or hubs",
+    "OUTBOX_BYTES_MAX": "frames were dropped for a slow peer",
+    "OUTBOX_PEERS_MAX": "frames were dropped because too many peers had queued frames",
+    "QUESTIONS_MAX": "requests to the external consensus engine were dropped",
     "RECENT_BYTES_MAX": "subscribers that moved here may have missed recent messages",
     "RECENT_MESSAGES_MAX": "subscribers that moved here may have missed recent messages",
-    "STATE_BYTES_MAX": "writes of other nodes found no room in the store",
-    "STATE_KEYS_MAX": "new keys of other nodes find no room in the store",
+    "STATE_BYTES_MAX": "writes of other nodes were dropped because the store is full",
+    "STATE_KEYS_MAX": "new keys of other nodes are dropped because the store is full",
     "SUBSCRIPTIONS_MAX": "subscriptions were refused, perhaps those that a client renewed after it moved here",
     "UNCLAIMED_S_MAX": "at-least-once messages that a cluster node took without its hub found no subscriber",
     "UNHEARD_BYTES_MAX": "records of members that never contacted this node were ignored",
@@ -116,5 +116,5 @@ def _unlisted(state: NodeState) -> Iterator[Finding]:
     listed = len(listed_nodes(sorted(present)))
     if rest := sorted(present)[listed:]:
         named = ", ".join(rest[:NAMED_MAX]) + (f" and {len(rest) - NAMED_MAX} more" if len(rest) > NAMED_MAX else "")
-        what = f"{state.id} has {len(present)} nodes below it, and tells other hubs of {listed}; not of {named}"
+        what = f"{state.id} has {len(present)} nodes below it, and advertises only {listed} to other hubs; not {named}"
         yield Finding("unlisted_nodes", state.id, shortened(what), state.wall_ms)

@@ -27,5 +27,5 @@ def api(operations: "Operations", access: FeatureAccess) -> "Api":
 @hookimpl
 def mpreg_features() -> "list[FeatureSpec[Operations]]":
     """The feature `operations`."""
-    summary = "Finds what is wrong in the federation, and shows all pools and where requests spend their time."
+    summary = "Diagnoses the federation, and shows all pools and the latency of requests by hop."
     return [FeatureSpec(name="operations", summary=summary, create=create, api=api)]

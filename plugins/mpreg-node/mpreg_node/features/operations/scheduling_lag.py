@@ -39,5 +39,5 @@ class SchedulingLag(Feature):
     def found(self) -> Iterator[Finding]:
         """Report lag if more than a third of the samples were late. A single pause is ignored."""
         if 3 * sum(late_ns > LATE_NS for late_ns in self._late_ns) > SAMPLES:
-            what = f"{self._state.id} does its work up to {max(self._late_ns) / NS_PER_S:.1f} s late"
+            what = f"the event loop of {self._state.id} lags by up to {max(self._late_ns) / NS_PER_S:.1f} s"
             yield Finding("late_work", self._state.id, what, self._state.wall_ms)

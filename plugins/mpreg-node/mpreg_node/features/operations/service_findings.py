@@ -112,7 +112,7 @@ class ServiceFindings:
         state = self._state
         if lagging := self._tables.lagging(LAGGING_NS):
             what = (
-                f"the service directory of {listed(lagging)} is outdated: the changes of {state.id} are not confirmed"
+                f"the service directory of {listed(lagging)} is stale: the changes of {state.id} are not acknowledged"
             )
             yield Finding("outdated_directory", state.id, shortened(what), state.wall_ms)
         cuts = state.counters.get(("mpreg_service_records_cut_total", ()), 0)

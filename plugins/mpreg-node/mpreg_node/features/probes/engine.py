@@ -45,7 +45,7 @@ class EngineProbe:
         if before and before == self._oldest_read:  # its time-out may be far away
             self._suspect()
         if self._read and now_ns - self._read_ns > 2 * READ_NS:
-            self.on_read(ReadDone(self._read, False, "the engine does not answer"))
+            self.on_read(ReadDone(self._read, False, "the engine does not respond"))
         is_due = self._is_suspect or now_ns - self._read_ns >= self._turn * REST_NS * len(stack.table)
         if self._read or not is_due:
             return

@@ -130,4 +130,6 @@ class GossipProbe:
         if pending is None or pending.lacks < LACKS or pending.answered_ns - pending.begun_ns < LATE_NS:
             return ""
         late_s = seconds(pending.answered_ns - pending.begun_ns)
-        return f"{pending.member.id} answers, but has not taken gossip of this node for {late_s:.0f} s"
+        return (
+            f"{pending.member.id} responds to probes, but has not acknowledged gossip of this node for {late_s:.0f} s"
+        )

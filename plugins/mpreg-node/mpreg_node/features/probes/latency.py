@@ -95,5 +95,5 @@ class LatencyProbe:
             if state.now_ns - since_ns >= REPORT_NS and self._member_of(node) is not None:
                 what = f"node {node} has not answered {state.id} for {seconds(state.now_ns - since_ns):.0f} s"
                 if watched.round_trip_ns:
-                    what = f"node {node} answers {state.id} only after {seconds(watched.round_trip_ns):.1f} s"
+                    what = f"node {node} responds to {state.id} only after {seconds(watched.round_trip_ns):.1f} s"
                 yield node, what, since_ns

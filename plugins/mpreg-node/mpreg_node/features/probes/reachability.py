@@ -312,7 +312,7 @@ class Reachability:
                 sorted({f"{self._broken[path].port.port} ({path.plane})" for path in blocked})[:NAMED_MAX]
             )
             between = f"between {state.id} and {_listed(path.node for path in blocked)}"
-            what = f"UDP gets no answer {between} on port {ports}; TCP works, and is used instead"
+            what = f"UDP gets no response {between} on port {ports}; TCP works, and is used instead"
             found.append(PathFailure("datagram", state.id, what, min(self._broken[it].begun_ns for it in blocked)))
         return found
 

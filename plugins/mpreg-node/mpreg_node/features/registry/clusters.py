@@ -39,7 +39,9 @@ BY_FAILURES: tuple[ClusterStatus, ...] = ("healthy", "degraded", "unhealthy")
 VERSION_MAX = 1 << 62
 """A registration's version is its time in ms by the wall clock, but above that of each earlier one that is known."""
 
-NO_COMMANDS = "this hub runs no commands for others; set hubs.check_commands in its configuration to allow it"
+NO_COMMANDS = (
+    "command health checks are disabled on this hub; set hubs.check_commands in its configuration to allow them"
+)
 
 Removal: TypeAlias = Literal["deregistered", "expired", "released"]
 """Reason for a removal. `released`: this hub dropped its copy, and another hub is authoritative."""
@@ -277,7 +279,7 @@ class Clusters(Feature):
             return
         others = [hub.hub for hub in self.hubs_with_room() if hub.tier == state.settings.tier]
         if others:
-            error.message += f", as {' or '.join(others[:SIBLINGS_NAMED])}"
+            error.message += f", such as {' or '.join(others[:SIBLINGS_NAMED])}"
         raise error
 
     def hubs_with_room(self) -> list[HubSummary]:
@@ -373,7 +375,7 @@ class Clusters(Feature):
         try:
             found = _records.decode(record)
         except MsgspecError as error:
-            raise ProtocolError(f"expected a record of registered clusters, got bytes that are none: {error}") from None
+            raise ProtocolError(f"expected a record of registered clusters, got invalid bytes: {error}") from None
         for cluster in found.clusters:
             self.versions[cluster.id] = found.versions.get(cluster.id, 0)
             self.tombstones.pop(cluster.id, None)

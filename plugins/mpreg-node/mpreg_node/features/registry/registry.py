@@ -94,7 +94,7 @@ class NodeRegistry(Feature):
         """This node's handler, or a client, serves a service from now on. Raises `InvalidInputError`."""
         state = self._state
         if not service or service.startswith(INTERNAL) or len(service) > SERVICE_CHARACTERS_MAX:
-            expected = f"a service of 1 to {SERVICE_CHARACTERS_MAX} letters, not {INTERNAL}*"
+            expected = f"a service of 1 to {SERVICE_CHARACTERS_MAX} characters, not {INTERNAL}*"
             raise InvalidInputError(f"expected {expected}, got {service!r:.80}", where=state.id)
         if service not in self.served:
             if len(self.served) >= SERVICES_PER_NODE_MAX:
@@ -245,7 +245,7 @@ class NodeRegistry(Feature):
     def _read(self, item: Item) -> ClusterRecord:
         record = read_cluster(item.payload)
         if item.key != f"{CLUSTER}/{record.node}" or record.incarnation > incarnation_limit(self._state.wall_ms):
-            raise ValueError(f"a record of what {record.node!r:.80} serves that cannot be true")
+            raise ValueError(f"invalid service record from {record.node!r:.80}: key mismatch or incarnation too high")
         return record
 
     # queries
@@ -282,7 +282,9 @@ def read_cluster(payload: bytes) -> ClusterRecord:
     record = _clusters.decode(payload)
     cluster = record.cluster
     if cluster is not None and (not cluster.id == cluster.node == record.node or any(wrong_numbers(cluster))):
-        raise ValueError(f"{record.node!r:.80} announces the cluster of another, or numbers that cannot be true")
+        raise ValueError(
+            f"invalid service record from {record.node!r:.80}: another node's cluster, or numbers out of range"
+        )
     names = (record.node, *record.rows, *((cluster.region, cluster.hub, *cluster.services) if cluster else ()))
     if max(map(len, names)) > NAME_CHARACTERS_MAX:
         raise ValueError(f"{record.node!r:.80} announces a name that is too long")

@@ -46,16 +46,16 @@ class AdmissionControl:
         """Admit a request. Return the reason for a refusal, or an empty string."""
         host, free = pending.host, REQUESTS_PENDING_MAX - len(self._pending)
         if free <= 0:
-            return f"{REQUESTS_PENDING_MAX} requests are open at this node"
+            return f"{REQUESTS_PENDING_MAX} requests are in flight at this node"
         if host:
             share, size = self._shares.get(host) or HostUsage(), len(pending.frame.payload)
             if share.requests >= free:
-                return f"{share.requests} requests from {host} are open here, and the other places are for others"
+                return f"{share.requests} requests from {host} are in flight here, which is the limit per host"
             waits = pending.frame.service in WAITS
             if waits and share.waits >= WATCHES_WAITING_MAX - self._waits:
-                return f"{share.waits} requests from {host} wait for news here, and the other places are for others"
+                return f"{share.waits} blocking queries from {host} are open here, which is the limit per host"
             if share.bytes + size > REQUESTS_BYTES_MAX - self._bytes:
-                return f"requests from {host} take {share.bytes} bytes here, and the other room is for others"
+                return f"requests from {host} hold {share.bytes} bytes here, which is the limit per host"
             self._shares[host] = share
             share.requests += 1
             share.bytes += size

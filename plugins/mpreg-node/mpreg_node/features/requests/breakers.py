@@ -485,7 +485,7 @@ def _reason(result: Result, message: str, took_ns: int, baseline_ns: float) -> s
     if result == "error":
         return f"errors: {message or 'its handler fails'}"
     if result == "refused":
-        return f"unreachable: {message or 'it takes no connection'}"
+        return f"unreachable: {message or 'it accepts no connection'}"
     if result == "timeout" or (result == "abandoned" and took_ns >= SLOW_FOR_NS):
         return f"timeouts: no reply within {took_ns / NS_PER_MS:.0f} ms"
     return f"slow: {took_ns / NS_PER_MS:.0f} ms, where its peers take {baseline_ns / NS_PER_MS:.1f} ms"

@@ -123,7 +123,7 @@ class Dispatcher:
                 self._state.count("mpreg_router_repeats_total", pool=stack.pool)
                 reason = f"the router of {stack.pool} named {route.next_hop}, which was visited or is unknown"
             else:
-                reason = getattr(route, "reason", "the router says it is here, but it is not served here")
+                reason = getattr(route, "reason", "the router chose this node, but the service is not served here")
         return reason
 
     def _forward(self, pending: PendingRequest, candidate: Candidate, stack: PoolStack, route: Forward) -> None:

@@ -71,11 +71,11 @@ class Locator:
         if is_open and (why := unavailable(self._directory.groups(frame.service))):
             return f"{frame.service!r} cannot be served: {why}"
         if reason:
-            return f"no way to a cluster that serves {frame.service!r}: {reason}" if is_open else reason
+            return f"no route to an instance of {frame.service!r}: {reason}" if is_open else reason
         if frame.node is not None:
-            return f"no way to node {frame.node} is known here"
+            return f"no route to node {frame.node}"
         if frame.cluster is not None:
-            return f"no way to cluster {frame.cluster} is known here"
+            return f"no route to cluster {frame.cluster}"
         if frame.climb is not None:
             return f"this node has no hub towards the {frame.climb} pool"
         if regions := self.regions(frame.service):
@@ -84,8 +84,8 @@ class Locator:
                 return f"{where}, and its failover policy ({PREFIX}{frame.service}) allows no live cluster there"
             if not any(group.capacity for group in self._directory.groups(frame.service) if group.live):
                 return f"{frame.service!r} is registered without an endpoint, so it takes no requests"
-            return f"{where}, but no instance that is left can take the request"
-        return f"nobody serves {frame.service!r}, as far as this node knows"
+            return f"{where}, but no remaining instance can take the request"
+        return f"no known instance of {frame.service!r}"
 
     def regions(self, service: str) -> list[Region]:
         """Return the regions with live instances. An instance counts in its own region, whichever hub it is below."""

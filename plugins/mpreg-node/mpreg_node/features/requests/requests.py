@@ -175,11 +175,11 @@ class Requests(Feature):
         budget_ns = min(frame.budget_ms * NS_PER_MS, BUDGET_NS_MAX) - HOP_RESERVE_NS
         pending = PendingRequest(here, state.now_ns + budget_ns, state.now_ns, source, None, endpoint.host, endpoint)
         if known is not None or state.id in frame.path:
-            refused = outcomes.NO_WAY, "the request has been here before"
+            refused = outcomes.NO_WAY, "routing loop: the request already passed this node"
         elif frame.hops_left <= 0:
-            refused = outcomes.HOPS_SPENT, "the request took too many hops"
+            refused = outcomes.HOPS_SPENT, "the request exceeded its hop limit"
         elif budget_ns <= 0:
-            refused = outcomes.TIME_SPENT, "the time of the request was up on its way"
+            refused = outcomes.TIME_SPENT, "the request's deadline expired in transit"
         else:
             self._admit(pending)
             return
@@ -355,13 +355,13 @@ class Requests(Feature):
 
     def _time_out(self, pending: PendingRequest) -> None:
         if not pending.attempts:
-            self._end(pending, outcomes.TIME_SPENT, f"no way in time: {pending.why}")
+            self._end(pending, outcomes.TIME_SPENT, f"no route before the deadline: {pending.why}")
             return
         for attempt in pending.attempts:
             self._report_to_router(attempt, ok=False)
             self._record(pending, attempt, "timeout")
         waiting = " and ".join(attempt.to or "the handler" for attempt in pending.attempts)
-        self._end(pending, outcomes.NO_ANSWER, f"no reply in time from {waiting}")
+        self._end(pending, outcomes.NO_ANSWER, f"timed out waiting for a reply from {waiting}")
 
     # dispatch
 
@@ -414,7 +414,7 @@ class Requests(Feature):
 
     def _unsent(self, pending: PendingRequest, attempt: Attempt, why: str) -> ReplyFrame:
         if not why:
-            return self._overloaded(pending, f"too many bytes wait for {attempt.to}")
+            return self._overloaded(pending, f"the send buffer for {attempt.to} is full")
         self._report_to_router(attempt, ok=False)
         return pending.refusal(self._state.id, outcomes.NO_WAY, f"{attempt.to} cannot be reached: {why}")
 
@@ -436,7 +436,7 @@ class Requests(Feature):
         if reply.code not in _RETRIED:
             self._hold_policy.expect(pending.frame, GONE_NS)
         if reply.code and pending.doubt and not reply.delivered:
-            message = f"{reply.message}; an earlier try may have run: {pending.doubt}"
+            message = f"{reply.message}; an earlier attempt may have run: {pending.doubt}"
             reply = structs.replace(reply, message=message[:ERROR_CHARACTERS_MAX], delivered=True)
         if pending.attempt_to(HERE) is not None:
             self._clients.finish(reply.id)

@@ -91,8 +91,8 @@ class DecisionMade(Struct, frozen=True):
         """Raise `UnavailableError` if the proposal was committed, and the store did not take the decision."""
         if self.decided.status == "committed" and not self.applied:
             message = (
-                "the engine committed the write, but the store did not take it: the store is full, or it holds a later "
-                "decision; read the key, and write it again if it does not hold your value"
+                "the engine committed the write, but the store did not apply it: the store is full, or it holds a "
+                "later commit; read the key, and write it again if it does not hold your value"
             )
             raise UnavailableError(message, where=where, definite=False)
 
@@ -102,15 +102,15 @@ class DecisionMade(Struct, frozen=True):
         if self.applied or self.overtaken:
             return
         if self.decided.status == "timeout":
-            raise NoQuorumError("no quorum in time: the write is undecided", where=node)
+            raise NoQuorumError("timed out without a quorum: the outcome of the write is unknown", where=node)
         if not all(self.decided.votes.values()):
             raise ConflictError("the voters rejected the write", where=key)
-        raise UnavailableError("the engine has no room for the write now", where=node)
+        raise UnavailableError("the consensus engine has too many pending proposals", where=node)
 
     def written(self, key: str) -> StateEntry:
         """The key that the decision wrote. Raises `UnavailableError` if it is gone already."""
         if self.entry is None:
-            message = "the write was committed, and another one removed the key at once"
+            message = "the write was committed, and a concurrent write removed the key"
             raise UnavailableError(message, where=key, definite=False)
         return self.entry
 
@@ -222,11 +222,11 @@ class Decisions(Feature):
         stack = self._state.stacks.get(full.pool)
         if stack is None:
             raise UnavailableError(
-                f"this node is not in pool {full.pool}, which decides this key", where=self._state.id
+                f"this node is not in pool {full.pool}, whose voters commit this key", where=self._state.id
             )
         if stack.consensus.stopped:
             message = (
-                f"the consensus engine of pool {stack.pool} has failed at this node; ask another one, or restart it"
+                f"the consensus engine of pool {stack.pool} has failed at this node; use another node, or restart it"
             )
             raise UnavailableError(message, where=self._state.id)
         return stack
@@ -235,7 +235,7 @@ class Decisions(Feature):
         stack = self._engine(full)
         most = self._state.settings.proposals_max
         if len(self._waiting) >= most:
-            raise OverloadedError(f"{most} proposals are open at this node already", where=self._state.id)
+            raise OverloadedError(f"{most} proposals are in flight at this node already", where=self._state.id)
         newest, epoch = self._newest(full), self._replication.store.epoch(full)
         decree.after, decree.above, decree.epoch = newest if exactly_next else None, newest, epoch
         encoded = msgspec.msgpack.encode(decree)
@@ -376,4 +376,4 @@ class Decisions(Feature):
     def on_deadline(self) -> None:
         """Give up on what the engine never answered."""
         for name in self._overdue.pop_due(self._state.now_ns):
-            self._answer(name, NoQuorumError("the consensus engine did not answer in time", where=self._state.id))
+            self._answer(name, NoQuorumError("the consensus engine did not respond in time", where=self._state.id))

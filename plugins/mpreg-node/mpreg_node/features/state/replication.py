@@ -76,7 +76,7 @@ class Replication(Feature):
         self.store.history.skip_to(self.store.revision + crc32(state.id.encode()) * 64)
         self.first_revision = self.store.revision
         self.refusals = 0  # of other nodes' versions
-        without_it = "this node then has the keys from its pools alone"
+        without_it = "this node then gets its keys only from its pools"
         self.journaled = JournaledStore(state, self.store, STATE_JOURNAL, without_it, self.store.known_keys)
         self.on_merged: Callable[[FullKey], None] = lambda full: None  # another replica's version changed a key
         self.at_end = self.journaled.write
@@ -224,7 +224,7 @@ class Replication(Feature):
         """A version came in by a pool's gossip. One of a domain that this pool is not part of is not taken."""
         full = _read(item.key)
         if not self.scopes.belongs(stack, full):
-            raise ValueError(f"{item.key} does not belong into {stack.pool}")
+            raise ValueError(f"{item.key} does not belong to {stack.pool}")
         before = self.store.payload(full)
         try:
             change = self.store.merge(full, item.payload, wall_ms=self._state.wall_ms)
@@ -255,7 +255,7 @@ class Replication(Feature):
 
     def usage(self) -> Sequence[Usage]:
         """Both bounds of the store."""
-        name, advice = "the store of replicated keys", "remove keys, for a full store refuses new ones"
+        name, advice = "the store of replicated keys", "remove keys: a full store refuses new ones"
         return (
             Usage(name, self.store.bytes, limits.STATE_BYTES_MAX, "bytes", advice, limits.ITEM_BYTES_MAX),
             Usage(name, self.store.keys_used, limits.STATE_KEYS_MAX, "keys", advice),

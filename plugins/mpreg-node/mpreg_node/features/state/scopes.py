@@ -30,8 +30,8 @@ class Scopes:
         if scope == "region":
             if settings.tier == "global":
                 raise InvalidInputError(
-                    f"the global hub {settings.id} is in no region's pool, so it has no keys of scope region; "
-                    "ask a node of the region, or use scope federation",
+                    f"the global hub {settings.id} is in no region's pool, so it has no keys of scope region; use a "
+                    "node of the region, or use scope federation",
                     where="scope",
                 )
             return settings.region
@@ -64,7 +64,7 @@ class Scopes:
             return None
         if state.parent is None and state.home_address is None and not state.settings.seeds:
             raise InvalidInputError(
-                f"this node has no hub above it, so nobody can decide in scope {scope}; set node.parent_hub, or use "
+                f"this node has no parent hub, so no pool can commit in scope {scope}; set node.parent_hub, or use "
                 "scope pool",
                 where="scope",
             )
@@ -83,7 +83,7 @@ class Scopes:
         top: Tier = "regional" if scope == "region" else "global"
         if scope == "pool" or TIERS.index(settings.tier) <= TIERS.index(top):
             return ""
-        why = f"{full.pool} is out of reach now: this node exchanges keys with it again when it is back"
+        why = f"{full.pool} is unreachable: this node resumes replication when it is back"
         name, hubs = self._state.parent, self._state.summaries()
         if name is None:
             has_hub = self._state.home_address is not None or bool(settings.seeds)

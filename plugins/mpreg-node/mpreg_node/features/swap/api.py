@@ -41,7 +41,7 @@ class SwapApi:
         access.serve(TRY, answering(TryCall, self._tried))
         for each in self.all():
             if each.strategy != each.configured:
-                text = "%s runs %s as its %s, as the pool has decided; the configuration of this node names %s"
+                text = "%s runs %s as its %s, as the pool has committed; the configuration of this node names %s"
                 arguments = each.pool, each.strategy, each.family, each.configured
                 logger.warning(text, *arguments, extra={"event": "ConfigDoubted"})
 

@@ -49,12 +49,12 @@ def _verdicts(stack: PoolStack, run: FamilyState) -> Iterator[str]:
         node, is_gone = entry.member.id, entry.member.status in ("suspect", "failed")
         accused_ns = run.accused.get(node)
         if accused_ns is not None and not is_gone and entry.member.status != "left":
-            yield f"it would doubt {node}, which is alive"
+            yield f"it would suspect {node}, which is alive"
         elif accused_ns is None and is_gone and entry.since_ns > run.since_ns:
-            yield f"it does not notice that {node} is gone"
+            yield f"it does not detect the failure of {node}"
         elif accused_ns is not None and is_gone:
             late_s = seconds(accused_ns - entry.since_ns)
-            yield f"it noticed {abs(late_s):.1f} s {'later' if late_s > 0 else 'earlier'} that {node} is gone"
+            yield f"it detected the failure of {node} {abs(late_s):.1f} s {'later' if late_s > 0 else 'earlier'}"
 
 
 def _routes(stack: PoolStack, leading: StrategyRunner, beside: StrategyRunner) -> Iterator[str]:

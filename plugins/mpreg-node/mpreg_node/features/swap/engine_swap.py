@@ -63,7 +63,7 @@ class EngineSwap:
                     if int(old.name.removeprefix(f"{pool}/consensus")[1:] or 0) < engine.number:
                         old.end()  # the node stopped before it could do this
         except Exception as error:
-            self._state.core_errors.add(f"making the engine of {pool}", error)
+            self._state.core_errors.add(f"creating the engine of {pool}", error)
 
     def is_busy(self) -> bool:
         """True while a pool changes its engine."""

@@ -193,7 +193,7 @@ class Swaps(Feature):
         if family == "consensus" and (why := why_not(stack)):
             raise ConflictError(f"{self._state.id}: {why}")
         if family in ("consensus", "transport") and shadow:
-            raise InvalidInputError(f"two of the family {family} cannot work side by side: swap it without a shadow")
+            raise InvalidInputError(f"two {family} strategies cannot run side by side: swap it without --shadow")
         self._check_free(pool)
         try:
             pick = as_decided(pick)
@@ -260,7 +260,7 @@ class Swaps(Feature):
                 begin = partial(self.swap, answer, stack.pool, family, pick, within_ns=within_ns)
                 self._again.append(SwapRetry(stack.pool, family, until_ms, answer, begin))
             else:
-                answer(UnavailableError(f"{stack.pool} has decided something else meanwhile: try again"))
+                answer(UnavailableError(f"{stack.pool} has committed another swap meanwhile: try again"))
 
         value = self.strategies(stack.pool).prepared(change)
         if family == "transport":  # all members have tried it
@@ -328,7 +328,7 @@ class Swaps(Feature):
         elif is_mine and late_ms < 0 and not missing and not swap.shadow:
             value = known.committed()
         elif late_ms >= (0 if is_mine else LATE_MS + self._state.rng.randrange(LATE_MS)):
-            late = f"{', '.join(missing)} did not follow in time" if missing else "the pool did not decide in time"
+            late = f"{', '.join(missing)} did not switch in time" if missing else "the pool did not commit in time"
             value = known.without_shadow() if swap.shadow else known.rolled_back(late)
         else:
             return
@@ -378,7 +378,7 @@ class Swaps(Feature):
         stack = self._state.stacks.get(pool)
         if stack is None:
             pools = ", ".join(self._state.stacks)
-            raise NotFoundError(f"this node is not in {pool}, but in {pools}: ask a member of {pool}")
+            raise NotFoundError(f"this node is not in {pool}, but in {pools}: use a member of {pool}")
         return stack
 
     def _answer(self, stack: PoolStack, known: Strategies) -> None:
@@ -393,7 +393,9 @@ class Swaps(Feature):
             elif known.done == change.id:
                 answer(self._outcome(stack, change.family, change.to, done=True))
             else:
-                answer(UnavailableError(f"rolled back: {known.undone}; {pool} runs what it ran", definite=True))
+                answer(
+                    UnavailableError(f"rolled back: {known.undone}; {pool} keeps its previous strategy", definite=True)
+                )
 
     def _on_closed(self, stack: PoolStack, closed: Closed) -> None:
         self.engines.on_closed(stack, closed)

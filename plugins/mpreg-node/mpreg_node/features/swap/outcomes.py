@@ -21,7 +21,7 @@ from mpreg_node.features.state.decisions import DecisionMade
 Answer = Callable[[Any], None]
 """Gets the outcome of a swap, or an error."""
 
-SILENT = "did not answer: if it runs, unblock its plugin swap; if not, try again as soon as it is back"
+SILENT = "did not respond: if it runs, unblock its swap plugin; if not, try again as soon as it is back"
 
 
 class Swapped(Struct, frozen=True):
@@ -59,12 +59,14 @@ def not_for_all(tier: PoolTier, family: Family, use: str) -> InvalidInputError:
         remedy = (
             f"write the options into tiers.{tier}.transport of each member, run `mpreg reload` there, and swap without"
         )
-    return InvalidInputError(f"the options of {use} have a secret, and viewers can read what a pool decides: {remedy}")
+    return InvalidInputError(
+        f"the options of {use} contain a secret, and viewers can read the committed options: {remedy}"
+    )
 
 
 def not_begun(pool: PoolId) -> NoQuorumError:
     """Return the error for a prepare that timed out. It may still be committed."""
-    return NoQuorumError(f"undecided: {pool} has no majority now; repeat the swap as soon as it has one")
+    return NoQuorumError(f"undecided: {pool} has no quorum now; repeat the swap as soon as it has one")
 
 
 def shadow_ended(pool: PoolId, outcome: DecisionMade | MpregError) -> bool | MpregError:
@@ -72,14 +74,14 @@ def shadow_ended(pool: PoolId, outcome: DecisionMade | MpregError) -> bool | Mpr
     if isinstance(outcome, MpregError):
         return outcome
     if outcome.decided.status == "timeout":
-        return NoQuorumError(f"undecided: {pool} has no majority now; the shadow ends when its time is over")
+        return NoQuorumError(f"undecided: {pool} has no quorum now; the shadow run ends at its deadline")
     return outcome.applied
 
 
 def undecided(pool: PoolId, family: Family) -> NoQuorumError:
     """Return the error for a swap that was neither committed nor rolled back in time."""
-    then = "goes on" if family == "consensus" else "ends one way or the other"
-    return NoQuorumError(f"undecided: {pool} has no majority now; the swap {then} as soon as it has one")
+    then = "continues" if family == "consensus" else "completes or rolls back"
+    return NoQuorumError(f"undecided: {pool} has no quorum now; the swap {then} as soon as it has one")
 
 
 def refusal(pool: PoolId, lacks: Mapping[NodeId, str], *, may_pass: bool) -> MpregError:

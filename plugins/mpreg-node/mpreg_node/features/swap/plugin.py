@@ -27,5 +27,5 @@ def api(swaps: "Swaps", access: FeatureAccess) -> "SwapApi":
 @hookimpl
 def mpreg_features() -> "list[FeatureSpec[Swaps]]":
     """The feature `swap`."""
-    summary = "Changes the strategies of a pool while it serves."
+    summary = "Swaps the strategies of a pool without downtime."
     return [FeatureSpec(name="swap", summary=summary, create=create, api=api)]

@@ -85,7 +85,9 @@ class Preflight:
             preflight.lacks[source] = answer.problem
         elif not is_same or answer.wire_max < part.wire[0] or answer.wire_min > part.wire[1]:
             ours = f"{part.protocol}/{part.wire[0]}-{part.wire[1]}"
-            preflight.lacks[source] = f"would speak {theirs}, and this node {ours}: give both the same version"
+            preflight.lacks[source] = (
+                f"would use wire version {theirs}, and this node {ours}: give both the same version"
+            )
         self.look()
 
     def look(self) -> None:

@@ -103,7 +103,7 @@ class Reconciler:
                 self._state.swapped[tier, family] = (self.part(tier, family, pick),)
                 self._leads[tier, family] = pick
             except Exception as error:
-                self._state.core_errors.add(f"making the {family} {pick}", error)
+                self._state.core_errors.add(f"creating the {family} {pick}", error)
         return tier
 
     def enter(self, stack: PoolStack) -> None:

@@ -97,7 +97,7 @@ class Strategies(Struct, frozen=True):
 
     def without_shadow(self) -> "Strategies":
         """The strategy in the shadow ends."""
-        return self.rolled_back("the shadow is over")
+        return self.rolled_back("the shadow run has ended")
 
     def rolled_back(self, why: str) -> "Strategies":
         """The old strategy goes on alone."""

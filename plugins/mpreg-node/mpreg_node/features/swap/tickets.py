@@ -39,7 +39,7 @@ class Tickets:
             return
         by = ticket.partition("/")[0]
         if not by or (await self._node.request(IS_WANTED, ticket, target=by, idempotent=True)).payload is not True:
-            raise ForbiddenError("only an admin may have a pool try something new, by `mpreg strategy swap`")
+            raise ForbiddenError("only an admin may swap a strategy, with `mpreg strategy swap`")
         self._checked = ticket
 
     async def _is_wanted(self, request: Request) -> Json:

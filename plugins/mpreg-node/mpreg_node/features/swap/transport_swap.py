@@ -174,7 +174,7 @@ class TransportSwap:
                 relay = await self._relay(tier, pick)
             except Exception as error:
                 follows = False
-                text = "the %s pool has decided to use %s, and this node cannot, so it uses its sockets: %s"
+                text = "the %s pool has switched to %s, and this node cannot, so it uses its sockets: %s"
                 logger.error(text, tier, pick, _why(error), extra={"event": "TransportFailed"})
             self._transports.assign(tier, relay)
             with self._access.step():
@@ -245,6 +245,6 @@ def _lacks(answers: Mapping[NodeId, TransportProbeResult]) -> dict[NodeId, str]:
     lacks = {member: answer.problem for member, answer in answers.items() if answer.problem}
     for member, answer in answers.items():
         for other in sorted(answers.keys() - {member, *answer.heard, *lacks}):
-            why = answers[other].unreached.get(member, "nothing arrives")
+            why = answers[other].unreached.get(member, "no frames arrive")
             lacks[other] = f"does not reach {member}: {why}"
     return lacks

@@ -93,7 +93,7 @@ class Trial:
             return Tried()
         if self._failure:
             return Tried(self._failure)
-        return Tried(self._machine.health() or "nothing answers", may_pass=True)
+        return Tried(self._machine.health() or "no response", may_pass=True)
 
     async def _run_companion(self, questions: AsyncIterator[Struct], answer: SendMessage) -> None:
         context = self._context

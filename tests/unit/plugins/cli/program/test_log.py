@@ -93,7 +93,7 @@ def test_a_line_that_repeats_is_left_out_for_a_while_and_then_counted():
     now = SAME_S
     next_one = record()
     assert filtered.filter(next_one)
-    assert next_one.getMessage() == "node started (7 more like this were left out)"
+    assert next_one.getMessage() == "node started (7 similar lines suppressed)"
 
 
 def test_colour_comes_only_when_asked_for():

@@ -149,7 +149,7 @@ def test_a_group_that_nobody_brings_is_made_for_the_commands_below_it(cli, insta
 def test_the_list_says_which_commands_the_core_hides(cli, install, name):
     install("placed", PLACED.replace('"plugins greet"', f'"{name}"'))
     taken = name.removesuffix(" near")
-    said = f"plugin placed (dist-placed 1.0) cannot bring `mpreg {name}`: `mpreg {taken}` is built in"
+    said = f"plugin placed (dist-placed 1.0) cannot add `mpreg {name}`: `mpreg {taken}` is built in"
     assert cli("plugins", "list").stderr == f"{said}; choose another name\n"
 
 
@@ -180,7 +180,7 @@ def test_a_group_with_one_command_is_a_group(cli, install):
 def test_if_two_plugins_bring_the_same_command_it_names_both(cli, install):
     install("placed", PLACED)
     install("twin", PLACED)
-    both = "dist-placed 1.0 and dist-twin 1.0 both bring"
+    both = "dist-placed 1.0 and dist-twin 1.0 both provide"
     assert f"{both} it." in " ".join(cli("--help").stdout.split())
     result = cli("plugins", "greet", "you")
     assert (result.exit_code, result.stdout) == (1, "")
@@ -360,7 +360,7 @@ def test_options_are_shown_as_a_table_and_as_json_schema(cli):
     assert interval["description"].startswith("how often this node probes a member.")
     assert schema["additionalProperties"] is False
     table = cli("plugins", "show", "swim", "--output", "table").stdout
-    assert "probe_interval     number, 0.05 to 60     1.0      how often this node probes a member." in table
+    assert "probe_interval     number, 0.05 to 60    1.0      how often this node probes a member." in table
 
 
 def test_an_option_with_a_pattern_is_shown(cli, install):

@@ -49,12 +49,12 @@ def test_a_node_reads_its_configuration_again(file, cli):
 
             write(file, fanout=5, region="eu")
             process.send_signal(signal.SIGHUP)
-            assert next(line for line in said if "read again" in line).endswith("changed: gossip.fanout")
-            assert next(said) == "node.region changes when the node starts again: other nodes know this node by it"
+            assert next(line for line in said if "configuration reloaded" in line).endswith("changed: gossip.fanout")
+            assert next(said) == "node.region changes at the next restart: other nodes know this node by it"
 
             file.write_text("gossip: {fanout: many}\nmembership: {strategy: swin}\n")
             process.send_signal(signal.SIGHUP)
-            assert "is not used" in next(said)
+            assert "configuration reload failed, keeping the old one" in next(said)
             refused = cli("reload", "--api", api)
             assert (refused.exit_code, refused.stdout) == (1, "")
             assert "hub.yaml:1: gossip.fanout: expected an integer" in refused.stderr.replace("\n", " ")

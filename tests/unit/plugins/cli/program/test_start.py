@@ -59,7 +59,7 @@ def imported(printed):
 
 def test_a_node_without_a_disk_says_what_a_restart_of_most_voters_does(printed):
     (line,) = [line for line in printed if "in memory only" in line]
-    assert "a pool decides nothing more if most of its voters restart at once; set node.data_dir" in line
+    assert "a pool loses its quorum if most of its voters restart together; set node.data_dir" in line
 
 
 def test_a_node_imports_the_strategies_that_it_runs(imported):

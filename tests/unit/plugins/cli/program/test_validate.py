@@ -16,7 +16,10 @@ CERTIFICATES = "security: {tls_enabled: true, cert_file: no.pem, key_file: no.pe
 REFUSED = {
     "a key that nobody knows": ("gossip: {fanuot: 3}", "gossip.fanuot: unknown key, did you mean 'fanout'?"),
     "a plugin that is missing": ("plugins: {require: [nosuch]}", "plugins.require: expected nosuch to be installed"),
-    "a certificate that is missing": (CERTIFICATES, "node.yaml:2: security.ca_file: cannot take no.pem"),
+    "a certificate that is missing": (
+        CERTIFICATES,
+        "node.yaml:2: security.ca_file: cannot load CA certificates from no.pem",
+    ),
     "two transports": ("tiers: {local: {transport: {connection_timeout: 3}}}", "a hub has one transport over"),
     "an API for strangers": (
         "network: {listen_host: 0.0.0.0}",
@@ -43,7 +46,7 @@ REFUSED = {
     ),
     "a transport without certificates": (
         f"transport: {{strategy: nats}}\n{CERTIFICATES}",
-        "transport: nats shows no certificates: use security.gossip_keys without tls_enabled",
+        "transport: nats does not support certificates: use security.gossip_keys without tls_enabled",
     ),
     "a backend without a server": ("", "the trio backend needs hypercorn"),
 }

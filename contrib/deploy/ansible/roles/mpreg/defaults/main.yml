@@ -3,13 +3,13 @@
 mpreg_node_id: "{{ inventory_hostname }}"
 # global, regional, local or cluster.
 mpreg_hub_tier: local
-# The id of the hub above. Empty for a global hub.
+# The id of the parent hub. Empty for a global hub.
 mpreg_parent_hub: ""
 mpreg_region: default
 mpreg_federation: planet
-# Where other hubs are: id and address.
+# The ids and addresses of other hubs.
 mpreg_peers: {}
 # Further sections of the configuration.
 mpreg_settings: {}
-# The folder with the packages, as `make build` makes it.
+# The directory with the wheels from `make build`.
 mpreg_packages: "{{ playbook_dir }}/../../../dist"

@@ -13,7 +13,7 @@
     home: /var/lib/mpreg
     create_home: false
 
-- name: Create the folder of the configuration
+- name: Create the configuration directory
   ansible.builtin.file:
     path: /etc/mpreg
     state: directory
@@ -63,7 +63,7 @@
   no_log: true
   notify: Restart the node
 
-- name: Write what belongs to this node
+- name: Write the node's environment file
   ansible.builtin.template:
     src: node.env.j2
     dest: "/etc/mpreg/{{ mpreg_node_id }}.env"
@@ -103,7 +103,7 @@
 - name: Restart or reload it now, before the next host
   ansible.builtin.meta: flush_handlers
 
-- name: Wait until it takes requests
+- name: Wait until it is ready
   ansible.builtin.uri:
     url: "http://{{ ansible_host }}:8080/readyz"
   register: mpreg_ready
