@@ -293,7 +293,7 @@ def test_only_a_decision_changes_a_consensus_key(store: Replica) -> None:
     for attempt in (lambda: put(store, "k", 1), lambda: str(store.delete("k", wall_ms=WALL_MS))):
         with pytest.raises(ConflictError, match="the key is linearizable"):
             attempt()
-    with pytest.raises(ConflictError, match="decision"):
+    with pytest.raises(ConflictError, match="the key is linearizable"):
         put(store, "new", 1, "consensus")
     assert store.get("k").value == "first"
 

@@ -393,7 +393,7 @@ mail       12        3   4096        0   1m 4s  global
 """,
     "proposals": """\
 ID       KEY       VALUE  STATUS   POOL         VOTES              PROPOSER  AGE
-hub-a-1  max_load  0.8    pending  regional:eu  1 yes, 1 no;      hub-a     4s
+hub-a-1  max_load  0.8    pending  regional:eu  1 yes, 1 no;       hub-a     4s
                                                 quorum 2 of 3
 """,
     "state list": """\
