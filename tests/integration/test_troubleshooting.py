@@ -58,8 +58,8 @@ PROVOKED_BY = {
         f"{NODE} alien --hub-tier regional --parent-hub own --set federation.peers.own=127.0.0.2 "
         f"--set network.listen_host=127.0.0.3 {ALIEN} &",
     ],
-    "... speaks": [f"{NODE} phi --hub-tier regional {ABOVE} --plugins phi &", "mpreg health"],
-    "nobody serves": ["mpreg request nobody 1"],
+    "... runs": [f"{NODE} phi --hub-tier regional {ABOVE} --plugins phi &", "mpreg health"],
+    "no known instance": ["mpreg request nobody 1"],
     "... cannot be served": [
         "mpreg clusters register ill --service ill --status unhealthy # ill",
         "mpreg request ill 1",
@@ -69,7 +69,7 @@ PROVOKED_BY = {
     "handler_failed": ["mpreg serve bad -- false &", "mpreg request bad 1"],
     "timeout": ["mpreg serve slow -- sleep 3 &", "mpreg request slow 1 --timeout 0.5"],
     "no hub answers in": [f'python -c "{CLIENT}"'],
-    "no quorum": [
+    "timed out without": [
         f"{NODE} voter --hub-tier regional {ABOVE} &",
         "mpreg health # needed 2",
         "kill",
