@@ -99,7 +99,7 @@ A command with `&` goes on. `kill` kills the first of them. A command with a com
 """
 
 
-READY = re.compile("the node is ready|^serves ", re.MULTILINE)
+READY = re.compile("the node is ready|^serving ", re.MULTILINE)
 
 pytestmark = [pytest.mark.integration, pytest.mark.slow, pytest.mark.timeout(120)]  # each message takes some processes
 
