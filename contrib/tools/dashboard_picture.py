@@ -29,7 +29,7 @@ def draw(url: str) -> None:
         window.emulate("Emulation.setDeviceMetricsOverride", **SIZE)
         window.emulate("Emulation.setScrollbarsHidden", hidden=True)
         window.open(url)
-        window.wait("document.body.innerText.includes('does not answer')")
+        window.wait("document.body.innerText.includes('is unreachable')")
         window.run("await new Promise(done => setTimeout(done, 2000))")
         window.picture(PICTURE)
 
