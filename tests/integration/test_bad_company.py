@@ -89,7 +89,7 @@ def test_a_parent_whose_name_does_not_resolve_is_named(misfits, tools):
 
 def test_a_second_node_with_an_id_in_use_is_refused_and_the_first_one_stays(hubs, misfits, tools):
     first = misfits["first twin"]
-    check_kept_out(tools, misfits["second twin"], "local-hub-twin is already in use by a live node at 127.0.0.1:")
+    check_kept_out(tools, misfits["second twin"], "local-hub-twin is alive at 127.0.0.1:")
     assert first.answers("/readyz")
     member = hubs[US].members("regional:us-east")["local-hub-twin"]
     assert (member["status"], member["incarnation"]) == ("alive", first.get("/api/status")["node"]["incarnation"])

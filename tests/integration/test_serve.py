@@ -31,7 +31,7 @@ def serving(node, service, program, *options):
     process = subprocess.Popen(
         (*command, *options, "--", sys.executable, "-c", program), stderr=subprocess.PIPE, text=True
     )
-    assert process.stderr.readline() == f"serves {service} at hub; Ctrl-C to stop\n"
+    assert process.stderr.readline() == f"serving {service} at hub; Ctrl-C to stop\n"
     return process
 
 

@@ -61,7 +61,7 @@ def test_a_replay_says_why_a_member_was_declared_failed(fleet):
     Replay(hub.snapshots[0][1]).run(hub.segments, search.observe)
     assert search.lines[-1].says.startswith("c-us-1-1 in local:l-us-1: failed")
     heard, *after = search.why()
-    assert (heard.says[:28], heard.at_ns < crashed_ns) == ("c-us-1-1 was last seen, fro", True)
+    assert (heard.says[:28], heard.at_ns < crashed_ns) == ("c-us-1-1 was last seen, from", True)
     assert any(line.says.endswith("could not be reached: refused") for line in after)
 
 

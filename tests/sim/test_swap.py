@@ -402,8 +402,7 @@ def test_a_strategy_in_the_shadow_says_what_it_would_do_and_ends(fleet):
     for node in pool.members():
         seen = pool.world.nodes[node].core.plugin_features["swap"].compare(POOL)
         assert (seen.node, round(seen.seconds), len(seen.differences)) == (node, 30, 1)
-        assert seen.differences[0].startswith("it detected ")
-        assert seen.differences[0].endswith("the failure of c-us-1-2")
+        assert seen.differences[0].startswith("it detected the failure of c-us-1-2 ")
         assert 0 < seen.shadow_bytes < 5 * seen.sent_bytes
     pool.world.run(20)
     assert pool.runs("failure_detector") == {("swim",)}

@@ -153,7 +153,7 @@ def test_a_path_is_taken_where_it_is_cheaper_than_the_straight_link() -> None:
     route = network.routers["a"].route(Target(node="c"), NOBODY, "optimal")
     assert isinstance(route, Forward)
     assert route.cost_ns == 111 * NS_PER_MS, "and half a millisecond for each hop"
-    assert "over b" in route.reason
+    assert "via b" in route.reason
     assert network.walk("a", Target(node="c"), "optimal", careful=False) == ["a", "b", "c"]
 
 
