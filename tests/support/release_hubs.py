@@ -16,14 +16,14 @@ PATIENCE_S = 90
 _open = urllib.request.build_opener(urllib.request.ProxyHandler({})).open
 
 
-def until(condition, what):
+def until(condition, what, patience_s=PATIENCE_S):
     """Wait for a true result and return it. A hub that does not answer yet counts as false."""
-    deadline = time.monotonic() + PATIENCE_S
+    deadline = time.monotonic() + patience_s
     while True:
         with suppress(OSError):
             if result := condition():
                 return result
-        assert time.monotonic() < deadline, f"not within {PATIENCE_S} s: {what}"
+        assert time.monotonic() < deadline, f"not within {patience_s} s: {what}"
         time.sleep(0.1)
 
 
@@ -52,19 +52,20 @@ class Hub:
     def knows(self, *others):
         self.config["federation"]["seeds"] = [f"{HOST}:{other.ports['membership_port']}" for other in others]
 
-    def start(self, installation, env=None):
+    def start(self, installation, env=None, under=()):
+        """Start the hub. `under` is a command that runs it, such as a profiler."""
         file = self.folder / f"{self.name}.yaml"
         file.write_text(json.dumps(self.config))
         with file.with_suffix(".log").open("a") as log:
-            words = (installation.mpreg, "run", "--config", file)
+            words = (*under, installation.mpreg, "run", "--config", file)
             self.process = installation.start(*words, env=env, cwd=self.folder, stdout=log, stderr=log)
 
-    def wait(self, path="/readyz"):
+    def wait(self, path="/readyz", patience_s=PATIENCE_S):
         def answers():
             assert self.process.poll() is None, f"{self.name} has ended:\n{self.log()}"
             return self.call("GET", path)[0] == 200
 
-        until(answers, f"{self.name} answers {path}")
+        until(answers, f"{self.name} answers {path}", patience_s)
 
     def stop(self, how=signal.SIGTERM):
         if self.process is not None:

@@ -1,0 +1,68 @@
+"""Instructions of a hub, counted by callgrind, beside those of the last release.
+
+Unlike a time, the count hardly depends on other work on the machine. The hub is `mpreg run` with the defaults and the
+recorder, and without a disk. Its clients are in another process, which is not counted. The profiles stay in the test's
+directory, for `callgrind_annotate`.
+"""
+
+import re
+import shutil
+import signal
+import subprocess
+
+import pytest
+import releases
+from release_hubs import Hub, until
+
+OPERATIONS = {"request": 3200, "eventual": 640, "linearizable": 640, "job": 640}
+"""Operations that are counted. A fifth as many come first, so that the interpreter has specialized its bytecode."""
+
+CALLGRIND = ("valgrind", "--tool=callgrind", "--callgrind-out-file=callgrind")
+
+TOLERANCE = 1.05
+"""The goal, as a multiple of the last release's count."""
+
+
+def counted(hub, name):
+    """Return the instructions since the last call."""
+    before = set(hub.folder.glob("callgrind.*"))
+    subprocess.run(["callgrind_control", f"--dump={name}", str(hub.process.pid)], check=True, capture_output=True)
+    (profile,) = set(hub.folder.glob("callgrind.*")) - before
+    return int(until(lambda: re.search(r"^totals: (\d+)", profile.read_text(), re.MULTILINE), "the profile")[1])
+
+
+def instructions(installation, folder, load):
+    """Return the instructions of a start, and of one operation of each workload."""
+    folder.mkdir()
+    env = {"PYTHONHASHSEED": "0", "PYTHONPYCACHEPREFIX": str(folder / "bytecode")}
+    with Hub(folder, "hub") as hub:
+        del hub.config["node"]["data_dir"]
+        for under in ((), CALLGRIND):  # the first start compiles the bytecode
+            hub.stop(signal.SIGKILL)
+            hub.start(installation, env, under)
+            hub.wait(patience_s=600)
+        found = {"start": counted(hub, "start")}
+        pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
+        with installation.start(installation.python, load, hub.routing, **pipes) as clients:
+
+            def work(name, count):
+                print(name, count, file=clients.stdin, flush=True)
+                assert clients.stdout.readline() == "done\n", hub.log()
+                return counted(hub, name) / count
+
+            for name, count in OPERATIONS.items():
+                work(name, count // 5)
+                found[name] = work(name, count)
+    return found
+
+
+@pytest.mark.bench
+@pytest.mark.timeout(1800)
+@pytest.mark.skipif(not shutil.which("callgrind_control"), reason="needs valgrind")
+def test_a_hub_takes_no_more_instructions_than_in_the_last_release(figure, scripts, tmp_path):
+    load, release = scripts / "instruction_load.py", releases.install(releases.RELEASES[-1], tmp_path / "installed")
+    before = instructions(release, tmp_path / "release", load)
+    now = instructions(releases.HEAD, tmp_path / "head", load)
+    for name, count in now.items():
+        what = f"instructions, {name}: {count:,.0f}, and {before[name]:,.0f} in {release.name}"
+        figure(what, "times", TOLERANCE, [count / before[name]])
