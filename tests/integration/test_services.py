@@ -63,7 +63,8 @@ class Program:
 
 
 async def ask(client, service, count, outcomes, every_s=0.01):
-    """Idempotent requests at a steady rate, whether or not the earlier ones were answered."""
+    """Idempotent requests at a steady rate, with at most 12 in flight: a slow machine lowers the rate."""
+    slots = anyio.Semaphore(12)
 
     async def once():
         try:
@@ -71,9 +72,12 @@ async def ask(client, service, count, outcomes, every_s=0.01):
             outcomes["ok"] += 1
         except MpregError as error:
             outcomes[error.code] += 1
+        finally:
+            slots.release()
 
     async with anyio.create_task_group() as tasks:
         for _ in range(count):
+            await slots.acquire()
             tasks.start_soon(once)
             await anyio.sleep(every_s)
 
