@@ -63,4 +63,6 @@ class Outliers:
 
     def next_deadline(self) -> int | None:
         """Return when the next ejection ends, in ns."""
+        if not self._failed:  # a router is asked after each request
+            return None
         return min((outlier.until_ns for outlier in self._failed.values() if outlier.until_ns), default=None)

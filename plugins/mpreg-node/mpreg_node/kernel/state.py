@@ -3,6 +3,7 @@
 from collections import deque
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
+from functools import lru_cache
 from itertools import count
 from random import Random
 from typing import Any
@@ -54,6 +55,12 @@ CORE_PROTOCOL = Speaks("transport", "mpreg.core", 2, 3)
 
 Older nodes relay this entry, but would drop a new field of the record.
 """
+
+
+@lru_cache(maxsize=1_024)
+def endpoint_of(address: Address, plane: Plane) -> Endpoint:
+    """Return the endpoint of a plane. A look-up takes a fraction of the time of making one for each frame."""
+    return Endpoint(address.host, address.port(plane))
 
 
 class NodeState:
@@ -325,7 +332,7 @@ class NodeState:
         self, to: Iterable[Address | Endpoint], channel: int, plane: Plane, message: Struct, lane: Lane = "stream"
     ) -> None:
         """Send a message of the kernel or a feature to node addresses or connections."""
-        endpoints = [each if isinstance(each, Endpoint) else Endpoint(each.host, each.port(plane)) for each in to]
+        endpoints = [each if isinstance(each, Endpoint) else endpoint_of(each, plane) for each in to]
         if endpoints:
             self.send_to(tuple(endpoints), channel, plane, message, lane)
 

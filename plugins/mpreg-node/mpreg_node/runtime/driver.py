@@ -153,7 +153,6 @@ class Driver:
         self.resolver = Resolver(tasks, lambda: self.core.itself.state, self._input("on_resolved"), self._on_address)
         self._executors = {
             Resolve: self.resolver.start,
-            Transmit: lambda action: (self._deferred.append if action.plane == "consensus" else self._transmit)(action),
             Occurrence: self._occurrences.append,
             Invoke: self.handlers.start,
             Abandon: lambda action: self.handlers.abandon(action.call),
@@ -337,7 +336,12 @@ class Driver:
             while self._work:
                 action = self._work.popleft()
                 try:
-                    self._executors[type(action)](action)
+                    if type(action) is not Transmit:
+                        self._executors[type(action)](action)
+                    elif action.plane == "consensus":
+                        self._deferred.append(action)
+                    else:
+                        self._transmit(action)
                 except Exception as error:
                     self.core.state.core_errors.add(f"the action {type(action).__name__}", error)
         finally:

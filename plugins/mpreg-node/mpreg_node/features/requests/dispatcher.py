@@ -13,7 +13,7 @@ from mpreg_node.features.requests.locator import Candidate, Locator
 from mpreg_node.features.requests.request_state import HERE, Attempt, PendingRequest
 from mpreg_node.kernel.actions import Invoke
 from mpreg_node.kernel.pool_stack import PoolStack
-from mpreg_node.kernel.state import NodeState
+from mpreg_node.kernel.state import NodeState, endpoint_of
 from mpreg_node.wire.channels import REQUEST_CHANNEL
 
 DRAINS = "the node is draining"
@@ -147,4 +147,4 @@ class Dispatcher:
         )
         self._start_attempt(pending, route.next_hop, stack.pool, candidate, "", "")
         pending.tried = pending.tried | {route.next_hop, candidate.key or route.next_hop}
-        self._state.send((member.address,), REQUEST_CHANNEL, "routing", sent)
+        self._state.send_to((endpoint_of(member.address, "routing"),), REQUEST_CHANNEL, "routing", sent)

@@ -2,7 +2,9 @@
 
 from collections.abc import Iterator
 from math import inf
-from typing import Literal, NamedTuple, TypeAlias
+from typing import Literal, TypeAlias
+
+from msgspec import Struct
 
 from mpreg_core.contracts.members import Member, great_circle_km
 from mpreg_core.contracts.router import Target
@@ -41,7 +43,7 @@ InstanceScope: TypeAlias = Literal["own", "all", "beyond", "below", "here"]
 """
 
 
-class Demand(NamedTuple):
+class Demand(Struct, frozen=True, gc=False):
     """A kind of request. `region` and `zone` come first; if `is_confined`, no other region may serve it."""
 
     scope: InstanceScope

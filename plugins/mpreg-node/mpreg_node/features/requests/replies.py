@@ -7,7 +7,7 @@ from mpreg_core.ids import NodeId
 from mpreg_core.names import Endpoint
 from mpreg_node.features.requests.frames import ReplyFrame
 from mpreg_node.features.requests.request_state import Outcome, PendingRequest, refusal
-from mpreg_node.kernel.state import NodeState
+from mpreg_node.kernel.state import NodeState, endpoint_of
 from mpreg_node.wire.channels import REQUEST_CHANNEL
 
 OVERHEAD_BYTES = 600
@@ -35,9 +35,10 @@ def send_back(state: NodeState, to: NodeId, endpoint: Endpoint | None, reply: Re
     A pool routes to a new member before that one has its `Welcome`, and for a moment after it has declined it. So the
     sender may be in none of this node's pools.
     """
-    address = state.address_of(to) or endpoint
-    if address is not None:
-        state.send((address,), REQUEST_CHANNEL, "routing", reply)
+    if (address := state.address_of(to)) is not None:
+        endpoint = endpoint_of(address, "routing")
+    if endpoint is not None:
+        state.send_to((endpoint,), REQUEST_CHANNEL, "routing", reply)
 
 
 def no_room(request_id: str, where: NodeId) -> ReplyFrame:
