@@ -2,10 +2,10 @@
 
     python contrib/benchmarks/routing_comparison.py --runs 3
 
-Requests of 128 bytes to a service in another process, one and 64 in flight: on one hub; and across local -> regional ->
-regional -> local hubs in processes of their own, beside as many bare TCP relays. Messages to 100 subscribers on one
-hub, which live in one process. All on uvloop. Needs `apt-get install nats-server` and `pip install nats-py`; what is
-missing is left out.
+Requests of 128 bytes and of 64 kB go to a service in another process, one and 64 in flight. They pass one hub, or two
+regions: local -> regional -> regional -> local hub. The peer between regions is two NATS servers that a gateway joins.
+Messages go to 100 subscribers on one hub, which live in one process. All run on uvloop. Needs
+`apt-get install nats-server` and `pip install nats-py`; what is missing is left out.
 """
 
 import argparse
@@ -18,7 +18,10 @@ import tempfile
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AsyncExitStack, asynccontextmanager
+from functools import partial
+from math import nan
 from pathlib import Path
+from typing import Any
 
 sys.path.insert(0, str(Path(__file__).parent))
 
@@ -30,9 +33,10 @@ from mpreg_client import Client
 from mpreg_core.errors import MpregError
 
 SECONDS = 3.0
-IN_FLIGHT = (1, 64)
+IN_FLIGHT = 64
 SUBSCRIBERS, PUBLISHED = 100, 1000
 PAYLOAD = "x" * 126  # 128 bytes of JSON
+LARGE = os.urandom(64_000)
 PLANES = ("listen", "gossip", "membership", "consensus", "routing")
 TIERS = {
     "g": ("global", "us", None), "r1": ("regional", "us", "g"), "r2": ("regional", "eu", "g"),
@@ -40,7 +44,7 @@ TIERS = {
 }  # fmt: skip
 
 Found = dict[tuple[str, str], list[float]]
-Ask = Callable[[int], Awaitable[object]]
+Request = Callable[[Any], Awaitable[object]]
 
 
 @asynccontextmanager
@@ -90,40 +94,38 @@ def _ports(ports: list[int]) -> dict[str, int]:
     return {f"{plane}_port": port for plane, port in zip(PLANES, ports, strict=True)}
 
 
-async def measure(name: str, make: str, ask: Ask, found: Found) -> None:
-    """Rates and latencies."""
-    for in_flight in IN_FLIGHT:
-        load = await run(ask, in_flight, SECONDS)
-        found.setdefault((f"{name} {in_flight}: a second", make), []).append(load.rate)
-        found.setdefault((f"{name} {in_flight}: p50 ms", make), []).append(load.p50_ms)
-        found.setdefault((f"{name} {in_flight}: p99 ms", make), []).append(load.p99_ms)
+async def measure(
+    name: str, make: str, request: Callable[[Any], Awaitable[object]], small: object, found: Found
+) -> None:
+    """Measure rates and latencies. `request` sends one payload."""
+    for payload, size, in_flight in ((small, "", 1), (small, "", IN_FLIGHT), (LARGE, ", 64 kB", IN_FLIGHT)):
+        load = await run(lambda number, payload=payload: request(payload), in_flight, SECONDS)  # type: ignore[misc]
+        for figure, value in (("a second", load.rate), ("p50 ms", load.p50_ms), ("p99 ms", load.p99_ms)):
+            found.setdefault((f"{name}{size}, {in_flight} in flight: {figure}", make), []).append(value)
 
 
-async def until_answered(ask: Ask) -> None:
+async def until_answered(request: Callable[[], Awaitable[object]], error: type[Exception]) -> None:
     """Services take a moment to be known everywhere."""
     async with asyncio.timeout(30):
         while True:
             try:
-                await ask(0)
+                await request()
                 return
-            except MpregError:
+            except error:
                 await asyncio.sleep(0.1)
 
 
 async def mpreg_requests(found: Found) -> None:
     """One hub; then the chain."""
-    for name, names, here, there in (("one hub", ("l1",), "l1", "l1"), ("four hubs", tuple(TIERS), "l1", "l2")):
+    for name, names, here, there in (("one hub", ("l1",), "l1", "l1"), ("two regions", tuple(TIERS), "l1", "l2")):
         async with (
             nodes(names) as ports,
             helper("mpreg-echo", str(ports[there])),
             Client(f"127.0.0.1:{ports[here]}", connect_timeout=20) as client,
         ):
-
-            async def ask(number: int, client: Client = client) -> object:
-                return await client.request("bench", PAYLOAD)
-
-            await until_answered(ask)
-            await measure(name, "mpreg", ask, found)
+            request = partial(client.request, "bench")
+            await until_answered(partial(request, PAYLOAD), MpregError)
+            await measure(name, "mpreg", request, PAYLOAD, found)
 
 
 async def mpreg_fan_out(found: Found) -> None:
@@ -138,65 +140,44 @@ async def mpreg_fan_out(found: Found) -> None:
 
 
 @asynccontextmanager
-async def nats_server() -> AsyncIterator[str]:
-    """A server on a free port; gives its address."""
+async def nats_servers(count: int) -> AsyncIterator[list[str]]:
+    """Start servers on free ports, and yield their URLs. Several are each a cluster, and gateways join them."""
     server = program("nats-server", "apt-get install nats-server")
-    try:
-        import nats  # noqa: F401 - needed by this make alone
-    except ImportError:
-        raise Unavailable("nats-py is not installed: pip install nats-py") from None
-    (port,) = free_ports(1)
-    async with process(server, "-a", "127.0.0.1", "-p", str(port)):
-        await asyncio.sleep(1)
-        yield f"nats://127.0.0.1:{port}"
+    ports, gateways = free_ports(count), free_ports(count)
+    remotes = [{"name": f"region{at}", "url": f"nats://127.0.0.1:{port}"} for at, port in enumerate(gateways)]
+    async with AsyncExitStack() as stack:
+        folder = Path(stack.enter_context(tempfile.TemporaryDirectory()))
+        for at, port in enumerate(ports):
+            gateway = {"name": f"region{at}", "listen": f"127.0.0.1:{gateways[at]}", "gateways": remotes}
+            config = {"listen": f"127.0.0.1:{port}"} | ({"gateway": gateway} if count > 1 else {})
+            (folder / f"{at}.conf").write_text(json.dumps(config, indent=1))
+            await stack.enter_async_context(process(server, "-c", str(folder / f"{at}.conf")))
+        yield [f"nats://127.0.0.1:{port}" for port in ports]
 
 
 async def nats_work(found: Found) -> None:
-    """Requests, and the fan-out."""
+    """Requests through one server and through two, and the fan-out."""
     try:
         import nats
     except ImportError:
         raise Unavailable("nats is left out: pip install nats-py") from None
 
-    async with nats_server() as url, helper("nats-echo", url):
-        client = await nats.connect(url)
-        payload = json.dumps(PAYLOAD).encode()
-        await measure("one hub", "nats", lambda number: client.request("bench", payload, timeout=5), found)
+    payload = json.dumps(PAYLOAD).encode()
+    for name, count in (("one hub", 1), ("two regions", 2)):
+        async with nats_servers(count) as urls, helper("nats-echo", urls[-1]), await nats.connect(urls[0]) as client:
+            request = partial(client.request, "bench", timeout=5)
+            await until_answered(partial(request, payload), nats.errors.Error)
+            await measure(name, "nats", request, payload, found)
+    async with nats_servers(1) as (url,):
         async with helper("nats-listen", url) as listener:
             assert listener.stdout is not None
+            client = await nats.connect(url)
             for _ in range(PUBLISHED):
                 await client.publish("fan", payload)
             await client.flush()
             seconds = float(await listener.stdout.readline())
             found.setdefault(("fan-out to 100: a second", "nats"), []).append(SUBSCRIBERS * PUBLISHED / seconds)
         await client.close()
-
-
-async def relay_requests(found: Found) -> None:
-    """Bare relays in place of the four hubs."""
-    ports = free_ports(5)
-    async with AsyncExitStack() as stack:
-        for port, onward in zip(ports, (*ports[1:], 0), strict=True):
-            await stack.enter_async_context(helper("relay", str(port), str(onward)))
-        reader, writer = await asyncio.open_connection("127.0.0.1", ports[0])
-        waiting: asyncio.Queue[asyncio.Future[bytes]] = asyncio.Queue()
-        frame = json.dumps(PAYLOAD).encode()
-
-        async def collect() -> None:
-            while True:
-                answer = await reader.readexactly(len(frame))
-                (await waiting.get()).set_result(answer)
-
-        async def ask(number: int) -> object:
-            answered: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
-            waiting.put_nowait(answered)
-            writer.write(frame)
-            return await answered
-
-        task = asyncio.create_task(collect())
-        await measure("four hubs", "bare relays", ask, found)
-        task.cancel()
-        writer.close()
 
 
 async def role(name: str, *arguments: str) -> None:
@@ -224,8 +205,6 @@ async def role(name: str, *arguments: str) -> None:
                 each = await stack.enter_async_context(Client(f"127.0.0.1:{arguments[0]}", connect_timeout=20))
                 messages = await stack.enter_async_context(each.subscribe("bench"))
                 ready.task = asyncio.create_task(_count(messages, came))  # type: ignore[attr-defined]
-        elif name == "relay":
-            await _relay(int(arguments[0]), int(arguments[1]))
         else:
             await _nats_role(name, arguments[0], came)
         print("ready", flush=True)
@@ -255,28 +234,11 @@ async def _nats_role(name: str, url: str, came: Callable[[], None]) -> None:
             await client.flush()
 
 
-async def _relay(port: int, onward: int) -> None:
-    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        if onward:
-            further, forth = await asyncio.open_connection("127.0.0.1", onward)
-            await asyncio.gather(_copy(reader, forth), _copy(further, writer))
-        else:
-            await _copy(reader, writer)
-
-    await asyncio.start_server(serve, "127.0.0.1", port)
-
-
-async def _copy(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-    while chunk := await reader.read(65_536):
-        writer.write(chunk)
-        await writer.drain()
-
-
 async def compare(runs: int) -> Found:
     """The makes take turns."""
     found: Found = {}
     for _ in range(runs):
-        for work in (nats_work, mpreg_requests, mpreg_fan_out, relay_requests):
+        for work in (nats_work, mpreg_requests, mpreg_fan_out):
             try:
                 await work(found)
             except Unavailable as reason:
@@ -295,12 +257,8 @@ def main() -> None:
         return
     found = uvloop.run(compare(arguments.runs))
     for figure in dict.fromkeys(row for row, _ in found):
-        peer = "nats" if (figure, "nats") in found else "bare relays"
-        both = [
-            statistics.median(found[figure, make]) if (figure, make) in found else float("nan")
-            for make in (peer, "mpreg")
-        ]
-        print(f"{figure:<28} {peer:>12} {both[0]:>12,.2f}   mpreg {both[1]:>12,.2f}   {both[1] / both[0]:>6.2f}x")
+        peer, ours = (statistics.median(found.get((figure, make), [nan])) for make in ("nats", "mpreg"))
+        print(f"{figure:<44} nats {peer:>12,.2f}   mpreg {ours:>12,.2f}   {ours / peer:>6.2f}x")
 
 
 if __name__ == "__main__":
