@@ -13,6 +13,8 @@ from mpreg_core.limits import FRAME_BYTES_MAX
 
 HEADER = Struct(">I")
 BATCH_BYTES = 128 * 1024  # a write of more is split between frames, so that it is not copied as a whole
+READ_BYTES, READ_LARGE_BYTES = 64 * 1024, 256 * 1024
+"""Sizes of a read. The larger one is for large frames: each frame that two reads share is copied once more."""
 
 Fault = Literal["", "bad_length", "oversized"]
 
@@ -50,14 +52,15 @@ class Framer:
     """Cuts the bytes of a stream into frames. It holds at most one frame that is not complete.
 
     `fault` is set if a length was not allowed; the rest is then ignored. `pending_bytes` is how much it holds.
+    `read_bytes` is a good size for the next read.
     """
 
-    __slots__ = ("_need", "_pending", "fault")
+    __slots__ = ("_pending", "fault", "read_bytes")
 
     def __init__(self) -> None:
         self.fault: Fault = ""
+        self.read_bytes = READ_BYTES
         self._pending = bytearray()
-        self._need = HEADER.size  # bytes from which on the next look at `_pending` can find a frame
 
     @property
     def pending_bytes(self) -> int:
@@ -66,26 +69,32 @@ class Framer:
 
     def feed(self, chunk: bytes) -> list[bytes]:
         """The frames that `chunk` completes, in order."""
-        if self._pending:
-            self._pending += chunk
-            if len(self._pending) < self._need:
-                return []
-            chunk = bytes(self._pending)
-            self._pending.clear()
         frames: list[bytes] = []
-        begin, end, header = 0, len(chunk), HEADER.size
-        self._need = header
+        begin, end, header, length = 0, len(chunk), HEADER.size, 0
+        if self._pending:
+            if len(self._pending) < header:
+                chunk = bytes(self._pending) + chunk
+                end = len(chunk)
+                self._pending.clear()
+            else:
+                (length,) = HEADER.unpack_from(self._pending)
+                begin = header + length - len(self._pending)
+                if begin > end:
+                    self._pending += chunk
+                    return frames
+                frames.append(b"".join((memoryview(self._pending)[header:], memoryview(chunk)[:begin])))
+                self._pending.clear()
         while end - begin >= header and not self.fault:
             (length,) = HEADER.unpack_from(chunk, begin)
             stop = begin + header + length
             if not 0 < length <= FRAME_BYTES_MAX:
                 self.fault = "oversized" if length else "bad_length"
             elif stop > end:
-                self._need = header + length
                 break
             else:
                 frames.append(chunk[begin + header : stop])
                 begin = stop
         if begin < end and not self.fault:
-            self._pending += chunk[begin:] if begin else chunk
+            self._pending += memoryview(chunk)[begin:]
+        self.read_bytes = READ_LARGE_BYTES if 4 * length >= READ_BYTES else READ_BYTES
         return frames

@@ -27,7 +27,6 @@ from mpreg_core.names import Endpoint
 from mpreg_core.sockets import WOULD_BLOCK, Readiness, dial, end_of_turn, end_writing, reason_of, receive, secure
 
 FLUSH_S, FLUSH_LOOK_S = 0.2, 0.001
-CHUNK_BYTES = 64 * 1024
 BURST = 16
 """Frames per write within one iteration, so that the hub can begin with them meanwhile."""
 
@@ -93,7 +92,7 @@ class Link:
         while not self._early:
             await anyio.wait_readable(self._socket)
             try:
-                is_on = self._take(receive(self._socket, CHUNK_BYTES))
+                is_on = self._take(receive(self._socket, self._framer.read_bytes))
             except WOULD_BLOCK:
                 continue
             except OSError as error:
@@ -127,7 +126,7 @@ class Link:
     def _receive(self) -> bool:
         """Read from the socket. Return True at the end of the stream."""
         try:
-            chunk = receive(self._socket, CHUNK_BYTES)
+            chunk = receive(self._socket, self._framer.read_bytes)
         except WOULD_BLOCK:
             return False
         except OSError as error:

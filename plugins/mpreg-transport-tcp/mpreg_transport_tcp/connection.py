@@ -36,7 +36,6 @@ from mpreg_transport_tcp.options import TcpOptions
 from mpreg_transport_tcp.reports import Reports
 from mpreg_transport_tcp.sockets import tune
 
-CHUNK_BYTES = 64 * 1024
 LONG_S = 0.05  # if handling one read takes longer, the connection pauses as long, for fairness
 
 
@@ -174,7 +173,7 @@ class Connection:
         """Take in what came; True if that was the end."""
         reports, framer = self._reports, self._framer
         try:
-            chunk = receive(self._socket, CHUNK_BYTES)
+            chunk = receive(self._socket, framer.read_bytes)
         except WOULD_BLOCK:
             return False
         except OSError as error:

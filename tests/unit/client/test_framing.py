@@ -4,7 +4,15 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from mpreg_core.frames.framing import BATCH_BYTES, HEADER, Framer, one_batch, stream_batches
+from mpreg_core.frames.framing import (
+    BATCH_BYTES,
+    HEADER,
+    READ_BYTES,
+    READ_LARGE_BYTES,
+    Framer,
+    one_batch,
+    stream_batches,
+)
 from mpreg_core.limits import FRAME_BYTES_MAX
 
 
@@ -65,3 +73,11 @@ def test_a_large_batch_is_written_in_bounded_pieces() -> None:
 def test_one_write_carries_whole_frames_or_nothing(sizes: tuple[int, ...], fits: bool) -> None:
     frames = [bytes(size) for size in sizes]
     assert one_batch(frames) == (b"".join(HEADER.pack(size) + bytes(size) for size in sizes) if fits else b"")
+
+
+def test_reads_are_large_only_while_the_frames_are() -> None:
+    framer, sizes = Framer(), []
+    for frame in (bytes(100), bytes(20_000), bytes(100)):
+        framer.feed(one_batch([frame]))
+        sizes.append(framer.read_bytes)
+    assert sizes == [READ_BYTES, READ_LARGE_BYTES, READ_BYTES]
