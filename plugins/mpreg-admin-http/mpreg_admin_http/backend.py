@@ -10,6 +10,7 @@ from anyio.abc import TaskGroup
 
 from mpreg_admin_http.bounds import requests_max
 from mpreg_admin_http.concurrency import ConcurrencyLimiter
+from mpreg_admin_http.federation_events import FederationEvents
 from mpreg_admin_http.sse import Streams
 from mpreg_admin_http.traffic import Traffic
 from mpreg_core import ANYBODY, ForbiddenError, Identity, MpregError, NodeApi, ServiceContext
@@ -30,6 +31,7 @@ class Backend:
     traffic: Traffic = field(default_factory=Traffic)
     limiter: ConcurrencyLimiter = field(default_factory=lambda: ConcurrencyLimiter(requests_max()))
     turns: anyio.Lock = field(default_factory=anyio.Lock)
+    federation_events: FederationEvents = field(default_factory=FederationEvents)
 
     @property
     def node(self) -> NodeApi:

@@ -26,6 +26,7 @@ from mpreg_core import (
     Setting,
     StateEntry,
 )
+from mpreg_core.api.members import Happening
 
 KeyScope = Annotated[Scope, Meta(description="If left out, the node's `federation.default_scope` applies.")]
 Timeout = Annotated[float, Meta(gt=0, le=300)]
@@ -75,6 +76,12 @@ class FederationAnswer(Struct, frozen=True):
     """All pools of the federation, each as one of its members saw it."""
 
     pools: list[PoolSeen]
+
+
+class FederationEventsAnswer(Struct, frozen=True):
+    """Recent events of other hubs, oldest first: failures, joins, failovers, registrations and circuit breakers."""
+
+    events: list[Happening]
 
 
 class DrainAnswer(Struct, frozen=True):
@@ -321,6 +328,17 @@ class DeletedAnswer(Struct, frozen=True):
     revision: int
     scope: Scope
     pool: str
+
+
+class NamesQuery(Input, frozen=True):
+    """Only names that start with `prefix`, and sort after `after`.
+
+    With `limit`, the list is sorted by name, and the response has `next`: the `after` of the next page, or null.
+    """
+
+    prefix: str = ""
+    after: str = ""
+    limit: Annotated[int, Meta(ge=1, le=10_000)] | None = None
 
 
 # registry

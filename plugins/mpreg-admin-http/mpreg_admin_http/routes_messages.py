@@ -1,11 +1,13 @@
 """Requests to services, and messages to subscribers."""
 
 import time
+from collections.abc import Sequence
+from typing import Any
 
 from msgspec import json, to_builtins
 
 from mpreg_admin_http.call import Call
-from mpreg_admin_http.messages import Nothing
+from mpreg_admin_http.messages import NamesQuery, Nothing
 from mpreg_admin_http.payloads import (
     MessageAnswer,
     PublishBody,
@@ -82,12 +84,25 @@ async def subscribe(call: Call[SubscribeQuery, Nothing]) -> EventStream:
     return call.stream(source)
 
 
-async def queues(call: Call[Nothing, Nothing]) -> dict[str, Json]:
-    return {"queues": [to_builtins(queue) for queue in await call.node.feature("queues").all()]}
+async def queues(call: Call[NamesQuery, Nothing]) -> dict[str, Json]:
+    return _page("queues", await call.node.feature("queues").all(), call.query)
 
 
-async def locks(call: Call[Nothing, Nothing]) -> dict[str, Json]:
-    return {"locks": [to_builtins(lock) for lock in await call.node.feature("locks").all()]}
+async def locks(call: Call[NamesQuery, Nothing]) -> dict[str, Json]:
+    return _page("locks", await call.node.feature("locks").all(), call.query)
+
+
+def _page(field: str, found: Sequence[Any], query: NamesQuery) -> dict[str, Json]:
+    """Filter and page items by their `name`. Items of the same name share a page."""
+    items = [
+        each for each in found if each.name.startswith(query.prefix) and (not query.after or each.name > query.after)
+    ]
+    if query.limit is None:
+        return {field: to_builtins(items)}
+    items.sort(key=lambda each: each.name)
+    last = items[query.limit - 1].name if len(items) > query.limit else None
+    page = [each for each in items if last is None or each.name <= last]
+    return {field: to_builtins(page), "next": last if len(page) < len(items) else None}
 
 
 async def traffic(call: Call[Nothing, Nothing]) -> TrafficAnswer:
@@ -120,11 +135,11 @@ ROUTES: tuple[AnyRoute, ...] = (
         body=Nothing, response=str, stream=True, summary="The messages whose topic matches `pattern`, from now on.",
     ),
     Route(
-        method="GET", path="/api/queues", role="viewer", handler=queues, query=Nothing, body=Nothing,
+        method="GET", path="/api/queues", role="viewer", handler=queues, query=NamesQuery, body=Nothing,
         response=dict[str, Json], summary="The queues with jobs or waiting workers. The nodes need `mpreg-queues`.",
     ),
     Route(
-        method="GET", path="/api/locks", role="viewer", handler=locks, query=Nothing, body=Nothing,
+        method="GET", path="/api/locks", role="viewer", handler=locks, query=NamesQuery, body=Nothing,
         response=dict[str, Json], summary="The holders and waiters of locks. It needs the plugin `locks`.",
     ),
 )  # fmt: skip

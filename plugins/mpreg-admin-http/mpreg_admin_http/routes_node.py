@@ -7,6 +7,7 @@ from mpreg_admin_http.messages import (
     Alive,
     DoctorAnswer,
     FederationAnswer,
+    FederationEventsAnswer,
     MemberAnswer,
     MembersAnswer,
     MembersQuery,
@@ -40,6 +41,10 @@ async def doctor(call: Call[Nothing, Nothing]) -> DoctorAnswer:
 
 async def federation(call: Call[Nothing, Nothing]) -> FederationAnswer:
     return FederationAnswer(list(await call.node.federation()))
+
+
+async def federation_events(call: Call[Nothing, Nothing]) -> FederationEventsAnswer:
+    return FederationEventsAnswer(await call.backend.federation_events.read(call.node))
 
 
 async def livez(call: Call[Nothing, Nothing]) -> Alive:
@@ -201,6 +206,11 @@ ROUTES: tuple[AnyRoute, ...] = (
     Route(
         method="GET", path="/api/federation", role="viewer", handler=federation, query=Nothing, body=Nothing,
         response=FederationAnswer, summary="All pools of the federation with their members, and when each was seen.",
+    ),
+    Route(
+        method="GET", path="/api/federation/events", role="viewer", handler=federation_events, query=Nothing,
+        body=Nothing, response=FederationEventsAnswer,
+        summary="Up to 500 recent events of the other hubs. `/api/events` has those of this node.",
     ),
     Route(
         method="GET", path="/api/plugins", role="viewer", handler=plugins, query=Nothing, body=Nothing,

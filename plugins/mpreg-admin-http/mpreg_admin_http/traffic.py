@@ -22,7 +22,7 @@ _PER_OCTAVE = 4
 class TrafficAnswer(Struct, frozen=True):
     """Requests that began at this node. Each list has one item for each `step` seconds from `begin` on.
 
-    Half of the requests took at most `half_ms`, and 99 of 100 at most `most_ms`. Both are null if there were none.
+    `half_ms` is the p50 latency, and `most_ms` the p99. Both are null if there were none.
     """
 
     begin: float

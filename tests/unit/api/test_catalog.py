@@ -192,7 +192,7 @@ async def test_a_program_that_dies_is_missed_until_it_is_deregistered_and_one_th
 
         (service,) = await anyio.to_thread.run_sync(look)
         assert (service.name, service.status) == ("ship", "unhealthy")
-        assert [(it.id, it.output) for it in service.instances] == [("killed", "its connection to only has ended")]
+        assert [(it.id, it.output) for it in service.instances] == [("killed", "its connection to only has closed")]
         assert await hub.discover("ship") == []
         await hub.deregister("killed")
         assert await hub.services() == []

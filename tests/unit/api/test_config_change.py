@@ -73,7 +73,7 @@ async def test_proposals_of_a_node_are_bounded(node):
     async with pair(node) as (runner, g, _):
         runner.change(other(runner, memory={"max_consensus_proposals": 1}))
         first = await g.propose("a", 1, wait=False)
-        with pytest.raises(OverloadedError, match="1 proposals are open at this node"):
+        with pytest.raises(OverloadedError, match="1 proposals are in flight at this node"):
             await g.propose("b", 1, wait=False)
         await until(lambda: any(each.id == first.id and each.decided for each in g.proposals()))
         assert (await g.propose("b", 1)).status == "committed"

@@ -44,10 +44,10 @@ async def test_programs_and_other_nodes_use_a_brought_feature(node):
 async def test_a_feature_that_failed_or_is_not_installed_is_an_error_that_says_what_to_do(node, caplog):
     async with node("g", "global", "world") as g:
         for name in ("uncreated", "unopened", "misnamed"):
-            with pytest.raises(NotFoundError, match="failed when this node started: the log of the node says why"):
+            with pytest.raises(NotFoundError, match="failed when this node started: the log of the node shows why"):
                 g.feature(name)
         assert "the feature unopened raised, and this node runs without it" in caplog.text
-        assert "making the feature uncreated" in caplog.text
+        assert "creating the feature uncreated" in caplog.text
         assert "expected a service whose name begins with 'mpreg.', got 'misnamed'" in caplog.text
         with pytest.raises(NotFoundError, match="no feature 'queues': install mpreg-queues there"):
             g.feature("queues")

@@ -158,7 +158,7 @@ async def test_a_cluster_node_discovers_what_is_registered_with_its_hub_beside_w
 async def test_a_hub_refuses_a_cluster_if_a_plugin_is_missing_that_speaks_to_it(node):
     async with tree(node) as (_, _, local, c):
         with pytest.raises(
-            InvalidInputError, match=r"speaks to ftp://a/ \(known: command, grpc, grpcs, http, https, tcp\)"
+            InvalidInputError, match=r"can call ftp://a/ \(known: command, grpc, grpcs, http, https, tcp\)"
         ):
             await c.register(Cluster(id="shop", services=("pay",), check="ftp://a/"))
         local._driver.handlers.callers = Callers([])
@@ -177,7 +177,7 @@ async def test_health_names_a_member_that_speaks_another_protocol_until_it_leave
             await until(r.ready)
             await until(lambda: g.health().checks["membership_protocol"].status == "degraded")
             (reason,) = g.health().checks["membership_protocol"].details["reasons"]
-            assert reason.startswith("global: r speaks phi/1-1, this node swim/1-1: this node cannot tell whether")
+            assert reason.startswith("global: r runs phi/1-1, this node swim/1-1: this node cannot detect its failure")
         await until(lambda: g.health().checks["membership_protocol"].status == "healthy")
 
 
@@ -202,7 +202,7 @@ async def test_a_compare_and_set_is_not_refused_because_the_holder_renewed(node,
         with pytest.raises(ConflictError, match="another write came first: read the key again") as lost:
             await g.state.put("lock", 3, consistency="linearizable", if_version=first.version)
         assert not lost.value.retryable
-        with pytest.raises(ConflictError, match="the lease is over"):
+        with pytest.raises(ConflictError, match="the lease has ended"):
             await g.keys.decided.act(StateCall("renew", "lock", "federation", 3.0, index=first.index))
 
 
@@ -305,9 +305,9 @@ async def test_who_lost_a_lock_cannot_delete_it_without_its_version(node):
 async def test_a_key_whose_pool_is_out_of_reach_says_so_and_so_does_a_key_that_is_not_here(node):
     async with node("l", "local", "us", federation={"seeds": ["127.0.0.1:1"]}) as lost, node("g", "global", "us") as g:
         written = await lost.state.put("k", 1, scope="region")
-        assert written.note.startswith("regional:us is out of reach now: ")
+        assert written.note.startswith("regional:us is unreachable: ")
         assert await lost.state.get("k", scope="region") == written
-        with pytest.raises(NotFoundError, match="; regional:us is out of reach now: "):
+        with pytest.raises(NotFoundError, match="; regional:us is unreachable: "):
             await lost.state.get("other", scope="region")
         assert (await lost.state.put("k", 1, scope="pool")).note == ""
         assert (await g.state.put("k", 1)).note == ""

@@ -32,10 +32,10 @@ def made(status, *, applied=False, **votes):
 @pytest.mark.parametrize(
     ("end", "error", "definite", "says"),
     [
-        (made("timeout"), NoQuorumError, False, "no quorum in time: the write is undecided"),
+        (made("timeout"), NoQuorumError, False, "timed out without a quorum: the outcome of the write is unknown"),
         (made("rejected", g=True, r=False), ConflictError, True, "the voters rejected the write"),
-        (made("rejected", g=True), UnavailableError, True, "the engine has no room for the write now"),
-        (made("committed", applied=True), UnavailableError, False, "another one removed the key at once"),
+        (made("rejected", g=True), UnavailableError, True, "the consensus engine has too many pending proposals"),
+        (made("committed", applied=True), UnavailableError, False, "a concurrent write removed the key"),
     ],
     ids=["no quorum", "a voter said no", "no room", "removed"],
 )
@@ -77,7 +77,7 @@ async def test_a_lock_that_cannot_be_given_back_is_told_of_and_keeps_no_node_fro
     async with node("g", "global", "us") as g:
         await g.state.put("lock", 1, if_absent=True, ephemeral=True)
         monkeypatch.setattr(g.keys.decided, "act", act)
-    assert "the key lock was not given back: too few voters" in caplog.messages
+    assert "the key lock was not released: too few voters" in caplog.messages
 
 
 async def test_a_disk_that_takes_no_writes_refuses_and_one_that_is_slow_may_have_written(node, monkeypatch):

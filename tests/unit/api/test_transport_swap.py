@@ -261,7 +261,7 @@ async def test_the_transport_that_a_pool_has_decided_can_be_written_into_the_con
 @pytest.mark.slow_except_first
 @pytest.mark.parametrize("options", [{"stations": ["bus://me:PLANTED@station"]}, {"ticket": "PLANTED"}])
 async def test_a_secret_never_goes_into_a_decision_of_the_pool(three, options):
-    with pytest.raises(InvalidInputError, match=r"have a secret.*tiers\.global\.transport of each member") as raised:
+    with pytest.raises(InvalidInputError, match=r"contain a secret.*tiers\.global\.transport of each member") as raised:
         await three.swap("bus", options=options)
     assert ("PLANTED" in str(raised.value), three.uses(), Bus.stops) == (False, {"tcp"}, {})
     assert {row.epoch for row in three.nodes["r"].feature("swap").all()} == {0}

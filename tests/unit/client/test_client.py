@@ -199,7 +199,7 @@ async def test_errors_come_out_as_what_they_are(node):
                 await client.request("slow", 1, **wrong)
         with pytest.raises(PayloadTooLargeError):
             await client.request("slow", "x" * REQUEST_BYTES_MAX)
-        with pytest.raises(InvalidInputError, match="a topic of words"):
+        with pytest.raises(InvalidInputError, match="a topic of dot-separated words"):
             await client.publish("orders.*", 1)
 
 

@@ -52,7 +52,7 @@ async def test_a_linearizable_key_is_created_once_and_renewed_by_its_holder(node
         with pytest.raises(ExistsError):
             await client.state.put("leader", "you", scope="pool", if_absent=True, ttl=5)
         await client.state.renew("leader", held.index, scope="pool")
-        with pytest.raises(ConflictError, match="the lease is over"):
+        with pytest.raises(ConflictError, match="the lease has ended"):
             await client.state.renew("leader", held.index - 1, scope="pool")
         found = await client.state.get("leader", scope="pool", consistency="linearizable")
         assert (found.value, found.index, found.version) == ("me", held.index, held.version)

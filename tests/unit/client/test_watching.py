@@ -165,7 +165,7 @@ async def test_watches_leave_room_for_other_requests(node, monkeypatch):
         tasks.start_soon(waiting)
         await until(lambda: running.keys.watchers._waiting)
         with pytest.raises(
-            OverloadedError, match=r"1 requests from .* wait for news here, and the other places are for others"
+            OverloadedError, match=r"1 blocking queries from .* are open here, which is the limit per host"
         ) as full:
             await waiting()
         assert full.value.definite

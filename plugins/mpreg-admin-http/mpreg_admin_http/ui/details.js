@@ -61,16 +61,16 @@ export class Details {
       ["Status", [sign(node.state), ` ${STATES[node.state].word}`, ...(node.since == null ? [] : [", ", ago(node.since)])]],
       ["Tier", node.tier === "cluster" ? "cluster node" : `${node.tier} hub`],
       ["Region", node.region],
-      ["Hub above it", node.parent && model.nodes.has(node.parent) ? this.#link(node.parent) : node.parent],
-      ["Nodes below it", node.size ? `${count(node.size, "node")}: ${inWords(sorted(node.below))}` : null],
+      ["Parent hub", node.parent && model.nodes.has(node.parent) ? this.#link(node.parent) : node.parent],
+      ["Nodes below", node.size ? `${count(node.size, "node")}: ${inWords(sorted(node.below))}` : null],
       ["Address", member?.address],
       ["HTTP port", member?.ports.http || null],
-      ["Round trip", rtt == null ? null : `${rtt.toFixed(1)} ms from ${model.me}`],
+      ["Round-trip time", rtt == null ? null : `${rtt.toFixed(1)} ms from ${model.me}`],
       ["Load", member?.load ? member.load.toFixed(2) : null],
       ["Version", node.version],
-      ["Place", node.coordinates ? `${latitude.toFixed(2)}, ${longitude.toFixed(2)}` : null],
+      ["Coordinates", node.coordinates ? `${latitude.toFixed(2)}, ${longitude.toFixed(2)}` : null],
       ["Tags", tags.join(", ")],
-      ["Seen by", node.pool && [`${node.seenBy} in ${node.pool}`, ...(node.state === "unknown" ? [", ", ago(node.at)] : [])]],
+      ["Reported by", node.pool && [`${node.seenBy} in ${node.pool}`, ...(node.state === "unknown" ? [", ", ago(node.at)] : [])]],
     ];
   }
 

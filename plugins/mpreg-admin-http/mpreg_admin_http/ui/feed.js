@@ -1,4 +1,4 @@
-// What happened lately, newest first, in sentences.
+// Recent events, newest first, in sentences: all of this node, and the notable ones of other hubs.
 
 import { byId, clock, el } from "./dom.js";
 import { sentence } from "./sentences.js";
@@ -14,6 +14,8 @@ export class Feed {
   #list = byId("feed-list");
   #all = byId("feed-all");
   #events = [];
+  #remote = [];
+  #remoteMark = "[]";
   #waits = false;
 
   constructor() {
@@ -34,17 +36,27 @@ export class Feed {
     this.#draw();
   }
 
+  /** Show these events of other hubs in place of the earlier ones. */
+  showRemote(events) {
+    const mark = JSON.stringify(events);
+    if (mark === this.#remoteMark) return;
+    this.#remoteMark = mark;
+    this.#remote = events.map((event) => ({ ...event, isRemote: true }));
+    this.#draw();
+  }
+
   #draw() {
     this.#waits = false;
     const calm = this.#events.filter((event) => !isBusy(event)).slice(-KEPT_MAX);
     this.#events = [...this.#events.filter(isBusy).slice(-KEPT_MAX), ...calm].sort((a, b) => a.at - b.at);
-    const shown = this.#all.checked ? this.#events : calm;
+    const shown = [...(this.#all.checked ? this.#events : calm), ...this.#remote].sort((a, b) => a.at - b.at);
     this.#list.replaceChildren(...shown.toReversed().map(line));
     byId("feed-empty").hidden = shown.length > 0;
   }
 }
 
-function line({ at, node, pool, event }) {
+function line({ at, node, pool, event, isRemote }) {
   const { text, kind } = sentence(event, node);
-  return el("li", { class: kind }, el("code", {}, clock(at)), " ", text, pool ? el("span", { class: "quiet" }, ` in ${pool}`) : null);
+  const place = `${pool ? ` in ${pool}` : ""}${isRemote && event.type !== "MemberChanged" && !text.includes(node) ? `, reported by ${node}` : ""}`;
+  return el("li", { class: kind }, el("code", {}, clock(at)), " ", text, place ? el("span", { class: "quiet" }, place) : null);
 }

@@ -32,6 +32,6 @@ function fill(element, { severity, what, where, since, affects, do: advice, isLi
     el("p", {}, el("strong", { class: "severity" }, severity), " ", el("b", {}, what)),
     el("p", { class: "quiet" }, place, " · ", ago(since)),
     affects ? el("p", {}, el("span", { class: "quiet" }, "Affects: "), ...prose(affects)) : null,
-    advice ? el("p", {}, el("span", { class: "quiet" }, "To do: "), ...prose(advice)) : null,
+    advice ? el("p", {}, el("span", { class: "quiet" }, "Fix: "), ...prose(advice)) : null,
   );
 }

@@ -160,7 +160,7 @@ function linksOf(model, of) {
 
 function drawLink({ from, to, ms, name }, path) {
   const speed = ms === null ? "unmeasured" : SPEEDS.find(([most]) => ms <= most)[1];
-  const about = `${name}: ${ms === null ? "no round trip known here" : `${ms} ms`}`;
+  const about = `${name}: ${ms === null ? "round-trip time not measured" : `${ms} ms`}`;
   const line = path({ type: "LineString", coordinates: [from, to] }) ?? "";
   return svg("path", { class: `link-line ${speed}`, d: line }, svg("title", {}, about));
 }

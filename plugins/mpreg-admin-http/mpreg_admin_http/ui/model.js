@@ -5,7 +5,7 @@ export const TIERS = ["global", "regional", "local", "cluster"];
 /** The states of a node, worst first, with the sign and the words for them. A node only looks `ill`. */
 export const STATES = {
   failed: { sign: "✕", word: "failed" },
-  unknown: { sign: "?", word: "not known" },
+  unknown: { sign: "?", word: "unknown" },
   ill: { sign: "▲", word: "with a critical problem" },
   suspect: { sign: "!", word: "suspect" },
   draining: { sign: "‖", word: "draining" },

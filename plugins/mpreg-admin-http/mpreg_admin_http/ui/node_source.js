@@ -1,8 +1,9 @@
 // A running node as the source of the page.
 //
-// A source has `follow(reader)` and `look()`, and perhaps `services(query)`. It calls
+// A source has `follow(reader)` and `look()`, and perhaps `read(path, query)`. It calls
 //   reader.picture(picture)   how things stand: `status`, `federation` and `PARTS`, with the answers of the API as `docs/reference/http.md` has them
 //   reader.event(event)       something happened: an event as `/api/events` tells it
+//   reader.remoteEvents(all)  the recent events of other hubs, in place of the earlier ones
 //   reader.trouble(trouble)   `{kind, text}` if it cannot read, or null if it can again
 //   reader.events(events)     all that happened until then, in place of what was told before
 // `run_source.js` does the same with the virtual clock of a simulated run: it `isPast`, so its clock stands still between
@@ -34,6 +35,10 @@ class Trouble extends Error {
 const unreachable = () => {
   throw new Trouble("unreachable");
 };
+
+/** A fencing token or a stored value may exceed 2^53. `JSON.stringify` then still writes its exact digits. */
+const keepLargeIntegers = (_, value, context) =>
+  context?.source && Number.isInteger(value) && !Number.isSafeInteger(value) ? JSON.rawJSON(context.source) : value;
 
 export class NodeSource {
   #reader;
@@ -70,6 +75,7 @@ export class NodeSource {
       const picture = { status, federation, ...Object.fromEntries(await Promise.all(parts)) };
       this.#reader.trouble(null);
       this.#reader.picture(picture);
+      if (!document.hidden) this.#readRemoteEvents();
       if (document.hidden) this.#listening?.abort();
       else if (!this.#listening) this.#listen();
     } catch (error) {
@@ -83,14 +89,20 @@ export class NodeSource {
     }
   }
 
-  /** A page of the catalog, or `{error}`: the rest of the page does not depend on it. */
-  async services(query) {
+  /** A response of the API, or `{error}`: the rest of the page does not depend on it. */
+  async read(path, query = {}) {
     try {
-      return await this.#get(`/api/services?${new URLSearchParams(query)}`);
+      return await this.#get(`${path}?${new URLSearchParams(query)}`, keepLargeIntegers);
     } catch (error) {
       if (!(error instanceof Trouble)) throw error;
-      return { error: error.told.text || "the node does not answer" };
+      return { error: error.told.text || "the node does not respond" };
     }
+  }
+
+  /** It waits for other hubs, so the picture does not wait for it. */
+  async #readRemoteEvents() {
+    const { events } = await this.read("/api/federation/events");
+    if (events) this.#reader.remoteEvents(events);
   }
 
   #plan(ms) {
@@ -98,9 +110,9 @@ export class NodeSource {
     this.#timer = setTimeout(() => this.look(), ms);
   }
 
-  async #get(path) {
+  async #get(path, reviver) {
     const answer = await this.#fetch(path, AbortSignal.timeout(ANSWER_MS));
-    return answer.json().catch(unreachable);
+    return answer.text().then((text) => JSON.parse(text, reviver)).catch(unreachable);
   }
 
   async #fetch(path, signal, headers = {}) {

@@ -8,6 +8,7 @@ import { drawFindings } from "./findings.js";
 import { modelOf, tally } from "./model.js";
 import { WorldMap } from "./map.js";
 import { Services } from "./services.js";
+import { Store } from "./store.js";
 import { drawClusters, drawProposals } from "./tables.js";
 import { inWords, Tree } from "./tree.js";
 
@@ -19,15 +20,16 @@ const map = new WorldMap(choose);
 const charts = new Charts();
 const feed = new Feed();
 const services = new Services();
+const store = new Store();
 let model;
 let lostAt = 0;
 
 function draw() {
   setNow(model.now, source.isPast);
   byId("name").textContent = model.federation;
-  byId("seen").textContent = `as ${model.me} sees it`;
+  byId("seen").textContent = `as seen from ${model.me}`;
   drawVerdict();
-  drawFindings(model, choose, source.services && ((name) => services.open(name)));
+  drawFindings(model, choose, source.read && ((name) => services.open(name)));
   tree.draw(model);
   map.draw(model);
   details.draw(model);
@@ -52,6 +54,7 @@ function onTrouble(trouble) {
   byId("login").hidden = !wantsToken;
   byId("login-why").textContent = wantsToken ? trouble.text : "";
   byId("main").classList.toggle("stale", trouble !== null);
+  if (trouble) Object.assign(byId("verdict"), { textContent: "Status unknown.", className: "" });
   const element = byId("trouble");
   if (!trouble || wantsToken) {
     lostAt = 0;
@@ -64,9 +67,9 @@ function onTrouble(trouble) {
   element.hidden = false;
   const who = model?.me ?? location.host;
   if (trouble.kind === "unreachable") {
-    const old = model ? " What you see is from then." : "";
-    element.replaceChildren(`This page cannot reach ${who} since ${clock(lostAt)} UTC (`, ago(lostAt), `).${old} It tries again every few seconds.`);
-  } else element.replaceChildren(`${who} refuses to answer: ${trouble.text}`);
+    const old = model ? " The data below is stale." : "";
+    element.replaceChildren(`This page cannot reach ${who} since ${clock(lostAt)} UTC (`, ago(lostAt), `).${old} It retries every few seconds.`);
+  } else element.replaceChildren(`${who} refused the request: ${trouble.text}`);
 }
 
 byId("login").addEventListener("submit", (event) => {
@@ -91,12 +94,15 @@ export function show(from) {
       byId("main").hidden = false;
       draw();
       charts.draw(picture.traffic, source.isPast ? "all nodes" : model.me);
-      services.draw(model, source.services?.bind(source));
+      const read = source.read?.bind(source);
+      services.draw(model, read && ((query) => read("/api/services", query)));
+      store.draw(model, read);
       drawProposals(picture.proposals.proposals);
       drawClusters(model.clusters, model.summaries);
     },
     event: (event) => feed.add(event),
     events: (events) => feed.show(events),
+    remoteEvents: (events) => feed.showRemote(events),
     trouble: onTrouble,
   });
 }

@@ -82,7 +82,7 @@ export class Services {
     const notes = [
       error && `The services cannot be read: ${error}.`,
       !error && !this.#rows.length && "No service matches.",
-      unreachable.length && `${unreachable.join(", ")} did not answer, so instances may be missing.`,
+      unreachable.length && `${unreachable.join(", ")} did not respond, so instances may be missing.`,
       (this.#next || this.#afters.length) && `Page ${this.#afters.length + 1}.`,
     ];
     byId("services-note").textContent = notes.filter(Boolean).join(" ");

@@ -1,6 +1,7 @@
-// Decisions with their votes, and the clusters that programs have registered. Open and troubled ones come first.
+// Proposals with their votes, and the clusters that programs have registered. Open and troubled ones come first.
 
-import { ago, byId, el, list, put } from "./dom.js";
+import { ago, byId, count, el, list, put } from "./dom.js";
+import { describeInternal } from "./internal_keys.js";
 
 const SHOWN_MAX = 12;
 
@@ -12,8 +13,8 @@ export function drawProposals(proposals) {
 
 /** Of the clusters below other hubs, a node knows only the `summaries`. */
 export function drawClusters(clusters, summaries) {
-  const isWell = ({ status }) => status === "healthy";
-  const sorted = clusters.toSorted((a, b) => isWell(a) - isWell(b) || (a.id < b.id ? -1 : 1));
+  const isHealthy = ({ status }) => status === "healthy";
+  const sorted = clusters.toSorted((a, b) => isHealthy(a) - isHealthy(b) || (a.id < b.id ? -1 : 1));
   const below = summaries.map((hub) => ({ ...hub, id: `below ${hub.id}`, isSummary: true }));
   draw("clusters", [...sorted, ...below], (element, item) => (item.isSummary ? fillSummary : fillCluster)(element, item));
 }
@@ -33,12 +34,15 @@ function fillProposal(element, { key, value, proposer, status, votes, needed, cr
   const voters = (wanted) => Object.keys(votes).filter((voter) => votes[voter] === wanted);
   const [yes, no] = [voters(true), voters(false)];
   element.className = { committed: "good", pending: "" }[status] ?? "warning";
+  const internal = describeInternal(key, value);
+  const what = internal ? [el("b", {}, internal.title), `: ${cut(internal.text)}`] : [el("b", {}, key), " = ", el("code", {}, cut(JSON.stringify(value)))];
   put(
     element,
-    el("p", {}, el("b", {}, key), " = ", el("code", {}, cut(JSON.stringify(value))), ` ${status}`),
-    el("p", { class: "quiet" }, `${proposer} in ${pool}, `, ago(created)),
-    el("p", { class: "quiet" }, `${needed} must say yes, ${yes.length} did: ${cut(yes.join(", ")) || "nobody"}`),
+    el("p", {}, ...what),
+    el("p", {}, `${status} with ${count(yes.length, "vote")} (quorum ${needed})`),
+    yes.length ? el("p", { class: "quiet" }, `For: ${cut(yes.join(", "))}`) : null,
     no.length ? el("p", {}, `Against: ${cut(no.join(", "))}`) : null,
+    el("p", { class: "quiet" }, `by ${proposer} in ${pool}, `, ago(created)),
   );
 }
 

@@ -37,7 +37,7 @@ WAITS = frozenset((EVENTS, TAKE, WATCH, WORK))
 GATHERS = frozenset((CATALOG_GATHER, CATALOG_HUBS, CATALOG_PART))
 """Nodes ask each other these for the catalog."""
 
-UNCOUNTED = WAITS | GATHERS | {DROPPED, "mpreg.operations.overview", "mpreg.operations.ended"}
+UNCOUNTED = WAITS | GATHERS | {DROPPED, "mpreg.locks", "mpreg.operations.overview", "mpreg.operations.ended"}
 """These are no traffic: waits, reports, and what nodes ask each other while somebody looks at the federation."""
 
 

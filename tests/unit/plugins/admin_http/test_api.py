@@ -1,5 +1,7 @@
 """Every endpoint of the API against a node in memory: what it asks of the node, and the shape of what it answers."""
 
+from types import SimpleNamespace
+
 import msgspec
 import pytest
 
@@ -14,6 +16,7 @@ SURFACE = [
     "GET /api/members",
     "GET /api/doctor",
     "GET /api/federation",
+    "GET /api/federation/events",
     "GET /api/topology",
     "GET /api/plugins",
     "GET /api/config",
@@ -81,6 +84,7 @@ CALLS = [
     ("GET", "/api/doctor", None, 200, {"findings": [{
         "severity": "critical", "what": "hub r does not answer", "where": "r", "since": 5.0, "affects": "much",
         "do": "start it", "kind": "dead_hub"}]}),
+    ("GET", "/api/federation/events", None, 200, {"events": []}),
     ("GET", "/api/federation", None, 200, {"pools": [{
         "id": "local:a", "tier": "local", "seen_by": "a", "at": 5.0, "unlisted": 0, "members": [{
             "id": "a", "tier": "local", "region": "eu", "status": "alive", "parent": None, "version": "0.1.0",
@@ -443,3 +447,25 @@ def test_slow_and_failed_requests_can_be_asked_for_by_service(client, query, ser
 def test_a_request_continues_the_trace_of_its_caller(client, node, told, trace):
     client.post("/api/requests", json={"service": "s"}, headers={"traceparent": told})
     assert node.traced == trace
+
+
+@pytest.mark.parametrize("kind", ["locks", "queues"])
+def test_locks_and_queues_are_filtered_by_prefix_and_paged_by_name(node, client, kind):
+    node.feature = lambda _: named("b/3", "a", "b/1", "b/2", "b/2", "c")
+
+    def page(**query):
+        answer = client.get(f"/api/{kind}", params=query).json()
+        return [each["name"] for each in answer[kind]], answer.get("next", "no field")
+
+    assert page() == (["b/3", "a", "b/1", "b/2", "b/2", "c"], "no field")
+    assert page(prefix="b/", limit=2) == (["b/1", "b/2", "b/2"], "b/2"), "the permits of a semaphore share a page"
+    assert page(prefix="b/", limit=2, after="b/2") == (["b/3"], None)
+    assert page(after="b/1", limit=1) == (["b/2", "b/2"], "b/2")
+    assert client.get(f"/api/{kind}?limit=0").status_code == 400
+
+
+def named(*names):
+    async def all_of_them():
+        return [msgspec.defstruct("Named", ["name"])(name) for name in names]
+
+    return SimpleNamespace(all=all_of_them)

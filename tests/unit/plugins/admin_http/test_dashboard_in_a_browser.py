@@ -1,10 +1,14 @@
 """The dashboard in a headless Chromium. Skipped if `chromium` and `chromedriver` are not installed."""
 
+import time
+from types import SimpleNamespace
+
 import pytest
 from browser import browser, is_installed
 from dashboards import seen, served, show
 from msgspec.structs import replace
 
+from mpreg_admin_http.traffic import TrafficAnswer
 from mpreg_core import (
     Cluster,
     Coordinates,
@@ -15,8 +19,11 @@ from mpreg_core import (
     Identity,
     Instance,
     MemberChanged,
+    NotFoundError,
     PoolSeen,
+    Reply,
     RequestDone,
+    StateEntry,
     Traffic,
     UnauthenticatedError,
     UnavailableError,
@@ -83,7 +90,7 @@ def test_of_a_lost_hub_the_pool_above_has_the_last_word_and_what_was_below_is_no
         page.wait("document.querySelectorAll('#tree [role=treeitem]').length === 5")
         signs = "return [...document.querySelectorAll('#tree .sign')].map((each) => each.ariaLabel)"
         said = dict(zip(names(page), page.run(signs), strict=True))
-        assert said == {"a": "alive", "r": "failed", "x": "not known", "s": "alive", "y": "alive"}
+        assert said == {"a": "alive", "r": "failed", "x": "unknown", "s": "alive", "y": "alive"}
 
 
 def test_a_node_that_moved_is_shown_if_its_hub_is_silent_and_one_that_stopped_is_not(node, served, page):
@@ -108,13 +115,12 @@ def test_a_hub_of_which_only_the_place_is_known_is_not_known(node, served, page)
     with served() as running:
         page.open(running.url)
         page.wait("document.querySelectorAll('#tree [role=treeitem]').length")
-        assert "3 nodes: 1 not known, 2 alive" in page.text("#verdict")
+        assert "3 nodes: 1 unknown, 2 alive" in page.text("#verdict")
         page.run("document.querySelector('#tree .row.unknown').click()")
         assert page.text("#details-body").split() == [
             "Status",
             "?",
-            "not",
-            "known",
+            "unknown",
             "Tier",
             "regional",
             "hub",
@@ -235,9 +241,9 @@ def test_it_shows_requests_decisions_and_clusters(node, served, page, monkeypatc
             running.say(RequestDone("orders", outcome, 1, 4_000_000))
         page.open(running.url)
         page.wait("document.querySelectorAll('#traffic canvas').length === 2")
-        assert page.text("#traffic-title") == "Requests that began at a"
+        assert page.text("#traffic-title") == "Requests from a"
         assert "max_load" in page.text("#proposals")
-        assert "2 must say yes, 1 did: a" in page.text("#proposals")
+        assert "pending with 1 vote (quorum 2) For: a Against: b" in " ".join(page.text("#proposals").split())
         assert "shop unhealthy" in page.text("#clusters")
         assert page.complaints() == []
 
@@ -248,6 +254,7 @@ def test_it_says_since_when_it_cannot_reach_the_node_and_goes_on_when_it_can(nod
         page.open(running.url)
         page.wait("document.querySelectorAll('#tree [role=treeitem]').length")
     page.wait("document.getElementById('trouble').innerText.includes('cannot reach a since')")
+    assert page.text("#verdict") == "Status unknown."
     with served(running.port):
         page.wait("document.getElementById('trouble').hidden")
 
@@ -345,4 +352,110 @@ def test_a_service_shows_its_traffic_checks_and_breakers_as_text(node, served, p
 
         node.catalog = refusing
         page.wait("document.getElementById('services-note').innerText.includes('cannot be read: r did not answer')")
+        assert not page.text("#trouble"), "the rest of the page goes on"
+
+
+def words(page, selector):
+    return " ".join(page.text(selector).split())
+
+
+def test_charts_have_units_and_their_legends_have_the_latest_values(node, served, page, monkeypatch):
+    traffic = TrafficAnswer(1e9, 10.0, [10, 120], [0, 5], [1.0, 2.5], [3.0, 1500.0])
+    monkeypatch.setattr("mpreg_admin_http.traffic.Traffic.report", lambda *_: traffic)
+    with served() as running:
+        page.open(running.url)
+        page.wait("document.getElementById('traffic-charts').innerText.includes('1.5 s')")
+        assert page.text("#traffic-now") == "12.5 req/s, 4.0 % errors, p50 2.5 ms, p99 1.5 s"
+        values = page.run("return [...document.querySelectorAll('.u-value')].map((each) => each.textContent)")
+        assert values == ["01:46:50", "12 req/s", "0.5 req/s", "01:46:50", "2.5 ms", "1.5 s"]
+
+
+def test_proposals_for_internal_keys_are_words_and_no_json(node, served, page):
+    swap = {"epoch": 0, "swap": {"family": "failure_detector", "to": {"use": "phi"}}}
+    values = [
+        ("mpreg.strategies", swap),
+        ("mpreg.strategies", {"epoch": 1, "runs": {"gossip": {"use": "plumtree"}}}),
+        ("mpreg.locks/a/b", {"holder": "till-1", "id": "x"}),
+        ("mpreg.locks/a/b", None),
+        ("mpreg.new", {"secret": 1}),
+    ]
+    node.decisions = [
+        Decision(f"p{at}", key, value, "a", "committed", {"a": True}, 1, 1, 4.0 - at, 4.0)
+        for at, (key, value) in enumerate(values)
+    ]
+    with served() as running:
+        page.open(running.url)
+        page.wait("document.querySelectorAll('#proposals li').length")
+        assert page.run(
+            "return [...document.querySelectorAll('#proposals li p:first-child')].map((p) => p.innerText)"
+        ) == [
+            "Strategies: swap of failure detector to phi started",
+            "Strategies: gossip is plumtree",
+            "Lock a/b: acquired by till-1",
+            "Lock a/b: released",
+            "mpreg.new: internal record",
+        ]
+
+
+def test_the_feed_has_what_happened_in_other_pools_before_the_page_was_opened(node, served, page):
+    async def federation():
+        below = PoolSeen("regional:r", "regional", "r", time.time(), [seen("r", "regional")])
+        return [PoolSeen("global", "global", "a", time.time(), [seen("a", "global", parent=None)]), below]
+
+    async def request(service, payload, **how):
+        events = [{"type": "MemberChanged", "change": "failed", "member": {"id": HOSTILE}}, {"type": "MemberChanged"}]
+        told = [{"at": 5.0, "node": "r", "pool": "regional:r", "event": each} for each in events]
+        return Reply({"last": "r-2", "at": 6.0, "events": told if payload["last"] == "all" else []}, "r", (), 0.0)
+
+    node.federation, node.request = federation, request
+    with served() as running:
+        page.open(running.url)
+        page.wait("document.querySelectorAll('#feed-list li').length === 2")
+        assert page.text("#feed-list .critical") == f"00:00:05 {HOSTILE} failed in regional:r"
+        assert page.complaints() == []
+
+
+ROWS = "[...document.querySelectorAll('#store tbody td:first-child')].map((each) => each.textContent)"
+
+
+def test_keys_are_browsed_by_page_and_prefix_and_their_values_are_text(node, served, page):
+    values = {f"k/{number:02}": number for number in range(20)} | {HOSTILE: [HOSTILE] * 9, "big": 2**63 - 1}
+    for key, value in values.items():
+        node.state.entries["federation", key] = StateEntry(key, value, "v1", 1, "last_write_wins", "federation")
+    with served() as running:
+        page.open(running.url)
+        assert page.wait(f"{ROWS}.length && {ROWS}") == sorted(values)[:15]
+        assert f"big {2**63 - 1} federation last_write_wins never" in words(page, "#store")
+        click(page, "#store summary")
+        assert page.text("#store pre").count(HOSTILE) == 9
+        assert page.run("return document.querySelectorAll('img').length") == 0
+        click(page, "#store-next")
+        page.wait(f"{ROWS}.join() === '{','.join(sorted(values)[15:])}'")
+        assert not page.text("#store-next")
+        page.run("document.getElementById('store-prefix').focus()")
+        page.keys("k/0")
+        page.wait(f"{ROWS}.join() === '{','.join(f'k/0{digit}' for digit in range(10))}'")
+        page.keys("x")
+        page.wait("document.getElementById('store-note').innerText.startsWith('No keys with this prefix.')")
+        assert page.complaints() == []
+
+
+def test_locks_and_queues_are_browsed_and_a_missing_plugin_is_reported(node, served, page):
+    with served() as running:
+        page.open(running.url)
+        page.wait("document.getElementById('store-note').innerText.startsWith('No keys.')")
+        click(page, "#store [value=locks]")
+        page.wait(f"{ROWS}.join() === 'cron'")
+        assert words(page, "#store tbody").startswith("cron leader pool till-1, ")
+        assert words(page, "#store tbody").endswith(" 9 till-2")
+        click(page, "#store [value=queues]")
+        page.wait(f"{ROWS}.join() === 'mail'")
+        assert words(page, "#store tbody") == "mail local:a 2 0 0 9 B 1 s"
+
+        async def missing():
+            raise NotFoundError("this node has no feature 'locks'")
+
+        node.feature = lambda _: SimpleNamespace(all=missing)
+        click(page, "#store [value=locks]")
+        page.wait("document.getElementById('store-note').innerText.includes('cannot be read: this node has no')")
         assert not page.text("#trouble"), "the rest of the page goes on"

@@ -4,7 +4,7 @@ import pytest
 from browser import browser, is_installed
 from dashboards import seen, served, show
 
-from mpreg_core import Cluster, Decision, FindingView, Instance, MemberChanged
+from mpreg_core import Cluster, Decision, FindingView, Instance, MemberChanged, StateEntry
 
 __all__ = ["served"]
 
@@ -68,6 +68,7 @@ def page(window, node):
     node.instances = [
         Instance(service=LONG + it, id=LONG, status=it, **place) for it in ("healthy", "degraded", "unhealthy")
     ]
+    node.state.entries["pool", LONG] = StateEntry(LONG, LONG, "v1", 1, "last_write_wins", "pool", holder=LONG)
     node.findings = lambda: [
         FindingView(severity, f"{LONG} is silent", LONG, 5.0, "much", f"start {LONG}", "x")
         for severity in ("critical", "warning")
@@ -82,7 +83,7 @@ def open_page(page, running, size, theme="light"):
     page.emulate("Emulation.setEmulatedMedia", features=[{"name": "prefers-color-scheme", "value": theme}])
     page.open(running.url)
     page.wait("document.querySelectorAll('#tree [role=treeitem]').length > 1")
-    page.wait("document.querySelector('#services tbody')")
+    page.wait("document.querySelector('#services tbody') && document.querySelector('#store tbody tr')")
 
 
 @pytest.mark.parametrize("many", [7, 1_000])
@@ -116,9 +117,11 @@ def test_the_tab_key_goes_through_the_page_from_top_to_bottom(node, served, page
     with served() as running:
         open_page(page, running, DESK)
         order = []
-        for _ in range(11):
+        for _ in range(13):
             page.keys("\ue004")
-            order.append(page.run("const it = document.activeElement; return it.role ?? (it.id || it.className)"))
+            order.append(
+                page.run("const it = document.activeElement; return it.role ?? (it.id || it.name || it.className)")
+            )
         assert order == [
             "skip",
             "search",
@@ -126,6 +129,8 @@ def test_the_tab_key_goes_through_the_page_from_top_to_bottom(node, served, page
             "services-search",
             "services-status",
             *["link"] * 3,
+            "store-kind",
+            "store-prefix",
             "feed-all",
             "feed-list",
             "",
