@@ -1,6 +1,6 @@
 """Members and pools, as programs see them."""
 
-from typing import Literal
+from typing import Any, Literal
 
 from msgspec import Struct
 
@@ -52,4 +52,4 @@ class Happening(Struct, frozen=True):
     at: float
     node: str
     pool: str | None
-    event: dict[str, object]
+    event: dict[str, Any]

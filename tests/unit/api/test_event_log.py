@@ -131,7 +131,7 @@ TOLD = [
         ChannelRefused("b", "gossip", "epidemic/1-1", "plumtree/1-1"),
         "node",
         "INFO",
-        "b speaks plumtree/1-1 for gossip in regional:eu, this node epidemic/1-1",
+        "b runs plumtree/1-1 for gossip in regional:eu, this node epidemic/1-1",
     ),
     (LeaderChanged("a", 7), "node", "INFO", "regional:eu follows a in term 7"),
     (LeaderChanged(None, 8), "node", "INFO", "regional:eu follows no leader in term 8"),

@@ -68,7 +68,7 @@ function chart(title, format, ...lines) {
       tzDate: (at) => uPlot.tzDate(new Date(at * 1000), "Etc/UTC"),
       scales: { y: { range: (_, __, most) => [0, (most || 1) * 1.1] } },
       axes: [
-        { ...axis, size: 28, space: 70, values: time },
+        { ...axis, size: 28, space: 58, values: time },
         { ...axis, size: 80, values: (_, values) => values.map(format) },
       ],
       series: [

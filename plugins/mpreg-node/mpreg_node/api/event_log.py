@@ -165,7 +165,7 @@ LINES: dict[type, Callable[[str, Any], Line | None]] = {
     BreakerChanged: _breaker,
     ChannelRefused: lambda pool, event: (  # the health checks warn if it lasts
         INFO,
-        f"{event.peer} speaks {event.theirs} for {event.family} in {pool}, this node {event.ours}",
+        f"{event.peer} runs {event.theirs} for {event.family} in {pool}, this node {event.ours}",
     ),
     ClusterChanged: _cluster,
     ClusterMisplaced: lambda pool, event: (
