@@ -2,6 +2,7 @@
 
 import logging
 from importlib.metadata import version as version_of
+from pathlib import Path
 
 project = "mpreg"
 author = "The mpreg authors"
@@ -11,6 +12,7 @@ extensions = ["myst_parser", "sphinx.ext.autodoc", "sphinx.ext.napoleon"]
 exclude_patterns = ["_build"]
 html_theme = "furo"
 html_title = f"mpreg {release}"
+html_search_scorer = str(Path(__file__).with_name("search_scorer.js"))
 
 # Pages join their section by lying in its folder, and a section may still be empty. That warning has a
 # subtype but no type (sphinx/directives/other.py), so `suppress_warnings` cannot name it.
