@@ -215,7 +215,8 @@ def _render(entry: Entry, anchors: Mapping[str, str]) -> str:
             )
             parts.append(f"**{label}**\n\n" + "\n".join(lines))
     if doc.example:
-        parts.append(f"**Example**\n\n```python\n{doc.example}\n```")
+        example = re.sub(r"\n\n(?=\S)", "\n\n\n", doc.example)  # `ruff format` wants two blank lines after a function
+        parts.append(f"**Example**\n\n```python\n{example}\n```")
     return "\n\n".join(filter(None, parts)) + "\n\n"
 
 
