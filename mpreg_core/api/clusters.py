@@ -23,7 +23,7 @@ class Cluster(Struct, frozen=True, kw_only=True):
     """An application cluster registered with a hub.
 
     - `endpoints`: URLs that take a request as a POST, if the cluster is no member of the federation.
-    - `capacity`: how many concurrent requests it can serve.
+    - `capacity`: its weight in load balancing. It limits nothing.
     - `ttl`: how many seconds it lives without a heartbeat. None: until it is deregistered.
     - `check`: the health check that its hub runs every `check_interval` seconds. `http(s)://...` expects a
       status of 2xx, `tcp://host:port` a connection, `command:...` exit code 0. `grpc://host:port[/service]` calls

@@ -347,7 +347,7 @@ class NamesQuery(Input, frozen=True):
 class ClusterBody(Input, frozen=True):
     """A cluster to register with this hub, or with the node's own hub.
 
-    `capacity` is concurrent requests; `ttl` how many seconds it lives without a heartbeat (null = until deregistered).
+    `capacity` is its load-balancing weight; `ttl` the seconds it stays without a heartbeat (null = until deregistered).
     `check` is its health check: `http://...`, `tcp://host:port`, `grpc://host:port/service`, `command:...`.
     """
 

@@ -159,5 +159,7 @@ def request_payload(
     check_hedge(hedge_s, idempotent=idempotent)
     encoded = encode_payload(payload)
     if len(encoded) > REQUEST_BYTES_MAX:
-        raise PayloadTooLargeError(f"expected a payload of at most {REQUEST_BYTES_MAX} bytes, got {len(encoded)}")
+        raise PayloadTooLargeError(
+            f"expected a payload of at most {REQUEST_BYTES_MAX} bytes, got {len(encoded)} once encoded"
+        )
     return encoded

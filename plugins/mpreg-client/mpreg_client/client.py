@@ -319,7 +319,9 @@ class Client(Federation):
         check_timeout(timeout)
         encoded = encode_payload(payload)
         if len(encoded) > MESSAGE_BYTES_MAX:
-            raise PayloadTooLargeError(f"expected a message of at most {MESSAGE_BYTES_MAX} bytes, got {len(encoded)}")
+            raise PayloadTooLargeError(
+                f"expected a message of at most {MESSAGE_BYTES_MAX} bytes, got {len(encoded)} once encoded"
+            )
         wait_ms = round(min(timeout, REQUEST_TIMEOUT_S_MAX) * 1000)
         done = await self._done(
             lambda number: Publish(number, topic, encoded, at_least_once, allow_no_receivers, wait_ms),

@@ -231,7 +231,9 @@ class Queue(Generic[T]):
         for payload in payloads:
             encoded = encode_payload(payload)
             if len(encoded) > MESSAGE_BYTES_MAX:
-                raise PayloadTooLargeError(f"expected a job of at most {MESSAGE_BYTES_MAX} bytes, got {len(encoded)}")
+                raise PayloadTooLargeError(
+                    f"expected a job of at most {MESSAGE_BYTES_MAX} bytes, got {len(encoded)} once encoded"
+                )
             if self._kind is not ANYTHING:
                 typed_value(decode_payload(encoded), self._kind, self._name)
             jobs.append(NewJob(getrandbits(62), encoded, key))

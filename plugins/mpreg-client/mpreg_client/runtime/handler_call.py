@@ -72,7 +72,7 @@ async def outcome_of(
     except InvalidInputError as error:
         return "handler_failed", b"", sendable(f"the handler's reply: {error.message}"), True
     if len(answer) > REQUEST_BYTES_MAX:
-        too_large = f"expected a reply of at most {REQUEST_BYTES_MAX} bytes, got {len(answer)}"
+        too_large = f"expected a reply of at most {REQUEST_BYTES_MAX} bytes, got {len(answer)} once encoded"
         return "payload_too_large", b"", too_large, True
     return "", answer, "", True
 
