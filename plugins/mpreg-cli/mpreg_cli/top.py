@@ -45,6 +45,7 @@ def command(api: ApiOption = API_URL, token: TokenOption = "", output: OutputOpt
 
     with reaching(api, token) as node:
         poller = Poller(node)
+        poller.picture()  # raises an early error before the screen is switched
         with key_presses() as pressed, Live(console=console(), screen=True, auto_refresh=False) as live:
             while True:
                 live.update(poller.picture(), refresh=True)
@@ -57,27 +58,35 @@ class Poller:
 
     def __init__(self, node: NodeHttp) -> None:
         self._node = node
-        self._answer = read(node)
-        self._fresh_until = time.monotonic() + EVERY_S + STALE_S
+        self._answer: Answer = None
+        self._fresh_until = -inf
         self._error: Exception | None = None
+        self._polled = threading.Event()
         threading.Thread(target=self._poll, name="mpreg top", daemon=True).start()
+        self._polled.wait(REDRAW_S)
 
-    def picture(self) -> "Picture":
+    def picture(self) -> "Picture | str":
         """Return the latest data. Raises the error that ended the polling, such as a refused token."""
         if self._error is not None:
             raise self._error
+        if self._answer is None:
+            return f"Waiting for {clean(self._node.url)}; q quits."
         return Picture(self._answer, is_stale=time.monotonic() > self._fresh_until)
 
     def _poll(self) -> None:
         while self._error is None:
-            time.sleep(EVERY_S)
             try:
-                self._answer = read(self._node)
+                answer = read(self._node)
                 self._fresh_until = time.monotonic() + EVERY_S + STALE_S
-            except Unreachable:
+                self._answer = answer
+            except Unreachable as error:
                 self._fresh_until = -inf
+                if self._answer is None:  # the address may be wrong: do not retry
+                    self._error = error
             except Exception as error:
                 self._error = error
+            self._polled.set()
+            time.sleep(EVERY_S)
 
 
 def read(node: NodeHttp) -> Answer:
@@ -153,7 +162,7 @@ class Picture:
             yield Text.assemble("No findings yet, but not all nodes are healthy: ", _tally(doubtful))
         elif not findings:
             yield Text("No problems found, as far as this node knows.", style="green")
-        shown = findings if len(findings) <= room else findings[: room - 1]
+        shown = findings if len(findings) <= room else findings[: max(room - 1, 0)]
         for each in shown:
             yield Text.assemble(cell(each["severity"]), f"  {clean(each['what'])} (for {age(each['since'])})")
         if len(shown) < len(findings):
@@ -171,7 +180,7 @@ class Picture:
             (each["id"], each["tier"], each["region"], each["version"], standing(each), age(each["since"]))
             for each in nodes
         ]
-        shown = [[*map(cell, row)] for row in (rows if len(rows) < room else rows[: room - 2])]
+        shown = [[*map(cell, row)] for row in (rows if len(rows) < room else rows[: max(room - 2, 1)])]
         widths = [max(each.cell_len for each in column) + 2 for column in zip(*shown, strict=True)]
         yield Text()
         for row in shown:

@@ -6,6 +6,7 @@ import pty
 import re
 import select
 import signal
+import socket
 import subprocess
 import sys
 import termios
@@ -63,6 +64,16 @@ def test_a_thousand_nodes_and_many_findings_fit_on_a_small_screen():
     assert "and 23 more; `mpreg doctor` shows all, and what to do" in shown
     assert shown[shown.index(next(line for line in shown if line.startswith("NODE"))) + 1].startswith("n777")
     assert re.fullmatch(r"and \d+ alive", shown[-1])
+
+
+def test_a_tiny_screen_shows_the_number_of_findings_and_the_header():
+    nodes = [node(f"n{number}") for number in range(50)]
+    picture = Picture(answer(nodes, map(finding, range(30))))
+    terminal = Console(file=io.StringIO(), width=80)
+    shown = [line.plain for line in picture.__rich_console__(terminal, terminal.options.update(height=2))]
+    assert "and 30 more; `mpreg doctor` shows all, and what to do" in shown
+    assert shown[-2].startswith("NODE")
+    assert shown[-1] == "and 50 alive"
 
 
 def test_the_requests_of_the_last_seconds_are_told():
@@ -200,6 +211,26 @@ def test_top_reports_a_hung_node_and_ends_on_q_meanwhile():
         screen.until("hub is unreachable")
         os.write(screen.near, b"q")
         assert screen.exit_code() == 0
+
+
+@pytest.mark.slow
+def test_top_ends_on_q_before_the_first_response():
+    with closing(Hub()) as hub:
+        hub.running.clear()
+        with closing(Screen(hub.port, "top")) as screen:
+            screen.until("Waiting for http://127.0.0.1")
+            os.write(screen.near, b"q")
+            assert screen.exit_code() == 0
+
+
+@pytest.mark.slow
+def test_top_exits_with_3_if_no_node_listens():
+    with socket.socket() as unused:
+        unused.bind(("127.0.0.1", 0))
+        with closing(Screen(unused.getsockname()[1], "top")) as screen:
+            assert screen.process.wait(DEADLINE_S) == 3
+            assert b"connection refused" in screen.process.stderr.read()
+            assert termios.tcgetattr(screen.far) == screen.mode
 
 
 @pytest.mark.slow
