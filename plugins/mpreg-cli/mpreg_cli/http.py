@@ -31,6 +31,9 @@ EVENT_BYTES_MAX = 16 << 20
 """One event of a stream. A value or message of 1 MiB may need six times as much as JSON."""
 
 _REASON = re.compile(r"^\[[^]]*\] ?")
+_NOT_TLS = ("wrong version number", "record layer failure")
+"""OpenSSL's errors for a plaintext response to a handshake. They differ by version."""
+_CHECK_URL = "check that --api or MPREG_API has the node's listen_port and the right scheme, http:// or https://"
 
 
 class Refused(Exception):
@@ -58,6 +61,7 @@ class NodeHttp:
         token = token.strip()
         if not (token.isascii() and token.isprintable()) or " " in token:
             raise typer.BadParameter("expected printable ASCII without spaces", param_hint="--token")
+        self._has_responded = False
         headers = {"accept": "application/json", "user-agent": "mpreg-cli"}
         self._client = httpx2.Client(
             headers=headers | ({"authorization": f"Bearer {token}"} if token else {}),
@@ -93,6 +97,7 @@ class NodeHttp:
             response = self._client.request(
                 method, self.url + path, content=content, params=_params(query), timeout=timeout
             )
+        self._has_responded = True
         return self._answer(response, also)
 
     def stream(
@@ -123,7 +128,7 @@ class NodeHttp:
                 if not response.headers.get("content-type", "").startswith("text/event-stream"):
                     response.read()
                     raise self._odd(response) if response.is_success else self._refusal(response)
-                opened = True
+                opened = self._has_responded = True
                 on_open()
                 for frame in httpx2.EventSource(response, EVENT_BYTES_MAX):
                     if frame.event == "error":
@@ -170,12 +175,15 @@ class NodeHttp:
             advice = "check that a node with mpreg-admin-http runs there, or set --api or MPREG_API"
             if "certificate verify failed" in reason:
                 advice = "set SSL_CERT_FILE to the CA certificate that signed the node's, such as ca.pem"
+            elif any(each in reason for each in _NOT_TLS):
+                reason, advice = "the port does not speak TLS", _CHECK_URL
             raise Unreachable(f"cannot reach {self.url}: {reason}; {advice}") from None
         except httpx2.ReadTimeout:
             raise Unreachable(f"{self.url}: no response within {timeout_s:g} s{effect}", quiet=True) from None
         except (httpx2.TransportError, httpx2.DecodingError) as error:
             reason = _REASON.sub("", str(error)) or type(error).__name__
-            raise Unreachable(f"{self.url}: the connection broke: {reason}{effect}") from None
+            advice = "" if self._has_responded else f"; {_CHECK_URL}"
+            raise Unreachable(f"{self.url}: the connection broke: {reason.rstrip('.')}{effect}{advice}") from None
 
 
 def segment(text: str) -> str:

@@ -3,6 +3,7 @@
 import os
 import socket
 from http.server import BaseHTTPRequestHandler, HTTPServer
+from socketserver import BaseRequestHandler, TCPServer
 from threading import Thread
 
 import pytest
@@ -131,3 +132,22 @@ def test_the_url_may_come_from_the_environment_and_a_flag_is_stronger(cli, api, 
     assert cli("status").exit_code == 3
     assert cli("status", "--api", api).exit_code == 0
     assert cli("status", "--api", f"{api}/").exit_code == 0
+
+
+@pytest.mark.parametrize(
+    ("scheme", "reply", "reason"),
+    [("http", b"", "the connection broke"), ("https", b"HTTP/1.1 400 Bad Request\r\n\r\n", "does not speak TLS")],
+    ids=["port", "scheme"],
+)
+def test_a_wrong_port_or_scheme_is_3_with_advice(cli, scheme, reply, reason):
+    class Handler(BaseRequestHandler):
+        def handle(self):
+            self.request.recv(65536)
+            self.request.sendall(reply)
+
+    with TCPServer(("127.0.0.1", 0), Handler) as server:
+        Thread(target=server.handle_request, daemon=True).start()
+        result = cli("status", "--api", f"{scheme}://127.0.0.1:{server.server_address[1]}")
+    assert result.exit_code == 3
+    assert reason in result.stderr
+    assert "listen_port and the right scheme" in result.stderr
