@@ -43,5 +43,5 @@ def command(
 
 def draw(answer: Answer) -> "RenderableType":
     """The node's state, and what is left if that was waited for."""
-    left = {"left": in_words(answer["left"]) or "nothing"} if "left" in answer else {}
+    left = {"remaining": in_words(answer["left"]) or "nothing"} if "left" in answer else {}
     return facts({"state": answer["state"], **left})

@@ -21,7 +21,7 @@ def empty(node: NodeHttp, within_s: float, tell: Callable[[str], None]) -> Answe
         if left != before:
             before, changed = left, now
             if left:
-                tell(f"left: {in_words(left)}")
+                tell(f"remaining: {in_words(left)}")
         if not left or now >= ends or (not left.get("requests") and now - changed >= QUIET_S):
             return answer
         time.sleep(LOOK_S)

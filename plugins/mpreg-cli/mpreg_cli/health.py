@@ -39,11 +39,19 @@ def draw(answer: Answer) -> "RenderableType":
 
 
 def details(found: Answer) -> str:
-    """`pool: alive 2, failed 0; ...`, or `name value, ...` where a check has no pools."""
+    """The reasons why a check fails, then `pool: alive 2, failed 0; ...`, or `name value, ...` if it has no pools."""
+    found = dict(found)
+    reasons = found.pop("reasons", [])
     plain = [f"{name} {shown(value)}" for name, value in found.items() if not isinstance(value, dict)]
     pools = [
         f"{name}: {', '.join(f'{key} {shown(value)}' for key, value in inner.items())}"
         for name, inner in found.items()
         if isinstance(inner, dict)
     ]
-    return "; ".join([*pools, *([", ".join(plain)] if plain else [])])
+    return "; ".join(
+        [
+            *map(shown, reasons if isinstance(reasons, list) else [reasons]),
+            *pools,
+            *([", ".join(plain)] if plain else []),
+        ]
+    )

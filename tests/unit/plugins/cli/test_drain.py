@@ -32,8 +32,8 @@ def test_each_change_is_shown_until_nothing_is_left(cli, canned):
     done = cli("drain", "--api", url)
     assert (done.exit_code, json.loads(done.stdout)) == (0, {"state": "draining", "left": {}})
     assert done.stderr.splitlines() == [
-        "mpreg: left: 2 requests, 1 client, nodes c1 c2, the leadership of regional:eu",
-        "mpreg: left: 1 request, clusters shop",
+        "mpreg: remaining: 2 requests, 1 client, nodes c1 c2, the leadership of regional:eu",
+        "mpreg: remaining: 1 request, clusters shop",
     ]
     assert [each.path for each in asked] == ["/admin/drain"] + ["/api/drain"] * 4
 
@@ -65,4 +65,9 @@ def test_a_drain_need_not_be_waited_for(cli, canned):
 
 def test_a_table_says_that_nothing_is_left(cli, canned):
     url, _ = canned(200, *answers({}))
-    assert cli("drain", "--api", url, "--output", "table").stdout.split() == ["state", "draining", "left", "nothing"]
+    assert cli("drain", "--api", url, "--output", "table").stdout.split() == [
+        "state",
+        "draining",
+        "remaining",
+        "nothing",
+    ]

@@ -464,3 +464,8 @@ def test_what_could_steer_a_terminal_is_shown_and_not_obeyed():
 
 def test_a_hostile_answer_of_a_node_cannot_steer_either():
     assert "\x1b" not in state.line({"revision": 1, "key": STEERING, "value": STEERING})
+
+
+def test_the_reasons_of_a_failing_check_come_first():
+    found = {"global": {"needed": 2, "reachable": 1}, "reasons": ["no quorum", "reads fail"]}
+    assert health.details(found) == "no quorum; reads fail; global: needed 2, reachable 1"
