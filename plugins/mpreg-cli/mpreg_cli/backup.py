@@ -36,7 +36,7 @@ def command(
 ) -> None:
     """Back up the keys, consensus state and jobs of a pool to a file, while the node runs.
 
-    Example: mpreg backup global.copy
+    Example: mpreg backup global.backup
     """
     with reaching(api, token) as node:
         pool = pool or highest(node)

@@ -33,7 +33,13 @@ def register(
     cluster: IdArgument,
     services: Annotated[
         list[str],
-        typer.Option("--service", "--services", help="Service names, comma-separated or repeated.", show_default=False),
+        typer.Option(
+            "--service",
+            "--services",
+            metavar="NAME",
+            help="Service names, comma-separated or repeated.",
+            show_default=False,
+        ),
     ],
     endpoints: Annotated[
         list[str] | None,
@@ -48,8 +54,8 @@ def register(
     coordinates: Annotated[
         str | None, typer.Option(metavar="LAT,LON", help="Its latitude and longitude, in degrees.", show_default=False)
     ] = None,
-    capacity: Annotated[float, typer.Option(min=1e-9, help="Its limit of concurrent requests.")] = 1.0,
-    load: Annotated[float, typer.Option(min=0, help="Its load; 1 is full.")] = 0.0,
+    capacity: Annotated[float, typer.Option(min=1e-9, metavar="N", help="Its limit of concurrent requests.")] = 1.0,
+    load: Annotated[float, typer.Option(min=0, metavar="RATIO", help="Its load; 1 is full.")] = 0.0,
     status: Annotated[ClusterStatus, typer.Option(help="Its health status.")] = "healthy",
     node: Annotated[
         str, typer.Option(metavar="ID", help="The member that serves it, if one does.", show_default=False)
@@ -66,7 +72,7 @@ def register(
     check: Annotated[
         str,
         typer.Option(
-            metavar="WHERE",
+            metavar="CHECK",
             help="The health check that the hub runs: http://, tcp://, grpc://, command:.",
             show_default=False,
         ),
@@ -127,7 +133,9 @@ def deregister(
 @app.command("heartbeat", cls=VerbCommand)
 def heartbeat(
     cluster: IdArgument,
-    load: Annotated[float | None, typer.Option(min=0, help="Its load; 1 is full.", show_default=False)] = None,
+    load: Annotated[
+        float | None, typer.Option(min=0, metavar="RATIO", help="Its load; 1 is full.", show_default=False)
+    ] = None,
     status: Annotated[ClusterStatus | None, typer.Option(help="Its health status.", show_default=False)] = None,
     api: ApiOption = API_URL,
     token: TokenOption = "",

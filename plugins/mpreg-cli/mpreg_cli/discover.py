@@ -32,7 +32,7 @@ def command(
         str | None,
         typer.Option(metavar="LAT,LON", help="Rank from this location instead of the node's.", show_default=False),
     ] = None,
-    limit: Annotated[int, typer.Option(min=1, max=1000, help="Show at most this many.")] = 10,
+    limit: Annotated[int, typer.Option(min=1, max=1000, metavar="N", help="Show at most this many.")] = 10,
     api: ApiOption = API_URL,
     token: TokenOption = "",
     output: OutputOption = None,

@@ -23,7 +23,9 @@ NOBODY = "no such member in the pools of this node; `mpreg topology` shows all p
 
 @watchable
 def command(
-    pool: Annotated[str | None, typer.Option(help="Only this pool.", show_default=False)] = None,
+    pool: Annotated[
+        str | None, typer.Option("--pool", metavar="POOL", help="Only this pool.", show_default=False)
+    ] = None,
     status: Annotated[
         MemberStatus | None, typer.Option(help="Only members with this status.", show_default=False)
     ] = None,

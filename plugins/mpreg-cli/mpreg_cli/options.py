@@ -52,7 +52,11 @@ ServiceArgument = Annotated[
 TargetOption = Annotated[
     str | None,
     typer.Option(
-        "--target", help="Only this node or instance.", show_default=False, autocompletion=completion.instances
+        "--target",
+        metavar="ID",
+        help="Only this node or instance.",
+        show_default=False,
+        autocompletion=completion.instances,
     ),
 ]
 ValueArgument = Annotated[

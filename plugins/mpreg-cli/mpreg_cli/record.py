@@ -51,7 +51,7 @@ def save(
 
 @app.command(cls=VerbCommand)
 def collect(
-    folder: Annotated[str, typer.Argument(metavar="FOLDER", help="Where to write the files.", show_default=False)],
+    folder: Annotated[str, typer.Argument(metavar="DIR", help="Where to write the files.", show_default=False)],
     pool: PoolOption = "",
     api: ApiOption = API_URL,
     token: TokenOption = "",
@@ -60,7 +60,7 @@ def collect(
     """Save the recent inputs of all members of a pool. The files contain the nodes' secrets.
 
     Run it against the hub that leads the pool: a node sends its recording only to hubs of its own tier or above. The
-    files are FOLDER/NODE.rec. If a member sends no recording, the others are saved, and the exit code is 1.
+    files are DIR/NODE.rec. If a member sends no recording, the others are saved, and the exit code is 1.
 
     Example: mpreg record collect --pool global incident
     """

@@ -33,7 +33,7 @@ def command(
 
     If it is interrupted, the pool has part of the backup: run the same command again.
 
-    Example: mpreg restore global.copy
+    Example: mpreg restore global.backup
     """
     copy = check(Path(file))
     with reaching(api, token) as node:

@@ -38,7 +38,9 @@ def command(
     ] = None,
     region: Annotated[
         str | None,
-        typer.Option(help="Only instances in this region.", show_default=False, autocompletion=completion.regions),
+        typer.Option(
+            metavar="NAME", help="Only instances in this region.", show_default=False, autocompletion=completion.regions
+        ),
     ] = None,
     status: Annotated[
         InstanceStatus | None, typer.Option(help="Only instances with this status.", show_default=False)

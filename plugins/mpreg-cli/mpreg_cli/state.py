@@ -117,7 +117,7 @@ def delete(
 
 @app.command("list", cls=WatchCommand)
 def list_entries(
-    prefix: Annotated[str, typer.Argument(metavar="[PREFIX]", help="Only keys that begin with this.")] = "",
+    prefix: Annotated[str, typer.Argument(metavar="PREFIX", help="Only keys that begin with this.")] = "",
     scope: Annotated[Scope | None, typer.Option(help="Only this scope.", show_default=False)] = None,
     api: ApiOption = API_URL,
     token: TokenOption = "",

@@ -40,7 +40,7 @@ def create_ca(
     directory: DirOption = Path("."),
     days: DaysOption = 3650,
 ) -> None:
-    """Write ca.pem and revoked.pem, which every node needs, and ca.key, which you must keep secret.
+    """Write a new CA. Every node needs ca.pem and revoked.pem. Keep ca.key secret.
 
     Example: mpreg tls ca create --federation planet --dir ca
     """
@@ -132,7 +132,7 @@ def create_cert(
 
 @cert.command("renew", cls=VerbCommand)
 def renew_certs(
-    files: Annotated[list[Path], typer.Argument(metavar="FILE...", help="Certificates that this CA signed.")],
+    files: Annotated[list[Path], typer.Argument(metavar="FILE", help="Certificates that this CA signed.")],
     directory: DirOption = Path("."),
     days: DaysOption = 90,
 ) -> None:

@@ -50,7 +50,7 @@ def command(
     files: Annotated[
         list[str],
         typer.Argument(
-            metavar="FILE...",
+            metavar="FILE",
             help="Files from `mpreg record`. Several are merged into one timeline.",
             show_default=False,
         ),

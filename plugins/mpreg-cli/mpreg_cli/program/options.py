@@ -1,6 +1,7 @@
 """The options that commands of several distributions share, and how quickly and forgivingly they are read."""
 
 import json
+import re
 import sys
 from collections.abc import Callable
 from functools import partial
@@ -62,6 +63,9 @@ class VerbCommand(TyperCommand):
     def __init__(self, name: str | None, *, help: str | None = None, **attrs: Any) -> None:
         text, _, self.example = (help or "").partition("\n\nExample: ")
         super().__init__(name, help=text, **attrs)
+        for param in self.params:
+            if param.param_type_name == "argument":
+                vars(param)["get_help_record"] = partial(_without_type, param.get_help_record)
 
     def get_params(self, ctx: "Context") -> "list[Parameter]":
         """The parameters, that of `--help` included."""
@@ -71,6 +75,12 @@ class VerbCommand(TyperCommand):
         """The end of help."""
         write_example(self.example, formatter)
         super().format_epilog(ctx, formatter)
+
+
+def _without_type(help_record: "Callable[[Context], tuple[str, str] | None]", ctx: "Context") -> tuple[str, str] | None:
+    """Return an argument's row of help without the Python type that typer adds, as in `FILE <list[str]>`."""
+    row = help_record(ctx)
+    return row and (re.sub(r" <[^|]*>$", "", row[0]), row[1])  # choices stay: <yes|no>
 
 
 def write_example(example: str, formatter: "HelpFormatter") -> None:

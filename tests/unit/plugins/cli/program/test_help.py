@@ -88,6 +88,12 @@ def test_the_help_of_each_verb_ends_with_an_example(name, cli):
 
 
 @pytest.mark.parametrize("name", NAMES)
+def test_help_shows_no_python_types(name, cli):
+    for path, _ in leaves(name):
+        assert not re.findall(r"<(?:str|int|float|list|path)\b.*?>", cli(*path.split()[1:], "--help").stdout), path
+
+
+@pytest.mark.parametrize("name", NAMES)
 def test_the_reference_tells_of_each_verb_as_it_is(name):
     text = PAGE.read_text(encoding="utf-8")
     assert reference.sheet(name) in text, "run: python contrib/tools/cli_reference.py > docs/reference/cli.md"
