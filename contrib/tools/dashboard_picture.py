@@ -16,7 +16,7 @@ from mpreg_node.plugins.discovery import load_plugins
 
 ROOT = Path(__file__).resolve().parents[2]
 PICTURE = ROOT / "docs" / "dashboard.png"
-SIZE = {"width": 1200, "height": 1010, "deviceScaleFactor": 1, "mobile": False}
+SIZE = {"width": 1200, "height": 1300, "deviceScaleFactor": 1, "mobile": False}
 BUSY_S = 65.0
 
 

@@ -154,7 +154,7 @@ class Tour:
         await until(lambda: child.status().parent_hub not in (None, lost.id) and child.ready())
         moved, home = _ms(begun), child.status().parent_hub
         await self._answered(child_id)
-        return f"{lost.id} was killed; {child_id} failed over to {home} in {moved}"
+        return f"{lost.id} killed; its child failed over to {home} in {moved}"
 
     async def _hub_back(self) -> str:
         fleet, lost = self._fleet, self._victim

@@ -54,7 +54,7 @@ def register(
     coordinates: Annotated[
         str | None, typer.Option(metavar="LAT,LON", help="Its latitude and longitude, in degrees.", show_default=False)
     ] = None,
-    capacity: Annotated[float, typer.Option(min=1e-9, metavar="N", help="Its limit of concurrent requests.")] = 1.0,
+    capacity: Annotated[float, typer.Option(min=1e-9, metavar="N", help="Its weight in load balancing.")] = 1.0,
     load: Annotated[float, typer.Option(min=0, metavar="RATIO", help="Its load; 1 is full.")] = 0.0,
     status: Annotated[ClusterStatus, typer.Option(help="Its health status.")] = "healthy",
     node: Annotated[
