@@ -296,14 +296,17 @@ def _dead(state: NodeState, stack: PoolStack) -> Iterator[Finding]:
     `_lost` tells which nodes and clusters found no other hub.
     """
     is_led = any(member.leads(stack.tier) for member in stack.table.present())
+    led_regions = {member.region for member in stack.table.present() if member.leads("regional")}
     for entry in stack.table:
         member = entry.member
         if member.status == "failed":
             kind = "dead_node" if member.tier == "cluster" else "dead_hub"
-            what = shortened(f"{_named(member)} is unreachable at {member.address.host}")
+            what = f"{_named(member)} is unreachable at {member.address.host}"
+            if member.tier == "regional" and member.stands_by_for is None and member.region not in led_regions:
+                what += "; the region has no consensus for scope `region`"
             since_ms = _wall_ms(state, entry.since_ns)
             is_critical = member.leads(stack.tier) and not is_led
-            yield Finding(kind, member.id, what, since_ms, is_critical, run_version_of(member))
+            yield Finding(kind, member.id, shortened(what), since_ms, is_critical, run_version_of(member))
 
 
 def _lost(context: FeatureContext, stack: PoolStack, moved: MovedInstances) -> Iterator[Finding]:
