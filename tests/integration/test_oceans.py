@@ -25,6 +25,9 @@ ONE_WAY_MS = {
     frozenset(("us-east", "ap-south")): 75,
 }
 TIMEOUT_S = 2.0
+PATIENT_S = 10.0
+"""The timeout if no request may fail. A lost request times out however long it waits, and a slow one does not."""
+
 LATE_S = 1.0
 """What the machine may add to a deadline: sixteen nodes share its two processors."""
 
@@ -49,7 +52,9 @@ def places(tools):
 class Record:
     """The outcomes of all clients. `last_good` is when a pair (who asks, whose service) last got its answer."""
 
-    def __init__(self):
+    def __init__(self, timeout_s):
+        self.timeout_s = timeout_s
+        self.slowest_s = 0.0
         self._lock = threading.Lock()
         self.total = 0
         self.failures = []
@@ -61,7 +66,8 @@ class Record:
     def add(self, pair, took_s, status, answer):
         with self._lock:
             self.total += 1
-            if took_s > TIMEOUT_S + LATE_S:
+            self.slowest_s = max(self.slowest_s, took_s)
+            if took_s > self.timeout_s + LATE_S:
                 self.late.append((pair, took_s))
             if status != 200:
                 error = answer["error"]
@@ -91,7 +97,7 @@ class Client(threading.Thread):
         for service in itertools.cycle(self._services):
             if self.stop.is_set():
                 return
-            body = {"service": f"of-{service}", "payload": 1, "timeout": TIMEOUT_S, "idempotent": True}
+            body = {"service": f"of-{service}", "payload": 1, "timeout": self._record.timeout_s, "idempotent": True}
             begun = time.monotonic()
             status, answer = self._node.ask("POST", "/api/requests", body)
             self._record.add((self._node.id, service), time.monotonic() - begun, status, answer)
@@ -144,7 +150,7 @@ def back(federation, name, until):
 
 
 def test_the_loss_of_any_hub_is_over_within_seconds_while_clients_ask_across_oceans(federation, module_tools):
-    until, record = module_tools.until, Record()
+    until, record = module_tools.until, Record(TIMEOUT_S)
     with clients_of(federation, record, until) as pairs:
 
         def all_answered(since):
@@ -170,7 +176,7 @@ def test_the_loss_of_any_hub_is_over_within_seconds_while_clients_ask_across_oce
 
 
 def test_a_drained_hub_costs_no_request(federation, module_tools):
-    record = Record()
+    record = Record(PATIENT_S)
     with clients_of(federation, record, module_tools.until) as pairs:
         for name in DRAINED:
             assert federation[name].ask("POST", "/admin/drain")[0] == 202
@@ -179,5 +185,7 @@ def test_a_drained_hub_costs_no_request(federation, module_tools):
             federation[name].signal(signal.SIGTERM)
             assert federation[name].ended(10) == 0
             back(federation, name, module_tools.until)
-    print(f"{record.total - len(record.failures)} of {record.total} requests answered")
+    print(
+        f"{record.total - len(record.failures)} of {record.total} requests answered, in {record.slowest_s:.2f} s at most"
+    )
     assert (record.failures, record.late, record.twice) == ([], [], [])

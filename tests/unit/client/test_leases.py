@@ -244,7 +244,7 @@ async def test_a_counter_counts_what_all_add(node):
         assert await running.counter("hits").add(5) == 6
         assert await client.counter("hits").add(-2) == 4
         assert await client.counter("hits").get() == 4
-        with pytest.raises(InvalidInputError, match="expected a whole number"):
+        with pytest.raises(InvalidInputError, match="expected an integer"):
             await client.counter("hits").add("many")
         await client.state.put("name", "ann")
         with pytest.raises(InvalidInputError, match="name: expected a value of type int, got 'ann'"):
