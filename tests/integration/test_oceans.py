@@ -185,7 +185,6 @@ def test_a_drained_hub_costs_no_request(federation, module_tools):
             federation[name].signal(signal.SIGTERM)
             assert federation[name].ended(10) == 0
             back(federation, name, module_tools.until)
-    print(
-        f"{record.total - len(record.failures)} of {record.total} requests answered, in {record.slowest_s:.2f} s at most"
-    )
+    answered = record.total - len(record.failures)
+    print(f"{answered} of {record.total} requests answered, in {record.slowest_s:.2f} s at most")
     assert (record.failures, record.late, record.twice) == ([], [], [])
