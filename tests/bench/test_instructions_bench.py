@@ -1,8 +1,8 @@
 """Instructions of a hub, counted by callgrind, beside those of the last release.
 
-Unlike a time, the count hardly depends on other work on the machine. The hub is `mpreg run` with the defaults and the
-recorder, and without a disk. Its clients are in another process, which is not counted. The profiles stay in the test's
-directory, for `callgrind_annotate`.
+The count depends less on the machine than a time does, but periodic work adds to it on a busy machine. The hub
+is `mpreg run` with the defaults and the recorder, and without a disk. Its clients are in another process, which is not
+counted. The profiles stay in the test's directory, for `callgrind_annotate`.
 """
 
 import re
