@@ -210,7 +210,7 @@ async def test_callers_need_a_token_with_a_role_from_now_on(node):
         authentication=JWTAuth(secret_key="s" * 32, token_expiry=3600, issuer="mpreg-federation"),
         authorization=RBACAuth(roles={"boss": ["read", "write", "admin"], "guest": ["read"]}),
     )
-    await until(lambda: node._runner.served["http"] != before)
+    await until(lambda: node._runner.served["http"] is not before)
     assert (await get(node, "/api/status")).status_code == 401
     tokens = tokens_of(node.config.load())
     now_s = int(node.api.members()[0].since)

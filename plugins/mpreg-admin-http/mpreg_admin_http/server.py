@@ -46,7 +46,7 @@ async def bind(endpoint: Endpoint, setting: str, *, dual_stack: bool = False) ->
         sock.setblocking(False)
     except OSError as error:
         sock.close()
-        hint = "stop the other program or set another" if error.errno == errno.EADDRINUSE else "mend"
+        hint = "stop the other program or set another" if error.errno == errno.EADDRINUSE else "correct"
         message = f"cannot listen on {endpoint}: {(error.strerror or str(error)).lower()}; {hint} {setting}"
         raise TransportError(message, where=setting) from None
     return sock

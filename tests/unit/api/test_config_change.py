@@ -109,7 +109,7 @@ async def test_the_http_api_asks_for_tokens_from_now_on(node):
         before = runner.served["http"]
         assert (await client.get(f"http://{before}/api/status")).status_code == 200
         runner.change(other(runner, security={"authentication": AuthenticationSection(secret_key="s" * 32)}))
-        await until(lambda: runner.served["http"] != before)  # port 0 takes another one
+        await until(lambda: runner.served["http"] is not before)  # port 0 may give the same port again
         assert (await client.get(f"http://{runner.served['http']}/api/status")).status_code == 401
 
 
@@ -149,7 +149,7 @@ async def test_services_that_cannot_start_anew_are_tried_again_and_the_node_goes
             runner.change(other(runner, monitoring={"metrics_port": port}))
             await anyio.sleep(0.2)
             assert g.ready()
-        await until(lambda: runner.served["http"] != before)
+        await until(lambda: runner.served["http"] is not before)
         assert runner.served["metrics"].port == port
 
 
