@@ -39,6 +39,7 @@ from mpreg_core.api.node import Reloaded as Reloaded
 from mpreg_core.api.node import Remaining as Remaining
 from mpreg_core.api.node import RouteView as RouteView
 from mpreg_core.api.node import Setting as Setting
+from mpreg_core.api.node import ShortcutView as ShortcutView
 from mpreg_core.api.state import DEFAULT_SCOPE as DEFAULT_SCOPE
 from mpreg_core.api.state import Consistency as Consistency
 from mpreg_core.api.state import Decision as Decision
@@ -94,6 +95,7 @@ from mpreg_core.contracts.events import RegionContested as RegionContested
 from mpreg_core.contracts.events import RegionDoubted as RegionDoubted
 from mpreg_core.contracts.events import RequestDone as RequestDone
 from mpreg_core.contracts.events import RequestPassed as RequestPassed
+from mpreg_core.contracts.events import RollbackStarted as RollbackStarted
 from mpreg_core.contracts.events import RoundTrip as RoundTrip
 from mpreg_core.contracts.events import RouteChanged as RouteChanged
 from mpreg_core.contracts.events import SnapshotInstalled as SnapshotInstalled
@@ -222,6 +224,7 @@ from mpreg_core.names import Endpoint as Endpoint
 from mpreg_core.names import Plane as Plane
 from mpreg_core.names import Tier as Tier
 from mpreg_core.names import is_id as is_id
+from mpreg_core.text_files import read_text_file as read_text_file
 from mpreg_core.toolbox.outliers import Outliers as Outliers
 from mpreg_core.units import NS_PER_MS as NS_PER_MS
 from mpreg_core.units import NS_PER_S as NS_PER_S

@@ -193,6 +193,14 @@ DEDUPE_IDS_MAX = 65_536  # answers that a node remembers for requests that come 
 DEDUPE_BYTES_MAX = 64 * MIB  # what they take
 """Harmless: the same cache."""
 
+# shortcuts
+SHORTCUTS_MAX = 64  # paths of one hub or client, and hubs that share one flow
+"""Harmless: the tree carries the other flows, and `mpreg routes` says why."""
+FLOWS_MAX = 4_096  # of one hub or client
+"""Harmless: the tree carries the other requests."""
+RELAYS_MAX = 4  # regional hubs that share the traffic of a region
+"""Harmless: further standby hubs only stand by."""
+
 # clients
 CLIENTS_MAX = 4_096
 """Refused: `OverloadedError` at the client, which tries its other hubs."""

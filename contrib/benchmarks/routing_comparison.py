@@ -1,11 +1,14 @@
 """mpreg's client library beside nats-py with a local nats-server: the same work, in one run.
 
-    python contrib/benchmarks/routing_comparison.py --runs 3
+    python contrib/benchmarks/routing_comparison.py --runs 3 [--release PYTHON]
 
-Requests of 128 bytes and of 64 kB go to a service in another process, one and 64 in flight. They pass one hub, or two
-regions: local -> regional -> regional -> local hub. The peer between regions is two NATS servers that a gateway joins.
-Messages go to 100 subscribers on one hub, which live in one process. All run on uvloop. Needs
-`apt-get install nats-server` and `pip install nats-py`; what is missing is left out.
+Requests of 128 bytes and of 64 kB go to a service in another process, one and 64 in flight. They pass one hub, or go
+between the local hubs of two regions. The peer between regions is two NATS servers that a gateway joins. Messages go to
+100 subscribers on one hub, which live in one process. All run on uvloop. Needs `apt-get install nats-server` and
+`pip install nats-py`; what is missing is left out.
+
+`--release` names the interpreter of an installed release without shortcuts. It is the peer for the rate along the
+tree, and for the CPU time of a regional hub.
 """
 
 import argparse
@@ -21,7 +24,7 @@ from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
 from math import nan
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 sys.path.insert(0, str(Path(__file__).parent))
 
@@ -32,7 +35,7 @@ from three_nodes.trio import Unavailable, free_ports, program
 from mpreg_client import Client
 from mpreg_core.errors import MpregError
 
-SECONDS = 3.0
+SECONDS, WARM_UP_S = 3.0, 2.0
 IN_FLIGHT = 64
 SUBSCRIBERS, PUBLISHED = 100, 1000
 PAYLOAD = "x" * 126  # 128 bytes of JSON
@@ -47,17 +50,33 @@ Found = dict[tuple[str, str], list[float]]
 Request = Callable[[Any], Awaitable[object]]
 
 
+class Hub(NamedTuple):
+    """A running hub: its routing port, and its process."""
+
+    port: int
+    pid: int
+
+    def cpu_s(self) -> float:
+        """The CPU time of its event loop."""
+        return int(Path(f"/proc/{self.pid}/schedstat").read_text().split()[0]) / 1e9
+
+
 @asynccontextmanager
 async def process(*command: str) -> AsyncIterator[asyncio.subprocess.Process]:
     """A process, until the end of the body."""
     env = os.environ | {"PYTHONUNBUFFERED": "1"}
     pipe, null = asyncio.subprocess.PIPE, asyncio.subprocess.DEVNULL
-    made = await asyncio.create_subprocess_exec(*command, stdin=null, stdout=pipe, stderr=null, env=env)
-    try:
-        yield made
-    finally:
-        made.kill()
-        await made.wait()
+    with tempfile.TemporaryFile() as log:
+        made = await asyncio.create_subprocess_exec(*command, stdin=null, stdout=pipe, stderr=log, env=env)
+        try:
+            yield made
+        finally:
+            if made.returncode is None:
+                made.kill()
+            elif made.returncode:
+                log.seek(0)
+                print(f"{' '.join(command)} has failed:\n{log.read().decode()[-2000:]}", file=sys.stderr)
+            await made.wait()
 
 
 @asynccontextmanager
@@ -70,8 +89,9 @@ async def helper(*arguments: str) -> AsyncIterator[asyncio.subprocess.Process]:
 
 
 @asynccontextmanager
-async def nodes(names: tuple[str, ...]) -> AsyncIterator[dict[str, int]]:
-    """`mpreg run` for each; gives their routing ports."""
+async def nodes(names: tuple[str, ...], **network: object) -> AsyncIterator[dict[str, Hub]]:
+    """`mpreg run` for each, with these further keys of the section `network`."""
+    hubs = {}
     ports = {name: free_ports(len(PLANES)) for name in names}
     async with AsyncExitStack() as stack:
         folder = stack.enter_context(tempfile.TemporaryDirectory())
@@ -80,14 +100,17 @@ async def nodes(names: tuple[str, ...]) -> AsyncIterator[dict[str, int]]:
             parent = parent if parent in names else None
             config: dict[str, object] = {
                 "node": {"id": name, "hub_tier": tier, "region": region, "parent_hub": parent},
-                "network": {"listen_host": "127.0.0.1", **_ports(ports[name])},
+                "network": {"listen_host": "127.0.0.1", **_ports(ports[name]), **network},
                 "monitoring": {"metrics_enabled": False},
                 "federation": {"peers": {parent: {"host": "127.0.0.1", **_ports(ports[parent])}}} if parent else {},
             }
             file = Path(folder) / f"{name}.json"
             file.write_text(json.dumps(config))
-            await stack.enter_async_context(process(program("mpreg", "install mpreg"), "run", "--config", str(file)))
-        yield {name: each[PLANES.index("routing")] for name, each in ports.items()}
+            command = program("mpreg", "install mpreg"), "run", "--config", str(file)
+            hubs[name] = Hub(
+                ports[name][PLANES.index("routing")], (await stack.enter_async_context(process(*command))).pid
+            )
+        yield hubs
 
 
 def _ports(ports: list[int]) -> dict[str, int]:
@@ -115,24 +138,53 @@ async def until_answered(request: Callable[[], Awaitable[object]], error: type[E
                 await asyncio.sleep(0.1)
 
 
+@asynccontextmanager
+async def served(names: tuple[str, ...], **network: object) -> AsyncIterator[tuple[Request, dict[str, Hub]]]:
+    """Hubs with a client at `l1` and the service at the last one, after two seconds of steady requests."""
+    async with (
+        nodes(names, **network) as hubs,
+        helper("mpreg-echo", str(hubs[names[-1]].port)),
+        Client(f"127.0.0.1:{hubs['l1'].port}", connect_timeout=20) as client,
+    ):
+        request = partial(client.request, "bench")
+        await until_answered(partial(request, PAYLOAD), MpregError)
+        await run(lambda _: request(PAYLOAD), 1, WARM_UP_S)
+        yield request, hubs
+
+
 async def mpreg_requests(found: Found) -> None:
-    """One hub; then the chain."""
-    for name, names, here, there in (("one hub", ("l1",), "l1", "l1"), ("two regions", tuple(TIERS), "l1", "l2")):
-        async with (
-            nodes(names) as ports,
-            helper("mpreg-echo", str(ports[there])),
-            Client(f"127.0.0.1:{ports[here]}", connect_timeout=20) as client,
-        ):
-            request = partial(client.request, "bench")
-            await until_answered(partial(request, PAYLOAD), MpregError)
+    """One hub; then two regions."""
+    for name, names in (("one hub", ("l1",)), ("two regions", tuple(TIERS))):
+        async with served(names) as (request, _):
             await measure(name, "mpreg", request, PAYLOAD, found)
+
+
+async def between_regions(**network: object) -> tuple[float, float]:
+    """Return the requests a second, and the share of a core that the first regional hub takes meanwhile."""
+    async with served(tuple(TIERS), **network) as (request, hubs):
+        cpu_s, begun = hubs["r1"].cpu_s(), time.perf_counter()
+        load = await run(lambda _: request(PAYLOAD), IN_FLIGHT, SECONDS)
+        return load.rate, (hubs["r1"].cpu_s() - cpu_s) / (time.perf_counter() - begun)
+
+
+async def beside_release(python: str, found: Found) -> None:
+    """The tree and the regional hub of this installation, and of a release without shortcuts."""
+    rate, cpu = "two regions, shortcuts off, 64 in flight: a second", "two regions: CPU of a regional hub, %"
+    async with process(python, __file__, "--role", "tree") as release:
+        assert release.stdout is not None
+        peer = json.loads(await release.stdout.readline())
+    ours = (await between_regions(shortcuts=False))[0], (await between_regions())[1]
+    for make, (per_s, share) in (("peer", peer), ("mpreg", ours)):
+        found.setdefault((rate, make), []).append(per_s)
+        found.setdefault((cpu, make), []).append(100 * share)
 
 
 async def mpreg_fan_out(found: Found) -> None:
     """Messages a second, all subscribers together."""
-    async with nodes(("l1",)) as ports:
-        address = f"127.0.0.1:{ports['l1']}"
-        async with Client(address, connect_timeout=20) as client, helper("mpreg-listen", str(ports["l1"])) as listener:
+    async with nodes(("l1",)) as hubs:
+        port = hubs["l1"].port
+        address = f"127.0.0.1:{port}"
+        async with Client(address, connect_timeout=20) as client, helper("mpreg-listen", str(port)) as listener:
             assert listener.stdout is not None
             await asyncio.gather(*(client.publish("bench", PAYLOAD) for _ in range(PUBLISHED)))
             seconds = float(await listener.stdout.readline())
@@ -167,7 +219,7 @@ async def nats_work(found: Found) -> None:
         async with nats_servers(count) as urls, helper("nats-echo", urls[-1]), await nats.connect(urls[0]) as client:
             request = partial(client.request, "bench", timeout=5)
             await until_answered(partial(request, payload), nats.errors.Error)
-            await measure(name, "nats", request, payload, found)
+            await measure(name, "peer", request, payload, found)
     async with nats_servers(1) as (url,):
         async with helper("nats-listen", url) as listener:
             assert listener.stdout is not None
@@ -176,12 +228,15 @@ async def nats_work(found: Found) -> None:
                 await client.publish("fan", payload)
             await client.flush()
             seconds = float(await listener.stdout.readline())
-            found.setdefault(("fan-out to 100: a second", "nats"), []).append(SUBSCRIBERS * PUBLISHED / seconds)
+            found.setdefault(("fan-out to 100: a second", "peer"), []).append(SUBSCRIBERS * PUBLISHED / seconds)
         await client.close()
 
 
 async def role(name: str, *arguments: str) -> None:
     """What a helper does, until it is killed."""
+    if name == "tree":
+        print(json.dumps(await between_regions()), flush=True)
+        return
     ready = asyncio.Event()
     counts, begun = [0], [0.0]
 
@@ -234,7 +289,7 @@ async def _nats_role(name: str, url: str, came: Callable[[], None]) -> None:
             await client.flush()
 
 
-async def compare(runs: int) -> Found:
+async def compare(runs: int, release: str | None) -> Found:
     """The makes take turns."""
     found: Found = {}
     for _ in range(runs):
@@ -243,6 +298,8 @@ async def compare(runs: int) -> Found:
                 await work(found)
             except Unavailable as reason:
                 print(reason, flush=True)
+        if release is not None:
+            await beside_release(release, found)
     return found
 
 
@@ -250,15 +307,16 @@ def main() -> None:
     """Parse, measure, print."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--runs", type=int, default=3)
+    parser.add_argument("--release", metavar="PYTHON")
     parser.add_argument("--role", nargs="+", help=argparse.SUPPRESS)
     arguments = parser.parse_args()
     if arguments.role:
         uvloop.run(role(*arguments.role))
         return
-    found = uvloop.run(compare(arguments.runs))
+    found = uvloop.run(compare(arguments.runs, arguments.release))
     for figure in dict.fromkeys(row for row, _ in found):
-        peer, ours = (statistics.median(found.get((figure, make), [nan])) for make in ("nats", "mpreg"))
-        print(f"{figure:<44} nats {peer:>12,.2f}   mpreg {ours:>12,.2f}   {ours / peer:>6.2f}x")
+        peer, ours = (statistics.median(found.get((figure, make), [nan])) for make in ("peer", "mpreg"))
+        print(f"{figure:<52} peer {peer:>12,.2f}   mpreg {ours:>12,.2f}   {ours / peer:>6.2f}x")
 
 
 if __name__ == "__main__":

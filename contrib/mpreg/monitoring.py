@@ -4,7 +4,7 @@ from typing import cast
 
 from prometheus_client import Counter, Gauge, Histogram
 
-from mpreg.production.node import running_node
+from mpreg.production.node import configure
 from mpreg_core import InvalidInputError
 
 MEASURED = frozenset(
@@ -47,10 +47,13 @@ class Measured:
 
 
 class PrometheusExporter:
-    """Serves the metrics page of the node that runs in this program, or of the node with this id, on a port."""
+    """Serves the metrics page of the node that runs in this program, or of the node with this id, on a port.
+
+    If the node does not run yet, the port opens when it starts.
+    """
 
     def __init__(self, port: int = 9090, node_id: str | None = None) -> None:
-        running_node(node_id).change({"monitoring.metrics_enabled": True, "monitoring.metrics_port": port})
+        configure(self, node_id, {"monitoring.metrics_enabled": True, "monitoring.metrics_port": port})
         self.port = port
 
 

@@ -1,15 +1,16 @@
-"""Options of the sockets of a running node."""
+"""Options of the sockets of a node."""
 
 from dataclasses import InitVar, dataclass
 
-from mpreg.production.node import running_node
+from mpreg.production.node import configure
 
 
 @dataclass(frozen=True, kw_only=True)
 class NetworkOptimizer:
     """Changes the connections of the node that runs in this program, or of the node with this id: open and later ones.
 
-    The arguments are the keys of the configuration's section `network`. None leaves one as it is.
+    The arguments are the keys of the configuration's section `network`. None leaves one as it is. If the node does not
+    run yet, it takes them when it starts.
     """
 
     tcp_nodelay: bool | None = None
@@ -20,4 +21,4 @@ class NetworkOptimizer:
     node_id: InitVar[str | None] = None
 
     def __post_init__(self, node_id: str | None) -> None:
-        running_node(node_id).change({f"network.{name}": value for name, value in vars(self).items()})
+        configure(self, node_id, {f"network.{name}": value for name, value in vars(self).items()})

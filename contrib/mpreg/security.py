@@ -1,9 +1,9 @@
-"""Access control for the HTTP API and the clients' port of a running node."""
+"""Access control for the HTTP API and the clients' port of a node."""
 
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 
-from mpreg.production.node import running_node
+from mpreg.production.node import configure
 from mpreg_core import InvalidInputError, Role
 
 PERMISSIONS: dict[str, Role] = {"admin": "admin", "write": "operator", "read": "viewer"}
@@ -42,7 +42,8 @@ class RBACAuth:
 class SecurityManager:
     """Has the node that runs in this program, or the node with this id, ask for tokens from now on.
 
-    The HTTP API starts anew. It then listens where `network.listen_host` says, and no longer on loopback only.
+    The HTTP API starts anew. It then listens where `network.listen_host` says, and no longer on loopback only. If
+    the node does not run yet, it asks for tokens from its start.
     """
 
     def __init__(
@@ -58,7 +59,7 @@ class SecurityManager:
             settings["security.authorization.rbac_enabled"] = True
             for role in PERMISSIONS.values():
                 settings[f"security.authorization.{role}_roles"] = authorization.names(role)
-        running_node(node_id).change(settings)
+        configure(self, node_id, settings)
 
 
 def _strongest(permissions: Iterable[str]) -> Role | None:

@@ -4,6 +4,7 @@ It creates `.venv`, and needs only the standard library and pip on the host (or 
 installs is pinned in contrib/constraints.txt. Run it again at any time: what is there stays.
 
 tox calls it with `--here`. Then it installs only mpreg, into the environment that runs it, which must have uv.
+`--lowest` does the same with each dependency at its lower bound.
 """
 
 import os
@@ -19,7 +20,7 @@ if sys.version_info < (3, 11):  # noqa: UP036 - here, because an older Python st
         "bootstrap: expected Python 3.11 or newer, got {}.{}.{} ({})".format(*sys.version_info[:3], sys.executable)
     )
 
-from distributions import PATHS, PROJECT, RANGES, ROOT
+from distributions import PATHS, PROJECT, RANGES, ROOT, lower_bounds
 
 VENV = ROOT / ".venv"
 SCRIPTS = VENV / ("Scripts" if os.name == "nt" else "bin")
@@ -40,7 +41,11 @@ On Debian and Ubuntu: `apt-get install python3-pip` (or `python3-venv`), then ru
 def main() -> None:
     os.environ[RANGES] = "1"  # else the metadata would ask for copies of the folders, which are not editable
     if sys.argv[1:] == ["--here"]:
-        return install_here()
+        return install_here(CONSTRAINTS)
+    if sys.argv[1:] == ["--lowest"]:
+        pins = Path(sys.prefix, "lowest.txt")
+        pins.write_text("".join(f"{name}=={version}\n" for name, version in sorted(lower_bounds())))
+        return install_here(str(pins))
     make_venv()
     pip = find_pip()
     if pip is None:
@@ -85,14 +90,15 @@ def install(pip: list[str]) -> None:
         run([*pinned, "--no-build-isolation", *tools, *EDITABLE])
 
 
-def install_here() -> None:
+def install_here(constraints: str) -> None:
     """Install from a requirements list: uv then reuses its builds, but builds folders on its command line anew."""
     listed = "".join(f"--editable {folder}\n" for folder in FOLDERS)
-    subprocess.run([*uv_install(sys.executable), "--requirements", "-"], input=listed, text=True, check=True, cwd=ROOT)
+    command = [*uv_install(sys.executable, constraints), "--requirements", "-"]
+    subprocess.run(command, input=listed, text=True, check=True, cwd=ROOT)
 
 
-def uv_install(python: str) -> list[str]:
-    pins = ["--constraint", CONSTRAINTS, "--build-constraint", CONSTRAINTS]
+def uv_install(python: str, constraints: str = CONSTRAINTS) -> list[str]:
+    pins = ["--constraint", constraints, "--build-constraint", CONSTRAINTS]
     return [python, "-m", "uv", "pip", "install", "--quiet", "--no-sources", "--python", python, *pins]
 
 

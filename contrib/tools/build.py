@@ -27,7 +27,9 @@ NOT_CODE = r"LICENSE|README.md|pyproject.toml"
 """The folder of the core is its package, and also has these."""
 
 NEED_MORE = (
+    "mpreg_node.security.issuer_keys",
     "mpreg_node.security.jwt",
+    "mpreg_node.security.key_sets",
     "mpreg_node.security.token_files",
     "mpreg_admin_http.trio_server",
     "mpreg_node.observe.traces",

@@ -80,6 +80,26 @@ def _commit_url() -> str | None:
     return f"git+{re.sub(r'^(https?://)[^/]*@', lambda found: found[1], origin)}@{commit}"
 
 
+def lower_bounds() -> set[tuple[str, str]]:
+    """Return the name and the lowest allowed version of each third-party dependency, with those of the extras.
+
+    Two distributions with different bounds give two entries, which no installer can satisfy: one would be untested.
+    """
+    lines = list(PROJECT["tool"]["hatch"]["metadata"]["hooks"]["custom"]["dependencies"])
+    for path in PATHS.values():
+        project = tomllib.loads((ROOT / path / "pyproject.toml").read_text(encoding="utf-8"))["project"]
+        for listed in (project.get("dependencies", ()), *project.get("optional-dependencies", {}).values()):
+            lines += listed
+    bounds = set()
+    for line in lines:
+        if not line.startswith("mpreg"):
+            found = re.match(r"([\w.-]+)(?:\[.*\])?>=([\w.]+)", line)
+            if found is None:
+                raise ValueError(f"expected a dependency with a lower bound, as NAME>=VERSION, got {line!r}")
+            bounds.add((found[1], found[2]))
+    return bounds
+
+
 def package(folder: Path) -> Path:
     """Return the folder of the one package of a distribution."""
     if folder == ROOT:

@@ -97,6 +97,35 @@ HOOK_EXAMPLES = {
 BROUGHT = (CommandSpec, CallerSpec, Caller, Call, FeatureSpec, FeatureContext, FeatureAccess, Feature, Timed)
 """What the hooks name."""
 
+SYNTAX = """## Syntax
+
+The file is YAML or JSON, in UTF-8, UTF-16 or Windows-1252. Anchors and merge keys (`<<`) work, and top-level keys that
+begin with `x-` are ignored. A list or a section may be left empty. Files of faults, rolling updates and strategy
+options are read in the same way, but have no variables.
+
+| value | forms |
+|---|---|
+| number | `500000`, `500_000`, `"500000"`. A comma or a leading zero is refused. |
+| duration | `30`, `500ms`, `1m30s`, `2h`, `7d`. A plain number has the unit in the column `type`. |
+| size | `65536`, `64KiB`, `256MiB`, `256Mi`, `1GB` (10^9 bytes). `256M` is refused as ambiguous. |
+| text | A number keeps its spelling: `rack: 12`, `version: 1.10`. Quote `yes`, `no`, `on` and `off`, except in tags. |
+| path | `~` and `$NAME` are expanded in `*_file` and `*_dir`. If the literal path exists, it is used, with a warning. |
+| variable | `${NAME}`, `${NAME:-default}`, `${A:-${B}}`, `${NAME:?message}`. An unset one needs a default. |
+
+These are used as they are written, with a warning:
+
+- An unset `$NAME` inside a path. At the start of a path, it is refused.
+- An unset `${name}` in lower case inside a default, as in `${GREETING:-hello ${user}}`.
+- Spaces around a quoted path.
+- A no-break space (U+00A0) beside a secret, `issuer`, `audience`, a role, a path, a tag or a plugin's text option.
+  Anywhere else, it counts as a space.
+
+A plugin's option accepts units if its name says which: `probe_interval`, `timeout_ms`, `max_age`, `max_bytes`,
+`max_message_size`. Any other one declares it: `Annotated[float, Meta(extra={"unit": "seconds"})]`. In the JSON Schema
+of `mpreg plugins show NAME --output json`, such an option is a number, and `x-unit` names its unit.
+
+"""
+
 SERVICES = (ServiceSpec, ServicePlan, ServiceContext)
 
 
@@ -276,10 +305,8 @@ def configuration() -> str:
     text = f"# Configuration file\n\n{NOTE}\n"
     text += (
         "A YAML file for `mpreg run --config FILE`. Every key has a default. `mpreg validate FILE` finds mistakes. "
-        "Times are seconds, sizes are bytes.\n\n"
-        "`${NAME}` in a value is replaced by the environment variable `NAME`, and `${NAME:-default}` by `default` if "
-        "the variable is not set. [A variable](environment.md) such as `MPREG_NETWORK__LISTEN_PORT` overrides "
-        "the file, and the flag `--set network.listen_port=8180` overrides both.\n\n"
+        "[A variable](environment.md) such as `MPREG_NETWORK__LISTEN_PORT` overrides the file, and the flag "
+        "`--set network.listen_port=8180` overrides both.\n\n"
     )
     families = ", ".join(f"`{section}`" for section in SECTION_OF.values())
     text += (
@@ -287,7 +314,7 @@ def configuration() -> str:
         "strategy's options](options.md). Below `tiers.global`, `tiers.regional` or `tiers.local`, the same sections "
         "hold for the pools of that tier only.\n\n"
     )
-    return (text + "".join(_sections_of(NodeConfig, ""))).rstrip() + "\n"
+    return (text + SYNTAX + "".join(_sections_of(NodeConfig, ""))).rstrip() + "\n"
 
 
 def _sections_of(kind: type[Struct], path: str) -> Iterator[str]:
@@ -308,8 +335,9 @@ def options() -> str:
     text = f"# Options of strategies, services and features\n\n{NOTE}\n"
     text += (
         "The options of a strategy stand beside `strategy` in its section of [the configuration](configuration.md). "
-        "Those of a service or a feature stand in `plugins.options.<name>`. Times are seconds, sizes are bytes. "
-        "`mpreg plugins show NAME` prints the same for every installed plugin.\n\n"
+        "Those of a service or a feature stand in `plugins.options.<name>`. Durations and sizes "
+        "[may have units](configuration.md#syntax). `mpreg plugins show NAME` "
+        "prints the same for every installed plugin.\n\n"
     )
     found = load_plugins()
     specs = [(family, name, each.spec) for (family, name), each in sorted(found.strategies.items())]
@@ -332,7 +360,7 @@ def options() -> str:
 def _row(cells: tuple[str, str, str, str]) -> str:
     name, kind, default, what = (each.replace("|", "\\|") for each in cells)
     kind = re.sub(r"(?<=like )\S+", r"`\g<0>`", kind)  # a pattern
-    kind = kind.replace("number, above 0, up to 31536000", "seconds, above 0")  # `config.model.Seconds`
+    kind = kind.replace("seconds, above 0, up to 31536000", "seconds, above 0")  # `config.model.Seconds`
     return f"| `{name}` | {kind} | {default} | {what} |\n"
 
 

@@ -1,7 +1,7 @@
 """Does a hub keep what it no longer needs? `tox -e soak` tries it for a minute.
 
-    python contrib/tools/soak.py --seconds 3600 --picture docs/soak.svg    an hour, and a picture of it
-    python contrib/tools/soak.py --seconds 5400 --usual      until the memory levels off with the usual bounds
+    python contrib/tools/soak.py --seconds 1200 --picture docs/soak.svg    20 minutes, and a picture of them
+    python contrib/tools/soak.py --seconds 4200 --usual                    with the default bounds
     python contrib/tools/soak.py --blame                                   which tables still grow
 
 A hub runs in a process of its own. Members join it, are killed, and leave. Clients write and remove keys, ask,
@@ -62,6 +62,7 @@ SMALL = {
     "ADDRESSES_MAX": 32,
     "TROUBLES_MAX": 16,
     "CHOICES_MAX": 16,
+    "DORMANT_SHARE": 2_000,
 }
 """Bounds of the nodes. These are full within a quarter of an hour. Some of the usual ones take many hours."""
 

@@ -34,6 +34,8 @@ GROUPS = {
     "state": "Keys",
     "registry": "Clusters and services",
     "requests": "Requests and messages",
+    "locks": "Locks and leaders",
+    "queues": "Queues",
     "admin": "Operations",
 }
 """The first word of a path after `/api` -> the heading under which it stands. Other words belong to `status`."""
@@ -44,6 +46,9 @@ SAME_GROUP = {
     "messages": "requests",
     "traffic": "requests",
     "services": "registry",
+    "prometheus": "registry",
+    "counters": "state",
+    "leaders": "locks",
 }
 
 VARIABLES_IN_WORDS = {
@@ -90,7 +95,8 @@ ADVICE = {
     "forbidden_origin": "A page of another site may not change the node. Call it from a program.",
     "method_not_allowed": "Use a method that the header `allow` names.",
     "body_timeout": "Send the whole body without pauses.",
-    "wrong_host": "Call the node by `localhost`, by its id or by its address.",
+    "wrong_host": "Call the node by `localhost`, by its id or by its address. Add the name of a reverse proxy to "
+    "`plugins.options.admin-http.allowed_hosts`.",
     "transport": "Check that the node runs, and that its ports are open.",
 }
 """An error's code -> what to do. An error without advice is a `KeyError` here."""
@@ -113,6 +119,10 @@ def environment() -> str:
         "Every key of the [configuration](configuration.md) has a variable: `MPREG_`, the section, two underscores, "
         "the key. So `MPREG_NETWORK__LISTEN_PORT=8180` sets `network.listen_port`. A variable overrides the "
         "file, and `--set` overrides both. An unknown variable that begins with `MPREG_` is ignored with a warning.\n\n"
+        "A value loses the carriage return of an environment file with Windows line ends. It also loses the quotes "
+        "that `docker run --env-file` passes on, except in `secret_key`, `issuer`, `audience`, tags and the text "
+        "options of plugins. "
+        "Tracing follows [the `OTEL_*` variables](../MONITORING.md#tracing).\n\n"
         "Some keys also have a short name:\n\n| variable | key |\n|---|---|\n"
     )
     text += "".join(f"| `{name}` | `{'.'.join(path)}` |\n" for name, path in VARIABLES.items())

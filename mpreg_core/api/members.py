@@ -14,7 +14,7 @@ Status = Literal["alive", "suspect", "failed", "left"]
 class MemberSeen(Struct, frozen=True, omit_defaults=True):
     """A member of a pool. `since`: wall-clock seconds of the last change of its status.
 
-    `pool` is empty inside a `PoolSeen`.
+    `pool` is empty inside a `PoolSeen`. `host` is its advertised address.
     """
 
     id: Name
@@ -27,6 +27,7 @@ class MemberSeen(Struct, frozen=True, omit_defaults=True):
     draining: bool = False
     coordinates: Coordinates | None = None
     pool: Name = ""
+    host: Name = ""
 
 
 class PoolSeen(Struct, frozen=True):

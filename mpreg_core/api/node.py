@@ -165,10 +165,21 @@ class Reloaded(Struct, frozen=True):
     waiting: dict[str, str]
 
 
+class ShortcutView(Struct, frozen=True):
+    """A `path` that a `share` of the steady requests takes now, instead of the hubs of the `tree`."""
+
+    path: list[NodeId]
+    share: float
+    tree: list[NodeId]
+
+
 class RouteView(Struct, frozen=True):
     """The route of a request, as far as this node decides it. The next pools decide the rest.
 
     If not `is_known`, this node does not know the target. The request would go to a hub that may know it.
+
+    `shortcuts` are those of this node's steady requests. `no_shortcut` says why they do not go directly. `clients` has
+    the same for each client with steady requests; an empty text means that the client goes directly.
     """
 
     to: str
@@ -178,6 +189,9 @@ class RouteView(Struct, frozen=True):
     alternatives: list[NodeId]
     reason: str
     is_known: bool = True
+    shortcuts: list[ShortcutView] = []
+    no_shortcut: str = ""
+    clients: dict[str, str] = {}
 
 
 class OperationsApi(Protocol):

@@ -26,7 +26,11 @@ class Call:
 
 
 class Caller(Protocol):
-    """A protocol client for registered applications. The core cancels a call that takes too long."""
+    """A protocol client for registered applications. The core cancels a call that takes too long.
+
+    A caller that is slow to start may also have `async def prepare(self)`. The hub awaits it before each health check,
+    outside of the check's timeout.
+    """
 
     async def post(self, call: Call) -> tuple[str, bytes]:
         """Post a request, and return the response's media type and content.

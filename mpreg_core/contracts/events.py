@@ -80,6 +80,9 @@ class Decided(Event, frozen=True):
 
     `created_ms` is that of the proposal, for the metrics; 0 if unknown. `gone` is that of the proposal, for the engine
     that follows this one.
+
+    An engine with one log for all keys may set `is_ordered`: this member has already reported each earlier decision of
+    the pool, or a later decision of the same key. Queues then need no read barrier before they deliver a job.
     """
 
     proposal: str
@@ -91,6 +94,7 @@ class Decided(Event, frozen=True):
     index: int = 0
     created_ms: int = 0
     gone: bool = False
+    is_ordered: bool = False
 
 
 class Compacted(Event, frozen=True):
@@ -222,6 +226,12 @@ class RegionDoubted(Event, frozen=True):
     hub: NodeId
     region: Region
     distance_km: float
+
+
+class RollbackStarted(Event, frozen=True):
+    """The consensus engine has lost writes, as etcd does in a restore. This node reverts them on all replicas."""
+
+    strategy: str
 
 
 class NameConflict(Event, frozen=True):

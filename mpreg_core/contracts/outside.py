@@ -39,7 +39,12 @@ class Outside(Protocol):
 
 
 class AskingEngine(ConsensusEngine[MessageT], Protocol[MessageT]):
-    """A consensus engine whose spec has a `companion`."""
+    """A consensus engine whose spec has a `companion`.
+
+    The external system may lose decisions, as etcd does in a restore. An engine with a `Horizon` may then have
+    `last(key) -> Decided | None`, the key's last decision there. After a loss, it forgets its keys, fails its pending
+    reads, and emits `Compacted`. The core rolls each key back to `last`.
+    """
 
     def on_answer(self, now_ns: int, answer: Any) -> Effects:
         """The companion answers. The question may be from an earlier run of this engine."""

@@ -1,14 +1,17 @@
 """Encoding and decoding of frames, with the limits that keep hostile bytes out of the machines."""
 
-from functools import reduce
+from collections.abc import Callable
+from functools import cache, reduce
 from operator import or_
-from typing import Any
+from typing import Any, Generic, TypeVar
 
 import msgspec
 from msgspec import Raw, Struct
 
 from mpreg_core.errors import ProtocolError
 from mpreg_core.limits import FRAME_BYTES_MAX, WIRE_VERSION
+
+BodyT = TypeVar("BodyT")
 
 CLIENT_CHANNEL = 2
 """Between a node and its clients, on the routing plane."""
@@ -26,7 +29,7 @@ class Envelope(Struct, frozen=True, array_like=True, gc=False):
 _encoder = msgspec.msgpack.Encoder()
 _envelopes = msgspec.msgpack.Decoder(Envelope)
 
-_BAD = (msgspec.MsgspecError, RecursionError, UnicodeDecodeError, OverflowError)
+BAD_FRAME = (msgspec.MsgspecError, RecursionError, UnicodeDecodeError, OverflowError)
 """All that a decoder raises on hostile input; deep nesting ends as RecursionError."""
 
 
@@ -50,9 +53,32 @@ class MessageDecoder:
         """The message. Raises `FrameError('bad_body')`."""
         try:
             message: Struct = self._decode(body)
-        except _BAD as error:
+        except BAD_FRAME as error:
             raise FrameError("bad_body", str(error)) from error
         return message
+
+
+class ChannelFrame(Struct, Generic[BodyT], array_like=True, gc=False):
+    """An `Envelope` whose body is decoded."""
+
+    version: int
+    channel: int
+    source: str
+    body: BodyT
+
+
+def channel_head(channel: int) -> bytes:
+    """Return the bytes with which `FrameEncoder` begins each frame of a channel."""
+    return _encoder.encode((WIRE_VERSION, channel, None, None))[:-2]
+
+
+@cache
+def channel_decoder(messages: tuple[type[Struct], ...]) -> Callable[[bytes], ChannelFrame[Any]]:
+    """Return a decoder of envelope and body in one pass, for frames with a `channel_head`.
+
+    It raises one of `BAD_FRAME`. `decode_frame` and a `MessageDecoder` then say what is wrong.
+    """
+    return msgspec.msgpack.Decoder(ChannelFrame[reduce(or_, messages)]).decode  # type: ignore[misc]
 
 
 def encode_body(message: Struct) -> bytes:
@@ -65,11 +91,12 @@ class FrameEncoder:
 
     def __init__(self, channel: int, source: str) -> None:
         empty = Raw(_encoder.encode(None))
+        self._channel, self._source = channel, source
         self._head = _encoder.encode(Envelope(WIRE_VERSION, channel, source, empty))[: -len(bytes(empty))]
 
     def encode(self, message: Struct) -> bytes:
         """A whole frame. Raises as `encode_frame`."""
-        frame = self._head + _encoder.encode(message)
+        frame = _encoder.encode((WIRE_VERSION, self._channel, self._source, message))
         if len(frame) > FRAME_BYTES_MAX:
             raise _oversized(frame)
         return frame
@@ -97,7 +124,7 @@ def decode_frame(frame: bytes) -> Envelope:
         raise _oversized(frame)
     try:
         envelope = _envelopes.decode(frame)
-    except _BAD as error:
+    except BAD_FRAME as error:
         raise FrameError("bad_envelope", str(error)) from error
     if envelope.version != WIRE_VERSION:
         raise FrameError("wire_version", f"expected {WIRE_VERSION}, got {envelope.version}")

@@ -5,7 +5,7 @@ protocol error: the start of the next frame is then unknown, so the connection m
 needs no prefix.
 """
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from struct import Struct
 from typing import Literal
 
@@ -45,7 +45,14 @@ def one_batch(frames: Sequence[bytes]) -> bytes:
         return HEADER.pack(len(frame)) + frame if 0 < len(frame) <= BATCH_BYTES else b""
     if not all(frames) or sum(map(len, frames)) > BATCH_BYTES:
         return b""
-    return b"".join([part for frame in frames for part in (HEADER.pack(len(frame)), frame)])
+    return framed(frames)
+
+
+def framed(frames: Collection[bytes]) -> bytes:
+    """The bytes of all `frames`, each with its length."""
+    parts = [b""] * (2 * len(frames))
+    parts[::2], parts[1::2] = map(HEADER.pack, map(len, frames)), frames
+    return b"".join(parts)
 
 
 class Framer:
@@ -84,16 +91,17 @@ class Framer:
                     return frames
                 frames.append(b"".join((memoryview(self._pending)[header:], memoryview(chunk)[:begin])))
                 self._pending.clear()
-        while end - begin >= header and not self.fault:
-            (length,) = HEADER.unpack_from(chunk, begin)
+        unpack, last = HEADER.unpack_from, -1 if self.fault else end - header
+        while begin <= last:
+            (length,) = unpack(chunk, begin)
             stop = begin + header + length
             if not 0 < length <= FRAME_BYTES_MAX:
                 self.fault = "oversized" if length else "bad_length"
-            elif stop > end:
                 break
-            else:
-                frames.append(chunk[begin + header : stop])
-                begin = stop
+            if stop > end:
+                break
+            frames.append(chunk[begin + header : stop])
+            begin = stop
         if begin < end and not self.fault:
             self._pending += memoryview(chunk)[begin:]
         self.read_bytes = READ_LARGE_BYTES if 4 * length >= READ_BYTES else READ_BYTES

@@ -5,6 +5,7 @@ from mpreg_core.sockets.dialer import dial
 from mpreg_core.sockets.errors import certificate_trouble, evidence_of, evidence_of_errno, reason_of
 from mpreg_core.sockets.forks import not_inherited
 from mpreg_core.sockets.peers import HANDSHAKE, certificate_of, from_peer, to_node
+from mpreg_core.sockets.pem_files import check_pem_sizes
 from mpreg_core.sockets.quotas import connections_max, network_of
 from mpreg_core.sockets.readiness import Readiness, end_of_turn, from_any_thread, running_asyncio_loop, send_all
 from mpreg_core.sockets.secure import WOULD_BLOCK, end_writing, receive, secure
@@ -17,6 +18,7 @@ __all__ = [
     "SockAddr",
     "certificate_of",
     "certificate_trouble",
+    "check_pem_sizes",
     "connections_max",
     "dial",
     "digits",

@@ -54,12 +54,14 @@ def certificate_of(secured: SSLSocket | SSLObject) -> Mapping[str, object] | Non
     """The certificate that the other end showed, for `Tls.identify`; None if it showed none.
 
     It is what `getpeercert` gives, and `authority`: the certificate, as DER, of the authority that made it count.
+    `chain` has all certificates from the other end's up to that one, as DER.
     """
     certificate = secured.getpeercert()
     if not certificate:
         return None
-    chain = secured._sslobj.get_verified_chain()  # type: ignore[union-attr]  # it has a public name from 3.13 on
-    return {**certificate, "authority": PEM_cert_to_DER_cert(chain[-1].public_bytes()) if chain else b""}
+    verified = secured._sslobj.get_verified_chain()  # type: ignore[union-attr]  # it has a public name from 3.13 on
+    chain = tuple(PEM_cert_to_DER_cert(each.public_bytes()) for each in verified or ())
+    return {**certificate, "authority": chain[-1] if chain else b"", "chain": chain}
 
 
 async def _secured(connected: socket.socket, tls: Tls, came_on: Plane | None) -> tuple[socket.socket, Identity | None]:

@@ -13,9 +13,15 @@ HEAR_OUT_S = 0.5
 WOULD_BLOCK = (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError)
 
 
-async def secure(connected: socket.socket, context: ssl.SSLContext, *, server_side: bool) -> ssl.SSLSocket:
+async def secure(
+    connected: socket.socket, context: ssl.SSLContext, *, server_side: bool, server_hostname: str | None = None
+) -> ssl.SSLSocket:
     """Run the TLS handshake, and return the secured socket. Takes the socket over. Raises `OSError`."""
-    secured = not_inherited(context.wrap_socket(connected, server_side=server_side, do_handshake_on_connect=False))
+    secured = not_inherited(
+        context.wrap_socket(
+            connected, server_side=server_side, server_hostname=server_hostname, do_handshake_on_connect=False
+        )
+    )
     try:
         while True:
             try:

@@ -8,6 +8,7 @@
 import gc
 import json
 import os
+import resource
 import sys
 import time
 from typing import Any
@@ -93,5 +94,7 @@ async def measure(nodes: int, seconds: float) -> dict[str, float]:
 
 
 if __name__ == "__main__":
+    _, files = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (files, files))
     found = anyio.run(measure, int(sys.argv[1]), float(sys.argv[2]), backend_options={"use_uvloop": True})
     sys.stdout.write(json.dumps(found) + "\n")

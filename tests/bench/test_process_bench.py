@@ -3,6 +3,7 @@
 import json
 import os
 import re
+import resource
 import subprocess
 import sys
 import time
@@ -45,6 +46,9 @@ def test_a_process_is_ready_soon_and_small(figure, tmp_path):
 
 @pytest.mark.parametrize(("nodes", "goal_kb"), [(30, 500.0), (100, 500.0)])
 def test_further_nodes_in_one_process(figure, scripts, nodes, goal_kb):
+    # Nodes that share a core bootstrap so slowly that each queries all others, and both ends are in this process.
+    if resource.getrlimit(resource.RLIMIT_NOFILE)[1] < (files := 3 * nodes**2):
+        pytest.skip(f"needs a hard limit of {files} open files")
     found = json.loads(
         subprocess.run(
             [sys.executable, scripts / "pool_in_one_process.py", str(nodes), "20"],

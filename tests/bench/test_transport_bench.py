@@ -4,6 +4,7 @@ Read the ratios; absolute figures move with the machine. Only a gross regression
 """
 
 import asyncio
+import math
 import statistics
 import time
 from collections.abc import Callable, Mapping, Sequence
@@ -15,6 +16,7 @@ import pytest
 
 from mpreg_core import Endpoint, Evidence, Identity, Lane, Plane
 from mpreg_core.frames.framing import Framer, stream_batches
+from mpreg_transport_tcp import machine
 from mpreg_transport_tcp.options import TcpOptions
 from mpreg_transport_tcp.transport import TcpTransport
 
@@ -212,7 +214,10 @@ def rate(run: Callable[[str, Window], Any], how: Mapping[str, Any], work: str, s
 
 
 @pytest.mark.parametrize("backend", sorted(BACKENDS))
-def test_round_trips_against_a_bare_protocol(backend: str, capsys: pytest.CaptureFixture[str]) -> None:
+def test_round_trips_against_a_bare_protocol(
+    backend: str, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(machine, "FLOOD_PER_S", math.inf)  # this many datagrams would be throttled as a flood
     how = BACKENDS[backend]
     bare_how = BACKENDS["asyncio"] if backend == "trio" else how
     rows = []

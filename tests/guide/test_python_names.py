@@ -3,6 +3,8 @@
 import io
 import logging
 import socket
+import subprocess
+import sys
 from contextlib import asynccontextmanager
 
 import anyio
@@ -17,7 +19,7 @@ from mpreg.logging import StructuredLogger
 from mpreg.monitoring import MetricsCollector, PrometheusExporter
 from mpreg.network import NetworkOptimizer
 from mpreg.optimization import MemoryOptimizer
-from mpreg.production import ProductionConfig, ProductionNode
+from mpreg.production import ProductionConfig, ProductionNode, pending
 from mpreg.security import JWTAuth, RBACAuth, SecurityManager
 from mpreg_core import (
     InvalidInputError,
@@ -87,10 +89,74 @@ def test_a_configuration_has_the_guides_arguments_and_says_what_is_wrong():
         ProductionConfig(node_id="l", max_child_hubs=0)
 
 
-async def test_without_a_node_each_says_what_to_do():
-    for make in (HealthChecker, NetworkOptimizer, PrometheusExporter, lambda: GossipProtocol("x")):
-        with pytest.raises(NotFoundError, match="in this program, got none"):
-            make()
+async def test_objects_that_were_made_first_act_on_the_node_when_it_starts():
+    (port,) = free_ports(1)
+    PrometheusExporter(port=port)
+    NetworkOptimizer(tcp_nodelay=False)
+    SecurityManager(authentication=JWTAuth(secret_key="s" * 32))
+    gossip, checker = GossipProtocol("hub", fanout=5, strategy=GossipStrategy.RANDOM), HealthChecker()
+    checker.register_check("gossip_again", gossip.health_check)
+    checker.register_check("database", lambda: True)
+    before = checker.check_health()
+    assert (before["status"], before["checks"]["database"]["status"]) == ("unhealthy", "healthy")
+    with pytest.raises(NotFoundError, match="has not started"):
+        gossip.statistics()
+    with socket.create_server(("127.0.0.1", 0)) as taken, pytest.raises(TransportError):
+        async with ProductionNode(config(**{"network.gossip_port": taken.getsockname()[1]})):
+            pass
+    made = ProductionNode(config())
+    MemoryOptimizer(cleanup_interval=60.0).apply_to_node(made)
+    async with made as node:
+        assert (await get(node, "/api/status")).status_code == 401, "a start that failed uses nothing up"
+        assert node._runner.served["metrics"].port == port
+        in_force = node._runner._config
+        assert (in_force.network.tcp_nodelay, in_force.memory.cleanup_interval) == (False, 60.0)
+        assert [pool["strategy"] for pool in gossip.statistics()["pools"]] == ["random"]
+        checks = (await get(node, "/health")).json()["checks"]
+        assert (checks["database"]["status"], checks["gossip_again"]) == ("healthy", checks["gossip_protocol"])
+    assert pending.waiting == []
+
+
+async def test_a_node_that_starts_again_from_its_configuration_takes_the_objects_again():
+    SecurityManager(authentication=JWTAuth(secret_key="s" * 32))
+    checker, same = HealthChecker(), config()
+    checker.register_check("database", lambda: True)
+    for _ in range(2):
+        async with ProductionNode(same) as node:
+            assert (await get(node, "/api/status")).status_code == 401
+            assert "database" in (await get(node, "/health")).json()["checks"]
+            assert checker.check_health()["status"] == "healthy"
+        assert checker.check_health()["status"] == "unhealthy"
+    async with ProductionNode(config()) as node:
+        assert (await get(node, "/api/status")).status_code == 200
+
+
+async def test_a_part_of_a_node_is_healthy_only_while_the_node_runs():
+    node, gossip = ProductionNode(config()), GossipProtocol("hub", strategy="random")
+    checks = node.consensus_manager.health_check, gossip.health_check
+    assert {check().status for check in checks} == {"unhealthy"}
+    async with node:
+        assert {check().status for check in checks} == {"healthy"}
+    assert {check().status for check in checks} == {"unhealthy"}
+
+
+async def test_an_object_may_be_made_in_another_thread(node):
+    await anyio.to_thread.run_sync(lambda: GossipProtocol("hub", strategy=GossipStrategy.RANDOM))
+    assert [pool["strategy"] for pool in node.api.gossip_stats()["pools"]] == ["random"]
+
+
+async def test_an_object_with_an_id_waits_for_that_node(node):
+    gossip = GossipProtocol("r", strategy=GossipStrategy.RANDOM)
+    assert gossip.health_check().status == "unhealthy"
+    async with below(node):
+        assert {pool["strategy"] for pool in gossip.statistics()["pools"]} == {"random"}
+        assert {pool["strategy"] for pool in node.api.gossip_stats()["pools"]} == {"hybrid"}
+
+
+def test_an_object_that_meets_no_node_warns_at_exit():
+    program = "from mpreg.network import NetworkOptimizer; NetworkOptimizer(tcp_nodelay=True)"
+    done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True, timeout=60)
+    assert "NetworkOptimizer had no effect: no node started in this program" in done.stderr
 
 
 async def test_with_several_nodes_one_is_named(node):

@@ -56,7 +56,7 @@ def misfits(module_tools, hubs, tmp_path_factory):
 def check_kept_out(tools, node, told):
     """It lives, is not ready, and says why: in its log and in its health."""
     tools.until(lambda: told in node.log(), 30, f"the log says: {told}")
-    assert node.answers("/livez")
+    tools.until(node.answers, 30, "its HTTP server runs")  # it starts after the first attempt to join
     assert node.ask("GET", "/readyz")[0] == 503
     status, health = node.ask("GET", "/health")
     assert status == 503, health

@@ -15,6 +15,7 @@ from pathlib import Path
 
 import pytest
 import yaml
+from manifests import kustomized, pods
 
 from mpreg_node import load_config
 
@@ -82,23 +83,18 @@ def test_the_containers_are_three_tiers():
     assert {name: service["hostname"] for name, service in services.items()} == {name: name for name in services}
 
 
-def test_the_pods_are_three_tiers_and_kubernetes_knows_their_fields():
-    objects = list(yaml.safe_load_all(run("kubectl", "kustomize", "kubernetes")))
-    nodes = {}
-    for each in objects:
-        if each["kind"] == "StatefulSet":
-            (container,) = each["spec"]["template"]["spec"]["containers"]
-            env = {variable["name"]: variable.get("value", "") for variable in container["env"]}
-            for number in range(each["spec"]["replicas"]):
-                name = f"{each['metadata']['name']}-{number}"
-                own = {"MPREG_NODE_ID": name, "MPREG_NETWORK__ADVERTISE_HOST": "10.0.0.1"}
-                nodes[name] = DEPLOY / "kubernetes" / "hub.yaml", env | own
-    assert parents(nodes) == {
-        "global-hub-0": None, "regional-hub-0": "global-hub-0",
+def test_the_pods_are_three_tiers():
+    objects = kustomized()
+    assert parents({pod.name: (DEPLOY / "kubernetes" / "hub.yaml", pod.env("10.0.0.1")) for pod in pods(objects)}) == {
+        "global-hub-0": None, "global-hub-1": None, "global-hub-2": None, "regional-hub-0": "global-hub-0",
         "local-hub-0": "regional-hub-0", "local-hub-1": "regional-hub-0",
     }  # fmt: skip
+    assert {pod.spec["enableServiceLinks"] for pod in pods(objects)} == {False}
+
+
+def test_kubernetes_knows_the_fields_of_the_manifests():
     validator = pytest.importorskip("kubernetes_validate")
-    for each in objects:
+    for each in kustomized():
         validator.validate(each, validator.latest_version(), strict=True)
 
 
@@ -122,23 +118,52 @@ def test_ansible_refuses_a_wrong_configuration_before_it_writes_the_file(tmp_pat
 
 
 @pytest.mark.slow
-def test_ansible_writes_a_configuration_that_a_node_takes(tmp_path):
-    """The templates of the role, with its defaults and the variables of the inventory."""
-    role = tmp_path / "roles" / "mpreg"
+@pytest.mark.timeout(240)
+def test_ansible_merges_settings_and_restarts_a_node_only_for_a_change_that_needs_it(tmp_path, tools):
+    """The role's tasks that need no root, with the variables of the inventory. A file stands for the restart."""
+    host, role, ports = "regional-hub-us-east", tmp_path / "roles" / "mpreg", tools.free_ports()
     shutil.copytree(DEPLOY / "ansible" / "roles" / "mpreg", role)
-    tasks = [
-        {"ansible.builtin.template": {"src": f"{name}.j2", "dest": str(tmp_path / name), "mode": "0600"}}
-        for name in ("production.yaml", "node.env")
-    ]
-    (role / "tasks" / "main.yml").write_text(json.dumps(tasks))
-    play = {"hosts": "regional-hub-us-east", "connection": "local", "gather_facts": False, "roles": ["mpreg"]}
+    text = (role / "tasks" / "main.yml").read_text().replace("/etc/mpreg", str(tmp_path))
+    tasks = yaml.safe_load(text.replace("/opt/mpreg/bin/mpreg", f"{sys.executable} -m mpreg_cli"))
+    files = [task for task in tasks if "ansible.builtin.template" in task]
+    for task in files:
+        del task["ansible.builtin.template"]["owner"], task["ansible.builtin.template"]["group"]
+    restart = {"name": "Restart the node", "ansible.builtin.command": f"touch {tmp_path}/restarted"}
+    (role / "handlers" / "main.yml").write_text(json.dumps([restart]))
+    play = {"hosts": host, "connection": "local", "gather_facts": False, "roles": ["mpreg"]}
     (tmp_path / "play.yml").write_text(json.dumps([play]))
-    inventory = str(DEPLOY / "ansible" / "inventory.yml")
-    run("ansible-playbook", "--inventory", inventory, str(tmp_path / "play.yml"), ANSIBLE_HOME=str(tmp_path))
-    lines = [line for line in (tmp_path / "node.env").read_text().splitlines() if "=" in line]
-    config = load_config(tmp_path / "production.yaml", env=SECRETS | dict(line.split("=", 1) for line in lines))
+    parent, secret = tools.peer_of(tools.free_ports()), "x7Kq9$a3f A8(bZ1;cD5e'G2hJ6kL0mN4pR"  # a shell reads its file
+    settings = {
+        "security": {"authentication": {"token_expiry": 600}},
+        "monitoring": {"metrics_port": ports.pop("metrics_port")},
+        "network": {"listen_host": "127.0.0.1", **ports},
+    }
+
+    def restarts(chosen, **more):
+        (role / "tasks" / "main.yml").write_text(json.dumps(chosen))
+        (tmp_path / "restarted").unlink(missing_ok=True)
+        variables = {"mpreg_settings": settings | more, "ansible_python_interpreter": sys.executable}
+        variables["mpreg_jwt_secret_key"] = secret
+        variables["mpreg_peers"] = {"global-hub-001": parent}
+        words = "--inventory", "ansible/inventory.yml", "--extra-vars", json.dumps(variables), tmp_path / "play.yml"
+        run("ansible-playbook", *words, ANSIBLE_HOME=str(tmp_path), ANSIBLE_PIPELINING="1")
+        return (tmp_path / "restarted").exists()
+
+    restarts(files)
+    lines = [line for line in (tmp_path / f"{host}.env").read_text().splitlines() if "=" in line]
+    env = SECRETS | {"JWT_SECRET_KEY": secret} | dict(line.split("=", 1) for line in lines)
+    config = load_config(tmp_path / "production.yaml", env=env)
     assert (config.node.hub_tier, config.node.parent_hub) == ("regional", "global-hub-001")
-    assert config.peer("global-hub-001").host == "10.0.0.1"
+    assert (config.security.authentication.method, config.security.authentication.token_expiry) == ("jwt", 600)
+
+    node = tools.node(tmp_path, {"node": {"id": host}}, ports=ports, env=env | {"MPREG_NODE_ID": host})
+    node.file.unlink()
+    node.file.symlink_to(tmp_path / "production.yaml")
+    tools.until(node.start().answers, 30, "the node serves")
+    update = [task for task in tasks if task["name"] in ("Write the configuration", "Reload the configuration")]
+    assert not restarts(update, gossip={"fanout": 5})
+    assert "gossip.fanout" in node.log()
+    assert restarts(update, consensus={"threshold": 0.9})
 
 
 def test_terraform_has_cloud_init_start_a_node_with_a_configuration_that_it_takes(tmp_path):

@@ -1,9 +1,10 @@
 """Nodes whose pool is decided by a real etcd: through its silence, and through the death of nodes."""
 
+import json
 import signal
 
 import pytest
-from etcd_servers import Etcd, needs_etcd
+from etcd_servers import Etcd, needs_etcd, needs_etcdctl
 
 pytestmark = [pytest.mark.integration, pytest.mark.slow, needs_etcd]
 
@@ -33,14 +34,14 @@ def nodes(tools, tmp_path, servers):
     return made
 
 
-def value(node):
+def value(node, key="k"):
     """What a strict read gives."""
-    return node.ask("GET", "/api/state/k?scope=pool&consistency=linearizable")[1].get("value")
+    return node.ask("GET", f"/api/state/{key}?scope=pool&consistency=linearizable")[1].get("value")
 
 
-def write(node, value):
+def write(node, value, key="k"):
     """The status of a strict write."""
-    return node.ask("PUT", "/api/state/k?scope=pool&consistency=linearizable", {"value": value})[0]
+    return node.ask("PUT", f"/api/state/{key}?scope=pool&consistency=linearizable", {"value": value})[0]
 
 
 def consensus(node):
@@ -57,6 +58,7 @@ def test_the_pool_decides_as_long_as_etcd_answers_and_one_node_lives(nodes, serv
     servers.signal(signal.SIGSTOP)
     tools.until(lambda: consensus(hub)[0] == "degraded", 20, "the health check says that nothing can be decided")
     assert f"local:hub: etcd at {servers.endpoints[0]}: it does not respond" in consensus(hub)[1]
+    assert "it does not respond" in json.dumps(hub.get("/api/doctor"))
     servers.signal(signal.SIGCONT)
     tools.until(lambda: consensus(hub) == ("healthy", ""), 20, lambda: f"all is well again: {consensus(hub)}")
     assert write(two, "second") == 200
@@ -71,3 +73,20 @@ def test_the_pool_decides_as_long_as_etcd_answers_and_one_node_lives(nodes, serv
     hub.start()
     tools.until(hub.answers, 30, "the hub is back")
     assert value(hub) == "third"  # it has no `data_dir`: etcd has the decisions
+
+
+@needs_etcdctl
+def test_the_pool_follows_an_etcd_that_is_restored_from_a_snapshot(nodes, servers, tools):
+    hub, one, two = nodes.values()
+    assert write(one, "old") == 200
+    servers.save()
+    assert [write(one, "lost"), write(two, "lost", "later")] == [200, 200]
+    servers.restore()
+
+    seen = set()
+    tools.until(lambda: seen.add(value(two)) or "old" in seen, 30, lambda: f"the snapshot's value, got {seen}")
+    assert "lost" not in seen
+    tools.until(lambda: write(hub, "new", "other") == 200, 30, "a write succeeds")
+    tools.until(lambda: value(one, "other") == "new", 30, "another member reads it")
+    assert one.ask("GET", "/api/state/later?scope=pool&consistency=linearizable")[0] == 404
+    assert "etcd has lost writes of pool local:hub" in two.log()

@@ -40,6 +40,17 @@ def test_a_report_of_two_strategies_is_written(tmp_path):
     assert "all invariants held" in (where / "report.html").read_text()
 
 
+def test_a_faults_file_may_name_its_run_and_a_flag_overrides_it(tmp_path):
+    faults = tmp_path / "faults.yaml"
+    faults.write_text("seed: 7\nshape: 1x1x1\nduration: 2s\nsede: 1\nfaults:\n")
+    in_file = simulate("--faults", str(faults))
+    in_flags = simulate("--faults", "none", "--seed", "7", "--shape", "1x1x1", "--duration", "2")
+    overridden = simulate("--faults", str(faults), "--seed", "0")
+    one, same, other = (json.loads(done.stdout)["digest"] for done in (in_file, in_flags, overridden))
+    assert one == same != other
+    assert "faults.yaml:4: sede: ignored: unknown key, did you mean 'seed'?" in in_file.stderr
+
+
 MATRICES = {"near": {"eu": {"us": 5}}, "far": {"eu": {"us": 80, "ap": 300}, "us": {"ap": 120}}}
 
 

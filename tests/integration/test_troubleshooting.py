@@ -71,13 +71,13 @@ PROVOKED_BY = {
     "no hub answers in": [f'python -c "{CLIENT}"'],
     "timed out without": [
         f"{NODE} voter --hub-tier regional {ABOVE} &",
-        "mpreg health # needed 2",
+        "mpreg propose voters 1 # 2 of 2",
         "kill",
         "mpreg state put a 1 --consistency linearizable",
     ],
-    "... voters are": [
+    "... of the voters": [
         f"{NODE} voter --hub-tier regional {ABOVE} &",
-        "mpreg health # needed 2",
+        "mpreg propose voters 1 # 2 of 2",
         "kill",
         "mpreg health",
     ],

@@ -6,7 +6,7 @@
 import random
 from collections import defaultdict
 from contextlib import suppress
-from itertools import count, pairwise
+from itertools import count, groupby, pairwise
 from random import Random
 from types import SimpleNamespace
 
@@ -94,7 +94,8 @@ class Watcher:
                 indexes = [entry.index for entry in shown if entry is not None]
                 assert all(one < other for one, other in pairwise(indexes)), what
             elif key not in writes.unordered:
-                written = [value for value in values if value is not None]
+                assert all(one != other for one, other in pairwise(shown)), what
+                written = [value for value, _ in groupby(values) if value is not None]  # a new version may repeat it
                 assert len(set(written)) == len(written), what
                 assert all(writes.made[one] < writes.made[other] + 0.1 for one, other in pairwise(written)), what
 

@@ -1,11 +1,12 @@
 """If an operation of a client fails or is wrong for 10 s, `doctor` at the nodes concerned names the cause."""
 
 import pytest
-from diagnosis import CAUSES, Trial
+from diagnosis import CAUSES, Trial, doctor, names
 from seeds import seeds
 
 from mpreg_node.features.operations.findings import Findings
-from mpreg_testkit import KINDS, installed_parts
+from mpreg_node.kernel.paths import Path
+from mpreg_testkit import KINDS, installed_parts, parse_faults
 
 ENGINES = ("quorum", "raft")
 
@@ -38,3 +39,23 @@ def test_the_rule_is_broken_if_doctor_finds_nothing(parts, monkeypatch):
     monkeypatch.setattr(Findings, "known", lambda _: [])
     trial.suffer(trial.fault("closed-routing", 12))
     assert any("a request" in each for each in trial.violations)
+
+
+@pytest.mark.parametrize("seed", seeds(3, 20))
+def test_a_port_that_closes_just_after_it_has_answered_a_probe_is_found_as_soon_as_any(parts, seed):
+    """One round of probes and one test take 6.6 s at most. That leaves the 10 s room for a loaded machine."""
+    trial = Trial(parts["quorum"], seed, shape=(1, 1, 1, 2))
+    world, (at, to) = trial.world, trial.nodes[-2:]
+    probes = world.nodes[at].core.probes.reachability
+
+    def fail_a_request():
+        world.command(at, lambda core: core.state.paths.doubt(to, "routing"))
+
+    fail_a_request()
+    world.run_until(lambda: Path(to, "routing", "stream") in probes._proved_ns, 5)
+    (fault,) = parse_faults(f"closed-routing:{to}@0+9", trial.fleet.regions, seed, 9)
+    KINDS[fault.kind].begin(world, fault, [to])
+    for _ in range(7):
+        fail_a_request()
+        world.run(1)
+    assert names(fault.kind, [to], doctor(world, at))

@@ -65,7 +65,7 @@ class Shop:
         return made
 
     def lost_decision(self, text):
-        """A decision of the pool's engine that it has lost, as an etcd that was restored from a snapshot has."""
+        """A decision of the pool's engine that it has lost, and that only a replica outside the pool has."""
         horizon = self.core("global-1").state.stacks["global"].consensus.machine.horizon()
         return Decision(self.world.wall_ms, marked("lost-1", horizon), text)
 
@@ -182,8 +182,9 @@ def test_a_member_that_was_cut_off_cannot_swap_a_value_that_was_removed_and_forg
 
 
 @pytest.mark.slow_except_first
-@pytest.mark.parametrize("engine", ENGINES)
+@pytest.mark.parametrize("engine", ["quorum", "raft"])
 def test_a_key_that_only_the_stores_have_outlives_compactions(engine):
+    """With etcd, such a key is rolled back: `test_etcd_restore.py`."""
     shop = Shop(engine)
     shop.churn(1)
     full = full_key("federation", "", "orphan")

@@ -11,7 +11,7 @@ class Application:
     `calls` has the time of each POST, and `checks` counts the GETs.
     """
 
-    def __init__(self, name):
+    def __init__(self, name, host="127.0.0.1", port=0):
         self.name, self.status, self.delay_s, self.calls, self.checks = name, 200, 0.0, [], 0
         self._closing = threading.Event()
         application = self
@@ -47,9 +47,9 @@ class Application:
             def handle_error(self, request, client_address):
                 """A hub hangs up when a request's time is over."""
 
-        self._server = Server(("127.0.0.1", 0), Handler)
+        self._server = Server((host, port), Handler)
         self._thread = threading.Thread(target=self._server.serve_forever, args=(0.05,))
-        self.url = f"http://127.0.0.1:{self._server.server_port}/"
+        self.url = f"http://{host}:{self._server.server_port}/"
 
     def __enter__(self):
         self._thread.start()

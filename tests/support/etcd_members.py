@@ -82,7 +82,7 @@ async def modelled():
 @asynccontextmanager
 async def companions(servers, pool="p", **options):
     """Each member has a companion, which speaks to a real etcd."""
-    chosen = EtcdOptions(endpoints=servers.endpoints, **options)
+    chosen = EtcdOptions(**{"endpoints": servers.endpoints} | options)
     queues = {}
 
     async def speak(member, questions):

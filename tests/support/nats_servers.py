@@ -43,6 +43,10 @@ class NatsServer:
             self._process.wait()
             self._process = None
 
+    def reload(self):
+        """Have it read its configuration file again."""
+        self._process.send_signal(signal.SIGHUP)
+
     def freeze(self):
         self._process.send_signal(signal.SIGSTOP)
 

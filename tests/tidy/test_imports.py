@@ -39,7 +39,7 @@ PURE_LAYERS = (
     below("mpreg_core", "errors ids names units limits __version__"),
     below("mpreg_core", "api contracts frames hookspecs"),
     ("mpreg_core", "mpreg_core.toolbox"),
-    below("mpreg_client", "arguments cluster_checks trie wire"),
+    below("mpreg_client", "arguments cluster_checks shortcuts.flow shortcuts.keepalive trie wire"),
     node("wire __version__"),
     node("storage.journal kernel"),
     node("storage.journaled_store"),
@@ -69,8 +69,19 @@ PURE_EXCEPT = {"random.Random": {"mpreg_core.contracts", "mpreg_node.kernel"}}
 
 # The list of what is public is mpreg_core/__init__.pyi; this file has none of its own.
 PUBLIC_NAMES = {"__version__", *mpreg_core._HOME}
-ON_THE_NODE = ("mpreg_admin_http", "mpreg_cli", "mpreg_queues", "mpreg_recorder", "mpreg_testkit")
+ON_THE_NODE = (
+    "mpreg_admin_http",
+    "mpreg_cli",
+    "mpreg_consul",
+    "mpreg_dns",
+    "mpreg_gateway",
+    "mpreg_queues",
+    "mpreg_recorder",
+    "mpreg_testkit",
+)
 """These require the node of their own version, and may import any module of it. Other plugins see the public core."""
+ON_THE_HTTP_SERVER = ("mpreg_consul", "mpreg_gateway")
+"""These have an HTTP port of their own, and require mpreg-admin-http for it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -146,7 +157,9 @@ def plugin_complaints(source: str, module: str, *, is_package: bool = False, is_
     complaints = []
     for found in imports_of(source, module if is_package else module.rpartition(".")[0]):
         root, where = found.target.split(".")[0], f"{module}:{found.line}"
-        if root in PACKAGES and own in ON_THE_NODE:
+        if (root in PACKAGES and own in ON_THE_NODE) or (root == "mpreg_admin_http" and own in ON_THE_HTTP_SERVER):
+            continue
+        if (own, found.module) == ("mpreg_gateway", "mpreg_applications.egress"):  # one filter for all calls
             continue
         if found.module == toolbox.__name__:
             if found.target.rpartition(".")[2] not in toolbox.__all__:

@@ -55,6 +55,13 @@ def test_all_distributions_have_one_version_and_require_each_other_in_it(distrib
                 assert str(required.specifier) in (f"~={VERSION}", f"=={VERSION}"), folder
 
 
+def test_uv_builds_each_distribution_again_after_a_pull(distributions: Any) -> None:
+    """By default it keeps the wheel of a folder until `pyproject.toml` changes, and so mixes old packages with new."""
+    for folder in distributions.FOLDERS:
+        whole = tomllib.loads((ROOT / folder / "pyproject.toml").read_text(encoding="utf-8"))
+        assert {"git": {"commit": True}} in whole["tool"]["uv"]["cache-keys"], folder
+
+
 @pytest.mark.parametrize("plugin", PLUGINS)
 def test_a_plugin_requires_the_node_of_its_own_version_or_the_core_alone(plugin: str) -> None:
     ours = {f"{each.name}{each.specifier}" for each in required_by(f"plugins/{plugin}") if "mpreg" in each.name}

@@ -33,10 +33,19 @@ def program(name: str, remedy: str) -> str:
     return found
 
 
+_given: set[int] = set()
+
+
 def free_ports(count: int) -> list[int]:
-    """Ports of loopback that nobody listens on, from below those that the system gives to outgoing connections."""
+    """Ports of loopback that nobody listens on, from below those that the system gives to outgoing connections.
+
+    No port is given twice, because its process may not listen yet.
+    """
     while True:
         base = random.randrange(10_000, 32_000)
+        if not _given.isdisjoint(range(base, base + count)):
+            continue
+        _given.update(range(base, base + count))
         sockets: list[socket.socket] = []
         try:
             for port in range(base, base + count):

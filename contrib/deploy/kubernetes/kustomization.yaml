@@ -1,4 +1,4 @@
-# A federation in Kubernetes: one global hub, one regional hub, and local hubs.
+# A federation in Kubernetes: three global hubs, one regional hub, and local hubs.
 #
 #     kubectl create secret generic mpreg --from-literal=GOSSIP_KEY="$(openssl rand -base64 32)" \
 #         --from-literal=JWT_SECRET_KEY="$(openssl rand -base64 32)"

@@ -9,5 +9,6 @@ scrape_configs:
   - job_name: mpreg
     # With security.authentication: a token of the role `viewer`.
     # authorization: {credentials_file: /etc/prometheus/mpreg-token}
+    # Or let a node list them: http_sd_configs: [{url: "http://global-hub:8080/api/prometheus/nodes"}]
     static_configs:
       - targets: ["global-hub:9090", "eu-hub:9090", "eu-1:9090"]

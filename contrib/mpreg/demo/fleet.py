@@ -3,6 +3,7 @@
 import logging
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
@@ -12,7 +13,18 @@ from anyio.abc import TaskGroup, TaskStatus
 
 from mpreg.demo.shape import FIRST, Place, Shape
 from mpreg_cli.keys import new_key
-from mpreg_core import PLANES, Endpoint, MemberChanged, NodeId, Occurrence, ParentChanged, Plane, StrategyFailed
+from mpreg_core import (
+    PLANES,
+    Cluster,
+    Endpoint,
+    MemberChanged,
+    MpregError,
+    NodeId,
+    Occurrence,
+    ParentChanged,
+    Plane,
+    StrategyFailed,
+)
 from mpreg_node import ConfigProblems, Node
 from mpreg_node.api.running_node import RunningNode
 from mpreg_node.config.load import read_config
@@ -21,6 +33,10 @@ from mpreg_node.plugins.registry import Plugins
 HOST = "127.0.0.1"
 EVENTS_KEPT = 50
 LEAVE_S = 1.0
+WEBSITE = "dashboard"
+"""The service as which the first hub's HTTP port is registered, so that DNS and the gateway have an answer."""
+
+OPTIONS = {"admin-http": {"allowed_hosts": [f"{WEBSITE}.service.mpreg"]}, "dns": {"port": 0}, "gateway": {"port": 0}}
 
 logging.getLogger("mpreg").addHandler(logging.NullHandler())
 
@@ -63,6 +79,18 @@ class Fleet:
         """The nodes that run, hubs first."""
         return [(seat.place, seat.node) for seat in self.seats.values() if seat.node is not None]
 
+    @property
+    def dig(self) -> str:
+        """A command that finds the demo's website by DNS. Empty without the plugin `dns`."""
+        dns = self.served.get("dns")
+        return f"dig @{dns.host} -p {dns.port} {WEBSITE}.service.mpreg SRV" if dns is not None else ""
+
+    @property
+    def curl(self) -> str:
+        """A command that calls the demo's website through the gateway. Empty without the plugin `gateway`."""
+        gateway = self.served.get("gateway")
+        return f"curl -x {gateway} http://{WEBSITE}.service.mpreg/api/status" if gateway is not None else ""
+
     async def start_all(self) -> None:
         """Start tier after tier, the first global hub before the others. Raises what `Node` does."""
         await self.start(FIRST)
@@ -71,6 +99,10 @@ class Fleet:
                 for place in self.shape.of(tier):
                     if place.id != FIRST:
                         starting.start_soon(self.start, place.id)
+        if "http" in self.served and (self.dig or self.curl):
+            with suppress(MpregError):  # without the plugin `applications`, a hub takes no endpoints
+                website = Cluster(id=f"{WEBSITE}-1", services=[WEBSITE], endpoints=[f"http://{self.served['http']}/"])
+                await self[FIRST].register(website)
 
     async def start(self, node: NodeId) -> None:
         """Start the node of a place; it answers on its ports when this returns."""
@@ -171,6 +203,7 @@ class Fleet:
                 "federation": federation,
                 "monitoring": {"metrics_port": 0},
                 "security": {"gossip_keys": [self._key]},
+                "plugins": {"options": {name: it for name, it in OPTIONS.items() if name in self._plugins.services}},
             },
             env={},
         )

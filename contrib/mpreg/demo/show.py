@@ -61,6 +61,8 @@ async def _play(tour: Tour, fleet: Fleet, wanted: Wanted, begun_s: float, say: C
             say(f"{_at(begun_s)}  {step.name}: {step.seen}")
 
     say(f"{_at(begun_s)}  {len(fleet.running)} nodes running; API http://{fleet.served.get('http')}")
+    for command in filter(None, (fleet.dig, fleet.curl)):
+        say(f"{_at(begun_s)}  try: {command}")
     end_s = math.inf if wanted.duration_s is None else begun_s + wanted.duration_s
     await tour.play(on_change, end_s)
     if tour.failed is not None:

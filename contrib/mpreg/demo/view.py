@@ -85,7 +85,11 @@ class View:
         kept = list(self._fleet.events)[-EVENTS_SHOWN:]
         lines = [Text(f"  {line}", style="dim", no_wrap=True, overflow="ellipsis") for line in kept]
         lines += [Text()] * (EVENTS_SHOWN - len(lines))
-        return [Text(), *lines, Text(self._hint, style="dim")]
+        hint = Text(self._hint, style="dim", no_wrap=True, overflow="ellipsis")
+        if self._fleet.dig:
+            hint.append(f"   try: {self._fleet.dig}", style="cyan not dim")
+        curl = f"try: {self._fleet.curl}" if self._fleet.curl else ""
+        return [Text(), *lines, hint, Text(curl, style="cyan", no_wrap=True, overflow="ellipsis")]
 
 
 def steps_table(steps: Sequence[Step], *, fold: bool) -> Table:

@@ -1,29 +1,53 @@
 """A node in a program that ends it as the deployment guide says: step by step, from any task."""
 
-from collections.abc import Mapping
+import threading
+import weakref
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from types import TracebackType
 
 import anyio
-from anyio.abc import TaskStatus
+from anyio import from_thread, lowlevel
+from anyio.abc import TaskGroup, TaskStatus
 
 from mpreg.production.config import ProductionConfig
+from mpreg.production.pending import Pending, waiting
 from mpreg_core import Check, InvalidInputError, NodeApi, NotFoundError
 from mpreg_node import Node
 
 _running: dict[str, "ProductionNode"] = {}
 
+_applied: dict[int, list[Pending]] = {}
+"""The `id` of a living `ProductionConfig` -> what its nodes took at their start. A restart takes that again."""
+
+NOT_RUNNING = Check("unhealthy", {"reasons": ["the node is not running"]})
+
 
 class NodeCheck:
     """A part of a node that the node itself checks."""
 
-    def __init__(self, api: NodeApi, name: str) -> None:
+    def __init__(self, api: NodeApi | None, name: str) -> None:
         self._api = api
         self.name = name
 
     def health_check(self) -> Check:
-        """Return the current result of this component's health check."""
-        return self._api.health().checks[self.name]
+        """Return the current result of this component's health check. It is unhealthy unless the node runs."""
+        api = self._running_api()
+        return NOT_RUNNING if api is None else api.health().checks[self.name]
+
+    def _running_api(self) -> NodeApi | None:
+        return self._api
+
+
+class _PartCheck(NodeCheck):
+    """A part of a `ProductionNode`, which need not have started."""
+
+    def __init__(self, node: "ProductionNode", name: str) -> None:
+        super().__init__(None, name)
+        self._node = node
+
+    def _running_api(self) -> NodeApi | None:
+        return self._node.api if self._node in list(_running.values()) else None
 
 
 class ProductionNode:
@@ -33,17 +57,22 @@ class ProductionNode:
             await node.stopped()
 
     `api` asks and commands the node. `gossip_protocol`, `membership_protocol` and `consensus_manager` are parts of it,
-    each with its `health_check`. Entering raises what `mpreg_node.Node` raises.
+    each with its `health_check`. Entering applies the guide's objects that were made before, such as a
+    `SecurityManager`. It raises what `mpreg_node.Node` raises.
     """
 
     def __init__(self, config: ProductionConfig) -> None:
         self.config = config
         self.api: NodeApi
         self._runner: Node
-        self._tasks = anyio.create_task_group()
+        self._tasks: TaskGroup
+        self._thread: threading.Thread
+        self._loop: lowlevel.EventLoopToken
+        self._has_started = False
         self._ended = anyio.Event()
 
     async def __aenter__(self) -> "ProductionNode":
+        self._tasks = anyio.create_task_group()
         await self._tasks.__aenter__()
         try:
             await self._tasks.start(self._run)
@@ -66,38 +95,60 @@ class ProductionNode:
             raise
 
     async def _run(self, *, task_status: TaskStatus[None]) -> None:
-        config = self.config.load()
-        self._runner = Node(config, services=True)
+        node_id = self.config.load().node.id
+        applied, early = _applied_to(self.config), _take_waiting(node_id)
+        self._thread, self._loop = threading.current_thread(), lowlevel.current_token()
         try:
+            for each in (*applied, *early):  # before any port opens: the API must not answer without its authentication
+                self.config = self.config.having(each.settings)
+            self._runner = Node(self.config.load(), services=True)
+            self._has_started = True
             async with self._runner as self.api:
-                _running[config.node.id] = self
+                _running[node_id] = self
+                late = _take_waiting(node_id)  # other tasks ran meanwhile
+                for each in late:
+                    self.change(each.settings)
+                applied += (*early, *late)
+                for each in applied:
+                    each.on_start(self.api)
+                early = []
                 task_status.started()
                 await self._runner.wait_stopped()
         finally:
-            _running.pop(config.node.id, None)
+            waiting[:0] = early  # the start failed, and the program may try again
+            if _running.get(node_id) is self:
+                del _running[node_id]
             self._ended.set()
+
+    def _call(self, function: Callable[[], None]) -> None:
+        """Call a function in the node's thread, and wait for it."""
+        if threading.current_thread() is self._thread:
+            function()
+        else:
+            from_thread.run_sync(function, token=self._loop)
 
     # while it runs
 
     @property
     def gossip_protocol(self) -> NodeCheck:
         """Its gossip."""
-        return NodeCheck(self.api, "gossip_protocol")
+        return _PartCheck(self, "gossip_protocol")
 
     @property
     def membership_protocol(self) -> NodeCheck:
         """Its failure detection."""
-        return NodeCheck(self.api, "membership_protocol")
+        return _PartCheck(self, "membership_protocol")
 
     @property
     def consensus_manager(self) -> NodeCheck:
         """Its consensus."""
-        return NodeCheck(self.api, "consensus_manager")
+        return _PartCheck(self, "consensus_manager")
 
     def change(self, settings: Mapping[str, object]) -> None:
         """Give keys of the configuration other values, at once. Raises `ConfigProblems` if only a restart can do it."""
         config = self.config.having(settings)
-        self._runner.change(config.load())
+        if self._has_started:
+            self._runner.change(config.load())
         self.config = config
 
     # its end
@@ -125,6 +176,47 @@ class ProductionNode:
         await self._ended.wait()
 
 
+def is_running(api: NodeApi) -> bool:
+    """True if the node of this API has started and has not stopped."""
+    return any(node.api is api for node in list(_running.values()))
+
+
+def _applied_to(config: ProductionConfig) -> list[Pending]:
+    if id(config) not in _applied:
+        weakref.finalize(config, _applied.pop, id(config))
+    return _applied.setdefault(id(config), [])
+
+
+def _take_waiting(node_id: str) -> list[Pending]:
+    taken = [each for each in waiting if each.node_id in (None, node_id)]
+    waiting[:] = [each for each in waiting if each not in taken]
+    return taken
+
+
+def configure(
+    owner: object,
+    node_id: str | None,
+    settings: Mapping[str, object],
+    on_start: Callable[[NodeApi], None] = lambda api: None,
+) -> None:
+    """Apply settings to a node, and call `on_start` with its API: now if it runs, else when it starts.
+
+    Raises `InvalidInputError` if several nodes run and none is named, and `ConfigProblems` for a wrong setting.
+    """
+    try:
+        node = running_node(node_id)
+    except NotFoundError:
+        waiting.append(Pending(type(owner).__name__, node_id, settings, on_start))
+        return
+
+    def apply() -> None:
+        if settings:
+            node.change(settings)
+        on_start(node.api)
+
+    node._call(apply)
+
+
 def running_node(node_id: str | None = None) -> ProductionNode:
     """The node that runs in this program, or the one of this id if there are several.
 
@@ -134,6 +226,7 @@ def running_node(node_id: str | None = None) -> ProductionNode:
     if node_id is not None and node_id not in _running:
         raise NotFoundError(f"expected the node {node_id!r} to run in this program, got {here}")
     if node_id is None and len(_running) != 1:
-        kind = InvalidInputError if _running else NotFoundError
-        raise kind(f"expected one node in this program, got {here}: call this while a ProductionNode is open")
+        if _running:
+            raise InvalidInputError(f"expected one node in this program, got {here}: name one with node_id")
+        raise NotFoundError("expected one node in this program, got none: call this while a ProductionNode is open")
     return _running[node_id] if node_id is not None else next(iter(_running.values()))

@@ -1,19 +1,21 @@
 """The ASGI application: routes a request, authenticates it, decodes it, and calls its handler."""
 
 import logging
-from collections.abc import Sequence
+from collections.abc import Awaitable, Sequence
 
+import anyio
 import msgspec
 from starlette.responses import Response
 from starlette.types import ASGIApp, Receive, Scope, Send
 
 from mpreg_admin_http.backend import Backend
-from mpreg_admin_http.call import Call, certificate_of, decode_body, decode_query, headers_of, read_body
+from mpreg_admin_http.call import Call, certificate_of, check_encoding, decode_body, decode_query, headers_of, read_body
 from mpreg_admin_http.concurrency import Permit
 from mpreg_admin_http.errors import HEADERS, HttpError, error_response
 from mpreg_admin_http.route import AnyRoute, StatusOverride
 from mpreg_admin_http.router import Router
-from mpreg_core import ANYBODY, Identity, MpregError
+from mpreg_core import ANYBODY, Identity, MpregError, UnavailableError
+from mpreg_core.text_files import NOT_DECODED
 
 _log = logging.getLogger(__name__)
 
@@ -41,17 +43,25 @@ def build_app(routes: Sequence[AnyRoute], backend: Backend) -> ASGIApp:
         headers, certificate = headers_of(scope), certificate_of(scope)
         try:
             try:
-                route, path = router.find(scope["method"], scope["path"])
+                if NOT_DECODED in scope["path"]:
+                    check_encoding(scope["raw_path"], "path")
+                route, path = router.find(scope["method"], scope["path"], scope.get("raw_path") or b"")
                 identity, raw = ANYBODY, b""
                 if route.role != "none":  # a public route needs no permit, and reads no body
-                    identity = backend.identify(headers, certificate)
+                    try:
+                        identity = backend.identify(headers, certificate)
+                    except UnavailableError:
+                        identity = await backend.identify_after_fetch(headers)
                     scope["user"] = identity  # for the audit log
                     identity.require(route.role, f"{route.method} {route.path}")
                     permit = backend.limiter.acquire(_caller(identity, scope))
                     raw = await read_body(scope, receive)
                 query, body = decode_query(scope["query_string"], route.query), decode_body(raw, route.body)
                 call = Call(backend, identity, path, query, body, headers, certificate)
-                response = _response(route, await route.handler(call))
+                handled = route.handler(call)
+                response = _response(
+                    route, await (_while_connected(handled, scope, receive) if route.waits else handled)
+                )
             except Exception as error:
                 response = error_response(error if isinstance(error, MpregError) else _bug(error, scope))
             await response(scope, receive, send)
@@ -60,6 +70,30 @@ def build_app(routes: Sequence[AnyRoute], backend: Backend) -> ASGIApp:
                 permit.release()
 
     return app
+
+
+async def _while_connected(handled: Awaitable[object], scope: Scope, receive: Receive) -> object:
+    """Await a handler. If the caller disconnects, cancel it: nobody would get the lock or the job that it waits for."""
+
+    async def watch(waiting: anyio.CancelScope) -> None:
+        while (await receive())["type"] != "http.disconnect":
+            pass
+        waiting.cancel()
+
+    connection = scope.get("state", {}).get("connection", lambda: None)()
+    if connection is not None:
+        connection.begin_long_poll()
+    outcome: object = UnavailableError("the caller has disconnected")
+    async with anyio.create_task_group() as tasks:
+        tasks.start_soon(watch, tasks.cancel_scope)
+        try:
+            outcome = await handled
+        except Exception as error:  # the task group would wrap it
+            outcome = error
+        tasks.cancel_scope.cancel()
+    if isinstance(outcome, Exception):
+        raise outcome
+    return outcome
 
 
 def _caller(identity: Identity, scope: Scope) -> str:

@@ -61,7 +61,7 @@ class _Server:
         self._tls = tls
         self._sock = sock
         self._loop = asyncio.get_running_loop()
-        self._dispatcher = Dispatcher(app)
+        self._dispatcher = Dispatcher(app, app.on_malformed)
         self._config = _Config(
             self._dispatcher,
             http=HttpConnection,

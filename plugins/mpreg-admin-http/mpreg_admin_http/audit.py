@@ -16,7 +16,7 @@ from mpreg_core.sockets import endpoint_of
 _log = logging.getLogger(__name__)
 
 READS = ("GET", "HEAD", "OPTIONS")
-REFUSED = (401, 403, 421)
+REFUSED = (401, 403, 407, 421)
 TEXT_BYTES_MAX = 512
 """Limit of each text in a line, after JSON escaping: one character may take 12 bytes."""
 

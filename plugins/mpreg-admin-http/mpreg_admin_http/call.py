@@ -6,7 +6,7 @@ from contextlib import nullcontext
 from dataclasses import dataclass
 from functools import cache, lru_cache, partial
 from typing import Any, Generic, TypeVar
-from urllib.parse import parse_qsl
+from urllib.parse import parse_qsl, unquote_to_bytes
 
 import anyio
 import msgspec
@@ -95,6 +95,16 @@ def certificate_of(scope: Scope) -> Mapping[str, object] | None:
     return certificate
 
 
+def check_encoding(raw: bytes, where: str) -> None:
+    """Raise `InvalidInputError` unless a part of a URL is UTF-8. Else `%FF` and `%FE` would be the same key."""
+    try:
+        raw.decode()
+        unquote_to_bytes(raw).decode()
+    except UnicodeDecodeError as error:
+        got = f"%{error.object[error.start]:02X}"
+        raise InvalidInputError(f"expected percent-encoded UTF-8, got the byte {got}", where=where) from None
+
+
 def decode_query(raw: bytes, type: type[QueryT]) -> QueryT:
     """Decode a query string. A parameter whose type is a tuple may be repeated. Raises `InvalidInputError`."""
     decode = _decode_query if len(raw) <= REMEMBERED_BYTES_MAX else _decode_query.__wrapped__
@@ -104,7 +114,8 @@ def decode_query(raw: bytes, type: type[QueryT]) -> QueryT:
 
 @lru_cache(maxsize=1024)
 def _decode_query(raw: bytes, type: type[QueryT]) -> QueryT:
-    items = parse_qsl(raw.decode("latin-1"), keep_blank_values=True)
+    check_encoding(raw, "query")
+    items = parse_qsl(raw.decode(), keep_blank_values=True)
     query: dict[str, Any] = {}
     for name, value in items:
         if name in _repeatable(type):

@@ -3,6 +3,7 @@
 from collections.abc import Mapping
 
 from mpreg_admin_http.options import AdminHttpOptions
+from mpreg_admin_http.reverse_proxy import ReverseProxy
 from mpreg_admin_http.server import is_address, is_loopback
 from mpreg_core import ConfigError, Endpoint, Json, ServicePlan
 
@@ -18,13 +19,17 @@ def serves_anybody(config: Mapping[str, Json], options: AdminHttpOptions) -> boo
 
 
 def refuse_plan(plan: ServicePlan, options: AdminHttpOptions) -> None:
-    """Raise `ConfigError` if others could reach it, or if there is no certificate for the option `tls`.
+    """Raise `ConfigError` if others could reach it, or if the option `tls` or `path_prefix` cannot work.
 
     A host name is checked later, by the address that is bound.
     """
     if options.tls and not plan.config["security"]["tls_enabled"]:
         why = "expected security.tls_enabled to be true: the API has the same certificate as the node"
         raise ConfigError(why, where="plugins.options.admin-http.tls")
+    if options.path_prefix:
+        from mpreg_admin_http.routes import ROUTES  # slow to import, and `mpreg validate` needs it only here
+
+        ReverseProxy(options).check(["/metrics", *(route.path for route in ROUTES)])
     if plan.authenticated or serves_anybody(plan.config, options):
         return
     for name, endpoint in (("http", plan.http), ("metrics", plan.metrics)):

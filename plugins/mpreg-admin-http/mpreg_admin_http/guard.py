@@ -15,6 +15,7 @@ from mpreg_admin_http.browser import is_foreign
 from mpreg_admin_http.call import headers_of
 from mpreg_admin_http.connections import Connections
 from mpreg_admin_http.errors import HttpError, error_response
+from mpreg_admin_http.reverse_proxy import NO_PROXY, ReverseProxy
 from mpreg_admin_http.zeros import CounterKey
 from mpreg_core import MpregError, UnavailableError
 from mpreg_core.sockets import connections_max
@@ -41,6 +42,8 @@ class Guard:
     `hosts` are the allowed names in the `Host` header, or None for any. On loopback only local names are allowed: else
     a page from anywhere could point its own name at 127.0.0.1 and have a browser read this node (DNS rebinding).
 
+    `proxy` describes a reverse proxy in front.
+
     `counted` gets the responses by status, and the evicted connections. `running` makes the cancel scope of a request.
     """
 
@@ -50,11 +53,13 @@ class Guard:
         hosts: AbstractSet[str] | None,
         counted: Counter[CounterKey] | None = None,
         audit: Audit | None = None,
+        proxy: ReverseProxy = NO_PROXY,
     ) -> None:
         self._app = app
         self._counted = Counter() if counted is None else counted
         self._audit = audit
-        self._hosts = hosts
+        self._hosts = hosts | set(map(host_name, proxy.hosts)) if hosts is not None else None
+        self._proxy = proxy
         self._last_valid_host: str | None = None
         self._open: set[RequestScope] = set()
         self.running: Callable[[], RequestScope] = anyio.CancelScope
@@ -80,9 +85,13 @@ class Guard:
             finally:
                 self.connections.on_sent(client)
 
-        refusal = self._refusal(scope["method"], headers_of(scope))
+        redirect = self._proxy.strip_prefix(scope) if self._proxy.prefix else None
+        refusal = self._refusal(scope["method"], scope["path"], headers_of(scope))
         if refusal is not None:
             await error_response(refusal)(scope, receive, note_start)
+            return
+        if redirect is not None:
+            await redirect(scope, receive, note_start)
             return
 
         if scope["path"] in HEALTH_PATHS:
@@ -101,21 +110,27 @@ class Guard:
             stopping = UnavailableError(message, definite=False)
             await error_response(stopping)(scope, receive, note_start)
 
+    def on_malformed(self) -> None:
+        """Count a request that the server has refused before it reached this application."""
+        self._counted["mpreg_http_answers_total", (("status", "400"),)] += 1
+
     def cancel_all(self) -> None:
         """End every request that still runs."""
         for scope in tuple(self._open):
             scope.cancel()
 
-    def _refusal(self, method: str, headers: Mapping[str, str]) -> MpregError | None:
+    def _refusal(self, method: str, path: str, headers: Mapping[str, str]) -> MpregError | None:
         if "transfer-encoding" in headers and "content-length" in headers:  # RFC 9112, section 6.1
             message = "expected Content-Length or Transfer-Encoding, got both"
             return HttpError("invalid", message, where="headers", headers={"connection": "close"})
+        if "host" not in headers and path in HEALTH_PATHS:  # HAProxy's check by default; a browser always names a host
+            return None
         host = headers.get("host", "")
         if self._hosts is not None and host != self._last_valid_host and host_name(host) not in self._hosts:
             message = f"expected a request to one of {', '.join(sorted(self._hosts))}, got host {host[:100]!r}"
-            return HttpError("wrong_host", message)
+            return HttpError("wrong_host", f"{message}: add a proxy's name to plugins.options.admin-http.allowed_hosts")
         self._last_valid_host = host
-        if is_foreign(method, headers):
+        if is_foreign(method, headers, self._proxy.hosts):
             where = headers.get("origin", "another site")
             return HttpError("forbidden_origin", f"a page of {where[:100]!r} may not call this node")
         return None

@@ -24,13 +24,17 @@ from mpreg_core import (
     Remaining,
     Scope,
     Setting,
+    ShortcutView,
     StateEntry,
 )
 from mpreg_core.api.members import Happening
+from mpreg_core.limits import STATE_KEY_BYTES_MAX
 
 KeyScope = Annotated[Scope, Meta(description="If left out, the node's `federation.default_scope` applies.")]
 Timeout = Annotated[float, Meta(gt=0, le=300)]
-Key = Annotated[str, Meta(min_length=1, max_length=512)]
+Wait = Annotated[float, Meta(ge=0, le=60)]
+"""Seconds of a long poll."""
+Key = Annotated[str, Meta(min_length=1, max_length=STATE_KEY_BYTES_MAX)]
 Name = Annotated[str, Meta(min_length=1, max_length=256)]
 HealthWord = Literal["healthy", "degraded", "unhealthy"]
 
@@ -175,7 +179,11 @@ class RoutesQuery(Input, frozen=True):
 
 
 class RouteAnswer(Struct, frozen=True):
-    """The first hop of a route: `path` is this node and the next hop."""
+    """The first hop of a route: `path` is this node and the next hop, or the busiest of the `shortcuts`.
+
+    `no_shortcut` says why steady requests do not go directly. `clients` has the same for each client with steady
+    requests; an empty text means that the client goes directly.
+    """
 
     to: str
     path: list[str]
@@ -184,6 +192,9 @@ class RouteAnswer(Struct, frozen=True):
     cost_ms: float
     alternatives: list[str]
     reason: str
+    shortcuts: list[ShortcutView] = []
+    no_shortcut: str = ""
+    clients: dict[str, str] = {}
 
 
 # gossip

@@ -11,6 +11,7 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Histo
 from prometheus_client.exposition import choose_encoder
 from prometheus_client.registry import Collector
 
+from mpreg_admin_http.request_batches import Batch, add_to_buckets
 from mpreg_admin_http.service_metrics import ServiceMetrics
 from mpreg_admin_http.zeros import OF_HTTP, CounterKey, zeros
 from mpreg_core import (
@@ -23,11 +24,10 @@ from mpreg_core import (
     Occurrence,
     PoolJoined,
     PoolStatus,
-    RequestDone,
     RoundTrip,
 )
 
-MEASURED = (RequestDone, RoundTrip, Delivered, PoolJoined, Decided)
+MEASURED = (RoundTrip, Delivered, PoolJoined, Decided)
 """The events that feed a histogram, or that set from when on it counts."""
 
 # The guide prints this name for a gauge; every other `_total` is a counter.
@@ -49,6 +49,11 @@ _HELP = {
     "mpreg_clients_forbidden_total": "Client calls denied because of the caller's role.",
     "mpreg_clients_refused_total": "Client connections refused, by error code.",
     "mpreg_cluster_checks_total": "Health checks of registered clusters, by outcome.",
+    "mpreg_consul_blocking_queries": "Blocking queries that wait on the port of `consul`. Only if it is on.",
+    "mpreg_consul_connections_dropped_total": "Idle connections closed at the limit of `consul`. Only if it is on.",
+    "mpreg_consul_responses_total": "Responses of `consul`, by HTTP `status`. Only if it is on.",
+    "mpreg_dns_dropped_total": "Evicted TCP connections and unsent datagrams of `dns`, by `reason`. Only if it is on.",
+    "mpreg_dns_queries_total": "Queries of `dns`, by `outcome`, such as nxdomain or malformed. Only if it is on.",
     "mpreg_core_errors_total": "Internal errors of mpreg. Each is logged, and the node continues.",
     "mpreg_draining": "1 while the node is draining.",
     "mpreg_event_loop_lag_seconds": "Delay of the last timer, in seconds. A high value means CPU starvation.",
@@ -57,6 +62,11 @@ _HELP = {
     "mpreg_frames_in_total": "Frames received.",
     "mpreg_frames_out_dropped_total": "Outbound frames dropped: send queue full, or address unknown.",
     "mpreg_frames_out_total": "Frames sent.",
+    "mpreg_gateway_connections_dropped_total": "Idle connections closed at the limit of `gateway`. Only if it is on.",
+    "mpreg_gateway_errors_total": "Requests that `gateway` refused or failed, by error `code`. Only if it is on.",
+    "mpreg_gateway_reports_lost_total": "Outcomes of `gateway` that missed a hub's breakers. Only if it is on.",
+    "mpreg_gateway_requests_total": "Responses that `gateway` relayed, by `path`: direct or hubs. Only if it is on.",
+    "mpreg_gateway_responses_cut_off_total": "Responses through `gateway` that broke off. Only if it is on.",
     "mpreg_gossip_items": "Items in a pool's gossip replica.",
     "mpreg_http_answers_total": "Responses of the HTTP API and the metrics endpoint, by status code.",
     "mpreg_http_connections_dropped_total": "Idle HTTP connections closed at the connection limit.",
@@ -92,6 +102,7 @@ _HELP = {
     "mpreg_service_instances": "Instances by service and status: of the 32 worst services, and `mpreg.other`.",
     "mpreg_services": "Services by status: of the `federation` at the highest hubs, elsewhere those of the `node`.",
     "mpreg_state_bytes": "Size of the replicated keys, in bytes. New writes are refused at 268435456.",
+    "mpreg_shortcuts_lost_total": "Paths of shortcuts that broke, or could not be opened. The tree takes over.",
     "mpreg_state_keys": "Replicated keys that this node holds.",
     "mpreg_state_dormant_dropped_total": "Dormant tombstones evicted. A node that rejoins may resurrect such a key.",
     "mpreg_state_refused_total": "Writes to replicated keys that were refused, by error code.",
@@ -141,11 +152,7 @@ class NodeMetrics(Collector):
     def on_event(self, occurrence: Occurrence) -> None:
         """Observe one of the `MEASURED` events."""
         event, pool = occurrence.event, occurrence.pool
-        if type(event) is RequestDone:
-            self._requests.observe(event.duration_ns / NS_PER_S, event.outcome)
-            self._request_hops.observe(event.hops, event.outcome)
-            self._services.observe(event, self._wall())
-        elif type(event) is RoundTrip:
+        if type(event) is RoundTrip:
             self._rtt.observe(event.rtt_ns / NS_PER_S, pool)
         elif type(event) is Delivered:
             born_s = event.born_ms * NS_PER_MS / NS_PER_S
@@ -158,6 +165,12 @@ class NodeMetrics(Collector):
             took_s = max(self._wall() - event.created_ms * NS_PER_MS / NS_PER_S, 0.0)
             if took_s <= PROPOSAL_S_MAX:
                 self._proposals.observe(took_s)
+
+    def on_requests(self, batch: Batch) -> None:
+        """Observe requests that have ended."""
+        self._requests.observe_sorted(batch.durations_ns, NS_PER_S, batch.outcome)
+        self._request_hops.observe(batch.hops, batch.outcome, len(batch.durations_ns))
+        self._services.observe(batch, self._wall())
 
     def exposition(self, accept: str) -> tuple[bytes, str]:
         """Return the page and its content type: OpenMetrics if the `Accept` header has it, else Prometheus text."""
@@ -241,14 +254,23 @@ class Histogram:
         if not label:
             self._series("")
 
-    def observe(self, value: float, label: str = "") -> None:
-        """Count one value, in the metric's unit."""
-        counts = self._counts.get(label)
-        if counts is None:
+    def observe(self, value: float, label: str = "", times: int = 1) -> None:
+        """Count a value, in the metric's unit."""
+        label = self._admit(label)
+        self._counts[label][bisect_left(self._bounds, value)] += times
+        self._sums[label] += value * times
+
+    def observe_sorted(self, values: Sequence[int], per_unit: int, label: str = "") -> None:
+        """Count sorted values, of which `per_unit` make the metric's unit."""
+        label = self._admit(label)
+        add_to_buckets(self._counts[label], self._bounds, values, per_unit)
+        self._sums[label] += sum(values) / per_unit
+
+    def _admit(self, label: str) -> str:
+        if label not in self._counts:
             label = label if len(self._counts) < SERIES_MAX else "other"
-            counts = self._series(label)
-        counts[bisect_left(self._bounds, value)] += 1
-        self._sums[label] += value
+            self._series(label)
+        return label
 
     def family(self) -> HistogramMetricFamily:
         """Return the cumulative buckets and the sum of each series."""

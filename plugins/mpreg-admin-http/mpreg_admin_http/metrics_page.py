@@ -1,6 +1,6 @@
 """`GET /metrics`, on its own port: Prometheus text, or OpenMetrics for a scraper that accepts it."""
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 from starlette.responses import Response
 
@@ -11,10 +11,11 @@ from mpreg_admin_http.metrics import NodeMetrics
 from mpreg_admin_http.route import AnyRoute, Route
 
 
-def metrics_routes(metrics: NodeMetrics) -> Sequence[AnyRoute]:
-    """The one route of the metrics port."""
+def metrics_routes(metrics: NodeMetrics, flush: Callable[[], None] = lambda: None) -> Sequence[AnyRoute]:
+    """The one route of the metrics port. `flush` brings the metrics up to date."""
 
     async def page(call: Call[Nothing, Nothing]) -> Response:
+        flush()
         content, content_type = metrics.exposition(call.headers.get("accept", ""))
         return Response(content, 200, {**HEADERS, "content-type": content_type})
 

@@ -2,7 +2,7 @@
 
 import re
 from collections.abc import Mapping
-from typing import Annotated, Any
+from typing import Annotated, Any, Protocol
 
 from msgspec import UNSET, Meta, Struct, UnsetType, structs
 
@@ -87,7 +87,19 @@ class MessageAnswer(Struct, frozen=True, kw_only=True):
     receivers: int | UnsetType = UNSET
 
 
-def payload_in(body: RequestBody | PublishBody) -> Body:
+class HasPayload(Protocol):
+    """A body with the two forms of a payload."""
+
+    @property
+    def payload(self) -> Json:
+        """JSON."""
+
+    @property
+    def payload_base64(self) -> bytes | None:
+        """Bytes."""
+
+
+def payload_in(body: HasPayload) -> Body:
     """Return the payload of a body. Raises `InvalidInputError` if it has both fields."""
     if body.payload_base64 is None:
         return body.payload

@@ -13,14 +13,15 @@ Only the parser's callbacks change the state. So uvicorn has one request of a co
 requests wait as bytes: first in a small buffer, then in TCP.
 
 The class overrides methods of `asyncio.Protocol` and callbacks of `httptools.HttpRequestParser`. It learns from the
-ASGI application that a request has ended, and does not touch uvicorn's request cycle or flow control.
+ASGI application that a request has ended, and does not touch uvicorn's flow control. Only `respond_now` touches its
+request cycle.
 """
 
 import asyncio
 import logging
 import re
 import weakref
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from email.utils import formatdate
 from enum import Enum, auto
 from functools import lru_cache
@@ -90,11 +91,22 @@ class _State(Enum):
 _HEAD, _BODY, _CHUNKED = _State
 
 
+class _MutedTransport:
+    """The transport of a request that has had its response: it discards what is written."""
+
+    def __init__(self, transport: asyncio.Transport) -> None:
+        self.close, self.is_closing = transport.close, transport.is_closing
+
+    def write(self, data: bytes) -> None:
+        """Discard the data."""
+
+
 class Dispatcher:
     """The ASGI application that uvicorn calls: lets health checks go first, and reports the end of each request."""
 
-    def __init__(self, app: ASGIApp) -> None:
+    def __init__(self, app: ASGIApp, on_malformed: Callable[[], None] = lambda: None) -> None:
         self._app = app
+        self.on_malformed = on_malformed
         self.health_checks_waiting = 0  # parsed, and their tasks have not started
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
@@ -130,6 +142,7 @@ class HttpConnection(HttpToolsProtocol):
         self._header_bytes = 0  # parsed of this head; in state CHUNKED, since the last data of a chunk
         self._is_request_running = False  # from the end of its head until the application returns
         self._method = ""  # of the latest request
+        self._is_long_poll = self._has_eof = False
         self._is_writing_paused = False
         self._resumed: asyncio.Event | None = None  # wakes a response without chunks
         self._head_timer: asyncio.TimerHandle | None = None
@@ -170,7 +183,14 @@ class HttpConnection(HttpToolsProtocol):
         if not self._is_request_running or self._state is not _HEAD or self.transport.get_extra_info("ssl_object"):
             return False
         self.shutdown()
-        return self._method in ("PUT", "POST", "DELETE")
+        self._has_eof = True
+        return self._method in ("PUT", "POST", "DELETE") and not self._is_long_poll
+
+    def begin_long_poll(self) -> None:
+        """Take the end of the client's stream for a disconnect during this request. A close looks no different."""
+        self._is_long_poll = True
+        if self._has_eof:
+            self.transport.close()
 
     def pause_writing(self) -> None:
         """Start no further request while the client does not read its responses."""
@@ -213,6 +233,7 @@ class HttpConnection(HttpToolsProtocol):
             self._state, self._body_bytes_left = _BODY, int(headers["content-length"])
         super().on_headers_complete()
         self._method, self._header_bytes, self._is_request_running = scope["method"], 0, True
+        self._is_long_poll = False
         if scope["path"] in bounds.HEALTH_PATHS:
             self._dispatcher.health_checks_waiting += 1
         if self._head_timer is not None:
@@ -232,9 +253,23 @@ class HttpConnection(HttpToolsProtocol):
     def send_400_response(self, msg: str) -> None:
         """Close the connection, with a 400 unless the malformed request has had its response."""
         if self._state is _HEAD or self._is_request_running:
+            self._dispatcher.on_malformed()
             super().send_400_response(msg)
         else:
             self.transport.close()
+
+    # For `listener.py`
+
+    def respond_now(self, response: bytes) -> None:
+        """Write a whole response to the running request, and discard the one that the application sends later.
+
+        Does nothing if the response would need other headers or could not be written without waiting.
+        """
+        cycle, transport = self.cycle, self.transport
+        is_plain = cycle.keep_alive and not cycle.response_started and cycle.transport is transport
+        if is_plain and not (self._is_writing_paused or transport.is_closing()):
+            transport.write(response)
+            cycle.transport = cast("asyncio.Transport", _MutedTransport(transport))
 
     # For `Dispatcher`
 

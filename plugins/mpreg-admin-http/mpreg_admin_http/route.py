@@ -18,6 +18,7 @@ class Route(Generic[QueryT, BodyT]):
 
     A handler returns a record, a `StatusOverride` for another status than `status` (one of `others`), an `EventStream`
     where `stream` is set, or a ready response. A stream that `resumes` continues after the caller's `Last-Event-ID`.
+    The handler of a route that `waits` is cancelled if the caller disconnects.
     """
 
     method: Method
@@ -32,6 +33,7 @@ class Route(Generic[QueryT, BodyT]):
     others: tuple[int, ...] = ()
     stream: bool = False
     resumes: bool = True
+    waits: bool = False
 
     def __post_init__(self) -> None:
         if self.role not in get_args(Role):

@@ -32,12 +32,18 @@ class Router:
                 else:
                     self._static[method, route.path] = route
 
-    def find(self, method: str, path: str) -> tuple[AnyRoute, Mapping[str, str]]:
-        """Return the route and the values of its path parameters. Raises `HttpError`."""
+    def find(self, method: str, path: str, raw_path: bytes = b"") -> tuple[AnyRoute, Mapping[str, str]]:
+        """Return the route and the values of its path parameters. Raises `HttpError`.
+
+        A last slash that `raw_path` has as `%2F` belongs to a parameter if it can: `a%2Fwatch` is a key.
+        """
         static = self._static.get((method, path))
         if static is not None:
             return static, {}
-        for pattern, route in self._templates.get(method, ()):
+        templates = self._templates.get(method, [])
+        if b"%2f" in raw_path.rpartition(b"/")[2].lower():
+            templates = sorted(templates, key=lambda each: not each[1].path.endswith("}"))
+        for pattern, route in templates:
             if found := pattern.fullmatch(path):
                 return route, found.groupdict()
         raise self._missing(method, path)

@@ -134,7 +134,9 @@ async def route(call: Call[RoutesQuery, Nothing]) -> RouteAnswer:
     found_route = call.node.route(call.query.to, call.query.policy)
     me = call.node.status().node.id
     path = [me] if found_route.next_hop in (None, me) else [me, found_route.next_hop]
-    if not found_route.is_known:  # send an echo: a NoRouteError says that no node knows it
+    if found_route.shortcuts:
+        path = max(found_route.shortcuts, key=lambda each: each.share).path
+    elif not found_route.is_known:  # send an echo: a NoRouteError says that no node knows it
         found = [each for each in await call.node.discover(found_route.to, limit=1) if each.status != "unknown"]
         target = (
             found[0].node or found[0].hub if found else found_route.to
@@ -149,6 +151,9 @@ async def route(call: Call[RoutesQuery, Nothing]) -> RouteAnswer:
         found_route.cost_ms,
         found_route.alternatives,
         found_route.reason,
+        found_route.shortcuts,
+        found_route.no_shortcut,
+        found_route.clients,
     )
 
 

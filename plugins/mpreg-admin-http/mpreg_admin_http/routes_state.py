@@ -1,6 +1,6 @@
 """Replicated state: read, write, list and watch.
 
-A key may hold slashes. One that ends in `/watch` can be written, deleted and listed, but not read by its path.
+A key may hold slashes. One that ends in `/watch` is read with that slash encoded: `a%2Fwatch`.
 """
 
 from collections.abc import Mapping, Sequence
@@ -24,7 +24,6 @@ from mpreg_admin_http.route import AnyRoute, Route
 from mpreg_admin_http.sse import EventStream, Sink, frame
 from mpreg_core import (
     DEFAULT_SCOPE,
-    KEY_BYTES_MAX,
     CompactedError,
     InvalidInputError,
     NodeApi,
@@ -34,6 +33,7 @@ from mpreg_core import (
     StateEntry,
     UnavailableError,
 )
+from mpreg_core.limits import STATE_KEY_BYTES_MAX
 
 PAGE_BYTES_MAX = 4 * 1024 * 1024
 """A list ends with the entry that reaches this size. The next page has the others."""
@@ -50,8 +50,9 @@ LAST = "\U0010ffff"
 def key_of(path: Mapping[str, str]) -> str:
     """The key in the path. Raises `InvalidInputError`."""
     key = path["key"]
-    if not 0 < len(key.encode(errors="replace")) <= KEY_BYTES_MAX:
-        raise InvalidInputError(f"expected a key of 1 to {KEY_BYTES_MAX} bytes", where="key")
+    size = len(key.encode(errors="replace"))
+    if not 0 < size <= STATE_KEY_BYTES_MAX:
+        raise InvalidInputError(f"expected a key of 1 to {STATE_KEY_BYTES_MAX} bytes, got {size}", where="key")
     return key
 
 

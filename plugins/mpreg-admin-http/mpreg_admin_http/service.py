@@ -4,9 +4,11 @@ import socket
 import time
 from collections.abc import Mapping
 from contextlib import ExitStack
+from functools import partial
 
 import anyio
 from anyio.abc import TaskStatus
+from msgspec import structs
 
 from mpreg_admin_http.app import build_app
 from mpreg_admin_http.audit import Audit
@@ -16,9 +18,14 @@ from mpreg_admin_http.guard import Guard
 from mpreg_admin_http.metrics import MEASURED, NodeMetrics
 from mpreg_admin_http.metrics_page import metrics_routes
 from mpreg_admin_http.options import AdminHttpOptions
+from mpreg_admin_http.request_batches import Batch, RequestBatches
+from mpreg_admin_http.reverse_proxy import ReverseProxy
 from mpreg_admin_http.routes import ROUTES
+from mpreg_admin_http.scrape_targets import ScrapeTarget
 from mpreg_admin_http.server import bind, endpoint_of, serve
-from mpreg_core import Endpoint, NodeApi, ServiceContext
+from mpreg_client.wire.services import SCRAPE_TARGET, to_json
+from mpreg_core import Endpoint, Json, NodeApi, Request, ServiceContext
+from mpreg_node.api.running_node import RunningNode
 
 
 async def run(
@@ -49,16 +56,21 @@ async def run(
         if audit is not None:
             sockets.callback(audit.flush)  # the last responses come while the servers stop
         metrics = NodeMetrics(context.node, context.plugins)
-        tables = {"http": ROUTES, "metrics": metrics_routes(metrics)}
         async with anyio.create_task_group() as group:
             backend = Backend(context, group)
+            _serve_scrape_target(backend, bounds.get("metrics"), is_https=tls is not None)
+            batches = RequestBatches(context.node, partial(_count, backend, metrics))
+            tables = {"http": ROUTES, "metrics": metrics_routes(metrics, batches.flush)}
             try:
                 for name, (sock, hosts) in listening.items():
-                    guard = Guard(build_app(tables[name], backend), hosts, metrics.counted, audit)
+                    guard = Guard(
+                        build_app(tables[name], backend), hosts, metrics.counted, audit, ReverseProxy(options)
+                    )
                     await group.start(serve, guard, sock, tls, backend.stopping)
                 if audit is not None:
                     group.start_soon(audit.run)
-                group.start_soon(_follow, context.node, backend, metrics)
+                group.start_soon(_follow, context.node, metrics)
+                group.start_soon(batches.run)
                 task_status.started(bounds)
                 await anyio.sleep_forever()
             finally:
@@ -66,9 +78,27 @@ async def run(
                 backend.streams.end()
 
 
-async def _follow(node: NodeApi, backend: Backend, metrics: NodeMetrics) -> None:
-    """Feed the node's events to the metrics and the traffic history."""
+async def _follow(node: NodeApi, metrics: NodeMetrics) -> None:
+    """Feed the node's events to the metrics."""
     async with node.events(*MEASURED) as events:
         async for occurrence in events:
             metrics.on_event(occurrence)
-            backend.traffic.add(occurrence, time.time())
+
+
+def _serve_scrape_target(backend: Backend, metrics: Endpoint | None, *, is_https: bool) -> None:
+    """Tell other nodes where Prometheus finds this one."""
+    node = backend.node
+    backend.scrape_targets.own = own = ScrapeTarget(metrics.port if metrics is not None else 0, is_https)
+
+    async def describe(_: Request) -> Json:
+        name = node.status().node.id
+        me = next((view.member for view in node.members() if view.member.id == name), None)
+        return to_json(structs.replace(own, tags=dict(me.tags) if me is not None else {}))
+
+    if isinstance(node, RunningNode):
+        node.add_handler(SCRAPE_TARGET, describe)
+
+
+def _count(backend: Backend, metrics: NodeMetrics, batch: Batch) -> None:
+    metrics.on_requests(batch)
+    backend.traffic.add(batch, time.time())

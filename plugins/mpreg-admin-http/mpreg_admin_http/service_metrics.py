@@ -1,12 +1,12 @@
 """Requests, errors and latency by service, for a bounded number of services."""
 
-from bisect import bisect_left
 from collections.abc import Iterator
 from itertools import accumulate
 
 from prometheus_client.core import CounterMetricFamily, HistogramMetricFamily, Metric
 
-from mpreg_core import BODY, INTERNAL, NS_PER_S, PARTS, RequestDone
+from mpreg_admin_http.request_batches import Batch, add_to_buckets
+from mpreg_core import BODY, INTERNAL, NS_PER_S, PARTS
 
 SERVICES_MAX = 32
 """Services that have series of their own."""
@@ -46,17 +46,17 @@ class ServiceMetrics:
         self._series: dict[str, Series] = {}
         self._other = Series()
 
-    def observe(self, done: RequestDone, now_s: float) -> None:
-        """Count one request."""
-        series, seconds = self._series.get(done.service) or self._admit(done, now_s), done.duration_ns / NS_PER_S
-        series.buckets[bisect_left(SECONDS, seconds)] += 1
-        series.seconds += seconds
+    def observe(self, done: Batch, now_s: float) -> None:
+        """Count requests."""
+        series = self._series.get(done.service) or self._admit(done, now_s)
+        add_to_buckets(series.buckets, SECONDS, done.durations_ns, NS_PER_S)
+        series.seconds += sum(done.durations_ns) / NS_PER_S
         series.used_s = now_s
         if done.outcome != "ok":
-            series.errors += 1
+            series.errors += len(done.durations_ns)
             series.failed_s = now_s
 
-    def _admit(self, done: RequestDone, now_s: float) -> Series:
+    def _admit(self, done: Batch, now_s: float) -> Series:
         if done.service.startswith((INTERNAL, PARTS, BODY)):
             return self._other
         if len(self._series) >= SERVICES_MAX:

@@ -9,7 +9,7 @@ from math import log2
 
 from msgspec import Struct
 
-from mpreg_core import Occurrence, RequestDone
+from mpreg_admin_http.request_batches import Batch
 
 STEP_S = 10
 KEPT_MAX = 360
@@ -49,18 +49,15 @@ class Traffic:
         self._steps: deque[_Step] = deque(maxlen=KEPT_MAX)
         self._ends = 0.0  # when the last step does
 
-    def add(self, occurrence: Occurrence, at: float) -> None:
-        """Count a `RequestDone` at a wall-clock time, in seconds. Other events are ignored."""
-        event = occurrence.event
-        if type(event) is not RequestDone:
-            return
+    def add(self, batch: Batch, at: float) -> None:
+        """Count requests that ended at a wall-clock time, in seconds."""
         if at >= self._ends:
             number = int(at // STEP_S)
             self._steps.append(_Step(number))
             self._ends = (number + 1) * STEP_S
         step = self._steps[-1]  # also if the clock was set back
-        step.durations[int(log2(max(event.duration_ns, 1)) * _PER_OCTAVE)] += 1
-        step.failed += event.outcome != "ok"
+        step.durations.update([int(log2(duration_ns or 1) * _PER_OCTAVE) for duration_ns in batch.durations_ns])
+        step.failed += len(batch.durations_ns) if batch.outcome != "ok" else 0
 
     def report(self, at: float) -> TrafficAnswer:
         """Return the complete steps before now. The current one would look like a drop."""

@@ -27,6 +27,10 @@ class LazyCaller:
         assert self._caller is not None
         return self._caller
 
+    async def prepare(self) -> None:
+        """See `Caller`."""
+        await self._built()
+
     async def post(self, call: Call) -> tuple[str, bytes]:
         """See `Caller`."""
         return await (await self._built()).post(call)

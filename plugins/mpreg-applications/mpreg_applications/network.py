@@ -1,23 +1,19 @@
-"""Egress filter for connections to applications, against server-side request forgery (SSRF).
-
-Whoever may register an application names the URL that a hub then calls. So a hub must not connect to link-local
-addresses, where clouds serve the secrets of a machine, or to anything that its operator did not allow. The resolved
-address is checked, not the name, because a name may get another address at any time (DNS rebinding).
-"""
+"""The network backend of the HTTP client: it connects only to addresses that the egress filter allows."""
 
 from collections.abc import Iterable, Sequence
-from ipaddress import IPv4Address, IPv6Address, ip_address, ip_network
 from socket import SOCK_STREAM
 
 import anyio
 import httpcore2
+
+from mpreg_applications.egress import EgressFilter
 
 
 class Network(httpcore2.AnyIOBackend):
     """Opens connections within `networks`, such as `10.0.0.0/8`. Without networks: to all but link-local addresses."""
 
     def __init__(self, networks: Sequence[str]) -> None:
-        self._networks = [ip_network(text) for text in networks]
+        self.allows = EgressFilter(networks).allows
 
     async def connect_tcp(
         self,
@@ -41,9 +37,3 @@ class Network(httpcore2.AnyIOBackend):
             except httpcore2.ConnectError as error:
                 failure = error
         raise failure
-
-    def allows(self, address: str) -> bool:
-        """True if an application may be at this address."""
-        found: IPv4Address | IPv6Address = ip_address(address.partition("%")[0])
-        found = getattr(found, "ipv4_mapped", None) or found
-        return any(found in network for network in self._networks) or not (self._networks or found.is_link_local)

@@ -12,7 +12,19 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from mpreg_core import ConfigError
+from mpreg_core.text_files import decode_text
 from mpreg_node.security.authority import Authority, key_pem, sign
+
+PEM_BYTES_MAX = 1024 * 1024
+
+
+def read_pem(file: Path) -> bytes:
+    """Return a file with certificates or a key, as UTF-8. Raises `OSError`, and `ConfigError` if it is too large."""
+    with file.open("rb") as opened:
+        raw = opened.read(PEM_BYTES_MAX + 1)
+    if len(raw) > PEM_BYTES_MAX:
+        raise ConfigError(f"expected a PEM file of at most {PEM_BYTES_MAX} bytes, got more", where=str(file))
+    return decode_text(raw).encode()
 
 
 def renew(authority: Authority, cert_file: Path, now: datetime, days: int) -> x509.Certificate:
@@ -42,7 +54,7 @@ def renew(authority: Authority, cert_file: Path, now: datetime, days: int) -> x5
 
 def _read(cert_file: Path) -> x509.Certificate:
     try:
-        return x509.load_pem_x509_certificate(cert_file.read_bytes())
+        return x509.load_pem_x509_certificate(read_pem(cert_file))
     except ValueError:
         raise ConfigError("expected a PEM certificate", where=str(cert_file)) from None
 
@@ -50,8 +62,8 @@ def _read(cert_file: Path) -> x509.Certificate:
 def load_authority(cert_file: Path, key_file: Path) -> Authority:
     """One that was written before. Raises `ConfigError`."""
     try:
-        certificate = x509.load_pem_x509_certificate(cert_file.read_bytes())
-        key = serialization.load_pem_private_key(key_file.read_bytes(), password=None)
+        certificate = x509.load_pem_x509_certificate(read_pem(cert_file))
+        key = serialization.load_pem_private_key(read_pem(key_file), password=None)
     except OSError as error:
         why = f"{error.filename}: {(error.strerror or '').lower()}"
         raise ConfigError(f"cannot read the CA: {why}; --dir sets its directory") from None

@@ -11,6 +11,9 @@ from typing import Any, NamedTuple
 from mpreg_cli.program.exits import fail
 
 VERSION = 1
+HEADER_BYTES_MAX = 64 * 1024
+LINE_BYTES_MAX = 32 * 1024 * 1024
+"""Twice the longest line that `mpreg backup` can receive."""
 
 
 class Copy(NamedTuple):
@@ -50,19 +53,24 @@ def save(file: Path, lines: Iterable[str]) -> Copy:
 
 
 def check(file: Path) -> Copy:
-    """Read the whole file. Ends the program if it is no copy, or damaged."""
-    digest, header, line = sha256(), {}, b""
+    """Verify the checksum. Ends the program at the first line that shows that it is no backup, or damaged."""
+    digest, line = sha256(), b""
     try:
         with file.open("rb") as lines:
-            for number, line in enumerate(lines):
-                if number == 0:
-                    header = _header(file, line)
-                if not line.startswith(b'{"total"'):
-                    digest.update(line)
+            first = lines.readline(HEADER_BYTES_MAX)
+            header = _header(file, first) if first else {}
+            digest.update(first)
+            while line := lines.readline(LINE_BYTES_MAX):
+                if line.startswith(b'{"total"'):
+                    line += lines.read(1)  # nothing may follow
+                    break
+                if not (line.startswith(b'{"') and line.endswith(b"}\n")):
+                    break
+                digest.update(line)
     except OSError as error:
         fail(f"{file}: cannot read the backup: {error.strerror}")
     end = _json(line)
-    if not line.endswith(b"\n") or end.get("sha256") != digest.hexdigest():
+    if not line.endswith(b"}\n") or end.get("sha256") != digest.hexdigest():
         fail(f"{file}: the backup is corrupt or truncated: SHA-256 mismatch; take another backup")
     return Copy(**{name: header[name] for name in ("pool", "node", "taken", "complete")}, **end)
 
@@ -77,7 +85,7 @@ def parts(file: Path, kind: str) -> Iterator[dict[str, Any]]:
 
 def _header(file: Path, line: bytes) -> dict[str, Any]:
     header = _json(line)
-    if header.get("mpreg") != "backup":
+    if header.get("mpreg") != "backup" or not isinstance(header.get("version"), int):
         fail(f"{file}: expected a file from `mpreg backup`, got another file")
     if header["version"] > VERSION:
         fail(f"{file}: the backup has format version {header['version']}; this mpreg reads {VERSION}: update it")
@@ -87,6 +95,6 @@ def _header(file: Path, line: bytes) -> dict[str, Any]:
 def _json(line: bytes) -> dict[str, Any]:
     try:
         found = json.loads(line)
-    except ValueError:
+    except (ValueError, RecursionError):
         return {}
     return found if isinstance(found, dict) else {}

@@ -186,9 +186,18 @@ class NodeHttp:
             raise Unreachable(f"{self.url}: the connection broke: {reason.rstrip('.')}{effect}{advice}") from None
 
 
+def _utf_8(text: str) -> str:
+    """Return an argument for a URL. Raises `BadParameter` if the shell passed bytes of another encoding."""
+    try:
+        text.encode()
+    except UnicodeEncodeError:
+        raise typer.BadParameter(f"expected UTF-8, got other bytes in {text!a:.80}") from None
+    return text
+
+
 def segment(text: str) -> str:
     """A text as one segment of a URL's path; dots alone would be taken for the folder above."""
-    quoted = quote(text, safe="")
+    quoted = quote(_utf_8(text), safe="")
     return quoted if quoted.strip(".") else quoted.replace(".", "%2E")
 
 
@@ -223,8 +232,12 @@ def reaching(api: str, token: str) -> Iterator[NodeHttp]:
 def _params(query: Mapping[str, object]) -> dict[str, str | list[str]]:
     """A list repeats its parameter."""
     words = {True: "true", False: "false"}
+
+    def text(value: object) -> str:
+        return words[value] if isinstance(value, bool) else _utf_8(str(value))
+
     return {
-        name: words[value] if isinstance(value, bool) else value if isinstance(value, list) else str(value)
+        name: [*map(text, value)] if isinstance(value, list) else text(value)
         for name, value in query.items()
         if value is not None
     }

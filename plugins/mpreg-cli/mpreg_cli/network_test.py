@@ -196,6 +196,9 @@ def _own_seals(config: str | None) -> "DatagramCipher | None":
 
 
 def _context_of(files: Files) -> ssl.SSLContext:
+    from mpreg_core.sockets import check_pem_sizes
+
+    check_pem_sizes(files.ca, files.cert, files.key)
     context = ssl.create_default_context(cafile=files.ca or None)
     context.check_hostname = False  # the certificate names a node, not a host
     if not files.ca:

@@ -2,7 +2,7 @@
 
 import sys
 from base64 import b64decode, b64encode
-from pathlib import Path
+from contextlib import nullcontext
 from typing import Annotated, Any
 
 import typer
@@ -11,20 +11,25 @@ from mpreg_cli.http import Answer
 from mpreg_cli.program.exits import fail
 from mpreg_cli.program.options import json_or_text
 from mpreg_cli.program.text import clean, to_json
+from mpreg_core.limits import REQUEST_BYTES_MAX
 
 FileOption = Annotated[
     bool, typer.Option("--file", help="DATA is a file, or - for standard input. Its bytes are sent.")
 ]
 
 
-def fields(data: str, *, is_file: bool) -> dict[str, Any]:
-    """DATA as the field of a request to the API."""
+def fields(data: str, *, is_file: bool, bytes_max: int = REQUEST_BYTES_MAX) -> dict[str, Any]:
+    """DATA as the field of a request to the API. Ends the program if a file has more than `bytes_max` bytes."""
     if not is_file:
         return {"payload": json_or_text(data)}
     try:
-        content = sys.stdin.buffer.read() if data == "-" else Path(data).read_bytes()
+        with nullcontext(sys.stdin.buffer) if data == "-" else open(data, "rb") as file:
+            content = file.read(bytes_max + 1)
     except OSError as error:
         fail(f"{clean(data)} cannot be read: {error.strerror}")
+    if len(content) > bytes_max:
+        name = "standard input" if data == "-" else clean(data)
+        fail(f"{name}: expected a payload of at most {bytes_max} bytes, got more; nothing was sent")
     return {"payload_base64": b64encode(content).decode()}
 
 

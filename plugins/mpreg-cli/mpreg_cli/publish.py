@@ -11,6 +11,7 @@ from mpreg_cli.payloads import FileOption, fields, for_people
 from mpreg_cli.poll import show
 from mpreg_cli.program.options import OutputOption
 from mpreg_cli.render import facts
+from mpreg_core.limits import MESSAGE_BYTES_MAX
 
 if TYPE_CHECKING:
     from rich.table import Table
@@ -37,7 +38,7 @@ def command(
 
     Example: mpreg publish orders.eu.created '{"id": 7}'
     """
-    body = {"topic": topic, **fields(data, is_file=file)}
+    body = {"topic": topic, **fields(data, is_file=file, bytes_max=MESSAGE_BYTES_MAX)}
     body |= {"at_least_once": True} if at_least_once else {}
     body |= {"allow_no_receivers": True} if allow_no_receivers else {}
     show(lambda node: node.call("POST", "/api/messages", body=body), draw, Asked(api, token, output))

@@ -6,7 +6,9 @@ from pathlib import Path
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 
+from mpreg_cli.authority import read_pem
 from mpreg_core import ConfigError
+from mpreg_core.text_files import PEM_BYTES_MAX, read_text_file
 from mpreg_node.security.authority import Authority
 
 ISSUED, REVOKED = "issued.txt", "revoked.pem"
@@ -24,7 +26,7 @@ def check_good(directory: Path, cert_file: Path) -> None:
     """Raise `ConfigError` if a certificate is revoked: its key may be in the wrong hands. Raises `OSError`, too."""
     crl_file = directory / REVOKED
     revoked = {entry.serial_number for entry in _read(crl_file)} if crl_file.exists() else set[int]()
-    certificates = x509.load_pem_x509_certificates(cert_file.read_bytes()) if revoked else []
+    certificates = x509.load_pem_x509_certificates(read_pem(cert_file)) if revoked else []
     if any(certificate.serial_number in revoked for certificate in certificates):
         files = f"{cert_file} and {cert_file.with_suffix('.key')}"
         raise ConfigError(f"it is revoked, and its key may be stolen: remove {files}, then create new ones")
@@ -33,8 +35,11 @@ def check_good(directory: Path, cert_file: Path) -> None:
 def revoke(authority: Authority, directory: Path, owner: str, now: datetime) -> int:
     """Revoke all certificates whose URI begins with `owner`; gives their number. Raises `ConfigError`, `OSError`."""
     crl_file, noted = directory / REVOKED, directory / ISSUED
-    rows = [line.split(" ") for line in noted.read_text("utf-8").splitlines()] if noted.exists() else []
-    serials = {int(serial, 16) for serial, uri in rows if f"{uri}/".startswith(f"{owner}/")}
+    rows = [line.split() for line in _text(noted).splitlines() if line.strip()] if noted.exists() else []
+    try:
+        serials = {int(serial, 16) for serial, uri in rows if f"{uri}/".startswith(f"{owner}/")}
+    except ValueError:
+        raise ConfigError("expected a serial number and a URI on each line", where=str(noted)) from None
     if not serials:
         raise ConfigError(f"this CA has issued no certificate for {owner}", where=str(noted))
     entries = {entry.serial_number: entry for entry in _read(crl_file)} if crl_file.exists() else {}
@@ -44,9 +49,16 @@ def revoke(authority: Authority, directory: Path, owner: str, now: datetime) -> 
     return len(serials)
 
 
+def _text(file: Path) -> str:
+    try:
+        return read_text_file(file, PEM_BYTES_MAX)
+    except OSError as error:
+        raise ConfigError(f"cannot be read: {error.strerror}", where=str(file)) from None
+
+
 def _read(crl_file: Path) -> x509.CertificateRevocationList:
     try:
-        return x509.load_pem_x509_crl(crl_file.read_bytes())
+        return x509.load_pem_x509_crl(_text(crl_file).encode())
     except ValueError:
         raise ConfigError("expected a certificate revocation list", where=str(crl_file)) from None
 

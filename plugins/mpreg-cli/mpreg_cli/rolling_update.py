@@ -61,6 +61,8 @@ def command(
     update = read_record(file, Update)
     if not update.nodes or not update.command.strip():
         fail(f"{file}: expected the nodes, as ID: URL, and the command that updates one")
+    if "\u00a0" in update.command.lstrip().partition(" ")[0]:
+        fail(f"{file}: command: expected spaces between its words, got a no-break space (U+00A0); type it again")
     with Progress(file) as progress:
         _tell_of_resumption(update, progress)
         left = [name for name in update.nodes if not progress.is_done(name)]

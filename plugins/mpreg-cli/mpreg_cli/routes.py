@@ -1,5 +1,6 @@
 """`mpreg routes`: the route that a request would take from the node, and why."""
 
+from collections import Counter
 from typing import TYPE_CHECKING, Annotated
 
 import typer
@@ -45,14 +46,25 @@ def command(
 
 
 def draw(answer: Answer) -> "Table":
-    """Render a route. Each hop decides the next one, so the path ends at the next hop."""
-    return facts(
-        {
-            "to": answer["to"],
-            "path": " -> ".join(answer["path"]),
-            "pool": answer.get("pool"),
-            "cost": millis(answer.get("cost_ms")),
-            "alternatives": answer["alternatives"],
-            "why": answer.get("reason"),
-        }
-    )
+    """Render a route. Without a shortcut, each hop decides the next one, so the path ends at the next hop."""
+    rows = {
+        "to": answer["to"],
+        "path": " -> ".join(answer["path"]),
+        "pool": answer.get("pool"),
+        "cost": millis(answer.get("cost_ms")),
+        "alternatives": answer["alternatives"],
+        "why": answer.get("reason"),
+    }
+    if shortcuts := answer.get("shortcuts"):
+        is_direct = not answer.get("no_shortcut")
+        rows["shortcuts" if is_direct else "with standbys"] = "; ".join(
+            f"{each['share']:.0%} {' -> '.join(each['path'])}"
+            + (f", instead of {' -> '.join(each['tree'])}" if is_direct else "")
+            for each in shortcuts
+        )
+    if answer.get("no_shortcut"):
+        rows["not direct"] = answer["no_shortcut"]
+    if clients := answer.get("clients"):
+        by_reason = Counter(f"through this hub: {why}" if why else "direct" for why in clients.values())
+        rows["clients"] = "; ".join(f"{count} {how}" for how, count in by_reason.most_common())
+    return facts(rows)

@@ -197,7 +197,7 @@ def _path(key: str) -> str:
 
 
 def _readable(key: str) -> str:
-    """The path to read a key. The API takes one that ends in `/watch` for the stream of the key before it."""
+    """The path to read a key. A node of 0.1.0 takes one that ends in `/watch` for a stream, even if encoded."""
     if key.endswith("/watch"):
         fail(f"a key that ends in /watch cannot be read alone; use: mpreg state list {clean(key)}", USAGE)
     return _path(key)

@@ -104,10 +104,12 @@ def _watch(node: NodeHttp, pool: str, shadow: str, shadow_s: float) -> Answer:
 
 
 def _seconds(text: str) -> float:
-    unit = {"s": 1, "m": 60, "h": 3600}.get(text[-1:], 0)
-    if not unit or not text[:-1].isdigit() or not 0 < int(text[:-1]) * unit < DAY_S:
+    from mpreg_node.config.quantities import parse_quantity
+
+    seconds = parse_quantity(text, "seconds") if text[-1:].isalpha() else None
+    if seconds is None or not 1 <= seconds < DAY_S:
         raise typer.BadParameter(f"expected a duration such as 30s, 10m or 2h, got {text!r}", param_hint="--shadow")
-    return float(int(text[:-1]) * unit)
+    return float(seconds)
 
 
 def _read(file: Path) -> Answer:

@@ -154,9 +154,12 @@ def request_payload(
     service: str, payload: Payload, target: str | None, timeout_s: float, hedge_s: float | None, *, idempotent: bool
 ) -> bytes:
     """Validate a request and return its encoded payload. Raises `InvalidInputError` or `PayloadTooLargeError`."""
-    check_texts(service=service, target="" if target is None else target)
-    check_timeout(timeout_s)
-    check_hedge(hedge_s, idempotent=idempotent)
+    if target is not None or type(service) is not str or len(service) > NAME_CHARACTERS_MAX:
+        check_texts(service=service, target="" if target is None else target)
+    if type(timeout_s) not in (float, int) or not 0 < timeout_s <= REQUEST_TIMEOUT_S_MAX:
+        check_timeout(timeout_s)
+    if hedge_s is not None:
+        check_hedge(hedge_s, idempotent=idempotent)
     encoded = encode_payload(payload)
     if len(encoded) > REQUEST_BYTES_MAX:
         raise PayloadTooLargeError(

@@ -18,7 +18,7 @@ from weakref import WeakSet
 
 import anyio
 import msgspec
-from msgspec import Struct
+from msgspec import structs
 
 from mpreg_client.arguments import (
     check_choice,
@@ -34,10 +34,13 @@ from mpreg_client.federation import Federation
 from mpreg_client.hub_connection import HubConnection
 from mpreg_client.hub_keys import ANSWER_S, HubKeys
 from mpreg_client.hub_selection import HubSelector
+from mpreg_client.link import Link
 from mpreg_client.registrations import ClientRegistrations
 from mpreg_client.runtime.background import run_shielded, spawn_detached
 from mpreg_client.runtime.teardown import Teardown
 from mpreg_client.services import ServiceTable
+from mpreg_client.shortcuts.flow import FAULTS, is_refusal
+from mpreg_client.shortcuts.links import ClientFlow, ClientUpstream
 from mpreg_client.slow_consumer import report_drops
 from mpreg_client.subscriptions import GroupReader, Subscriptions
 from mpreg_client.traces import current_trace
@@ -46,7 +49,7 @@ from mpreg_client.watch import WAIT_S, Events
 from mpreg_client.wire import services as calls
 from mpreg_client.wire.catalog import SERVICES_LISTED, CatalogCall, fetch
 from mpreg_client.wire.frames import Answer, Ask, Done, Forget, Offer, Publish, Subscribe
-from mpreg_client.wire.outcomes import NO_ANSWER, NOT_SENT, error_at, error_in
+from mpreg_client.wire.outcomes import HUB_LOST, NO_ANSWER, NODE_LOST, NOT_SENT, PROGRAM_LOST, error_at, error_in
 from mpreg_client.wire.payload import decode_payload, encode_payload
 from mpreg_client.wire.services import WORK
 from mpreg_core.api.catalog import Catalog, InstanceStatus
@@ -71,6 +74,8 @@ from mpreg_core.errors import (
     did_you_mean,
 )
 from mpreg_core.limits import MESSAGE_BYTES_MAX, REQUEST_TIMEOUT_S_MAX
+from mpreg_core.names import INTERNAL
+from mpreg_core.units import NS_PER_MS
 
 GIVE_BACK_S = 1.0
 """Time in which a closing client tries to return its prefetched jobs."""
@@ -81,6 +86,7 @@ SPARE_S = 0.25
 CALL_SPARE_S = 1.0
 """Like `SPARE_S`, for a call of an internal service."""
 
+_LOST = (HUB_LOST.when, PROGRAM_LOST.when)
 _CHOICES = {"scope": get_args(Scope), "consistency": get_args(Consistency)}
 
 
@@ -202,6 +208,7 @@ class Client(Federation):
             async with anyio.create_task_group() as tasks:
                 tasks.start_soon(attached.room.run)
                 tasks.start_soon(attached.run)
+                tasks.start_soon(attached.shortcuts.run)
                 tasks.start_soon(self._registered.run, self, lambda: attached.link)
                 tasks.start_soon(report_drops, self._subscriptions.drops, self.request)
 
@@ -268,23 +275,57 @@ class Client(Federation):
             assert await client.request("billing.total", {"items": [4]}, reply=int, idempotent=True) == 4
         """
         encoded = request_payload(service, payload, target, timeout, hedge, idempotent=idempotent)
-        begun = time.monotonic()
-        budget_ms, hedge_ms = max(1, round(timeout * 1000)), round((hedge or 0) * 1000)
+        begun_ns, attached = time.monotonic_ns(), self._attached
         if trace:
             check_texts(trace=trace)
         else:
             trace = current_trace()
-
-        def ask(number: int) -> Ask:
-            return Ask(number, service, encoded, budget_ms, idempotent, target, hedge_ms, trace)
-
-        answer = await self._outcome(ask, timeout + SPARE_S, again=idempotent)
-        assert isinstance(answer, Answer)
-        took_s = round(time.monotonic() - begun, 6)
+        is_open = target is None and hedge is None
+        flow = attached.shortcuts.flows.get(service) if is_open else None
+        upstream = attached.shortcuts.pick(service, flow, begun_ns) if flow is not None else None
+        ask = Ask(
+            attached.room.new_number(), service, encoded, round(timeout * 1000) or 1, idempotent, target,
+            round(hedge * 1000) if hedge else 0, trace, upstream.scope if upstream is not None else None,
+        )  # fmt: skip
+        if flow is not None and upstream is not None:
+            answer = await self._by_shortcut(ask, flow, upstream, begun_ns)
+        else:
+            answer = await self._outcome(ask, timeout + SPARE_S, again=idempotent)
+        if flow is None and is_open and len(answer.path) > 1 and not service.startswith(INTERNAL):
+            attached.shortcuts.on_forwarded(service)
         came = decode_payload(answer.payload)
         if reply is not None:
             return read_reply(service, came, reply, answer.where)
+        took_s = (time.monotonic_ns() - begun_ns) // 1000 / 1_000_000
         return Reply(came, answer.where, answer.path, took_s, answer.instance)
+
+    async def _by_shortcut(self, ask: Ask, flow: ClientFlow, upstream: ClientUpstream, begun_ns: int) -> Answer:
+        """Send a request over a shortcut. If that fails and a retry is safe, the client's own hub routes it."""
+        upstream.acquire(len(ask.payload))
+        try:
+            timeout_s = ask.budget_ms / 1000 + SPARE_S
+            answer: Answer = await self._outcome(ask, timeout_s, again=ask.idempotent, link=upstream.path.link)
+        except MpregError as error:
+            failure = error
+        else:
+            now_ns = time.monotonic_ns()
+            flow.on_success(upstream, now_ns, now_ns - begun_ns, len(answer.payload))
+            return answer
+        finally:
+            upstream.release()
+        now_ns, code, delivered = time.monotonic_ns(), failure.code, not failure.definite
+        flow.on_error(upstream, now_ns, code, delivered=delivered)
+        is_lost = code == NODE_LOST.code or failure.message in _LOST or (code in FAULTS and flow.has_others)
+        left_ms = ask.budget_ms - (now_ns - begun_ns) // NS_PER_MS
+        if left_ms <= 0 or not (is_refusal(code, delivered=delivered) or (is_lost and ask.idempotent)):
+            raise failure
+        ask = structs.replace(ask, number=self._attached.room.new_number(), budget_ms=left_ms, scope=None)
+        try:
+            answer = await self._outcome(ask, left_ms / 1000 + SPARE_S, again=ask.idempotent)
+        except MpregError as error:
+            error.definite = error.definite and failure.definite
+            raise
+        return answer
 
     async def publish(
         self,
@@ -562,18 +603,22 @@ class Client(Federation):
 
     # numbered messages and their answers
 
-    async def _done(self, make: Callable[[int], Struct], timeout_s: float, *, again: bool) -> Done:
-        done = await self._outcome(make, timeout_s, again=again)
-        assert isinstance(done, Done)
+    async def _done(self, make: Callable[[int], Offer | Publish | Subscribe], timeout_s: float, *, again: bool) -> Done:
+        done: Done = await self._outcome(make(self._attached.room.new_number()), timeout_s, again=again)
         return done
 
-    async def _outcome(self, make: Callable[[int], Struct], timeout_s: float, *, again: bool) -> Answer | Done:
-        attached = self._attached
+    async def _outcome(
+        self, message: Ask | Offer | Publish | Subscribe, timeout_s: float, *, again: bool, link: Link | None = None
+    ) -> Any:
+        """Send a message to the client's own hub, or on another `link`. Return its `Answer` or `Done`."""
+        attached, number = self._attached, message.number
         room = attached.room
-        number = room.new_number()
-        waiting = room.enter(number, make(number), timeout_s, again=again)
+        waiting = room.enter(number, message, timeout_s, again=again)
         try:
-            attached.send(waiting)
+            if link is None:
+                attached.send(waiting)
+            else:
+                waiting.send(link)
             if waiting.ended.done():  # refused: a program that asks again at once must leave others their turn
                 await anyio.lowlevel.checkpoint()
             await waiting.ended

@@ -71,6 +71,12 @@ class Feed(Generic[T]):
             text = "a slow consumer has %d unread %s and loses the oldest, %d so far: read them faster"
             logger.warning(text, EVENT_QUEUE_MAX, self._what, self.dropped, extra={"event": "SlowConsumer"})
 
+    def take_all(self) -> list[T]:
+        """Remove and return the unread values."""
+        values = [*self._queue]
+        self._queue.clear()
+        return values
+
     def end(self) -> None:
         """Close the feed: loops that still read it end."""
         self._has_ended = True

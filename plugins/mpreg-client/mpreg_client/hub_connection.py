@@ -23,6 +23,7 @@ from mpreg_client.link import BrokenLinkError, Link
 from mpreg_client.pending_calls import PendingCall, PendingCalls
 from mpreg_client.runtime.calls import HandlerPool
 from mpreg_client.services import ServiceTable
+from mpreg_client.shortcuts.links import ClientShortcuts
 from mpreg_client.subscriptions import Subscriptions
 from mpreg_client.wire.frames import (
     Answer,
@@ -37,6 +38,7 @@ from mpreg_client.wire.frames import (
     Ping,
     Pong,
     QueueDelivery,
+    ShortcutOffer,
     Subscribe,
     Took,
 )
@@ -78,6 +80,7 @@ class HubConnection:
         self.default_scope: Scope = "federation"  # of the first hub: a failover must not hide a program's keys
         self.settled = anyio.Event()
         self.room = PendingCalls()
+        self.shortcuts = ClientShortcuts(selector, self.room, lambda: self.link)
         self._selector = selector
         self._connect_timeout_s = connect_timeout_s
         self._serving = serving
@@ -200,13 +203,19 @@ class HubConnection:
         if self.link is link:
             self.link, self._linked = None, anyio.Event()
             self._to_acknowledge.clear()  # the next hub knows nothing of them, and this one gives them to others
+            self.shortcuts.reset()
         link.left.set()
 
     def _on_messages(self, link: Link, calls: HandlerPool, tasks: TaskGroup, messages: Sequence[Struct]) -> None:
         for message in messages:
-            if isinstance(message, Answer) and link.left.is_set() and _is_refusal(message):
-                self._ask_elsewhere(message.number)
-            elif isinstance(message, Answer | Done):
+            if isinstance(message, Answer):
+                if message.code and link.left.is_set() and _is_refusal(message):
+                    self._ask_elsewhere(message.number)
+                else:
+                    self.room.answer(message)
+            elif isinstance(message, Call):
+                self._serving.take(message, calls, link)
+            elif isinstance(message, Done):
                 self.room.answer(message)
             elif isinstance(message, Delivery):
                 self._subscriptions.take(message)
@@ -214,10 +223,10 @@ class HubConnection:
                 if message.to_acknowledge:
                     self._to_acknowledge[message.message.id, message.queues[0]] = None
                 self._subscriptions.take(message.message, message.queues, plain=message.plain)
-            elif isinstance(message, Call):
-                self._serving.take(message, calls, link)
             elif isinstance(message, CallOff):
                 calls.call_off(message.call)
+            elif isinstance(message, ShortcutOffer):
+                self.shortcuts.on_offer(message)
             elif isinstance(message, MoveOn):
                 self._leave(link)
                 tasks.start_soon(self._finish, link, calls)

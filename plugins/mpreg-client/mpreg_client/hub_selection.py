@@ -32,6 +32,7 @@ class HubSelector:
             raise ConfigError("expected at least one hub, as host:routing_port")
         self._name, self._federation, self._token, self._tls = name, federation, token, tls
         self.has_choice = len(self._addresses) > 1
+        self.has_tls = tls is not None
         self.refusal: MpregError | None = None
         self.refused_for_good = False
         self.trouble = ""
@@ -53,11 +54,9 @@ class HubSelector:
         found: list[Link] = []
         refusals: list[MpregError] = []
         try:
-            token = self._token()
-            if not isinstance(token, str):
-                raise TypeError(f"expected a string, got {token!r:.80}")
-        except Exception as error:  # user code; a file that is being replaced is there again at the next try
-            self.refusal = UnauthenticatedError(f"cannot get a token: {in_words(error)}")
+            token = self._fresh_token()
+        except UnauthenticatedError as error:
+            self.refusal = error
             return None
 
         async def attempt(host: str, port: int, tasks: TaskGroup) -> None:
@@ -88,6 +87,19 @@ class HubSelector:
         lasting = [refusal for refusal in refusals if not refusal.retryable]
         self.refused_for_good = len(lasting) == len(self._addresses)
         return found[0] if found else None
+
+    async def shortcut(self, hub: str, at: Endpoint, federation: str) -> Link:
+        """Return a link to the hub of a shortcut. Raises `BrokenLinkError`, or the hub's refusal."""
+        return await Link.open(*at, self._name, federation, self._fresh_token(), self._tls, hub)
+
+    def _fresh_token(self) -> str:
+        try:
+            token = self._token()
+            if not isinstance(token, str):
+                raise TypeError(f"expected a string, got {token!r:.80}")
+        except Exception as error:  # user code; a file that is being replaced is there again at the next try
+            raise UnauthenticatedError(f"cannot get a token: {in_words(error)}") from None
+        return token
 
 
 def _address(hub: str) -> tuple[str, int]:

@@ -5,6 +5,7 @@ the end of the iteration.
 """
 
 import socket
+import struct
 import time
 from collections import deque
 from collections.abc import Callable, Sequence
@@ -15,13 +16,13 @@ import anyio
 from anyio.abc import TaskGroup
 from msgspec import Struct
 
-from mpreg_client.wire.frames import TO_CLIENT, Ask, ClientHello, ClientWelcome, Publish
+from mpreg_client.wire.frames import PADDING_BYTES, TO_CLIENT, Ask, ClientHello, ClientWelcome, Ping, Pong, Publish
 from mpreg_client.wire.outcomes import error_of
 from mpreg_core.api.identity import identify
 from mpreg_core.api.state import Scope
 from mpreg_core.errors import ForbiddenError, UnavailableError, WrongFederationError
-from mpreg_core.frames.codec import CLIENT_CHANNEL, FrameEncoder, FrameError, MessageDecoder, decode_frame
-from mpreg_core.frames.framing import HEADER, Framer, stream_batches
+from mpreg_core.frames.codec import BAD_FRAME, CLIENT_CHANNEL, FrameEncoder, channel_decoder
+from mpreg_core.frames.framing import HEADER, Framer, framed
 from mpreg_core.limits import OUTBOX_BYTES_MAX, WIRE_VERSION
 from mpreg_core.names import Endpoint
 from mpreg_core.sockets import WOULD_BLOCK, Readiness, dial, end_of_turn, end_writing, reason_of, receive, secure
@@ -36,7 +37,7 @@ MAYBE_TLS = "; if it speaks TLS, name its authority by ca_file"
 
 OTHER_FEDERATION = "; correct the client's option `federation`, or name hubs of your own federation"
 
-_decoder = MessageDecoder(TO_CLIENT)
+_decode = channel_decoder(TO_CLIENT)
 
 
 class BrokenLinkError(Exception):
@@ -47,12 +48,14 @@ class Link:
     """An open connection that `hub` has welcomed. `run` must be running.
 
     `heard_at` is when bytes last arrived, or when the hub last accepted buffered bytes. The owner sets `left` when it
-    moves to another hub: then only calls in flight go on.
+    moves to another hub: then only calls in flight go on. `rtt_ns` is the round trip of the handshake.
     """
 
     def __init__(self, connected: socket.socket, frames: FrameEncoder) -> None:
         self.hub: str = ""
         self.default_scope: Scope = "federation"  # the hub's
+        self.has_shortcuts = False
+        self.rtt_ns = 0
         self.heard_at = time.monotonic()
         self.left = anyio.Event()
         self._socket = connected
@@ -65,30 +68,41 @@ class Link:
         self._broken = ""
         self._out: deque[bytes] = deque()
         self._out_bytes = 0
-        self._rest = b""  # of a write that did not fit
+        self._rest: bytes | memoryview = b""  # of a write that did not fit
         self._is_full = False  # and a task waits for room
         self._fewer: anyio.Event | None = None  # what `room` waits for
         self._in_turn = False  # something was written in this turn; its end is awaited
         self._later: Callable[[Callable[[], None]], object] | None = None
 
     @classmethod
-    async def open(cls, host: str, port: int, name: str, federation: str, token: str, tls: SSLContext | None) -> "Link":
-        """Connect and send `ClientHello`. Raises `BrokenLinkError`, or the error with which the hub refused."""
+    async def open(
+        cls, host: str, port: int, name: str, federation: str, token: str, tls: SSLContext | None, shortcut_to: str = ""
+    ) -> "Link":
+        """Connect and send `ClientHello`. Raises `BrokenLinkError`, or the error with which the hub refused.
+
+        The address of a shortcut may lead to another machine from here. So only the hub `shortcut_to` gets the token.
+        """
         try:
             connected = await _connect(Endpoint(host, port), federation, tls)
         except (OSError, ValueError) as error:
             raise BrokenLinkError(reason_of(error)) from error
-        link = cls(connected, FrameEncoder(CLIENT_CHANNEL, name))
+        link, hint = cls(connected, FrameEncoder(CLIENT_CHANNEL, name)), MAYBE_TLS if tls is None else ""
         try:
-            link.put(ClientHello(federation, WIRE_VERSION, token))
-            link.hub = await link._welcome(MAYBE_TLS if tls is None else "")
+            padding = bytes(PADDING_BYTES if shortcut_to else 0)
+            if shortcut_to and await link._exchange(Ping(True, padding), hint) != Pong(False, shortcut_to, padding):
+                raise BrokenLinkError(f"another program listens at {Endpoint(host, port)}")
+            link._on_welcome(
+                await link._exchange(ClientHello(federation, WIRE_VERSION, token, bool(shortcut_to)), hint)
+            )
         except BaseException:
             connected.close()
             raise
         return link
 
-    async def _welcome(self, hint: str) -> str:
-        """Read the welcome. `hint` tells people why the hub may hang up."""
+    async def _exchange(self, message: Struct, hint: str) -> Struct:
+        """Send a message of the handshake, and read the response. `hint` tells people why the hub may hang up."""
+        sent_ns = time.monotonic_ns()
+        self.put(message)
         while not self._early:
             await anyio.wait_readable(self._socket)
             try:
@@ -99,14 +113,16 @@ class Link:
                 raise BrokenLinkError(reason_of(error) + hint) from error
             if not is_on:
                 raise BrokenLinkError(self._broken + hint if self._broken == CLOSED else self._broken)
-        welcome = self._early.pop(0)
+        self.rtt_ns = time.monotonic_ns() - sent_ns
+        return self._early.pop(0)
+
+    def _on_welcome(self, welcome: Struct) -> None:
         if not isinstance(welcome, ClientWelcome):
             raise BrokenLinkError(f"expected a welcome, got {type(welcome).__name__}")
         if welcome.code:
             advice = OTHER_FEDERATION if welcome.code == WrongFederationError.code else ""
             raise error_of(welcome.code, welcome.message + advice, welcome.node)
-        self.default_scope = welcome.default_scope
-        return welcome.node
+        self.hub, self.default_scope, self.has_shortcuts = welcome.node, welcome.default_scope, welcome.has_shortcuts
 
     async def run(self, tasks: TaskGroup, on_messages: Callable[[Sequence[Struct]], None]) -> None:
         """Dispatch received messages until the connection ends or `on_messages` raises. Raises `BrokenLinkError`."""
@@ -144,10 +160,13 @@ class Link:
         if not chunk:
             self._broken = CLOSED
             return False
-        for frame in self._framer.feed(chunk):
-            message = _decoded(frame)
-            if message is not None:
-                self._early.append(message)
+        frames = self._framer.feed(chunk)
+        try:
+            self._early += [
+                it.body for it in map(_decode, frames) if it.channel == CLIENT_CHANNEL and it.version == WIRE_VERSION
+            ]
+        except BAD_FRAME:  # of a newer hub
+            self._early += [message for message in map(_decoded, frames) if message is not None]
         if self._framer.fault:
             is_http = chunk.startswith(b"HTTP/")
             said = "an answer in HTTP" if is_http else f"other bytes ({self._framer.fault})"
@@ -182,6 +201,11 @@ class Link:
         elif len(self._out) >= BURST and not self._is_full:
             self._write()
 
+    @property
+    def has_room(self) -> bool:
+        """True if the send buffer is below its limit."""
+        return self._out_bytes < OUTBOX_BYTES_MAX
+
     async def room(self) -> None:
         """Wait until the send buffer is below its limit."""
         while self._out_bytes >= OUTBOX_BYTES_MAX:
@@ -198,7 +222,7 @@ class Link:
         """Write as much of the buffer as the socket takes now. Return True if that was all."""
         while self._rest or self._out:
             if not self._rest:
-                self._rest = b"".join(stream_batches(tuple(self._out)))
+                self._rest = framed(self._out)
                 self._out.clear()
             try:
                 sent = self._socket.send(self._rest)
@@ -211,7 +235,7 @@ class Link:
                 self._broken = reason_of(error)
                 self._readiness.stop()
                 return False
-            self._rest = self._rest[sent:]
+            self._rest = memoryview(self._rest)[sent:] if sent < len(self._rest) else b""
             self._out_bytes -= sent
             if self._fewer is not None and self._out_bytes < OUTBOX_BYTES_MAX:
                 self._fewer.set()
@@ -234,6 +258,11 @@ class Link:
         with anyio.move_on_after(timeout_s, shield=True):
             while not self._broken and not self._write():
                 await anyio.sleep(FLUSH_LOOK_S)
+
+    def discard_at_close(self) -> None:
+        """Have `close` reset the connection. Else the system would go on sending requests that nobody waits for."""
+        with suppress(OSError):
+            self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
 
     async def close(self) -> None:
         """Close the connection. Buffered frames are written first, if that does not block."""
@@ -265,7 +294,7 @@ async def _connect(to: Endpoint, federation: str, tls: SSLContext | None) -> soc
 
 def _decoded(frame: bytes) -> Struct | None:
     try:
-        envelope = decode_frame(frame)
-        return _decoder.decode(envelope.body) if envelope.channel == CLIENT_CHANNEL else None
-    except FrameError:  # of a newer hub
+        whole = _decode(frame)
+    except BAD_FRAME:
         return None
+    return whole.body if (whole.channel, whole.version) == (CLIENT_CHANNEL, WIRE_VERSION) else None

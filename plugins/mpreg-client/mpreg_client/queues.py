@@ -27,6 +27,7 @@ from mpreg_client.wire.jobs import (
     End,
     Given,
     GivenJob,
+    Kept,
     Look,
     NewJob,
     Put,
@@ -64,6 +65,24 @@ TELL_WAIT_S, TELL_WAIT_SHARE = 0.25, 0.1
 RETRY_S = 0.5
 FINISH_S, FINISH_LOOK_S = 1.0, 0.01
 TIME_S_MAX = DAY_MS / 1000
+
+
+def encode_job(payload: Any) -> bytes:
+    """Return a job's payload for the wire. Raises `InvalidInputError` or `PayloadTooLargeError`."""
+    encoded = encode_payload(payload)
+    if len(encoded) > MESSAGE_BYTES_MAX:
+        raise PayloadTooLargeError(
+            f"expected a job of at most {MESSAGE_BYTES_MAX} bytes, got {len(encoded)} once encoded"
+        )
+    return encoded
+
+
+def check_kept(kept: Kept, end: End, queue: str) -> None:
+    """Raise `ConflictError` if an acknowledgement came too late to count."""
+    if end.id in kept.dead:
+        raise ConflictError(f"the job's visibility timeout expired: it is in the queue {queue}.dead now")
+    if end in kept.taken:
+        raise ConflictError("the job's visibility timeout expired: another worker has it, and its key waits")
 
 
 class QueueChannel:
@@ -229,11 +248,7 @@ class Queue(Generic[T]):
         jobs, size = [], 0
         payload: Any
         for payload in payloads:
-            encoded = encode_payload(payload)
-            if len(encoded) > MESSAGE_BYTES_MAX:
-                raise PayloadTooLargeError(
-                    f"expected a job of at most {MESSAGE_BYTES_MAX} bytes, got {len(encoded)} once encoded"
-                )
+            encoded = encode_job(payload)
             if self._kind is not ANYTHING:
                 typed_value(decode_payload(encoded), self._kind, self._name)
             jobs.append(NewJob(getrandbits(62), encoded, key))
@@ -383,15 +398,7 @@ class Job(Generic[T]):
         self._has_spoken = True
         while True:
             try:
-                kept = await self._channel.together.add((Settle, take.queue, take.scope), (end,))
-                if self.given.id in kept.dead:
-                    raise ConflictError(
-                        f"the job's visibility timeout expired: it is in the queue {take.queue}.dead now"
-                    )
-                if end in kept.taken:
-                    raise ConflictError(
-                        "the job's visibility timeout expired: another worker has it, and its key waits"
-                    )
+                check_kept(await self._channel.together.add((Settle, take.queue, take.scope), (end,)), end, take.queue)
                 return
             except MpregError as error:
                 if not error.retryable or self.left_s <= 0:

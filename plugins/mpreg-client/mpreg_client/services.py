@@ -51,7 +51,8 @@ class ServiceTable:
 
         async def run() -> Ran:
             outcome = await served.run(call.call, call.service, call.payload, call.path, call.client, call.trace)
-            await link.room()
+            if not link.has_room:
+                await link.room()
             return outcome
 
         calls.start(call.call, run, call.budget_ms / 1000, ended)

@@ -1,8 +1,11 @@
 """TLS 1.3 contexts for clients and nodes."""
 
 import ssl
+from codecs import BOM_UTF16_BE, BOM_UTF16_LE
+from contextlib import suppress
 
 from mpreg_core.errors import ConfigError
+from mpreg_core.sockets import check_pem_sizes
 
 
 def tls_context(ca_file: str, cert_file: str = "", key_file: str = "", crl_file: str = "") -> ssl.SSLContext:
@@ -23,6 +26,7 @@ def tls_context(ca_file: str, cert_file: str = "", key_file: str = "", crl_file:
     if crl_file:
         context.verify_flags |= ssl.VERIFY_CRL_CHECK_LEAF
         try:
+            check_pem_sizes(crl_file)
             context.load_verify_locations(crl_file)
         except (OSError, ssl.SSLError) as error:
             raise ConfigError(f"cannot load {crl_file} as a certificate revocation list: {reason_of(error)}") from None
@@ -37,21 +41,34 @@ def context_of(protocol: int, cert_file: str, key_file: str, ca_file: str | None
     context.set_ecdh_curve("prime256v1")
     context.check_hostname = False  # hubs move; it is the name in the certificate that counts
     context.verify_mode = ssl.CERT_REQUIRED
-    context.verify_flags |= ssl.VERIFY_X509_STRICT
+    # Each certificate in `ca_file` is a trust anchor, also an intermediate CA. VERIFY_X509_STRICT would refuse the CA
+    # of a plain `openssl req -x509`, which has no key usage.
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
     try:
         if ca_file is not None:
+            check_pem_sizes(ca_file)
             context.load_verify_locations(ca_file)
     except (OSError, ssl.SSLError) as error:
         raise ConfigError(
-            f"cannot load CA certificates from {ca_file}: {reason_of(error)}", where="security.ca_file"
+            f"cannot load CA certificates from {ca_file}: {_why(error, ca_file or '')}", where="security.ca_file"
         ) from None
     if cert_file:
         try:
+            check_pem_sizes(cert_file, key_file)
             context.load_cert_chain(cert_file, key_file, password=_no_password)
         except (OSError, ssl.SSLError, ValueError) as error:
-            why = f"cannot load {cert_file} with the key {key_file}: {reason_of(error)}"
+            why = f"cannot load {cert_file} with the key {key_file}: {_why(error, cert_file, key_file)}"
             raise ConfigError(why, where="security.cert_file") from None
     return context
+
+
+def _why(error: Exception, *files: str) -> str:
+    """The reason why PEM files were not loaded. OpenSSL does not read what PowerShell's `>` writes."""
+    for file in files:
+        with suppress(OSError), open(file, "rb") as opened:
+            if opened.read(2) in (BOM_UTF16_LE, BOM_UTF16_BE):
+                return f"{file} is in UTF-16; save it as ASCII or UTF-8"
+    return reason_of(error)
 
 
 def _no_password() -> str:

@@ -46,6 +46,10 @@ class Closure:
             elif entry.record is not None and self.is_due and self.is_known and entry.key != BEGIN:
                 self._last[entry.key] = entry.record
 
+    def reopen(self) -> None:
+        """etcd has lost writes, and the fence may be among them. The next load shows it."""
+        self._ending, self._last, self.revision, self.has_all = None, {}, 0, False
+
     def decided(self) -> Sequence[Decided]:
         """The last decision of each key."""
         kept = sorted(self._last.items())

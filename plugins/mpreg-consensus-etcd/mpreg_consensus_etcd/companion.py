@@ -4,6 +4,8 @@ Pending writes are batched into one transaction. Each has its own condition, so 
 Every transaction also writes the key `last`, whose revision says when the pool was last written.
 """
 
+import logging
+import os
 from collections.abc import Sequence
 from contextlib import aclosing
 from itertools import islice
@@ -14,6 +16,7 @@ import msgspec
 from anyio.abc import TaskGroup
 
 from mpreg_consensus_etcd.gateway import EtcdError, Event, Gateway, KeyValue, RangeResponse, TxnResponse
+from mpreg_consensus_etcd.history import History, HistoryLostError
 from mpreg_consensus_etcd.messages import (
     END,
     Changes,
@@ -21,6 +24,7 @@ from mpreg_consensus_etcd.messages import (
     Entry,
     Failure,
     HistoryCompacted,
+    HistoryLost,
     KeyMissing,
     Load,
     Page,
@@ -34,6 +38,8 @@ from mpreg_consensus_etcd.messages import (
 from mpreg_consensus_etcd.options import EtcdOptions
 from mpreg_core import CompanionContext
 from mpreg_core.toolbox import COMPACTION_KEY
+
+logger = logging.getLogger(__name__)
 
 WRITERS = 2
 """Concurrent transactions: while etcd syncs one, the next is in transit."""
@@ -50,6 +56,13 @@ This saves a third of the time of a write.
 
 PAUSE_S = 0.25
 """If this node writes nothing for so long, it watches again."""
+
+STALL_S = 0.9
+"""If the pool has a write that the watch has not delivered after this time, the watch is opened again.
+
+A NAT or load balancer may drop an idle connection without a reset. etcd's progress notifications are too rare to show
+that in time, and the gateway cannot request one. If the new watch is silent too, its endpoint has failed.
+"""
 
 PAGE_KEYS = 200
 CHANGES_MAX = 1_000
@@ -71,6 +84,7 @@ class Companion:
         pool = f"{prefix}/{context.federation}/{context.pool}{place}/"
         self._all = pool.encode(), (pool[:-1] + "0").encode()  # "0" comes after "/"
         self._last = f"{pool}last".encode()
+        self._history = History(etcd, self._last)
         self._keys = f"{pool}keys/"
         self._writes: dict[str, Write | Delete | None] = {}
         self._queries: dict[type, Watch | Load] = {}
@@ -80,6 +94,9 @@ class Companion:
         self._delivered: int | None = None
         self._watch = anyio.CancelScope()
         self._watched_at = 0
+        self._watch_error = ""
+        self._behind: tuple[int, float] | None = None  # `_delivered` when the watch was first found behind, and when
+        self._stalls = 0  # in a row
         self._wrote = self._own_writes = 0  # the revision of this node's last write, and how many were in a row
 
     async def run(self) -> None:
@@ -111,10 +128,23 @@ class Companion:
 
     async def _back_off(self, error: EtcdError, *, writing: bool = False) -> None:
         """Report the failure to the engine, which retries, then sleep with exponential backoff."""
+        if isinstance(error, HistoryLostError):
+            self._on_history_lost(error)
+            return
         self._answer(Failure(str(error), writing))
         delay_s = self._delays_s.get(writing, DELAY_S)
         self._delays_s[writing] = min(2 * delay_s, DELAY_S_MAX)
         await anyio.sleep(delay_s * (0.5 + random()))  # many nodes were refused together
+
+    def _on_history_lost(self, error: HistoryLostError) -> None:
+        if error.is_certain:
+            text = "etcd has lost writes of pool %s: %s; the pool's keys are rolled back to etcd's"
+            logger.warning(text, self._context.pool, error, extra={"event": "EtcdRestored"})
+        self._delivered, self._behind, self._own_writes = None, None, 0
+        self._watch_error, self._stalls = "", 0
+        self._writes.clear()
+        self._watch.cancel()
+        self._answer(HistoryLost())
 
     # writing
 
@@ -139,7 +169,8 @@ class Companion:
         return [write for write in taken if write is not None]
 
     async def _commit(self, writes: Sequence[Write | Delete]) -> None:
-        last = {"request_put": {"key": self._last, "prev_kv": True}}
+        nonce = os.urandom(8)
+        last = {"request_put": {"key": self._last, "value": nonce, "prev_kv": True}}
         if len(writes) == 1:
             done = await self._etcd.call("/v3/kv/txn", self._condition(writes[0], last), TxnResponse)
             outcomes = [done]
@@ -147,7 +178,9 @@ class Companion:
             parts = [{"request_txn": self._condition(write)} for write in writes]
             done = await self._etcd.call("/v3/kv/txn", {"success": [last, *parts]}, TxnResponse)
             outcomes = [part.response_txn or done for part in done.responses[1:]]
+        await self._history.verify()
         entries, revision = list[Entry](), done.header.revision
+        self._history.record(revision, KeyValue(self._last, revision, nonce))
         for write, outcome in zip(writes, outcomes, strict=True):
             if isinstance(write, Delete):
                 entries += [Entry(write.key, revision, None)] if outcome.succeeded else []
@@ -163,7 +196,8 @@ class Companion:
         if self._delivered is not None and before <= self._delivered < revision:
             self._send_changes(revision, entries)  # no other writer since the last delivery, so the watch is not needed
         is_delivered = (self._delivered or 0) >= revision
-        self._set_own_writes(self._own_writes + 1 if before == self._wrote and is_delivered else 0)
+        is_sole_writer = before == self._wrote and is_delivered and not self._watch_error
+        self._set_own_writes(self._own_writes + 1 if is_sole_writer else 0)
         self._wrote = revision
 
     def _set_own_writes(self, own_writes: int) -> None:
@@ -206,13 +240,15 @@ class Companion:
         end = (self._keys[:-1] + "0").encode()
         body = {"key": begin, "range_end": end, "limit": self._page_keys}
         found = await self._etcd.call("/v3/kv/range", body, RangeResponse)
+        await self._history.read()
         entries = tuple(map(self._entry, found.kvs))
         self._answer(Page(request.cursor, found.header.revision, entries, entries[-1].key if found.more else ""))
 
     async def _report_progress(self, request: Watch) -> None:
         """Send `Progress`, and make sure that a watch runs at a working endpoint."""
-        found = await self._etcd.call("/v3/kv/range", {"key": self._last}, RangeResponse)
-        revision = _revision(found)
+        revision, store = await self._history.read()
+        if store < request.after:  # the engine knows more than this companion, which was restarted
+            raise HistoryLostError(is_certain=True)
         if self._delivered is None or request.again:
             self._delivered = request.after
             self._watch.cancel()
@@ -220,9 +256,24 @@ class Companion:
             self._watch.cancel()
         elif self._delivered < revision:
             self._set_own_writes(0)
+            self._check_stall(self._delivered)
         else:  # nothing was written since
-            self._delivered = max(self._delivered, found.header.revision)
-        self._answer(Progress(request.round, revision, found.header.revision))
+            self._delivered = max(self._delivered, store)
+        self._answer(Progress(request.round, revision, store, self._watch_error))
+
+    def _check_stall(self, delivered: int) -> None:
+        """The watch is behind. Open it again if it has delivered nothing for too long."""
+        now = anyio.current_time()
+        if self._behind is None or self._behind[0] != delivered:
+            self._behind = delivered, now
+        elif now - self._behind[1] >= (self._etcd.timeout_s if self._stalls else STALL_S):
+            if self._stalls:
+                self._watch_error = self._watch_error or (
+                    "its watch delivers no changes: check that no proxy in front of it buffers responses"
+                )
+                self._etcd.fail_over(self._watched_at)
+            self._behind, self._stalls = (delivered, now), self._stalls + 1
+            self._watch.cancel()
 
     async def _run_watch(self) -> None:
         while True:
@@ -237,12 +288,16 @@ class Companion:
                 try:
                     async with aclosing(self._etcd.watch(*self._all, self._delivered + 1)) as watch:
                         async for seen in watch:
+                            await self._history.verify()
+                            self._stalls = 0 if seen.events or seen.compact_revision else self._stalls
+                            self._watch_error = self._watch_error if self._stalls else ""
                             if seen.compact_revision and self._delivered is not None:
                                 self._answer(HistoryCompacted(self._delivered))
                                 self._delivered = None
                                 self._watch.cancel()
                             self._deliver(seen.events)
                 except EtcdError as error:
+                    self._watch_error = str(error)
                     await self._back_off(error)
 
     def _deliver(self, events: Sequence[Event]) -> None:
@@ -251,7 +306,9 @@ class Companion:
         entries: list[Entry] = []
         for index, event in enumerate(events):
             revision = event.kv.mod_revision
-            if event.kv.key != self._last:
+            if event.kv.key == self._last:
+                self._history.record(revision, KeyValue(self._last) if event.type == "DELETE" else event.kv)
+            else:
                 entries.append(self._entry(event.kv))
             is_last = index + 1 == len(events)
             if is_last or (len(entries) >= CHANGES_MAX and events[index + 1].kv.mod_revision != revision):
@@ -273,11 +330,6 @@ class Companion:
 
 def _unchanged(key: bytes, revision: int) -> dict[str, object]:
     return {"key": key, "target": "MOD", "result": "EQUAL", "mod_revision": revision}
-
-
-def _revision(found: RangeResponse) -> int:
-    """When a key was written last; 0 if it is not there."""
-    return found.kvs[0].mod_revision if found.kvs else 0
 
 
 async def run_companion(context: CompanionContext, options: EtcdOptions) -> None:

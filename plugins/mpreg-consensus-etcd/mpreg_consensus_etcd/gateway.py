@@ -6,18 +6,19 @@ takes a third less time for a request.
 
 import ssl
 from collections.abc import AsyncGenerator, Mapping
-from pathlib import Path
-from typing import Any, TypeVar
+from typing import Annotated, Any, TypeVar
 
 import httpcore2
 import msgspec
-from msgspec import Struct
+from msgspec import Meta, Struct
 
-from mpreg_consensus_etcd.network import WholeRequests
+from mpreg_consensus_etcd.network import Network
 from mpreg_consensus_etcd.options import EtcdOptions
+from mpreg_core import read_text_file
 
 T = TypeVar("T")
 OK = 200
+PASSWORD_BYTES_MAX = 65_536
 
 MEANINGS = {
     "database space exceeded": "out of space: compact and defragment it, then disarm the NOSPACE alarm",
@@ -27,18 +28,57 @@ MEANINGS = {
     "user name is empty": "it requires authentication: set username and password_file",
     "authentication failed": "it rejected the user name or password",
     "too many requests": "it is overloaded",
+    "too many operations": "its limit for a transaction is too low: set --max-txn-ops to 128 or more",
+    "request is too large": "its limit for a request is too low: set --max-request-bytes to 1572864 or more",
+    "CommonName": (
+        "its JSON gateway refuses a client certificate with a common name while authentication is enabled: use a "
+        "certificate without a CN, and set username and password_file"
+    ),
+    "404 page not found": (
+        "its JSON gateway is off, or it is older than 3.4: start it with --enable-grpc-gateway, or add "
+        "`enable-grpc-gateway: true` to its --config-file"
+    ),
+    **dict.fromkeys(
+        ("connection closed", "remote error: tls", "transport is closing"),
+        "its JSON gateway cannot reach its gRPC server: with --client-cert-auth, etcd's own certificate must be valid "
+        "for clientAuth, and come from a CA in --trusted-ca-file",
+    ),
+    "Server disconnected": "it closed the connection: if it requires TLS, use https:// in endpoints",
+    **dict.fromkeys(
+        ("WRONG_VERSION_NUMBER", "(EOF)", "UNEXPECTED_EOF"),
+        "it ended the TLS connection: if it has no TLS, use http:// in endpoints",
+    ),
+    "CERTIFICATE_VERIFY_FAILED": "its certificate is not trusted: check ca_file, and the names in the certificate",
+    **dict.fromkeys(
+        ("ALERT_BAD_CERTIFICATE", "ALERT_CERTIFICATE_REQUIRED", "ALERT_UNKNOWN_CA"),
+        "it requires a client certificate from a CA that it trusts: check cert_file and key_file",
+    ),
 }
 """Text of an etcd error -> its cause and remedy."""
 
-FAILURES = httpcore2.TimeoutException, httpcore2.NetworkError, httpcore2.ProtocolError
-"""Exceptions of httpcore2 for a failed server or network."""
+STALE_TOKEN = "invalid auth token", "revision of auth store is old", "user name is empty"
+"""Errors that a new login fixes: the token has expired, users or roles have changed, or authentication was enabled."""
 
-UNAVAILABLE, UNAUTHENTICATED = 14, 16
-"""Codes of gRPC: ask another endpoint, and ask for another token."""
+FAILURES = httpcore2.TimeoutException, httpcore2.NetworkError, httpcore2.ProtocolError, OSError
+"""Exceptions for a failed server or network."""
+
+WATCH_IDLE_S = 660.0
+"""A watch that is silent for so long is broken: by default, etcd sends a progress notification every ten minutes."""
+
+KEEPALIVE_S = 30.0
+"""An idle connection is closed after this time, before a NAT forgets it."""
 
 
 class EtcdError(Exception):
     """etcd refused, or does not answer."""
+
+
+class RevisionError(EtcdError):
+    """etcd does not have the requested revision: it is compacted, or in the future."""
+
+    def __init__(self, text: str) -> None:
+        super().__init__(text)
+        self.is_compacted = "compacted" in text
 
 
 class KeyValue(Struct, frozen=True):
@@ -78,17 +118,18 @@ class ResponseOp(Struct, frozen=True):
 
 
 class TxnResponse(Struct, frozen=True):
-    """Response to a transaction."""
+    """Response to a transaction. Each of ours has an operation in both branches."""
 
+    responses: Annotated[tuple[ResponseOp, ...], Meta(min_length=1)]
     header: ResponseHeader = ResponseHeader()
     succeeded: bool = False
-    responses: tuple[ResponseOp, ...] = ()
 
 
 class Event(Struct, frozen=True):
     """A key was written or removed."""
 
     kv: KeyValue
+    type: str = "PUT"
 
 
 class WatchResponse(Struct, frozen=True):
@@ -103,7 +144,6 @@ class WatchResponse(Struct, frozen=True):
 class ErrorResponse(Struct, frozen=True):
     """An error. Its text has another name in etcd 3.4 than in later versions."""
 
-    code: int = 0
     message: str = ""
     error: str = ""
 
@@ -122,20 +162,23 @@ class AuthResponse(Struct, frozen=True):
 
 
 class Gateway:
-    """HTTP client with failover. `at` is the index of the current endpoint."""
+    """HTTP client with failover. `at` is the index of the current endpoint.
+
+    `_token` is None before the login, and empty if etcd has no authentication.
+    """
 
     def __init__(self, options: EtcdOptions) -> None:
         self.at = 0
+        self.timeout_s = options.timeout
         self._options = options
         self._endpoints = [endpoint.rstrip("/") for endpoint in options.endpoints]
-        self._token = ""
+        self._token: str | None = None
         self._time: dict[str, float | None] = dict.fromkeys(("connect", "read", "write", "pool"), options.timeout)
-        context: ssl.SSLContext | None = None
-        if any(endpoint.startswith("https:") for endpoint in self._endpoints):
-            context = ssl.create_default_context(cafile=options.ca_file or None)
-            if options.cert_file:
-                context.load_cert_chain(options.cert_file, options.key_file)
-        self._connections = httpcore2.AsyncConnectionPool(context, network_backend=WholeRequests())
+        self._network = Network(options)
+        unused = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)  # `Network` makes the real one, and httpcore2 must make none
+        self._connections = httpcore2.AsyncConnectionPool(
+            unused, keepalive_expiry=KEEPALIVE_S, network_backend=self._network
+        )
 
     async def __aenter__(self) -> "Gateway":
         await self._connections.__aenter__()
@@ -144,98 +187,146 @@ class Gateway:
     async def __aexit__(self, *error: Any) -> None:
         await self._connections.__aexit__(*error)
 
+    @property
+    def connects(self) -> int:
+        """The number of connections opened so far."""
+        return self._network.connects
+
+    def fail_over(self, at: int) -> None:
+        """Leave the endpoint with this index, unless another request has done so."""
+        if self.at == at:
+            self.at = (at + 1) % len(self._endpoints)
+
     async def call(self, path: str, body: Any, kind: type[T]) -> T:
-        """Send a request, trying each endpoint if needed. It must be idempotent. Raises `EtcdError`."""
-        why = ""
-        for _ in self._endpoints:
-            at = self.at
+        """Send a request, and try the next endpoint after any failure. It must be idempotent. Raises `EtcdError`."""
+        causes: dict[str, str] = {}
+        first = self.at
+        for offset in range(len(self._endpoints)):
+            at = (first + offset) % len(self._endpoints)
             try:
-                return await self._post(path, body, kind)
-            except FAILURES as error:
-                why = self._describe(error)
-            except _FailoverError as error:
-                why = str(error)
-            if self.at == at:  # nobody else has moved on meanwhile
-                self.at = (at + 1) % len(self._endpoints)
-        raise EtcdError(why)
+                return await self._authorized(at, path, body, kind)
+            except RevisionError:
+                raise
+            except EtcdError as error:
+                causes[self._endpoints[at]] = str(error)
+            self.fail_over(at)
+        if len(set(causes.values())) == 1:
+            raise EtcdError(causes.popitem()[1])
+        raise EtcdError("; ".join(f"{endpoint}: {cause}" for endpoint, cause in sorted(causes.items())))
 
-    async def _post(self, path: str, body: Any, kind: type[T]) -> T:
-        for is_last in (False, True):
-            if self._options.username and not self._token and kind is not AuthResponse:
-                await self._log_in()
-            response = await self._connections.request("POST", **self._request(path, body, self._time))
-            if response.status == OK:
-                return _decode_response(response.content, kind)
-            failure = _decode_error(response.content)
-            if failure.code != UNAUTHENTICATED or is_last or not self._token:
-                raise _error(failure, response.status)
-            self._token = ""  # it is too old
-        raise AssertionError
+    async def _authorized(self, at: int, path: str, body: Any, kind: type[T]) -> T:
+        await self._log_in(at)
+        try:
+            return await self._post(at, path, body, kind)
+        except EtcdError as error:
+            if not self._drop_stale_token(error):
+                raise
+        await self._log_in(at)
+        return await self._post(at, path, body, kind)
 
-    def _request(self, path: str, body: Any, time: Mapping[str, float | None]) -> dict[str, Any]:
+    def _drop_stale_token(self, error: EtcdError) -> bool:
+        is_stale = bool(self._options.username) and any(text in str(error) for text in STALE_TOKEN)
+        if is_stale:
+            self._token = None
+        return is_stale
+
+    async def _log_in(self, at: int) -> None:
+        if self._token is not None or not self._options.username:
+            return
+        try:
+            password = read_text_file(self._options.password_file, PASSWORD_BYTES_MAX).strip()
+        except (OSError, ValueError) as error:
+            raise EtcdError(f"cannot read password_file: {error}") from error
+        body = {"name": self._options.username, "password": password}
+        try:
+            self._token = (await self._post(at, "/v3/auth/authenticate", body, AuthResponse)).token
+        except EtcdError as error:
+            if "authentication is not enabled" not in str(error):
+                raise
+            self._token = ""
+
+    async def _post(self, at: int, path: str, body: Any, kind: type[T]) -> T:
+        try:
+            response = await self._connections.request("POST", **self._request(at, path, body, self._time))
+        except FAILURES as error:
+            raise self._unreachable(error) from error
+        if response.status != OK:
+            raise _error(response.content, response.status)
+        return _decode(response.content, kind)
+
+    def _request(self, at: int, path: str, body: Any, time: Mapping[str, float | None]) -> dict[str, Any]:
         content = msgspec.json.encode(body)
-        headers = {"content-type": "application/json", "content-length": str(len(content))}
+        headers = {
+            "content-type": "application/json",
+            "content-length": str(len(content)),
+            "grpc-metadata-hasleader": "true",  # a member without a leader refuses requests, and ends its watches
+        }
         if self._token:
             headers["authorization"] = self._token
-        url = self._endpoints[self.at] + path
+        url = self._endpoints[at] + path
         return {"url": url, "headers": headers, "content": content, "extensions": {"timeout": time}}
 
-    async def _log_in(self) -> None:
-        password = Path(self._options.password_file).read_text(encoding="utf-8-sig").strip()
-        body = {"name": self._options.username, "password": password}
-        self._token = (await self._post("/v3/auth/authenticate", body, AuthResponse)).token
-
     async def watch(self, begin: bytes, end: bytes, revision: int) -> AsyncGenerator[WatchResponse, None]:
-        """Yield the changes of the keys from `begin` to `end`, from a revision on. Raises `EtcdError`."""
-        create = {"key": begin, "range_end": end, "start_revision": revision}
-        request = self._request("/v3/watch", {"create_request": create}, self._time | {"read": None})
-        rest = b""
+        """Yield the changes of the keys from `begin` to `end`, from a revision on.
+
+        Raises `EtcdError` when the watch ends. The next request then goes to the next endpoint.
+        """
+        at, rest = self.at, bytearray()
+        body = {"create_request": {"key": begin, "range_end": end, "start_revision": revision, "progress_notify": True}}
         try:
+            await self._log_in(at)
+            request = self._request(at, "/v3/watch", body, self._time | {"read": WATCH_IDLE_S})
             async with self._connections.stream("POST", **request) as response:
+                if response.status != OK:
+                    raise _error(await response.aread(), response.status)
                 async for data in response.aiter_stream():
-                    *lines, rest = (rest + data).split(b"\n")
-                    for line in lines:
-                        yield _watched(line)
+                    rest += data
+                    if b"\n" in data:
+                        *lines, rest = rest.split(b"\n")
+                        for line in lines:
+                            yield _watched(line)
+            if rest:
+                _watched(rest)
+            raise EtcdError("it ended a watch")
         except FAILURES as error:
-            raise EtcdError(self._describe(error)) from error
-        raise EtcdError(str(_error(_decode_error(rest), response.status)) if rest else "it ended a watch")
+            self.fail_over(at)
+            raise self._unreachable(error) from error
+        except EtcdError:
+            self._token = None  # etcd reports a stale token of a watch as "permission denied"
+            self.fail_over(at)
+            raise
 
-    def _describe(self, error: Exception) -> str:
+    def _unreachable(self, error: Exception) -> EtcdError:
         if isinstance(error, httpcore2.TimeoutException):
-            return f"it does not respond within {self._options.timeout:g} s"
-        return f"it cannot be reached: {str(error) or type(error).__name__}"
+            return EtcdError(f"it does not respond within {self.timeout_s:g} s")
+        return EtcdError(f"it cannot be reached: {_meaning(str(error) or type(error).__name__)}")
 
 
-class _FailoverError(EtcdError):
-    """A failure that another endpoint may not have."""
-
-
-def _decode_response(content: bytes, kind: type[T]) -> T:
+def _decode(content: bytes | bytearray, kind: type[T]) -> T:
     try:
         return msgspec.json.decode(content, type=kind, strict=False)
     except msgspec.MsgspecError as error:
-        raise _FailoverError(f"the endpoint is not etcd, or is older than 3.4: {error}") from error
+        raise EtcdError(f"the endpoint is not etcd, or is older than 3.4: {error}") from error
 
 
-def _watched(line: bytes) -> WatchResponse:
-    seen = msgspec.json.decode(line, type=StreamLine, strict=False)
+def _watched(line: bytearray) -> WatchResponse:
+    seen = _decode(line, StreamLine)
     if seen.result is None:
-        raise EtcdError(f"it refused a watch: {seen.error}")
+        text = seen.error.get("message", seen.error) if isinstance(seen.error, dict) else seen.error
+        raise EtcdError(f"it refused a watch: {_meaning(str(text))}")
     if seen.result.canceled and not seen.result.compact_revision:
-        raise EtcdError(_meaning(seen.result.cancel_reason or "it ended a watch"))
+        raise EtcdError(f"it ended a watch: {_meaning(seen.result.cancel_reason or 'no reason given')}")
     return seen.result
 
 
-def _decode_error(content: bytes) -> ErrorResponse:
+def _error(content: bytes, status: int) -> EtcdError:
+    """Return the exception for a response with an error status. A proxy in front of etcd may send any body."""
     try:
-        return msgspec.json.decode(content, type=ErrorResponse)
+        failure = msgspec.json.decode(content, type=ErrorResponse)
+        text = failure.message or failure.error or f"HTTP status {status}"
     except msgspec.MsgspecError:
-        return ErrorResponse(message=content[:200].decode(errors="replace"))
-
-
-def _error(failure: ErrorResponse, status: int) -> EtcdError:
-    text = _meaning(failure.message or failure.error or f"it answered {status}")
-    return _FailoverError(text) if failure.code == UNAVAILABLE else EtcdError(text)
+        text = f"HTTP status {status}: {' '.join(content[:200].decode(errors='replace').split())}".removesuffix(": ")
+    return RevisionError(text) if "mvcc: required revision" in text else EtcdError(_meaning(text))
 
 
 def _meaning(text: str) -> str:

@@ -13,6 +13,9 @@ this one waits.
 
 If etcd compacts changes that this node has not seen, the node loads the last decisions of all keys. It then cannot know
 whether a pending write of its own succeeded and was overwritten. Such a proposal ends as `timeout`.
+
+If etcd was restored from a snapshot, the node forgets all that it knew, and loads the keys as at a start. The core then
+rolls its keys back to those of `last`.
 """
 
 from collections import deque
@@ -28,6 +31,7 @@ from mpreg_consensus_etcd.messages import (
     Changes,
     Entry,
     Failure,
+    HistoryLost,
     KeyMissing,
     Load,
     Page,
@@ -60,7 +64,7 @@ from mpreg_core import (
     Voters,
     ns,
 )
-from mpreg_core.toolbox import COMPACTION_KEY, ENGINE_KEYS_MAX, overtaken_at
+from mpreg_core.toolbox import COMPACTION_KEY, ENGINE_KEYS_MAX, committed, overtaken_at
 
 LATE_NS = ns(0.01)
 KEYS_MAX = ENGINE_KEYS_MAX
@@ -90,7 +94,7 @@ class Etcd:
     """One pool's engine on one node. `_known` maps each key to its last revision and decision index.
 
     During a load, `_loaded` collects its replacement; otherwise it is None. `_compaction` belongs to `_known`, and
-    `_reloaded` to `_loaded`.
+    `_reloaded` to `_loaded`. `_records` has the last decision of each key.
     """
 
     def __init__(self, context: ConsensusContext, options: EtcdOptions) -> None:
@@ -99,6 +103,7 @@ class Etcd:
         self._revision = self._highest_seen = 0  # `_highest_seen`: of changes that came after a gap
         self._known: dict[str, tuple[int, int]] = {}
         self._loaded: dict[str, tuple[int, int]] | None = {}
+        self._records: dict[str, Record] = {}
         self._me = context.me.id
         self._compaction, self._reloaded = Compaction(self._me), Compaction(self._me)
         self._cursor = ""
@@ -116,7 +121,7 @@ class Etcd:
         self._has_memory = bool(context.records)
         self._closure = Closure(context)
         self._last_response_ns = context.now_ns
-        self._silent = self._read_error = self._write_error = ""
+        self._silent = self._read_error = self._write_error = self._watch_error = ""
         self._due_ns = context.now_ns
 
     # local requests
@@ -210,6 +215,8 @@ class Etcd:
                 self._read_error = answer.why
             return NOTHING
         self._last_response_ns, self._silent, self._read_error = now_ns, "", ""
+        if isinstance(answer, HistoryLost):
+            return self._on_history_lost(now_ns)
         if isinstance(answer, Page):
             return self._on_page(now_ns, answer)
         if self._loaded is not None:
@@ -221,6 +228,7 @@ class Etcd:
         if isinstance(answer, KeyMissing):
             if self._known.get(answer.key, ABSENT)[0] == answer.before:
                 self._known.pop(answer.key, None)
+                self._records.pop(answer.key, None)
                 self._compaction.learn(Entry(answer.key, 0, None))
             return self._write(now_ns, answer.key)
         if answer.after != self._revision:  # it belongs to an earlier watch
@@ -230,6 +238,22 @@ class Etcd:
     def _load(self) -> list[Effect]:
         self._loaded, self._reloaded, self._cursor = {}, Compaction(self._me), ""
         return self._watch()
+
+    def _on_history_lost(self, now_ns: int) -> list[Effect]:
+        """Start again without a horizon, which `Compacted` tells the core. Writes in flight time out."""
+        if self._closure.is_over:
+            return []
+        self._takeover.restart(now_ns, self._records)
+        self._closure.reopen()
+        self._known, self._records, self._compaction = {}, {}, Compaction(self._me)
+        self._revision = self._highest_seen = 0
+        for pending in self._open.values():
+            if pending.before != -1:
+                self._unqueue(pending.proposal)
+        why = "etcd may have been restored from a snapshot, and its keys are loaded again: retry"
+        failed = [Emit(ReadDone(read, False, why)) for read in self._reads.take_all()]
+        self._wake(now_ns + RETRY_NS)
+        return [*failed, Emit(Compacted(0)), *self._load()]
 
     def _on_changes(self, now_ns: int, changes: Changes) -> Effects:
         if changes.after > self._revision:  # some were lost, or are late
@@ -269,6 +293,7 @@ class Etcd:
         return effects
 
     def _on_progress(self, progress: Progress) -> Effects:
+        self._watch_error = progress.watch_error
         again = self._reads.reached(progress.round, progress.revision)
         effects = self._done_reads()
         if self._revision >= progress.revision:  # what was written since belongs to others
@@ -284,9 +309,11 @@ class Etcd:
         (self._compaction if known is self._known else self._reloaded).learn(entry)
         if entry.record is None:
             known.pop(entry.key, None)
+            self._records.pop(entry.key, None)
             return []
         reported = self._known.get(entry.key, ABSENT)[0]
         known[entry.key] = entry.revision, entry.record.index
+        self._records[entry.key] = entry.record
         if entry.revision <= reported or entry.key == COMPACTION_KEY:
             return []
         self._drop(entry.record.proposal)
@@ -302,6 +329,7 @@ class Etcd:
         if page.next:
             return [*effects, *self._watch()]
         self._known, self._loaded, self._compaction = self._loaded, None, self._reloaded
+        self._records = {key: record for key, record in self._records.items() if key in self._known}
         if floor := self.horizon().floor:
             effects.append(Emit(Compacted(floor)))
         for key, queue in list(self._waiting.items()):
@@ -372,7 +400,7 @@ class Etcd:
     def health(self) -> str:
         if self._is_early:
             return "most members use another engine: it stays active until they have this one, too"
-        why = self._read_error or self._silent or self._write_error
+        why = self._read_error or self._silent or self._write_error or self._watch_error
         return f"etcd at {', '.join(self._options.endpoints)}: {why}" if why else ""
 
     def horizon(self) -> Horizon:
@@ -381,6 +409,11 @@ class Etcd:
 
     def holds(self, key: str) -> bool:
         return key in self._known
+
+    def last(self, key: str) -> Decided | None:
+        """Return the key's last decision in etcd, as far as it is known here."""
+        record = self._records.get(key)
+        return committed(record.proposal, record.index) if record is not None else None
 
     def proposals(self) -> Sequence[ProposalView]:
         views = (ProposalView(pending.proposal, "pending", {}, 0, 0) for pending in self._open.values())

@@ -82,11 +82,15 @@ class Changes(Struct, frozen=True):
 
 
 class Progress(Struct, frozen=True):
-    """Response to the `Watch` of this `round`: the pool was last written at `revision`, the store at `store`."""
+    """Response to the `Watch` of this `round`: the pool was last written at `revision`, the store at `store`.
+
+    `watch_error` says why changes do not arrive. It is empty if the watch works.
+    """
 
     round: int
     revision: int
     store: int
+    watch_error: str = ""
 
 
 class Page(Struct, frozen=True):
@@ -111,6 +115,10 @@ class HistoryCompacted(Struct, frozen=True):
     after: int
 
 
+class HistoryLost(Struct, frozen=True):
+    """etcd may have lost writes that were delivered, as after a restore. All known revisions are void."""
+
+
 class Failure(Struct, frozen=True):
     """A request failed. If `writing`, it was a write, and reads may still work."""
 
@@ -119,4 +127,4 @@ class Failure(Struct, frozen=True):
 
 
 Request = Write | Delete | WriteProbe | Watch | Load
-Response = Changes | Progress | Page | KeyMissing | HistoryCompacted | Failure
+Response = Changes | Progress | Page | KeyMissing | HistoryCompacted | HistoryLost | Failure

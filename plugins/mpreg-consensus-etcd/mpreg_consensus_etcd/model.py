@@ -14,6 +14,7 @@ from mpreg_consensus_etcd.messages import (
     Delete,
     Entry,
     HistoryCompacted,
+    HistoryLost,
     KeyMissing,
     Load,
     Page,
@@ -39,8 +40,12 @@ class Model:
         self.keys: dict[str, Entry] = {}
         self.history: deque[Changes] = deque(maxlen=HISTORY)
         self._followers: dict[NodeId, None] = {}
+        self._unaware: dict[NodeId, None] = {}  # of a restore
 
     def on_ask(self, now_ns: int, sender: NodeId, question: Struct) -> Sequence[tuple[NodeId, Response]]:
+        if sender in self._unaware:
+            del self._unaware[sender]
+            return [(sender, HistoryLost())]
         if isinstance(question, Watch):
             self._followers[sender] = None
             return [(sender, answer) for answer in self._since(question)]
@@ -62,6 +67,17 @@ class Model:
             return [*missing, *self._written(())]
         self.keys[key] = Entry(key, self.revision + 1, question.record)
         return self._written((self.keys[key],))
+
+    def save(self) -> tuple[int, dict[str, Entry]]:
+        """Return a snapshot."""
+        return self.revision, dict(self.keys)
+
+    def restore(self, snapshot: tuple[int, dict[str, Entry]]) -> None:
+        """Go back to a snapshot. Each member learns of it with its next request, as from its companion."""
+        self.revision, self.keys = snapshot[0], dict(snapshot[1])
+        self.history.clear()
+        self._unaware |= self._followers
+        self._followers = {}
 
     def _revision_of(self, key: str) -> int:
         return self.keys[key].revision if key in self.keys else 0

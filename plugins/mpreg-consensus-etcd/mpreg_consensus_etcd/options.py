@@ -1,20 +1,24 @@
 """The options of `etcd`."""
 
+import re
 from typing import Annotated
 
 from msgspec import Meta, Struct
 
 from mpreg_core import PROPOSALS_MAX
 
+ENDPOINT = re.compile(r"https?://([^/@\s]*@)?([\w.-]+|\[[\w:.%]+\])(:\d{1,5})?(/[!-~]*)?", re.ASCII)
+
 
 class EtcdOptions(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """Endpoints and credentials of the etcd cluster.
 
-    - `endpoints`: the client URLs. List all members of the etcd cluster. If one fails, the next is tried.
+    - `endpoints`: the client URLs. List all members of the etcd cluster. After any failure, the next is tried.
     - `prefix`: the prefix of all keys. The names of the federation and of the pool follow it.
     - `username`, `password_file`: the credentials, if etcd has authentication enabled. The file holds the password.
     - `ca_file`: the CA certificates that verify etcd's certificate. By default, the system's.
-    - `cert_file`, `key_file`: this node's client certificate, if etcd requires one.
+    - `cert_file`, `key_file`: this node's client certificate, if etcd requires one. If etcd has authentication
+      enabled, the certificate must have no common name.
     - `timeout`: seconds without a response before the next endpoint is tried. `mpreg health` reports it, too.
     - `max_proposals`: proposals of this node that may be in flight. Further ones are refused.
     """
@@ -31,7 +35,7 @@ class EtcdOptions(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True)
 
     def __post_init__(self) -> None:
         for endpoint in self.endpoints:
-            if not endpoint.startswith(("http://", "https://")):
+            if not ENDPOINT.fullmatch(endpoint):
                 raise ValueError(f"expected endpoints as http://HOST:PORT or https://HOST:PORT, got {endpoint!r}")
         for one, other in (("username", "password_file"), ("cert_file", "key_file")):
             if bool(getattr(self, one)) != bool(getattr(self, other)):

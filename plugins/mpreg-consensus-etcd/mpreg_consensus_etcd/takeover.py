@@ -4,6 +4,8 @@ Any member that knows them may write them: they are the same everywhere, and onl
 written last. Until it exists, no member writes or reads anything else.
 """
 
+from collections.abc import Mapping
+
 from mpreg_consensus_etcd.messages import BEGIN, Record, Write
 from mpreg_core import Ask, ConsensusContext, Effect, Proposal, ns
 from mpreg_core.toolbox import proposal_of
@@ -19,17 +21,25 @@ class Takeover:
     """Progress of the copy. While `is_pending`, proposals and reads wait."""
 
     def __init__(self, context: ConsensusContext) -> None:
-        self.is_pending = context.follows is not None
+        self.is_pending = self._follows = context.follows is not None
         self._me = context.me.id
         self._missing = {
             each.key: Record(each.index, proposal_of(each)) for each in context.decided or () if self.is_pending
         }
         voters = context.follows.voters if context.follows is not None else ()
         rank = voters.index(self._me) if self._me in voters else len(voters)
-        self._from_ns = context.now_ns + rank * STAGGER_NS
+        self._delay_ns = rank * STAGGER_NS
+        self._from_ns = context.now_ns + self._delay_ns
         self._can_write = context.decided is not None
         self._sent: set[str] = set()
         self._sent_ns = 0
+
+    def restart(self, now_ns: int, records: Mapping[str, Record]) -> None:
+        """etcd has lost writes. If `BEGIN` is among them, copy the decisions that this member knew."""
+        if self._follows:
+            self._can_write = self._can_write or not self.is_pending
+            self.is_pending, self._from_ns, self._sent = True, now_ns + self._delay_ns, set()
+            self._missing |= records
 
     def learn(self, key: str) -> None:
         """Record that a key exists in etcd."""

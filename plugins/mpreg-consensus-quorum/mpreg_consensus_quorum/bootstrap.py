@@ -1,10 +1,15 @@
-"""Cluster bootstrap: the member with the lowest id creates the first configuration if no other member knows one."""
+"""Cluster bootstrap: the member with the lowest id creates the first configuration if no other member knows one.
+
+A member adopts a configuration if two members report it, or if one does and all others know nothing (`config_reports`).
+So only the first `WITNESSES` members query everybody. They confirm the founder's report to the others, who query only
+them. A pool of n then forms with O(n) connections. If the witnesses do not help, each member queries all others.
+"""
 
 from mpreg_consensus_quorum.config_reports import ConfigReports
 from mpreg_consensus_quorum.desired_voters import DesiredVoters
 from mpreg_consensus_quorum.messages import NO_CONFIG_ID, VoterStatus
 from mpreg_consensus_quorum.state import PaxosState
-from mpreg_core import NS_PER_MS, NS_PER_S
+from mpreg_core import NS_PER_MS, NS_PER_S, NodeId
 
 QUERY_INTERVAL_NS = 500 * NS_PER_MS
 """Time between two queries of a node without a configuration, and before the first."""
@@ -14,6 +19,9 @@ ALONE_NS = 5 * NS_PER_MS
 
 QUERY_ALL_NS = 4 * NS_PER_S
 """Timeout for responses from all members. After that a majority is enough."""
+
+WITNESSES = 3
+"""Members with the lowest ids, which query all others from the start: the founder, a second reporter and a spare."""
 
 
 class Bootstrap:
@@ -45,5 +53,16 @@ class Bootstrap:
         if self._is_first and present[:1] == [state.me] and is_enough and state.voter_set.config_id == NO_CONFIG_ID:
             return True
         state.timers.set(("bootstrap", ""), now_ns + QUERY_INTERVAL_NS)
-        state.out.send(present, VoterStatus(state.voter_set.config_id, state.boot, asks=True))
+        state.out.send(self.to_query(now_ns), VoterStatus(state.voter_set.config_id, state.boot, asks=True))
         return False
+
+    def to_query(self, now_ns: int) -> list[NodeId]:
+        """Return the members to query now. Each has half of `QUERY_ALL_NS` to respond before it counts as silent."""
+        present = self._desired.present()
+        is_early = self._begun_ns is None or now_ns - self._begun_ns < QUERY_ALL_NS // 2
+        return present[:WITNESSES] if is_early and not self.is_witness else present
+
+    @property
+    def is_witness(self) -> bool:
+        """True if this node is one of the members that the others query first."""
+        return self._state.me in self._desired.present()[:WITNESSES]

@@ -80,6 +80,11 @@ class DesiredVoters:
             if node not in ids and (len(ids) < SMALL_CONFIG or self._due_ns[node] <= now_ns)
         ]
 
+    def unconfirmed(self, now_ns: int) -> list[NodeId]:
+        """Return the promotable members whose status is unknown, if the configuration has room for another voter."""
+        has_room = len(self._kept(now_ns)) < self._state.voters_max
+        return [node for node in self.promotable(now_ns) if node not in self.boots] if has_room else []
+
     def target(self, now_ns: int) -> VoterConfig | None:
         """Return the next configuration: remaining voters plus confirmed new ones. None if no change is due."""
         state, ids = self._state, self._state.voter_set.ids

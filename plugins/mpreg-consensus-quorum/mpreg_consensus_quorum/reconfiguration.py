@@ -151,16 +151,20 @@ class Reconfiguration:
         if voter_config is None or epoch <= config.epoch:
             state.drop("malformed")
             return
+        is_first = self.reports.is_new and state.me != config.cluster.founder
         if state.is_voter:
             self._awaited = set(voter_config.ids)
             state.timers.set(("linger", ""), now_ns + LINGER_NS)
         if voter_config.generation == config.generation:  # a compaction does not make the pool a forming one
             self._changed_ns = now_ns
+        waiting = sorted(self.reports.unaware)
         self.reports.configs.clear()
         self.reports.unaware.clear()
         state.voter_set.configure(config.cluster, epoch, voter_config.ids)
         self._transfer.begin(voter_config.before)
         self._persist_config(config.after(decision.instance, voter_config))
+        if is_first and self._bootstrap.is_witness:  # they need a second report, and would query again much later
+            state.out.send(waiting, VoterStatus(state.voter_set.config_id, state.boot))
 
     # messages
 
@@ -187,7 +191,8 @@ class Reconfiguration:
         if self._choose_config(now_ns) or ("bootstrap", "") in state.timers:  # others were asked a moment ago
             return
         present = self._desired.present()
-        others = present if reports.is_new else [node for node in state.voter_set.others if node in present]
+        voters = [node for node in state.voter_set.others if node in present]
+        others = self._bootstrap.to_query(now_ns) if reports.is_new else voters
         self._query_some([node for node in others if node not in reports.configs and node != state.me])
         self._bootstrap.begin(now_ns)
 
@@ -270,7 +275,7 @@ class Reconfiguration:
         state, voter_set, target = self._state, self._state.voter_set, self._desired.target(now_ns)
         if not voter_set.ready or not state.is_voter:
             return
-        unconfirmed = [node for node in self._desired.promotable(now_ns) if node not in self._desired.boots]
+        unconfirmed = self._desired.unconfirmed(now_ns)
         self._query_some(unconfirmed)
         if target is not None:
             self._proposer.decide(now_ns, self._proposal(target))
@@ -369,7 +374,7 @@ class Reconfiguration:
         state, voter_set = self._state, self._state.voter_set
         if not voter_set.ready or not state.is_voter:
             return
-        unconfirmed = [node for node in self._desired.promotable(now_ns) if node not in self._desired.boots]
+        unconfirmed = self._desired.unconfirmed(now_ns)
         self._query_some(unconfirmed)
         target, self._changes = self._desired.target(now_ns), 0
         cannot_wait = bool(voter_set.forgot) or state.is_closing

@@ -4,7 +4,7 @@ from collections.abc import Callable
 
 import msgspec
 
-from mpreg_consensus_raft.messages import AppendEntries, InstallSnapshot, InstallSnapshotResponse
+from mpreg_consensus_raft.messages import AppendEntries, AppendEntriesResponse, InstallSnapshot, InstallSnapshotResponse
 from mpreg_consensus_raft.state import RaftState
 from mpreg_consensus_raft.state_machine import HELD_BYTES_MAX, SnapshotData, states
 from mpreg_core import NodeId
@@ -28,6 +28,8 @@ class Follower:
         self._install = install
         self._incoming = (0, 0)  # leader's term and last index of the snapshot being received
         self._chunks = bytearray()
+        self._acknowledged: AppendEntriesResponse | None = None  # the last response to a matching AppendEntries
+        self._acknowledged_ns = 0
 
     def on_append_entries(self, now_ns: int, sender: NodeId, request: AppendEntries) -> None:
         """AppendEntries, receiver (figure 2)."""
@@ -60,8 +62,13 @@ class Follower:
             matched >= request.commit and log.term_at(request.commit) == request.term
         ):  # else more may be committed (5.4.2)
             state.mark_caught_up()
+        is_commit_notice = not request.entries and request.commit > state.commit
         self._commit_to(now_ns, min(request.commit, matched))
-        state.send_after_persist(sender, state.append_response(True, matched, request.round))
+        response = state.append_response(True, matched, request.round)
+        if is_commit_notice and response == self._acknowledged and now_ns - self._acknowledged_ns < state.heartbeat_ns:
+            return  # the leader has just got the same response, and the next heartbeat repeats a lost one
+        self._acknowledged, self._acknowledged_ns = response, now_ns
+        state.send_after_persist(sender, response)
 
     def _reject_hint(self, index: int) -> int:
         """Return the index to retry after: the end of the log, or before the conflicting term (5.3)."""

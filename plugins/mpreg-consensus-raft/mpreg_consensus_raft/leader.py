@@ -14,7 +14,7 @@ from mpreg_consensus_raft.messages import (
     InstallSnapshotResponse,
     TimeoutNow,
 )
-from mpreg_consensus_raft.state import RaftState
+from mpreg_consensus_raft.state import LONG_AGO_NS, RaftState
 from mpreg_consensus_raft.state_machine import encode
 from mpreg_core import NS_PER_MS, NS_PER_S, NodeId, Proposal
 
@@ -26,10 +26,11 @@ UNCOMMITTED_BYTES_MAX = 64 * 1024 * 1024
 PROMOTION_LAG_MAX = 64
 """A learner may become a voter when its log lags by at most this many entries (thesis, 4.2.1)."""
 
-COMMIT_NOTICE_DELAY_NS = NS_PER_MS
+COMMIT_NOTICE_DELAY_NS = 4 * NS_PER_MS
 """Maximum time that a new commit index waits to be piggybacked on the next `AppendEntries`.
 
-It applies only to the leader's own proposals while more entries are in flight, and halves the number of messages.
+It applies only to the leader's own proposals, and only in a series: more entries are in flight, or the last proposal
+came within this time after a commit. It saves a third of the messages.
 """
 
 PROMOTION_DELAY_NS = 60 * NS_PER_S
@@ -120,6 +121,9 @@ class Leader:
         self._batch: list[Proposal] = []
         """Proposals that the next `flush_batch` appends."""
         self._is_commit_sent = True
+        self._committed_ns = LONG_AGO_NS
+        self._is_series = False
+        """True if the last proposal closely followed a commit, so that another one is likely to follow its commit."""
         self._uncommitted_bytes = 0
         self.respond_to_read: Callable[[int, NodeId, int, int], None] = lambda now_ns, to, nonce, index: None
 
@@ -161,6 +165,7 @@ class Leader:
         self._unapplied[proposal.id] = len(proposal.value)
         self._uncommitted_bytes += len(proposal.value)
         self._batch.append(proposal)
+        self._is_series = now_ns - self._committed_ns < COMMIT_NOTICE_DELAY_NS
         state.set_timer("batch", now_ns + 1)
 
     def flush_batch(self, now_ns: int) -> None:
@@ -310,7 +315,8 @@ class Leader:
         match[state.me] = state.durable_index
         index, before = quorum_index(config, match), state.commit
         if index > state.commit and state.log.term_at(index) == state.term:
-            if index == state.log.last_index or self._is_awaited_by_others(before + 1, index):
+            self._committed_ns = now_ns
+            if (index == state.log.last_index and not self._is_series) or self._is_awaited_by_others(before + 1, index):
                 state.set_timer("batch", now_ns + 1)
             else:
                 state.timers.setdefault("batch", now_ns + COMMIT_NOTICE_DELAY_NS)
@@ -321,9 +327,9 @@ class Leader:
                 self._replicate()
 
     def _is_awaited_by_others(self, first: int, last: int) -> bool:
-        """True if one of these entries is another member's proposal, a no-op or a configuration."""
+        """True if one of these entries is another member's proposal, a removal (a lock release), or no proposal."""
         proposals = (self._state.log.entry(index).proposal for index in range(first, last + 1))
-        return any(proposal is None or proposal.proposer != self._state.me for proposal in proposals)
+        return any(proposal is None or proposal.gone or proposal.proposer != self._state.me for proposal in proposals)
 
     # ReadIndex and lease reads (thesis, 6.4)
 

@@ -389,7 +389,7 @@ class Raft:
             self._leader.on_applied(proposal.id)
             instance = applied.apply(proposal)
             if instance:
-                self._requests.on_decided(now_ns, proposal, instance)
+                self._requests.on_decided(now_ns, proposal, instance, is_ordered=not self._replay)
             elif instance is None:
                 self._requests.on_condition_failed(now_ns, proposal)
         self._on_applied(now_ns)

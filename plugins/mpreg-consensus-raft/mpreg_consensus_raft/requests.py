@@ -78,11 +78,11 @@ class LocalRequests:
         elif self._state.role == "leader":
             self._leader.propose(now_ns, forward.proposal)
 
-    def on_decided(self, now_ns: int, proposal: Proposal, instance: int) -> None:
-        """Report a proposal as committed and applied, with its decision index."""
+    def on_decided(self, now_ns: int, proposal: Proposal, instance: int, *, is_ordered: bool = False) -> None:
+        """Report a proposal as committed and applied, with its decision index. See `Decided.is_ordered`."""
         self._pending.pop(proposal.id, None)
         if proposal.key not in OWN_KEYS:
-            self._end(now_ns, proposal, "committed", instance)
+            self._end(now_ns, proposal, "committed", instance, is_ordered=is_ordered)
 
     def on_condition_failed(self, now_ns: int, proposal: Proposal) -> None:
         """Reject a local proposal whose compare-and-swap condition failed."""
@@ -110,7 +110,9 @@ class LocalRequests:
         elif state.leader:
             state.send(state.leader, ForwardProposal(proposal))
 
-    def _end(self, now_ns: int, proposal: Proposal, status: Status, instance: int = 0) -> None:
+    def _end(
+        self, now_ns: int, proposal: Proposal, status: Status, instance: int = 0, *, is_ordered: bool = False
+    ) -> None:
         ended = self._ended
         known = ended.pop(proposal.id, None)
         ended[proposal.id] = (proposal, status, now_ns)
@@ -118,7 +120,7 @@ class LocalRequests:
         while len(ended) > self._state.options.max_proposals or self._ended_bytes > ENDED_BYTES_MAX:
             self._ended_bytes -= len(ended.popitem(last=False)[1][0].value)
         made = proposal.id, proposal.key, proposal.value, proposal.proposer
-        self._state.emit(Decided(*made, status, {}, instance, proposal.created_ms))
+        self._state.emit(Decided(*made, status, {}, instance, proposal.created_ms, is_ordered=is_ordered))
 
     def views(self) -> Sequence[ProposalView]:
         """Return finished proposals, oldest first, then pending ones."""

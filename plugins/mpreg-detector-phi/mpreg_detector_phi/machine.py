@@ -275,11 +275,14 @@ class Phi:
             self._confirm_suspicion(peer)
 
     def _on_refusal(self, peer: Peer, *, certain: bool) -> None:
-        """Confirm a refusal or reset. A process that refuted such a verdict is filtered: it is only probed."""
+        """Confirm a refusal or reset. The refusal of a suspect needs no confirmation.
+
+        A process that refuted such a verdict is filtered: it is only probed.
+        """
         self._counts.refusals += 1
         if peer.refusing_process == peer.started_ms:
             self._send_heartbeat(peer, "stream")
-        elif self._now_ns >= peer.confirm_until_ns:
+        elif self._now_ns >= peer.confirm_until_ns and not (certain and peer.status == "suspect"):
             peer.confirm_until_ns = self._now_ns + CONFIRM_NS
             self._on_confirm_again(peer)
         elif certain and self._now_ns >= self._guard.quiet_until_ns:

@@ -161,9 +161,10 @@ class Swim:
     def on_evidence(self, now_ns: int, peer: NodeId, evidence: Evidence) -> Effects:
         """Confirm evidence from the transport at once.
 
-        `refused` and `reset` start a probe on both lanes. A refusal during that probe declares the member dead: the
-        host is up and the process is not. `unreachable` and `absent` start an ordinary probe. `heard` changes nothing:
-        a buffered frame may predate the crash, and only a refutation ends a suspicion.
+        `refused` and `reset` start a probe on both lanes. A refusal during that probe, or during the probe of a
+        suspect, declares the member dead: the host is up and the process is not. `unreachable` and `absent` start an
+        ordinary probe. `heard` changes nothing: a buffered frame may predate the crash, and only a refutation ends a
+        suspicion.
         """
         self._begin(now_ns)
         known = self._states.peers.get(peer)

@@ -6,7 +6,7 @@ open probe sends another ping.
 
 from collections.abc import Callable
 
-from mpreg_core import NS_PER_S, Effect, Emit, Lane, NodeId, RoundTrip, Send, ns
+from mpreg_core import NS_PER_MS, NS_PER_S, Effect, Emit, Lane, NodeId, RoundTrip, Send, ns
 from mpreg_core.toolbox import PauseGuard, Timers
 from mpreg_detector_swim.awareness import Awareness
 from mpreg_detector_swim.member_states import MemberStates, Peer
@@ -19,6 +19,9 @@ HEAL_INTERVALS = 5
 
 CONFIRM_AGAIN_NS = 1_100_000_000
 """The transport reports at most one piece of evidence a second for a peer: a confirming probe repeats after that."""
+
+DYING_NS = (10 * NS_PER_MS, 40 * NS_PER_MS, 160 * NS_PER_MS)
+"""Times after a reset at which the ping repeats. A dying process may still have the port open, and lose a ping."""
 
 CONFIRM_NS = 3 * NS_PER_S
 """Window in which a refused connection confirms an earlier refusal or reset."""
@@ -102,12 +105,17 @@ class Prober:
             probe.requester = requester
 
     def unreachable(self, now_ns: int, peer: Peer) -> None:
-        """Probe a member that the transport cannot reach."""
+        """Probe a member that the transport cannot reach, or that another member reports as failed."""
         if peer.probe is None:
             self.probe(now_ns, peer)
+        elif peer.status == SUSPECT and self._open[peer.probe].is_refused:
+            self._declare_refused(now_ns, peer, self._open[peer.probe])
 
     def refused(self, now_ns: int, peer: Peer, *, certain: bool) -> None:
         """Handle a refused port (`certain`) or a reset: probe on both lanes, and declare it dead on a refusal.
+
+        A verdict needs two pieces of evidence, and a suspicion counts as one. The transport reports a second refusal of
+        a port only after a second.
 
         A process that refuted such a verdict is behind a filter that refuses only this node. Its later refusals start
         an ordinary probe, in which helpers reach it.
@@ -116,13 +124,17 @@ class Prober:
         probe = self._open.get(peer.probe) if peer.probe is not None else None
         if peer.refusing_process == peer.started_ms:
             self.unreachable(now_ns, peer)
-        elif probe is None or not probe.confirm_until_ns:
+        elif probe is None or not (probe.confirm_until_ns or (certain and peer.status == SUSPECT)):
             probe = self.probe(now_ns, peer)
             if probe is not None:
-                probe.confirm_until_ns = now_ns + CONFIRM_NS
+                probe.confirm_until_ns, probe.is_refused = now_ns + CONFIRM_NS, certain
                 self._ping(peer, probe, "stream")
-                self._timers.set(("confirm", probe.seq), now_ns + CONFIRM_AGAIN_NS)
-        elif certain and not self._guard.quiet(now_ns):
+                self._confirm_later(now_ns, probe)
+        elif certain:
+            self._declare_refused(now_ns, peer, probe)
+
+    def _declare_refused(self, now_ns: int, peer: Peer, probe: Probe) -> None:
+        if not self._guard.quiet(now_ns):
             self._close(probe)
             peer.refusing_process = peer.started_ms
             self._states.declare_dead(now_ns, peer, "refused")
@@ -169,7 +181,12 @@ class Prober:
         if peer is not None and now_ns < probe.confirm_until_ns:
             self._ping(peer, probe, "datagram")
             self._ping(peer, probe, "stream")
-            self._timers.set(("confirm", seq), now_ns + CONFIRM_AGAIN_NS)
+            self._confirm_later(now_ns, probe)
+
+    def _confirm_later(self, now_ns: int, probe: Probe) -> None:
+        begun_ns = probe.confirm_until_ns - CONFIRM_NS
+        early = (begun_ns + after_ns for after_ns in DYING_NS if not probe.is_refused and begun_ns + after_ns > now_ns)
+        self._timers.set(("confirm", probe.seq), next(early, now_ns + CONFIRM_AGAIN_NS))
 
     def on_nack(self, helper: NodeId, seq: int) -> None:
         """Record that a helper is reachable but got no ack either."""

@@ -18,6 +18,7 @@ class Probe(Struct):
     - `requester`: the member that asked this node to confirm a suspicion, if any.
     - `confirm_until_ns`: until then, a refusal declares the target dead; 0 before the first refusal or reset.
     - `heals`: the target is already failed, so a timeout changes nothing.
+    - `is_refused`: a refusal, not a reset, began the confirmation.
     """
 
     seq: int
@@ -28,6 +29,7 @@ class Probe(Struct):
     requester: NodeId = ""
     confirm_until_ns: int = 0
     heals: bool = False
+    is_refused: bool = False
 
 
 class Relay(Struct, frozen=True):

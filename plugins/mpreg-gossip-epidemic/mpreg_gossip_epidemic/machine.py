@@ -55,6 +55,7 @@ from mpreg_gossip_epidemic.options import EpidemicOptions
 from mpreg_gossip_epidemic.peers import Peers
 from mpreg_gossip_epidemic.push import Pusher
 from mpreg_gossip_epidemic.recent import Recent, Seen, version_id
+from mpreg_gossip_epidemic.repair_lanes import RepairLanes
 from mpreg_gossip_epidemic.repair_limits import PendingRequests, RepairSender
 from mpreg_gossip_epidemic.selection import (
     Selection,
@@ -132,6 +133,7 @@ class EpidemicMachine:
         size = options.max_message_size
         self._anti_entropy = AntiEntropy(context.replica, self._repair_sender, self._pending, size)
         self._messages = MessageRepair(self._recent, self._seen, self._repair_sender, self._pending, size)
+        self._lanes = RepairLanes(selection, self._peers)
         self._counters = EpidemicCounters()
         self._exchange_ns: int | None = None
         self._fill: tuple[int, NodeId | None] | None = None  # when to make an extra exchange, and with whom
@@ -179,13 +181,14 @@ class EpidemicMachine:
                     return NOTHING
                 return self._on_news(now_ns, sender, news)
             case Branches():
-                return self._anti_entropy.on_branches(now_ns, sender, message)
+                self._lanes.on_compared(sender, differs=True)
+                return self._lanes.route(sender, self._anti_entropy.on_branches(now_ns, sender, message))
             case Leaves():
-                return self._anti_entropy.on_leaves(now_ns, sender, message)
+                return self._lanes.route(sender, self._anti_entropy.on_leaves(now_ns, sender, message))
             case Stamps():
-                return self._anti_entropy.on_stamps(now_ns, sender, message)
+                return self._lanes.route(sender, self._anti_entropy.on_stamps(now_ns, sender, message))
             case Want():
-                return self._anti_entropy.on_want(now_ns, sender, message)
+                return self._lanes.route(sender, self._anti_entropy.on_want(now_ns, sender, message))
             case Ids():
                 return self._messages.on_ids(now_ns, sender, message)
             case Pull():
@@ -299,6 +302,8 @@ class EpidemicMachine:
         self._recent.expire(now_ns)
         backoff = min(1 << max(0, self._quiet_rounds - BUSY_ROUNDS), max(1, IDLE_INTERVAL_NS // self._interval_ns))
         self._quiet_rounds = min(self._quiet_rounds + 1, QUIET_ROUNDS_MAX)
+        if backoff > 1:
+            self._lanes.on_quiet()
         # At rest the ring takes turns with the chosen member: one small datagram a round.
         targets: list[NodeId | None] = []
         if backoff == 1 or rng.random() < 0.5:
@@ -326,7 +331,9 @@ class EpidemicMachine:
     def _on_digest(self, now_ns: int, sender: NodeId, message: Digest) -> Effects:
         sends = self._repair_sender.send_next(now_ns, sender)
         if not sends:
-            sends = self._anti_entropy.on_root(sender, message.root) + self._messages.on_digest(now_ns, sender, message)
+            branches = self._anti_entropy.on_root(sender, message.root)
+            self._lanes.on_compared(sender, differs=bool(branches))
+            sends = self._lanes.route(sender, branches) + self._messages.on_digest(now_ns, sender, message)
         if sends:
             self._counters.differing += 1
             self._reset_backoff(now_ns)

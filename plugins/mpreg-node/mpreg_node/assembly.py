@@ -192,6 +192,10 @@ def settings_of(
     )
 
 
+def _keeps_connections(config: NodeConfig) -> bool:
+    return False not in (config.network.connection_pooling, config.transport.options.get("connection_pooling"))
+
+
 def changeable_settings(config: NodeConfig) -> dict[str, Any]:
     """Those of a node's settings that may change while it runs."""
     node, hubs, authentication = config.node, config.hubs, config.security.authentication
@@ -201,6 +205,8 @@ def changeable_settings(config: NodeConfig) -> dict[str, Any]:
         "home_address": _peer_address(config.peer(node.parent_hub)) if node.parent_hub else None,
         "primary_address": _peer_address(config.peer(node.stands_by_for)) if node.stands_by_for else None,
         "goes_home": node.goes_home,
+        "shortcuts": config.network.shortcuts,
+        "keeps_connections": _keeps_connections(config),
         "clusters_max": hubs.max_clusters,
         "seeds": tuple(Address(seed.host, membership=seed.port) for seed in config.seeds()),
         "bootstrap_expect": config.federation.bootstrap_expect or 0,

@@ -21,6 +21,7 @@ from mpreg_node.config.load import POOL_TIERS
 from mpreg_node.config.model import NodeConfig, SecuritySection
 from mpreg_node.config.problems import ConfigProblems, Problem, problem_at
 from mpreg_node.config.resolve import Chosen, Resolved, resolve, resolve_sockets
+from mpreg_node.observe import otel_variables
 from mpreg_node.observe.health import judge
 from mpreg_node.plugins.discovery import deprecated_names
 from mpreg_node.plugins.registry import Plugins
@@ -31,6 +32,9 @@ from mpreg_node.security.tokens import FileAuthenticator, tokens_of
 from mpreg_node.storage.group_commit import JournalWriter
 
 ResultT = TypeVar("ResultT")
+
+OPTIONAL_LISTENERS = frozenset(("consul", "dns", "gateway"))
+"""Services that come with mpreg, and do not serve its HTTP API."""
 
 LOOPBACK_ONLY = "no authentication is configured: the HTTP API listens on loopback only"
 NO_KEYS = (
@@ -84,7 +88,7 @@ def plan_of(
     authenticator = tried(lambda: tokens_of(config))
     service_plan = _service_plan(config, backend)
     tried(lambda: _check_host(config))
-    if config.monitoring.tracing.enabled:
+    if is_traced(config):
         tried(_need_exporter)
     tiers = tiers_of(config.node.hub_tier)
     resolved = tried(lambda: resolve(config, plugins, specs, tiers))
@@ -103,7 +107,7 @@ def plan_of(
     journal.check()
     own = own_certificate(tls, clock.wall_ms()) if tls is not None else None
     late = judge(own) if own is not None else None
-    http = NO_HTTP if not plugins.services else "" if _is_open(config) else LOOPBACK_ONLY
+    http = NO_HTTP if not plugins.services.keys() - OPTIONAL_LISTENERS else "" if _is_open(config) else LOOPBACK_ONLY
     is_local = not _has_host(config) and not _may_meet_others(config)
     return Plan(
         config=config,
@@ -120,6 +124,7 @@ def plan_of(
             *config.warnings,
             *resolved.warnings,
             *deprecated_names(config),
+            *(otel_variables.warnings() if is_traced(config) else ()),
             *([problem_at(("security", "cert_file"), late[1], config.origins)] if late else ()),
             *([Problem("", 0, "", NO_KEYS)] if is_local else ()),
             *([Problem("", 0, "", http)] if services and http else ()),
@@ -138,6 +143,11 @@ def _collect_problems(config: NodeConfig, problems: list[Problem], step: Callabl
     return None
 
 
+def is_traced(config: NodeConfig) -> bool:
+    """True if the configuration enables tracing, and no standard variable switches it off."""
+    return config.monitoring.tracing.enabled and not otel_variables.is_disabled()
+
+
 def _need_exporter() -> None:
     try:
         import opentelemetry.exporter.otlp.proto.http
@@ -145,6 +155,8 @@ def _need_exporter() -> None:
     except ImportError:
         message = "traces need the extra `otel`: run pip install '.[otel]' in a clone of mpreg, or set this to false"
         raise ConfigError(message, where="monitoring.tracing.enabled") from None
+    except ValueError as error:  # the SDK reads some variables when it is imported
+        raise ConfigError(f"an OTEL_* variable is wrong: {error}", where="monitoring.tracing") from None
 
 
 def tiers_of(tier: Tier) -> tuple[PoolTier, ...]:

@@ -10,6 +10,7 @@ the decision. The worker counts from before its request, so its own timeout alwa
 
 A hub delivers a job only after a read barrier, when it knows all that was decided before the job: the earlier jobs of
 the same key, and other copies of the job (`deduplication`). One barrier covers all jobs since the last one.
+An engine that reports all decisions in one order (`Decided.is_ordered`) makes the barrier unnecessary.
 """
 
 from collections import deque
@@ -292,7 +293,10 @@ class QueueBroker:
             if event.key.startswith(PAGE_PREFIX):
                 slot = self.job_index.slot(int(event.key[len(PAGE_PREFIX) :]))
                 self._turnover_before_waking()
-                self.job_index.learn_page(slot, event.index, page_decoder.decode(event.value), visible_ns)
+                page = page_decoder.decode(event.value)
+                self.job_index.learn_page(slot, event.index, page, visible_ns)
+                if event.is_ordered:
+                    self.job_index.release(slot, page.number, slot.unconfirmed)
             else:
                 slot = self.job_index.slot(int(event.key[len(DELIVERIES_PREFIX) :]))
                 self.job_index.learn_deliveries(slot, event.index, deliveries_decoder.decode(event.value), visible_ns)
@@ -362,7 +366,9 @@ class QueueBroker:
             self._state.count("mpreg_jobs_total", len(proposed.jobs), step="put")
             for _, pending in proposed.jobs:
                 pending.done()
-            if proposed.change.claims:
+            if proposed.change.claims and not proposed.slot.unconfirmed:
+                self._deliver_with_put(proposed.slot, proposed.change, has_quorum=True)
+            elif proposed.change.claims:
                 self.consensus.after_read(partial(self._deliver_with_put, proposed.slot, proposed.change))
             return
         for consumer, _, _ in reversed(proposed.change.claims):

@@ -3,8 +3,8 @@
 A producer whose hub fails enqueues the same jobs at another hub. The engine may commit both pages, in any order,
 because they are in different slots. So each hub applies these rules to the decisions:
 
-1. A hub delivers a job only after a read barrier that began after it learned of the job. So a hub that delivers the
-   later of two copies knows the earlier one.
+1. A hub delivers a job only after a read barrier that began after it learned of the job, or if it learned of the job in
+   the order of the engine's log. So a hub that delivers the later of two copies knows the earlier one.
 2. No copy is delivered while another one is live. The copy with the worse rank is discarded by a compare-and-swap of
    its delivery state. A rank only improves, so two hubs never discard both copies.
 3. A copy of an acknowledged job is discarded. A page carries the ids that were acknowledged in its slot before

@@ -134,7 +134,8 @@ class JobIndex:
             queue = self.queue(slot.page.queue)
             for position in slot.unconfirmed.intersection(positions):
                 slot.unconfirmed.remove(position)
-                heappush(queue.ready, (page, slot.number, position))
+                if position not in slot.invisible:  # else `expire_timeouts` makes it a candidate
+                    heappush(queue.ready, (page, slot.number, position))
             if not slot.unconfirmed:
                 queue.unconfirmed.pop(slot.number, None)
 

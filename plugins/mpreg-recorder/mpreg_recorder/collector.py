@@ -15,9 +15,9 @@ from typing import Any
 
 import anyio
 
+from mpreg_client.wire.opaque import HEAD_BYTES, frame_chunk
 from mpreg_core import TIERS, ForbiddenError, HandlerError, Json, NodeId, NoRouteError, NotFoundError, Request, Tier
 from mpreg_node import FeatureAccess
-from mpreg_recorder.chunks import HEAD_BYTES, frame_chunk
 
 IS_WANTED, BEGIN, READ = "mpreg.recorder.is-wanted", "mpreg.recorder.begin", "mpreg.recorder.read"
 

@@ -1,6 +1,8 @@
 """`mpreg replay`: runs the latest minutes of a node again."""
 
+import os
 import sys
+from contextlib import suppress
 from datetime import UTC, datetime
 from functools import partial
 from secrets import token_bytes
@@ -97,6 +99,8 @@ def command(
 
     Example: mpreg replay incident.rec --until "us-east-2 failed"
     """
+    for file in files:
+        _refuse_another_kind(file)
     from mpreg_recorder.allowlist import trusted
     from mpreg_recorder.sandbox import run_sandboxed
 
@@ -121,6 +125,14 @@ def command(
     _write(found, moments, as_json=wants_json(output))
     if not all(each["same"] for each in found):
         raise SystemExit(NO)
+
+
+def _refuse_another_kind(file: str) -> None:
+    """End the program if a file does not begin as a recording, before the slow imports. `_read` finds all else."""
+    if os.path.isfile(file):  # a pipe can be read only once
+        with suppress(OSError), open(file, "rb") as opened:
+            if b'"recording"' not in opened.readline(1024 * 1024):
+                fail(f"{file}: expected a recording that `mpreg record` made, got another file")
 
 
 def _analyze(files: list[str], requested: Requested) -> dict[str, Any]:
@@ -210,11 +222,10 @@ def _found(recording: "Recording", run: Run, route: str, detector: str) -> dict[
 
 
 def _read(file: str) -> "Recording":
-    from mpreg_recorder.recording import BadRecordingError, read
+    from mpreg_recorder.recording import BadRecordingError, lines_in, read
 
     try:
-        with open(file, encoding="utf-8") as lines:
-            return read(lines)
+        return read(lines_in(file))
     except FileNotFoundError:
         fail(f"{file}: there is no such file")
     except OSError as error:

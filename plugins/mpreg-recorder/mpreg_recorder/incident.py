@@ -11,7 +11,7 @@ from typing import Any
 from mpreg_core import InvalidInputError, MemberChanged
 from mpreg_recorder.event_search import EventSearch
 from mpreg_recorder.input_log import Segment
-from mpreg_recorder.recording import BadRecordingError, Recording, read
+from mpreg_recorder.recording import BadRecordingError, Recording, lines_in, read
 from mpreg_recorder.replay import Replay, Step
 from mpreg_recorder.sandbox import run_sandboxed
 
@@ -91,8 +91,7 @@ def first_event(file: Path, text: str) -> str:
 def _first_event(file: Path, text: str) -> tuple[str, str]:
     """Return the event, and what is wrong with the recording. At least one of them is empty."""
     try:
-        with file.open(encoding="utf-8") as lines:
-            recording = read(lines)
+        recording = read(lines_in(file))
     except BadRecordingError as error:
         return "", error.message
     if not recording.head.is_replayable:

@@ -17,7 +17,9 @@ from zlib import crc32
 
 from msgspec import Struct, msgpack
 
-from mpreg_recorder.chunks import zero_chunks
+from mpreg_client.wire.opaque import MARK
+from mpreg_node.kernel.actions import Transmit
+from mpreg_recorder.chunks import FRAME_HEAD_BYTES, zero_chunks
 from mpreg_recorder.serialization import freeze, is_of_driver
 
 ENTRIES = 64
@@ -86,6 +88,7 @@ class InputLog:
         self.entries: list[tuple[Any, ...]] = []
         self.actions: list[Sequence[Any]] = []
         self.entries_max = ENTRIES
+        self.has_zeros = False  # the next segment ends with the zeros of a chunk
         self.now_ns = 0
         self._shared: dict[str, dict[Any, Any]] = {}  # by path, what the driver changes by itself
         self._shared_before: dict[str, dict[Any, Any]] = {}
@@ -109,8 +112,8 @@ class InputLog:
         entries, actions = self.entries, self.actions
         if entries and not self._has_ended:
             try:
-                segment = Segment(entries[0][1], _packed(entries), checksum(actions), repeats)
-                self.entries_max = ENTRIES
+                segment = Segment(entries[0][1], _packed(entries), checksum(actions), repeats or self.has_zeros)
+                self.entries_max, self.has_zeros = ENTRIES, False
                 self._keep(segment)
             except Exception as error:
                 self.end(error)
@@ -237,6 +240,7 @@ def checksum(actions: Sequence[Sequence[Any]]) -> int:
     counts, wanted = [*map(len, actions)], [*chain.from_iterable(actions)]
     if len(wanted) > MANY:
         del wanted[MANY // 2 : -MANY // 2]
+    wanted = [_abridged(it) if type(it) is Transmit and len(it.frame) > LONG else it for it in wanted]
     try:
         packed = _pack_actions((counts, wanted))
     except OverflowError:  # MessagePack has no numbers of more than 64 bits, and JSON has
@@ -245,6 +249,11 @@ def checksum(actions: Sequence[Sequence[Any]]) -> int:
     if len(packed) > LONG:
         packed = b"%d %b %b" % (len(packed), packed[: LONG // 2], packed[-LONG // 2 :])
     return crc32(packed)
+
+
+def _abridged(action: Transmit) -> tuple[object, ...]:
+    """Return a large frame's destination, length and beginning, without a chunk."""
+    return action.to, action.plane, len(action.frame), action.frame[:FRAME_HEAD_BYTES].partition(MARK)[0]
 
 
 def noted(value: Any) -> Any:

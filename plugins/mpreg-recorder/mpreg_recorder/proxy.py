@@ -13,7 +13,7 @@ from typing import Any
 
 from msgspec import Struct
 
-from mpreg_recorder.chunks import zero_chunks
+from mpreg_recorder.chunks import FRAME_HEAD_BYTES, zero_chunks
 from mpreg_recorder.input_log import (
     ANSWER,
     HANDLES,
@@ -205,7 +205,7 @@ def _frames(log: InputLog, on_frames: Callable[..., list[Any]]) -> Callable[...,
     ) -> list[Any]:
         actions = on_frames(now_ns, plane, source, frames, lane, identity)
         size = len(frames[0]) if len(frames) == 1 else sum(map(len, frames))
-        kept = frames if size <= LARGE else [*map(zero_chunks, frames)]
+        kept = frames if size <= LARGE else [zero_chunks(frame, FRAME_HEAD_BYTES) for frame in frames]
         note(("on_frames", now_ns, plane, source, kept, lane, identity))
         note_actions(actions)
         if size > LARGE:
@@ -224,7 +224,7 @@ def _handled(log: InputLog, on_handled: Callable[..., list[Any]]) -> Callable[..
         now_ns: int, call: str, code: str, payload: bytes, message: str = "", *, delivered: bool = True
     ) -> list[Any]:
         actions = on_handled(now_ns, call, code, payload, message, delivered=delivered)
-        kept = zero_chunks(payload) if len(payload) > LARGE else payload
+        kept = zero_chunks(payload, FRAME_HEAD_BYTES) if len(payload) > LARGE else payload
         note(("on_handled", now_ns, call, code, kept, message, delivered))
         note_actions(actions)
         if len(entries) >= log.entries_max or len(payload) > LARGE:
@@ -244,9 +244,11 @@ def _request(log: InputLog, ask: Callable[..., str]) -> Callable[..., str]:
         calls = log.calls
         if calls is not None:
             who = ANSWER if is_of_driver(getattr(answer, "func", None)) else noted(answer)
-            calls.append(("requests/ask", (who, *given), named))
+            kept = given
             if len(given[1]) > LARGE:  # the payload
-                log.entries_max = 1
+                kept = (given[0], zero_chunks(given[1], FRAME_HEAD_BYTES), *given[2:])
+                log.entries_max, log.has_zeros = 1, kept[1] is not given[1]
+            calls.append(("requests/ask", (who, *kept), named))
         return ask(answer, *given, **named)
 
     return recorded

@@ -17,6 +17,7 @@ from typing import Any
 import msgspec
 from msgspec import Struct, json, msgpack, structs
 
+from mpreg_client.wire import opaque
 from mpreg_node.config.redact import redact, secrets_in
 from mpreg_node.kernel.item_store import make_item
 from mpreg_recorder.serialization import Freezer, thaw
@@ -117,6 +118,8 @@ class Pseudonymizer:
             return self.noise(data)
         if data[0] == MARK:
             return data[:1] + self.noise(data[1:])
+        if data.startswith(opaque.MARK):
+            return data[: opaque.HEAD_BYTES].ljust(len(data), b"\0")
         if data[0] >= ASCII:
             return self._packed(data, own=own)
         return _without_passwords(data) if own else self.text(data)

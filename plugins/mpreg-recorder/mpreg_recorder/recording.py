@@ -28,6 +28,9 @@ FIRST_COMMIT = "2c48a603"
 """The only release that wrote recordings without `Head.build`. It calls itself 0.1.0."""
 
 PART_BYTES = 512 * 1024
+HEAD_BYTES_MAX = 1024 * 1024
+LINE_BYTES_MAX = 64 * 1024 * 1024
+"""Bound of every other line, and of its data when it is decompressed."""
 COMPRESSION_LEVEL = 1
 """zlib's fastest level."""
 
@@ -126,6 +129,15 @@ class Recording(Struct, frozen=True):
         return lines_of(self.head, lambda begin, count: self.frozen[begin : begin + count], self.segments)
 
 
+def lines_in(file: str | Path) -> Iterator[str]:
+    """Yield the lines of a file. It stops at one that is too long for a recording, which `read` then refuses."""
+    with open(file, "rb") as opened:
+        bytes_max = HEAD_BYTES_MAX
+        while 0 < len(line := opened.readline(bytes_max)) < bytes_max:
+            yield line.decode()
+            bytes_max = LINE_BYTES_MAX
+
+
 def read(lines: Iterable[str]) -> Recording:
     """Parse the lines of a file, without unpickling. Raises `BadRecordingError`."""
     frozen, segments, head, end = bytearray(), [], None, None
@@ -141,7 +153,7 @@ def read(lines: Iterable[str]) -> Recording:
                 segments.append(Segment(begun_ns, _unpacked(entries), checksum))
             else:
                 end = found["pieces"]
-    except (ValueError, KeyError, TypeError, AttributeError, zlib.error, msgspec.ValidationError):
+    except (ValueError, KeyError, TypeError, AttributeError, RecursionError, zlib.error, msgspec.ValidationError):
         end = None
     if head is None:
         raise BadRecordingError("expected a recording that `mpreg record` made, got another file")
@@ -163,4 +175,8 @@ def _packed(data: bytes) -> str:
 
 
 def _unpacked(text: str) -> bytes:
-    return zlib.decompress(base64.b64decode(text))
+    decompressor = zlib.decompressobj()
+    data = decompressor.decompress(base64.b64decode(text), LINE_BYTES_MAX)
+    if not decompressor.eof:
+        raise ValueError("its data is truncated or too large")
+    return data

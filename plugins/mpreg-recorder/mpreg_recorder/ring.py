@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 
 from mpreg_core import NS_PER_S
+from mpreg_recorder.chunks import zero_entries
 from mpreg_recorder.input_log import Segment
 from mpreg_recorder.snapshots import Snapshot
 
@@ -88,7 +89,7 @@ class Ring:
 
     def segments(self) -> Iterable[Segment]:
         """Return all segments since that snapshot. Later changes of the ring do not affect the result."""
-        return map(_decompressed, [segment for interval in self._intervals for segment in interval.segments])
+        return map(_readable, [segment for interval in self._intervals for segment in interval.segments])
 
 
 def _compressed(segment: Segment) -> Segment:
@@ -99,7 +100,8 @@ def _compressed(segment: Segment) -> Segment:
     return segment._replace(entries=zlib.compress(segment.entries, COMPRESSION_LEVEL))
 
 
-def _decompressed(segment: Segment) -> Segment:
-    if not segment.repeats or segment.entries[0] != COMPRESSED:
-        return segment
-    return segment._replace(entries=zlib.decompress(segment.entries))
+def _readable(segment: Segment) -> Segment:
+    """Return a segment as a recording has it: not compressed, and without the contents of chunks."""
+    is_compressed = segment.repeats and segment.entries[0] == COMPRESSED
+    entries = zlib.decompress(segment.entries) if is_compressed else segment.entries
+    return segment._replace(entries=zero_entries(entries))

@@ -5,9 +5,12 @@ gets a new client.
 """
 
 import asyncio
+import re
 import ssl
+import time
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
+from functools import partial
 from itertools import cycle, islice
 from random import uniform
 
@@ -15,8 +18,9 @@ import anyio
 from nats.aio.client import Client
 from nats.aio.subscription import Subscription
 from nats.errors import Error as NatsError
+from nats.errors import SlowConsumerError
 
-from mpreg_core.sockets import reason_of
+from mpreg_core.sockets import check_pem_sizes, reason_of
 from mpreg_transport_nats.options import NatsOptions
 
 CONNECT_S = 2.0
@@ -26,6 +30,11 @@ RETRY_S = 0.25
 PING_S, PONG_S = 1.0, 2.0
 """A server that hangs is noticed after three seconds, before failure detectors suspect a member."""
 
+DENIED_S = 10.0
+"""A refused publish is reported until the server has refused none for so long."""
+
+KEY_FILE_BYTES_MAX = 1024 * 1024
+
 CONNECTION_ERRORS = (OSError, TimeoutError, NatsError, RuntimeError)
 """Exceptions for a broken connection. uvloop raises `RuntimeError` on a write to a closed one."""
 
@@ -33,7 +42,12 @@ CONNECTION_ERRORS = (OSError, TimeoutError, NatsError, RuntimeError)
 class Link:
     """A self-reconnecting connection. `client` is None while it is down, and `failure` says why.
 
-    `listen` subscribes on each new connection, and may reject it by raising. `on_change` is called on each change.
+    `denied` is the server's error while it refuses to publish to some subject. The connection stays, because other
+    subjects may work. A server does not announce a new permission, so the link keeps publishing to `inbox` meanwhile.
+    `dropped` counts the messages that the client dropped because this node read too slowly.
+
+    `listen` subscribes on each new connection, and `check` tests it afterwards. Both may reject it by raising.
+    `on_change` is called when the connection changes, and `on_denied` when `denied` does.
     """
 
     def __init__(
@@ -42,15 +56,23 @@ class Link:
         name: str,
         inbox: str,
         listen: Callable[[Client], Awaitable[Sequence[Subscription]]],
+        check: Callable[[Client], Awaitable[None]],
         on_change: Callable[[], None],
+        on_denied: Callable[[], None],
     ) -> None:
         self.client: Client | None = None
-        self.failure = ""
+        self.failure = self.denied = ""
+        self.dropped = 0
+        self._denied_at = 0.0
+        self._server = ""
+        self._error = ""  # the first one of the current connection
         self._options = options
         self._name = name
         self._inbox = inbox
         self._listen = listen
+        self._check = check
         self._on_change = on_change
+        self._on_denied = on_denied
         self._servers = cycle(options.servers)
         self._subscriptions: Sequence[Subscription] = ()
         self._disturbed = asyncio.Event()  # set if something is wrong with the connection
@@ -68,36 +90,40 @@ class Link:
                 await asyncio.sleep(uniform(0.5, 1.5) * RETRY_S)
                 continue
             await self._watch(self.client)
-            broken, self.client, self.failure = (
-                self.client,
-                None,
-                f"{_without_credentials(server)}: the connection broke",
-            )
+            broken, self.client, self.denied = self.client, None, ""
+            cause = self._error or (_reason(broken.last_error) if broken.last_error else "")
+            self.failure = f"{self._server}: the connection broke" + (f": {cause}" if cause else "")
             self._on_change()
             await self._end(broken)
 
     async def _watch(self, client: Client) -> None:
         """Return when the connection breaks. The client does not report every break, so the server is pinged too."""
-        while client.is_connected:
+        while client.is_connected and not self._error:
             self._disturbed.clear()
             try:
                 async with asyncio.timeout(PING_S):
                     await self._disturbed.wait()
             except TimeoutError:
                 try:
+                    if self.denied:
+                        await client.publish(self._inbox)
                     await client.flush(PONG_S)  # type: ignore[arg-type]
                 except CONNECTION_ERRORS:
                     return
+                if self.denied and time.monotonic() - self._denied_at > DENIED_S:
+                    self.denied = ""
+                    self._on_denied()
 
     async def _connect(self, server: str) -> Client | None:
         client = Client()
-        self.failure = ""
+        self._server, self._error = _without_credentials(server), ""
         try:
             async with asyncio.timeout(2 * CONNECT_S):
+                _check_key_file(self._options)
                 await client.connect(
                     [server],
                     name=self._name,
-                    error_cb=self._on_error,
+                    error_cb=partial(self._on_error, client),
                     disconnected_cb=self._on_end,
                     closed_cb=self._on_end,
                     max_reconnect_attempts=1,
@@ -112,21 +138,32 @@ class Link:
                 self._subscriptions = await self._listen(client)
                 for _ in range(2):  # the client's first ping may overtake the subscriptions
                     await client.flush()
-                if self.failure:  # it may not subscribe
-                    raise ConnectionRefusedError(self.failure)
-        except (*CONNECTION_ERRORS, ValueError) as error:
-            self.failure = f"{_without_credentials(server)}: {self.failure or reason_of(error)}"
+                if self._error:  # it may not publish or subscribe
+                    raise ConnectionRefusedError(self._error)
+                await self._check(client)
+        except Exception as error:  # nats-py passes on the errors of the libraries below it
+            self.failure = f"{self._server}: {self._error or _reason(error)}"
             await self._end(client)
             return None
         except BaseException:  # the node stops
             with anyio.CancelScope(shield=True):
                 await self._end(client)
             raise
+        self.failure = ""
         return client
 
-    async def _on_error(self, error: Exception) -> None:
-        self.failure = self.failure or reason_of(error)
-        self._disturbed.set()
+    async def _on_error(self, client: Client, error: Exception) -> None:
+        """An error of the client or the server. After most, the connection is replaced."""
+        if isinstance(error, SlowConsumerError):
+            self.dropped += 1
+        elif client is self.client and "permissions violation for publish" in str(error).lower():
+            self._denied_at = time.monotonic()
+            if not self.denied:
+                self.denied = f"{self._server}: {_reason(error)}"
+                self._on_denied()
+        else:
+            self._error = self._error or _reason(error)
+            self._disturbed.set()
 
     async def _on_end(self) -> None:
         self._disturbed.set()
@@ -157,11 +194,40 @@ class Link:
         return await anyio.to_thread.run_sync(_context, options)
 
 
+def _check_key_file(options: NatsOptions) -> None:
+    """Raise `ValueError` if the file has no nkey seed. nats-py's errors name neither the file nor the cause."""
+    for name in ("credentials_file", "nkey_file"):
+        if path := getattr(options, name):
+            try:
+                with open(path, "rb") as file:
+                    content = file.read(KEY_FILE_BYTES_MAX + 1)
+            except OSError as error:
+                raise ValueError(f"cannot read {name} {path}: {reason_of(error)}") from error
+            if len(content) > KEY_FILE_BYTES_MAX:
+                raise ValueError(f"{name} {path}: expected at most {KEY_FILE_BYTES_MAX} bytes, got more")
+            if not re.search(rb"^SU[A-Z2-7]{56}\s*$", content, re.MULTILINE):
+                raise ValueError(f"{name} {path}: expected a line with a user's nkey seed, which begins with SU")
+
+
 def _context(options: NatsOptions) -> ssl.SSLContext:
-    context = ssl.create_default_context(cafile=options.ca_file or None)
-    if options.cert_file:
-        context.load_cert_chain(options.cert_file, options.key_file or None)
+    files = f"ca_file {options.ca_file}"
+    try:
+        check_pem_sizes(options.ca_file)
+        context = ssl.create_default_context(cafile=options.ca_file or None)
+        if options.cert_file:
+            files = f"cert_file {options.cert_file} and its key"
+            check_pem_sizes(options.cert_file, options.key_file)
+            context.load_cert_chain(options.cert_file, options.key_file or None, password="")  # never prompt
+    except OSError as error:
+        raise ValueError(f"cannot load {files}: {reason_of(error)}") from error
     return context
+
+
+def _reason(error: Exception) -> str:
+    reason = reason_of(error)
+    if "permissions violation" in reason.lower():
+        return f"{reason} (allow this user to publish and subscribe to PREFIX.FEDERATION.>)"
+    return reason
 
 
 def _without_credentials(server: str) -> str:

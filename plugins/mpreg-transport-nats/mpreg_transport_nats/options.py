@@ -11,7 +11,7 @@ class NatsOptions(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True)
     """NATS servers and credentials.
 
     - `servers`: the URLs of NATS servers of one cluster or supercluster. If there are several, list at least two. A
-      user and a password may be in the URL. `tls://` requires TLS.
+      user and a password may be in the URL. `tls://`, `ca_file` and `cert_file` each require TLS.
     - `token`: the token, for token authentication.
     - `credentials_file`: the `.creds` file of this node's user, if the servers use accounts.
     - `nkey_file`: the file with this node's nkey seed, for nkey authentication.

@@ -18,6 +18,9 @@ ACK, ABSENT = "taken", "absent"
 CLAIM = "claim"
 """Request kind that detects another node with the same address."""
 
+ECHO = "echo"
+"""Kind of a message that a node sends to itself, to test its subscription."""
+
 
 def token_of(text: str) -> str:
     """Escape a text as one token of a subject."""

@@ -25,10 +25,21 @@ from mpreg_core import (
     TransportError,
     Trouble,
 )
-from mpreg_transport_nats.link import CONNECTION_ERRORS, Link
+from mpreg_transport_nats.link import CONNECT_S, CONNECTION_ERRORS, Link
 from mpreg_transport_nats.options import NatsOptions
 from mpreg_transport_nats.peers import WINDOW_BYTES, Peer, pieces
-from mpreg_transport_nats.subjects import ABSENT, ACK, CLAIM, DATAGRAM, MORE, STREAM, address_of, subject_of, token_of
+from mpreg_transport_nats.subjects import (
+    ABSENT,
+    ACK,
+    CLAIM,
+    DATAGRAM,
+    ECHO,
+    MORE,
+    STREAM,
+    address_of,
+    subject_of,
+    token_of,
+)
 
 ACK_TIMEOUT_S = 10.0
 """A peer that takes longer to acknowledge a message is unreachable."""
@@ -59,6 +70,7 @@ class NatsTransport:
         self._reported_at: dict[tuple[Endpoint, Trouble], float] = {}
         self._counts: defaultdict[str, int] = defaultdict(int)
         self._closed = asyncio.Event()
+        self._echoed = asyncio.Event()
 
     async def serve(
         self,
@@ -75,7 +87,16 @@ class NatsTransport:
         }
         self._home = next(iter(self._own.values()))
         inbox = subject_of(self._base, self._home, self._home, "inbox")
-        link = self._link = Link(self._options, f"mpreg {self._node}", inbox, self._listen, self._on_link)
+        link = Link(
+            self._options,
+            f"mpreg {self._node}",
+            inbox,
+            self._listen,
+            self._check_echo,
+            self._on_link,
+            self._report_link,
+        )
+        self._link = link
         async with anyio.create_task_group() as tasks:
             tried = asyncio.Event()
             tasks.start_soon(link.maintain, tried)
@@ -86,7 +107,7 @@ class NatsTransport:
             tasks.cancel_scope.cancel()
 
     async def _listen(self, client: Client) -> list[Subscription]:
-        """Listen on a new connection. Raises `ConnectionRefusedError` if another node has the same address."""
+        """Listen on a new connection. Raises `ConnectionRefusedError` if it is of no use."""
         try:
             holder = await client.request(subject_of(self._base, self._home, self._home, CLAIM), timeout=CLAIM_S)
             if holder.data != self._run_id:
@@ -96,13 +117,28 @@ class NatsTransport:
         below = {plane: subject_of(self._base, own, own, "").rsplit(".", 2)[0] for plane, own in self._own.items()}
         return [await client.subscribe(f"{token}.>", cb=partial(self._read, plane)) for plane, token in below.items()]
 
+    async def _check_echo(self, client: Client) -> None:
+        """Raise `ConnectionRefusedError` if a message to this node does not arrive: a `deny` rule sends no error."""
+        subject = subject_of(self._base, self._home, self._home, ECHO)
+        self._echoed.clear()
+        await client.publish(subject)
+        with anyio.move_on_after(CONNECT_S):
+            await self._echoed.wait()
+        if not self._echoed.is_set():
+            why = f"a message to this node's own subject {subject} does not arrive: check the user's permissions"
+            raise ConnectionRefusedError(why)
+
     def _on_link(self) -> None:
         assert self._link is not None
-        is_up, failure = self._link.client is not None, self._link.failure
         for peer in self._peers.values():
-            peer.settle(failure or "reconnected to the server")
+            peer.settle(self._link.failure or "reconnected to the server")
         self._partial_frames.clear()
-        self._sink.on_link(is_up, failure)
+        self._report_link()
+
+    def _report_link(self) -> None:
+        link = self._link
+        assert link is not None
+        self._sink.on_link(link.client is not None and not link.denied, link.failure or link.denied)
 
     # in
 
@@ -131,6 +167,8 @@ class NatsTransport:
                 peer.is_reachable = False
         elif kind == CLAIM:
             await message.respond(self._run_id)
+        elif kind == ECHO:
+            self._echoed.set()
 
     def _take(self, plane: Plane, source: Endpoint, data: bytes, *, is_new: bool) -> None:
         partial_frame = self._partial_frames.pop((source, plane), None)
@@ -256,4 +294,6 @@ class NatsTransport:
 
     def stats(self) -> Mapping[str, int]:
         """See `mpreg_core.Transport`."""
-        return {**self._counts, "connections_open": int(self._link is not None and self._link.client is not None)}
+        link = self._link
+        dropped = {"dropped_slow_consumer": link.dropped} if link is not None and link.dropped else {}
+        return {**self._counts, **dropped, "connections_open": int(link is not None and link.client is not None)}

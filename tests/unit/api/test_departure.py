@@ -98,6 +98,16 @@ WRITES = [
     ("PUT", "/api/registry/clusters/{id}/heartbeat", {}, False),
     ("DELETE", "/api/registry/clusters/{id}", None, False),
     ("POST", "/api/gossip/test-message", None, False),
+    *(("POST", f"/api/{kind}/{{name}}/acquire", None, True) for kind in ("locks", "leaders")),
+    *(
+        ("POST", f"/api/{kind}/{{name}}/{verb}", {"token": 1}, False)
+        for kind in ("locks", "leaders")
+        for verb in ("renew", "release")
+    ),
+    ("POST", "/api/queues/{name}/put", {"jobs": [{}]}, True),
+    ("POST", "/api/queues/{name}/fetch", None, True),
+    *(("POST", f"/api/queues/{{name}}/{verb}", {"receipt": ""}, False) for verb in ("ack", "nak", "extend")),
+    ("POST", "/api/counters/{key}", None, False),
 ]
 
 
@@ -110,9 +120,10 @@ async def test_a_draining_node_takes_over_http_what_is_done_at_once_and_refuses_
     runner = node("hub", "local", "us", **WITH_HTTP)
     async with runner as api, httpx2.AsyncClient(base_url=f"http://{runner.served['http']}", trust_env=False) as http:
         await api.register(Cluster(id="known", services=("s",)))
+        await http.post("/api/locks/first/acquire", json={"wait": 30})  # the pool decides by now
         await api.drain()
         for method, path, body, is_refused in WRITES:
-            answer = await http.request(method, path.format(key="k", id="known"), json=body)
+            answer = await http.request(method, path.format(key="k", id="known", name="n"), json=body)
             assert (answer.status_code == 503) == is_refused, (method, path, answer.text)
             if is_refused:
                 error = answer.json()["error"]

@@ -11,7 +11,8 @@ import yaml
 from prometheus_client.parser import text_string_to_metric_families
 
 from mpreg_admin_http.metrics import NodeMetrics
-from mpreg_core import Occurrence, RequestDone, RoundTrip
+from mpreg_admin_http.request_batches import Batch
+from mpreg_core import Occurrence, RoundTrip
 
 ROOT = Path(__file__).resolve().parents[3]
 FOLDER = ROOT / "contrib" / "deploy" / "prometheus"
@@ -32,8 +33,8 @@ def names(expression):
 async def test_alerts_and_dashboard_use_only_metrics_that_a_node_has(node):
     async with node("r", "regional", "us") as r:
         metrics = NodeMetrics(r, [])
-        for event in (RoundTrip("b", 1), RequestDone("s", "ok", 1, 1)):  # series with labels begin with the first event
-            metrics.on_event(Occurrence(0, "r", "global", event))
+        metrics.on_event(Occurrence(0, "r", "global", RoundTrip("b", 1)))  # series with labels begin with an event
+        metrics.on_requests(Batch("s", "ok", 1, [1]))
         page = metrics.exposition("")[0].decode()
     there = {sample.name for family in text_string_to_metric_families(page) for sample in family.samples}
     expressions = [rule["expr"] for rule in RULES] + [each["expr"] for panel in PANELS for each in panel["targets"]]

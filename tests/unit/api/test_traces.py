@@ -88,6 +88,19 @@ async def test_without_the_extra_a_node_says_what_to_install(node, monkeypatch):
             pass
 
 
+async def test_a_node_whose_sdk_is_disabled_needs_no_extra(node, monkeypatch):
+    monkeypatch.setitem(sys.modules, "opentelemetry.sdk.trace", None)
+    monkeypatch.setenv("OTEL_SDK_DISABLED", "true")
+    async with node("g", "global", "us", monitoring=tracing()) as g:
+        assert (await g.request("mpreg.echo", 1)).payload == 1
+
+
+async def test_a_node_logs_a_variable_that_it_ignores(node, collector, monkeypatch, caplog):
+    monkeypatch.setenv("OTEL_EXPORTER_OTLP_PROTOCOL", "grpc")
+    async with node("g", "global", "us", monitoring=tracing(endpoint=collector[0])):
+        assert "OTEL_EXPORTER_OTLP_PROTOCOL: expected http/protobuf" in caplog.text
+
+
 @pytest.mark.parametrize("by_client", [True, False])
 async def test_a_request_is_a_part_of_the_programs_own_span(node, by_client):
     """Also if its node does not trace. Without a span of its own, there is no trace."""

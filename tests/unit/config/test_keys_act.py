@@ -15,14 +15,15 @@ READ_BY = {
         node.id node.region node.hub_tier node.stands_by_for federation.name federation.default_scope""",
     "assembly:changeable_settings": """
         node.coordinates node.parent_hub node.goes_home node.tags hubs.max_regional_hubs hubs.max_child_hubs
-        hubs.max_clusters hubs.check_commands memory.cleanup_interval federation.bootstrap_expect""",
+        hubs.max_clusters hubs.check_commands memory.cleanup_interval federation.bootstrap_expect network.shortcuts""",
     "assembly:assemble": """
         network.gossip_port network.membership_port network.consensus_port network.routing_port
         hubs.application_networks""",
     "assembly:_own_address": "network.listen_host network.advertise_host",
     "config.model:NodeConfig.peer": "federation.peers",
     "config.model:NodeConfig.seeds": "federation.seeds",
-    "plan:plan_of": "node.data_dir monitoring.tracing.enabled",
+    "plan:plan_of": "node.data_dir",
+    "plan:is_traced": "monitoring.tracing.enabled",
     "plan:_may_meet_others": "security.strangers_are_nodes",
     "plan:_service_plan": "network.listen_port monitoring.metrics_enabled monitoring.metrics_port",
     "api.node:Node.__init__": "node.drain_timeout plugins.block plugins.require",
@@ -36,7 +37,8 @@ READ_BY = {
         security.authentication.method security.authentication.secret_key security.authentication.issuer
         security.authentication.audience security.authentication.keys_file security.authentication.revoked_file
         security.authorization.rbac_enabled security.authorization.admin_roles security.authorization.operator_roles
-        security.authorization.viewer_roles security.authorization.listed_roles_only""",
+        security.authorization.viewer_roles security.authorization.listed_roles_only security.authorization.roles_claim
+        security.authentication.keys_url security.authentication.keys_refresh_interval""",
     "mpreg_recorder.feature:watch": "recorder.minutes recorder.bytes_max",
     "mpreg_cli.token:issue": "security.authentication.token_expiry",
     "assembly:seals_of": "security.gossip_keys security.gossip_keys_optional",

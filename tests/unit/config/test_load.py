@@ -215,7 +215,7 @@ def test_a_variable_takes_the_type_of_its_key(tmp_path: Path) -> None:
         ),
         ("node: [1]", "node: expected a mapping, got a list"),
         ("node: {region: no}", "node.region: expected a text, got false: YAML reads yes, no, on and off as true"),
-        ("node: {id: 5}", "node.id: expected a text, got 5"),
+        ("node: {id: [5]}", "node.id: expected a text, got a list"),
         ("node: {id: 'a b'}", "node.id: expected 1 to 63 letters, digits, '.', '_' or '-'"),
         ("node: {id: ''}", "node.id: expected 1 to 63 letters"),
         ("node: {id: a, parent_hub: a}", "node.parent_hub: expected another node's id, got 'a', this node's own"),
@@ -230,7 +230,7 @@ def test_a_variable_takes_the_type_of_its_key(tmp_path: Path) -> None:
             "node.coordinates.latitude: expected a number from -90 to 90",
         ),
         ("node: {coordinates: {latitude: 1}}", "node.coordinates: expected the key 'longitude', got none"),
-        ("node: {tags: {a: 1}}", "node.tags.a: expected a text, got 1"),
+        ("node: {tags: {a: [1]}}", "node.tags.a: expected a text, got a list"),
         (f"node: {{tags: {{a: {'x' * 129}}}}}", "node.tags.a: expected at most 128 bytes"),
         (f"node: {{tags: {{a: {'x' * 128}}}}}", "node.tags.a: expected at most 128 characters in key and value"),
         ("network: {gossip_port: 65536}", "network.gossip_port: expected an integer from 0 to 65535, got 65536"),
@@ -257,7 +257,7 @@ def test_a_variable_takes_the_type_of_its_key(tmp_path: Path) -> None:
         ("federation: {seeds: ['a:x']}", "federation.seeds[0]: expected a port from 1 to 65535 after the last colon"),
         ("federation: {seeds: ['a:1', 'a:b:c']}", "federation.seeds[1]: expected host:port or [IPv6 address]:port"),
         ("federation: {seeds: ['[a:b]:1']}", "federation.seeds[0]: expected host:port or [IPv6 address]:port"),
-        ("federation: {seeds: [1]}", "federation.seeds[0]: expected a text, got 1"),
+        ("federation: {seeds: [1]}", "federation.seeds[0]: expected a host name or address, got '1'"),
         ("federation: {peers: {a: 'b:1'}}", "federation.peers.a: expected a host without a port"),
         (
             "federation: {peers: {a: {gossip_prt: 1}}}",
@@ -265,7 +265,7 @@ def test_a_variable_takes_the_type_of_its_key(tmp_path: Path) -> None:
         ),
         ("federation: {peers: {-a: b}}", "federation.peers.-a: expected 1 to 63 letters"),
         ("gossip: hybrid", "gossip: expected a mapping, got a text"),
-        ("gossip: {strategy: 5}", "gossip.strategy: expected a text, got 5"),
+        ("gossip: {strategy: [5]}", "gossip.strategy: expected a text, got a list"),
         ("tiers: {locl: {}}", "tiers.locl: unknown key, did you mean 'local'?"),
         ("tiers: {local: {gosip: {}}}", "tiers.local.gosip: unknown key, did you mean 'gossip'?"),
         ("plugins: {require: ['a>=x']}", "plugins.require[0]: expected a distribution and versions"),
@@ -289,7 +289,7 @@ def test_a_variable_takes_the_type_of_its_key(tmp_path: Path) -> None:
             "security.authentication.secret_key: expected at least 32 bytes (`openssl rand -base64 32`), got 7",
         ),
         (
-            "security: {authentication: {secret_key: 12}}",
+            "security: {authentication: {secret_key: true}}",
             "security.authentication.secret_key: expected a non-empty string",
         ),
         (
@@ -309,9 +309,8 @@ def test_a_problem_is_told_once_with_file_line_and_path(text: str, problem: str,
 
 
 def test_every_problem_of_a_file_is_told_with_its_line(tmp_path: Path) -> None:
-    text = (
-        "node:\n  id: 5\n  hub_tier: globl\nnetwork:\n  gossip_port: x\n  gosip: 1\ntiers:\n  local:\n    x: {}\nz: 1\n"
-    )
+    text = "node:\n  id: []\n  hub_tier: globl\n"
+    text += "network:\n  gossip_port: x\n  gosip: 1\ntiers:\n  local:\n    x: {}\nz: 1\n"
     assert [found.split(": ")[0:2] for found in problems_of(text, tmp_path)] == [
         ["f.yaml:2", "node.id"],
         ["f.yaml:3", "node.hub_tier"],

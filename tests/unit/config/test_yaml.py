@@ -64,7 +64,7 @@ def test_a_scalar_means_what_a_reader_would_take_it_for(text: str, value: object
         ),
         ("a: !!binary aGk=", "f.yaml:1: a: tags are not allowed"),
         ("a: !x {}", "f.yaml:1: a: tags are not allowed"),
-        ("a: &d {b: 1}\nc:\n  <<: *d", "f.yaml:3: c: merge keys (<<) are not allowed"),
+        ("a: &d 1\nc:\n  <<: *d", "f.yaml:3: c: expected a mapping or a list of mappings after <<"),
         ("? [a]\n: 1", "f.yaml:1: expected a string as key, got a mapping or list"),
         ("a: b: c", "f.yaml:1: not valid YAML: mapping values are not allowed here"),
         ("a:\n\tb: 1", "f.yaml:2: not valid YAML: while scanning for the next token, found character"),

@@ -93,7 +93,7 @@ def test_only_the_node_that_was_asked_may_answer(fed):
     answers = []
     asked = step(fed, "c-us-1-1", lambda core: core.requests.ask(answers.append, "mpreg.echo", b"1", 10**9, node="g"))
     assert any(isinstance(action, Transmit) for action in asked)
-    (pending,) = fed.world.nodes["c-us-1-1"].core.requests._admission
+    (pending,) = fed.world.nodes["c-us-1-1"].core.requests.admission
     forged = ReplyFrame(id=pending.frame.id, code="", payload=b"2", where="g", path=())
     step(fed, "c-us-1-1", lambda core: core.requests.on_reply("c-eu-1-1", forged))
     assert answers == []

@@ -166,7 +166,7 @@ def test_a_check_says_how_long_a_certificate_is_good(left, days, says):
 
 def test_a_reason_names_the_pool_and_the_figures():
     (reason,) = assess(observed(quorums={"local:a": Quorum(3, 1)})).checks["consensus_manager"].details["reasons"]
-    assert reason == "local:a: 1 voters are reachable, the quorum is 3"
+    assert reason == "local:a: 1 of the voters can be reached, the quorum is 3"
 
 
 @pytest.mark.parametrize("has_majority", [True, False])

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from mpreg_core.api.messages import Request
-from mpreg_core.errors import NotFoundError
+from mpreg_core.errors import ConfigError, MpregError, NotFoundError
 
 pytest.importorskip("opentelemetry.exporter.otlp.proto.http", reason="needs mpreg-node[otel]")
 from opentelemetry.exporter.otlp.proto.http import trace_exporter
@@ -17,7 +17,9 @@ from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanE
 from opentelemetry.trace import SpanKind, StatusCode
 
 from mpreg_core.contracts.events import RequestPassed
-from mpreg_node.observe import traces
+from mpreg_node import Node
+from mpreg_node.config.load import read_config
+from mpreg_node.observe import otel_variables, traces
 from mpreg_node.observe.traces import Traces
 
 pytestmark = pytest.mark.anyio
@@ -118,3 +120,72 @@ async def test_a_node_that_stops_waits_for_a_silent_collector_for_a_moment_only(
     await traces.close(SimpleNamespace(shutdown=answers.wait))
     assert monotonic() - begun < 5
     answers.set()
+
+
+@pytest.mark.parametrize(
+    ("variables", "ratio", "services"),
+    [
+        ({}, 1.0, ["mpreg"]),
+        ({"OTEL_SERVICE_NAME": "shop"}, 1.0, ["shop"]),
+        ({"OTEL_RESOURCE_ATTRIBUTES": "service.name=cart"}, 1.0, ["cart"]),
+        ({"OTEL_TRACES_SAMPLER": "always_off"}, 1.0, []),
+        ({"OTEL_TRACES_SAMPLER": "traceidratio", "OTEL_TRACES_SAMPLER_ARG": "0"}, 1.0, []),
+        ({"OTEL_TRACES_SAMPLER": "always_on"}, 0.0, ["mpreg"]),
+        ({"OTEL_TRACES_SAMPLER": '"always_off"\r'}, 1.0, []),
+        ({"OTEL_TRACES_SAMPLER": "parentbased_traceidratio"}, 0.0, ["mpreg"]),
+        ({"OTEL_TRACES_SAMPLER": "jaeger_remote"}, 0.0, []),
+        ({"OTEL_SERVICE_NAME": '"shop"\r'}, 1.0, ["shop"]),
+        ({"OTEL_SDK_DISABLED": "TRUE"}, 1.0, []),
+        ({"OTEL_TRACES_EXPORTER": "none"}, 1.0, []),
+    ],
+)
+async def test_the_standard_variables_override_the_file(monkeypatch, exported, variables, ratio, services):
+    monkeypatch.setattr(trace_exporter, "OTLPSpanExporter", lambda endpoint: exported)
+    for name, value in variables.items():
+        monkeypatch.setenv(name, value)
+    ports = {f"{plane}_port": 0 for plane in ("gossip", "membership", "consensus", "routing")}
+    data = {
+        "node": {"id": "n", "hub_tier": "global"},
+        "network": {"listen_host": "127.0.0.1", **ports},
+        "monitoring": {"tracing": {"enabled": True, "sample_ratio": ratio}},
+    }
+    async with Node(read_config(data=data, env={})[0]) as node:
+        with pytest.raises(MpregError):
+            await node.request("pay", 1, timeout=0.01)
+    assert [span.resource.attributes["service.name"] for span in exported.get_finished_spans()] == services
+
+
+@pytest.mark.parametrize(("sampler", "spans"), [("always_off", 0), ("parentbased_always_off", 1)])
+def test_only_a_parent_based_sampler_follows_the_caller(monkeypatch, exported, sampler, spans):
+    monkeypatch.setattr(trace_exporter, "OTLPSpanExporter", lambda endpoint: exported)
+    monkeypatch.setenv("OTEL_TRACES_SAMPLER", sampler)
+    provider = traces.exporting(read_config(data={}, env={})[0])
+    with Traces("n", provider).asking("pay", f"00-{7:032x}-{9:016x}-01"):
+        pass
+    provider.shutdown()
+    assert len(exported.get_finished_spans()) == spans
+
+
+@pytest.mark.parametrize(
+    ("name", "right", "wrong"),
+    [
+        ("OTEL_SDK_DISABLED", "False", "1"),
+        ("OTEL_TRACES_SAMPLER", "parentbased_always_on", "off"),
+        ("OTEL_TRACES_SAMPLER_ARG", "0.1", "10"),
+        ("OTEL_TRACES_EXPORTER", "otlp", "console"),
+        ("OTEL_EXPORTER_OTLP_PROTOCOL", "http/protobuf", "grpc"),
+    ],
+)
+def test_a_variable_that_is_ignored_gets_a_warning(monkeypatch, name, right, wrong):
+    monkeypatch.setenv("OTEL_TRACES_SAMPLER", "traceidratio")
+    monkeypatch.setenv(name, right)
+    assert list(otel_variables.warnings()) == []
+    monkeypatch.setenv(name, wrong)
+    (warning,) = otel_variables.warnings()
+    assert (warning.file, f"got {wrong!r}" in warning.message) == (f"environment variable {name}", True)
+
+
+def test_a_variable_that_the_sdk_refuses_is_a_configuration_error(monkeypatch):
+    monkeypatch.setenv("OTEL_BSP_MAX_QUEUE_SIZE", "0")
+    with pytest.raises(ConfigError, match="variable is wrong: max_queue_size"):
+        traces.exporting(read_config(data={}, env={})[0])

@@ -25,7 +25,7 @@ def test_a_node_wants_certificates_of_nodes_and_lets_clients_come_without(files)
     assert made.incoming("routing").verify_mode == ssl.CERT_OPTIONAL
     for context in (made.incoming("gossip"), made.incoming("routing"), made.outgoing()):
         assert context.minimum_version == ssl.TLSVersion.TLSv1_3
-        assert context.verify_flags & ssl.VERIFY_X509_STRICT
+        assert context.verify_flags & ssl.VERIFY_X509_PARTIAL_CHAIN
 
 
 @pytest.mark.parametrize(
@@ -89,7 +89,7 @@ def test_each_authority_has_its_own_list_in_the_file(files, others, tmp_path):
     ca, crl = tmp_path / "both.pem", tmp_path / "revoked.pem"
     ca.write_text("".join(Path(whose.ca).read_text() for whose in (files, others)))
     crl.write_text("".join(lists))
-    assert len(configured(**files.security(ca_file=str(ca), crl_file=str(crl)))._revoked) == 2
+    assert len(configured(**files.security(ca_file=str(ca), crl_file=str(crl)))._revoked._issuers_of) == 2
 
 
 @pytest.mark.parametrize(

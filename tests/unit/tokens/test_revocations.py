@@ -73,7 +73,7 @@ def test_a_name_is_not_cut(file, line, ended, spared):
         b'sub "a',
         b'sub "c", "d"',
         b"jti a b",
-        b"sub J\xf6rg",
+        "sub Иван".encode("cp1251"),
         b"jti eyJhb.eyJz.c2ln",
     ],
 )
@@ -121,3 +121,9 @@ def test_a_line_that_probably_revokes_nobody_is_named_until_its_name_has_quotes(
     assert "one name in line 2 of" in tokens.problems(0)[0]
     file.write_text(f'{kind} "{name}"\nsub Ann Lee # left, at last (May)\nsub CN=Ann, O=Corp\nsub pubsub\nsub b,\n')
     assert (tokens.problems(2000), revoked(tokens, name, 2, token_id=name)) == ([], True)
+
+
+def test_a_name_may_be_in_windows_1252(file):
+    file.write_bytes("sub Jörg\r\n".encode("cp1252"))
+    found, errors = read_revocations(str(file))
+    assert (("sub", "Jörg") in found, errors) == (True, [])

@@ -12,6 +12,7 @@ spec:
     metadata:
       labels: {app.kubernetes.io/name: mpreg}
     spec:
+      enableServiceLinks: false # a Service named mpreg-... would add variables that begin with MPREG_
       terminationGracePeriodSeconds: 45 # longer than node.drain_timeout, so that requests in flight can finish
       securityContext:
         runAsNonRoot: true

@@ -81,7 +81,7 @@ export class WorldMap {
 async function land() {
   const kept = byId("land");
   if (kept) return JSON.parse(kept.textContent);
-  const answer = await fetch("/ui/vendor/world-atlas-2.0.2/land-110m.json").catch(() => null);
+  const answer = await fetch("ui/vendor/world-atlas-2.0.2/land-110m.json").catch(() => null);
   return answer?.ok ? answer.json() : null;
 }
 

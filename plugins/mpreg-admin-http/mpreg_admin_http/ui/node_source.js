@@ -23,7 +23,7 @@ const LOOK_MS = 3000;
 const HIDDEN_MS = 30000;
 const SOON_MS = 500;
 const ANSWER_MS = 8000;
-const TOKEN = "mpreg-token";
+const TOKEN = `mpreg-token:${location.pathname}`; // one proxy may serve several federations
 
 class Trouble extends Error {
   constructor(kind, text = "") {
@@ -118,7 +118,8 @@ export class NodeSource {
   async #fetch(path, signal, headers = {}) {
     const token = sessionStorage.getItem(TOKEN);
     const all = token ? { ...headers, authorization: `Bearer ${token}` } : headers;
-    const answer = await fetch(path, { headers: all, signal, cache: "no-store" }).catch(unreachable);
+    const url = `.${path}`; // relative to the page, which a reverse proxy may serve below a path
+    const answer = await fetch(url, { headers: all, signal, cache: "no-store" }).catch(unreachable);
     if (answer.ok) return answer;
     const said = await answer.json().catch(() => ({}));
     const kind = answer.status === 401 || answer.status === 403 ? "token" : "refused";

@@ -32,12 +32,12 @@ def in_one_file(runs: Sequence[Json], figures: str) -> str:
 
     page = text("index.html")
     page = re.sub(r'<link rel="icon"[^>]*>\n', "", page)
-    page = re.sub(r'<link rel="stylesheet" href="/ui/(.+?)">', lambda at: f"<style>{text(at[1])}</style>", page)
-    page = re.sub(r'<script defer src="/ui/(.+?)"></script>', lambda at: _script(text(at[1])), page)
+    page = re.sub(r'<link rel="stylesheet" href="ui/(.+?)">', lambda at: f"<style>{text(at[1])}</style>", page)
+    page = re.sub(r'<script defer src="ui/(.+?)"></script>', lambda at: _script(text(at[1])), page)
     page = re.sub(r"Times are UTC\.", "Times count from the start.", page)
     data = _data("runs", runs) + _data("land", json.loads(text(_LAND)))
     start = data + _modules(folder) + _script('import "ui/run.js";', kind="module")
-    page = page.replace('<script type="module" src="/ui/main.js"></script>', start)
+    page = page.replace('<script type="module" src="ui/main.js"></script>', start)
     return page.replace("</main>", f'</main><section id="figures">{figures}</section>')
 
 

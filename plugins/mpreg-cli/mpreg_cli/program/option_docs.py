@@ -19,7 +19,23 @@ _SIDES = {"minimum": "at least", "exclusiveMinimum": "above", "maximum": "up to"
 
 
 def schema(options: type[Struct]) -> dict[str, Any]:
-    """The JSON Schema of an options Struct as one object, with each option's description."""
+    """The JSON Schema of an options Struct as one object. A duration or a size is a number, and has `x-unit`."""
+    whole = _plain_schema(options)
+    for name, unit in _units(options).items():
+        whole["properties"][name]["x-unit"] = unit
+    return whole
+
+
+def _units(options: type[Struct]) -> dict[str, str]:
+    """Option -> the unit of its plain number, for those that have one."""
+    from mpreg_node.config.decode import field_types
+    from mpreg_node.config.quantities import unit_of
+
+    return {name: unit for name, hint in field_types(options).items() if (unit := unit_of(name, hint))}
+
+
+def _plain_schema(options: type[Struct]) -> dict[str, Any]:
+    """The JSON Schema of the decoded options, with each option's description."""
     (top,), defs = msgspec.json.schema_components([options], ref_template="#/$defs/{name}")
     own = dict(defs.pop(options.__name__) if "$ref" in top else top)
     intro, texts = descriptions(options)
@@ -57,6 +73,9 @@ def kind(found: dict[str, Any], defs: dict[str, Any]) -> str:
     """`number, 0.05 to 60`, `a or b`. That a value may be null goes without saying: it is the default then."""
     if "$ref" in found:
         return kind(defs[found["$ref"].rsplit("/", 1)[-1]], defs)
+    if "x-unit" in found:
+        number = next(one for one in found.get("anyOf", [found]) if one.get("type") != "null")
+        return ", ".join([found["x-unit"], *_bounds({key: number[key] for key in _SIDES if key in number})])
     if "anyOf" in found:
         return " or ".join(kind(one, defs) for one in found["anyOf"] if one.get("type") != "null")
     if "enum" in found:

@@ -1,5 +1,6 @@
 """The pool of tasks that run handlers, in a node or a client: each call has a deadline, and is cancelled by its id."""
 
+from collections import deque
 from collections.abc import Awaitable, Callable
 from typing import TypeAlias
 
@@ -29,6 +30,9 @@ class HandlerPool:
 
     A call's id comes from outside, and may come again while its first handler is still ending. So each running handler
     has a number of its own.
+
+    A task takes one call after the other, so a burst of handlers that never wait costs few task switches. Another task
+    is always on its way while calls are queued, in case the handler does wait.
     """
 
     def __init__(self, tasks: TaskGroup) -> None:
@@ -36,7 +40,9 @@ class HandlerPool:
         self._numbers: dict[str, int] = {}  # by call, as long as somebody waits for it
         self._scopes: dict[int, anyio.CancelScope | None] = {}  # by number; None: it has not begun yet
         self._tasks = tasks
-        self._idle: list[OneShot[_Work]] = []  # each is awaited by a task that has nothing to do
+        self._queued: deque[_Work] = deque()
+        self._idle: list[OneShot[None]] = []  # each is awaited by a task that has nothing to do
+        self._waking = 0  # tasks that will look at the queue at their next turn
         self._one_shot = one_shots()
         self._deadlines = Deadlines[int](self._end, self._scopes.__contains__)
         self.run = self._deadlines.run
@@ -46,16 +52,21 @@ class HandlerPool:
 
     def start(self, call: str, run: Run, timeout_s: float, ended: Ended) -> None:
         """Run a handler soon; after `timeout_s` its outcome is `timeout`."""
-        self.call_off(call)
-        self._number += 1
-        self._numbers[call] = self._number
-        self._scopes[self._number] = None
-        self._deadlines.add(self._number, timeout_s)
-        work = self._number, call, run, ended
+        if call in self._numbers:
+            self.call_off(call)
+        self._numbers[call] = self._number = number = self._number + 1
+        self._scopes[number] = None
+        self._deadlines.add(number, timeout_s)
+        self._queued.append((number, call, run, ended))
+        if not self._waking:
+            self._wake()
+
+    def _wake(self) -> None:
+        self._waking += 1
         if self._idle:
-            self._idle.pop().set_result(work)
+            self._idle.pop().set_result(None)
         else:
-            self._tasks.start_soon(self._work, work)
+            self._tasks.start_soon(self._work)
 
     def call_off(self, call: str) -> None:
         """Cancel a call: end its handler, or never start it. No result is reported."""
@@ -70,23 +81,33 @@ class HandlerPool:
         else:
             self._scopes.pop(number, None)
 
-    async def _work(self, work: _Work) -> None:
+    async def _work(self) -> None:
+        queued = self._queued
         with anyio.CancelScope() as scope:
-            await self._run(scope, *work)
-            while len(self._idle) < IDLE_MAX and not scope.cancel_called:  # a handler may swallow its cancellation
-                given: OneShot[_Work] = self._one_shot()
-                self._idle.append(given)
-                await self._run(scope, *await given)
+            while True:
+                self._waking -= 1
+                while queued:
+                    number, call, run, ended = queued.popleft()
+                    if queued and not self._waking:  # as many as are waiting: slow handlers start in few turns
+                        for _ in range(max(1, min(len(queued), len(self._scopes) - len(queued) - 1))):
+                            self._wake()
+                    outcome: Ran | None = "timeout", b"", "the deadline passed before the handler started", False
+                    try:
+                        if number in self._scopes:
+                            self._scopes[number], outcome = scope, None
+                            outcome = await run()
+                    finally:
+                        self._report(number, call, outcome, ended, scope)
+                    if scope.cancel_called:  # a handler may swallow its cancellation
+                        return
+                if len(self._idle) >= IDLE_MAX:
+                    return
+                self._idle.append(woken := self._one_shot())
+                await woken
 
-    async def _run(self, scope: anyio.CancelScope, number: int, call: str, run: Run, ended: Ended) -> None:
-        outcome: Ran | None = "timeout", b"", "the deadline passed before the handler started", False
-        try:
-            if number in self._scopes:
-                self._scopes[number], outcome = scope, None
-                outcome = await run()
-        finally:
-            self._scopes.pop(number, None)
-            if self._numbers.get(call) == number:
-                del self._numbers[call]
-                if outcome is not None or scope.cancel_called:
-                    ended(call, *(outcome or ("timeout", b"", "the handler took too long", True)))
+    def _report(self, number: int, call: str, outcome: Ran | None, ended: Ended, scope: anyio.CancelScope) -> None:
+        self._scopes.pop(number, None)
+        if self._numbers.get(call) == number:
+            del self._numbers[call]
+            if outcome is not None or scope.cancel_called:
+                ended(call, *(outcome or ("timeout", b"", "the handler took too long", True)))

@@ -8,23 +8,60 @@ from typing import Annotated, TypeAlias
 from msgspec import Meta, Struct
 
 from mpreg_core.api.state import Scope
-from mpreg_core.limits import ERROR_CHARACTERS_MAX, PATH_NODES_MAX, UNCLAIMED_S_MAX
+from mpreg_core.limits import ERROR_CHARACTERS_MAX, PATH_NODES_MAX, SHORTCUTS_MAX, UNCLAIMED_S_MAX
 from mpreg_core.names import Name
 
 Path: TypeAlias = Annotated[tuple[Name, ...], Meta(max_length=PATH_NODES_MAX)]
 ErrorText: TypeAlias = Annotated[str, Meta(max_length=ERROR_CHARACTERS_MAX)]
+Share: TypeAlias = Annotated[float, Meta(gt=0, le=1.001)]
+"""A fraction of a flow. The margin is for rounding errors."""
+PADDING_BYTES = 10_000
+"""Size of the first probe of a path and of its reply: above any MTU, so a path that drops large packets fails it."""
+Padding: TypeAlias = Annotated[bytes, Meta(max_length=PADDING_BYTES)]
+Port: TypeAlias = Annotated[int, Meta(ge=0, le=65_535)]
+Micros: TypeAlias = Annotated[int, Meta(ge=0, le=2**40)]
+
+
+class InstanceScope(Struct, frozen=True, array_like=True, gc=False):
+    """The instances for which a shortcut leads to `hub`: those at that node if `is_here`, else also those below it.
+
+    `region` and `zone` come first among them.
+    """
+
+    hub: Name
+    is_here: bool = False
+    region: Name | None = None
+    zone: Name = ""
+
+
+class HubShare(Struct, frozen=True, array_like=True, gc=False):
+    """A hub that serves a `share` of a flow. `tree_rtt_us` is its round trip from the client's hub, along the tree."""
+
+    scope: InstanceScope
+    host: Name
+    port: Port
+    region: Name
+    share: Share
+    tree_rtt_us: Micros
 
 
 class ClientHello(Struct, frozen=True, array_like=True, tag=1):
-    """The first message of a connection. `token` authenticates the client, if the node asks for that."""
+    """The first message of a connection. `token` authenticates the client, if the node asks for that.
+
+    If it `is_shortcut`, the client has another hub, and a refusal costs it nothing.
+    """
 
     federation: Name
     wire: int
     token: str = ""
+    is_shortcut: bool = False
 
 
 class Ask(Struct, frozen=True, array_like=True, tag=2, gc=False):
-    """A request; `Answer` follows within `budget_ms`. `trace` is the program's `traceparent`, if it has one."""
+    """A request; `Answer` follows within `budget_ms`. `trace` is the program's `traceparent`, if it has one.
+
+    With a `scope`, the request takes a shortcut: the hub serves it from there, or refuses it at once.
+    """
 
     number: int
     service: Name
@@ -34,6 +71,7 @@ class Ask(Struct, frozen=True, array_like=True, tag=2, gc=False):
     target: Name | None = None
     hedge_ms: int = 0
     trace: Name = ""
+    scope: InstanceScope | None = None
 
 
 class Offer(Struct, frozen=True, array_like=True, tag=3):
@@ -83,16 +121,23 @@ class Subscribe(Struct, frozen=True, array_like=True, tag=6):
 
 
 class Ping(Struct, frozen=True, array_like=True, tag=7):
-    """A keepalive. `Pong` follows."""
+    """A keepalive. `Pong` follows. If it `is_probe`, it comes before the hello, to find out which node listens."""
+
+    is_probe: bool = False
+    padding: Padding = b""
 
 
 class ClientWelcome(Struct, frozen=True, array_like=True, tag=8):
-    """The node takes the client; with a `code` it does not, and says why. `default_scope` is the node's."""
+    """The node takes the client; with a `code` it does not, and says why. `default_scope` is the node's.
+
+    If it `has_shortcuts`, it answers `FindShortcut`.
+    """
 
     node: Name
     code: Name = ""
     message: ErrorText = ""
     default_scope: Scope = "federation"
+    has_shortcuts: bool = False
 
 
 class Answer(Struct, frozen=True, array_like=True, tag=9, gc=False):
@@ -144,9 +189,14 @@ class Done(Struct, frozen=True, array_like=True, tag=12):
 
 
 class Pong(Struct, frozen=True, array_like=True, tag=13):
-    """The response to `Ping`. `known` is False if the node has no `ClientHello` of this connection."""
+    """The response to `Ping`. `known` is False if the node has no `ClientHello` of this connection.
+
+    `node` and `padding` are set in the response to a probe.
+    """
 
     known: bool = True
+    node: Name = ""
+    padding: Padding = b""
 
 
 class MoveOn(Struct, frozen=True, array_like=True, tag=14):
@@ -184,5 +234,34 @@ class Took(Struct, frozen=True, array_like=True, tag=18):
     queue: Name
 
 
-FROM_CLIENT = (ClientHello, Ask, Offer, Handled, Publish, Subscribe, Ping, Forget, Took)
-TO_CLIENT = (ClientWelcome, Answer, Call, Delivery, Done, Pong, MoveOn, CallOff, QueueDelivery)
+class FindShortcut(Struct, frozen=True, array_like=True, tag=19):
+    """The client has steady traffic for a service; `ShortcutOffer` follows. `reason` is why it takes no shortcut.
+
+    If it `is_suspended`, the client has seen an outlier, and wants its requests to take the tree. No offer follows.
+    """
+
+    number: int
+    service: Name
+    reason: ErrorText = ""
+    is_suspended: bool = False
+
+
+class ShortcutOffer(Struct, frozen=True, array_like=True, tag=20):
+    """The `hubs` that serve the client's requests for a service. Without any, `reason` says why.
+
+    - `is_pending`: the hub is resolving the route, and will know it in a moment.
+    - `has_others`: the tree has more than one destination for the requests.
+    - `needs_tls`: the hubs encrypt the requests between them, so a shortcut must do that too.
+    """
+
+    service: Name
+    hubs: Annotated[tuple[HubShare, ...], Meta(max_length=SHORTCUTS_MAX)] = ()
+    reason: ErrorText = ""
+    is_pending: bool = False
+    federation: Name = ""
+    has_others: bool = False
+    needs_tls: bool = False
+
+
+FROM_CLIENT = (ClientHello, Ask, Offer, Handled, Publish, Subscribe, Ping, Forget, Took, FindShortcut)
+TO_CLIENT = (ClientWelcome, Answer, Call, Delivery, Done, Pong, MoveOn, CallOff, QueueDelivery, ShortcutOffer)

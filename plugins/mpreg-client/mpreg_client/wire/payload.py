@@ -20,6 +20,7 @@ _MARK = b"\0"
 _BYTES = (bytes, bytearray, memoryview)
 _ROWS = (list, tuple, set, frozenset)
 _SCALARS = frozenset({str, int, float, bool, type(None)})
+_EXACT = _SCALARS - {float}
 _DONE = _SCALARS | {msgspec.Raw}
 _NO_NUMBER = "JSON cannot hold NaN or an infinity; send None or a string instead"
 _NAN_PACKED = re.compile(rb"\xcb[\x7f\xff][\xf0-\xff]")
@@ -33,7 +34,8 @@ def encode_payload(payload: Payload) -> bytes:
         return _MARK + payload
     try:
         text = msgspec.json.encode(payload, enc_hook=model_json)
-        check_json(payload, text)
+        if type(payload) not in _EXACT:
+            check_json(payload, text)
     except (TypeError, ValueError, OverflowError, RecursionError, msgspec.MsgspecError) as error:
         raise InvalidInputError(f"expected a payload of JSON or of bytes alone: {error}") from None
     return text

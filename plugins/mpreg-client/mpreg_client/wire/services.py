@@ -22,6 +22,9 @@ CATALOG, CATALOG_PART = "mpreg.catalog", "mpreg.catalog.part"
 CATALOG_GATHER, CATALOG_HUBS = "mpreg.catalog.gather", "mpreg.catalog.hubs"
 """Their calls are in `catalog.py`. Only nodes ask the last two."""
 
+CATALOG_LOCATION = "mpreg.catalog.location"
+"""A node's region and host, for the nodes outside its pools."""
+
 DROPPED = "mpreg.operations.dropped"
 """Where a client reports messages that its program read too slowly."""
 
@@ -31,13 +34,29 @@ READS = frozenset((CATALOG, CATALOG_PART, DISCOVER, DROPPED, EVENTS, GET, LIST, 
 WORK = "mpreg.queues.work"
 """Where workers ask for jobs. `jobs.py` has the calls about queues."""
 
-WAITS = frozenset((EVENTS, TAKE, WATCH, WORK))
+GATEWAY_PICK, GATEWAY_REPORT = "mpreg.gateway.pick", "mpreg.gateway.report"
+GATEWAY_TUNNEL, GATEWAY_STREAM = "mpreg.gateway.tunnel", "mpreg.gateway.stream"
+GATEWAY = frozenset((GATEWAY_PICK, GATEWAY_REPORT, GATEWAY_TUNNEL, GATEWAY_STREAM))
+"""The calls of an HTTP gateway to the hubs. The distribution `mpreg-gateway` has them."""
+
+WAITS = frozenset((EVENTS, GATEWAY_STREAM, TAKE, WATCH, WORK))
 """The long polls. Their duration says nothing about a node, so no metric has it."""
 
-GATHERS = frozenset((CATALOG_GATHER, CATALOG_HUBS, CATALOG_PART))
+GATHERS = frozenset((CATALOG_GATHER, CATALOG_HUBS, CATALOG_LOCATION, CATALOG_PART))
 """Nodes ask each other these for the catalog."""
 
-UNCOUNTED = WAITS | GATHERS | {DROPPED, "mpreg.locks", "mpreg.operations.overview", "mpreg.operations.ended"}
+CONTINUED = GATHERS | GATEWAY
+"""A draining node still takes these. Other nodes need them to reach the applications at and below it."""
+
+SCRAPE_TARGET = "mpreg.scrape_target"
+"""Returns the metrics port of a node with an HTTP server."""
+
+UNCOUNTED = (
+    WAITS
+    | GATHERS
+    | GATEWAY
+    | {DROPPED, SCRAPE_TARGET, "mpreg.locks", "mpreg.operations.overview", "mpreg.operations.ended"}
+)
 """These are no traffic: waits, reports, and what nodes ask each other while somebody looks at the federation."""
 
 

@@ -26,6 +26,7 @@ from mpreg_core.contracts.events import (
     RegionContested,
     RegionDoubted,
     RequestDone,
+    RollbackStarted,
     StorageFailed,
     StrategyFailed,
     SuccessionChanged,
@@ -198,6 +199,10 @@ LINES: dict[type, Callable[[str, Any], Line | None]] = {
         "check node.region and node.coordinates of both",
     ),
     RequestDone: lambda pool, event: (INFO, f"a request for {event.service!r} ended with {event.outcome}"),
+    RollbackStarted: lambda pool, event: (
+        WARNING,
+        f"rolling back keys of {pool}: {event.strategy} has lost their latest writes, as after a restore",
+    ),
     StorageFailed: lambda pool, event: (
         ERROR,
         f"the journal cannot be written: {event.error}; durable writes are blocked",

@@ -12,6 +12,7 @@ class Broadcast:
 
     def __init__(self) -> None:
         self._feeds: dict[Feed[Occurrence], tuple[type[Event], ...]] = {}
+        self._by_kind: dict[type[Event], list[Feed[Occurrence]]] = {}
         self.drops = Drops()
 
     def __len__(self) -> int:
@@ -19,17 +20,22 @@ class Broadcast:
 
     def put(self, occurrence: Occurrence) -> None:
         """Pass an event to each listener of its type."""
-        for feed, kinds in self._feeds.items():
-            if not kinds or type(occurrence.event) in kinds:
-                feed.put(occurrence)
+        kind = type(occurrence.event)
+        feeds = self._by_kind.get(kind)
+        if feeds is None:
+            feeds = self._by_kind[kind] = [feed for feed, kinds in self._feeds.items() if not kinds or kind in kinds]
+        for feed in feeds:
+            feed.put(occurrence)
 
     @asynccontextmanager
     async def listen(self, *kinds: type[Event]) -> AsyncIterator[Feed[Occurrence]]:
         """Listen while the context is open."""
         feed: Feed[Occurrence] = Feed("events", self.drops)
         self._feeds[feed] = kinds
+        self._by_kind.clear()
         try:
             yield feed
         finally:
             del self._feeds[feed]
+            self._by_kind.clear()
             feed.end()

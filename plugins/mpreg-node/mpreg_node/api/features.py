@@ -20,7 +20,7 @@ def open_features(node: RunningNode, driver: Driver, specs: Iterable[AnyFeatureS
 
     access = FeatureAccess(
         node, driver.step, driver.perform, serve, node.commands.ask, node.request,
-        lambda: (node.plan, node.waits), driver.transport,
+        lambda: (node.plan, node.waits), driver.transport, driver.tasks.start_soon, driver.in_flight.append,
     )  # fmt: skip
     for spec in specs:
         feature, node.features[spec.name] = driver.core.plugin_features.get(spec.name), None

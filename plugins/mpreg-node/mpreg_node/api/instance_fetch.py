@@ -5,6 +5,7 @@ in the directory, and each of these queries the members below it. Responses are 
 directory changes.
 """
 
+import logging
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Hashable
 from functools import partial
@@ -16,6 +17,7 @@ from msgspec import Meta, Struct, field, msgpack, structs
 from mpreg_client.wire.catalog import Part, PartCall, fetch
 from mpreg_client.wire.services import CATALOG_GATHER, to_json
 from mpreg_core.api.catalog import Instance
+from mpreg_core.contracts.members import Member
 from mpreg_core.errors import MpregError, UnavailableError, did_you_mean
 from mpreg_core.frames.numbers import Seconds
 from mpreg_core.ids import NodeId
@@ -28,6 +30,8 @@ from mpreg_node.features.node_core import NodeCore
 from mpreg_node.features.registry.directory import Advertisement
 from mpreg_node.features.tables import has_tables
 from mpreg_node.runtime import clock
+
+logger = logging.getLogger("mpreg.node")
 
 T = TypeVar("T")
 
@@ -74,6 +78,13 @@ class Gathered(Struct):
     hint: str = ""
 
 
+class NodeLocation(Struct, frozen=True):
+    """A node's region, and the host that it advertises."""
+
+    region: Name
+    host: Name
+
+
 class Cached(Struct):
     """A member's answer, valid until `until_ns` while the directory has the same `rows`. One task fetches it."""
 
@@ -92,6 +103,11 @@ class InstanceFetcher:
         self._cache: OrderedDict[tuple[NodeId, GatherCall], Cached] = OrderedDict()
         self._responses: BoundedCache[str, bytes] = BoundedCache(CACHED_MAX, PARTS_BYTES_MAX)
         self._numbers = 0
+        self._older_hubs: set[NodeId] = set()  # those that were logged
+
+    def clear(self) -> None:
+        """Drop the cached responses, so that the next query reaches the other nodes."""
+        self._cache.clear()
 
     async def gather(self, call: GatherCall) -> Gathered:
         """Return the instances that a call selects. A node that does not respond is listed, and nothing is raised."""
@@ -182,7 +198,20 @@ class InstanceFetcher:
                 for group, instance in samples(service, offer, is_reached=not is_asked):
                     is_listed = group.instances or (member.tier == "cluster" and member.status == "failed")
                     (answer.instances if is_listed else answer.lost).append(instance)
+            if not has_tables(member) and member.tier != "cluster":
+                answer.instances = [self._without_endpoints(member, it) for it in answer.instances]
         self._add(found, name, answer)
+
+    def _without_endpoints(self, hub: Member, instance: Instance) -> Instance:
+        """Say why an application behind a hub of an older release has no endpoints, and log that once for each hub."""
+        if instance.kind != "application" or instance.output:
+            return instance
+        why = f"{hub.id} runs an older release, which reports no endpoints"
+        if hub.id not in self._older_hubs:
+            self._older_hubs.add(hub.id)
+            text = "%s: DNS, Consul's API, the gateway and Prometheus lack its applications, such as %s; upgrade it"
+            logger.warning(text, why, instance.id, extra={"event": "EndpointsUnknown"})
+        return structs.replace(instance, output=why)
 
     async def _add_id(self, found: Gathered, call: GatherCall, *, only_below: bool) -> None:
         core, name = self._core, call.name

@@ -14,7 +14,7 @@ from mpreg_core.errors import InvalidInputError, NoQuorumError
 from mpreg_core.limits import NAME_CHARACTERS_MAX
 from mpreg_node.api import client_views
 from mpreg_node.api.discovery import as_cluster, caller_of
-from mpreg_node.api.instance_fetch import GatherCall
+from mpreg_node.api.instance_fetch import GatherCall, NodeLocation
 from mpreg_node.api.linearizable import STATE_SERVICE, StateCall
 from mpreg_node.api.rpc import answering, decode_call
 from mpreg_node.api.running_node import RunningNode
@@ -44,6 +44,10 @@ def handlers(node: RunningNode, core: NodeCore) -> dict[str, Handler]:
             raise InvalidInputError(f"expected put, take, get, delete or renew, got {call.verb!r:.40}")
         return to_json(await node.keys.decided.act(call, request.caller))
 
+    async def location(request: Request) -> Json:
+        settings = core.state.settings
+        return to_json(NodeLocation(settings.region, settings.address.host))
+
     async def discover(request: Request) -> Json:
         call = decode_call(request, DiscoverCall)
         return to_json(await node.discover(call.service, near=call.near, limit=min(call.limit, 100)))
@@ -71,6 +75,7 @@ def handlers(node: RunningNode, core: NodeCore) -> dict[str, Handler]:
         calls.PROPOSE: propose,
         calls.DISCOVER: discover,
         calls.CLUSTERS: clusters,
+        calls.CATALOG_LOCATION: location,
         STATE_SERVICE: state,
         VERSIONS_SERVICE: answering(VersionsCall, node.keys.catch_ups.answer),
         **for_clients(node, core.state),

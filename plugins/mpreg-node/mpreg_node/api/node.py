@@ -11,7 +11,7 @@ from anyio.abc import TaskStatus
 
 from mpreg_client.runtime.teardown import Teardown, only
 from mpreg_core.api.node import Check, Reloaded
-from mpreg_core.contracts.events import Occurrence
+from mpreg_core.contracts.events import Occurrence, RequestDone
 from mpreg_core.contracts.service import ServiceContext
 from mpreg_core.errors import InvalidInputError, MpregError
 from mpreg_core.ids import Plane
@@ -23,7 +23,7 @@ from mpreg_node.api.event_streams import Broadcast
 from mpreg_node.api.features import open_features
 from mpreg_node.api.internal_services import handlers
 from mpreg_node.api.overflows import DriverOverflows
-from mpreg_node.api.reload import change, moves_services, refusals, waiting
+from mpreg_node.api.reload import change, changed_services, moves_services, refusals, waiting
 from mpreg_node.api.running_node import RunningNode
 from mpreg_node.api.shutdown import finish, leave
 from mpreg_node.assembly import assemble
@@ -32,7 +32,7 @@ from mpreg_node.config.model import NodeConfig
 from mpreg_node.config.problems import ConfigProblems, dotted
 from mpreg_node.config.values import differing, keeping
 from mpreg_node.features.spec import FeatureSpec
-from mpreg_node.plan import Plan, plan_of
+from mpreg_node.plan import OPTIONAL_LISTENERS, Plan, is_traced, plan_of
 from mpreg_node.plugins.discovery import load_plugins
 from mpreg_node.plugins.registry import Loaded, Plugins
 from mpreg_node.runtime import clock
@@ -100,6 +100,7 @@ class Node:
         self._exit = Teardown()
         self._events: Broadcast = Broadcast()
         self._serving = anyio.CancelScope()  # if it is cancelled, the services start anew
+        self._service_scopes: dict[str, anyio.CancelScope] = {}  # the same for each single service
         self._event_log = EventLogger(config.node.id)
         self._node: RunningNode | None = None
         self.endpoints: Mapping[Plane, Endpoint] = {}
@@ -139,7 +140,7 @@ class Node:
         driver, listen = assemble(plan, self._plugins, self._on_occurrence, seed=self._seed)
         for warning in plan.warnings:
             logger.warning("%s", warning, extra={"event": "ConfigDoubted"})
-        traces = self._traces() if self._config.monitoring.tracing.enabled else None
+        traces = self._traces() if is_traced(self._config) else None
         self.driver = driver
         tasks = await self._exit.enter_async_context(anyio.create_task_group())
         self._exit.callback(tasks.cancel_scope.cancel)
@@ -216,11 +217,12 @@ class Node:
         self._node.add_check("configuration", lambda _: check)
 
     def _watch_token_files(self) -> None:
-        """Add the health check `tokens`, if the node has `keys_file` or `revoked_file`."""
+        """Add the health check `tokens`, if the node has `keys_file`, `revoked_file` or an identity provider."""
         assert self._node is not None
         settings = self._config.security.authentication
-        if settings is not None and (settings.keys_file or settings.revoked_file):
+        if settings is not None and (settings.keys_file or settings.revoked_file or settings.provider_url):
             self._node.add_check("tokens", lambda _: check_of_files(self._plan.authenticator, clock.wall_ms()))
+            check_of_files(self._plan.authenticator, clock.wall_ms())  # starts the first fetch
 
     def _read_again(self, read: Callable[[], NodeConfig]) -> tuple[Plan, Mapping[str, str]]:
         """The new plan without what needs a restart; and the keys that do, with the reason."""
@@ -253,8 +255,14 @@ class Node:
         self._watch_token_files()
         self._shown.clear()
         self._shown.update(after.services.config)
+        restarted = changed_services(before, after)
         if moves_services(before, after):
+            restarted = set(after.resolved.services)
             self._serving.cancel()
+        for name in restarted & self._service_scopes.keys():  # the other listeners keep their connections
+            self._service_scopes[name].cancel()
+            if name in OPTIONAL_LISTENERS and getattr(after.resolved.services[name], "port", None) is not None:
+                self._node.outages.setdefault(name, "")
 
     async def finish(self, within_s: float) -> None:
         """Drain the node, and wait for its requests in flight. Leaving the context does this, too.
@@ -314,15 +322,49 @@ class Node:
                     tls=plan.tls,
                     dual_stack=plan.dual_stack,
                 )
-                for name, spec in sorted(self._plugins.services.items()):
-                    run = partial(spec.run, context, plan.resolved.services[name])
-                    self.served.update(await tasks.start(supervise, name, run, is_first))
+                node.listeners.clear()
+                for name in sorted(self._plugins.services):
+                    if is_first:
+                        await tasks.start(self._run_service, node, name, context, True)
+                    else:  # one whose new port is taken must not hold up the others
+                        tasks.start_soon(self._run_service, node, name, context, False)
                 if is_first:
                     task_status.started()
                 is_first = False
                 await anyio.sleep_forever()
 
+    async def _run_service(
+        self,
+        node: RunningNode,
+        name: str,
+        context: ServiceContext,
+        must_start: bool,
+        *,
+        task_status: TaskStatus[None] = anyio.TASK_STATUS_IGNORED,
+    ) -> None:
+        """Run a service, and restart it with its new options whenever its scope is cancelled."""
+
+        def on_state(failure: str) -> None:
+            if scope.cancel_called:  # this run has outdated options
+                return
+            if not failure:
+                node.outages.pop(name, None)
+            elif name in OPTIONAL_LISTENERS or name in node.listeners:
+                node.outages[name] = failure
+
+        while True:
+            run = partial(self._plugins.services[name].run, context, self._plan.resolved.services[name])
+            async with anyio.create_task_group() as tasks:
+                scope = self._service_scopes[name] = tasks.cancel_scope
+                self.served.update(await tasks.start(supervise, name, run, must_start, on_state))
+                task_status.started()
+                must_start, task_status = False, anyio.TASK_STATUS_IGNORED
+            node.listeners.pop(name, None)
+
     def _on_occurrence(self, occurrence: Occurrence) -> None:
+        if type(occurrence.event) is RequestDone and occurrence.event.outcome == "ok":  # only listeners want these
+            self._events.put(occurrence)
+            return
         if self.driver is not None and type(occurrence.event) in LINES:
             self._event_log.tell(occurrence, self.driver.core.itself.state.core_errors.last)
         self._events.put(occurrence)

@@ -13,7 +13,7 @@ from mpreg_node.config.model import SECTION_OF, NodeConfig
 from mpreg_node.config.problems import ConfigProblems, Path, Problem, problem_at
 from mpreg_node.config.resolve import HANDED_ON
 from mpreg_node.config.values import differing
-from mpreg_node.plan import Plan
+from mpreg_node.plan import OPTIONAL_LISTENERS, Plan
 from mpreg_node.runtime.driver import Driver
 
 KNOWN = "other nodes know this node by it"
@@ -124,8 +124,14 @@ def change(driver: Driver, before: Plan, after: Plan) -> None:
 def moves_services(before: Plan, after: Plan) -> bool:
     """True if the HTTP API and other services must start anew: they listen elsewhere, or ask others for tokens."""
     security = structs.replace(before.config.security, gossip_keys=after.config.security.gossip_keys)  # of nodes alone
-    secured = security, before.services.http, before.services.metrics, before.resolved.services
-    return secured != (after.config.security, after.services.http, after.services.metrics, after.resolved.services)
+    secured = security, before.services.http, before.services.metrics
+    has_moved = secured != (after.config.security, after.services.http, after.services.metrics)
+    return has_moved or not changed_services(before, after) <= OPTIONAL_LISTENERS
+
+
+def changed_services(before: Plan, after: Plan) -> set[str]:
+    """Return the services whose options differ."""
+    return {name for name, options in after.resolved.services.items() if before.resolved.services.get(name) != options}
 
 
 def _taken_port(before: Plan, after: Plan) -> Iterator[Problem]:

@@ -3,7 +3,8 @@
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, asynccontextmanager, nullcontext
-from typing import TYPE_CHECKING, Any
+from functools import cached_property, partial
+from typing import TYPE_CHECKING, Any, Protocol
 
 import anyio
 import msgspec
@@ -28,6 +29,7 @@ from mpreg_core.api.members import MemberSeen, PoolSeen
 from mpreg_core.api.messages import Body, Handler, Json, Message, Payload, Value, typed_request
 from mpreg_core.api.node import (
     AddedCheck,
+    Check,
     FindingView,
     HealthReport,
     HubView,
@@ -82,11 +84,22 @@ from mpreg_node.runtime import clock
 from mpreg_node.runtime.driver import Answer, Driver
 
 if TYPE_CHECKING:
+    from mpreg_node.api.catalog_cache import CatalogCache
     from mpreg_node.observe.traces import Traces
 
 
 HUB_TIMEOUT_S = 1.0
 """Time that a node of a local pool waits for its hub, which may have just failed."""
+
+
+class ListenerStatus(Protocol):
+    """The health and the metrics of a plugin's listener. See `listeners.py`."""
+
+    def counters(self) -> Mapping[CounterKey, float]:
+        """As `NodeApi.counters`."""
+
+    def check(self, others: Mapping[str, Check]) -> Check:
+        """An `AddedCheck`."""
 
 
 @explains_wrong_calls
@@ -126,11 +139,23 @@ class RunningNode(Federation, NodeApi):
         self.keys = Keys(driver, self.commands, self.feature)
         self.recent = EventRing(f"{driver.core.state.id}/{driver.core.state.settings.started_ms:x}")
         self._added_checks: dict[str, AddedCheck] = {}
+        self.listeners: dict[str, ListenerStatus] = {}
+        self.outages: dict[str, str] = {}  # listener that does not listen -> its last failure, or "" while it starts
         self.features: dict[str, Any] = {}  # the outer parts of plugins' features; None if one failed
 
     @property
     def state(self) -> Keys:
         return self.keys
+
+    @cached_property
+    def catalog_cache(self) -> "CatalogCache":
+        """The copy of the catalog that all listeners share.
+
+        :meta private:
+        """
+        from mpreg_node.api.catalog_cache import CatalogCache  # imported by the nodes that have a listener
+
+        return CatalogCache(self, self._core, self.fetcher.clear)
 
     # snapshots
 
@@ -190,7 +215,9 @@ class RunningNode(Federation, NodeApi):
         self.stopping.set()
 
     def health(self) -> HealthReport:
-        return health(self._driver, self._tls, self.status(), self._added_checks)
+        listeners = {name: listener.check for name, listener in self.listeners.items()}
+        outages = {name: partial(_outage_check, failure) for name, failure in self.outages.items()}
+        return health(self._driver, self._tls, self.status(), {**listeners, **self._added_checks, **outages})
 
     def examine(self) -> HealthReport:
         """Run the health checks, and pass the report to the features."""
@@ -233,7 +260,8 @@ class RunningNode(Federation, NodeApi):
         self._added_checks[name] = check
 
     def counters(self) -> Mapping[CounterKey, float]:
-        return counters(self._driver, self._tls)
+        listeners = {key: value for each in self.listeners.values() for key, value in each.counters().items()}
+        return {**counters(self._driver, self._tls), **listeners}
 
     # requests and messages
 
@@ -443,3 +471,10 @@ class RunningNode(Federation, NodeApi):
             return hubs
         below = {hub.id: {"clusters": hub.clusters, "services": hub.services} for hub in told}
         return [msgspec.structs.replace(hub, **below.get(hub.id, {})) for hub in hubs]
+
+
+def _outage_check(failure: str, others: Mapping[str, Check]) -> Check:
+    """A listener that only restarts is degraded, so that a reload does not take the node out of a load balancer."""
+    if failure:
+        return Check("unhealthy", {"reasons": [f"the listener is down: {failure}"]})
+    return Check("degraded", {"reasons": ["the listener is starting"]})

@@ -10,7 +10,7 @@ from msgspec import structs
 from mpreg_core.api.clusters import Cluster
 from mpreg_core.api.members import MemberSeen
 from mpreg_core.api.messages import Json
-from mpreg_core.api.node import HubView, MemberView, NodeStatus, PoolStatus, RouteView, Status
+from mpreg_core.api.node import HubView, MemberView, NodeStatus, PoolStatus, RouteView, ShortcutView, Status
 from mpreg_core.api.state import Decision
 from mpreg_core.contracts.consensus import ProposalView
 from mpreg_core.contracts.members import Member
@@ -24,6 +24,7 @@ from mpreg_node.crdt.value import decode_value
 from mpreg_node.features.node_core import NodeCore
 from mpreg_node.features.requests.frames import RequestFrame
 from mpreg_node.features.requests.locator import beginning
+from mpreg_node.features.requests.next_hop import NextHop
 from mpreg_node.features.state.decisions import Decree
 from mpreg_node.kernel.admission import children
 from mpreg_node.kernel.pool_stack import PoolStack
@@ -193,15 +194,29 @@ class NodeViews:
             if isinstance(choice, str):
                 reason = choice
                 continue
-            stack, route = choice
+            stack, route = choice.stack, choice.route
             policied = place.frame.served_in if requests.locator.failover(frame) is not None else None
             why = f"region {policied} by the failover policy; " if policied else self._gone(to)
             is_known = place.target != Target(node=to) or state.member(to) is not None
             alternatives, cost_ms = list(route.alternatives), route.cost_ns / NS_PER_MS
-            return RouteView(to, route.next_hop, stack.pool, cost_ms, alternatives, why + route.reason, is_known)
+            return RouteView(
+                to, route.next_hop, stack.pool, cost_ms, alternatives, why + route.reason, is_known,
+                *self._shortcuts(choice), self._core.clients.offers.reports(to),
+            )  # fmt: skip
         if frame.node is None:
             raise NoRouteError(requests.locator.why_not(frame, reason), where=state.id)
         raise NoRouteError(f"no route to {to!r} ({self._gone(to)}{reason})", where=state.id)
+
+    def _shortcuts(self, hop: NextHop) -> tuple[list[ShortcutView], str]:
+        """Return the shortcuts of the flow to a next hop, and why it does not go directly."""
+        state, flow = self._state, self._core.requests.shortcuts.find(hop)
+        if flow is None or (flow.upstreams and state.now_ns >= flow.until_ns):
+            return [], ""
+        views = [
+            ShortcutView([state.id, *(each.id for each in it.path.waypoints)], round(it.share, 4), [*it.scope.path])
+            for it in flow.upstreams
+        ]
+        return views, flow.reason
 
     def _request_to(self, to: str, policy: Policy) -> RequestFrame:
         """A request to a service, a region, a cluster or a node of that name; to a node if nobody knows the name."""
@@ -240,6 +255,7 @@ def members_seen(state: NodeState, stack: PoolStack) -> list[MemberSeen]:
             since=round(seconds(state.wall_offset_ns + entry.since_ns), 3),
             draining=entry.member.draining,
             coordinates=entry.member.coordinates,
+            host=entry.member.address.host,
         )
         for entry in sorted(stack.table, key=lambda entry: entry.member.id)
     ]

@@ -41,7 +41,11 @@ def observed_in(core: NodeCore, status: Status, now_ns: int) -> Observed:
         gossip_age_s={stack.pool: _age_s(now_ns, stack.gossip.heard_ns, stack) for stack in stacks},
         heard_age_s={stack.pool: _age_s(now_ns, max(it.heard_ns for it in stack.hosted), stack) for stack in stacks},
         quorums={stack.pool: _quorum(core, stack) for stack in stacks},
-        undecided={stack.pool: why for stack in stacks if (why := stack.undecided())},
+        undecided={
+            stack.pool: why
+            for stack in stacks
+            if (why := stack.undecided() or core.rollback.problem(stack.pool, now_ns))
+        },
         incompatible=_incompatible(stacks),
         stopped={} if core.state.phase == "stopped" else _stopped(stacks),  # by itself
         is_stranded=core.uplink.is_stranded(),

@@ -2,33 +2,36 @@
 
 import base64
 import binascii
+import re
 from collections.abc import Callable, Sequence
 from ipaddress import ip_network
+from urllib.parse import urlsplit
 
 from mpreg_core.errors import ConfigError, did_you_mean
 from mpreg_core.limits import TAG_BYTES_MAX, TAGS_MAX
 from mpreg_core.names import is_id
 from mpreg_node.config.decode import shown
-from mpreg_node.config.endpoints import is_ipv6, parse_endpoint
-from mpreg_node.config.model import NodeConfig
+from mpreg_node.config.endpoints import is_ipv6, is_loopback, parse_endpoint
+from mpreg_node.config.model import AuthenticationSection, NodeConfig
 from mpreg_node.config.problems import Path, Problem, problem_at
 from mpreg_node.config.requirements import parse_requirement
 
 _ID_FORM = "expected 1 to 63 letters, digits, '.', '_' or '-' that begin with a letter or digit"
 _GOSSIP_KEY_BYTES = (16, 24, 32)  # AES-128, -192, -256
 _TOKEN_KEY_BYTES_MIN = 32
+_NOT_IN_A_HOST = re.compile(r"""[$%{}()<>\[\],;#"'`\u2018-\u201e\u200b\ufeff]""")
 
 Report = Callable[[Path, str], None]
 
 
 def check(config: NodeConfig) -> list[Problem]:
     """Return the errors that the type of a single key cannot show."""
-    return _found_by((_node, _federation, _hubs, _ports, _security, _roles, _plugins), config)
+    return _found_by((_node, _federation, _hosts, _hubs, _ports, _security, _provider, _roles, _plugins), config)
 
 
 def advise(config: NodeConfig) -> list[Problem]:
     """Return warnings: settings that are suspicious but do not keep a node from running."""
-    return _found_by((_hub_to_join, _half_secured, _outside_roles), config)
+    return _found_by((_hub_to_join, _half_secured, _plain_provider, _outside_roles), config)
 
 
 def _found_by(rules: Sequence[Callable[[NodeConfig, Report], None]], config: NodeConfig) -> list[Problem]:
@@ -78,19 +81,37 @@ def _federation(config: NodeConfig, report: Report) -> None:
         report(("federation", "bootstrap_expect"), message)
     for index, seed in enumerate(federation.seeds):
         try:
-            parse_endpoint(seed, 1)
+            if why := _why_no_host(parse_endpoint(seed, 1).host, ""):
+                raise ValueError(why)
         except ValueError as error:
             report(("federation", "seeds", index), str(error))
     for peer_id in federation.peers:
         path = ("federation", "peers", peer_id)
-        host = config.peer(peer_id).host
         if not is_id(peer_id):
             report(path, f"{_ID_FORM} as the peer's id, got {peer_id!r}")
-        if ":" in host and not is_ipv6(host):
-            report(
-                path,
-                f"expected a host without a port, got {shown(host, False)}: write {{host: ..., membership_port: ...}}",
-            )
+        if why := _why_no_host(config.peer(peer_id).host, "write {host: ..., membership_port: ...}"):
+            report(path, why)
+
+
+def _hosts(config: NodeConfig, report: Report) -> None:
+    for key in ("listen_host", "advertise_host"):
+        host = getattr(config.network, key)
+        if host is not None and (why := _why_no_host(host, "ports have keys of their own, such as listen_port")):
+            report(("network", key), why)
+
+
+def _why_no_host(host: str, about_ports: str) -> str:
+    """Return the error message for a text that cannot be a host name or an address, or an empty text."""
+    got = shown(host, False)
+    if is_ipv6(host):
+        return ""
+    if is_ipv6(host.strip("[]")):
+        return f"expected an IPv6 address without brackets, got {got}"
+    if ":" in host:
+        return f"expected a host without a port, got {got}: {about_ports}"
+    if _NOT_IN_A_HOST.search(host) or (host.isdigit() and host != "0"):
+        return f"expected a host name or address, got {got}" + (": only ${NAME} is expanded" if "$" in host else "")
+    return ""
 
 
 def _hubs(config: NodeConfig, report: Report) -> None:
@@ -131,11 +152,29 @@ def _security(config: NodeConfig, report: Report) -> None:
     if authentication and authentication.method == "jwt":
         path = ("security", "authentication", "secret_key")
         size = len((authentication.secret_key or "").encode())
-        if not size and authentication.keys_file is None:
-            report(path, "expected the key that signs tokens, because method is jwt")
+        if not size and authentication.keys_file is None and authentication.provider_url is None:
+            report(path, "expected the key that signs tokens, because method is jwt; or set keys_file or keys_url")
         elif 0 < size < _TOKEN_KEY_BYTES_MIN:
             # RFC 7518, section 3.2
             report(path, f"expected at least {_TOKEN_KEY_BYTES_MIN} bytes (`openssl rand -base64 32`), got {size}")
+
+
+def _provider(config: NodeConfig, report: Report) -> None:
+    authentication = config.security.authentication
+    if authentication is None or authentication.method != "jwt" or authentication.provider_url is None:
+        return
+    try:
+        url = urlsplit(authentication.provider_url)
+        is_url = url.scheme in ("https", "http") and bool(url.hostname) and url.port != 0 and url.username is None
+    except ValueError:
+        is_url = False
+    if not is_url:
+        got = shown(authentication.provider_url, False)
+        report(_provider_key(authentication), f"expected a URL such as https://login.example.com/keys, got {got}")
+
+
+def _provider_key(authentication: AuthenticationSection) -> Path:
+    return "security", "authentication", "keys_url" if authentication.keys_url else "issuer"
 
 
 def _roles(config: NodeConfig, report: Report) -> None:
@@ -187,14 +226,25 @@ def _half_secured(config: NodeConfig, report: Report) -> None:
         report(("security", "strangers_are_nodes"), why)
 
 
+def _plain_provider(config: NodeConfig, report: Report) -> None:
+    authentication = config.security.authentication
+    if authentication is None or authentication.method != "jwt":
+        return
+    plain = re.match(r"http://\[?([^/\]]*?)\]?(?::[0-9]+)?(?:/|$)", authentication.provider_url or "")
+    if plain and not is_loopback(plain[1]):
+        report(_provider_key(authentication), "anyone on the network path can replace these keys: use https")
+
+
 def _outside_roles(config: NodeConfig, report: Report) -> None:
     authentication, roles = config.security.authentication, config.security.authorization
-    if authentication is None or authentication.method != "jwt" or authentication.keys_file is None:
+    if authentication is None or authentication.method != "jwt":
+        return
+    if authentication.keys_file is None and authentication.provider_url is None:
         return
     if roles is None or not roles.listed_roles_only:
         who = "every token" if roles and not roles.rbac_enabled else "a token with the role `admin`"
         report(
-            ("security", "authentication", "keys_file"),
+            ("security", "authentication", "keys_file") if authentication.keys_file else _provider_key(authentication),
             f"{who} of this issuer has admin access here: list your roles in security.authorization, and set "
             "listed_roles_only: true",
         )

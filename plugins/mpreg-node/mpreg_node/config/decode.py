@@ -2,6 +2,8 @@
 
 `msgspec.convert` decodes each leaf value. This module walks the containers, so that each error has its own key path,
 what was expected, what was given and the closest known name.
+
+The type of a key decides how its value is read: `"8080"` is a number for a port, and `12` is a text for an id.
 """
 
 import math
@@ -16,6 +18,7 @@ from msgspec import Meta, Struct
 from mpreg_core.errors import did_you_mean
 from mpreg_node.config.placeholders import why_no_secret
 from mpreg_node.config.problems import Origins, Path, Problem, problem_at
+from mpreg_node.config.quantities import advice, parse_quantity, unit_of
 
 StructT = TypeVar("StructT", bound=Struct)
 
@@ -51,7 +54,7 @@ _SHOWN_MAX = 60
 
 
 class Text(str):
-    """A string from an environment variable or a flag, which may also be parsed as a number or a boolean."""
+    """A string from an environment variable or a flag, which may also be a list with commas."""
 
     __slots__ = ()
 
@@ -123,13 +126,25 @@ class Decoder:
         if origin is list or (origin is tuple and args[1:] == (...,)):
             if isinstance(value, Text):
                 value = [Text(part.strip()) for part in value.split(",") if part.strip()]
+            elif value is None:  # all items are commented out
+                value = []
+            elif isinstance(value, str) and value and "," not in value:
+                value = [value]
             if isinstance(value, list | tuple):
                 value = [self.value(args[0], item, (*path, index), secret) for index, item in enumerate(value)]
                 return FAILED if FAILED in value else self.leaf(kind, value, path, secret)
-        if origin is dict and isinstance(value, Mapping):
-            value = {key: self.value(args[1], item, (*path, key), secret) for key, item in value.items()}
+        if origin is dict and isinstance(value, Mapping | None):
+            items = dict(value or {})
+            if args[1] is str:  # labels: `gpu: true`
+                items |= {key: self._written(item, (*path, key)) for key, item in items.items()}
+            value = {key: self.value(args[1], item, (*path, key), secret) for key, item in items.items()}
             return FAILED if FAILED in value.values() else self.leaf(kind, value, path, secret)
         return self.leaf(kind, value, path, secret)
+
+    def _written(self, value: object, path: Path) -> object:
+        """Return a number or a boolean of a file as the text that the file has. Other values pass."""
+        origin = self.origins.get(path)
+        return origin.written if isinstance(value, int | float) and origin is not None and origin.written else value
 
     def leaf(self, kind: Any, value: object, path: Path, secret: bool) -> object:
         """A value that msgspec can judge as a whole."""
@@ -137,20 +152,30 @@ class Decoder:
             return value
         text = isinstance(value, Text)
         bare = get_args(kind)[0] if get_origin(kind) is Annotated else kind
-        given = value
+        name = next((key for key in reversed(path) if isinstance(key, str)), "")
+        given, hint = value, ""
         if isinstance(value, str):
+            word = value.strip().strip("\"'").lower()
             if get_origin(bare) is Literal:
-                value = next((word for word in get_args(bare) if str(word).lower() == value.lower()), value)
-            elif bare is bool and text:
-                value = _WORDS.get(value.lower(), value.lower())
+                value = next((each for each in get_args(bare) if str(each).lower() == word), value)
+            elif bare is bool:
+                value = _WORDS.get(word, word)
+                text = True
+            elif bare in (int, float):
+                unit, written = unit_of(name, kind), value.strip().strip("\"'")
+                number = parse_quantity(written, unit)
+                value, hint = (value, advice(written, unit)) if number is None else (number, "")
+        elif bare is str and not isinstance(value, bool):
+            value = self._written(value, path)
+        elif bare is int and isinstance(value, float) and value.is_integer():  # 1e6
+            value = int(value)
         try:
             result: object = msgspec.convert(value, kind, strict=not text)
         except msgspec.ValidationError as error:
-            return self.problem(path, f"{_complaint(kind, bare, given, secret, error)}{self.suffix}")
+            return self.problem(path, f"{_complaint(kind, bare, given, secret, error)}{hint}{self.suffix}")
         if isinstance(result, float) and not math.isfinite(result):
             return self.problem(path, f"expected a finite number, got {shown(given, secret)}{self.suffix}")
         if isinstance(result, str):
-            name = next((key for key in reversed(path) if isinstance(key, str)), "")
             may_be_none = _ANY_KEY.fullmatch(name) or _ABOUT_A_SECRET.fullmatch(name) or result.startswith("/")
             is_certain = secret and (is_secret(kind) or not may_be_none)
             if why := why_no_secret(_secret_in(result, is_certain)):

@@ -33,7 +33,7 @@ def settings(env: Mapping[str, str]) -> tuple[list[tuple[Path, Text, Origin]], l
     found: list[tuple[Path, Text, Origin]] = []
     warnings: list[Problem] = []
     for name in sorted(env):
-        if not name.startswith("MPREG_") or name in OTHER_VARIABLES or not env[name]:
+        if not name.startswith("MPREG_") or name in OTHER_VARIABLES or not env[name].strip("\r"):
             continue
         path = VARIABLES.get(name) or _systematic(name)
         if path is None:

@@ -19,6 +19,7 @@ from mpreg_node.config.environment import CONFIG_PATH, settings
 from mpreg_node.config.model import SECTION_OF, SECTIONS, Choice, NodeConfig
 from mpreg_node.config.problems import NOWHERE, ConfigProblems, Layer, Origin, Path, Problem, dotted
 from mpreg_node.config.references import substitute
+from mpreg_node.config.shell_forms import ShellForms, is_verbatim
 from mpreg_node.config.yaml import read_file, read_text
 
 POOL_TIERS: tuple[PoolTier, ...] = ("local", "regional", "global")
@@ -59,13 +60,13 @@ def read_config(
     """
     env = os.environ if env is None else env
     layers = _Layers()
-    path = path or (env.get(CONFIG_PATH) if data is None else None)
+    path = path or (env.get(CONFIG_PATH, "").rstrip("\r") if data is None else None)
     if path:
-        data, layers.origins = _read_mapping(FilePath(path))
+        data, layers.origins = _read_mapping(FilePath(os.path.expanduser(path)))
     else:
         layers.origins = dict.fromkeys(_paths(data or {}), NOWHERE)
-    layers.tree = cast("dict[str, object]", substitute(data or {}, env, layers.origins, layers.problems))
     found, warnings = settings(env)
+    layers.tree = cast("dict[str, object]", substitute(data or {}, env, layers.origins, layers.problems, warnings))
     for key, text, origin in found:
         layers.put(key, text, origin)
     for setting in sets:
@@ -74,7 +75,10 @@ def read_config(
         if value is not None:
             text_or_value = Text(value) if isinstance(value, str) else value
             layers.put(tuple(key_path.split(".")), text_or_value, Origin(Layer.FLAG, "arguments"))
-    return _decode(layers, tuple(warnings))
+    forms = ShellForms(env, layers.origins)
+    layers.tree = cast("dict[str, object]", forms.resolve(layers.tree))
+    layers.problems += forms.problems
+    return _decode(layers, (*warnings, *forms.warnings))
 
 
 def _paths(data: Mapping[str, object], above: Path = ()) -> Iterator[Path]:
@@ -86,7 +90,7 @@ def _paths(data: Mapping[str, object], above: Path = ()) -> Iterator[Path]:
 
 
 def _read_mapping(path: FilePath) -> tuple[dict[str, object], dict[Path, Origin]]:
-    data, origins = read_file(path)
+    data, origins = read_file(path, is_verbatim)
     if data is not None and not isinstance(data, dict):
         message = f"expected a mapping of sections ({', '.join(SECTIONS)}), got {kind_of(data)}"
         raise ConfigProblems([Problem(str(path), 1, "", message)])
@@ -134,13 +138,15 @@ class _Layers:
             self.problems.append(Problem("--set", 0, "", message))
             return
         value: object = Text(text)
+        inner: dict[Path, Origin] = {}
         if text.lstrip()[:1] in ("[", "{"):
             try:
-                value, _ = read_text(text, origin.file, Layer.FLAG)
+                value, inner = read_text(text, origin.file, Layer.FLAG)
             except ConfigProblems as error:
                 self.problems += [problem._replace(line=0) for problem in error.problems]
                 return
         self.put(path, value, origin)
+        self.origins |= {(*path, *at): found._replace(line=0) for at, found in inner.items()}
 
 
 def _decode(layers: _Layers, warnings: tuple[Problem, ...]) -> tuple[NodeConfig, list[Problem]]:

@@ -127,6 +127,8 @@ class NetworkSection(Section, frozen=True, kw_only=True):
     - `membership_port`: joining and failure detection. TCP and UDP.
     - `consensus_port`: the consensus protocol. TCP and UDP.
     - `routing_port`: requests and messages of nodes and clients. TCP.
+    - `shortcuts`: steady traffic goes straight to the hub of its instances. If it is false, no shortcut begins at this
+      hub, ends at it or skips it. Its standby hubs still share its traffic.
     - `tcp_nodelay`, `tcp_keepalive`, `connection_pooling`, `max_connections_per_node`, `connection_timeout`: see the
       options of the transport. By default, the transport's own value applies.
     """
@@ -143,6 +145,7 @@ class NetworkSection(Section, frozen=True, kw_only=True):
     connection_pooling: bool | None = None
     max_connections_per_node: Count | None = None
     connection_timeout: Seconds | None = None
+    shortcuts: bool = True
 
 
 class Choice(Struct, frozen=True, kw_only=True):
@@ -220,7 +223,8 @@ class TracingSection(Section, frozen=True, kw_only=True):
 
     - `enabled`: whether requests are traced.
     - `endpoint`: the collector, as `http://collector:4318`. By default, OTEL_EXPORTER_OTLP_ENDPOINT names it.
-    - `sample_ratio`: the fraction of requests beginning at this node that are sampled.
+    - `sample_ratio`: the fraction of requests beginning at this node that are sampled. OTEL_TRACES_SAMPLER
+      overrides it.
     """
 
     enabled: bool = False
@@ -277,6 +281,10 @@ class AuthenticationSection(Section, frozen=True, kw_only=True):
     - `audience`: the value required in the `aud` claim. By default, it is the name of the federation, and a token
       that was signed with `secret_key` may have no `aud`.
     - `revoked_file`: the tokens and clients that are refused, one a line: `jti ID` or `sub NAME`.
+    - `keys_url`: the URL of an identity provider's key set, or of its OpenID Connect discovery document. By default, a
+      node without `secret_key` and `keys_file` discovers it from `issuer`, if that is a URL.
+    - `keys_refresh_interval`: how often the node fetches the provider's keys. A token with an unknown `kid` also causes
+      a fetch.
 
     If `keys_file` or `revoked_file` changes, the node reads it again.
     """
@@ -288,6 +296,14 @@ class AuthenticationSection(Section, frozen=True, kw_only=True):
     issuer: str = "mpreg-federation"
     audience: str | None = None
     revoked_file: File | None = None
+    keys_url: str | None = None
+    keys_refresh_interval: Annotated[float, Meta(ge=1, le=86_400)] = 300.0
+
+    @property
+    def provider_url(self) -> str | None:
+        """The URL from which the node fetches keys: `keys_url` or the issuer's. None if it fetches none."""
+        discovers = not (self.secret_key or self.keys_file) and self.issuer.startswith(("https://", "http://"))
+        return self.keys_url or (self.issuer if discovers else None)
 
 
 class AuthorizationSection(Section, frozen=True, kw_only=True):
@@ -296,7 +312,9 @@ class AuthorizationSection(Section, frozen=True, kw_only=True):
     - `rbac_enabled`: whether roles are enforced. If false, every token may do everything.
     - `admin_roles`, `operator_roles`, `viewer_roles`: names that tokens may use for this role.
     - `listed_roles_only`: whether only the names that the configuration lists count. If false, `admin`, `operator` and
-      `viewer` count, too. Set it if you use `keys_file`.
+      `viewer` count, too. Set it if you use an identity provider.
+    - `roles_claim`: the claim with the role names, or a list of such claims. Dots lead into a nested one, as in
+      `realm_access.roles`. By default, it is `roles`, else `role`.
     """
 
     rbac_enabled: bool = True
@@ -304,6 +322,7 @@ class AuthorizationSection(Section, frozen=True, kw_only=True):
     operator_roles: tuple[str, ...] = ("operator",)
     viewer_roles: tuple[str, ...] = ("viewer",)
     listed_roles_only: bool = False
+    roles_claim: tuple[str, ...] = ()
 
 
 class SecuritySection(Section, frozen=True, kw_only=True):

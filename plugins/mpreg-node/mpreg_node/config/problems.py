@@ -20,11 +20,15 @@ class Layer(IntEnum):
 
 
 class Origin(NamedTuple):
-    """Source of a value: `file` is a file, `environment variable X` or a flag. `line` is 0 outside files."""
+    """Source of a value: `file` is a file, `environment variable X` or a flag. `line` is 0 outside files.
+
+    `written` is the spelling of a number or a boolean, for a key that takes a text: `1.10` is not `1.1`.
+    """
 
     layer: Layer
     file: str
     line: int = 0
+    written: str = ""
 
 
 Origins: TypeAlias = Mapping[Path, Origin]

@@ -26,6 +26,10 @@ class BoundedCache(Generic[KeyT, T]):
     def __len__(self) -> int:
         return len(self._things)
 
+    def __contains__(self, key: KeyT) -> bool:
+        """Return True if a key has an entry, which may have expired."""
+        return key in self._things
+
     def keep(self, now_ns: int, key: KeyT, value: T, until_ns: int, size: int = 0) -> None:
         """Store a value of `size` bytes until `until_ns`."""
         held = self._things.pop(key, None)

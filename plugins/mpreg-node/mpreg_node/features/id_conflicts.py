@@ -126,15 +126,18 @@ class NodeIdConflicts(Feature):
                 self._admission.take_back(stack, response)
             return True
 
-        self._query_at(event.at, event.id, lambda: None, answered)
+        if event.plane in CONTROL.planes:
+            self._query_at(event.at, event.plane, event.id, lambda: None, answered)
 
     def _query(self, about: Member, unanswered: Callable[[], object], answered: Callable[[NodeHere], bool]) -> None:
         """Query the address in a record."""
-        self._query_at(Endpoint(about.address.host, about.address.membership), about.id, unanswered, answered)
+        at = Endpoint(about.address.host, about.address.membership)
+        self._query_at(at, "membership", about.id, unanswered, answered)
 
     def _query_at(
         self,
         at: Endpoint,
+        plane: Plane,
         node: NodeId,
         unanswered: Callable[[], object],
         answered: Callable[[NodeHere], bool],
@@ -142,7 +145,7 @@ class NodeIdConflicts(Feature):
         if len(self._open) < OPEN_MAX and all(query.id != node for query in self._open.values()):
             token = self._state.rng.getrandbits(63)
             self._open[token] = PendingQuery(node, self._state.now_ns + ANSWER_NS, answered, unanswered)
-            self._send(at, WhoIsThere(token), "membership")
+            self._send(at, WhoIsThere(token), plane)
 
     def on_query(self, source: Endpoint, query: WhoIsThere) -> None:
         """Respond with this node's record, on the connection of the query."""

@@ -8,6 +8,7 @@ from mpreg_core.ids import ClusterId
 from mpreg_node.features.clients.clients import Clients
 from mpreg_node.features.clients.services import ClientServices
 from mpreg_node.features.failback import Failback
+from mpreg_node.features.fast_path import FastPath
 from mpreg_node.features.hierarchy import Hierarchy
 from mpreg_node.features.id_conflicts import NodeIdConflicts
 from mpreg_node.features.messages.messages import Messages
@@ -30,6 +31,7 @@ from mpreg_node.features.state.decisions import Decisions
 from mpreg_node.features.state.future_writes import FutureWrites
 from mpreg_node.features.state.leases import EventualLeases
 from mpreg_node.features.state.replication import Replication
+from mpreg_node.features.state.rollback import Rollback
 from mpreg_node.features.tables import Tables
 from mpreg_node.features.vivaldi import RoundTrips
 from mpreg_node.kernel.actions import Action
@@ -65,12 +67,15 @@ class NodeCore(Kernel):
         self.clock.on_corrected, self.clock.on_polled = future_writes.on_corrected, future_writes.repair
         locator = Locator(state, self.directory, self.uplink, self.replication.failover)
         services = ClientServices(state, self.registry)
-        self.requests = Requests(state, locator, HoldPolicy(state, self.uplink, self.directory), services)
+        hold_policy = HoldPolicy(state, self.uplink, self.directory)
+        self.requests = Requests(state, locator, hold_policy, services)
         self.decisions = Decisions(state, self.replication)
-        self.compaction = Compaction(state, self.replication, self.decisions)
+        self.rollback = Rollback(state, self.replication, self.decisions)
+        self.compaction = Compaction(state, self.replication, self.decisions, self.rollback)
         self.leases = EventualLeases(state, self.replication)
         self.messages = Messages(state, self.tables)
         self.clients = Clients(state, self.requests, self.registry, services, self.messages)
+        fast_path = FastPath(state, self.requests, hold_policy, self.clients, services)
         self.succession = Succession(state, self.joining, self.pools, self.decisions)
         self.round_trips = RoundTrips(state)
         self.failback = Failback(state, self.uplink, self.joining)
@@ -80,10 +85,10 @@ class NodeCore(Kernel):
         )
         self.handoff = RegistrationHandoff(state, self.clusters, self.takeover, self.requests)
         for feature in (
-            self.clock, self.hierarchy, self.replication, self.decisions, self.compaction, self.leases,
+            self.clock, self.hierarchy, self.replication, self.decisions, self.compaction, self.rollback, self.leases,
             self.clusters, self.directory, self.registry, self.takeover,
             self.messages.fanout.propagation, self.messages, self.requests,
-            self.clients, self.succession, self.round_trips, self.failback, self.id_conflicts,
+            self.clients, fast_path, self.succession, self.round_trips, self.failback, self.id_conflicts,
             self.handoff, self.tables, self.probes,
         ):  # fmt: skip
             self.add(feature)

@@ -24,6 +24,7 @@ from mpreg_node.features.registry.clusters import Clusters, Removal
 from mpreg_node.features.registry.takeover import Takeover
 from mpreg_node.features.requests.request_state import Outcome
 from mpreg_node.features.requests.requests import Requests
+from mpreg_node.features.tables import has_tables
 from mpreg_node.kernel.feature import Feature
 from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_node.kernel.state import NodeState
@@ -137,13 +138,19 @@ class RegistrationHandoff(Feature):
         return not self._in_flight and next(self.left(), None) is None
 
     def _others(self, cluster: Cluster) -> list[NodeId]:
-        """Return the cluster's successors, then the local hubs of an older release, which are not among these."""
+        """Return the cluster's successors, then the hubs that have no replica of it, but can take it in.
+
+        These are the local hubs of an older release, and the region's hubs in the global pool.
+        """
         state, stack = self._state, self._state.own_pool()
         me = stack.table.member(state.id) if stack is not None else None
         if me is None:
             return []
-        hubs = (hub for hub in self._clusters.hubs_with_room() if hub.tier == state.settings.tier == "local")
-        others = (hub.hub for hub in hubs if is_reachable(cluster, me.address.host, hub.address.host))
+        hubs = [(it.hub, it.address) for it in self._clusters.hubs_with_room() if it.tier == me.tier == "local"]
+        if (top := state.stack_of("global")) is not None:
+            near = (it for it in top.table.present() if it.region == me.region and it.tier != "cluster")
+            hubs += ((it.id, it.address) for it in near if has_tables(it) and not it.draining and it.id != me.id)
+        others = (hub for hub, address in hubs if is_reachable(cluster, me.address.host, address.host))
         return list(dict.fromkeys((*self._takeover.successors(cluster, me), *others)))
 
     def _is_usable(self, hub: NodeId) -> bool:

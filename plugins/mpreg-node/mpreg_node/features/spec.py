@@ -97,6 +97,9 @@ class FeatureAccess:
     - `in_force`: gives the node's `Plan`, and the keys that change at the next start, with the reason.
     - `request`: as `node.request`. It also hands the `Outcome` to a function `heard`, before it raises an error.
     - `transports`: those of the node. They listen by one more if they are told to.
+    - `start_soon`: runs an async function until the node stops. The function must not raise.
+    - `count_in_flight`: takes a function that counts the requests which the feature handles itself. A drain waits for
+      them.
     """
 
     node: NodeApi
@@ -107,6 +110,8 @@ class FeatureAccess:
     request: Callable[..., Awaitable[Reply]]
     in_force: Callable[[], tuple[Any, Mapping[str, str]]]
     transports: Any
+    start_soon: Callable[..., object] = _NOT_GIVEN
+    count_in_flight: Callable[[Callable[[], int]], None] = _NOT_GIVEN
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -129,6 +129,8 @@ class NodeSettings:
     ip_versions: tuple[int, ...] = ()  # if the node chooses its address itself: the versions on which it listens
     address_doubt: str = ""  # why other machines may be unable to use the address that the node chose
     default_scope: Scope | None = None  # as configured
+    shortcuts: bool = True  # steady traffic from, through or to this hub may skip hubs
+    keeps_connections: bool = True  # the transport does not close a connection after each batch
 
 
 PartsOf = Callable[[PoolTier], PoolBindings]

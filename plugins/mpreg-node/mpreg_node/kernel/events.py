@@ -4,7 +4,7 @@ from mpreg_core.api.node import HealthReport
 from mpreg_core.contracts.events import Event
 from mpreg_core.contracts.members import Member
 from mpreg_core.ids import NodeId
-from mpreg_core.names import Endpoint
+from mpreg_core.names import Endpoint, Plane
 from mpreg_node.wire.hub_summary import HubSummary
 
 
@@ -43,10 +43,14 @@ class MoveSeen(KernelEvent, frozen=True):
 
 
 class NonMemberSeen(KernelEvent, frozen=True):
-    """A frame came from a node that is not in the pool's table. This node may have forgotten it."""
+    """A frame came from a node that is not in the pool's table. This node may have forgotten it.
+
+    `at` is the sender's port of `plane`.
+    """
 
     id: NodeId
     at: Endpoint
+    plane: Plane = "membership"
 
 
 class IdConflictSeen(KernelEvent, frozen=True):

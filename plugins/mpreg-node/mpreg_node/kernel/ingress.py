@@ -1,13 +1,22 @@
 """Ingress: checks the sender and plane of each incoming frame, decodes it, and dispatches it to its handler."""
 
-from collections.abc import Mapping, Sequence
-from typing import NamedTuple
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, NamedTuple
 
 from msgspec import Struct
 
 from mpreg_core.api.identity import Identity
-from mpreg_core.frames.codec import Envelope, FrameError, MessageDecoder, decode_frame
+from mpreg_core.frames.codec import (
+    BAD_FRAME,
+    Envelope,
+    FrameError,
+    MessageDecoder,
+    channel_decoder,
+    channel_head,
+    decode_frame,
+)
 from mpreg_core.ids import NodeId, Plane
+from mpreg_core.limits import FRAME_BYTES_MAX
 from mpreg_core.names import Endpoint
 from mpreg_core.units import NS_PER_S
 from mpreg_node.kernel.feature import Channel, OnFrame
@@ -20,6 +29,8 @@ from mpreg_node.kernel.strategy_runner import StrategyRunner
 
 HEARD_NS = NS_PER_S
 """Minimum interval at which a detector is notified of traffic from one member."""
+
+HEAD_BYTES = len(channel_head(0))
 
 _UNKNOWN = FrameError("unknown_channel", "another federation, pool, strategy or key")
 """Made once: it is raised for each datagram of a flood."""
@@ -41,6 +52,7 @@ class Ingress:
         self._pools = pools
         self._sealing = sealing
         self._channels: dict[int, ChannelHandlers] = {}
+        self._by_head: dict[bytes, tuple[Callable[[bytes], Any], Mapping[type[Struct], OnFrame], bool]] = {}
         self._datagrams: tuple[type[Struct], ...] = ()
         self._secured = state.settings.secured
 
@@ -53,9 +65,23 @@ class Ingress:
             known = self._channels.get(channel.number)
             every = handlers if known is None else {**known.handlers, **handlers}
             self._channels[channel.number] = ChannelHandlers(channel, every, MessageDecoder(tuple(every)))
+            if channel.planes == ("routing",):
+                self._by_head[channel_head(channel.number)] = channel_decoder(tuple(every)), every, channel.for_clients
 
     def streamed(self, plane: Plane, endpoint: Endpoint, frame: bytes) -> None:
         """Dispatch a frame that came on a connection."""
+        known = self._by_head.get(frame[:HEAD_BYTES]) if plane == "routing" and len(frame) <= FRAME_BYTES_MAX else None
+        if known is not None:  # most frames of a busy node: one pass decodes them
+            decode, handlers, for_clients = known
+            try:
+                whole = decode(frame)
+            except BAD_FRAME:
+                pass
+            else:
+                if not for_clients and (self._secured or whole.source == self._state.id):
+                    self._check_node(whole.source)
+                handlers[type(whole.body)](whole.source, endpoint, whole.body)
+                return
         envelope = decode_frame(frame)
         own = self._channels.get(envelope.channel)
         is_checked = self._secured and (own is None or not own.channel.for_clients)
@@ -64,14 +90,14 @@ class Ingress:
         if own is not None:
             check_plane(plane, own.channel.planes)
             if not own.channel.for_clients:  # a client whose name is this node's id is told so
-                self._check_source(envelope)
+                self._check_source(envelope.source)
             message = own.decoder.decode(envelope.body)
             if is_checked and not isinstance(message, INTRODUCTIONS):
                 self._check_owner(envelope.source)
             own.handlers[type(message)](envelope.source, endpoint, message)
         elif (target := self._pools.channels.get(envelope.channel)) is not None:
             check_plane(plane, (target[1].plane,))
-            self._check_source(envelope)
+            self._check_source(envelope.source)
             if is_checked:
                 self._check_owner(envelope.source)
             self._to_strategy(target, envelope, endpoint)
@@ -84,11 +110,11 @@ class Ingress:
         if target is None and self._sealing.is_one_of_many(self._state.now_ns, frame):
             raise _UNKNOWN.with_traceback(None)
         envelope = decode_frame(frame)
-        self._check_source(envelope)
+        self._check_source(envelope.source)
         if target is not None:
             self._to_strategy(target, envelope, endpoint)
             if target[0].table.get(envelope.source) is None:
-                self._sealing.on_unknown(envelope.source, endpoint)
+                self._sealing.on_unknown(envelope.source, endpoint, plane)
             else:
                 self._state.paths.heard[envelope.source, plane] = self._state.now_ns
         elif envelope.channel in self._pools.channels:
@@ -101,8 +127,15 @@ class Ingress:
                 raise FrameError("not_by_stream", "whose sender may be forged")
             own.handlers[type(message)](envelope.source, endpoint, message)
         else:
-            self._sealing.on_unknown(envelope.source, endpoint)
+            self._sealing.on_unknown(envelope.source, endpoint, plane)
             raise _UNKNOWN.with_traceback(None)
+
+    def _check_node(self, source: NodeId) -> None:
+        if self._secured:
+            require_node(self._state.shown)
+        self._check_source(source)
+        if self._secured:
+            self._check_owner(source)
 
     def _check_owner(self, source: NodeId) -> None:
         """Check the certificate against the sender's id, and against the tier in its member record."""
@@ -110,8 +143,8 @@ class Ingress:
         known = self._state.member(source) if shown is not None and shown.tier else None
         self._state.check_owner(source, known if known is not None and known.status in ("alive", "suspect") else None)
 
-    def _check_source(self, envelope: Envelope) -> None:
-        if envelope.source == self._state.id:
+    def _check_source(self, source: NodeId) -> None:
+        if source == self._state.id:
             raise FrameError("own_id", "a frame that claims to come from this node")
 
     def _to_strategy(self, target: tuple[PoolStack, StrategyRunner], envelope: Envelope, endpoint: Endpoint) -> None:

@@ -93,6 +93,7 @@ class Kernel:
     def _wire(self, events: Iterable[tuple[type[Event], OnEvent]]) -> None:
         for kind, handler in events:
             self._events[kind].append(handler)
+            self.state.subscribed.add(kind)
 
     def _own_events(self) -> Mapping[type[Event], OnEvent]:
         """Return the kernel's event handlers."""
@@ -200,7 +201,7 @@ class Kernel:
                 refused[why] = refused.get(why, 0) + 1
             except Exception as error:
                 self.state.core_errors.add(f"a frame on the {plane} port", error, f"sent from {source}")
-            if self.state.events:
+            if state.events:
                 self._drain_events()
         for (reason, detail), count in refused.items():
             self.state.drop(plane, reason, source, count, detail)

@@ -105,6 +105,7 @@ class MemberEntry(Struct, gc=False):
     - `heard_ns`: when its last frame came. Negative if none has.
     - `reporter`: the connection that gossiped the record. None once the member itself has sent a frame.
     - `former_ms`: `started_ms` of its previous process run, if one was seen.
+    - `reported_failed`: the last incarnation that another member has reported as failed.
     """
 
     member: Member
@@ -115,6 +116,7 @@ class MemberEntry(Struct, gc=False):
     heard_ns: int = -(1 << 62)
     reporter: Endpoint | None = None
     former_ms: int | None = None
+    reported_failed: int = -1
 
 
 class MergeResult(Struct, frozen=True):
@@ -221,6 +223,8 @@ class MemberTable:
     ) -> MergeResult:
         """Merge a record from the network. `is_proven`: a query of the member has confirmed it."""
         held = self.member(member.id)
+        if member == held:  # most records of a `Welcome` are known
+            return UNCHANGED
         if not is_credible(member) or not self._is_possible(member.incarnation):
             self.rejected += 1
             return UNCHANGED

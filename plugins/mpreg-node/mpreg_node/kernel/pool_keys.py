@@ -69,7 +69,7 @@ class DatagramVerifier:
         self._looks[in_crowd] = since_ns, looks + 1
         return looks >= TOLD_MAX and is_sealed(frame)
 
-    def on_unknown(self, source: NodeId, sender: Endpoint) -> None:
+    def on_unknown(self, source: NodeId, sender: Endpoint, plane: Plane) -> None:
         """Handle a datagram with an unknown seal or sender. If it is from a member, send that member the keys.
 
         If this node entered the pool a moment ago, and leads it or is alone in it, it may have forgotten the sender.
@@ -86,7 +86,7 @@ class DatagramVerifier:
                 self._state.tell((member.address,), PoolKeys(stack.pool, stack.keys))
             elif now_ns < stack.entered_ns + AWAY_NS and (len(stack.table) == 1 or stack.tier == led):
                 self._sent_ns[source] = now_ns
-                self._state.emit(stack, NonMemberSeen(source, sender))
+                self._state.emit(stack, NonMemberSeen(source, sender, plane))
 
     def on_keys(self, source: NodeId, sender: Endpoint, message: PoolKeys) -> None:
         """Merge a member's keys, and reply if this node has more. Non-members get no reply."""

@@ -217,9 +217,21 @@ class PoolStack:
                 self.tell_of_itself(member, held.address)  # it refutes the record, or yields
             elif outcome.change is None and held.status == "left" and member.started_ms > held.started_ms:
                 self.tell_of_itself(held, member.address)  # it does not remember that it left
-        if is_doubted:  # others report it as gone: probe it at once
+        if is_doubted or self._is_unconfirmed_failure(member):  # others report it as gone: probe it at once
+            if (entry := self.table.get(member.id)) is not None and member.status == "failed":
+                entry.reported_failed = member.incarnation
             self.detector.call("on_evidence", member.id, "unreachable")
         return outcome.change is not None and not is_doubted
+
+    def _is_unconfirmed_failure(self, member: Member) -> bool:
+        """True for the first failure report about a suspect. The suspicion may have overtaken it on another route.
+
+        Further copies must not count as news, or gossip would spread each of them again.
+        """
+        entry = self.table.get(member.id) if member.status == "failed" else None
+        if entry is None or entry.member.status != "suspect":
+            return False
+        return entry.member.incarnation == member.incarnation != entry.reported_failed
 
     def take_page(self, welcome: Welcome) -> None:
         """Merge the records of a `Welcome`. The pool knows them already."""
@@ -244,6 +256,8 @@ class PoolStack:
         """True if a record that came by gossip is news."""
         member = _members.decode(item.payload)
         is_over = self.table.forgets and member.status in ("failed", "left") and self.has_forgotten(item)
+        if self._is_unconfirmed_failure(member):
+            return True
         return not is_over and self.table.is_news(self.state.now_ns, member, self.state.sender)
 
     def on_heard(self, entry: MemberEntry, sender: Endpoint) -> None:

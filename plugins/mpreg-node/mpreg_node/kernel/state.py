@@ -10,7 +10,7 @@ from typing import Any
 
 from msgspec import Struct
 
-from mpreg_client.wire.services import GATHERS
+from mpreg_client.wire.services import CONTINUED
 from mpreg_core.api.identity import Identity
 from mpreg_core.api.state import Scope
 from mpreg_core.contracts.events import Closed, Event, FrameDropped, NodeStateChanged, Occurrence
@@ -50,8 +50,9 @@ from mpreg_node.wire.hub_summary import HubSummary, nodes_below
 IMPOSTOR = "impostor"
 """The reason for which a frame is dropped if its sender is not the owner of the certificate."""
 
-CORE_PROTOCOL = Speaks("transport", "mpreg.core", 2, 3)
-"""Entry of a member's record: the node replicates tables (2), and compares clocks and answers probes (3).
+CORE_PROTOCOL = Speaks("transport", "mpreg.core", 2, 4)
+"""Entry of a member's record: the node replicates tables (2), compares clocks and answers probes (3), and
+resolves shortcuts (4).
 
 Older nodes relay this entry, but would drop a new field of the record.
 """
@@ -143,6 +144,7 @@ class NodeState:
         self._drops = EventThrottle()
         self.actions: list[Action] = []
         self.events: deque[tuple[Any, Event]] = deque()
+        self.subscribed: set[type[Event]] = set()  # the events that the kernel or a feature handles
         self.review_ns = NEVER_NS
         self.rng = self.stream("node")
         self._numbers = count(1)
@@ -201,7 +203,7 @@ class NodeState:
         A draining node still accepts the parts of an open body. It also still lists its instances for other nodes, or
         the catalog would have a gap during each update.
         """
-        return self.draining and not (self.phase == "draining" and (service.startswith(PARTS) or service in GATHERS))
+        return self.draining and not (self.phase == "draining" and (service.startswith(PARTS) or service in CONTINUED))
 
     def refusal(self) -> UnavailableError:
         """The error for new work while the node drains."""
@@ -304,6 +306,13 @@ class NodeState:
         """Queue an event of a pool, or of the whole node (None). The kernel dispatches it later in this step."""
         self.events.append((stack, event))
 
+    def report(self, event: Event) -> None:
+        """As `emit` for the whole node, but quicker if only observers want the event."""
+        if type(event) in self.subscribed:
+            self.events.append((None, event))
+        else:
+            self.actions.append(Occurrence(self.now_ns, self.id, "", event))
+
     def notify(self, pool: PoolId, event: Event) -> None:
         """Pass an event to observers only. `pool` is empty if the event is about the whole node."""
         self.actions.append(Occurrence(self.now_ns, self.id, pool, event))
@@ -352,8 +361,9 @@ class NodeState:
             return
         if lane == "datagram" and not self.paths.by_stream.isdisjoint(to):
             lane = "stream"
-        back = self.sender_plane if to == (self.sender,) else None  # a reply uses the request's connection
-        self.actions.append(Transmit(to, back or plane, lane, frame))
+        if plane != self.sender_plane and to == (self.sender,):  # a reply uses the request's connection
+            plane = self.sender_plane or plane
+        self.actions.append(Transmit(to, plane, lane, frame))
 
     # pools
 

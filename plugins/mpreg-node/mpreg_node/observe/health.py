@@ -189,7 +189,7 @@ def _consensus(observed: Observed) -> CheckResult:
 
 def lacking(pool: PoolId, reachable: int, needed: int) -> str:
     """The reason if a pool has too few voters."""
-    return f"{pool}: {reachable} voters are reachable, the quorum is {needed}"
+    return f"{pool}: {reachable} of the voters can be reached, the quorum is {needed}"
 
 
 def _transport(observed: Observed) -> CheckResult:

@@ -22,8 +22,9 @@ from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapProp
 from mpreg_core import __version__
 from mpreg_core.api.messages import Handler, Payload, Request
 from mpreg_core.contracts.events import RequestPassed
-from mpreg_core.errors import MpregError
+from mpreg_core.errors import ConfigError, MpregError
 from mpreg_core.ids import NodeId
+from mpreg_node.observe import otel_variables
 
 if TYPE_CHECKING:
     from opentelemetry.sdk.trace import TracerProvider as SdkTracerProvider
@@ -109,21 +110,30 @@ def _context(trace: str) -> Context:
 
 
 def exporting(config: "NodeConfig") -> "SdkTracerProvider":
-    """Create the tracer provider with the configured OTLP exporter."""
+    """Create the tracer provider with the configured OTLP exporter. Raises `ConfigError` for a wrong variable."""
     from opentelemetry.exporter.otlp.proto.http.trace_exporter import OTLPSpanExporter
-    from opentelemetry.sdk.resources import Resource
+    from opentelemetry.sdk.resources import OTELResourceDetector, Resource
     from opentelemetry.sdk.trace import TracerProvider as SdkTracerProvider
     from opentelemetry.sdk.trace.export import BatchSpanProcessor
-    from opentelemetry.sdk.trace.sampling import ParentBasedTraceIdRatio
+    from opentelemetry.sdk.trace.sampling import ParentBased, Sampler, TraceIdRatioBased
 
     tracing = config.monitoring.tracing
     endpoint = tracing.endpoint
     if endpoint is not None and urlsplit(endpoint).path in ("", "/"):
         endpoint = endpoint.rstrip("/") + "/v1/traces"  # as OTEL_EXPORTER_OTLP_ENDPOINT has it
     about = {"service.name": "mpreg", "service.version": __version__, "service.instance.id": config.node.id}
-    sampler = ParentBasedTraceIdRatio(tracing.sample_ratio)
-    provider = SdkTracerProvider(sampler=sampler, resource=Resource.create(about), shutdown_on_exit=False)
-    provider.add_span_processor(BatchSpanProcessor(OTLPSpanExporter(endpoint=endpoint)))
+    resource = Resource.create(about).merge(OTELResourceDetector().detect())
+    if service := otel_variables.value_of("OTEL_SERVICE_NAME"):
+        resource = resource.merge(Resource({"service.name": service}))
+    sampler: Sampler | None = None
+    if sampling := otel_variables.sampling(tracing.sample_ratio):
+        ratio, is_parent_based = sampling
+        sampler = ParentBased(TraceIdRatioBased(ratio)) if is_parent_based else TraceIdRatioBased(ratio)
+    try:
+        provider = SdkTracerProvider(sampler=sampler, resource=resource, shutdown_on_exit=False)
+        provider.add_span_processor(BatchSpanProcessor(OTLPSpanExporter(endpoint=endpoint)))
+    except ValueError as error:
+        raise ConfigError(f"an OTEL_* variable is wrong: {error}", where="monitoring.tracing") from error
     return provider
 
 

@@ -10,6 +10,7 @@ import re
 import warnings
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from importlib import metadata
+from types import ModuleType
 from typing import Any
 
 import pluggy
@@ -205,13 +206,12 @@ def _check_files(found: Found, required: Sequence[Required]) -> None:
 def _load(found: Found) -> Loaded:
     module = found.load()
     manager = pluggy.PluginManager(PROJECT)
-    manager.add_hookspecs(hookspecs)
-    manager.add_hookspecs(node_hookspecs)
     try:
         manager.register(module, found.name)
+        callers = manager.get_hookcallers(module) or []
+        _add_hookspecs(manager, [caller.name for caller in callers if caller.name in HOOKS])
     except pluggy.PluginValidationError as error:
         raise ContractViolationError(" ".join(str(error).split())) from error
-    callers = manager.get_hookcallers(module)
     if not callers:
         raise ContractViolationError("it has no function marked with @hookimpl, so it provides nothing")
     used: set[str] = set()
@@ -234,6 +234,14 @@ def _load(found: Found) -> Loaded:
         commands=(lambda: hooks.mpreg_commands()[0]) if "mpreg_commands" in used else None,
         observe=(lambda occurrence: hooks.mpreg_on_event(event=occurrence)) if "mpreg_on_event" in used else None,
     )
+
+
+def _add_hookspecs(manager: pluggy.PluginManager, names: Sequence[str]) -> None:
+    """Check a plugin against the specs of the hooks that it implements. Adding all specs for each plugin is slow."""
+    specs = ModuleType(hookspecs.__name__)
+    vars(specs).update({name: getattr(hookspecs, name, None) or getattr(node_hookspecs, name) for name in names})
+    if names:
+        manager.add_hookspecs(specs)
 
 
 def _provided(manager: pluggy.PluginManager, name: str, kind: type) -> Sequence[Any]:

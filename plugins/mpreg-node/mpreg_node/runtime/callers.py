@@ -56,10 +56,14 @@ class Callers:
 
     async def check(self, address: str, timeout_s: float) -> str:
         """Run an application's health check. Return the error, or an empty string."""
-        with anyio.move_on_after(timeout_s):
+        with anyio.CancelScope() as timeout:
             try:
+                caller = self._caller(address)
+                if hasattr(caller, "prepare"):
+                    await caller.prepare()
+                timeout.deadline = anyio.current_time() + timeout_s
                 async with self._checks:
-                    return await self._caller(address).check(address)
+                    return await caller.check(address)
             except (MpregError, OSError) as error:
                 return str(error) or type(error).__name__
             except Exception as error:  # a check never raises

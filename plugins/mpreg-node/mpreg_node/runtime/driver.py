@@ -122,6 +122,8 @@ class Driver:
         self.traffic, self._step = Traffic(), Step(self)
         self.outbox: Outbox  # this one and the handlers are there once `run` has started
         self.handlers: Handlers
+        self.tasks: TaskGroup
+        self.in_flight: list[Callable[[], int]] = []  # each counts requests that a feature handles outside the core
         self.resolver: Resolver
         self._executors: dict[type, Callable[[Any], object]]  # action type -> executor
 
@@ -134,6 +136,7 @@ class Driver:
             bound = await tasks.start(self.transport.serve, listen, self)
             self.core, self._has_core = self._make_core(bound), True
             self.core.state.cut_off, self.core.state.troubles = self.cut_off, self.outbox.troubles
+            self.outbox.is_optional = lambda to: self.core.itself.requests.shortcuts.paths.is_unproven(to)
             await tasks.start(self.journal.run, self._input("on_persisted"), self._on_storage_failed, self._on_refused)
             self.carry_out(self.core.start(clock.now_ns(), clock.wall_offset_ns()))
             tasks.start_soon(self._keep_time)
@@ -146,6 +149,7 @@ class Driver:
                 self._end_turn()
 
     def _prepare(self, tasks: TaskGroup) -> None:
+        self.tasks = tasks
         self._one_shot, self._alarm, self._later = one_shots(), Alarm(), end_of_turn(tasks)
         self.outbox = Outbox(self.transport, tasks, self._on_outbox_dropped, self._input("on_unsent"))
         self.handlers = Handlers(tasks, self._on_handled, self._input("on_checked"), self._callers)
@@ -173,7 +177,7 @@ class Driver:
     @property
     def under_way(self) -> int:
         """The number of requests that this node runs, forwards or awaits, or of pending commands if that is higher."""
-        return max(len(self.core.requests), len(self._waiters))
+        return max(len(self.core.requests), len(self._waiters), *(count() for count in self.in_flight))
 
     # inputs
 
@@ -333,11 +337,16 @@ class Driver:
             return
         self._carrying = True
         try:
-            while self._work:
-                action = self._work.popleft()
+            work, routed, put = self._work, self.traffic.sent["routing"], self.outbox.put
+            while work:
+                action = work.popleft()
                 try:
                     if type(action) is not Transmit:
                         self._executors[type(action)](action)
+                    elif action.plane == "routing" and action.lane == "stream" and len(action.to) == 1:  # most are
+                        routed.frames += 1
+                        routed.bytes += len(action.frame)
+                        put(action.to[0], "routing", action.frame)
                     elif action.plane == "consensus":
                         self._deferred.append(action)
                     else:

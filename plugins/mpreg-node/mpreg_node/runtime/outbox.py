@@ -58,7 +58,8 @@ class Outbox:
     """All outgoing queues of a node.
 
     The frames of a step are written at its end if the transport can do that without waiting. Only the rest is queued.
-    `troubles` is endpoint -> why the last attempt to reach it failed.
+    `troubles` is endpoint -> why the last attempt to reach it failed. `is_optional` is true for an endpoint whose
+    frames are only probes, so that their loss is not counted.
     """
 
     def __init__(
@@ -72,6 +73,7 @@ class Outbox:
         self._writing = False
         self._queues: dict[Destination, Queue] = {}
         self.troubles: dict[Endpoint, str] = {}
+        self.is_optional: Callable[[Endpoint], bool] = lambda to: False
 
     @property
     def waiting_bytes(self) -> int:
@@ -155,7 +157,8 @@ class Outbox:
             self.troubles[to] = error.message if isinstance(error, MpregError) else in_words(error)
             # The queued frames have the same destination. Requests can take another route; all else is lost.
             unsent = [*(batch if isinstance(error, MpregError) and error.definite else ()), *queue.frames]
-            self._dropped(plane, "unreachable", len(batch) + len(queue.frames))
+            if plane != "routing" or not self.is_optional(to):
+                self._dropped(plane, "unreachable", len(batch) + len(queue.frames))
             queue.frames.clear()
             for frame in unsent if plane == "routing" else ():
                 self._unsent(to, frame, self.troubles[to])

@@ -20,28 +20,35 @@ Run = Callable[[TaskStatus[Mapping[str, Endpoint]]], Awaitable[None]]
 
 
 class _Started:
-    """Passes on the first `started` of a service and forgets those of its restarts."""
+    """Passes on the first `started` of a service. Those of its restarts only go to `on_state`."""
 
-    def __init__(self, status: TaskStatus[Mapping[str, Endpoint]]) -> None:
+    def __init__(self, status: TaskStatus[Mapping[str, Endpoint]], on_state: Callable[[str], None]) -> None:
         self._status = status
+        self._on_state = on_state
         self.done = False
 
     def started(self, value: Mapping[str, Endpoint] | None = None) -> None:
         """From the service."""
+        self._on_state("")
         if not self.done:
             self.done = True
             self._status.started(value or {})
 
 
 async def supervise(
-    name: str, run: Run, must_start: bool = True, *, task_status: TaskStatus[Mapping[str, Endpoint]]
+    name: str,
+    run: Run,
+    must_start: bool = True,
+    on_state: Callable[[str], None] = lambda failure: None,
+    *,
+    task_status: TaskStatus[Mapping[str, Endpoint]],
 ) -> None:
     """Run a service until cancelled, and restart it with exponential backoff whenever it fails or ends.
 
     The backoff is reset after a run of more than `DELAY_MAX_S`. If the service `must_start`, an exception before its
-    first start propagates.
+    first start propagates. `on_state` gets the reason whenever the service is down, and "" whenever it has started.
     """
-    started = _Started(task_status)
+    started = _Started(task_status, on_state)
     delay_s = FIRST_DELAY_S
     while True:
         begun_s = anyio.current_time()
@@ -55,7 +62,8 @@ async def supervise(
         else:
             if not started.done:
                 started.started()
-            level, what = logging.WARNING, "ended"
+            level, what, text = logging.WARNING, "ended", "it has ended"
+        on_state(text)
         if anyio.current_time() - begun_s > DELAY_MAX_S:
             delay_s = FIRST_DELAY_S
         text = "service %s %s; it restarts in %.1f s"

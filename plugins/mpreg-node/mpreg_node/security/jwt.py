@@ -1,31 +1,38 @@
 """Bearer tokens: JWT (JSON Web Tokens, RFC 7519), checked as RFC 8725 asks.
 
-Each key has one algorithm, whatever a token says of itself: the secret has HS256, and a public key that of its type. No
-keys or addresses of keys are taken out of a token. Times have a little leeway.
+Each key has one algorithm, whatever a token says of itself: the secret has HS256, and a public key the one that it
+names, else that of its type. No keys or addresses of keys are taken out of a token.
+Times have a little leeway.
 """
 
 import logging
 import secrets
 import warnings
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from types import MappingProxyType
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from joserfc import jwt
-from joserfc.errors import BadSignatureError, ExpiredTokenError, JoseError, SecurityWarning
-from joserfc.jwk import GuestProtocol, Key, OctKey
+from joserfc.errors import BadSignatureError, ExpiredTokenError, InvalidKeyIdError, JoseError, SecurityWarning
+from joserfc.jwk import GuestProtocol, Key, KeySet, OctKey
+from joserfc.jws import JWSRegistry
 
 from mpreg_client.files import version_of
 from mpreg_core.api.identity import ROLES, Identity, Role
-from mpreg_core.errors import ConfigError, ForbiddenError, UnauthenticatedError
+from mpreg_core.errors import ConfigError, ForbiddenError, UnauthenticatedError, UnavailableError
+from mpreg_node.security.claims import role_names
+from mpreg_node.security.key_sets import ALGORITHMS, allows
 from mpreg_node.security.token_files import public_keys, read_revocations, revocations
+
+if TYPE_CHECKING:
+    from mpreg_node.security.issuer_keys import IssuerKeys
 
 logger = logging.getLogger("mpreg.tokens")
 
 MS_PER_S = 1_000
 
 WITH_SECRET = "HS256"
-WITH_PUBLIC_KEY = ("RS256", "ES256", "EdDSA", "Ed25519")
 TYPES = ("jwt", "at+jwt", "application/at+jwt")
 """Accepted `typ` headers (RFC 8725, 3.11). Other types are issued for other uses."""
 
@@ -45,6 +52,8 @@ class Tokens:
     A token has the claims `iss`, `sub` and `exp`, and `role` (a name) or `roles` (several: the strongest counts). Its
     `aud` must name the federation, or what the configuration says. Without such a setting, tokens that were signed with
     the secret need no `aud`. Raises `ConfigError` if a file is no good.
+
+    `roles_claim` names other claims with roles. `provider` has public keys beside those in `keys_file`.
     """
 
     def __init__(
@@ -58,10 +67,17 @@ class Tokens:
         audience: str | None = None,
         revoked_file: str | None = None,
         listed_roles_only: bool = False,
+        roles_claim: Sequence[str] = (),
+        provider: "IssuerKeys | None" = None,
     ) -> None:
         self._issuer = issuer
         self._secret = OctKey.import_key(secret.encode()) if secret else None
-        self._algorithms = [WITH_SECRET] * bool(secret) + [*WITH_PUBLIC_KEY] * bool(keys_file)
+        self._crlf_secret = OctKey.import_key(f"{secret}\r".encode()) if secret else None
+        algorithms = [WITH_SECRET] * bool(secret) + [*ALGORITHMS] * bool(keys_file or provider)
+        self._registry = JWSRegistry(algorithms=algorithms, strict_check_header=False)  # RFC 7515, 4: but for `crit`
+        self._roles_claim = roles_claim
+        self._provider = provider
+        self._fetched = KeySet([])  # the provider's keys with which the tokens in `_known` were verified
         self._audience = audience or federation
         self._needs_audience = audience is not None
         own: dict[str, Role] = {} if listed_roles_only else {role: role for role in ROLES}
@@ -80,9 +96,14 @@ class Tokens:
 
         An error in one file does not keep the other from being used. An error never lifts a revocation.
         """
+        if self._provider is not None and self._provider.keys is not self._fetched:
+            self._fetched = self._provider.keys
+            self._known.clear()
         if abs(wall_ms - self._looked_ms) < MS_PER_S:
             return
         self._looked_ms = wall_ms
+        if self._provider is not None:
+            self._provider.refresh_if_due()
         version = version_of(*self._files)
         if version == self._version:
             return
@@ -99,9 +120,15 @@ class Tokens:
         self._known.clear()
 
     def problems(self, wall_ms: int) -> list[str]:
-        """The errors in the two files as they are now."""
+        """The errors in the two files as they are now, and the problem with the provider's keys."""
         self._read_again(wall_ms)
-        return [str(error) for error in self._errors]
+        of_provider = self._provider.problem() if self._provider is not None else ""
+        return [str(error) for error in (*self._errors, of_provider) if error]
+
+    @property
+    def is_fetching(self) -> bool:
+        """True while the provider's keys are being fetched."""
+        return self._provider is not None and self._provider.is_fetching
 
     @property
     def names(self) -> Sequence[str]:
@@ -119,15 +146,17 @@ class Tokens:
     def identify(self, token: str, wall_ms: int) -> Identity:
         """Return the identity of a token at the wall-clock time `wall_ms`.
 
-        Raises `UnauthenticatedError` if it is invalid, and `ForbiddenError` if it gives no role.
+        Raises `UnauthenticatedError` if it is invalid, and `ForbiddenError` if it gives no role. Raises
+        `UnavailableError` if its key is unknown, and the provider's keys are being fetched or cannot be.
         """
         self._read_again(wall_ms)
         identity = self._known.get(token)
         if identity is None:
-            claims = self._claims(token, wall_ms // MS_PER_S)
+            claims, is_own = self._claims(token, wall_ms // MS_PER_S)
             subject, expires_s = str(claims["sub"]), int(claims["exp"]) + LEEWAY_S
+            role = self._role(subject, claims, is_own=is_own)
             identity = Identity(
-                subject, self._role(subject, claims), expires_s * MS_PER_S, token_id=str(claims.get("jti", ""))
+                subject, role, expires_s * MS_PER_S, token_id=str(claims.get("jti", claims.get("uti", "")))
             )
             if len(self._known) >= REMEMBERED_MAX:
                 self._known.clear()
@@ -143,19 +172,21 @@ class Tokens:
         self._read_again(wall_ms)
         return not self._revoked.isdisjoint((("sub", identity.subject), ("jti", identity.token_id)))
 
-    def _role(self, subject: str, claims: Mapping[str, Any]) -> Role:
+    def _role(self, subject: str, claims: Mapping[str, Any], *, is_own: bool) -> Role:
         if self._roles is None:
             return "admin"
-        named = claims.get("roles", claims.get("role"))
-        names = named if isinstance(named, list) else [named]
-        roles = {self._roles[name] for name in names if isinstance(name, str) and name in self._roles}
+        names = role_names(claims, self._roles_claim)
+        if is_own and self._roles_claim:  # `issue` writes `role`
+            names += role_names(claims, ())
+        roles = {self._roles[name] for name in names if name in self._roles}
         if not roles:
-            known = ", ".join(sorted(self._roles))
-            raise ForbiddenError(f"the token of {subject[:100]!r} has none of the roles {known}")
+            known, paths = ", ".join(sorted(self._roles)), " or ".join(self._roles_claim or ("roles", "role"))
+            hint = "" if names else f": it has no claim {paths}; set security.authorization.roles_claim"
+            raise ForbiddenError(f"the token of {subject[:100]!r} has none of the roles {known}{hint}")
         return max(roles, key=ROLES.index)
 
-    def _claims(self, token: str, now_s: int) -> dict[str, Any]:
-        """Verify a token's signature and registered claims, and return its claims."""
+    def _claims(self, token: str, now_s: int) -> tuple[dict[str, Any], bool]:
+        """Verify a token's signature and registered claims. Return its claims, and whether the secret signed it."""
         if not token:
             raise UnauthenticatedError("expected a bearer token, got none; `mpreg token issue` makes one")
         if len(token) > TOKEN_BYTES_MAX or not token.isascii() or token.count(".") != 2:
@@ -165,24 +196,34 @@ class Tokens:
         try:
             with warnings.catch_warnings():
                 warnings.simplefilter("ignore", SecurityWarning)  # RFC 9864 has a new name for EdDSA; few use it yet
-                found = jwt.decode(token, self._key_of, algorithms=self._algorithms)
+                found = self._decode(token)
             if str(found.header.get("typ", "jwt")).lower() not in TYPES:
                 raise ValueError(f"expected an access token, got {found.header['typ']!r:.40}")
-            needs_audience = found.header["alg"] != WITH_SECRET or self._needs_audience
+            is_own = found.header["alg"] == WITH_SECRET
             jwt.JWTClaimsRegistry(
                 now=now_s,
                 leeway=LEEWAY_S,
                 iss={"essential": True, "value": self._issuer},
                 sub={"essential": True},
                 exp={"essential": True},
-                aud={"essential": needs_audience, "value": self._audience},
+                aud={"essential": not is_own or self._needs_audience, "value": self._audience},
             ).validate(found.claims)
         except ExpiredTokenError:
             raise UnauthenticatedError("the token has expired; get another one") from None
         except (JoseError, ValueError, TypeError, RecursionError, OverflowError) as error:
             # Untrusted input: any failure to parse it means only that the token is invalid.
             raise UnauthenticatedError(f"expected a token that {self._issuer} signed: {_reason(error)}") from None
-        return found.claims
+        return found.claims, is_own
+
+    def _decode(self, token: str) -> jwt.Token:
+        try:
+            return jwt.decode(token, self._key_of, registry=self._registry)
+        except BadSignatureError:
+            # Earlier releases kept the carriage return of an environment file in the secret. Their tokens stay valid.
+            if self._crlf_secret is not None:
+                with suppress(JoseError):
+                    return jwt.decode(token, self._crlf_secret, algorithms=[WITH_SECRET])
+            raise
 
     def _key_of(self, token: GuestProtocol) -> Key:
         """The key that may have signed a token. The secret never checks what a public key should, nor the reverse."""
@@ -190,7 +231,26 @@ class Tokens:
         if head["alg"] == WITH_SECRET:
             assert self._secret is not None, "else the algorithm is not allowed"
             return self._secret
-        return self._public.get_by_kid(head.get("kid"))
+        kid = head.get("kid")
+        keys: list[Key] = [*self._public, *self._fetched]
+        named = [key for key in keys if key.kid == kid or (kid is None and len(keys) == 1)]
+        if not named:
+            self._await_key(kid)
+            raise InvalidKeyIdError(f"No key for kid: {kid!r:.80}")
+        for key in named:
+            if allows(key, head["alg"]):
+                return key
+        raise ValueError(f"the algorithm {head['alg']!r} is not allowed for the key {kid!r:.80}")
+
+    def _await_key(self, kid: object) -> None:
+        """Have the provider's keys fetched. Raises `UnavailableError` if it is not known whether they have this one."""
+        provider = self._provider
+        if provider is None:
+            return
+        provider.on_unknown_key()
+        if provider.is_fetching or provider.error or provider.keys is not self._fetched:
+            why = "cannot be fetched; see the health check `tokens`" if provider.error else "are being fetched; retry"
+            raise UnavailableError(f"the key {kid!r:.80} of the token is unknown, and the keys of {self._issuer} {why}")
 
 
 def _reason(error: Exception) -> str:

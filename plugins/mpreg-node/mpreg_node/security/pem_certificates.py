@@ -1,15 +1,27 @@
 """TLS from PEM files: the node's own certificate, the identities in peers' certificates, and revocation (CRL)."""
 
-import re
 import ssl
 from collections.abc import Mapping
-from pathlib import Path
 
 from mpreg_client.files import Version
 from mpreg_client.tls import context_of, reason_of
 from mpreg_core.api.identity import Identity, identify
 from mpreg_core.errors import ConfigError, ForbiddenError
 from mpreg_core.names import Plane, Tier
+from mpreg_core.sockets import certificate_of
+
+_NO_ISSUER = "its issuer is not in ca_file: put the root CA there, and append the intermediate CAs to cert_file"
+_REMEDIES = {
+    2: _NO_ISSUER,
+    18: "sign it with the CA in ca_file",
+    19: "put the root CA of its chain into ca_file",
+    20: _NO_ISSUER,
+    21: _NO_ISSUER,
+    26: "a node is server and client, so extendedKeyUsage needs serverAuth and clientAuth",
+    32: "the keyUsage of its CA needs keyCertSign",
+    79: "its CA needs basicConstraints=CA:TRUE, and keyCertSign if it has a keyUsage",
+}
+"""OpenSSL's X509_V_ERR code -> what the operator must do."""
 
 
 class Certificates:
@@ -30,7 +42,6 @@ class Certificates:
         self.refused = ""
         self.version: Version = ()
         self._federation = federation
-        self._revoked = _revoked_in(crl_file, ca_file) if crl_file and ca_file else frozenset[int]()
         self._incoming = context_of(ssl.PROTOCOL_TLS_SERVER, cert_file, key_file, ca_file)
         self._from_clients = context_of(ssl.PROTOCOL_TLS_SERVER, cert_file, key_file, ca_file)
         self._from_clients.verify_mode = ssl.CERT_OPTIONAL
@@ -38,6 +49,11 @@ class Certificates:
         for context in (self._incoming, self._from_clients):
             context.num_tickets = 0  # with a ticket, a client would come back without its chain of certificates
         self._authorities = frozenset(self._outgoing.get_ca_certs(binary_form=True))
+        self._revoked = None
+        if crl_file and ca_file:
+            from mpreg_node.security.revocation_lists import RevokedCertificates  # cryptography takes long to import
+
+            self._revoked = RevokedCertificates(crl_file, ca_file, cert_file)
 
     def trust(self, authorities: str) -> None:
         """Also accept what these authorities have signed. `authorities` is PEM."""
@@ -55,7 +71,7 @@ class Certificates:
 
     def identify(self, certificate: Mapping[str, object] | None) -> Identity | None:
         """See `Tls`."""
-        if certificate and self._revoked and int(str(certificate["serialNumber"]), 16) in self._revoked:
+        if certificate and self._revoked is not None and self._revoked.has(certificate):
             raise ForbiddenError("its certificate was revoked")
         authority = certificate.get("authority") if certificate else None
         if authority is not None and authority not in self._authorities:
@@ -65,31 +81,6 @@ class Certificates:
     def become(self, other: "Certificates") -> None:
         """Use another one's certificates for new connections. Transports end those whose certificate was revoked."""
         vars(self).update(vars(other))
-
-
-def _revoked_in(crl_file: str, ca_file: str) -> frozenset[int]:
-    """The serial numbers in a file with a CRL (RFC 5280) of each authority. Raises `ConfigError`.
-
-    OpenSSL could check them, too, but only for new connections. A stolen key would keep its open ones.
-    """
-    from cryptography import x509  # takes long to import
-
-    try:
-        authorities = x509.load_pem_x509_certificates(Path(ca_file).read_bytes())
-        parts = re.findall(
-            rb"-----BEGIN X509 CRL-----.+?-----END X509 CRL-----", Path(crl_file).read_bytes(), re.DOTALL
-        )
-        lists = [x509.load_pem_x509_crl(part) for part in parts]
-        if not lists:
-            raise ValueError("it has none")
-        for each in lists:
-            signers = [ca.public_key() for ca in authorities if ca.subject == each.issuer]
-            if not any(each.is_signature_valid(key) for key in signers):  # type: ignore[arg-type]
-                raise ValueError(f"no CA in {ca_file} has signed it")
-    except (OSError, ValueError) as error:
-        why = f"cannot load {crl_file} as a certificate revocation list: {reason_of(error)}"
-        raise ConfigError(why, where="security.crl_file") from None
-    return frozenset(entry.serial_number for each in lists for entry in each)
 
 
 def check_own(tls: Certificates, node: str, tier: Tier, cert_file: str) -> None:
@@ -106,10 +97,12 @@ def check_own(tls: Certificates, node: str, tier: Tier, cert_file: str) -> None:
                 end.do_handshake()
             except ssl.SSLWantReadError:
                 pass
-        certificate = server.getpeercert()
+        certificate = certificate_of(server)
         shown = tls.identify(certificate)
     except (ssl.SSLError, ForbiddenError) as error:
-        reason = error.verify_message if isinstance(error, ssl.SSLCertVerificationError) else reason_of(error)
+        reason = reason_of(error)
+        if isinstance(error, ssl.SSLCertVerificationError):
+            reason = "; ".join(filter(None, (error.verify_message, _REMEDIES.get(error.verify_code))))
         raise ConfigError(f"other nodes would refuse {cert_file}: {reason}", where="security.cert_file") from None
     if shown is None or not shown.is_node or shown.subject != f"node {node}":
         whose = shown.subject if shown else "nobody"

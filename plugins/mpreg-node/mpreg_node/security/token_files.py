@@ -1,25 +1,21 @@
 """Parsers of the files that a node reloads: the JSON Web Key Set, and the list of revoked tokens."""
 
-import json
 import re
 import unicodedata
-import warnings
 
-from joserfc.errors import JoseError, SecurityWarning
 from joserfc.jwk import KeySet
 
 from mpreg_core.errors import ConfigError
+from mpreg_core.text_files import NOT_DECODED, read_text_file
+from mpreg_node.security.key_sets import KEY_SET_BYTES_MAX, parse_key_set
 
+REVOKED_BYTES_MAX = 64 * 1024 * 1024
 LINES_NAMED = 5
 """Of the lines that cannot be understood, an error names so many, and counts the others."""
 
 _INVISIBLE = dict.fromkeys(map(ord, "\0\ufeff\u200b\u200e\u200f\u2060"))
 """Left by copying from a web page, by joining files, or by appending UTF-16."""
 
-_APPENDED = re.compile(rb"(?i)(?:jti|sub)[ \t:=]")
-"""A line in UTF-8, as `echo` appends it to a file in UTF-16."""
-
-_NOT_DECODED = "\ufffd"
 _COMMENT_LINE = ("#", ";", "//")
 _ENTRY = re.compile(r"(?:-\s+)?(?P<kind>jti|sub)(?:\s*[:=]\s*|\s+)(?P<rest>\S.*)", re.IGNORECASE)
 _QUOTED = re.compile(r"""["'\u201c\u2018](?P<name>(?:(?!["'][,;\s]+["']).)+?)["'\u201d\u2019][,;]?\s*(?:(?:#|//).*)?""")
@@ -47,15 +43,9 @@ def public_keys(file: str | None) -> KeySet:
         return KeySet([])
     where = "security.authentication.keys_file"
     try:
-        with warnings.catch_warnings():
-            warnings.simplefilter("error", SecurityWarning)  # such as an RSA key that is too short
-            keys = KeySet.import_key_set(json.loads(_read(file, where)))
-    except (JoseError, SecurityWarning, ValueError, KeyError, TypeError) as error:
+        return parse_key_set(_read(file, KEY_SET_BYTES_MAX, where))
+    except ValueError as error:
         raise ConfigError(f"expected a JSON Web Key Set in {file}: {error}", where=where) from None
-    for key in keys:
-        if key.key_type == "oct" or key.is_private:
-            raise ConfigError(f"expected public keys only in {file}, got a secret one: {key.kid!r:.80}", where=where)
-    return keys
 
 
 def revocations(file: str | None) -> frozenset[tuple[str, str]]:
@@ -76,14 +66,14 @@ def read_revocations(file: str | None) -> tuple[frozenset[tuple[str, str]], list
         return frozenset(), []
     where = "security.authentication.revoked_file"
     try:
-        text = _read(file, where)
+        text = _read(file, REVOKED_BYTES_MAX, where)
     except ConfigError as error:
         return frozenset(), [error]
     found: set[tuple[str, str]] = set()
     wrong: list[int] = []
     doubtful: list[int] = []
     for number, raw in enumerate(text.translate(_INVISIBLE).splitlines(), 1):
-        line = raw.strip().lstrip(_NOT_DECODED)
+        line = raw.strip().lstrip(NOT_DECODED)
         if line and not line.startswith(_COMMENT_LINE):
             entries, is_doubtful = _entries(line)
             found |= entries
@@ -128,21 +118,14 @@ def _entries(line: str) -> tuple[set[tuple[str, str]], bool]:
     is_doubtful = not quoted and _DOUBTFUL.search(names[-1]) is not None
     if kind == "jti" and not quoted:  # an id hardly has a `#`
         names.append(rest.partition("#")[0].strip())
-    if _NOT_DECODED in names[0] or _WHOLE_TOKEN.fullmatch(names[0]):
+    if NOT_DECODED in names[0] or _WHOLE_TOKEN.fullmatch(names[0]):
         return set(), False
     composed = [unicodedata.normalize(form, name) for name in names for form in ("NFC", "NFD")]
     return {(kind, name) for name in (*names, *composed) if name}, is_doubtful
 
 
-def _read(file: str, where: str) -> str:
-    """The text of a file in UTF-8, UTF-16 or UTF-32, with or without a byte order mark."""
+def _read(file: str, bytes_max: int, where: str) -> str:
     try:
-        with open(file, "rb") as opened:
-            raw = opened.read()
+        return read_text_file(file, bytes_max)
     except OSError as error:
         raise ConfigError(f"cannot read {file}: {error.strerror or error}", where=where) from None
-    encoding = json.detect_encoding(raw)
-    if encoding.startswith("utf-16") and (appended := _APPENDED.search(raw)):
-        cut = appended.start()
-        return raw[:cut].decode(encoding, errors="replace") + "\n" + raw[cut:].decode(errors="replace")
-    return raw.decode(encoding, errors="replace")

@@ -1,6 +1,6 @@
 """Builds the authenticator of bearer tokens from the configuration."""
 
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING, Protocol, runtime_checkable
 
 from mpreg_core.api.identity import ROLES, Role
 from mpreg_core.api.node import Check
@@ -12,17 +12,24 @@ if TYPE_CHECKING:
     from mpreg_node.security.jwt import Tokens
 
 
+@runtime_checkable
 class FileAuthenticator(Authenticator, Protocol):
-    """An authenticator that reads files again while the node runs."""
+    """An authenticator that reads files and fetches keys again while the node runs."""
+
+    @property
+    def is_fetching(self) -> bool:
+        """True while keys are being fetched: a token that `identify` cannot judge yet may be valid afterwards."""
 
     def problems(self, wall_ms: int) -> list[str]:
-        """The errors in these files."""
+        """The errors in these files and fetches."""
 
 
 def tokens_of(config: NodeConfig) -> "Tokens | None":
     """Checks and issues tokens, as configured. None if callers need no token. Raises `ConfigError`."""
     settings, authorization = config.security.authentication, config.security.authorization
-    if settings is None or settings.method != "jwt" or not (settings.secret_key or settings.keys_file):
+    if settings is None or settings.method != "jwt":
+        return None
+    if not (settings.secret_key or settings.keys_file or settings.provider_url):
         return None
     roles: dict[str, Role] | None = {}
     if authorization is not None and authorization.rbac_enabled:
@@ -35,6 +42,11 @@ def tokens_of(config: NodeConfig) -> "Tokens | None":
     except ImportError:
         message = "tokens need the extra `jwt`: run pip install './plugins/mpreg-node[jwt]' in a clone of mpreg"
         raise ConfigError(message, where="security.authentication.method") from None
+    provider = None
+    if settings.provider_url is not None:
+        from mpreg_node.security.issuer_keys import issuer_keys  # it loads urllib
+
+        provider = issuer_keys(settings.issuer, settings.keys_url, settings.keys_refresh_interval)
     return Tokens(
         config.federation.name,
         roles,
@@ -44,10 +56,12 @@ def tokens_of(config: NodeConfig) -> "Tokens | None":
         audience=settings.audience,
         revoked_file=settings.revoked_file,
         listed_roles_only=authorization is not None and authorization.listed_roles_only,
+        roles_claim=authorization.roles_claim if authorization is not None else (),
+        provider=provider,
     )
 
 
 def check_of_files(tokens: FileAuthenticator | None, wall_ms: int) -> Check:
-    """The health check `tokens`: degraded if `keys_file` or `revoked_file` has an error."""
+    """The health check `tokens`: degraded if `keys_file` or `revoked_file` has an error, or a fetch has failed."""
     problems = tokens.problems(wall_ms) if tokens is not None else []
     return Check("degraded", {"reasons": [*problems]}) if problems else Check("healthy", {})

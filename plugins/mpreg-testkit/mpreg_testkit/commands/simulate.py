@@ -41,10 +41,16 @@ def command(
     compare: Annotated[
         list[str] | None, typer.Option(metavar="SPEC", help="Run it again with these strategies, and compare.")
     ] = None,
-    seed: Annotated[int, typer.Option(metavar="N", min=0, help="The same seed gives the same run.")] = 1,
+    seed: Annotated[
+        int | None,
+        typer.Option(metavar="N", min=0, help="The same seed gives the same run.  [default: 1]", show_default=False),
+    ] = None,
     duration: Annotated[
-        float, typer.Option(metavar="S", min=1, max=86_400, help="Simulated seconds of workload.")
-    ] = 60.0,
+        float | None,
+        typer.Option(
+            metavar="S", min=1, max=86_400, help="Simulated seconds of workload.  [default: 60.0]", show_default=False
+        ),
+    ] = None,
     faults: Annotated[
         str,
         typer.Option(metavar="SPEC", help="none, default, or KIND[:TARGET][*AMOUNT][@AT[+FOR]], comma-separated."),
@@ -73,11 +79,19 @@ def command(
     """
     from mpreg_core import ConfigError, InvalidInputError, PluginError
     from mpreg_testkit.sim.errors import RunawayError
+    from mpreg_testkit.sim.faults_file import FaultsFile, is_faults_file, read_faults_file
 
     sides = [tuple(plugins or ()), *([tuple(compare)] if compare else [])]
     try:
+        in_file = FaultsFile(faults=(faults,))
+        if is_faults_file(faults):
+            in_file, warnings = read_faults_file(Path(faults))
+            for warning in warnings:
+                say(f"warning: {warning}")
+        seed, duration = in_file.seed if seed is None else seed, duration or in_file.duration
+        faults = ",".join(in_file.faults) or "none"
         measured, options = _latency(latency, matrix)
-        shapes = shape or ["1x2x2" if measured is None else f"1x{len(measured.sites)}x1"]
+        shapes = shape or list(in_file.shape) or ["1x2x2" if measured is None else f"1x{len(measured.sites)}x1"]
         runs = [
             Wanted(
                 _named(each, specs, shapes, sides),
@@ -160,21 +174,7 @@ def plan(
         raise InvalidInputError(str(error), where="--shape") from error
     parts = installed_parts(*specs, config=config)
     regions = Fleet.names_of(*numbers, latency=latency)
-    return Plan(parts, numbers, seed, duration_s, parse_faults(_listed(faults), regions, seed, duration_s), latency)
-
-
-def _listed(faults: str) -> str:
-    """The faults as they are, or those of a YAML file that lists them. Raises `InvalidInputError`, `ConfigError`."""
-    from mpreg_core import InvalidInputError
-    from mpreg_node.config.yaml import read_file
-
-    if not faults.endswith((".yaml", ".yml")):
-        return faults
-    found, _ = read_file(Path(faults))
-    listed = found.get("faults") if isinstance(found, dict) else None
-    if not isinstance(listed, list) or not all(isinstance(fault, str) for fault in listed):
-        raise InvalidInputError(f"expected a list of strings under the key faults, got {listed!r:.80}", where=faults)
-    return ",".join(listed) or "none"
+    return Plan(parts, numbers, seed, duration_s, parse_faults(faults, regions, seed, duration_s), latency)
 
 
 def _played(name: str, wanted: "Plan", *, records: bool) -> "Outcome":

@@ -9,6 +9,8 @@ from msgspec import Struct
 
 from mpreg_core import AnySpec, ConfigError, Family, MergePolicySpec
 from mpreg_core.errors import in_words, place_of
+from mpreg_node.config.decode import field_types
+from mpreg_node.config.quantities import with_plain_numbers
 from mpreg_testkit.conformance import consensus_checks as consensus
 from mpreg_testkit.conformance import detector_checks as detector
 from mpreg_testkit.conformance import gossip_checks as gossip
@@ -173,7 +175,9 @@ def options_of(spec: AnySpec | MergePolicySpec, options: Struct | dict[str, Any]
             raise ConfigError(f"a merge policy has no options, got {', '.join(options)}", where="options")
         return NoOptions()
     try:
-        made: Struct = msgspec.convert(options or {}, spec.options, strict=False)
+        made: Struct = msgspec.convert(
+            with_plain_numbers(field_types(spec.options), options or {}), spec.options, strict=False
+        )
     except (msgspec.ValidationError, ValueError) as error:
         raise ConfigError(str(error), where=f"options of {spec.name}") from error
     return made

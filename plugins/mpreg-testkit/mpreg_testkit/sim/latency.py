@@ -7,7 +7,6 @@ Values are milliseconds. A pair needs a value in one direction; if it has both, 
 with itself is the round trip between its nodes, and may be left out.
 """
 
-import codecs
 import csv
 import io
 import json
@@ -20,7 +19,9 @@ from typing import NamedTuple
 from unicodedata import normalize
 
 from mpreg_core import Coordinates, InvalidInputError, did_you_mean
+from mpreg_core.text_files import read_text_file
 
+FILE_BYTES_MAX = 16 * 1024 * 1024
 RTT_MS_MAX = 10_000.0
 REGION_CHARACTERS_MAX = 48
 """The ids of a region's nodes begin with its name, and have at most 63 characters."""
@@ -55,7 +56,9 @@ class Cell(NamedTuple):
 def read_latency(path: Path, name: str | None = None) -> LatencyMatrix:
     """The matrix in a file; `name` chooses one of several. Raises `InvalidInputError`, which names the place."""
     try:
-        text = _decoded(path.read_bytes())
+        text = read_text_file(path, FILE_BYTES_MAX)
+        if "\0" in text:
+            raise ValueError("expected CSV or JSON text, got a binary file: export the sheet as CSV in UTF-8")
         if path.suffix.lower() == ".json" or text.lstrip().startswith(("{", "[")):
             return _from_json(text, name)
         if name is not None:
@@ -65,18 +68,6 @@ def read_latency(path: Path, name: str | None = None) -> LatencyMatrix:
         raise InvalidInputError(f"cannot read the latency matrix: {error.strerror}", where=str(path)) from error
     except (ValueError, csv.Error, RecursionError) as error:
         raise InvalidInputError(str(error), where=str(path)) from error
-
-
-def _decoded(data: bytes) -> str:
-    """Spreadsheets also save UTF-16 and Windows-1252."""
-    if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
-        return data.decode("utf-16", errors="replace")
-    if b"\0" in data:
-        raise ValueError("expected CSV or JSON text, got a binary file: export the sheet as CSV in UTF-8")
-    try:
-        return data.decode("utf-8-sig")
-    except UnicodeDecodeError:
-        return data.decode("cp1252", errors="replace")
 
 
 # CSV
@@ -116,7 +107,7 @@ def _csv_cells(text: str) -> Iterator[Cell]:
 
 def _rows(text: str, delimiter: str) -> list[tuple[int, list[str]]]:
     """Line number and cells. Empty rows and comments are left out."""
-    reader = csv.reader(io.StringIO(text.rstrip("\x1a"), newline=None), delimiter=delimiter, skipinitialspace=True)
+    reader = csv.reader(io.StringIO(text), delimiter=delimiter, skipinitialspace=True)
     rows = []
     for row in reader:
         cells = [cell.strip().lstrip("\ufeff") for cell in row]

@@ -73,7 +73,7 @@ def test_a_full_node_forgets_no_job_that_a_client_works_on(shop, monkeypatch):
 
 def test_who_publishes_what_nobody_takes_leaves_room_for_the_messages_of_others(shop, monkeypatch):
     monkeypatch.setattr(kept, "CUSTODY_MESSAGES_MAX", 12)
-    shop.core.clients._sessions[ME].identity = Identity("ops", "operator")
+    shop.core.clients.sessions[ME].identity = Identity("ops", "operator")
 
     def is_refused(client):
         answers = shop.hears(client, Publish(9, "jobs.1", b"1", at_least_once=True))

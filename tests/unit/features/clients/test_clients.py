@@ -41,7 +41,7 @@ FAR = Endpoint("10.0.0.9", 50_001)
 
 
 def test_a_client_says_hello_and_asks(hub):
-    assert hub.hears(ME, HELLO) == [(ME, ClientWelcome("l-us-1"))]
+    assert hub.hears(ME, HELLO) == [(ME, ClientWelcome("l-us-1", has_shortcuts=True))]
     assert hub.hears(ME, Ping()) == [(ME, Pong())]
     assert hub.ask(ME, "mpreg.echo") == []  # the node itself runs it
 
@@ -71,7 +71,7 @@ def test_a_hello_may_be_refused_with_the_reason(hub, source, hello, code):
 
 def test_clients_of_other_hosts_are_taken_where_the_operator_says_so(hub):
     hub.core.state.settings = replace(hub.core.state.settings, open_to_all=True)
-    assert hub.hears(FAR, HELLO) == [(FAR, ClientWelcome("l-us-1"))]
+    assert hub.hears(FAR, HELLO) == [(FAR, ClientWelcome("l-us-1", has_shortcuts=True))]
 
 
 class Guests:
@@ -106,7 +106,7 @@ def hello(token):
 def test_where_tokens_are_wanted_it_is_the_token_that_counts_not_the_host(guarded, source):
     ((_, welcome),) = guarded.hears(source, HELLO)
     assert (welcome.code, welcome.message) == ("unauthenticated", "expected a token, got none")
-    assert guarded.hears(source, hello("viewer")) == [(source, ClientWelcome("l-us-1"))]
+    assert guarded.hears(source, hello("viewer")) == [(source, ClientWelcome("l-us-1", has_shortcuts=True))]
 
 
 MAY = {
@@ -165,7 +165,7 @@ def test_a_client_gets_no_message_from_the_moment_when_its_token_expires(guarded
 
 
 def test_a_client_that_comes_with_a_token_about_to_expire_is_not_sent_round_in_circles(guarded):
-    assert guarded.hears(ME, hello("operator:3")) == [(ME, ClientWelcome("l-us-1"))]
+    assert guarded.hears(ME, hello("operator:3")) == [(ME, ClientWelcome("l-us-1", has_shortcuts=True))]
     assert guarded.passes(2.5) == []
 
 
@@ -356,7 +356,7 @@ def test_a_request_goes_on_with_all_that_its_client_said(hub, said, hedge_ms):
     (sent,) = [each for each in actions if isinstance(each, Transmit)]
     frame = FRAMES.decode(decode_frame(sent.frame).body)
     assert (frame.service, frame.payload, frame.budget_ms, frame.node) == ("far", b"1", 900, "r-us")
-    assert (frame.idempotent, frame.client, hub.core.requests._admission.get(frame.id).hedge_ms) == (
+    assert (frame.idempotent, frame.client, hub.core.requests.admission.get(frame.id).hedge_ms) == (
         True,
         str(ME),
         hedge_ms,
@@ -520,7 +520,7 @@ def test_a_client_that_waits_for_less_hears_it_sooner(hub):
 
 def test_a_client_that_says_hello_again_begins_anew(hub):
     hub.hears(ME, HELLO, Subscribe(1, "a"))
-    assert hub.hears(ME, HELLO) == [(ME, ClientWelcome("l-us-1"))]
+    assert hub.hears(ME, HELLO) == [(ME, ClientWelcome("l-us-1", has_shortcuts=True))]
     assert [type(message) for _, message in hub.hears(ME, Publish(2, "a", b"1"))] == [Done]
 
 

@@ -13,7 +13,7 @@ FOLDER = Path(mpreg_node.features.operations.__file__).parent
 
 
 def test_a_pool_with_too_few_voters_is_one_finding_whoever_tells_of_it():
-    quorum, reason = {"needed": 2, "reachable": 1}, "regional:eu: 1 voters are reachable, the quorum is 2"
+    quorum, reason = {"needed": 2, "reachable": 1}, "regional:eu: 1 of the voters can be reached, the quorum is 2"
 
     def found(*reasons):
         check = Check("degraded", {"regional:eu": quorum, "reasons": list(reasons)})

@@ -114,7 +114,7 @@ def test_a_held_request_looks_for_a_way_again_and_again(desk, monkeypatch):
     assert desk.does(lambda requests: requests.ask(desk.tell, "pay", b"1", 8 * NS_PER_S)) == []
     begun_ns, looks_ms = desk.now_ns, []
     for _ in range(5):
-        desk.now_ns = desk.core.requests._admission.timers.due_ns
+        desk.now_ns = desk.core.requests.admission.timers.due_ns
         assert desk.does(lambda requests: requests.on_deadline()) == []
         looks_ms.append((desk.now_ns - begun_ns) // NS_PER_MS)
     assert looks_ms == [50, 150, 350, 550, 750]

@@ -231,7 +231,7 @@ def test_requests_that_ended_leave_nothing_to_wait_for(desk):
     id, first, _ = asked[1]
     assert [to for to, _ in desk.hears(first, id)] == ["caller"]
     assert [reply.id for _, reply in desk.later(1_000)] == [asked[0][0], asked[2][0]]
-    assert desk.core.requests._admission.timers.due_ns == NEVER_NS
+    assert desk.core.requests.admission.timers.due_ns == NEVER_NS
 
 
 def test_only_an_idempotent_request_goes_a_second_way(desk):
@@ -289,7 +289,7 @@ def test_a_hub_with_more_ways_gets_the_time_to_go_the_second_one_itself(desk):
         lambda requests: requests.ask(desk.tell, "far", b"1", NS_PER_S, idempotent=True, hedge_ns=HEDGE_MS * NS_PER_MS)
     )
     assert (to, frame.hedge_ms) == ("r-us", HEDGE_MS)
-    (pending,) = desk.core.requests._admission
+    (pending,) = desk.core.requests.admission
     assert pending.hedge_ns == desk.now_ns + HEDGE_HUBS * HEDGE_MS * NS_PER_MS
 
 

@@ -205,7 +205,8 @@ def test_each_request_ends_exactly_once_and_is_told(ready):
     for _ in range(20):
         fed.request("c-us-1-1", "orders")
     done = [o.event for o in node.events if isinstance(o.event, RequestDone)]
-    assert [(event.outcome, event.hops) for event in done] == [("ok", 5)] * 20
+    assert [event.outcome for event in done] == ["ok"] * 20
+    assert (done[0].hops, done[-1].hops) == (5, 3)  # by then it takes a shortcut
     assert all(len(each.core.requests) == 0 for each in fed.world.nodes.values())
 
 

@@ -20,6 +20,7 @@ from mpreg_admin_http.options import AdminHttpOptions
 from mpreg_admin_http.plugin import SPEC
 from mpreg_admin_http.routes import ROUTES
 from mpreg_client import Federation
+from mpreg_client.feeds import Feed
 from mpreg_client.wire.catalog import CatalogCall
 from mpreg_client.wire.jobs import QueueSeen
 from mpreg_core import (
@@ -392,8 +393,13 @@ class FakeNode:
 
     @asynccontextmanager
     async def events(self, *_: type[Event]) -> AsyncIterator[AsyncIterator[Occurrence]]:
-        async with self._queue("events") as queue:
-            yield queue
+        feed: Feed[Occurrence] = Feed()
+        send: Any = SimpleNamespace(send_nowait=feed.put)
+        self._queues["events"].append(send)
+        try:
+            yield feed
+        finally:
+            self._queues["events"].remove(send)
 
     @asynccontextmanager
     async def _queue(self, kind: str) -> AsyncIterator[Any]:

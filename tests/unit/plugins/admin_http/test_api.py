@@ -73,6 +73,13 @@ SURFACE = [
     "POST /api/traces",
     "GET /api/queues",
     "GET /api/locks",
+    *(f"GET /api/{kind}/{{name}}" for kind in ("locks", "leaders")),
+    *(f"POST /api/{kind}/{{name}}/{verb}" for kind in ("locks", "leaders") for verb in ("acquire", "renew", "release")),
+    *(f"POST /api/queues/{{name}}/{verb}" for verb in ("put", "fetch", "ack", "nak", "extend")),
+    "GET /api/counters/{key}",
+    "POST /api/counters/{key}",
+    "GET /api/prometheus/nodes",
+    "GET /api/prometheus/services",
 ]
 
 # method, path, body, status, a part of the answer

@@ -60,7 +60,7 @@ def test_our_files_name_no_outside_address_and_make_no_html(file):
 @pytest.mark.parametrize("file", OWN)
 def test_all_files_that_a_file_names_are_there(file):
     text = assets()[file].content.decode()
-    for name in re.findall(r"(?:from \"\./|(?:src|href)=\"/ui/|\"/ui/)([^\"]+)\"", text):
+    for name in re.findall(r"(?:from \"\./|(?:src|href)=\"ui/|\"ui/)([^\"]+)\"", text):
         assert name in assets()
 
 

@@ -8,6 +8,7 @@ from msgspec import structs
 from prometheus_client.parser import text_string_to_metric_families
 
 from mpreg_admin_http.metrics import MEASURED, SERIES_MAX, Histogram, NodeMetrics
+from mpreg_admin_http.request_batches import batches_of
 from mpreg_core import (
     Address,
     Check,
@@ -84,8 +85,11 @@ def scrape(metrics):
 
 
 def happen(metrics, event, at_ns=0):
-    assert type(event) in MEASURED, "the service asks the node for no others"
-    metrics.on_event(Occurrence(at_ns, "a", "p", event))
+    assert type(event) in (*MEASURED, RequestDone), "the service asks the node for no others"
+    occurrence = Occurrence(at_ns, "a", "p", event)
+    metrics.on_event(occurrence)
+    for batch in batches_of([occurrence]):
+        metrics.on_requests(batch)
 
 
 def test_the_guides_five_names_are_there_from_the_first_scrape(metrics):

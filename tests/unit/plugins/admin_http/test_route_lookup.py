@@ -1,6 +1,7 @@
 """Which route a request is for."""
 
 from dataclasses import replace
+from urllib.parse import unquote
 
 import pytest
 
@@ -23,6 +24,20 @@ from mpreg_admin_http.routes import ROUTES
 )
 def test_the_route_of_a_request(method, path, found, parts):
     route, told = Router(ROUTES).find(method, path)
+    assert (route.path, told) == (found, parts)
+
+
+@pytest.mark.parametrize(
+    ("method", "raw_path", "found", "parts"),
+    [
+        ("GET", "/api/state/a%2Fwatch", "/api/state/{key:path}", {"key": "a/watch"}),
+        ("GET", "/api/state/a%2fwatch/watch", "/api/state/{key:path}/watch", {"key": "a/watch"}),
+        ("GET", "/api/services/a%2Fwatch", "/api/services/{name:path}", {"name": "a/watch"}),
+        ("POST", "/api/queues/a%2Fput", "/api/queues/{name:path}/put", {"name": "a"}),
+    ],
+)
+def test_an_encoded_slash_belongs_to_the_name(method, raw_path, found, parts):
+    route, told = Router(ROUTES).find(method, unquote(raw_path), raw_path.encode())
     assert (route.path, told) == (found, parts)
 
 

@@ -354,6 +354,13 @@ async def test_junk_after_a_request_leaves_no_traceback_in_the_log(node, service
     assert not [line for line in caplog.records if line.exc_info]
 
 
+@pytest.mark.parametrize(("path", "status"), [(b"/livez", b" 200 "), (b"/api/status", b" 421 ")])
+async def test_only_a_health_check_needs_no_host(node, service, anyio_backend_name, path, status):
+    async with service(node) as running, await anyio.connect_tcp(*running.http) as stream:
+        await stream.send(b"GET %b HTTP/1.0\r\n\r\n" % path)
+        assert status in await stream.receive()
+
+
 def test_a_warning_is_logged_again_after_a_minute_and_an_exception_always():
     throttle, passed = LogThrottle(), []
     for level, second in [("WARNING", 0), ("WARNING", 59), ("WARNING", 60), ("ERROR", 61), ("ERROR", 61)]:

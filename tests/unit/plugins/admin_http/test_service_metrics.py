@@ -1,7 +1,7 @@
 """Requests by service: the labels are bounded, and no request is left out."""
 
+from mpreg_admin_http.request_batches import Batch
 from mpreg_admin_http.service_metrics import ERRORS, IDLE_S, LATENCY, OTHER, REQUESTS, SERVICES_MAX, ServiceMetrics
-from mpreg_core import RequestDone
 
 
 def scrape(metrics, name, now_s=0.0, **labels):
@@ -10,7 +10,7 @@ def scrape(metrics, name, now_s=0.0, **labels):
 
 
 def ask(metrics, service, outcome="ok", now_s=0.0):
-    metrics.observe(RequestDone(service, outcome, 1, 7_000_000), now_s)
+    metrics.observe(Batch(service, outcome, 1, [7_000_000]), now_s)
 
 
 def test_the_first_services_have_series_and_the_rest_is_summed_up():

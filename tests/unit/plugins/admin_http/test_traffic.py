@@ -2,14 +2,14 @@
 
 import pytest
 
+from mpreg_admin_http.request_batches import Batch
 from mpreg_admin_http.traffic import KEPT_MAX, STEP_S, Traffic
-from mpreg_core import Occurrence, RequestDone, RoundTrip
 
 NOON = 1_000_000.0
 
 
 def ended(traffic, at, outcome="ok", ms=1.0):
-    traffic.add(Occurrence(0, "a", "", RequestDone("s", outcome, 1, int(ms * 1e6))), at)
+    traffic.add(Batch("s", outcome, 1, [int(ms * 1e6)]), at)
 
 
 def test_an_hour_is_told_in_steps_without_the_current_one():
@@ -42,9 +42,8 @@ def test_percentiles_are_a_fifth_too_high_at_most(durations_ms, half, most):
     assert most <= answer.most_ms[-1] <= most * 1.2 + 1e-3
 
 
-def test_other_events_and_a_clock_that_was_set_back_do_no_harm():
+def test_a_clock_that_was_set_back_does_no_harm():
     traffic = Traffic()
-    traffic.add(Occurrence(0, "a", "", RoundTrip("b", 1)), NOON)
     ended(traffic, NOON)
     ended(traffic, NOON - 600)
     assert traffic.report(NOON + STEP_S).ok[-2:] == [0, 2]

@@ -18,6 +18,7 @@ from h2.connection import H2Connection
 from h2.events import DataReceived, RequestReceived, StreamEnded
 
 from mpreg_applications.caller import OUTPUT_BYTES_MAX, _reason
+from mpreg_applications.lazy import LazyCaller
 from mpreg_applications.plugin import mpreg_callers
 from mpreg_node.runtime.callers import Callers
 
@@ -252,3 +253,18 @@ async def test_an_error_is_told_in_its_own_words_and_without_any_in_those_of_its
         error.__cause__.__cause__ = refused
         assert _reason(error) == told
     assert _reason(httpx2.ConnectError("")) == "ConnectError"
+
+
+async def test_the_hubs_own_start_does_not_count_against_the_first_check(monkeypatch):
+    class Passing:
+        async def check(self, address):
+            return ""
+
+    async def built(self):
+        if self._caller is None:
+            await anyio.sleep(0.3)
+            self._caller = Passing()
+        return self._caller
+
+    monkeypatch.setattr(LazyCaller, "_built", built)
+    assert await Callers(mpreg_callers()).check("tcp://127.0.0.1:1", 0.2) == ""

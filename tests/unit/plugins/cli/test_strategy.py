@@ -18,7 +18,7 @@ INTERRUPTED = 130
 
 def test_a_pool_gets_another_strategy_and_the_old_one_back(ask, tmp_path):
     options = tmp_path / "options.yaml"
-    options.write_text("threshold: 9.0\n")
+    options.write_text("threshold: 9.0\nprobe_timeout: 500ms\n")
     swap = ("strategy", "swap", "--pool", POOL)
     assert json.loads(ask(*swap, "membership=phi", "--dry-run").stdout)["done"] is False
     answer = json.loads(ask(*swap, "membership=phi", "--options", str(options)).stdout)

@@ -21,6 +21,8 @@ USAGE = {
     ("members", "--watch", "0"): "greater than or equal to 0.1",
     ("state", "get"): "Missing argument 'KEY'",
     ("state", "get", ""): "expected a key, got an empty one",
+    ("state", "get", "\udcff"): "expected UTF-8, got other bytes",
+    ("state", "list", "\udcfe"): "expected UTF-8, got other bytes",
     ("state", "put", "k"): "Missing argument 'VALUE'",
     ("state", "get", "k", "--scope", "galaxy"): "'galaxy' is not one of",
     ("state", "get", "k", "--consistency", "strong"): "'strong' is not one of",

@@ -20,7 +20,7 @@ pytestmark = pytest.mark.anyio
 class Busy:
     """An etcd that has too much to do."""
 
-    at = 0
+    at = connects = 0
 
     async def call(self, path, body, kind):
         raise EtcdError("it is overloaded")

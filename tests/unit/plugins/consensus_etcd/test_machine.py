@@ -196,6 +196,14 @@ def test_health_says_what_is_wrong_until_it_works_again(desk):
     assert "it does not respond" in desk.engine.health()
 
 
+def test_health_reports_a_broken_watch_although_other_requests_work(desk):
+    desk.hear(Progress(1, 7, 10, "its watch delivers no changes"))
+    desk.hear(Changes(10, 11, ()))
+    assert desk.engine.health().endswith("its watch delivers no changes")
+    desk.hear(Progress(1, 11, 11))
+    assert desk.engine.health() == ""
+
+
 def test_while_most_members_use_another_engine_nothing_is_decided(desk):
     desk.engine.on_members(0, [member("me"), member("b", "raft"), member("c", "raft")])
     made = proposal("a")
@@ -222,6 +230,7 @@ def test_there_is_a_limit_for_all_that_waits():
     ("options", "words"),
     [
         ({"endpoints": ["127.0.0.1:2379"]}, "expected endpoints as http://HOST:PORT"),
+        ({"endpoints": ["http://etcd:port"]}, "expected endpoints as http://HOST:PORT"),
         ({"username": "hub"}, "expected username and password_file together"),
         ({"key_file": "k"}, "expected cert_file and key_file together"),
     ],

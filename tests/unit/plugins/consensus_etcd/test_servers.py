@@ -2,6 +2,7 @@
 
 import signal
 from base64 import b64encode
+from itertools import count
 
 import anyio
 import pytest
@@ -57,9 +58,11 @@ async def test_an_etcd_without_space_says_what_to_do_and_goes_on_when_it_has_som
         servers.wait()
         async with companions(servers) as members:
             await members.follow("a")
-            for number in range(10):
+            # etcd compares its quota with the size of its last commit to disk, so it may take any number of writes.
+            for number in count():
                 members.ask("a", Write(0, record(f"k{number}", b"x" * 100_000)))
-            trouble = await told(members)
+                if isinstance(trouble := await members.next("a", (Changes, Failure)), Failure):
+                    break
             assert trouble.writing
             assert trouble.why.startswith("out of space: compact and defragment it, then disarm the NOSPACE alarm")
             await members.reached("a", Watch(0, 2))  # reads go on

@@ -97,9 +97,55 @@ def test_while_the_leader_writes_on_followers_hear_of_a_commit_with_the_next_ent
     assert write_own(lone, 3) == [(1, 3)] * 2
     agree(lone, "n1", index=4)
     assert turn(lone) == []
-    assert [message.commit for message in lone.wait(1)] == [4, 4]
+    assert [message.commit for message in lone.wait(4)] == [4, 4]
     agree(lone, "n1")
-    assert turn(lone) == [(0, 5)] * 2, "nothing else is under way"
+    assert turn(lone) == [], "entry 5 closely followed a commit, so another one may come"
+    assert [message.commit for message in lone.wait(4)] == [5, 5]
+
+
+def test_followers_learn_immediately_of_a_single_write_and_of_a_removal() -> None:
+    lone = settled()
+    lone.wait(10)
+    write_own(lone, 1)
+    agree(lone, "n1", "n2")
+    assert turn(lone) == [(0, 3)] * 2
+    lone.do(lone.machine.on_proposal(lone.now_ns, structs.replace(proposal(2), proposer="n0", gone=True)))
+    turn(lone)
+    agree(lone, "n1", "n2")
+    assert turn(lone) == [(0, 4)] * 2
+
+
+def test_a_follower_responds_to_a_commit_notice_only_if_the_response_has_news() -> None:
+    lone = Lone(election_timeout=60, heartbeat_interval=1)
+    lone.follow(1, 1, 1, 1, 1)
+
+    def responses(commit: int, round_: int = 0) -> int:
+        sent = lone.hear("n1", AppendEntries(LOG, 1, 5, 1, commit, round_, ()))
+        assert lone.machine.snapshot().commit == commit
+        return len(sent)
+
+    assert responses(2) == 0
+    assert responses(2) == 1, "a heartbeat"
+    assert responses(3, round_=1) == 1, "a read waits for the round"
+    assert responses(4, round_=1) == 0
+    lone.wait(1_000)
+    assert responses(5, round_=1) == 1, "check quorum needs a response in each heartbeat interval"
+
+
+def test_a_decision_is_ordered_only_after_all_earlier_ones_were_reported() -> None:
+    entries = [Entry(1, Proposal(f"p{number}", f"k{number}", b"v", "n1", 0, 1_000)) for number in range(4)]
+
+    def ordered(lone: Lone) -> list[tuple[str, bool]]:
+        return [(event.key, event.is_ordered) for event in lone.events if isinstance(event, Decided)]
+
+    lone = Lone(snapshot_after=1)
+    lone.hear("n1", AppendEntries(LOG, 1, 0, 0, 4, 0, (Entry(1, config=Config(VOTERS)), *entries[:3])))
+    assert ordered(lone) == [("k0", True), ("k1", True), ("k2", True)]
+    with patch("mpreg_consensus_raft.machine.REPLAY_MAX", 1):
+        restarted = Lone(tuple(lone.records[-1:]))
+        assert ordered(restarted) == [("k0", False)]
+        restarted.hear("n1", AppendEntries(LOG, 1, 4, 1, 5, 0, (entries[3],)))
+    assert ordered(restarted) == [("k3", False)], "k1 and k2 are not replayed yet"
 
 
 def test_a_follower_that_reads_hears_at_once_what_the_leader_wrote() -> None:

@@ -111,7 +111,7 @@ def test_all_reads_that_wait_are_one_question_and_done_when_enough_is_applied() 
     assert read_done(lone) == [], "a response to another request"
     lone.hear("n1", ReadIndexResponse(first.nonce, 2))
     assert read_done(lone) == [], "entry 2 is not applied"
-    (_, second) = lone.hear("n1", heartbeat(1, 2, 2))[::-1]
+    (second,) = lone.hear("n1", heartbeat(1, 2, 2))
     assert read_done(lone) == [ReadDone("r1", True)]
     lone.hear("n1", heartbeat(1, 2, 2))
     assert read_done(lone) == [], "the second question is not answered"

@@ -380,6 +380,14 @@ def test_a_refusal_and_a_second_one_convict_and_an_answer_between_clears(lone: L
     assert lone.verdicts() == [Verdict("n2", "failed", 1, "refused", "me")]
 
 
+def test_one_refusal_convicts_a_suspect_and_a_reset_does_not(lone: Lone) -> None:
+    lone.members(lone.member("n1", 1, "suspect"), lone.member("n2", 1, "suspect"))
+    lone.evidence("n1", "reset")
+    assert lone.verdicts() == []
+    lone.evidence("n2", "refused")
+    assert lone.verdicts() == [Verdict("n2", "failed", 1, "refused", "me")]
+
+
 def test_a_question_to_confirm_is_repeated(lone: Lone) -> None:
     lone.silent = {"n2"}
     lone.evidence("n2", "refused")

@@ -533,6 +533,33 @@ def test_a_reset_alone_never_convicts_and_a_refusal_after_it_does(lone: Lone) ->
     assert [v.status for v in lone.verdicts()] == ["failed"]
 
 
+@pytest.mark.parametrize("steps", [("report", "refused"), ("refused", "report")])
+def test_a_failure_report_and_one_refusal_convict_in_either_order(lone: Lone, steps: tuple[str, str]) -> None:
+    for step in steps:
+        assert lone.verdicts() == []
+        if step == "report":
+            lone.members(lone.member("n2", 1, "suspect"))
+        lone.evidence("n2", "unreachable" if step == "report" else "refused")
+    assert lone.verdicts() == [Verdict("n2", "failed", 1, "refused", "me")]
+
+
+def test_a_failure_report_and_resets_do_not_convict(lone: Lone) -> None:
+    lone.members(lone.member("n2", 1, "suspect"))
+    for evidence in ("unreachable", "reset", "reset", "unreachable"):
+        lone.evidence("n2", evidence)
+        assert lone.verdicts() == []
+
+
+def test_the_ping_after_a_reset_repeats_soon_because_a_dying_process_may_swallow_it(make_member: MakeMember) -> None:
+    lone = Lone(make_member, others=1, probe_interval=60.0, probe_timeout=20.0)
+    lone.evidence("n0", "reset")
+    asked = []
+    while (lone.machine.next_deadline() or 0) < ns(19):
+        lone.due()
+        asked += [lone.now_ns / ns(1) for it in lone.sends() if isinstance(it.message, Ping) and it.message.stream]
+    assert asked == [0.01, 0.04, 0.16, 1.26, 2.36]
+
+
 def test_an_answer_between_two_refusals_clears_the_member(lone: Lone) -> None:
     lone.evidence("n2", "refused")
     seq = next(s.message.seq for s in lone.sends() if isinstance(s.message, Ping))

@@ -173,3 +173,18 @@ def test_large_items_are_offered(knowing):
     assert [send.message for send in m.on_publish(ns(2), message)] == [offered]
     small = make_item("small", size=8 * 1024)
     assert pushed(m.on_publish(ns(9), small)) == [(["small"], 2)]
+
+
+def test_repair_with_a_ring_neighbour_uses_the_stream_while_the_replicas_keep_differing(knowing):
+    m = knowing(*"abcdefgh")
+
+    def lanes(peer, count):
+        return "".join(m.on_message(0, peer, Digest(7))[0].lane[0] for _ in range(count))
+
+    found = {peer: lanes(peer, 10) for peer in "abcdefgh"}
+    assert sorted(found.values()) == ["d" * 10] * 6 + ["dddsdssssd"] * 2
+    first, second = (peer for peer, each in found.items() if "s" in each)
+    assert m.on_message(0, first, Digest(0)) == []
+    assert (lanes(first, 1), lanes(second, 1)) == ("d", "s"), "equal replicas end it"
+    run_alone(m, 0, 10)
+    assert m.on_message(ns(10), second, Digest(7))[0].lane == "datagram", "and so does a quiet time"

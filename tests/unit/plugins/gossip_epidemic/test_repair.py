@@ -258,7 +258,7 @@ def test_who_misses_much_gets_a_bounded_part_and_asks_again(pool, item):
     p = pool("random", 2)
     p.hold("n0", [item(f"key/{i}", size=4000) for i in range(500)])
     p.run(0.5, p.in_sync)
-    parts = 500 * 4000 // CHUNK_BYTES_MAX
+    parts = 500 / (CHUNK_BYTES_MAX // 4000 + 1)  # a chunk ends with the item that reaches the size
     assert p.frames["News"] + p.frames["Packed"] >= parts
     assert p.frames["Digest"] > parts / 2
     assert p.frames["Leaves"] < parts / 2, "the tree is not searched for each part"

@@ -2,7 +2,8 @@
 
 import pytest
 
-from mpreg_recorder.chunks import HEAD_BYTES, MARK, frame_chunk, zero_chunks
+from mpreg_client.wire.opaque import HEAD_BYTES, MARK, frame_chunk
+from mpreg_recorder.chunks import zero_chunks
 
 HEAD = frame_chunk(b"secret")[:HEAD_BYTES]
 

@@ -4,9 +4,9 @@ from types import SimpleNamespace
 
 import pytest
 
+from mpreg_client.wire.opaque import frame_chunk
 from mpreg_core import HandlerError
 from mpreg_recorder import collector
-from mpreg_recorder.chunks import frame_chunk
 from mpreg_recorder.collector import BEGIN, Collector
 
 pytestmark = pytest.mark.anyio

@@ -100,6 +100,27 @@ async def test_if_the_server_is_away_nobody_is_failed_and_all_are_back_soon_afte
             assert federation.failed == []
 
 
+async def test_a_join_drops_no_frame_as_forged(node, nats_server, caplog):
+    async with Federation(node, nats_server) as federation:
+        await federation.until_it_answers()
+    assert [line for line in caplog.messages if "forged" in line] == []
+
+
+async def test_health_and_the_doctor_name_a_permission_that_is_withdrawn(node, tmp_path):
+    file = tmp_path / "server.conf"
+    config = "no_auth_user: me\nauthorization: {users: [{user: me, password: open, permissions: {publish: '%s'}}]}"
+    file.write_text(config % "mpreg.>")
+    with NatsServer(f"--config={file}") as server:
+        top = node("g", "global", "g", security=KEYS, tiers=over(server))
+        async with top as g, node("r", "regional", "r", top, security=KEYS, tiers=over(server)) as r:
+            await until(lambda: in_global(g) == in_global(r) == 2, 20)
+            file.write_text(config % "other.>")
+            server.reload()
+            await until(lambda: "permissions violation for publish" in str(g.health().checks["transport"]), 20)
+            assert g.health().status == "degraded"
+            assert "permissions violation for publish" in str(g.findings())
+
+
 @pytest.mark.slow
 async def test_under_load_another_server_takes_over_for_one_that_dies(node):
     ports = free_ports(2)

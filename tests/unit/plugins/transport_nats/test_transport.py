@@ -22,6 +22,7 @@ __all__ = ["nats_server"]
 pytestmark = pytest.mark.anyio
 HERE = {plane: Endpoint("10.0.0.5", 7100 + number) for number, plane in enumerate(PLANES)}
 THERE = {plane: Endpoint("10.0.0.6", 7100 + number) for number, plane in enumerate(PLANES)}
+NKEY_USER = nkeys.from_seed(nkeys.encode_seed(bytes(32), nkeys.PREFIX_BYTE_USER)).public_key.decode()
 
 
 @pytest.fixture
@@ -186,3 +187,80 @@ async def test_a_node_needs_only_the_subjects_of_its_federation(tmp_path, subjec
             assert "open" not in sink.links[0], "passwords are not told"
             if link_is == "up":
                 await sender.send(THERE["gossip"], "gossip", [b"x"])
+
+
+def permit(file, publish='"mpreg.>"', subscribe='"mpreg.>"', password="open"):
+    """Write a server's configuration with one user."""
+    user = f"{{user: me, password: {password}, permissions: {{publish: {publish}, subscribe: {subscribe}}}}}"
+    file.write_text(f"authorization: {{users: [{user}]}}")
+    return f"--config={file}"
+
+
+@pytest.mark.slow_except_first
+@pytest.mark.parametrize(
+    ("change", "cause"),
+    [
+        ({"publish": '"other.>"'}, "permissions violation for publish"),
+        ({"publish": '{deny: "mpreg.f.10%2E0%2E0%2E6:7100.>"}'}, "permissions violation for publish"),
+        ({"subscribe": '"other.>"'}, "permissions violation for subscription"),
+        ({"password": "changed"}, "authorization violation"),
+    ],
+    ids=["publish", "publish to one peer", "subscribe", "password"],
+)
+async def test_a_permission_that_is_withdrawn_is_reported_until_it_is_back(tmp_path, monkeypatch, change, cause):
+    for name, seconds in (("PING_S", 0.05), ("DENIED_S", 0.5), ("RETRY_S", 0.05)):
+        monkeypatch.setattr(link, name, seconds)
+    file, plane = tmp_path / "server.conf", PLANES[0]
+    with NatsServer(permit(file)) as server:
+        url = server.url.replace("//", "//me:open@")
+        async with serving(url) as (sender, sink), serving(url, THERE) as (_, receiver):
+
+            def after_a_datagram(holds):
+                sender.cast(THERE[plane], plane, b"x")
+                return holds()
+
+            permit(file, **change)
+            server.reload()
+            await until(lambda: after_a_datagram(lambda: cause in sink.links[-1].lower()), 20)
+            permit(file)
+            server.reload()
+            await until(lambda: sink.links[-1] == "up", 20)
+            receiver.frames.clear()
+            await until(lambda: after_a_datagram(lambda: receiver.frames), 20)
+
+
+async def test_a_rule_that_drops_messages_without_an_error_is_reported(tmp_path, monkeypatch):
+    monkeypatch.setattr(transport, "CONNECT_S", 0.2)
+    with NatsServer(permit(tmp_path / "server.conf", subscribe='{deny: "mpreg.f.10%2E0%2E0%2E5:7100.*.*"}')) as server:
+        async with serving(server.url.replace("//", "//me:open@")) as (_, sink):
+            assert "does not arrive: check the user's permissions" in sink.links[0]
+
+
+@pytest.mark.parametrize("option", ["nkey_file", "credentials_file", "ca_file", "cert_file"])
+async def test_a_large_file_is_refused_without_being_read(tmp_path, option):
+    with (tmp_path / "file").open("wb") as file:
+        file.truncate(100_000_000)
+    with NatsServer() as server:
+        async with serving(server.url, **{option: str(tmp_path / "file")}) as (_, sink):
+            assert "expected at most" in sink.links[0]
+
+
+@pytest.mark.parametrize("option", ["nkey_file", "credentials_file", "ca_file", "cert_file"])
+@pytest.mark.parametrize("content", [None, "", "SUAnot a key"])
+async def test_a_bad_file_is_reported_and_does_not_end_the_node(tmp_path, option, content):
+    if content is not None:
+        (tmp_path / "file").write_text(content)
+    (tmp_path / "server.conf").write_text(f"authorization: {{users: [{{nkey: {NKEY_USER}}}]}}")
+    with NatsServer(f"--config={tmp_path / 'server.conf'}") as server:
+        async with serving(server.url, **{option: str(tmp_path / "file")}) as (_, sink):
+            assert option in sink.links[0]
+
+
+@pytest.mark.parametrize("how", ["tls://", "ca_file"])
+async def test_no_credentials_go_to_a_server_without_tls_if_tls_is_configured(tmp_path, how):
+    trustme.CA().cert_pem.write_to_path(tmp_path / "ca.pem")
+    with NatsServer("--auth", "open") as server:  # it would accept the token in plain text
+        url = server.url.replace("nats://", "tls://") if how == "tls://" else server.url
+        ca_file = str(tmp_path / "ca.pem") if how == "ca_file" else ""
+        async with serving(url, token="open", ca_file=ca_file) as (_, sink):
+            assert "secure connection not available" in sink.links[0]

@@ -4,9 +4,9 @@ from ipaddress import ip_address
 
 from msgspec import Struct
 
-from mpreg_client.wire.frames import Ask, ClientHello, Offer, Publish, Subscribe
+from mpreg_client.wire.frames import Ask, ClientHello, FindShortcut, Offer, Publish, Subscribe
 from mpreg_client.wire.services import READS
-from mpreg_core.api.identity import Identity, Role
+from mpreg_core.api.identity import ROLES, Identity, Role
 from mpreg_core.contracts.access import ANYBODY
 from mpreg_core.errors import (
     ForbiddenError,
@@ -18,11 +18,12 @@ from mpreg_core.errors import (
 )
 from mpreg_core.limits import CLIENTS_MAX, REQUEST_BYTES_MAX, REQUEST_TIMEOUT_S_MAX, WIRE_VERSION
 from mpreg_core.names import Endpoint
-from mpreg_core.units import MS_PER_S
+from mpreg_core.units import MS_PER_S, NEVER_NS, NS_PER_MS
 from mpreg_node.kernel.state import NodeState
 
 _REQUIRED_ROLES: dict[type[Struct], tuple[Role, str]] = {
     Ask: ("operator", "calling a service"),
+    FindShortcut: ("operator", "calling a service"),
     Offer: ("operator", "serving"),
     Publish: ("operator", "publishing"),
     Subscribe: ("viewer", "subscribing"),
@@ -45,6 +46,8 @@ def admit(state: NodeState, source: Endpoint, hello: ClientHello, shown: Identit
         raise revoked()
     if state.draining:
         raise state.refusal()
+    if hello.is_shortcut and connected >= CLIENTS_MAX // 2:
+        raise OverloadedError("this hub keeps its remaining connections for its own clients")
     if connected >= CLIENTS_MAX:
         raise OverloadedError(f"this hub is at its limit of {CLIENTS_MAX} clients; use another hub")
     return identity
@@ -81,6 +84,13 @@ def require(identity: Identity, message: Struct, state: NodeState) -> None:
     if identity.expires_ms and identity.expires_ms <= state.wall_ms:
         raise expired()
     identity.require(*required)
+
+
+def may_ask_until_ns(identity: Identity) -> int:
+    """Return the wall-clock time until which `require` lets a client call services."""
+    if ROLES.index(identity.role) < ROLES.index(_REQUIRED_ROLES[Ask][0]):
+        return 0
+    return identity.expires_ms * NS_PER_MS or NEVER_NS
 
 
 def expired() -> UnauthenticatedError:

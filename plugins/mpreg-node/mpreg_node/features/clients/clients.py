@@ -7,7 +7,7 @@ serves whatever its clients serve.
 from collections.abc import Callable
 from typing import Any
 
-from msgspec import Struct
+from msgspec import Struct, structs
 
 from mpreg_client.wire.frames import (
     FROM_CLIENT,
@@ -18,6 +18,7 @@ from mpreg_client.wire.frames import (
     ClientHello,
     ClientWelcome,
     Done,
+    FindShortcut,
     Forget,
     Handled,
     MoveOn,
@@ -32,15 +33,25 @@ from mpreg_client.wire.outcomes import FULL, PROGRAM_LOST
 from mpreg_core.contracts.events import NodeStateChanged, Published
 from mpreg_core.errors import ForbiddenError, InvalidInputError, MpregError, UnauthenticatedError
 from mpreg_core.frames.codec import CLIENT_CHANNEL, Envelope, MessageDecoder
+from mpreg_core.limits import HOPS_MAX
 from mpreg_core.names import INTERNAL, Endpoint, is_id
 from mpreg_core.units import MS_PER_S, NEVER_NS, NS_PER_MS, NS_PER_S
-from mpreg_node.features.clients.access import admit, check_request, expired, is_revoked, require, revoked
+from mpreg_node.features.clients.access import (
+    admit,
+    check_request,
+    expired,
+    is_revoked,
+    may_ask_until_ns,
+    require,
+    revoked,
+)
 from mpreg_node.features.clients.messages import ClientMessages
+from mpreg_node.features.clients.offers import ShortcutOffers
 from mpreg_node.features.clients.services import ClientServices
 from mpreg_node.features.clients.session import ClientSession, send_to_client
 from mpreg_node.features.messages.messages import Messages
 from mpreg_node.features.registry.registry import NodeRegistry
-from mpreg_node.features.requests.frames import ReplyFrame
+from mpreg_node.features.requests.frames import ReplyFrame, RequestFrame
 from mpreg_node.features.requests.replies import no_room
 from mpreg_node.features.requests.request_state import Outcome
 from mpreg_node.features.requests.requests import Requests
@@ -72,8 +83,9 @@ class Clients(Feature):
         self._requests = requests
         self._registry = registry
         self._services = services
-        self._sessions: dict[Endpoint, ClientSession] = {}
-        self.subscriptions = ClientMessages(state, messages, self._sessions)
+        self.sessions: dict[Endpoint, ClientSession] = {}
+        self.subscriptions = ClientMessages(state, messages, self.sessions)
+        self.offers = ShortcutOffers(state, requests.shortcuts)
         self._round = Round(state, lambda: CHECK_NS, self._check_sessions)
         self.timed = (self._round,)
         self._handlers: dict[type[Struct], Callable[[ClientSession, Any], None]] = {
@@ -83,8 +95,9 @@ class Clients(Feature):
             Publish: self.subscriptions.on_publish,
             Subscribe: self.subscriptions.on_subscribe,
             Took: self.subscriptions.on_took,
+            FindShortcut: self.offers.on_find,
             Ping: lambda session, _: send_to_client(state, session.source, Pong()),
-            Forget: lambda session, forget: requests.cancel(session.asked.pop(forget.number, "")),
+            Forget: self._on_forget,
         }
         self.frames = {CLIENTS: dict.fromkeys(FROM_CLIENT, self.on_message)}
         self.events = {
@@ -93,15 +106,17 @@ class Clients(Feature):
         }
 
     def __len__(self) -> int:
-        return len(self._sessions)
+        return len(self.sessions)
 
     # messages from clients
 
     def on_message(self, name: str, source: Endpoint, message: Struct) -> None:
         """Handle a frame on the client channel. `name` is the sender's name in it."""
-        session = self._sessions.get(source)
+        session = self.sessions.get(source)
         if isinstance(message, ClientHello):
             self._on_hello(source, name if is_id(name) else str(source), message)
+        elif session is None and isinstance(message, Ping) and message.is_probe:
+            send_to_client(self._state, source, Pong(False, self._state.id, message.padding))
         elif session is None:
             self._state.count("mpreg_client_strangers_total")
             send_to_client(self._state, source, Pong(False))
@@ -129,43 +144,60 @@ class Clients(Feature):
         try:
             if name == state.id:
                 raise InvalidInputError("expected another name for the client, got the id of this node")
-            identity = admit(state, source, hello, state.shown, len(self._sessions))
+            identity = admit(state, source, hello, state.shown, len(self.sessions))
         except MpregError as error:
-            state.count("mpreg_clients_refused_total", code=error.code)
+            if not hello.is_shortcut or isinstance(error, UnauthenticatedError):  # a bad token always counts
+                state.count("mpreg_clients_refused_total", code=error.code)
             send_to_client(state, source, ClientWelcome(state.id, error.code, error.message))
             return
         self.on_closed(source)  # an earlier one from there is gone
         to_renew = identity.expires_ms - state.wall_ms <= RENEW_MS
-        self._sessions[source] = ClientSession(source, name, identity, state.now_ns, to_renew)
+        self.sessions[source] = ClientSession(
+            source, name, identity, state.now_ns, to_renew, may_ask_until_ns(identity)
+        )
         self._round.hurry(state.now_ns + CHECK_NS)
         self._check_by(identity.expires_ms)
-        send_to_client(state, source, ClientWelcome(state.id, default_scope=state.default_scope))
+        send_to_client(state, source, ClientWelcome(state.id, default_scope=state.default_scope, has_shortcuts=True))
 
     def _on_request(self, session: ClientSession, ask: Ask) -> None:
-        def answered(outcome: Outcome) -> None:
-            if self._sessions.get(session.source) is session:
-                session.asked.pop(ask.number, None)
-                send_to_client(self._state, session.source, answer_of(ask.number, outcome.reply))
-
         check_request(self._state, ask)
+        frame = self.frame_of(self._requests.new_id(), ask, session.name)
+        self._requests.begin(frame, self.answering(session, ask), ask.budget_ms * NS_PER_MS, session.source.host)
+        if self._requests.is_open(frame.id):
+            session.asked[ask.number] = frame.id
+
+    def frame_of(self, request_id: str, ask: Ask, client: str) -> RequestFrame:
+        """Return a client's request as it begins at this node."""
+        me, scope = self._state.id, ask.scope
         node, cluster = self._registry.split_target(ask.target, ask.service)
         if ask.target is None and ask.service.startswith(INTERNAL):
-            node = self._state.id  # this node is authoritative, so the request is not retried elsewhere
-        request_id = self._requests.ask(
-            answered,
-            ask.service,
-            ask.payload,
-            ask.budget_ms * NS_PER_MS,
-            idempotent=ask.idempotent,
-            hedge_ns=max(0, ask.hedge_ms) * NS_PER_MS,
-            node=node,
-            cluster=cluster,
-            client=session.name,
-            host=session.source.host,
-            trace=ask.trace,
+            node = me  # this node is authoritative, so the request is not retried elsewhere
+        frame = RequestFrame(
+            id=request_id, service=ask.service, payload=ask.payload, path=(me,), hops_left=HOPS_MAX,
+            budget_ms=ask.budget_ms, idempotent=ask.idempotent, node=node, cluster=cluster,
+            hedge_ms=max(0, ask.hedge_ms), client=client, trace=ask.trace,
+        )  # fmt: skip
+        if scope is None or scope.hub != me or node is not None or cluster is not None:
+            return frame
+        return structs.replace(
+            frame, node=me if scope.is_here else None, hub=me, served_in=scope.region, zone=scope.zone
         )
-        if self._requests.is_open(request_id):
-            session.asked[ask.number] = request_id
+
+    def answering(self, session: ClientSession, ask: Ask) -> Callable[[Outcome], None]:
+        """Return the callback for the outcome of a client's request."""
+        number = ask.number
+
+        def answered(outcome: Outcome) -> None:
+            if self.sessions.get(session.source) is session:
+                session.asked.pop(number, None)
+                send_to_client(self._state, session.source, answer_of(number, outcome.reply))
+
+        return answered
+
+    def _on_forget(self, session: ClientSession, forget: Forget) -> None:
+        if forget.number not in session.asked:
+            self._requests.promote()
+        self._requests.cancel(session.asked.pop(forget.number, ""))
 
     def _on_handled(self, session: ClientSession, outcome: Handled) -> None:
         """Handle the result of a call. It counts only from the client that was called."""
@@ -190,11 +222,12 @@ class Clients(Feature):
 
     def dismiss(self) -> None:
         """Ask all clients to move to another node, because this one is draining."""
-        if self._sessions:
-            send_to_client(self._state, tuple(self._sessions), MoveOn())
+        if self.sessions:
+            send_to_client(self._state, tuple(self.sessions), MoveOn())
 
     def on_unsent(self, to: Endpoint, envelope: Envelope, why: str) -> None:
         """Handle a frame that was not sent: retry a call elsewhere, or replace a response by a short error."""
+        self._requests.promote()
         message = _sent.decode(envelope.body) if envelope.channel == CLIENT_CHANNEL else None
         if isinstance(message, Call):
             self._refused(message.call, to, FULL.code, why or "the send buffer of the client that serves it is full")
@@ -204,7 +237,7 @@ class Clients(Feature):
     def _check_sessions(self) -> None:
         """Close idle sessions and those with an expired or revoked token, and ask for renewals."""
         now_ns, wall_ms = self._state.now_ns, self._state.wall_ms
-        for source, session in tuple(self._sessions.items()):
+        for source, session in tuple(self.sessions.items()):
             expires_ms = session.identity.expires_ms
             if now_ns - session.heard_ns >= SILENT_NS:
                 self.on_closed(source)
@@ -216,7 +249,7 @@ class Clients(Feature):
                 session.to_renew = True
                 send_to_client(self._state, source, MoveOn())  # it can come with another token meanwhile
             self._check_by(expires_ms)
-        if not self._sessions:
+        if not self.sessions:
             self._round.due_ns = NEVER_NS
 
     def _check_by(self, expires_ms: int) -> None:
@@ -227,6 +260,7 @@ class Clients(Feature):
 
     def _expire(self, session: ClientSession) -> None:
         """Drain a session whose token has expired: it starts nothing new, and closes when its work has ended."""
+        self._requests.promote()
         self.subscriptions.retire(session)
         self._services.retire(session, "its token has expired")
         if session.publishing == 0 and not session.calls and not session.asked:
@@ -238,9 +272,10 @@ class Clients(Feature):
 
     def on_closed(self, source: Endpoint) -> None:
         """End a session: cancel its requests, deregister its services and fail its calls."""
-        session = self._sessions.pop(source, None)
+        session = self.sessions.pop(source, None)
         if session is None:
             return
+        self._requests.promote()
         self.subscriptions.retire(session)
         for request_id in tuple(session.asked.values()):
             self._requests.cancel(request_id)

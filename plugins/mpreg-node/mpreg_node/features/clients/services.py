@@ -18,7 +18,7 @@ class ClientServices(ClientHandlers):
     def __init__(self, state: NodeState, registry: NodeRegistry) -> None:
         self._state = state
         self._registry = registry
-        self._serving: dict[str, ClientSession] = {}  # by connection
+        self.serving: dict[str, ClientSession] = {}  # by connection
         self._runs: dict[str, ClientSession] = {}  # by call
 
     def offer(self, session: ClientSession, service: str) -> None:
@@ -30,14 +30,14 @@ class ClientServices(ClientHandlers):
             raise OverloadedError(message)
         self._registry.serve(service, LocalInstance(str(session.source), session.name, "client"))
         session.services[service] = None
-        self._serving[str(session.source)] = session
+        self.serving[str(session.source)] = session
 
     def withdraw(self, session: ClientSession, service: str, lost_because: str = "") -> None:
         if service not in session.services:
             return
         del session.services[service]
         if not session.services:
-            del self._serving[str(session.source)]
+            del self.serving[str(session.source)]
         self._registry.unserve(service, str(session.source), lost_because)
 
     def retire(self, session: ClientSession, why: str) -> None:
@@ -46,12 +46,16 @@ class ClientServices(ClientHandlers):
             self.withdraw(session, service, "" if self._state.draining else why)
 
     def call(self, invoke: Invoke, key: str) -> None:
-        session = self._serving[key]
-        session.calls[invoke.call] = None
-        self._runs[invoke.call] = session
+        session = self.serving[key]
+        self.track(invoke.call, session)
         budget_ms = (invoke.deadline_ns - self._state.now_ns) // NS_PER_MS
         call = Call(invoke.call, invoke.service, invoke.payload, invoke.path, budget_ms, invoke.client, invoke.trace)
         send_to_client(self._state, session.source, call)
+
+    def track(self, call: str, session: ClientSession) -> None:
+        """Note that a client runs a call."""
+        session.calls[call] = None
+        self._runs[call] = session
 
     def cancel(self, call: str) -> None:
         """Send a cancellation to the client that runs a call."""

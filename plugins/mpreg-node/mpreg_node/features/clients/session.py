@@ -21,6 +21,8 @@ class ClientSession(Struct, eq=False):
     """When its last frame arrived."""
     to_renew: bool
     """True once it was asked to reconnect with a new token, or if it connected too late for that."""
+    may_ask_until_ns: int = 0
+    """The wall-clock time until which it may call services. 0 if its role is too weak."""
     asked: dict[int, str] = field(default_factory=dict)  # number -> the request's id
     services: dict[str, None] = field(default_factory=dict)
     calls: dict[str, None] = field(default_factory=dict)  # that it runs

@@ -46,7 +46,7 @@ QUIET_NS = 30 * NS_PER_S
 """Gossip and engines send datagrams that need no answer. One of these paths is tested in this time."""
 
 PROVED_NS = 4 * NS_PER_S
-"""A path that has answered is not tested again for so long."""
+"""A path that has answered is not tested again for so long, unless something fails on it."""
 
 DOUBTED_ACKS = 4
 """If something has failed on a UDP path, it needs so many answers during the test. One would not show heavy loss."""
@@ -163,7 +163,7 @@ class Reachability:
             path = next(iter(self._waiting))
             is_mutual, member = self._waiting.pop(path), self._member(path.node)
             needs_all_acks = is_mutual and path.lane == "datagram"
-            is_known = path in self._open or path in self._broken or (path in self._proved_ns and not needs_all_acks)
+            is_known = path in self._open or path in self._broken or (path in self._proved_ns and not is_mutual)
             if is_known or member is None or not member.address.port(path.plane):
                 continue
             token = 2 * self._rng.getrandbits(30)

@@ -10,6 +10,7 @@ So a change costs one small row at each hub. The rows of a member without a tabl
 from its record if it is a node of a local pool (`registry.py`), from its summary if it is a hub of an older release.
 """
 
+from collections import deque
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from typing import NamedTuple
 
@@ -55,6 +56,9 @@ WITHDRAWN_NS = NS_PER_S
 WITHDRAWN_MAX = 65_536
 """A withdrawn row is remembered for this time. If its node or client moved, the new hub advertises it by then."""
 
+RECENT_MAX = 256
+"""Changes that `changed_since` can list."""
+
 
 class Advertisement(NamedTuple):
     """One member's instances of a service."""
@@ -88,6 +92,8 @@ class Directory(Feature):
         self.on_local: Callable[[], None] = lambda: None
         self.own_clusters: Callable[[], int] = lambda: 0
         self.version = 0  # grows with each change
+        self.changes = 0  # counts the calls of the observers
+        self._recent: deque[str | None] = deque(maxlen=RECENT_MAX)
         self.due_ns = NEVER_NS
         self._forgetting = Round(state, lambda: REPLACED_NS if instances.lost else NEVER_NS, self._forget_lost)
         self.timed = (self, self._forgetting)
@@ -144,6 +150,12 @@ class Directory(Feature):
             and SERVICE + service in self.rows_of(stack, member)
             for stack, member in found
         )
+
+    def changed_since(self, changes: int) -> set[str] | None:
+        """Return the services that changed since `self.changes` had this value, or None if all may have."""
+        count = self.changes - changes
+        names = [self._recent[-back] for back in range(1, min(count, RECENT_MAX) + 1)]
+        return None if count > RECENT_MAX or None in names else set(filter(None, names))
 
     def was_withdrawn(self, key: str) -> bool:
         """True if a member has just withdrawn the row with this key, or has left with it."""
@@ -275,6 +287,8 @@ class Directory(Feature):
             self.due_ns = self._state.now_ns + ADVERTISE_NS
 
     def _notify(self, service: str | None) -> None:
+        self.changes += 1
+        self._recent.append(service)
         for observer in self.observers:
             observer(service)
 

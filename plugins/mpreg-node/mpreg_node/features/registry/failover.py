@@ -44,6 +44,14 @@ class Failover(Struct, frozen=True, forbid_unknown_fields=True):
             found += [region for _, region in sorted(drawn, reverse=True) if region not in found]
         return found
 
+    def shares(self, alive: Collection[Region], here: Region) -> dict[Region, float]:
+        """Return the probability with which each live region is the first of `order`."""
+        for group in self.groups:
+            named = {here if region == LOCAL else region: weight for region, weight in sorted(group.items())}
+            if weights := {region: weight for region, weight in named.items() if region in alive}:
+                return {region: weight / sum(weights.values()) for region, weight in weights.items()}
+        return {}
+
 
 def check_failover(key: str, value: Json, scope: Scope) -> None:
     """Raise `InvalidInputError` if a policy's key gets an invalid value, or a scope other than `federation`."""

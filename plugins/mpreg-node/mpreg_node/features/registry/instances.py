@@ -87,7 +87,7 @@ class Instances:
         found = [self._zoned(local) for _, local in sorted(self._by_service.get(service, {}).items())]
         if not self._state.draining:
             return found
-        reason = f"{self._state.id} is draining"
+        reason = drain_reason(self._state.id)
         return [structs.replace(it, status="degraded", reason=reason) if it.status == "healthy" else it for it in found]
 
     def _zoned(self, local: LocalInstance) -> LocalInstance:
@@ -175,6 +175,11 @@ class Instances:
                 self.add(service, local)
         for service, key in (entry for entry in old if entry not in new):
             self.remove(service, key, lost_because)
+
+
+def drain_reason(node: str) -> str:
+    """Return the `reason` of an instance that is degraded only because its node drains."""
+    return f"{node} is draining"
 
 
 def _entries(cluster: Cluster | None) -> Iterable[tuple[tuple[str, str], LocalInstance]]:

@@ -56,17 +56,29 @@ class AdmissionControl:
                 return f"{share.waits} blocking queries from {host} are open here, which is the limit per host"
             if share.bytes + size > REQUESTS_BYTES_MAX - self._bytes:
                 return f"requests from {host} hold {share.bytes} bytes here, which is the limit per host"
-            self._shares[host] = share
+        self.adopt(pending)
+        return ""
+
+    def is_light(self, requests: int, size: int) -> bool:
+        """Return True if the node is far from its limits, even with so many more requests and payload bytes."""
+        return (
+            8 * (len(self._pending) + requests) < REQUESTS_PENDING_MAX and 4 * (self._bytes + size) < REQUESTS_BYTES_MAX
+        )
+
+    def adopt(self, pending: PendingRequest) -> None:
+        """Count a request whatever the limits are, because it has begun already."""
+        if pending.frame.id in self._pending:
+            self.leave(pending.frame.id)  # a member guessed the next id of this node
+        if pending.host:
+            share = self._shares.get(pending.host) or self._shares.setdefault(pending.host, HostUsage())
+            size, waits = len(pending.frame.payload), pending.frame.service in WAITS
             share.requests += 1
             share.bytes += size
             share.waits += waits
             self._bytes += size
             self._waits += waits
-        if pending.frame.id in self._pending:
-            self.leave(pending.frame.id)  # a member guessed the next id of this node
         self._pending[pending.frame.id] = pending
         self.timers.set(pending.frame.id, pending.deadline_ns)
-        return ""
 
     def leave(self, request_id: str) -> None:
         """Release the slot, the timer and the attempts of a request that has ended."""

@@ -71,7 +71,8 @@ class BalancerPlan:
     """Snapshot of the priority levels and traffic shares for one kind of request.
 
     With `no_spill`, a level takes all requests while it has an available backend. `fallbacks` are tried in order after
-    all others. `shares[i]` is the fraction of requests for `picks[i]`.
+    all others. `shares[i]` is the fraction of requests for `picks[i]`. The planner sets `is_stale` when it
+    drops the plan for a change.
     """
 
     def __init__(
@@ -112,23 +113,37 @@ class BalancerPlan:
         self.shares = [share / (1 - left) for share in self.shares] if 0 < left < 1 else self.shares
         self._bounds = list(accumulate(self.shares))[:-1]
         accounts = (it.backend.service for level in self.levels for it in level if it.backend is not None)
-        self._health: ServiceHealth | None = next(accounts, None)
+        self.health: ServiceHealth | None = next(accounts, None)
+        self.is_stale = False
+
+    @property
+    def is_probing(self) -> bool:
+        """True while a half-open backend waits for a request."""
+        return bool(self._probes)
+
+    @property
+    def has_others(self) -> bool:
+        """True if more than one known backend could take a request."""
+        return len({choice.key for level in self.levels for choice in level if choice.is_known}) > 1
 
     def choices(self, caller: Caller | None, now_ns: int) -> Iterator[BackendChoice]:
         """Yield all choices for one request, the pick first. Without a `caller`, the turn does not advance."""
-        health, turn, first = self._health, 0.0, None
-        if health is not None and caller is not None:
-            turn = health.turn = (health.turn + GOLDEN) % 1
-            first = self._pick(health, caller, turn, now_ns)
-            if first is not None:
-                yield first
+        first = self.pick(caller, now_ns) if caller is not None else None
+        turn = self.health.turn if self.health is not None and caller is not None else 0.0
+        if first is not None:
+            yield first
         for level in self.levels:
             start = int(turn * 1e6) % len(level)  # the requests of a failed backend spread over its peers
             for choice in (*level[start:], *level[:start]):
                 if choice is not first:
                     yield choice
 
-    def _pick(self, health: ServiceHealth, caller: Caller, turn: float, now_ns: int) -> BackendChoice | None:
+    def pick(self, caller: Caller, now_ns: int) -> BackendChoice | None:
+        """Advance the turn, and return the first choice for a request. None if no backend is available or tracked."""
+        health = self.health
+        if health is None:
+            return None
+        turn = health.turn = (health.turn + GOLDEN) % 1
         for choice in self._probes:
             assert choice.backend is not None
             if not choice.backend.is_probed and not health.fails_elsewhere(caller):

@@ -44,6 +44,9 @@ SCORE_TO_EJECT, SCORE_MAX, SCORE_OF_SUCCESS, SCORE_PER_OUTCOME_MAX = 8.0, 16.0, 
 SCORED_NS = 250 * NS_PER_MS
 """A slow outcome adds 1 to the score for each such interval that it took."""
 
+SCORE_OF_SUSPECT, SUSPECT_NS = 2.0, 10 * NS_PER_S
+"""A backend with this score is a suspect, until this time has passed without a bad outcome."""
+
 WITNESSED = 4
 CLEAN_RUN = 32
 """Witnesses must have answered `WITNESSED` requests. One that has failed the caller first needs `CLEAN_RUN` successes
@@ -306,6 +309,15 @@ class ServiceHealth:
         """Return True if half of the peer group remains after an ejection. Fewer might be overloaded."""
         peers = self.peers(backend)
         return 2 * (1 + sum(peer.is_ejected for peer in peers)) <= 1 + len(peers)
+
+    def has_suspect(self, now_ns: int) -> bool:
+        """Return True if a backend behind a next hop may be about to be ejected: it fails, is slow, or has stalled."""
+        recent = (it.get(EVERYBODY) for it in (self.failing, self.waiting))
+        scored = (each for it in recent if it and now_ns - it.failed_ns < SUSPECT_NS for each in it.evidence.items())
+        suspects = [backend for backend, evidence in scored if evidence.score >= SCORE_OF_SUSPECT]
+        patience_ns = SLOW_FOR_NS + SLOW_TIMES * max((it.latency_ns for it in self.backends.values()), default=0)
+        suspects += (it for it in self.backends.values() if it.active and now_ns - it.progress_ns > patience_ns)
+        return len(self.backends) > 1 and any(it.windows is None and not it.is_ejected for it in suspects)
 
     def forget(self, backend: Backend) -> None:
         """Drop the evidence for and against a backend."""

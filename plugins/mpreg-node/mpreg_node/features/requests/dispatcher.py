@@ -4,15 +4,16 @@ from collections.abc import Iterator
 
 from msgspec import structs
 
-from mpreg_core.contracts.router import Forward, Target
-from mpreg_core.ids import NodeId, PoolId
+from mpreg_core.ids import NodeId
+from mpreg_core.names import INTERNAL, Endpoint
 from mpreg_core.units import NS_PER_MS
 from mpreg_node.features.registry.instances import HANDLER
 from mpreg_node.features.requests.frames import RequestFrame
 from mpreg_node.features.requests.locator import Candidate, Locator
+from mpreg_node.features.requests.next_hop import NextHop, next_hop
 from mpreg_node.features.requests.request_state import HERE, Attempt, PendingRequest
+from mpreg_node.features.requests.shortcuts import Shortcuts
 from mpreg_node.kernel.actions import Invoke
-from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_node.kernel.state import NodeState, endpoint_of
 from mpreg_node.wire.channels import REQUEST_CHANNEL
 
@@ -38,14 +39,17 @@ class ClientHandlers:
 class Dispatcher:
     """Starts the attempts of requests."""
 
-    def __init__(self, state: NodeState, locator: Locator, programs: ClientHandlers) -> None:
+    def __init__(self, state: NodeState, locator: Locator, programs: ClientHandlers, shortcuts: Shortcuts) -> None:
         self._state = state
         self._locator = locator
         self._clients = programs
+        self._shortcuts = shortcuts
 
     def dispatch(self, pending: PendingRequest) -> str:
         """Start an attempt at the best remaining candidate. Return why there is none, or an empty string."""
         frame = pending.frame
+        if frame.route:
+            return self._relay(pending)
         avoid = pending.tried.union(frame.path)
         reason = ""
         for candidate in self._locator.candidates(frame, avoid):
@@ -56,20 +60,19 @@ class Dispatcher:
                     return DRAINS
                 self._run(pending, candidate)
                 return ""
-            hop = self._route(candidate.target, avoid, frame)
+            hop = next_hop(self._state, frame, candidate, avoid)
             if not isinstance(hop, str):
-                self._forward(pending, candidate, *hop)
+                if not self._take_shortcut(pending, candidate, hop):
+                    self._forward(pending, candidate, hop)
                 return ""
             reason = hop
             pending.is_known = pending.is_known or candidate.is_known
         return self._locator.why_not(frame, reason)
 
-    def routes(
-        self, frame: RequestFrame, avoid: frozenset[NodeId]
-    ) -> Iterator[tuple[Candidate, tuple[PoolStack, Forward] | str | None]]:
+    def routes(self, frame: RequestFrame, avoid: frozenset[NodeId]) -> Iterator[tuple[Candidate, NextHop | str | None]]:
         """Yield each candidate, best first, with its next hop, the reason why it has none, or None if it is local."""
         for candidate in self._locator.candidates(frame, avoid):
-            yield candidate, None if candidate.target is None else self._route(candidate.target, avoid, frame)
+            yield candidate, None if candidate.target is None else next_hop(self._state, frame, candidate, avoid)
 
     def _run(self, pending: PendingRequest, candidate: Candidate) -> None:
         frame, local = pending.frame, candidate.local
@@ -84,17 +87,17 @@ class Dispatcher:
         else:
             self._state.actions.append(invoke)
         pending.tried = pending.tried | {candidate.key or HANDLER}
-        self._start_attempt(pending, HERE, "", candidate, local.id if local is not None and endpoint else "", client)
+        cluster, now_ns = local.id if local is not None and endpoint else "", self._state.now_ns
+        expires_ns = self._acquire(pending, candidate)
+        pending.attempts += (Attempt(HERE, "", now_ns, cluster, client, candidate.backend, expires_ns),)
 
-    def _start_attempt(
-        self, pending: PendingRequest, to: NodeId, pool: PoolId, candidate: Candidate, cluster: str, client: str
-    ) -> None:
-        """Record a new attempt.
+    def _acquire(self, pending: PendingRequest, candidate: Candidate) -> int:
+        """Count a new attempt at its backend, and return its per-try deadline, or 0.
 
         The probe of a half-open backend gets only half of an idempotent request's remaining time, if another backend
         needs less than a quarter of it.
         """
-        backend, now_ns, expires_ns = candidate.backend, self._state.now_ns, 0
+        backend, now_ns = candidate.backend, self._state.now_ns
         if backend is not None:
             if not backend.active:
                 backend.progress_ns = now_ns
@@ -103,38 +106,11 @@ class Dispatcher:
                 backend.is_probed, left_ns = True, pending.deadline_ns - now_ns
                 others = (it for it in backend.service.backends.values() if not it.is_ejected)
                 if pending.frame.idempotent and any(0 < it.latency_ns < left_ns / 4 for it in others):
-                    expires_ns = now_ns + left_ns // 2
-        pending.attempts = (*pending.attempts, Attempt(to, pool, now_ns, cluster, client, backend, expires_ns))
+                    return now_ns + left_ns // 2
+        return 0
 
-    def _route(self, target: Target, avoid: frozenset[NodeId], frame: RequestFrame) -> tuple[PoolStack, Forward] | str:
-        """Return the lowest pool whose router has a next hop, with that hop; else the last router's reason."""
-        reason = "this node is in no pool"
-        for stack in self._state.lowest_first():
-            if stack.router.stopped:
-                continue
-            try:
-                route = stack.router.machine.route(target, avoid, frame.policy)
-            except Exception as error:  # a router's bug must not cost the request
-                stack.router.raised("route", error)
-                continue
-            if isinstance(route, Forward):
-                if route.next_hop not in avoid and stack.table.member(route.next_hop) is not None:
-                    return stack, route
-                self._state.count("mpreg_router_repeats_total", pool=stack.pool)
-                reason = f"the router of {stack.pool} named {route.next_hop}, which was visited or is unknown"
-            else:
-                reason = getattr(route, "reason", "the router chose this node, but the service is not served here")
-        return reason
-
-    def _forward(self, pending: PendingRequest, candidate: Candidate, stack: PoolStack, route: Forward) -> None:
-        member = stack.table.member(route.next_hop)
-        assert member is not None
-        assert candidate.target is not None
-        now_ns, frame = self._state.now_ns, candidate.frame
-        if (
-            route.next_hop == stack.hub and route.next_hop != candidate.target.node
-        ):  # that hub knows more, so it chooses
-            frame = structs.replace(pending.frame, served_in=frame.served_in)
+    def _forward(self, pending: PendingRequest, candidate: Candidate, hop: NextHop) -> None:
+        now_ns, (stack, _, member, frame) = self._state.now_ns, hop
         is_to_hub = frame.node is None  # the hub knows more candidates, so it hedges first
         if is_to_hub or pending.hedge_ns <= now_ns:  # the first attempt, or held past the hedge delay
             pending.hedge_ns = now_ns + pending.hedge_ms * NS_PER_MS * (HEDGE_HUBS if is_to_hub else 1)
@@ -145,6 +121,49 @@ class Dispatcher:
             other_way=frame.other_way or bool(pending.attempts),
             is_retry=frame.is_retry or pending.error is not None,
         )
-        self._start_attempt(pending, route.next_hop, stack.pool, candidate, "", "")
-        pending.tried = pending.tried | {route.next_hop, candidate.key or route.next_hop}
+        expires_ns = self._acquire(pending, candidate)
+        pending.attempts += (Attempt(member.id, stack.pool, now_ns, "", "", candidate.backend, expires_ns),)
+        pending.tried = pending.tried | {member.id, candidate.key or member.id}
         self._state.send_to((endpoint_of(member.address, "routing"),), REQUEST_CHANNEL, "routing", sent)
+
+    def _take_shortcut(self, pending: PendingRequest, candidate: Candidate, hop: NextHop) -> bool:
+        """Send the first attempt at a request's first hub over the shortcut of its flow. Return False if it has none.
+
+        The candidate does not count as tried, so the next attempt may reach it along the tree.
+        """
+        state, frame = self._state, pending.frame
+        is_first_try = not (pending.tried or pending.holds or frame.is_retry or frame.other_way) and not pending.failed
+        if not is_first_try or frame.hedge_ms or frame.service.startswith(INTERNAL):
+            return False
+        picked = self._shortcuts.pick(hop, frame.path)
+        if picked is None:
+            return False
+        flow, upstream = picked
+        path, scope = upstream.path, upstream.scope
+        sent = structs.replace(
+            frame, budget_ms=(pending.deadline_ns - state.now_ns) // NS_PER_MS, route=path.rest, node=scope.node,
+            cluster=scope.cluster, hub=scope.hub, region=scope.region, served_in=scope.served_in, zone=scope.zone,
+            is_shortcut=True,
+        )  # fmt: skip
+        upstream.acquire(len(frame.payload))
+        expires_ns, backend = self._acquire(pending, candidate), candidate.backend
+        pending.attempts += (
+            Attempt(path.first, "", state.now_ns, "", "", backend, expires_ns, path.endpoint, flow, upstream),
+        )
+        state.send_to((path.endpoint,), REQUEST_CHANNEL, "routing", sent)
+        return True
+
+    def _relay(self, pending: PendingRequest) -> str:
+        """Send a source-routed request to its next waypoint. There is no second attempt: the first hub retries."""
+        state, frame = self._state, pending.frame
+        if state.refuses(frame.service):
+            return DRAINS
+        to = frame.route[0]
+        if pending.failed is not None or to.id in frame.path:
+            return f"{to.id} cannot be reached from {state.id}"
+        endpoint = Endpoint(to.host, to.port)
+        pending.attempts += (Attempt(to.id, sent_ns=state.now_ns, endpoint=endpoint),)
+        budget_ms = (pending.deadline_ns - state.now_ns) // NS_PER_MS
+        sent = structs.replace(frame, budget_ms=budget_ms, hedge_ms=0, route=frame.route[1:])
+        state.send_to((endpoint,), REQUEST_CHANNEL, "routing", sent)
+        return ""

@@ -4,11 +4,20 @@ from typing import Annotated
 
 from msgspec import Meta, Struct
 
-from mpreg_client.wire.frames import ErrorText, Path
+from mpreg_client.wire.frames import ErrorText, Micros, Path, Port, Share
 from mpreg_core.contracts.router import Policy
+from mpreg_core.frames.numbers import Natural
 from mpreg_core.ids import PoolTier
-from mpreg_core.limits import PATH_NODES_MAX
+from mpreg_core.limits import PATH_NODES_MAX, RELAYS_MAX
 from mpreg_core.names import Name
+
+
+class Waypoint(Struct, frozen=True, array_like=True, gc=False):
+    """A hub and its routing port."""
+
+    id: Name
+    host: Name
+    port: Port
 
 
 class RequestFrame(Struct, frozen=True, array_like=True, tag=1, kw_only=True, gc=False):
@@ -27,6 +36,8 @@ class RequestFrame(Struct, frozen=True, array_like=True, tag=1, kw_only=True, gc
     - `beyond_pool`: a local hub has given the instances of its regional pool their share, and this request is for the
       others.
     - `is_retry`: a handler has already failed it.
+    - `route`: the receiver only relays the request, over these hubs (source routing).
+    - `is_shortcut`: this copy has taken a shortcut, so any other one is later.
     """
 
     id: Name
@@ -50,6 +61,8 @@ class RequestFrame(Struct, frozen=True, array_like=True, tag=1, kw_only=True, gc
     zone: Name = ""
     beyond_pool: bool = False
     is_retry: bool = False
+    route: Annotated[tuple[Waypoint, ...], Meta(max_length=PATH_NODES_MAX)] = ()
+    is_shortcut: bool = False
 
 
 class Hop(Struct, frozen=True, array_like=True, gc=False):
@@ -78,6 +91,7 @@ class ReplyFrame(Struct, frozen=True, array_like=True, tag=2, kw_only=True, gc=F
     - `hops` has timings, the last node's first, if the request is traced or slow.
     - `was_retried`: a node has tried a second instance or had no retry budget left, so earlier nodes must not retry.
     - `is_transient`: a node has no route, but had one a moment ago. The first node may hold the request.
+    - `is_from_handler`: the error is one that a handler raised, perhaps of a request of its own. The route is healthy.
     """
 
     id: Name
@@ -92,9 +106,57 @@ class ReplyFrame(Struct, frozen=True, array_like=True, tag=2, kw_only=True, gc=F
     hops: Annotated[tuple[Hop, ...], Meta(max_length=PATH_NODES_MAX)] = ()
     was_retried: bool = False
     is_transient: bool = False
+    is_from_handler: bool = False
 
 
 class CancelFrame(Struct, frozen=True, array_like=True, tag=3):
     """Cancels a request whose sender stopped waiting. It follows the request's path."""
 
     id: Name
+
+
+class TreePath(Struct, frozen=True, array_like=True):
+    """The path of a flow along the tree, from its first hub to some other one.
+
+    - `relays`: each hub between the two, with the standby hubs that share its traffic.
+    - `rtt_us`: the sum of the round trips.
+    - `forbidden_by`: the first hub that has shortcuts off.
+    - `has_others`: a hub between the two has more than one destination for the flow.
+    - `is_encrypted`: a hub encrypts its connections.
+    """
+
+    relays: Annotated[
+        tuple[Annotated[tuple[Waypoint, ...], Meta(max_length=RELAYS_MAX)], ...], Meta(max_length=PATH_NODES_MAX)
+    ] = ()
+    rtt_us: Micros = 0
+    forbidden_by: Name = ""
+    has_others: bool = False
+    is_encrypted: bool = False
+
+
+class Exit(Struct, frozen=True, array_like=True):
+    """A hub at which a `share` of a flow leaves the tree. `request` is one of the flow as that hub gets it."""
+
+    hub: Waypoint
+    region: Name
+    share: Share
+    request: RequestFrame
+    tree: TreePath
+
+
+class RouteQuery(Struct, frozen=True, array_like=True, tag=4):
+    """Asks for the exits of the `share` of a flow that reaches the receiver. `number` is chosen by the first hub."""
+
+    number: Natural
+    request: RequestFrame
+    share: Share
+    tree: TreePath
+
+
+class RouteFound(Struct, frozen=True, array_like=True, tag=5):
+    """One exit of a flow, or the `reason` why its route cannot be fixed. It goes back along `path`."""
+
+    number: Natural
+    path: Annotated[tuple[Name, ...], Meta(min_length=1, max_length=PATH_NODES_MAX)]
+    exit: Exit | None
+    reason: ErrorText = ""

@@ -6,6 +6,7 @@ to that hub, which picks among the instances behind it. A request with an explic
 
 from collections.abc import Callable, Iterator
 from functools import lru_cache
+from typing import NamedTuple
 
 from msgspec import Struct, structs
 
@@ -41,6 +42,13 @@ class Candidate(Struct, frozen=True, gc=False):
     backend: Backend | None = None
 
 
+class Shares(NamedTuple):
+    """The first candidates of many equal requests, each with its fraction. `has_others`: there is a choice."""
+
+    picks: list[tuple[Candidate, float]]
+    has_others: bool
+
+
 POLICY_NS = 100 * NS_PER_MS
 POLICIES_MAX = 1_024
 
@@ -59,11 +67,50 @@ class Locator:
 
     def candidates(self, frame: RequestFrame, avoid: frozenset[NodeId]) -> Iterator[Candidate]:
         """Yield candidates, best first, except those in `avoid`. A frame without an id is a dry run."""
+        return self._to_service(frame, avoid) if self._is_balanced(frame) else self._to_target(frame, avoid)
+
+    def shares(self, frame: RequestFrame) -> Shares | str:
+        """Return how the balancer splits requests like a dry run, or why that cannot be fixed in advance."""
+        if not self._is_balanced(frame):
+            first = next(self._to_target(frame, frozenset(frame.path)), None)
+            return Shares([(first, 1.0)], False) if first is not None else self.why_not(frame)
+        demand, policy = self._demand(frame), self.failover(frame)
+        plan = self._plan(frame, demand)
+        plans = [(demand, plan, 1.0)]
+        if policy is not None:
+            usable = {group.region for group in self._directory.groups(frame.service) if group.healthy}
+            here = self._state.settings.region
+            regions = {frame.served_in: 1.0} if frame.served_in is not None else policy.shares(usable, here)
+            confined = ((Demand(demand.scope, it, demand.zone, is_confined=True), by) for it, by in regions.items())
+            plans = [(each, self._plan(frame, each), share) for each, share in confined]
+        if not plans or not all(each.picks for _, each, _ in plans):
+            return f"{self._state.id} knows no healthy instance"
+        if any(each.is_probing for _, each, _ in plans):
+            return f"a circuit breaker of {self._state.id} is half-open"
+        if plan.health is not None and plan.health.has_suspect(self._state.now_ns):
+            return f"the circuit breakers of {self._state.id} are watching an outlier"
+        picks = [
+            (self.candidate(frame, choice, wanted), share * part)
+            for wanted, each, share in plans
+            for choice, part in zip(each.picks, each.shares, strict=True)
+        ]
+        return Shares(picks, plan.has_others)
+
+    def plan_of(self, frame: RequestFrame) -> tuple[BalancerPlan, Demand] | None:
+        """Return the plan from which `candidates` takes all requests like this one, if there is a single one."""
+        if self._is_balanced(frame) and self.failover(frame) is None:
+            demand = self._demand(frame)
+        elif frame.node == self._state.id and frame.climb is None and not frame.service.startswith(INTERNAL):
+            demand = Demand("here", self._state.settings.region)
+        else:
+            return None
+        return self._plan(frame, demand), demand
+
+    def _is_balanced(self, frame: RequestFrame) -> bool:
+        """Return True if this node chooses among the instances of the request's service."""
         is_open = frame.node is None and frame.cluster is None and frame.climb is None
         is_mine = frame.hub == self._state.id or (frame.hub is None and frame.region is None)
-        if is_open and is_mine and not frame.service.startswith(INTERNAL):
-            return self._to_service(frame, avoid)
-        return self._to_target(frame, avoid)
+        return is_open and is_mine and not frame.service.startswith(INTERNAL)
 
     def why_not(self, frame: RequestFrame, reason: str = "") -> str:
         """Explain why a request has no candidate, or no route to one. `reason` is that of the last router."""
@@ -172,8 +219,13 @@ class Locator:
     # to a service
 
     def _to_service(self, frame: RequestFrame, avoid: frozenset[NodeId]) -> Iterator[Candidate]:
+        demand, policy = self._demand(frame), self.failover(frame)
+        if policy is None:
+            return self._planned(frame, avoid, self._plan(frame, demand), demand)
+        return self._with_policy(frame, avoid, demand, policy)
+
+    def _demand(self, frame: RequestFrame) -> Demand:
         state = self._state
-        here, policy = state.settings.region, self.failover(frame)
         scope: InstanceScope = "all"
         if frame.hub is not None:
             scope = "below"
@@ -182,10 +234,7 @@ class Locator:
         elif len(frame.path) == 1 and not frame.client and self._directory.instances.has(frame.service, HANDLER):
             scope = "own"
         zone = frame.zone or (state.settings.tags.get(ZONE, "") if scope != "below" else "")
-        demand = Demand(scope, frame.served_in or here, zone)
-        if policy is None:
-            return self._planned(frame, avoid, self._plan(frame, demand), demand)
-        return self._with_policy(frame, avoid, demand, policy)
+        return Demand(scope, frame.served_in or state.settings.region, zone)
 
     def _with_policy(
         self, frame: RequestFrame, avoid: frozenset[NodeId], demand: Demand, policy: Failover
@@ -222,14 +271,16 @@ class Locator:
         self, frame: RequestFrame, avoid: frozenset[NodeId], plan: BalancerPlan, demand: Demand | None = None
     ) -> Iterator[Candidate]:
         for choice in plan.choices((frame.path[0], frame.client) if frame.id else None, self._state.now_ns):
-            if choice.key in avoid:
-                continue
-            if choice.local is not None:
-                yield _local_candidate(frame, choice.local, choice.backend)
-            else:
-                assert demand is not None, "other plans have only the instances here"
-                sent = self._narrowed(frame, choice, demand)
-                yield Candidate(sent, choice.target, None, choice.is_known, choice.key, choice.backend)
+            if choice.key not in avoid:
+                yield self.candidate(frame, choice, demand)
+
+    def candidate(self, frame: RequestFrame, choice: BackendChoice, demand: Demand | None) -> Candidate:
+        """Return a choice of the plan for `demand` as a candidate."""
+        if choice.local is not None:
+            return _local_candidate(frame, choice.local, choice.backend)
+        assert demand is not None, "other plans have only the instances here"
+        sent = self._narrowed(frame, choice, demand)
+        return Candidate(sent, choice.target, None, choice.is_known, choice.key, choice.backend)
 
     def _narrowed(self, frame: RequestFrame, choice: BackendChoice, demand: Demand) -> RequestFrame:
         """Return the request with this node's choice filled in for the next hop."""

@@ -72,7 +72,9 @@ class Planner:
             return known[1]
         plan = self._make(service, demand, is_used=True)
         if len(self._plans) >= PLANS_MAX or (plans is not None and len(plans) >= PLANS_MAX):
-            self._plans.clear()
+            self._drop(*self._plans)
+        elif known is not None:
+            known[1].is_stale = True
         self._plans.setdefault(service, {})[demand] = now_ns + PLAN_NS, plan
         self._expiring.hurry(now_ns + FORGET_NS)
         return plan
@@ -84,21 +86,26 @@ class Planner:
     def _on_service(self, service: str | None) -> None:
         """Invalidate the plans of a changed service, and drop the breakers of backends that are gone."""
         if service is None:
-            self._plans.clear()
+            self._drop(*self._plans)
             return
-        self._plans.pop(service, None)
+        self._drop(service)
         health = self.breakers.services.get(service)
         for backend in list(health.backends.values()) if health is not None else ():
             if not self._directory.has_backend(service, backend.key):
                 self.breakers.forget(backend)
 
     def _on_breaker(self, backend: Backend) -> None:
-        self._plans.pop(backend.service.name, None)
+        self._drop(backend.service.name)
         self._directory.eject(backend.service.name, backend.key, is_ejected=backend.state == "open")
 
     def _expire(self) -> None:
-        self._plans.clear()
+        self._drop(*self._plans)
         self.breakers.expire()
+
+    def _drop(self, *services: str) -> None:
+        for service in services:
+            for _, plan in self._plans.pop(service, {}).values():
+                plan.is_stale = True
 
     # making a plan
 

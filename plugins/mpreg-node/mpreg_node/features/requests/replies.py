@@ -23,22 +23,27 @@ def deliver_reply(state: NodeState, pending: PendingRequest, reply: ReplyFrame) 
         outcome, frame = reply.code or "ok", pending.frame
         if reply.code and reply.code not in ERRORS:  # a handler may invent codes, and metrics keep each for ever
             outcome = HANDLER_FAILED.code
-        if frame.service not in UNCOUNTED:
+        if frame.service not in UNCOUNTED and not (reply.code and pending.bounces(reply)):
             state.count("mpreg_requests_total", outcome=outcome)
-            state.emit(None, RequestDone(frame.service, outcome, len(reply.path) - 1, duration_ns, frame.trace))
+            state.report(RequestDone(frame.service, outcome, len(reply.path) - 1, duration_ns, frame.trace))
         pending.answer(Outcome(reply, duration_ns))
 
 
 def send_back(state: NodeState, to: NodeId, endpoint: Endpoint | None, reply: ReplyFrame) -> None:
     """Send a reply to the node that the request came from: to its address, or else on the request's connection.
 
-    A pool routes to a new member before that one has its `Welcome`, and for a moment after it has declined it. So the
-    sender may be in none of this node's pools.
+    A pool routes to a new member before that one has its `Welcome`, and for a moment after it has declined it. And a
+    shortcut may come from any hub. So the sender may be in none of this node's pools.
     """
-    if (address := state.address_of(to)) is not None:
-        endpoint = endpoint_of(address, "routing")
+    endpoint = endpoint_back(state, to) or endpoint
     if endpoint is not None:
         state.send_to((endpoint,), REQUEST_CHANNEL, "routing", reply)
+
+
+def endpoint_back(state: NodeState, node: NodeId) -> Endpoint | None:
+    """Return the routing port of a previous hop, if it is a member."""
+    address = state.address_of(node)
+    return endpoint_of(address, "routing") if address is not None else None
 
 
 def no_room(request_id: str, where: NodeId) -> ReplyFrame:

@@ -26,7 +26,7 @@ PAST_MAX = 256
 LOST_NS = 30 * NS_PER_S
 """Retention of a reply that may not have reached the previous hop."""
 
-_SAMPLED = frozenset("13579bdf")
+SAMPLED = frozenset("13579bdf")
 """The last digits of a `traceparent` whose trace is recorded (W3C Trace Context, 3.2.2.5.1)."""
 
 
@@ -58,7 +58,7 @@ class RequestLog:
         """Log a finished request, and return its reply with this node's `Hop`. `others` are still in flight."""
         state, frame = self._state, pending.frame
         stay_ns = state.now_ns - pending.started_ns
-        is_slow, is_sampled = stay_ns >= SLOW_NS, frame.trace[-1:] in _SAMPLED
+        is_slow, is_sampled = stay_ns >= SLOW_NS, frame.trace[-1:] in SAMPLED
         if (is_slow or is_sampled) and len(reply.hops) < PATH_NODES_MAX:
             last = pending.attempts[-1] if pending.attempts else pending.failed  # None: the request is still here
             attempt = pending.attempt_to(reply.hops[-1].node if reply.hops else "") or last  # by which the answer came

@@ -17,12 +17,14 @@ from collections.abc import Callable
 
 from msgspec import Struct
 
+from mpreg_client.shortcuts.flow import is_refusal
 from mpreg_client.wire.outcomes import Ending
 from mpreg_core.ids import NodeId, PoolId
 from mpreg_core.limits import ERROR_CHARACTERS_MAX
 from mpreg_core.names import Endpoint
 from mpreg_node.features.requests.breakers import Backend
 from mpreg_node.features.requests.frames import ReplyFrame, RequestFrame
+from mpreg_node.features.requests.shortcuts import HubFlow, HubUpstream
 
 HERE: NodeId = ""
 """Value of `Attempt.to` for a local handler."""
@@ -33,6 +35,7 @@ class Attempt(Struct, frozen=True, gc=False):
     `client`.
 
     `backend` tracks the destination's health. `expires_ns` is the per-try deadline of a probe, 0 for none.
+    `endpoint` is set if `to` may be in none of this node's pools. `flow` and `upstream` are those of a shortcut.
     """
 
     to: NodeId
@@ -42,9 +45,14 @@ class Attempt(Struct, frozen=True, gc=False):
     client: str = ""
     backend: Backend | None = None
     expires_ns: int = 0
+    endpoint: Endpoint | None = None
+    flow: HubFlow | None = None
+    upstream: HubUpstream | None = None
 
     def release(self) -> None:
         """Remove the attempt from its backend's count of requests in flight."""
+        if self.upstream is not None:
+            self.upstream.release()
         if self.backend is not None:
             self.backend.active -= 1
             self.backend.is_probed = self.backend.is_probed and self.sent_ns < self.backend.changed_ns
@@ -88,6 +96,15 @@ class PendingRequest(Struct):
     """Backends that refused it as overloaded."""
     is_transient: bool = False
     """True if a refusal since the last hold said that the route has only just disappeared."""
+
+    @property
+    def is_from_shortcut(self) -> bool:
+        """True if a client of another hub has sent it here."""
+        return self.previous is None and self.frame.hub is not None
+
+    def bounces(self, reply: ReplyFrame) -> bool:
+        """Return True if the reply only sends the client back to its own hub, so that it is no outcome yet."""
+        return self.is_from_shortcut and bool(reply.code) and is_refusal(reply.code, delivered=reply.delivered)
 
     def close(self, attempt: Attempt, reply: ReplyFrame) -> bool:
         """Close a failed attempt. Return True if no attempt remains open."""

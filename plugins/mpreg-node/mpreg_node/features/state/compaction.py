@@ -4,8 +4,9 @@
 none: if their engine does not hold a key, and its horizon covers the key's index, then the key was removed. They drop
 such a key from their store, refuse it from other replicas, and publish a tombstone for it.
 
-That holds only for keys that this engine decided (`origins`), and only if it has not lost any. An etcd that was
-restored from a snapshot has. So members propose such a key again, unchanged, before the horizon reaches it.
+That holds only for keys that this engine decided (`origins`), and only if it has not lost any. If a replica has a
+key that the engine lacks, members propose it again, unchanged, before the horizon reaches it. With an external
+system such as etcd, `rollback` removes it instead.
 """
 
 from collections import OrderedDict
@@ -24,6 +25,7 @@ from mpreg_node.crdt.version import Version, decode
 from mpreg_node.features.state.decisions import Decisions, ReadReady
 from mpreg_node.features.state.origins import horizon_of, is_decided_by
 from mpreg_node.features.state.replication import Replication
+from mpreg_node.features.state.rollback import Rollback, rolls_back
 from mpreg_node.kernel.feature import Feature
 from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_node.kernel.state import NodeState
@@ -42,10 +44,11 @@ class Compaction(Feature):
     `_unconfirmed` maps decided keys that came from another replica or the journal to the time of their next check.
     """
 
-    def __init__(self, state: NodeState, replication: Replication, decisions: Decisions) -> None:
+    def __init__(self, state: NodeState, replication: Replication, decisions: Decisions, rollback: Rollback) -> None:
         self._state = state
         self._replication = replication
         self._decisions = decisions
+        self._rollback = rollback
         self._store = replication.store
         self._store.removal_of = self._removal_of
         replication.on_merged = self._on_merged
@@ -134,7 +137,9 @@ class Compaction(Feature):
                 self._replication.decide(stack, full, tombstone.state, tombstone.epoch)
 
     def _on_merged(self, full: FullKey) -> None:
-        if full in self._store.decided and full.pool in self._state.stacks:
+        self._rollback.on_merged(full)
+        stack = self._state.stacks.get(full.pool)
+        if full in self._store.decided and stack is not None and not rolls_back(stack):
             self._unconfirmed.setdefault(full, self._state.now_ns + ADOPT_NS)
 
     def _lacked(self, full: FullKey) -> Decision | None:

@@ -7,6 +7,7 @@ state, because each proposal gives a lower bound for its index (`Proposal.above`
 """
 
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any, TypeAlias
 
 import msgspec
@@ -128,7 +129,8 @@ class Decisions(Feature):
     """Open proposals and linearizable reads of this node, and the newest index of each key that the store refused.
 
     The feature `locks` sets two callbacks. `on_leased` gets each key that is decided with a lease, and the index.
-    `hand_on` may grant a key to its next waiter instead of removing it.
+    `hand_on` may grant a key to its next waiter instead of removing it. `rollback` sets `guard_read`, which
+    may fail a linearizable read.
     """
 
     def __init__(self, state: NodeState, replication: Replication) -> None:
@@ -140,6 +142,7 @@ class Decisions(Feature):
         self._deciders: dict[FullKey, NodeId] = {}
         self.on_leased: Callable[[FullKey, int], None] = lambda full, newest: None
         self.hand_on: Callable[[Answer, FullKey, int], bool] = lambda answer, full, timeout_ns: False
+        self.guard_read: Callable[[PoolId, Answer], Answer] = lambda pool, answer: answer
         self.events = {
             Decided: self.on_decided,
             ReadDone: lambda _, event: self.on_read_done(event),
@@ -192,6 +195,15 @@ class Decisions(Feature):
         decree = Decree(full.scope, b"null", gone)
         if not gone:
             decree = Decree(full.scope, held.text, gone, None, held.lease, (held.index, held.proposal))
+        self._submit(answer, full, decree, timeout_ns, exactly_next=True)
+
+    def revert(self, answer: Answer, full: FullKey, earlier: Decided | None, timeout_ns: int) -> None:
+        """Propose the value of an earlier decision again, or the removal if there is none. Raises as `propose`."""
+        decree = Decree(full.scope, b"null", gone=True)
+        if earlier is not None:
+            with suppress(msgspec.MsgspecError):  # the store never took it
+                old = _decrees.decode(earlier.value)
+                decree = Decree(full.scope, old.value, old.gone, None, old.lease)
         self._submit(answer, full, decree, timeout_ns, exactly_next=True)
 
     def decider(self, full: FullKey) -> NodeId:
@@ -265,7 +277,7 @@ class Decisions(Feature):
         """
         stack = self._engine(full_key("pool", pool, "") if pool else self._replication.scopes.full(scope))
         read = f"read-{self._state.new_id()}"
-        self._wait(read, answer, timeout_ns)
+        self._wait(read, self.guard_read(stack.pool, answer), timeout_ns)
         stack.consensus.call("on_read", read, timeout_ns)
 
     def vote(self, proposal: str, yes: bool) -> None:

@@ -76,7 +76,7 @@ class SwapApi:
 
         Raises `ConflictError`, `InvalidInputError`, `NotFoundError`, `UnavailableError`.
         """
-        pick = Pick(strategy, dict(options or {}))
+        pick = self._swaps.reconciler.pick(family, strategy, options) if options else Pick(strategy)
         within_ns = ns(shadow or timeout)
 
         def begin(_: object, answer: Any, *, dry_run: bool = dry_run) -> None:

@@ -4,15 +4,28 @@ While a swap is prepared, the new strategy runs beside the old one. After the co
 one continues for `LINGER_NS`: its last frames are in flight, and other members may learn of the decision later.
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any, cast
 
 import msgspec
 
-from mpreg_core import NS_PER_MS, NS_PER_S, Event, Family, NodeId, PoolId, PoolTier, StrategyFailed, Verdict
+from mpreg_core import (
+    NS_PER_MS,
+    NS_PER_S,
+    Event,
+    Family,
+    NodeId,
+    PluginError,
+    PoolId,
+    PoolTier,
+    StrategyFailed,
+    Verdict,
+)
 from mpreg_node import FeatureContext
 from mpreg_node.assembly import part_of
+from mpreg_node.config.decode import field_types
+from mpreg_node.config.quantities import with_plain_numbers
 from mpreg_node.config.redact import secrets_in
 from mpreg_node.config.resolve import Chosen
 from mpreg_node.features.swap.outcomes import not_for_all
@@ -68,6 +81,14 @@ class Reconciler:
         if pick == CONFIGURED:
             return next(part for part in self._state.parts_of(tier) if part.family == family)
         return part_of(self.chosen(family, pick))
+
+    def pick(self, family: Family, strategy: str, options: Mapping[str, Any]) -> Pick:
+        """A pick with its durations and sizes as plain numbers. An unknown strategy is left to the preflight."""
+        try:
+            types_of = field_types(self._find(family, strategy).spec.options)
+        except PluginError:
+            types_of = {}
+        return Pick(strategy, with_plain_numbers(types_of, options))
 
     def chosen(self, family: Family, pick: Pick) -> Chosen:
         """A strategy with its options, if it was picked by name. Raises what `part` raises."""

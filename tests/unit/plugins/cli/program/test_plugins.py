@@ -357,10 +357,11 @@ def test_options_are_shown_as_a_table_and_as_json_schema(cli):
     )  # fmt: skip
     interval = schema["properties"]["probe_interval"]
     assert (interval["type"], interval["minimum"], interval["default"]) == ("number", 0.05, 1.0)
+    assert interval["x-unit"] == "seconds"
     assert interval["description"].startswith("how often this node probes a member.")
     assert schema["additionalProperties"] is False
     table = cli("plugins", "show", "swim", "--output", "table").stdout
-    assert "probe_interval     number, 0.05 to 60    1.0      how often this node probes a member." in table
+    assert "probe_interval seconds, 0.05 to 60 1.0 how often this node probes a member." in " ".join(table.split())
 
 
 def test_an_option_with_a_pattern_is_shown(cli, install):

@@ -9,7 +9,7 @@ mpreg_region: default
 mpreg_federation: planet
 # The ids and addresses of other hubs.
 mpreg_peers: {}
-# Further sections of the configuration.
+# Further settings. They are merged key by key into those of vars/main.yml; a list replaces a list.
 mpreg_settings: {}
 # The directory with the wheels from `make build`.
 mpreg_packages: "{{ playbook_dir }}/../../../dist"

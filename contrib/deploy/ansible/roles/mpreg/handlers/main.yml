@@ -4,8 +4,3 @@
     name: "mpreg@{{ mpreg_node_id }}"
     state: restarted
     daemon_reload: true
-
-- name: Reload the node
-  ansible.builtin.systemd:
-    name: "mpreg@{{ mpreg_node_id }}"
-    state: reloaded

@@ -82,7 +82,7 @@
     validate: >-
       /bin/sh -c 'set -a && . /etc/mpreg/secrets && . /etc/mpreg/{{ mpreg_node_id }}.env &&
       exec /opt/mpreg/bin/mpreg validate --set node.id={{ mpreg_node_id }} %s'
-  notify: Reload the node
+  register: mpreg_written
 
 - name: Write the unit
   ansible.builtin.copy:
@@ -100,12 +100,29 @@
     enabled: true
     daemon_reload: true
 
-- name: Restart or reload it now, before the next host
+# The node applies what it can, and lists the keys that need a restart. If it cannot be asked, as after a change of its
+# port or its authentication, a new file means a restart.
+- name: Reload the configuration
+  ansible.builtin.shell:
+    cmd: >-
+      set -a && . /etc/mpreg/secrets && . /etc/mpreg/{{ mpreg_node_id }}.env && MPREG_NODE_ID={{ mpreg_node_id }} &&
+      MPREG_TOKEN=$(/opt/mpreg/bin/mpreg token issue --role admin --config /etc/mpreg/production.yaml) &&
+      /opt/mpreg/bin/mpreg reload --api '{{ mpreg_api }}' --output json
+  register: mpreg_reloaded
+  failed_when: false
+  changed_when: >-
+    (mpreg_reloaded.rc == 0 and (mpreg_reloaded.stdout | from_json).waiting | length > 0)
+    or (mpreg_reloaded.rc != 0 and mpreg_written is changed)
+  notify: Restart the node
+
+- name: Restart it now if needed, before the next host
   ansible.builtin.meta: flush_handlers
 
 - name: Wait until it is ready
   ansible.builtin.uri:
-    url: "http://{{ ansible_host }}:8080/readyz"
+    url: "{{ mpreg_api }}/readyz"
+    use_proxy: false
+    validate_certs: false # the node calls itself, by an address that its certificate need not have
   register: mpreg_ready
   until: mpreg_ready.status == 200
   retries: 60

@@ -1,10 +1,10 @@
-"""What idle nodes cost now, and at an earlier commit: processor time, frames and bytes. For Linux.
+"""CPU time, frames and bytes of idle nodes, beside those of a release. For Linux.
 
-    python contrib/benchmarks/probe_cost.py COMMIT
+    python contrib/benchmarks/idle_cost.py PYTHON
 
-Two trees of seven nodes run side by side, each node in a process of its own with a data directory: one tree from this
-checkout, one from the commit. So other programs of the machine disturb both alike. The processor time is that of all
-threads, by the CPU clock of each process.
+PYTHON is the interpreter of the installed release. Two trees of seven nodes run side by side, one of each installation,
+so other programs of the machine disturb both alike. Each node is a process with a data directory. The CPU time is that
+of all its threads.
 """
 
 import argparse
@@ -19,7 +19,6 @@ from contextlib import ExitStack
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-ROOT = Path(__file__).resolve().parents[2]
 SETTLE_S, REST_S = 60.0, 300.0
 LOOPBACK = os.environ.get("LOOPBACK", "127.0.0")
 """The first three parts of the addresses that the nodes listen on."""
@@ -33,11 +32,9 @@ TIERS = {"": "global", "planet": "regional"}
 COUNTERS = {"frames": ("datagrams_out", "frames_out"), "bytes": ("bytes_out",)}
 
 
-def start(stack: ExitStack, source: Path, folder: Path, first: int) -> dict[str, int]:
-    """Start a tree with the code below `source`. Gives the process of each host."""
+def start(stack: ExitStack, python: str, folder: Path, first: int) -> dict[str, int]:
+    """Start a tree with this interpreter. Return the process id of each host."""
     hosts = {node: f"{LOOPBACK}.{first + number}" for number, node in enumerate(TREE)}
-    paths = (source, *source.glob("plugins/*"), *source.glob("contrib/mpreg*"))
-    env = os.environ | {"PYTHONPATH": os.pathsep.join(map(str, paths)), "PYTHONSAFEPATH": "1"}
     found = {}
     for node, parent in TREE.items():
         own = {
@@ -54,8 +51,8 @@ def start(stack: ExitStack, source: Path, folder: Path, first: int) -> dict[str,
         }
         file = folder / f"{hosts[node]}.yaml"
         file.write_text(json.dumps(config))
-        command = (sys.executable, "-m", "mpreg_cli", "run", "--config", str(file))
-        process = stack.enter_context(subprocess.Popen(command, env=env, stderr=subprocess.DEVNULL))
+        command = (python, "-P", "-m", "mpreg_cli", "run", "--config", str(file))
+        process = stack.enter_context(subprocess.Popen(command, stderr=subprocess.DEVNULL))
         stack.callback(process.kill)
         found[hosts[node]] = process.pid
     return found
@@ -81,30 +78,28 @@ def sent(tree: dict[str, int]) -> dict[str, float]:
     }
 
 
-def measure(commit: str) -> None:
+def measure(release: str) -> None:
     """Print a line for each figure."""
     with TemporaryDirectory() as name, ExitStack() as stack:
         folder = Path(name)
-        archive = subprocess.run(("git", "archive", commit), cwd=ROOT, capture_output=True, check=True).stdout
-        subprocess.run(("tar", "-x"), cwd=folder, input=archive, check=True)
-        trees = start(stack, folder, folder, 101), start(stack, ROOT, folder, 111)
+        trees = start(stack, release, folder, 101), start(stack, sys.executable, folder, 111)
         time.sleep(SETTLE_S)
         begin = [sent(tree) | {"processor ms": processor_ms(tree)} for tree in trees]
         time.sleep(REST_S)
         end = [{"processor ms": processor_ms(tree)} | sent(tree) for tree in trees]
     for what in end[0]:
         before, now = ((last[what] - first[what]) / REST_S / len(TREE) for first, last in zip(begin, end, strict=True))
-        print(f"{what} of a node in a second: {before:.2f} at {commit}, {now:.2f} now, {now / before - 1:+.1%}")
+        print(f"{what} of a node in a second: {before:.2f} in the release, {now:.2f} now, {now / before - 1:+.1%}")
 
 
 def main() -> None:
     """Measure as often as asked."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("commit")
+    parser.add_argument("release", metavar="PYTHON")
     parser.add_argument("--runs", type=int, default=1, help="each takes six minutes")
     given = parser.parse_args()
     for _ in range(given.runs):
-        measure(given.commit)
+        measure(given.release)
 
 
 if __name__ == "__main__":

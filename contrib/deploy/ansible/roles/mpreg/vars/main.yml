@@ -1,0 +1,24 @@
+---
+mpreg_base_config:
+  node:
+    data_dir: /var/lib/mpreg
+  federation:
+    name: "{{ mpreg_federation }}"
+    peers: "{{ mpreg_peers }}"
+  network:
+    listen_host: 0.0.0.0
+  security:
+    gossip_keys: ["${GOSSIP_KEY}"]
+    authentication:
+      method: jwt
+      secret_key: "${JWT_SECRET_KEY}"
+
+mpreg_config: "{{ mpreg_base_config | combine(mpreg_settings or {}, recursive=True) }}"
+
+# The node's HTTP API, as seen from its own machine.
+mpreg_api_host: >-
+  {{ '127.0.0.1' if mpreg_config.network.listen_host in ['0.0.0.0', '::'] else mpreg_config.network.listen_host }}
+mpreg_api_scheme: "{{ 'https' if mpreg_config.plugins.options['admin-http'].tls | default(false) else 'http' }}"
+mpreg_api: >-
+  {{ mpreg_api_scheme }}://{{ '[%s]' % mpreg_api_host if ':' in mpreg_api_host else mpreg_api_host
+  }}:{{ mpreg_config.network.listen_port | default(8080) }}

@@ -1,0 +1,330 @@
+"""The ASGI application of Consul's API: tokens, routes, blocking queries, and errors in Consul's form."""
+
+import logging
+import random
+from collections.abc import Awaitable, Callable, Mapping
+from functools import partial
+from typing import NamedTuple
+
+import anyio
+from starlette.types import Receive, Scope, Send
+
+from mpreg_admin_http.backend import Backend
+from mpreg_admin_http.call import check_encoding, headers_of, read_body
+from mpreg_admin_http.errors import HEADERS, STATUS_OF, HttpError
+from mpreg_admin_http.listener import admit, encode_response, is_still_valid, respond_now
+from mpreg_consul.agent import Agent
+from mpreg_consul.documents import AGENT, OF_ONE_SERVICE, Documents, Query, View, node_uuid, service_named
+from mpreg_consul.inputs import (
+    CheckDefinition,
+    CheckStatus,
+    CheckUpdate,
+    Parameters,
+    ServiceDefinition,
+    UnsupportedError,
+    decode,
+    seconds,
+)
+from mpreg_consul.registration import service_id
+from mpreg_consul.results import Result, Results, encode
+from mpreg_core import InvalidInputError, MpregError, NotFoundError, UnauthenticatedError, UnavailableError
+from mpreg_node.api.listeners import Listener
+
+_log = logging.getLogger(__name__)
+
+WAIT_S, WAIT_S_MAX, JITTER_SHARE = 300.0, 600.0, 1 / 16
+"""The default and the longest wait of a blocking query, and the random time on top, as in Consul."""
+
+ALWAYS = frozenset(("token", "pretty", "dc", "stale", "consistent", "cached", "index", "wait"))
+"""Clients send these with any request. Consul ignores them where they have no meaning."""
+
+FEATURES = {
+    "kv": "Consul's key-value store",
+    "txn": "Consul's transactions",
+    "session": "Consul's sessions",
+    "acl": "Consul's ACLs",
+    "connect": "Consul Connect",
+    "config": "Consul's configuration entries",
+    "query": "prepared queries; a query without dc fails over by default",
+    "event": "Consul's user events",
+    "coordinate": "Consul's network coordinates",
+}
+
+STATUSES = {**STATUS_OF, "unsupported": 501, "unauthenticated": 403, "no_datacenter": 500}
+"""Consul's clients take 401 to mean that ACLs are disabled."""
+
+_JSON = [(name.encode(), value.encode()) for name, value in {**HEADERS, "content-type": "application/json"}.items()]
+_TEXT = [*_JSON[:-1], (b"content-type", b"text/plain; charset=utf-8")]
+
+
+class Request(NamedTuple):
+    """An admitted request. `name` is the rest of the path after its route."""
+
+    name: str
+    parameters: Parameters
+    scope: Scope
+    receive: Receive
+
+
+class Reply(NamedTuple):
+    """A response."""
+
+    body: bytes = b""
+    headers: list[tuple[bytes, bytes]] = _TEXT
+    status: int = 200
+
+
+Handler = Callable[[Request], Awaitable[Reply]]
+
+
+class Route(NamedTuple):
+    """A handler, and the query parameters that it honours. `GET` needs the role viewer, `PUT` operator."""
+
+    method: str
+    handler: Handler
+    parameters: frozenset[str]
+
+
+class ConsulApi:
+    """Serves one port. A route whose path ends with a slash takes a name after it."""
+
+    def __init__(self, backend: Backend, listener: Listener) -> None:
+        self._backend = backend
+        self._catalog = listener.catalog
+        self._agent = Agent(backend.node, self._catalog)
+        self._documents = Documents(self._catalog, self._agent.ttl_checks)
+        self._results = Results(self._catalog, self._documents.render)
+        backend.tasks.start_soon(self._agent.run)
+        backend.tasks.start_soon(self._results.run)
+        of_port = listener.counters
+        listener.counters = lambda: {**of_port(), ("mpreg_consul_blocking_queries", ()): self._results.waiting()}
+        table: Mapping[str, tuple[Handler, str]] = {
+            "GET agent/self": (self._self, ""),
+            "GET agent/services": (self._own_services, ""),
+            "GET agent/service/": (self._own_service, ""),
+            "GET agent/checks": (self._own_checks, ""),
+            "PUT agent/service/register": (self._register, "replace-existing-checks"),
+            "PUT agent/service/deregister/": (self._deregister, ""),
+            "PUT agent/check/register": (self._add_check, ""),
+            "PUT agent/check/deregister/": (self._remove_check, ""),
+            "PUT agent/check/pass/": (self._setting("passing"), "note"),
+            "PUT agent/check/warn/": (self._setting("warning"), "note"),
+            "PUT agent/check/fail/": (self._setting("critical"), "note"),
+            "PUT agent/check/update/": (self._update_check, ""),
+            "GET catalog/datacenters": (self._datacenters, ""),
+            "GET catalog/services": (self._reading("services"), ""),
+            "GET catalog/service/": (self._reading("service"), "tag near"),
+            "GET catalog/nodes": (self._reading("nodes"), "near"),
+            "GET health/service/": (self._reading("health"), "tag near passing"),
+            "GET health/checks/": (self._reading("checks"), "near"),
+            "GET health/state/": (self._reading("state"), "near"),
+            "GET health/node/": (self._reading("node_checks"), ""),
+            "GET status/leader": (self._leader, ""),
+            "GET status/peers": (self._peers, ""),
+        }
+        self._routes = {
+            f"/v1/{line[4:]}": Route(line[:3], handler, ALWAYS | set(parameters.split()))
+            for line, (handler, parameters) in table.items()
+        }
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        """Handle one request."""
+        try:
+            reply = await self._handle(scope, receive)
+        except MpregError as error:
+            own = error.headers.items() if isinstance(error, HttpError) else ()
+            headers = [*_TEXT, *((name.encode(), value.encode()) for name, value in own)]
+            reply = Reply(str(error).encode(errors="replace"), headers, STATUSES.get(error.code, 500))
+        except Exception:
+            about = {"event": "HttpFailed", "method": scope["method"], "path": scope["path"][:200]}
+            _log.exception("a request failed", extra=about)
+            reply = Reply(b"an internal error; the node's log has the details", status=500)
+        headers = [*reply.headers, (b"content-length", b"%d" % len(reply.body))]
+        await send({"type": "http.response.start", "status": reply.status, "headers": headers})
+        await send({"type": "http.response.body", "body": reply.body})
+
+    async def _handle(self, scope: Scope, receive: Receive) -> Reply:
+        parameters, headers, method = Parameters(scope["query_string"]), headers_of(scope), scope["method"]
+        if token := parameters.text("token") or headers.get("x-consul-token"):
+            headers = {"authorization": f"Bearer {token}"}
+        with await admit(self._backend, scope, headers, "viewer" if method == "GET" else "operator"):
+            check_encoding(scope["raw_path"], "path")
+            route, name = self._find(scope["path"])
+            if method != route.method:
+                message = f"expected {route.method}, got {method[:20]}"
+                raise HttpError("method_not_allowed", message, headers={"allow": route.method})
+            parameters.allow(route.parameters)
+            return await route.handler(Request(name, parameters, scope, receive))
+
+    def _find(self, path: str) -> tuple[Route, str]:
+        parts = path.split("/")
+        for length in (5, 4):
+            prefix, rest = "/".join(parts[:length]), "/".join(parts[length:])
+            if len(parts) == length and prefix in self._routes and parts[-1]:
+                return self._routes[prefix], ""
+            if len(parts) >= length and f"{prefix}/" in self._routes and not rest.startswith("maintenance/"):
+                if not rest:
+                    raise InvalidInputError(f"expected a name after {prefix}/, got none")
+                return self._routes[f"{prefix}/"], rest
+        if not path.startswith("/v1/"):
+            raise NotFoundError(f"expected a path below /v1/, got {path!r:.200}")
+        raise UnsupportedError(FEATURES.get(parts[2], f"the endpoint {path!r:.200}"))
+
+    # the catalog
+
+    def _reading(self, view: View) -> Handler:
+        async def read(request: Request) -> Reply:
+            parameters, catalog = request.parameters, self._catalog
+            query = self._query(view, request)
+            index, wait_s = parameters.number("index"), seconds(parameters.text("wait"), "wait")
+            is_consistent, may_be_stale = parameters.flag("consistent"), parameters.flag("stale")
+            if is_consistent:
+                known = service_named(catalog, query.name)
+                name = known.name if known is not None else query.name
+                is_whole = await (catalog.refresh(name) if view in OF_ONE_SERVICE else catalog.sweep())
+                if not is_whole:
+                    raise UnavailableError("no consistent answer: a part of the federation does not respond")
+            self._check_age(may_be_stale=may_be_stale)
+            result = self._results.get(query)
+            if result.index <= index:
+                await self._wait(request, result, min(wait_s or WAIT_S, WAIT_S_MAX))
+                self._check_age(may_be_stale=may_be_stale)
+                result = self._results.get(query)
+            return Reply(result.body, self._headers(result))
+
+        return read
+
+    async def _wait(self, request: Request, result: Result, wait_s: float) -> None:
+        """Wait for a change, the timeout, or the client's disconnect. Waiting in `receive` saves a task for that."""
+        with anyio.move_on_after(wait_s * (1 + JITTER_SHARE * random.random())) as waiter:
+            result.waiters[waiter] = partial(self._deliver, request.scope, result)
+            try:
+                while (await request.receive())["type"] != "http.disconnect":
+                    pass
+            finally:
+                result.waiters.pop(waiter, None)
+        if not is_still_valid(self._backend, request.scope):
+            raise UnauthenticatedError("the credentials expired or were revoked while the query waited")
+
+    def _deliver(self, scope: Scope, result: Result) -> None:
+        """If this sends nothing, the request's own task responds."""
+        if result.response is None:
+            result.response = b"" if self._catalog.is_stale else encode_response(self._headers(result), result.body)
+        if result.response and is_still_valid(self._backend, scope):
+            respond_now(scope, result.response)
+
+    def _headers(self, result: Result) -> list[tuple[bytes, bytes]]:
+        return [*_JSON, (b"x-consul-index", b"%d" % result.index), *self._freshness()]
+
+    def _query(self, view: View, request: Request) -> Query:
+        parameters = request.parameters
+        near = parameters.text("near")
+        if near == "_ip":
+            raise UnsupportedError("near=_ip")
+        if near not in ("", AGENT) and near not in self._catalog.nodes:
+            raise InvalidInputError(f"expected {AGENT} or a node of catalog/nodes, got {near!r:.80}", where="near")
+        if view == "state" and request.name not in ("any", "passing", "warning", "critical"):
+            raise InvalidInputError(f"expected any, passing, warning or critical, got {request.name!r:.40}")
+        tags = frozenset(tag.lower() for tag in parameters.all("tag"))
+        passing, pretty = parameters.flag("passing"), parameters.flag("pretty")
+        return Query(view, request.name, self._region(request), tags, passing, near, pretty)
+
+    def _region(self, request: Request) -> str:
+        region = request.parameters.text("dc")
+        if region and region not in self._catalog.regions:
+            known = ", ".join(self._documents.datacenters()[:12])
+            raise HttpError("no_datacenter", f"No path to datacenter {region!r:.80}: expected a region of {known}")
+        return region
+
+    def _check_age(self, *, may_be_stale: bool = False) -> None:
+        catalog = self._catalog
+        if catalog.is_stale and not (may_be_stale and catalog.nodes):
+            raise UnavailableError(f"the catalog of {catalog.node_id} is stale: {catalog.error}; use another node")
+
+    def _freshness(self) -> list[tuple[bytes, bytes]]:
+        catalog = self._catalog
+        is_whole = not (catalog.unreachable or catalog.is_stale)
+        headers = [
+            (b"x-consul-knownleader", b"true" if is_whole else b"false"),
+            (b"x-consul-lastcontact", b"0" if is_whole else b"%d" % (catalog.age_s * 1000)),
+        ]
+        if catalog.unreachable:
+            headers.append((b"x-mpreg-unreachable", ",".join(catalog.unreachable[:16]).encode()))
+        return headers
+
+    async def _datacenters(self, request: Request) -> Reply:
+        return self._json(request, self._documents.datacenters())
+
+    async def _peers(self, request: Request) -> Reply:
+        return self._json(request, self._documents.hubs(self._region(request) or self._catalog.region))
+
+    async def _leader(self, request: Request) -> Reply:
+        """Clients take an empty leader to mean that the cluster is not usable."""
+        hubs = self._documents.hubs(self._region(request) or self._catalog.region)
+        node = self._backend.node
+        return self._json(request, (hubs[0] if hubs else node.status().node.routing) if node.ready() else "")
+
+    def _json(self, request: Request, document: object) -> Reply:
+        self._check_age(may_be_stale=request.parameters.flag("stale"))
+        return Reply(encode(document, pretty=request.parameters.flag("pretty")), [*_JSON, *self._freshness()])
+
+    # the agent
+
+    async def _self(self, request: Request) -> Reply:
+        node = self._backend.node.status().node
+        config = {
+            "Datacenter": node.region,
+            "NodeName": node.id,
+            "NodeID": node_uuid(node.id),
+            "Server": node.hub_tier != "cluster",
+            "Version": node.version,
+        }
+        host, _, port = node.routing.rpartition(":")
+        member = {
+            "Name": node.id,
+            "Addr": host.strip("[]"),
+            "Port": int(port),
+            "Tags": {"dc": node.region},
+            "Status": 1,
+        }
+        return self._json(request, {"Config": config, "Member": member, "Meta": {}})
+
+    async def _own_services(self, request: Request) -> Reply:
+        instances = self._agent.instances.values()
+        return self._json(request, {service_id(it): self._documents.agent_service(it) for it in instances})
+
+    async def _own_service(self, request: Request) -> Reply:
+        self._check_age()
+        return self._json(request, self._documents.agent_service(self._agent.instance(request.name)))
+
+    async def _own_checks(self, request: Request) -> Reply:
+        checks = (check for it in self._agent.instances.values() for check in self._documents.service_checks(it))
+        return self._json(request, {check["CheckID"]: check for check in checks})
+
+    async def _register(self, request: Request) -> Reply:
+        await self._agent.register(decode(await read_body(request.scope, request.receive), ServiceDefinition))
+        return Reply()
+
+    async def _deregister(self, request: Request) -> Reply:
+        await self._agent.deregister(request.name)
+        return Reply()
+
+    async def _add_check(self, request: Request) -> Reply:
+        await self._agent.add_check(decode(await read_body(request.scope, request.receive), CheckDefinition))
+        return Reply()
+
+    async def _remove_check(self, request: Request) -> Reply:
+        await self._agent.remove_check(request.name)
+        return Reply()
+
+    async def _update_check(self, request: Request) -> Reply:
+        update = decode(await read_body(request.scope, request.receive), CheckUpdate)
+        await self._agent.update(request.name, update.status, update.output)
+        return Reply()
+
+    def _setting(self, status: CheckStatus) -> Handler:
+        async def set_status(request: Request) -> Reply:
+            await self._agent.update(request.name, status, request.parameters.text("note"))
+            return Reply()
+
+        return set_status

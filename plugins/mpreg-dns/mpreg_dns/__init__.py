@@ -1,0 +1,3 @@
+"""mpreg plugin: an authoritative DNS server for the service catalog."""
+
+__version__ = "0.2.0"

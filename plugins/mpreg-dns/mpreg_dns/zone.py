@@ -1,0 +1,190 @@
+"""The zone: maps a name below the domain to its addresses, from the catalog cache.
+
+    [TAG.]NAME.service[.REGION]      instances of a service
+    _NAME._TAG[.service][.REGION]    the same by RFC 2782; the tags `tcp` and `udp` mean any
+    ID.node[.REGION]                 a node, or a registered application
+    HEX.addr[.REGION]                the address HEX; SRV records name their targets so
+
+Names, tags, ids and regions may contain dots. The longest service name that exists wins. A name that only has other
+names below it exists without records, because NXDOMAIN would deny those, too (RFC 8020).
+"""
+
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
+from functools import cached_property
+from ipaddress import IPv4Address, IPv6Address, ip_address
+from typing import NamedTuple
+
+from mpreg_core import Instance
+from mpreg_core.names import is_id
+from mpreg_dns.remote_nodes import RemoteNodes
+from mpreg_node.api.catalog_cache import CatalogCache, addresses, is_live
+
+KINDS = ("service", "node", "addr")
+NAME_SERVER = "ns"
+WEIGHT_MAX = 65_535
+
+
+class Target(NamedTuple):
+    """An address or a host name. Only a target with a port has an SRV record."""
+
+    host: IPv4Address | IPv6Address | str
+    port: int = 0
+    weight: int = 1
+
+
+@dataclass(frozen=True, slots=True)
+class Found:
+    """The result of a lookup. It changes only with `service`, or with anything if that is empty.
+
+    `is_certain`: no unreachable node could have a target for a name that has none here.
+    `is_fetched`: it comes from `RemoteNodes`, and expires there.
+    """
+
+    exists: bool
+    targets: Sequence[Target] = ()
+    service: str = ""
+    is_certain: bool = False
+    is_fetched: bool = False
+
+
+MISSING, EMPTY = Found(False), Found(True, is_certain=True)
+
+
+class Zone:
+    """Looks up names, in lower case. It is valid until the catalog's service names, nodes or regions change."""
+
+    def __init__(self, catalog: CatalogCache, remote_nodes: RemoteNodes, own_host: str) -> None:
+        self._catalog = catalog
+        self._remote_nodes = remote_nodes
+        self._own_host = own_host
+        self._hosts: dict[str, dict[str, list[str]]] = {}
+        self._hosts_index = 0
+
+    @cached_property
+    def _services(self) -> dict[str, str]:
+        return {name.lower(): name for name in sorted(self._catalog.services)}
+
+    @cached_property
+    def _service_suffixes(self) -> set[str]:
+        return _suffixes(self._services)
+
+    @cached_property
+    def _regions(self) -> set[str]:
+        return {region.lower() for region in self._catalog.regions}
+
+    def find(self, labels: Sequence[str]) -> Found:
+        """Look up the labels before the domain. Raises `NotFetchedError`."""
+        if not labels:
+            return EMPTY
+        if list(labels) == [NAME_SERVER]:
+            return Found(True, [Target(_host(self._own_host))])
+        for at in reversed(range(len(labels))):
+            is_protocol = at > 0 and labels[at].startswith("_")
+            if (labels[at] in KINDS or is_protocol) and (region := self._region(labels[at + 1 :])) is not None:
+                if is_protocol:
+                    return self._service(labels[: at + 1], region)
+                if at == 0:
+                    return EMPTY
+                if labels[at] == "service":
+                    return self._service(labels[:at], region)
+                name = ".".join(labels[:at])
+                return self._node(name, region) if labels[at] == "node" else _address(name)
+        if labels[0].startswith("_") and self._region(labels[1:]) is not None:
+            return EMPTY
+        regions = _suffixes(region + ending for region in self._regions for ending in ("", ".dc"))
+        return EMPTY if ".".join(labels) in regions else MISSING
+
+    def _region(self, labels: Sequence[str]) -> str | None:
+        """Return the region that labels name, "" for no labels, and None for an unknown one. `.dc` may follow it."""
+        text = ".".join(labels)
+        return next((each for each in (text, text.removesuffix(".dc")) if each in self._regions), None) if text else ""
+
+    def _service(self, labels: Sequence[str], region: str) -> Found:
+        if labels[-1].startswith("_") and (len(labels) == 1 or labels[0].startswith("_")):
+            if len(labels) == 1:
+                return EMPTY
+            name, tag = ".".join(labels[:-1])[1:], labels[-1][1:]
+            if name not in self._services:
+                return MISSING
+            return self._instances(name, "" if tag in ("tcp", "udp") else tag, region)
+        whole = ".".join(labels[:-1] if labels[-1].startswith("_") else labels)
+        found = MISSING
+        for at in range(len(labels)):
+            if (name := ".".join(labels[at:])) in self._services:
+                found = self._instances(name, ".".join(labels[:at]), region)
+                break
+        return Found(True, service=found.service) if not found.exists and whole in self._service_suffixes else found
+
+    def _instances(self, name: str, tag: str, region: str) -> Found:
+        service = self._catalog.services[self._services[name]]
+        in_region = [it for it in service.instances if region in ("", it.region.lower())]
+        matching = [it for it in in_region if not tag or tag in _tags(it)]
+        if not matching:
+            return Found(any(tag in _suffixes(_tags(it)) for it in in_region), service=service.name)
+        usable = [it for it in matching if it.endpoints]
+        if region:
+            chosen = [it for it in usable if it.is_available] or [it for it in usable if is_live(it)]
+        else:
+            chosen = service.preferred(usable, self._catalog.region)
+        return Found(True, _targets(chosen), service.name)
+
+    def _node(self, name: str, region: str) -> Found:
+        if self._hosts_index != self._catalog.index:
+            self._hosts, self._hosts_index = self._index_hosts(), self._catalog.index
+        hosts = self._hosts.get(name, {})
+        found = [each for where, each in hosts.items() if region in ("", where)]
+        if is_id(name) and not any(hosts.values()):
+            location = self._remote_nodes.get(name)
+            if location is not None and region in ("", location.region.lower()):
+                return Found(True, [Target(_host(location.host))], is_fetched=True)
+            return Found(bool(found), is_fetched=True)
+        return Found(bool(found), [Target(_host(host)) for each in found for host in each])
+
+    def _index_hosts(self) -> dict[str, dict[str, list[str]]]:
+        """Return id -> region -> hosts, for nodes and instances. The suffixes of an id are there without hosts."""
+        hosts: dict[str, dict[str, list[str]]] = {}
+        instances = [it for service in self._catalog.services.values() for it in service.instances]
+        named = [(it.id, it.region, [it.host]) for it in self._catalog.nodes.values()]
+        named += ((it.id, it.region, [host for host, _ in addresses(it)]) for it in instances)
+        named += ((it.node, it.region, []) for it in instances)
+        for name, region, own in named:
+            for suffix in _suffixes([name.lower()]):
+                known = hosts.setdefault(suffix, {}).setdefault(region.lower(), [])
+                known += own if suffix == name.lower() else ()
+        return hosts
+
+
+def _address(label: str) -> Found:
+    try:
+        address = ip_address(bytes.fromhex(label))
+    except ValueError:
+        return Found(False, is_certain=True)
+    return Found(True, [Target(address)])
+
+
+def _targets(instances: Sequence[Instance]) -> list[Target]:
+    """Return a target for each endpoint. Weights are the capacities, scaled if they are no integers of 16 bits."""
+    weights: dict[tuple[str, int], float] = {}
+    for instance in instances:
+        for address in (own := addresses(instance)):
+            weights[address] = weights.get(address, 0.0) + instance.capacity / len(own)
+    fit = all(weight.is_integer() and weight <= WEIGHT_MAX for weight in weights.values())
+    scale = 1.0 if fit else WEIGHT_MAX / max(weights.values())
+    return [Target(_host(host), port, max(1, round(weight * scale))) for (host, port), weight in weights.items()]
+
+
+def _host(text: str) -> IPv4Address | IPv6Address | str:
+    try:
+        return ip_address("127.0.0.1" if text == "localhost" else text.partition("%")[0])
+    except ValueError:
+        return text
+
+
+def _tags(instance: Instance) -> set[str]:
+    return {text.lower() for name, value in instance.tags.items() for text in (name, f"{name}={value}")}
+
+
+def _suffixes(names: Iterable[str]) -> set[str]:
+    """`a.b.c` -> `a.b.c`, `b.c`, `c`."""
+    return {".".join(labels[at:]) for labels in (name.split(".") for name in names) for at in range(len(labels))}

@@ -1,0 +1,63 @@
+"""Authenticates the gateway's clients as the HTTP API does, and keeps their tokens from the applications."""
+
+from base64 import b64decode
+from collections.abc import Mapping
+from contextlib import suppress
+
+from mpreg_admin_http.backend import Backend
+from mpreg_core import ForbiddenError, Identity, MpregError, UnauthenticatedError, UnavailableError
+from mpreg_gateway.http1 import Head
+from mpreg_gateway.refusal import RefusalError
+
+
+async def authenticate(backend: Backend, head: Head, certificate: Mapping[str, object] | None) -> Identity:
+    """Return the caller, and remove each of mpreg's tokens from the head. Raises `RefusalError`.
+
+    The credential is the first of these: `Proxy-Authorization`, a token of mpreg in `Authorization`, the certificate.
+    """
+    shown = head.noted.get(b"proxy-authorization")
+    others = head.noted.get(b"authorization", ())
+    own = {value: identity for value in others if (identity := _owner(backend, value)) is not None}
+    if own:
+        head.lines = [line for line in head.lines if not _is_one_of(line, own)]
+        if not shown:
+            return next(iter(own.values()))
+    values = shown or (() if certificate else others)
+    headers = {"authorization": _as_bearer(values[0]) if shown else values[0].decode("latin-1")} if values else {}
+    try:
+        try:
+            identity = backend.identify(headers, certificate)
+        except UnavailableError:
+            identity = await backend.identify_after_fetch(headers)
+    except UnauthenticatedError as error:
+        is_proxy = not head.target.startswith((b"/", b"*"))
+        why = f"{error.message}; the gateway takes it as Proxy-Authorization: Bearer TOKEN"
+        raise RefusalError("unauthenticated", why, 407 if is_proxy else 401) from None
+    except MpregError as error:
+        raise RefusalError("forbidden" if isinstance(error, ForbiddenError) else "unavailable", error.message) from None
+    if others and headers:  # its key may have been fetched just now
+        token = headers["authorization"].rpartition(" ")[2].encode("latin-1")
+        head.lines = [line for line in head.lines if not _is_one_of(line, [it for it in others if token in it])]
+    return identity
+
+
+def _owner(backend: Backend, value: bytes) -> Identity | None:
+    """Return the identity in an `Authorization` value, or None if it is the application's own."""
+    if value[:7].lower() == b"bearer ":
+        with suppress(MpregError):
+            return backend.identify({"authorization": value.decode("latin-1")})
+    return None
+
+
+def _is_one_of(line: bytes, values: Mapping[bytes, Identity] | list[bytes]) -> bool:
+    name, _, value = line.partition(b":")
+    return name.lower() == b"authorization" and value.strip() in values
+
+
+def _as_bearer(value: bytes) -> str:
+    """Clients that take a proxy's URL send its password by the scheme Basic. That password is the token."""
+    scheme, _, credentials = value.partition(b" ")
+    if scheme.lower() == b"basic":
+        with suppress(ValueError):
+            value = b"Bearer " + b64decode(credentials).partition(b":")[2]
+    return value.decode("latin-1")

@@ -1,0 +1,30 @@
+"""The options of `gateway`."""
+
+from msgspec import Struct
+
+TIMEOUT_S_MAX = 86_400
+
+
+class GatewayOptions(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """An HTTP gateway to registered applications. It is off until `port` is set.
+
+    The options `insecure`, `tls` and `audit_file` of `admin-http` apply to this port, too.
+
+    - `port`: the TCP port, usually 8090. 0 takes a free one.
+    - `host`: the address to listen on. The default is that of the HTTP API. Without authentication, it must be a
+      loopback address.
+    - `timeout`: the seconds that an application may take to begin its response. Then the client gets 504.
+    - `idle_timeout`: the seconds after which a body or a WebSocket is closed if no byte has moved in either direction.
+    """
+
+    port: int | None = None
+    host: str | None = None
+    timeout: float = 60.0
+    idle_timeout: float = 300.0
+
+    def __post_init__(self) -> None:
+        if self.port is not None and not 0 <= self.port <= 65_535:
+            raise ValueError(f"expected a port of 0 to 65535, got {self.port}")
+        for name, seconds in (("timeout", self.timeout), ("idle_timeout", self.idle_timeout)):
+            if not 0 < seconds <= TIMEOUT_S_MAX:
+                raise ValueError(f"expected {name} above 0 and up to {TIMEOUT_S_MAX} seconds, got {seconds}")

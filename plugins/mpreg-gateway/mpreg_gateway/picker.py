@@ -1,0 +1,160 @@
+"""The inner part of the feature: picks backends with the node's load balancer, and feeds its circuit breakers.
+
+It has no rules of its own. A pick is the first candidate that a request for the service would go to, if that is an HTTP
+endpoint or a hub.
+"""
+
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from msgspec import structs
+
+from mpreg_core.limits import HOPS_MAX
+from mpreg_core.units import NS_PER_S
+from mpreg_node.features.requests.breakers import Backend, Result
+from mpreg_node.features.requests.frames import RequestFrame
+from mpreg_node.features.requests.next_hop import next_hop
+from mpreg_node.features.requests.request_state import HERE, Attempt
+from mpreg_node.features.spec import FeatureContext
+from mpreg_node.kernel.context import CounterKey
+from mpreg_node.kernel.feature import Feature
+from mpreg_node.kernel.timers import TimerQueue
+
+CALLER = "gateway"
+"""The client in whose name a gateway's requests are balanced."""
+
+PROBE_NS = 2 * NS_PER_S
+"""Another node may never use its pick of a half-open backend. After this time, the backend gets another probe."""
+
+NAMES_NS = NS_PER_S
+
+
+class Pick(NamedTuple):
+    """The backend `key` of a service: an `endpoint` registered here, or the next hub `to`, which gets `frame`.
+
+    `is_tracked`: the backend has a circuit breaker at this node.
+    """
+
+    service: str
+    key: str
+    is_tracked: bool
+    endpoint: str = ""
+    to: str = ""
+    frame: RequestFrame | None = None
+
+
+class Picker(Feature):
+    """Picks for this node's own port (`begin`, `end`), and for the ports of other nodes (`pick`, `record`)."""
+
+    def __init__(self, context: FeatureContext) -> None:
+        self._state = context.state
+        self._directory = context.directory
+        self._locator = context.requests.locator
+        self._breakers = self._locator.planner.breakers
+        self._attempts: dict[int, Attempt] = {}
+        self._number = 0
+        self._probes: TimerQueue[Backend] = TimerQueue(self._release_probes)
+        self._names: dict[str, str] = {}  # the services with capital letters, by their lower case
+        self._names_version = self._names_due_ns = -1
+        self.timed = (self._probes,)
+
+    def begin(self, service: str, avoid: tuple[str, ...]) -> tuple[int, Pick] | str:
+        """Start an attempt at the best backend that is not in `avoid`. Return its number, or why there is none."""
+        state = self._state
+        if state.draining and not avoid:
+            return f"{state.id} is draining"
+        frame = RequestFrame(
+            id=CALLER, service=self._spelled(service), payload=b"", path=(state.id,), hops_left=HOPS_MAX, budget_ms=0,
+            client=CALLER,
+        )  # fmt: skip
+        found = self._first(frame, frozenset((state.id, *avoid)))
+        if isinstance(found, str):
+            return found
+        pick, backend = found
+        if backend is not None:
+            if not backend.active:
+                backend.progress_ns = state.now_ns
+            backend.active += 1
+            backend.is_probed = backend.state == "half_open"
+        self._number += 1
+        self._attempts[self._number] = Attempt(HERE, "", state.now_ns, backend=backend)
+        return self._number, pick
+
+    def end(self, number: int, result: Result | None, message: str, is_sample: bool) -> None:
+        """End an attempt. Without a `result`, it says nothing about the backend. A retry is no unbiased sample."""
+        attempt = self._attempts.pop(number)
+        if attempt.backend is not None and result is not None:
+            caller = (self._state.id, CALLER) if is_sample else None
+            self._breakers.record(attempt.backend, caller, attempt.sent_ns, result, message)
+        attempt.release()
+
+    def may_retry(self, service: str) -> bool:
+        """Take one retry from the service's budget. A node that only has a default route has no budget to keep."""
+        health = self._breakers.services.get(service)
+        is_allowed = health is None or health.may_retry(self._state.now_ns)
+        self._state.count("mpreg_request_retries_total", outcome="sent" if is_allowed else "over_budget")
+        return is_allowed
+
+    def pick(self, frame: RequestFrame, avoid: tuple[str, ...], count: int) -> list[Pick] | str:
+        """Pick the backends for `count` requests that arrive here as `frame`, or return why there is none."""
+        frame = structs.replace(frame, service=self._spelled(frame.service))
+        picks, avoided = [], frozenset((*frame.path, *avoid))
+        for _ in range(count):
+            found = self._first(frame, avoided)
+            if isinstance(found, str):
+                return found
+            pick, backend = found
+            if backend is not None and backend.state == "half_open":
+                backend.is_probed = True
+                self._probes.set(backend, self._state.now_ns + PROBE_NS)
+            picks.append(pick)
+        return picks
+
+    def record(self, origin: str, outcomes: Sequence[tuple[str, str, Result, str, int, bool]]) -> None:
+        """Record what the gateway of `origin` got: service, backend, result, message, duration in ns, is a sample."""
+        for service, key, result, message, took_ns, is_sample in outcomes:
+            backend = self._breakers.find(service, key)
+            if backend is not None:
+                caller = (origin, CALLER) if is_sample else None
+                self._breakers.record(backend, caller, self._state.now_ns - took_ns, result, message)
+
+    def count(self, counts: Sequence[tuple[CounterKey, int]]) -> None:
+        """Add to the node's counters."""
+        for (name, labels), amount in counts:
+            self._state.count(name, amount, **dict(labels))
+
+    def endpoint_of(self, service: str, key: str) -> str:
+        """Return the endpoint of an instance that is registered here, or an empty string."""
+        return next((local.endpoint for local in self._directory.instances.of(service) if local.key == key), "")
+
+    def _first(self, frame: RequestFrame, avoid: frozenset[str]) -> tuple[Pick, Backend | None] | str:
+        service, reason, has_others = frame.service, "", False
+        for candidate in self._locator.candidates(frame, avoid):
+            backend, local = candidate.backend, candidate.local
+            if local is not None and local.endpoint.startswith(("http://", "https://")):
+                return Pick(service, local.key, backend is not None, local.endpoint), backend
+            is_remote = local is None and candidate.target is not None
+            hop = next_hop(self._state, frame, candidate, avoid) if is_remote else None
+            if isinstance(hop, str):
+                reason = hop
+            elif hop is None or hop.member.tier == "cluster":
+                has_others = True
+            else:
+                to = hop.member.id
+                return Pick(service, candidate.key or to, backend is not None, "", to, hop.frame), backend
+        if has_others:
+            return f"no healthy instance of {service!r} has an HTTP endpoint"
+        return self._locator.why_not(frame, reason)
+
+    def _spelled(self, service: str) -> str:
+        """Return the registered spelling of a name. A host name has no case."""
+        directory, now_ns = self._directory, self._state.now_ns
+        if directory.version != self._names_version and now_ns >= self._names_due_ns:
+            names = directory.services()
+            self._names = {name.lower(): name for name in sorted(names) if name.lower() not in names}
+            self._names_version, self._names_due_ns = directory.version, now_ns + NAMES_NS
+        return self._names.get(service, service)
+
+    def _release_probes(self) -> None:
+        for backend in self._probes.pop_due(self._state.now_ns):
+            backend.is_probed = False

@@ -1,0 +1,216 @@
+"""Takes a request to an instance: picks, connects, retries what is safe, and reports each attempt to the breakers.
+
+A request that no instance has received may always go to another one. A request that one may have received is repeated
+only once, within the retry budget, and only if its method is idempotent (RFC 9110, section 9.2.2), its whole body is at
+hand, and no byte of a response has arrived. A response is never retried, whatever its status.
+"""
+
+import time
+from collections import Counter
+
+import anyio
+from anyio.abc import TaskGroup
+
+from mpreg_core.units import ns, seconds
+from mpreg_gateway.api import GatewayApi
+from mpreg_gateway.calls import Picked, Ticket
+from mpreg_gateway.dialer import base_url
+from mpreg_gateway.exchange import Client, ClientGoneError, Exchange
+from mpreg_gateway.http1 import Body
+from mpreg_gateway.options import GatewayOptions
+from mpreg_gateway.refusal import RefusalError
+from mpreg_gateway.rewrite import Routed
+from mpreg_gateway.streams import Stream, Streams
+from mpreg_gateway.tickets import Tickets
+from mpreg_gateway.tunnels import RelayError, StaleError, TunnelStream
+from mpreg_gateway.upstreams import Upstreams
+from mpreg_node.api.catalog_cache import MOVING_S
+from mpreg_node.api.running_node import RunningNode
+from mpreg_node.features.requests.breakers import Result
+from mpreg_node.features.requests.hold_policy import GONE_NS, LOST_NS, WAITS_NS
+from mpreg_node.kernel.context import CounterKey
+
+ATTEMPTS_MAX = 8
+IDEMPOTENT = frozenset((b"GET", b"HEAD", b"OPTIONS", b"TRACE", b"PUT", b"DELETE"))
+
+DIRECT: CounterKey = "mpreg_gateway_requests_total", (("path", "direct"),)
+RELAYED: CounterKey = "mpreg_gateway_requests_total", (("path", "hubs"),)
+CUT_OFF: CounterKey = "mpreg_gateway_responses_cut_off_total", ()
+REPORTS_LOST: CounterKey = "mpreg_gateway_reports_lost_total", ()
+
+
+class Attempt:
+    """One pick of a request. It ends at the head of the response, or at a failure. Only its first end counts."""
+
+    __slots__ = ("is_delivered", "is_sample", "is_timed", "number", "proxy", "sent_ns", "ticket")
+
+    def __init__(self, proxy: "Proxy", number: int, *, is_sample: bool, is_timed: bool) -> None:
+        self.proxy = proxy
+        self.number = number
+        self.is_sample = is_sample
+        self.is_timed = is_timed  # else its duration depends on the client's upload
+        self.is_delivered = False
+        self.ticket: Ticket | None = None
+        self.sent_ns = 0
+
+    def on_response(self, status: int) -> None:
+        """End with the instance's status. One of 4xx or 501 blames the request."""
+        if status >= 500 and status != 501:
+            self.end("error", f"it responded with {status}")
+        else:
+            self.end("ok" if status < 400 and self.is_timed else "rejected")
+
+    def end(self, result: Result | None, message: str = "") -> None:
+        """Report the result to the breakers of this node and of the hubs. None says nothing about the instance."""
+        if not self.number:
+            return
+        api, ticket, number, self.number = self.proxy.api, self.ticket, self.number, 0
+        is_remote = ticket is not None and bool(ticket.breakers)
+        with api.access.step():
+            api.picker.end(number, None if is_remote and result == "refused" else result, message, self.is_sample)
+        if ticket is not None and is_remote and result is not None:
+            took_ns = time.monotonic_ns() - self.sent_ns
+            self.proxy.tickets.report(ticket, result, message, took_ns, is_sample=self.is_sample)
+
+
+class Proxy:
+    """Forwards the requests of one port. `counts` gets its metrics."""
+
+    def __init__(
+        self, api: GatewayApi, streams: Streams, tasks: TaskGroup, options: GatewayOptions, counts: Counter[CounterKey]
+    ) -> None:
+        self.api = api
+        self.tickets = Tickets(api.resolver, api.access, tasks, lambda lost: counts.update({REPORTS_LOST: lost}))
+        self.upstreams = Upstreams(api.access, streams, tasks, api.networks, options.idle_timeout)
+        self._id = api.access.node.status().node.id
+        self._options = options
+        self._counts = counts
+        self._served_ns: dict[str, int] = {}
+        assert isinstance(api.access.node, RunningNode)
+        self._are_nodes_moving = api.access.node.catalog_cache.are_nodes_moving
+
+    async def forward(self, client: Client, request: Routed, body: Body) -> None:
+        """Relay a request and its response. Raises `RefusalError` and `ClientGoneError`.
+
+        Routes disappear briefly while instances move between hubs. So a request for a service that has just responded
+        is held for a moment if it has none, and longer during a restart of a hub.
+        """
+        first, began_ns = body.take(), time.monotonic_ns()
+        while True:
+            try:
+                await self._dispatch(client, request, body, first)
+            except RefusalError as refusal:
+                if refusal.code == "no_route" and self.api.access.node.status().node.state == "draining":
+                    raise RefusalError("unavailable", "this node is draining: use the gateway of another") from None
+                if not (refusal.code == "no_route" and request.service in self._served_ns and self._may_wait(began_ns)):
+                    raise
+            else:
+                self._served_ns[request.service] = began_ns
+                return
+            await anyio.sleep(seconds(WAITS_NS[1]))
+
+    def _may_wait(self, began_ns: int) -> bool:
+        waited_ns = time.monotonic_ns() - began_ns
+        return waited_ns < GONE_NS or (waited_ns < ns(MOVING_S) and self._are_nodes_moving())
+
+    def sweep(self, now: float) -> None:
+        """Drop the connections, tickets and services that are no longer used."""
+        self.upstreams.sweep(now)
+        self.tickets.sweep(now)
+        self._are_nodes_moving()  # it notes when the hubs change
+        self._served_ns = {service: at_ns for service, at_ns in self._served_ns.items() if at_ns + LOST_NS > ns(now)}
+
+    async def _dispatch(self, client: Client, request: Routed, body: Body, first: bytes) -> None:
+        """Try one instance after the other. The error `no_route` means that none has received the request."""
+        api, is_whole = self.api, body.is_complete
+        may_repeat = is_whole and request.head.method in IDEMPOTENT
+        avoid: tuple[str, ...] = ()
+        refusal: RefusalError | None = None
+        for _ in range(ATTEMPTS_MAX):
+            with api.access.step():
+                begun = api.picker.begin(request.service, avoid)
+            if isinstance(begun, str):
+                raise refusal or RefusalError("no_route", begun)
+            number, pick = begun
+            attempt = Attempt(self, number, is_sample=not avoid, is_timed=is_whole)
+            try:
+                if pick.endpoint:
+                    ticket: Ticket | Picked = Ticket(pick.service, pick.key, pick.endpoint, self._id)
+                else:
+                    ticket = await self.tickets.take(pick, avoid)
+                if isinstance(ticket, Picked):
+                    attempt.end("timeout" if ticket.is_timeout else None)
+                    avoid, refusal = (*avoid, pick.key), refusal or RefusalError("no_route", ticket.reason)
+                    continue
+                attempt.ticket, attempt.sent_ns = ticket, time.monotonic_ns()
+                refusal = await self._try(attempt, client, request, body, first, may_repeat=may_repeat)
+            except RefusalError:
+                attempt.end(None)
+                raise
+            finally:
+                attempt.end("abandoned" if attempt.is_delivered and is_whole else None)
+            if refusal is None:
+                return
+            avoid = (*avoid, ticket.key)
+            if attempt.is_delivered:
+                may_repeat = False
+                with api.access.step():
+                    if not api.picker.may_retry(pick.service):
+                        break
+        assert refusal is not None
+        raise refusal
+
+    async def _try(
+        self, attempt: Attempt, client: Client, request: Routed, body: Body, first: bytes, *, may_repeat: bool
+    ) -> RefusalError | None:
+        """Make one attempt. Return its failure if another instance may get the request, and raise it if not."""
+        ticket = attempt.ticket
+        assert ticket is not None
+        try:
+            start = request.head_for(base_url(ticket.endpoint)) + first
+        except ValueError as error:
+            return self._failed(attempt, "refused", ConnectionError(f"has an invalid endpoint: {error}"))
+        upstream: Stream | None = self.upstreams.reuse(ticket)
+        while True:
+            is_reused = upstream is not None
+            try:
+                upstream = upstream or await self.upstreams.connect(ticket)
+            except ConnectionError as error:
+                return self._failed(attempt, "refused", error)
+            exchange = Exchange(client, request, body, upstream, self._options)
+            attempt.is_delivered = True
+            try:
+                await exchange.run(start, attempt.on_response)
+            except StaleError:
+                attempt.is_delivered = False
+            except OSError as error:
+                if client.status:
+                    self._counts[CUT_OFF] += 1
+                    raise ClientGoneError from error  # only a closed connection can tell the client now
+                is_timeout = isinstance(error, TimeoutError)
+                is_safe = may_repeat and not (exchange.has_response or is_timeout)
+                if not (is_safe and is_reused):  # else the instance may just have closed an idle connection
+                    refusal = self._failed(attempt, "timeout" if is_timeout else "error", error)
+                    if is_safe:
+                        return refusal
+                    raise refusal from None
+            else:
+                return None
+            finally:
+                if client.status:
+                    self._counts[RELAYED if type(upstream) is TunnelStream else DIRECT] += 1
+                if exchange.is_reusable:
+                    self.upstreams.keep(ticket, upstream)
+                else:
+                    upstream.close()
+            upstream = None
+
+    def _failed(self, attempt: Attempt, result: Result, error: OSError) -> RefusalError:
+        """End an attempt, and return the error for the client."""
+        assert attempt.ticket is not None
+        why = error.strerror.lower() if error.strerror else str(error)
+        if result == "timeout":
+            why = f"no response within {self._options.timeout:g} s"
+        attempt.end(None if isinstance(error, RelayError) else result, why)
+        message = f"instance {attempt.ticket.key} of {attempt.ticket.service!r}: {why}"
+        return RefusalError("timeout" if result == "timeout" else "bad_gateway", message)

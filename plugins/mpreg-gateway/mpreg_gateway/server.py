@@ -1,0 +1,282 @@
+"""The gateway's port: accepts connections, reads and admits their requests, and counts and audits each."""
+
+import errno
+import logging
+import socket
+import ssl
+import time
+from collections import Counter
+from collections.abc import Mapping
+from contextlib import ExitStack, suppress
+
+import anyio
+import msgspec
+from anyio.abc import TaskGroup, TaskStatus
+
+from mpreg_admin_http.audit import Audit
+from mpreg_admin_http.backend import Backend
+from mpreg_admin_http.exposure import refuse_exposure, serves_anybody
+from mpreg_admin_http.options import AdminHttpOptions
+from mpreg_admin_http.server import bind, endpoint_of
+from mpreg_client.runtime.teardown import only
+from mpreg_core import ANYBODY, Endpoint, ForbiddenError, Identity, ServiceContext, Tls
+from mpreg_core.api.node import Check
+from mpreg_core.sockets import certificate_of, connections_max, not_inherited, secure
+from mpreg_gateway.access import authenticate
+from mpreg_gateway.api import GatewayApi
+from mpreg_gateway.exchange import Client, ClientGoneError
+from mpreg_gateway.http1 import CHUNKED, Body, Head, parse_request
+from mpreg_gateway.options import GatewayOptions
+from mpreg_gateway.proxy import CUT_OFF, DIRECT, RELAYED, REPORTS_LOST, Proxy
+from mpreg_gateway.refusal import STATUS_OF, RefusalError
+from mpreg_gateway.rewrite import Routed
+from mpreg_gateway.streams import SWEEP_S, SocketStream, Streams
+from mpreg_node.kernel.context import CounterKey
+
+_log = logging.getLogger(__name__)
+
+CONNECTIONS_MAX = 4_096
+"""Connections of clients, if the process may open enough files. At the limit, the longest idle one makes room."""
+
+BACKLOG = 1_024
+HEAD_S, KEEP_ALIVE_S = 10.0, 75.0
+"""Time for the head of a request from its first byte on, and for that byte after a response."""
+
+LINGER_S = 2.0
+"""A connection that is closed on unread bytes is reset, and loses its response. So they are discarded for this time."""
+
+CLIENT_CLOSED = 499
+"""The status that the audit log has for a request without a response, as in nginx."""
+
+DROPPED: CounterKey = "mpreg_gateway_connections_dropped_total", ()
+_OUT_OF_RESOURCES = (errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM)
+_BROKEN = (errno.EBADF, errno.EINVAL, errno.ENOTSOCK)
+
+
+def _errors(code: str) -> CounterKey:
+    return "mpreg_gateway_errors_total", (("code", code),)
+
+
+async def serve(
+    context: ServiceContext, api: GatewayApi, options: GatewayOptions, task_status: TaskStatus[Mapping[str, Endpoint]]
+) -> None:
+    """Serve until cancelled. Raises `ConfigError` and `TransportError`; the node is then unhealthy until a restart."""
+    try:
+        await _serve(context, api, options, task_status)
+    except Exception as group:
+        error = only(group) or group
+        raise error from error.__cause__
+
+
+async def _serve(
+    context: ServiceContext, api: GatewayApi, options: GatewayOptions, task_status: TaskStatus[Mapping[str, Endpoint]]
+) -> None:
+    given = context.config["plugins"]["options"].get("admin-http") or {}
+    shared = msgspec.convert(given, AdminHttpOptions, strict=False)
+    wanted = Endpoint(options.host or (context.http.host if context.http else "127.0.0.1"), options.port or 0)
+    dual_stack = context.dual_stack and options.host is None
+    with ExitStack() as stack:
+        listener = stack.enter_context(await bind(wanted, "plugins.options.gateway.port", dual_stack=dual_stack))
+        bound = endpoint_of(listener)
+        if context.authenticator is None and not serves_anybody(context.config, shared):
+            refuse_exposure(bound, "plugins.options.gateway.host")
+        listener.listen(BACKLOG)
+        audit = Audit(shared.audit_file, context.node.status().node.id) if shared.audit_file else None
+        if audit is not None:
+            stack.callback(audit.flush)
+        async with anyio.create_task_group() as tasks:
+            server = Server(context, api, options, tasks, context.tls if shared.tls else None, audit)
+            stack.callback(server.streams.close)
+            tasks.start_soon(server.sweep)
+            if audit is not None:
+                tasks.start_soon(audit.run)
+            api.report_health(Check("healthy", {"listening": str(bound)}))
+            task_status.started({"gateway": bound})
+            await server.accept(listener)
+
+
+class Server:
+    """The connections of one port. Each has a task, which handles its requests in order."""
+
+    def __init__(
+        self,
+        context: ServiceContext,
+        api: GatewayApi,
+        options: GatewayOptions,
+        tasks: TaskGroup,
+        tls: Tls | None,
+        audit: Audit | None,
+    ) -> None:
+        self.streams = Streams(tasks.start_soon)
+        self._api = api
+        self._tasks = tasks
+        self._tls = tls
+        self._scheme = b"https" if tls is not None else b"http"
+        self._audit = audit
+        self._backend = Backend(context, tasks) if context.authenticator is not None else None
+        zeros = (DIRECT, RELAYED, CUT_OFF, REPORTS_LOST, DROPPED, *map(_errors, STATUS_OF))
+        self._counts: Counter[CounterKey] = Counter(dict.fromkeys(zeros, 0))
+        self._proxy = Proxy(api, self.streams, tasks, options, self._counts)
+        self._connections: set[anyio.CancelScope] = set()
+        self._connections_max = connections_max(CONNECTIONS_MAX)
+        self._idle: dict[anyio.CancelScope, None] = {}  # those without a request, the longest first
+
+    async def sweep(self) -> None:
+        """Check the timeouts, and hand the counts to the node, until cancelled."""
+        while True:
+            if self._counts:
+                with self._api.access.step():
+                    self._api.picker.count(list(self._counts.items()))
+                self._counts.clear()
+            await anyio.sleep(SWEEP_S)
+            now = time.monotonic()
+            self.streams.sweep(now)
+            self._proxy.sweep(now)
+
+    async def accept(self, listener: socket.socket) -> None:
+        """Accept connections until cancelled. Raises `OSError` if the listener breaks."""
+        while True:
+            await anyio.wait_readable(listener)
+            for _ in range(64):
+                try:
+                    connected, peer = listener.accept()
+                except OSError as error:
+                    if error.errno in _BROKEN:
+                        raise
+                    if error.errno in _OUT_OF_RESOURCES:
+                        await anyio.sleep(SWEEP_S)
+                    break
+                not_inherited(connected).setblocking(False)
+                self._admit(connected, peer[:2])
+
+    def _admit(self, connected: socket.socket, peer: tuple[str, int]) -> None:
+        if len(self._connections) >= self._connections_max:
+            if not self._idle:
+                refusal = RefusalError("overloaded", f"the gateway is at its limit of {self._connections_max} requests")
+                self._counts[_errors(refusal.code)] += 1
+                with connected, suppress(OSError):
+                    if self._tls is None:
+                        connected.send(refusal.response(has_body=True, connection=b"Connection: close\r\n"))
+                        connected.recv(self.streams.read_bytes)  # unread bytes would reset the connection
+                return
+            oldest = next(iter(self._idle))
+            oldest.cancel()
+            self._forget(oldest)
+            self._counts[DROPPED] += 1
+        scope = anyio.CancelScope()
+        self._connections.add(scope)
+        self._idle[scope] = None
+        self._tasks.start_soon(self._run, connected, peer, scope)
+
+    def _forget(self, scope: anyio.CancelScope) -> None:
+        self._connections.discard(scope)
+        self._idle.pop(scope, None)
+
+    async def _run(self, connected: socket.socket, peer: tuple[str, int], scope: anyio.CancelScope) -> None:
+        with scope, ExitStack() as stack:
+            stack.callback(self._forget, scope)
+            stack.enter_context(connected)
+            try:
+                certificate = None
+                if self._tls is not None:
+                    with anyio.fail_after(HEAD_S):
+                        connected = await secure(connected, self._tls.incoming("routing"), server_side=True)
+                    certificate = certificate_of(stack.enter_context(connected))
+                client = Client(SocketStream(connected, self.streams), peer)
+                stack.callback(client.stream.close)
+                wait_s = HEAD_S
+                while await self._next(client, certificate, scope, wait_s):
+                    wait_s = KEEP_ALIVE_S
+                await self._linger(client.stream)
+            except ssl.SSLError:
+                self._counts[_errors("malformed")] += 1
+            except (OSError, ClientGoneError):
+                pass
+            except Exception:  # one connection must not end the others
+                _log.exception("the gateway failed to handle a request", extra={"event": "HttpFailed"})
+
+    async def _next(
+        self, client: Client, certificate: Mapping[str, object] | None, scope: anyio.CancelScope, wait_s: float
+    ) -> bool:
+        """Handle the next request of a connection. Return True if another one may follow."""
+        api, stream, client.status = self._api, client.stream, 0
+        head: Head | None = None
+        body: Body | None = None
+        caller: Identity | None = None
+        try:
+            data = await self._read_head(client, wait_s)
+            if data is None:
+                return False
+            self._idle.pop(scope, None)
+            head = parse_request(data)
+            client.keeps_alive = head.keeps_alive
+            request = Routed(head, client.peer[0], self._scheme)
+            caller = ANYBODY if self._backend is None else await authenticate(self._backend, head, certificate)
+            self._check(caller)
+            body = Body(client.reader, head.length, as_chunks=head.length == CHUNKED)
+            stream.on_end = scope.cancel  # a client that leaves cancels its request
+            api.in_flight += 1
+            try:
+                await self._proxy.forward(client, request, body)
+            finally:
+                api.in_flight -= 1
+                stream.on_end = None
+        except RefusalError as refusal:
+            self._counts[_errors(refusal.code)] += 1
+            if client.status:
+                return False
+            client.status = refusal.status
+            client.keeps_alive = client.keeps_alive and body is not None and body.is_complete
+            connection = client.connection_line(is_modern=head is None or head.is_modern)
+            has_body = head is None or head.method != b"HEAD"
+            await stream.send(refusal.response(has_body=has_body, connection=connection), HEAD_S)
+        finally:
+            if self._audit is not None and head is not None:
+                self._note(self._audit, client, head, caller)
+        self._idle[scope] = None
+        return client.keeps_alive and body is not None and body.is_complete
+
+    async def _read_head(self, client: Client, wait_s: float) -> bytes | None:
+        """Return the next head, or None if the client sends no more. Raises `RefusalError`."""
+        reader, searched, deadline = client.reader, 0, 0.0
+        while True:
+            if reader.buffer:
+                reader.buffer = reader.buffer.lstrip(b"\r\n")  # RFC 9112, section 2.2
+                if (data := reader.take_head(searched)) is not None:
+                    return data
+                searched, deadline = len(reader.buffer), deadline or time.monotonic() + HEAD_S
+                wait_s = deadline - time.monotonic()
+            try:
+                if wait_s <= 0:
+                    raise TimeoutError
+                more = await client.stream.receive(wait_s)
+            except TimeoutError:
+                if reader.buffer:
+                    raise RefusalError("client_timeout", f"expected a whole head within {HEAD_S:g} s") from None
+                return None
+            if not more:
+                if reader.buffer:
+                    raise RefusalError("malformed", "the connection ended in the middle of a head")
+                return None
+            reader.buffer += more
+
+    def _check(self, caller: Identity) -> None:
+        """Raise `RefusalError` unless this caller may call services."""
+        try:
+            caller.require("operator", "a request through the gateway")
+        except ForbiddenError as error:
+            raise RefusalError("forbidden", error.message) from None
+
+    def _note(self, audit: Audit, client: Client, head: Head, caller: Identity | None) -> None:
+        """Audit a request. Its path begins with the host, and has no query."""
+        path = head.target.partition(b"?")[0]
+        if path.startswith(b"/"):
+            path = b"%b://%b%b" % (self._scheme, head.noted.get(b"host", [b""])[0], path)
+        scope = {"method": head.method.decode(), "path": path.decode("latin-1"), "client": client.peer}
+        audit.note({**scope, "user": caller} if caller is not None else scope, client.status or CLIENT_CLOSED)
+
+    async def _linger(self, stream: SocketStream) -> None:
+        await stream.send_eof()
+        deadline = time.monotonic() + LINGER_S
+        while (left_s := deadline - time.monotonic()) > 0 and await stream.receive(left_s):
+            pass

@@ -1,0 +1,183 @@
+"""Byte streams over sockets, with back-pressure and timeouts, on any event loop.
+
+A stream keeps watching its socket, so it notices a disconnect while its task waits for something else. One periodic
+sweep checks all timeouts, because a timer for each wait would cost as much as the rest of a request.
+"""
+
+import socket
+import time
+from collections import deque
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Protocol
+
+import anyio
+
+from mpreg_client.runtime.timers import OneShot, one_shots
+from mpreg_core.sockets import WOULD_BLOCK, receive, running_asyncio_loop, send_all
+from mpreg_core.sockets.readiness import say_asyncio
+
+READ_BYTES = 64 * 1024
+"""The size of one read. A stream stops reading while it holds this much."""
+
+SWEEP_S = 0.25
+
+
+class Stream(Protocol):
+    """A connection. Its calls raise `TimeoutError` after `timeout_s` without progress, and `OSError` if it breaks."""
+
+    def is_idle(self) -> bool:
+        """Return True unless the peer is known to have closed it, or to have sent unread bytes."""
+
+    async def receive(self, timeout_s: float) -> bytes:
+        """Return the next bytes, or none at the end. Sending on this stream restarts the timeout."""
+
+    async def send(self, data: bytes, timeout_s: float) -> None:
+        """Send all of `data`, and wait while the peer has no room."""
+
+    async def send_eof(self) -> None:
+        """End this direction."""
+
+    def close(self) -> None:
+        """Close it. No task may be waiting in it."""
+
+
+class Streams:
+    """The open streams of one owner, who calls `sweep` every `SWEEP_S`. Only trio needs `start_soon`."""
+
+    def __init__(self, start_soon: Callable[..., object], read_bytes: int = READ_BYTES) -> None:
+        self.start_soon = start_soon
+        self.read_bytes = read_bytes
+        self.loop = running_asyncio_loop()
+        self.one_shot = one_shots()
+        self.open: set[SocketStream] = set()
+        if self.loop is not None:
+            say_asyncio()
+
+    def sweep(self, now: float) -> None:
+        """Time out the waits that are due."""
+        for stream in self.open:
+            stream.sweep(now)
+
+    def close(self) -> None:
+        """Close all streams."""
+        for stream in list(self.open):
+            stream.close()
+
+
+class SocketStream:
+    """Implements `Stream` for a non-blocking socket, which it owns. `on_end` is called if the peer ends the stream."""
+
+    def __init__(self, connected: socket.socket, streams: Streams) -> None:
+        with suppress(OSError):  # the first read reports a reset
+            connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        self.socket = connected
+        self.is_ended = False
+        self.on_end: Callable[[], object] | None = None
+        self._streams = streams
+        self._chunks: deque[bytes] = deque()
+        self._size = 0
+        self._error: OSError | None = None
+        self._waiter: OneShot[bool] | None = None
+        self._timeout_s = self._since = 0.0
+        self._is_watched = self._has_read = False
+        streams.open.add(self)
+        self._watch()
+
+    def is_idle(self) -> bool:
+        return not (self.is_ended or self._chunks)
+
+    async def receive(self, timeout_s: float) -> bytes:
+        if not (self._chunks or self.is_ended):
+            self._timeout_s, self._since = timeout_s, time.monotonic()
+            self._waiter = waiter = self._streams.one_shot()
+            if not await waiter and self.is_idle():
+                raise TimeoutError
+        chunks = self._chunks
+        if not chunks:
+            if self._error is not None:
+                raise self._error
+            return b""
+        data = chunks[0] if len(chunks) == 1 else b"".join(chunks)
+        chunks.clear()
+        self._size = 0
+        if not (self._is_watched or self.is_ended):
+            self._watch()
+        return data
+
+    async def send(self, data: bytes, timeout_s: float) -> None:
+        try:
+            sent = self.socket.send(data)
+        except WOULD_BLOCK:
+            sent = 0
+        self._since = time.monotonic()
+        if sent < len(data):
+            with anyio.fail_after(timeout_s):
+                await send_all(self.socket, data[sent:])
+            self._since = time.monotonic()
+
+    async def send_eof(self) -> None:
+        with suppress(OSError):
+            socket.socket.shutdown(self.socket, socket.SHUT_WR)  # a TLS socket's own would forget its keys
+
+    def close(self) -> None:
+        if self in self._streams.open:
+            self._streams.open.remove(self)
+            self.is_ended, self.on_end = True, None
+            self._unwatch()
+            self._wake(in_time=True)
+            anyio.notify_closing(self.socket)
+            self.socket.close()
+
+    def sweep(self, now: float) -> None:
+        """Time out a wait. Also renew the watch: libuv drops it after a reset, which a read with data misses."""
+        if self._waiter is not None and now - self._since >= self._timeout_s:
+            self._wake(in_time=False)
+        if self._has_read and self._is_watched and self._streams.loop is not None:
+            self._has_read = False
+            self._unwatch()
+            self._watch()
+
+    def _watch(self) -> None:
+        self._is_watched = True
+        if self._streams.loop is not None:
+            self._streams.loop.add_reader(self.socket, self._read)
+        else:
+            self._streams.start_soon(self._wait_and_read)
+
+    def _unwatch(self) -> None:
+        if self._is_watched and self._streams.loop is not None:
+            self._streams.loop.remove_reader(self.socket)
+        self._is_watched = False
+
+    async def _wait_and_read(self) -> None:
+        with suppress(anyio.ClosedResourceError):
+            while self._is_watched:
+                await anyio.wait_readable(self.socket)
+                if self._is_watched:
+                    self._read()
+
+    def _read(self) -> None:
+        try:
+            data = receive(self.socket, self._streams.read_bytes)
+        except WOULD_BLOCK:
+            return
+        except OSError as error:
+            data, self._error = b"", error
+        if data:
+            self._chunks.append(data)
+            self._size += len(data)
+            self._has_read = True
+            if self._size >= self._streams.read_bytes and self._waiter is None:
+                self._unwatch()
+        else:
+            self.is_ended = True
+            self._unwatch()
+            if self.on_end is not None:
+                self.on_end()
+        self._wake(in_time=True)
+
+    def _wake(self, *, in_time: bool) -> None:
+        waiter, self._waiter = self._waiter, None
+        if waiter is not None and not waiter.done():
+            waiter.set_result(in_time)

@@ -1,0 +1,190 @@
+"""Gets the picks of other hubs, and returns the outcomes to their circuit breakers.
+
+Each hub on a request's path makes a part of the choice. So a call for picks follows that path, and the last hub issues
+a ticket for each pick. A gateway fetches as many tickets as it has just used, before it needs them. Steady traffic thus
+waits for no hub, and has the shares, probes and canaries of the hubs' own requests.
+"""
+
+import time
+from collections import deque
+from collections.abc import Callable
+
+import anyio
+from anyio.abc import TaskGroup
+from msgspec import structs
+
+from mpreg_client.wire.services import GATEWAY_PICK, GATEWAY_REPORT
+from mpreg_core import MpregError, NotFoundError
+from mpreg_gateway.calls import OUTCOMES_MAX, PICKS_MAX, Outcome, PickCall, Picked, Report, Ticket, ask, decode, encode
+from mpreg_gateway.picker import Pick, Picker
+from mpreg_node.features.requests.breakers import REASON_CHARACTERS_MAX, Result
+from mpreg_node.features.requests.frames import RequestFrame
+from mpreg_node.features.spec import FeatureAccess
+
+PICK_S, NEXT_HOP_SHARE = 3.0, 0.7
+"""Timeout of a call for picks. A hub gives the next one a share of its own time, so that it can still try another."""
+
+HUBS_TRIED_MAX = 3
+
+TICKET_S = 0.5
+"""Lifetime of a fetched ticket. A change at another hub reaches the gateway's requests that much later."""
+
+REPORT_EVERY_S, REPORT_S = 0.05, 3.0
+
+
+class Resolver:
+    """Turns this node's picks into tickets, by asking the next hubs."""
+
+    def __init__(self, picker: Picker, access: FeatureAccess, networks: tuple[str, ...]) -> None:
+        self._picker = picker
+        self._access = access
+        self._networks = networks
+        self._id = access.node.status().node.id
+
+    async def fetch(self, pick: Pick, count: int, avoid: tuple[str, ...] = (), timeout_s: float = PICK_S) -> Picked:
+        """Ask the next hub of a pick for tickets."""
+        assert pick.frame is not None
+        call = PickCall(pick.frame, count, avoid, timeout_s)
+        try:
+            picked: Picked = await ask(self._access, pick.to, GATEWAY_PICK, call, Picked, timeout_s)
+        except NotFoundError:
+            return Picked([], f"{pick.to} runs an older release, or lacks the plugin gateway; upgrade it")
+        except MpregError as error:
+            return Picked([], f"{pick.to} picked no instance: {error.message}", error.code == "timeout")
+        return picked
+
+    async def on_pick(self, payload: bytes) -> bytes:
+        """Answer a `PickCall`. If the next hubs have no instance, pick again without them."""
+        call: PickCall = decode(payload, PickCall)
+        frame, avoid, reason = call.frame, call.avoid, ""
+        if self._id in frame.path or frame.hops_left <= 0:
+            return encode(Picked([], f"routing loop at {self._id}"))
+        frame = structs.replace(frame, path=(*frame.path, self._id), hops_left=frame.hops_left - 1)
+        for _ in range(HUBS_TRIED_MAX):
+            with self._access.step():
+                picks = self._picker.pick(frame, avoid, call.count)
+            if isinstance(picks, str):
+                return encode(Picked([], reason or picks))
+            picked = await self._resolve(picks, call.avoid, call.timeout_s * NEXT_HOP_SHARE)
+            if picked.tickets:
+                return encode(picked)
+            avoid, reason = (*avoid, *dict.fromkeys(pick.key for pick in picks)), picked.reason
+        return encode(Picked([], reason))
+
+    async def _resolve(self, picks: list[Pick], avoid: tuple[str, ...], timeout_s: float) -> Picked:
+        """Return the tickets in the order of the picks, so that any first part of them has the right shares."""
+        tickets: dict[Pick, deque[Ticket]] = {}
+        reasons = [""]
+        host = self._access.node.status().node.routing.rpartition(":")[0].strip("[]")
+
+        async def resolve(pick: Pick, count: int) -> None:
+            if pick.endpoint:
+                found = [Ticket(pick.service, pick.key, pick.endpoint, self._id, host, self._networks)] * count
+            else:
+                picked = await self.fetch(pick, count, avoid, timeout_s)
+                found = picked.tickets
+                reasons[0] = picked.reason or reasons[0]
+            own = ((self._id, pick.service, pick.key),) if pick.is_tracked else ()
+            tickets[pick] = deque(structs.replace(it, breakers=(*own, *it.breakers)) for it in found)
+
+        async with anyio.create_task_group() as tasks:
+            for pick in dict.fromkeys(picks):
+                tasks.start_soon(resolve, pick, picks.count(pick))
+        return Picked([tickets[pick].popleft() for pick in picks if tickets[pick]], reasons[0])
+
+    def on_report(self, origin: str, payload: bytes) -> bytes:
+        """Answer a `Report`."""
+        report: Report = decode(payload, Report)
+        with self._access.step():
+            self._picker.record(origin, report.outcomes)
+        return encode(None)
+
+
+class Stock:
+    """The tickets of one flow, each with its expiry, and the times of the flow's latest requests."""
+
+    def __init__(self) -> None:
+        self.tickets: deque[tuple[float, Ticket]] = deque()
+        self.requests: deque[float] = deque(maxlen=PICKS_MAX)
+        self.waiting = 0
+        self.fetched: anyio.Event | None = None  # set while a fetch is running
+        self.failure: Picked | None = None  # of the last fetch
+
+
+class Tickets:
+    """A gateway's prefetched tickets, and its outcomes that are not reported yet. `on_lost` counts lost outcomes."""
+
+    def __init__(
+        self, resolver: Resolver, access: FeatureAccess, tasks: TaskGroup, on_lost: Callable[[int], None]
+    ) -> None:
+        self._resolver = resolver
+        self._access = access
+        self._tasks = tasks
+        self._on_lost = on_lost
+        self._stocks: dict[tuple[str, RequestFrame | None], Stock] = {}
+        self._outcomes: dict[str, list[Outcome]] = {}  # by node
+
+    async def take(self, pick: Pick, avoid: tuple[str, ...]) -> Ticket | Picked:
+        """Return a ticket of the pick's next hub, or its response without one. A retry gets a fresh one."""
+        if avoid:
+            picked = await self._resolver.fetch(pick, 1, avoid)
+            return picked.tickets[0] if picked.tickets else picked
+        flow, now = (pick.to, pick.frame), time.monotonic()
+        stock = self._stocks.get(flow) or self._stocks.setdefault(flow, Stock())
+        stock.requests.append(now)
+        while stock.requests[0] < now - TICKET_S / 2:
+            stock.requests.popleft()
+        while stock.tickets and stock.tickets[0][0] < now:
+            stock.tickets.popleft()
+        while not stock.tickets:
+            stock.waiting += 1
+            try:
+                await self._refill(stock, pick).wait()
+            finally:
+                stock.waiting -= 1
+            if stock.failure is not None and not stock.tickets:
+                return stock.failure
+        _, ticket = stock.tickets.popleft()
+        if len(stock.tickets) < len(stock.requests) // 2:
+            self._refill(stock, pick)
+        return ticket
+
+    def _refill(self, stock: Stock, pick: Pick) -> anyio.Event:
+        if stock.fetched is None:
+            stock.fetched = anyio.Event()
+            self._tasks.start_soon(self._fetch, stock, pick, stock.fetched)
+        return stock.fetched
+
+    async def _fetch(self, stock: Stock, pick: Pick, fetched: anyio.Event) -> None:
+        picked = await self._resolver.fetch(pick, min(PICKS_MAX, max(stock.waiting, len(stock.requests))))
+        expires = time.monotonic() + TICKET_S
+        stock.tickets.extend((expires, ticket) for ticket in picked.tickets)
+        stock.failure, stock.fetched = None if picked.tickets else picked, None
+        fetched.set()
+
+    def report(self, ticket: Ticket, result: Result, message: str, took_ns: int, *, is_sample: bool) -> None:
+        """Queue an outcome for the breakers of a ticket. A refused connection says nothing about the hubs between."""
+        for node, service, key in ticket.breakers:
+            if result == "refused" and node != ticket.hub:
+                continue
+            if node not in self._outcomes:
+                self._outcomes[node] = []
+                self._tasks.start_soon(self._send, node)
+            if len(self._outcomes[node]) < OUTCOMES_MAX:
+                self._outcomes[node].append((service, key, result, message[:REASON_CHARACTERS_MAX], took_ns, is_sample))
+            else:
+                self._on_lost(1)
+
+    async def _send(self, node: str) -> None:
+        await anyio.sleep(REPORT_EVERY_S)
+        outcomes = self._outcomes.pop(node)
+        try:
+            await ask(self._access, node, GATEWAY_REPORT, Report(outcomes), None, REPORT_S)
+        except MpregError:
+            self._on_lost(len(outcomes))
+
+    def sweep(self, now: float) -> None:
+        """Forget the flows without recent requests."""
+        for flow, stock in list(self._stocks.items()):
+            if stock.fetched is None and stock.requests[-1] < now - TICKET_S:
+                del self._stocks[flow]

@@ -1,0 +1,57 @@
+"""The node's side of a plugin's listener, such as DNS: the shared catalog cache, a health check and counters."""
+
+from collections.abc import AsyncIterator, Callable, Mapping
+from contextlib import asynccontextmanager
+from dataclasses import dataclass
+
+import anyio
+
+from mpreg_client.runtime.teardown import only
+from mpreg_core.api.node import Check, NodeApi
+from mpreg_core.names import Endpoint
+from mpreg_node.api.catalog_cache import CatalogCache
+from mpreg_node.api.running_node import RunningNode
+from mpreg_node.kernel.context import CounterKey
+
+FIRST_READ_S = 1.0
+"""Time that a starting listener waits for the catalog. If that takes longer, its first queries fail."""
+
+
+@dataclass(slots=True)
+class Listener:
+    """A running listener. It sets `endpoint` once it is bound, and `counters` to the source of its metrics."""
+
+    catalog: CatalogCache
+    endpoint: Endpoint | None = None
+    counters: Callable[[], Mapping[CounterKey, float]] = dict
+
+    def check(self, others: Mapping[str, Check]) -> Check:
+        """Return its health: degraded while its answers are incomplete, unhealthy while it has none."""
+        catalog, details = self.catalog, {"listening": str(self.endpoint or ""), "services": len(self.catalog.services)}
+        if catalog.is_stale:
+            return Check("unhealthy", {**details, "reasons": [f"the catalog is stale: {catalog.error}"]})
+        if catalog.unreachable:
+            reason = f"the catalog is incomplete: no response from {', '.join(catalog.unreachable[:8])}"
+            return Check("degraded", {**details, "reasons": [reason]})
+        return Check("healthy", details)
+
+
+@asynccontextmanager
+async def listening(node: NodeApi, name: str) -> AsyncIterator[Listener]:
+    """Follow the catalog, and report the listener as the health check `name`.
+
+    Until the service has reported its start, the node overrides that check: see `RunningNode.outages`.
+    """
+    assert isinstance(node, RunningNode)
+    listener = Listener(node.catalog_cache)
+    try:
+        async with anyio.create_task_group() as tasks:
+            tasks.start_soon(listener.catalog.run)
+            with anyio.move_on_after(FIRST_READ_S):
+                await listener.catalog.sweep()
+            node.listeners[name] = listener
+            yield listener
+            tasks.cancel_scope.cancel()
+    except Exception as group:
+        error = only(group) or group
+        raise error from error.__cause__

@@ -1,0 +1,107 @@
+"""The gateway and the listeners' catalog keep a healthy application through drains, reloads and upgrades."""
+
+import anyio
+import pytest
+from http_peers import response
+from msgspec import structs
+from real_nodes import until
+
+from mpreg_client.wire.services import GATEWAY_PICK
+from mpreg_core import NotFoundError
+from mpreg_gateway import proxy, tickets
+from mpreg_node.api import catalog_cache, instance_fetch
+
+pytestmark = pytest.mark.anyio
+
+DNS = {"dns": {"port": 0}}
+ELSEWHERE = {"application_networks": ["192.0.2.0/24"]}
+
+
+def listed(it):
+    service = it.gateway.api.catalog_cache.services.get("web")
+    return [(each.node, each.status) for each in service.instances] if service is not None else []
+
+
+@pytest.mark.parametrize("hubs", [{}, ELSEWHERE], ids=["direct", "hubs"])
+@pytest.mark.parametrize("holder", ["r", "l"], ids=["at it", "below it"])
+async def test_a_draining_hub_that_nobody_can_replace_still_serves(site, holder, hubs):
+    async with site() as it:
+        top = await it.node("g", "global", "eu", gateway={}, options=DNS, hubs=hubs)
+        regional = await it.node("r", "regional", "us", above=top)
+        if holder == "l":
+            await it.node("l", "local", "us", above=regional)
+        await it.application("web-1", it.nodes[holder])
+        await regional.api.drain()
+        await until(lambda: any(each.member.draining for each in top.api.members()))
+        await top.api.catalog_cache.refresh("web")
+        assert ((await it.ask()).status, listed(it)) == (200, [(holder, "healthy")])
+
+
+@pytest.mark.parametrize("successor", ["g", "r2"], ids=["global", "second regional"])
+async def test_a_regional_hub_hands_its_applications_to_a_hub_of_its_region_in_the_global_pool(site, successor):
+    async with site() as it:
+        top = await it.node("g", "global", "us" if successor == "g" else "eu", gateway={}, options=DNS)
+        if successor == "r2":
+            await it.node("r2", "regional", "us", above=top)
+        regional = await it.node("r", "regional", "us", above=top)
+        await it.application("web-1", regional)
+        await until(lambda: listed(it) and successor in {each.member.id for each in regional.api.members()})
+        statuses = set()
+        top.api.catalog_cache.observers.append(lambda _: statuses.add(tuple(status for _, status in listed(it))))
+        await regional.finish(10)
+        assert [each.home for each in it.nodes[successor].api.clusters()] == ["r"]
+        await until(lambda: listed(it) == [(successor, "healthy")])
+        await regional.leave()
+        assert ((await it.ask()).status, statuses) == (200, {("healthy",)})
+
+
+async def test_a_request_is_held_longer_after_a_hub_has_left(site, monkeypatch):
+    monkeypatch.setattr(proxy, "GONE_NS", 0)
+    monkeypatch.setattr(proxy, "LOST_NS", 600 * 10**9)
+    for module in (proxy, catalog_cache):
+        monkeypatch.setattr(module, "MOVING_S", 600)
+    async with site() as it:
+        top = await it.node("g", "global", "eu", gateway={})
+        regional = await it.node("r", "regional", "us", above=top)
+        await it.application("web-1", regional)
+        client = await it.client()
+        assert (await client.ask()).status == 200
+        await regional.leave()
+        await until(top.api.catalog_cache.are_nodes_moving)
+        await client.send(b"GET / HTTP/1.1\r\nHost: web.service.mpreg\r\n\r\n")
+        await until(lambda: top.api.remaining().requests)
+        await it.application("web-2", top)
+        assert (await client.read()).body == b"web-2"
+
+
+async def test_a_reload_of_another_listener_keeps_the_requests_in_flight(site):
+    may_respond = anyio.Event()
+
+    async def slow(peer, request):
+        await may_respond.wait()
+        await peer.send(response(200))
+
+    async with site("own") as it:
+        it.app.handle, client, config = slow, await it.client(), it.gateway._config
+        await client.send(b"GET / HTTP/1.1\r\nHost: web.service.mpreg\r\n\r\n")
+        await until(lambda: it.gateway.api.remaining().requests)
+        plugins = structs.replace(config.plugins, options={**config.plugins.options, **DNS})
+        it.gateway.change(structs.replace(config, plugins=plugins))
+        await until(lambda: "dns" in it.gateway.served)
+        may_respond.set()
+        assert (await client.read("GET")).status == 200
+
+
+async def test_a_hub_of_an_older_release_is_named(site, monkeypatch, caplog):
+    async def ask(access, node, service, *more):
+        assert service == GATEWAY_PICK
+        raise NotFoundError("no handler")
+
+    async with site("direct") as it:
+        monkeypatch.setattr(instance_fetch, "has_tables", lambda member: False)
+        monkeypatch.setattr(tickets, "ask", ask)
+        for _ in range(2):
+            (found,) = await it.gateway.api.services("web")
+            assert [each.output for each in found.instances] == ["g runs an older release, which reports no endpoints"]
+        assert [getattr(each, "event", "") for each in caplog.records].count("EndpointsUnknown") == 1
+        assert b"g runs an older release" in (await it.ask()).body
