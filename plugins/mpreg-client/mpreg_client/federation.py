@@ -325,6 +325,7 @@ class Federation(MessagesApi, ABC):
         :returns: a context manager that yields the `Lease`.
         :raises ExistsError: no permit became free within `timeout`.
         :raises LeaseLostError: the permit was lost while the body ran.
+        :raises RequestTimeoutError: no hub responded within `timeout`.
         :raises InvalidInputError: this task or thread already holds all permits.
 
         Example::

@@ -11,8 +11,8 @@ import anyio
 
 from mpreg_client.leases import Lease, held
 from mpreg_client.state import KeyValueBase
-from mpreg_core.api.state import Scope
-from mpreg_core.errors import ExistsError, LeaseLostError
+from mpreg_core.api.state import Scope, StateChange
+from mpreg_core.errors import ExistsError, LeaseLostError, MpregError, RequestTimeoutError
 
 SEMAPHORES = "mpreg.semaphores/"
 """Prefix of the keys of semaphores. The name follows, then the number of a permit, or `LINE`."""
@@ -20,8 +20,8 @@ SEMAPHORES = "mpreg.semaphores/"
 LINE = "line"
 """Key of the wait queue. It sorts after all numbers, so a watch has listed all permits when it yields this key."""
 
-TAKE_S = 0.5
-"""Time for which the next program waits for a permit that looks free, before it tries another one."""
+RELIST_S = 0.5
+"""Time after which the permits are listed again, if one looked free and was taken. A watch may miss a brief holder."""
 
 
 @asynccontextmanager
@@ -42,7 +42,10 @@ async def place(
                     with anyio.CancelScope(deadline=end):
                         await _take(keys, prefix, most, scope, make, tried)
     except ExistsError:
+        trouble = _no_answer(tried[-1], name) if tried else None
         await _give_back(tried)
+        if trouble is not None:
+            raise trouble from None
         message = f"all {most} permits of the semaphore are taken" if most > 1 else "the semaphore is taken"
         raise ExistsError(message, where=name) from None
     except BaseException:
@@ -57,19 +60,34 @@ async def _take(
 ) -> None:
     """Acquire the first free permit. It is then the last one in `tried`."""
     places = [f"{prefix}{number}" for number in range(most)]
-    free, is_complete = set(places), False
-    async for change in keys.watch_prefix(prefix, scope=scope):
-        (free.add if change.entry is None else free.discard)(change.key)
-        is_complete = is_complete or change.key == prefix + LINE
-        for key in places if is_complete else ():
-            if key in free:
-                await _give_back(tried)
-                tried.append(make(key))
-                with anyio.move_on_after(TAKE_S):
-                    await tried[-1].take()
-                if tried[-1].token:
-                    return
-                free.discard(key)  # this hub had not heard yet that somebody has it
+    while True:
+        free, is_complete, relist_at = set(places), False, inf
+        changes = keys.watch_prefix(prefix, scope=scope)
+        while change := await _next_change(changes, relist_at):
+            (free.add if change.entry is None else free.discard)(change.key)
+            is_complete = is_complete or change.key == prefix + LINE
+            for key in places if is_complete else ():
+                if key in free:
+                    await _give_back(tried)
+                    tried.append(make(key))
+                    await tried[-1].take(0)
+                    if tried[-1].token:
+                        return
+                    free.discard(key)  # this hub had not heard yet that somebody has it
+                    relist_at = anyio.current_time() + RELIST_S
+
+
+async def _next_change(changes: AsyncIterator[StateChange], deadline: float) -> StateChange | None:
+    with anyio.CancelScope(deadline=deadline):
+        return await anext(changes)
+    return None
+
+
+def _no_answer(permit: Lease, name: str) -> MpregError | None:
+    """Return why the pool did not say whether a permit is free. None if it said that the permit is taken."""
+    if isinstance(permit.trouble, ExistsError):
+        return None
+    return permit.trouble or RequestTimeoutError("a permit looks free, but the pool did not answer in time", where=name)
 
 
 async def _give_back(tried: list[Lease]) -> None:

@@ -1,12 +1,15 @@
 """Semaphores and barriers between real programs."""
 
+from itertools import count
+
 import anyio
 import pytest
 from real_nodes import port_of
 
 from mpreg_client import Client, semaphores
 from mpreg_client.barriers import BARRIERS, GATE
-from mpreg_core.errors import ExistsError, InvalidInputError, LeaseLostError, RequestTimeoutError
+from mpreg_client.hub_keys import HubKeys
+from mpreg_core.errors import ExistsError, InvalidInputError, LeaseLostError, NoQuorumError, RequestTimeoutError
 
 pytestmark = pytest.mark.anyio
 on_one_backend = pytest.mark.parametrize("anyio_backend", ["asyncio"])
@@ -127,3 +130,50 @@ async def test_whoever_is_cut_off_while_it_is_next_waits_again(node, monkeypatch
     monkeypatch.setattr(semaphores, "_take", take)
     async with hub, Client(port_of(hub)) as one, one.semaphore("db", 1, scope="pool", timeout=9):
         assert len(tries) == 2
+
+
+def before_permits(monkeypatch, act):
+    """Run `act(number of the attempt)` before each attempt of a client to take a permit."""
+    take, attempts = HubKeys.take, count(1)
+
+    async def delayed(keys, key, *args, **options):
+        if not key.endswith(semaphores.LINE):
+            await act(next(attempts))
+        return await take(keys, key, *args, **options)
+
+    monkeypatch.setattr(HubKeys, "take", delayed)
+
+
+@on_one_backend
+async def test_a_free_permit_is_acquired_from_a_slow_pool(node, monkeypatch):
+    hub = node("hub", "local", "us")
+    before_permits(monkeypatch, lambda _: anyio.sleep(0.6))
+    async with hub, Client(port_of(hub)) as one, one.semaphore("db", 1, scope="pool", timeout=20) as permit:
+        assert permit.token
+
+
+@on_one_backend
+async def test_a_permit_is_tried_again_if_the_watch_misses_its_holder(node, monkeypatch):
+    hub = node("hub", "local", "us")
+
+    async def hold_unseen(attempt):  # gossip may deliver only a key's final state
+        if attempt == 1:
+            raise ExistsError("another program holds it")
+
+    before_permits(monkeypatch, hold_unseen)
+    async with hub, Client(port_of(hub)) as one, one.semaphore("db", 1, scope="pool", timeout=20) as permit:
+        assert permit.token
+
+
+@on_one_backend
+async def test_a_pool_that_does_not_decide_is_not_reported_as_a_taken_semaphore(node, monkeypatch):
+    hub = node("hub", "local", "us")
+
+    async def refuse(_):
+        raise NoQuorumError("the pool has no quorum")
+
+    before_permits(monkeypatch, refuse)
+    async with hub, Client(port_of(hub)) as one:
+        await one.state.put("ready", 1, scope="pool", consistency="linearizable")
+        with pytest.raises(NoQuorumError):
+            await one.semaphore("db", 1, scope="pool", timeout=2).__aenter__()
