@@ -122,6 +122,19 @@ def test_a_file_that_is_too_big_is_refused(tmp_path: Path) -> None:
     assert read_file(path) == (None, {})
 
 
+def test_a_replacement_character_in_valid_utf_8_is_text(tmp_path: Path) -> None:
+    path = tmp_path / "hub.yaml"
+    path.write_text('city: Z\ufffdrich\nescaped: "\\ufffd"\n', encoding="utf-8")
+    assert read_file(path)[0] == {"city": "Z\ufffdrich", "escaped": "\ufffd"}
+
+
+def test_half_of_a_surrogate_pair_is_refused(tmp_path: Path) -> None:
+    path = tmp_path / "hub.json"
+    path.write_text('{"a": "\\ud83d"}')
+    with pytest.raises(ConfigProblems, match="expected UTF-8 text"):
+        read_file(path)
+
+
 def test_a_file_that_is_no_text_is_refused_with_its_line(tmp_path: Path) -> None:
     path = tmp_path / "binary.yaml"
     path.write_bytes(b"a: 1\nb: \xff\xfe")

@@ -15,7 +15,7 @@ from pathlib import Path as FilePath
 
 import yaml
 
-from mpreg_core.text_files import NOT_DECODED, read_text_file
+from mpreg_core.text_files import NOT_DECODED, decode_text, read_file_bytes
 from mpreg_node.config.problems import ConfigProblems, Layer, Origin, Path, Problem, dotted
 
 BYTES_MAX = 1024 * 1024
@@ -29,6 +29,9 @@ _HARMLESS = re.compile(r".{0,2}|<[a-z ]+>")  # a mark, or the parser's own name 
 _TAGGED = "tags are not allowed; a string that begins with ! needs quotes"
 _TOO_DEEP = f"nested deeper than {DEPTH_MAX} levels"
 _NOT_DECODED = "expected UTF-8 text, got other bytes"
+_LOST = "\ufdd0"
+"""A noncharacter that marks bytes of an unknown encoding. U+FFFD cannot: it is valid in a UTF-8 file."""
+
 _TAB_INDENT = re.compile(r"^ *\t[ \t]*(?=[^\s#])|\\\t", re.MULTILINE)
 """Tabs that are no mere separators: those that indent, and the escape of a tab."""
 
@@ -92,10 +95,12 @@ def read_file(
     A no-break space counts as a space. A value for which `is_verbatim` is true keeps it, as YAML says.
     """
     try:
-        text = read_text_file(path, BYTES_MAX)
+        raw = read_file_bytes(path, BYTES_MAX)
     except OSError as error:
         raise ConfigProblems([Problem(str(path), 0, "", f"cannot be read: {error.strerror or error}")]) from error
-    strict = None
+    text, strict = decode_text(raw), None
+    if text.count(NOT_DECODED) > raw.count(NOT_DECODED.encode()):
+        text = text.replace(NOT_DECODED, _LOST)
     if NO_BREAK_SPACE in text:
         with suppress(ConfigProblems):
             strict = read_text(text, str(path))
@@ -217,7 +222,7 @@ class _Reader:
         text: str = node.value
         if not text.isascii():  # JSON escapes a character above U+FFFF as two surrogates
             text = text.encode("utf-16", "surrogatepass").decode("utf-16", "replace")
-            if NOT_DECODED in text:
+            if _LOST in text or text.count(NOT_DECODED) > node.value.count(NOT_DECODED):
                 self._problem(node, (), _NOT_DECODED)
         return text
 
