@@ -47,6 +47,15 @@ def pytest_runtestloop() -> None:
     gc.enable()
 
 
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_setup() -> None:
+    """Run a collection that is half due before the test. Within it, a pause of up to seconds would expire timeouts."""
+    for generation in (2, 1, 0):
+        if 2 * gc.get_count()[generation] >= gc.get_threshold()[generation] > 0:
+            gc.collect(generation)
+            return
+
+
 @pytest.fixture
 def no_collector() -> Generator[None]:
     """Only what nothing refers to is freed. In a real node, old garbage with a cycle may stay for hours."""
