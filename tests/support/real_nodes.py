@@ -6,6 +6,7 @@ from zlib import crc32
 
 import anyio
 import pytest
+from free_ports import free_ports
 
 from mpreg_core.units import NS_PER_MS
 
@@ -104,6 +105,11 @@ def node(plugins, tmp_path, monkeypatch):
         return made
 
     return make
+
+
+def lasting_ports():
+    """The `network` of a node that stops and starts again. Meanwhile, another process could take a port chosen by 0."""
+    return dict(zip(("gossip_port", "membership_port", "consensus_port", "routing_port"), free_ports(4), strict=True))
 
 
 def port_of(node):

@@ -6,6 +6,7 @@ from types import SimpleNamespace
 
 import anyio
 import pytest
+from real_nodes import lasting_ports
 
 from mpreg_core import MergePolicySpec, hookimpl
 from mpreg_core.api.clusters import Cluster
@@ -486,7 +487,7 @@ async def test_a_strategy_that_raises_when_it_is_created_is_named_with_the_line(
 
 
 async def test_an_error_of_the_body_comes_out_unwrapped_and_everything_is_closed(node):
-    g = node("g", "global", "us")
+    g = node("g", "global", "us", network=lasting_ports())
     with pytest.raises(ZeroDivisionError):
         async with g:
             raise ZeroDivisionError

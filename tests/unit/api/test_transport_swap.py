@@ -8,7 +8,7 @@ import anyio
 import pytest
 from bus import Bus, riding
 from msgspec import structs
-from real_nodes import until
+from real_nodes import lasting_ports, until
 
 from mpreg_core import ConflictError, ForbiddenError, InvalidInputError, UnavailableError
 from mpreg_node import ConfigProblems
@@ -38,7 +38,7 @@ class Three:
     async def start(self, name, plugins=None, **more):
         """On the ports that it had before, with all plugins or with these."""
         known = self._runners[name].endpoints if name in self._runners else {}
-        ports = {f"{plane}_port": endpoint.port for plane, endpoint in known.items()}
+        ports = {f"{plane}_port": endpoint.port for plane, endpoint in known.items()} or lasting_ports()
         place = ("g", "global", "g") if name == "g" else (name, "regional", name, self._runners["g"])
         self._runners[name] = self._make(*place, **{"tiers": {}, "network": ports, **more})
         self._runners[name]._plugins = plugins or self._runners[name]._plugins

@@ -10,7 +10,7 @@ import anyio
 import pytest
 from cancelling import each_run, ways_to_cancel
 from msgspec import structs
-from real_nodes import port_of, until
+from real_nodes import lasting_ports, port_of, until
 
 from mpreg_client import Client, until_stopped
 from mpreg_client.link import Link
@@ -664,7 +664,7 @@ async def test_a_program_that_has_lost_its_only_hub_says_so_and_that_it_is_back(
                 task_status.started(scope)
                 await anyio.sleep_forever()
 
-    hub = node("hub", "local", "us")
+    hub = node("hub", "local", "us", network=lasting_ports())
     async with anyio.create_task_group() as tasks:
         scope = await tasks.start(run, hub)
         async with Client(port_of(hub)) as client:

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import anyio
 import pytest
-from real_nodes import port_of, until
+from real_nodes import lasting_ports, port_of, until
 
 from mpreg_client import Client
 from mpreg_client import registrations as registered
@@ -154,7 +154,7 @@ def test_every_read_is_a_service_that_a_node_has():
 async def test_a_cluster_is_registered_again_if_its_hub_lost_it(node, monkeypatch):
     monkeypatch.setattr(registered, "LOOK_S", 0.01)
     shop = Cluster(id="shop", services=("pay",), endpoints=("http://127.0.0.1:9/",))
-    first, ends, ended = node("hub", "local", "us"), anyio.Event(), anyio.Event()
+    first, ends, ended = node("hub", "local", "us", network=lasting_ports()), anyio.Event(), anyio.Event()
 
     async def live(*, task_status):
         async with first:

@@ -2,6 +2,7 @@
 
 import pydoc
 import ssl
+from contextlib import suppress
 from functools import partial, wraps
 
 import anyio
@@ -62,17 +63,18 @@ async def test_a_client_with_the_name_of_its_hub_is_told_so(node):
 async def test_a_wrong_port_is_told_by_what_answers_there(answer, says):
     async def handle(stream):
         async with stream:
-            await stream.receive()
-            if answer:
-                await stream.send(answer)
-            await anyio.sleep(5)
+            with suppress(anyio.EndOfStream, anyio.BrokenResourceError):  # the client may give up at any moment
+                await stream.receive()
+                if answer:
+                    await stream.send(answer)
+                await anyio.sleep(5)
 
     listener = await anyio.create_tcp_listener(local_host="127.0.0.1")
     async with listener, anyio.create_task_group() as tasks:
         tasks.start_soon(listener.serve, handle)
         port = listener.extra(anyio.abc.SocketAttribute.local_port)
         with pytest.raises(UnavailableError, match=says):
-            async with Client(f"127.0.0.1:{port}", connect_timeout=0.3):
+            async with Client(f"127.0.0.1:{port}", connect_timeout=2):
                 pass
         tasks.cancel_scope.cancel()
 

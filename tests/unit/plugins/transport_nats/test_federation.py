@@ -9,7 +9,7 @@ import anyio
 import pytest
 from free_ports import free_ports
 from nats_servers import NatsServer, nats_server
-from real_nodes import node, plugins, until
+from real_nodes import lasting_ports, node, plugins, until
 
 from mpreg_core import MemberChanged, MpregError, UnavailableError
 
@@ -151,7 +151,7 @@ async def test_a_pool_moves_to_nats_and_back_one_member_after_the_other(node, na
 
     async def run(name, tiers, *, task_status):
         known = runners[name].endpoints if name in runners else {}
-        ports = {f"{plane}_port": endpoint.port for plane, endpoint in known.items()}
+        ports = {f"{plane}_port": endpoint.port for plane, endpoint in known.items()} or lasting_ports()
         place = ("g", "global", "g") if name == "g" else (name, "regional", name, runners["g"])
         runners[name] = node(*place, security=KEYS, tiers=tiers, network=ports)
         ends[name], tasks_end[name] = anyio.Event(), anyio.Event()
