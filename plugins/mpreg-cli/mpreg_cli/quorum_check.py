@@ -16,20 +16,24 @@ class Pool(NamedTuple):
 
 
 class NodeHealth(NamedTuple):
-    """A snapshot of a node. `started` is when its process began, by this machine's clock; `ill` says why it is
-    unhealthy.
+    """A snapshot of a node. `ill` says why it is unhealthy.
+
+    Its process began between `started_min` and `started_max`, by this machine's clock: a response takes time.
     """
 
     id: str
     version: str
-    started: float
+    started_min: float
+    started_max: float
     ill: str
     pools: Mapping[str, Pool]
 
 
 def look(node: NodeHttp) -> NodeHealth:
     """Read a node's health and its pools. Raises `Refused` and `Unreachable`."""
+    asked_at = time.time()
     status = node.get("/api/status")["node"]
+    started_min, started_max = asked_at - status["uptime_seconds"], time.time() - status["uptime_seconds"]
     health = node.get("/health", also=(503,))
     checks = {name: check["details"] for name, check in health["checks"].items() if check["status"] != "healthy"}
     reasons = [reason for details in checks.values() for reason in details.get("reasons", ())]
@@ -42,7 +46,7 @@ def look(node: NodeHttp) -> NodeHealth:
     }
     is_well = health["status"] == "healthy"
     ill = "" if is_well else f"it is {health['status']}: {'; '.join(reasons) or ', '.join(checks) or status['state']}"
-    return NodeHealth(status["id"], status["version"], time.time() - status["uptime_seconds"], ill, pools)
+    return NodeHealth(status["id"], status["version"], started_min, started_max, ill, pools)
 
 
 def weak(now: Mapping[str, Pool], before: Mapping[str, Pool]) -> str:

@@ -21,7 +21,7 @@ from mpreg_cli.render import age, duration
 
 LOOK_S = 0.5
 JITTER_S = 1.0
-"""The start of a process is known to this, because answers take time."""
+"""Allowance for the rounding of a node's uptime, and for drift between its clock and this machine's."""
 
 
 class Update(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -145,7 +145,7 @@ class NodeUpdate:
             waits, problem = "waiting until it responds", ProblemError
             try:
                 now = look(self._node)
-                is_old = old is not None and now.started < old.started + JITTER_S
+                is_old = old is not None and now.started_min < old.started_max + JITTER_S
                 ill = now.ill if must_be_well else ""
                 why = "the command has not restarted it" if is_old else ill or weak(now.pools, usual)
                 if not why:

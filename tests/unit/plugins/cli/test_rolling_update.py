@@ -85,6 +85,22 @@ def nodes(tmp_path, monkeypatch):
     made.server.server_close()
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("slow_path", ["api/status", "health"])
+def test_a_slow_response_does_not_pass_for_a_restart(cli, nodes, slow_path):
+    answer = nodes.answer
+
+    def answer_slowly(name, path):
+        body = answer(name, path)
+        if nodes.order() and path == slow_path:
+            time.sleep(1.1)
+        return body
+
+    nodes.answer = answer_slowly
+    done = cli("rolling-update", nodes.file("echo another >> restarts"))
+    assert "a: after 0.3 s, the command has not restarted it" in done.stderr
+
+
 def test_each_node_is_drained_restarted_and_waited_for(cli, nodes, capfd):
     done = cli("rolling-update", nodes.file())
     assert done.exit_code == 0, done.stderr
