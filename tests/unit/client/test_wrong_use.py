@@ -74,7 +74,7 @@ async def test_a_wrong_port_is_told_by_what_answers_there(answer, says):
         tasks.start_soon(listener.serve, handle)
         port = listener.extra(anyio.abc.SocketAttribute.local_port)
         with pytest.raises(UnavailableError, match=says):
-            async with Client(f"127.0.0.1:{port}", connect_timeout=2):
+            async with Client(f"127.0.0.1:{port}", connect_timeout=0.3):
                 pass
         tasks.cancel_scope.cancel()
 
