@@ -147,3 +147,26 @@ def test_a_voter_that_does_not_return_after_a_blackout_is_missed(engine: str, en
     else:
         pool.add("d")
         assert pool.settles("abd", 80)
+
+
+@pytest.mark.slow_except_first
+@pytest.mark.parametrize(
+    ("shape", "hub", "back", "scope"),
+    [((2, 0), "us-east", "us-east-2", "region"), ((1, 2), "us-east-1", "us-east-1-c2", "pool")],
+)
+@each_engine
+def test_a_voter_that_restarts_while_its_only_hub_is_down_votes_again(engine, shape, hub, back, scope) -> None:
+    fleet = Fleet.of_shape(installed_parts(engine), 1, 1, *shape)
+    world = fleet.world
+    world.run(20)
+    world.crash(hub)
+    world.crash(back)
+    world.run(20)
+    world.start(back)
+    world.run(7)
+    assert world.nodes[back].core.state.upper_stack() is not None
+    ticket = fleet.propose(back, "key", 1, 3, scope)
+    world.run(3)
+    assert world.nodes[back].results[ticket].applied
+    world.start(hub)
+    assert world.run_until(fleet.is_whole, 20) < 20

@@ -137,7 +137,7 @@ class Joiner:
                 uplink.report(None, f"it {uplink.why_lost()}; {self._plan()}")
             if self._attempts >= HOME_TRIES:
                 self._report_silence()
-            self._hello(self._first(), self._others())
+            self._hello(self._first() + self._former_voters(), self._others())
             wait_ns = self._backoff()
         self.due_ns = state.now_ns + round(wait_ns * state.rng.uniform(0.8, 1.2))
 
@@ -234,6 +234,20 @@ class Joiner:
 
     def _first(self) -> tuple[Address, ...]:
         return self._home() + self._state.settings.seeds
+
+    def _former_voters(self) -> tuple[Address, ...]:
+        """Return the other voters of the pool that this node was in before its restart, if its only hub is silent.
+
+        The pool goes on without its hub, and may need this node's vote. Any member can admit it, but checks no limit of
+        children. So none is asked if it may have moved to another hub.
+        """
+        state = self._state
+        if state.upper_stack() is not None or not self.refusal.startswith("no_answer"):
+            return ()
+        if any(hub.hub != state.home_hub and hub.is_usable for hub in self.book.to_join()):
+            return ()
+        pools = (voters for pool, voters in state.remembered.voters.items() if is_pool_id(pool, state.upper))
+        return tuple(voter.address for voters in pools for voter in voters if not voter.leads(state.upper))
 
     def _others(self) -> list[HubSummary]:
         """Return the hubs to contact beside the home hub and the seeds: first none, then candidates, then guides.
