@@ -121,6 +121,7 @@ class Pools:
 
         Without a majority, no voter is removed: the others may be alive behind a partition, and decide.
         """
+        self._failed = [each for each in self._failed if self._age_ns(each) < REAP_AFTER_NS]
         for stack in self._state.lowest_first():
             kept = () if stack.has_majority() else {*stack.counted(), *stack.voters.ids}
             members = {entry.member.id: entry.member for entry in stack.table}

@@ -63,6 +63,8 @@ class RemoteDiagnosis:
     def _poll(self) -> None:
         """Ask the same hub as long as it answers, else the next one."""
         state, above = self._state, self._state.upper_stack()
+        if state.now_ns >= self._fresh_until_ns:
+            self._answer = ()
         if above is not None and state.parent is not None and is_present(above, state.parent):
             self._findings.remote, self._asked = (), None
             return
