@@ -546,7 +546,7 @@ async def test_a_client_whose_token_has_expired_says_so_instead_of_waiting(node)
     hub, issued = node("hub", "local", "us", security=JWT), []
 
     def only_once():
-        issued.append(token("operator", expires_in_s=1 - LEEWAY_S) if not issued else "")
+        issued.append(token("operator", expires_in_s=3 - LEEWAY_S) if not issued else "")
         return issued[-1]
 
     async with hub, Client(port_of(hub), token=only_once) as client:
