@@ -5,7 +5,8 @@ the old connection, however long they take. If a connection breaks, its calls ar
 safe; the others fail.
 
 A frozen hub sends nothing. If the client has other hubs, it soon treats that hub as draining, and retries what is
-idempotent. So a hub that was only slow still answers the rest.
+idempotent. So a hub that was only slow still answers the rest. With one address, the client does the same once a new
+connection gets an answer while the old one stays silent: a firewall or a load balancer has dropped it.
 """
 
 import logging
@@ -172,8 +173,7 @@ class HubConnection:
                 self._calls[link] = calls = HandlerPool(tasks)
                 tasks.start_soon(calls.run)
                 tasks.start_soon(self._ping, link)
-                if self._selector.has_choice:
-                    tasks.start_soon(self._watch, link, calls)
+                tasks.start_soon(self._watch, link, calls)
                 await link.run(tasks, partial(self._on_messages, link, calls, tasks))
         except* BrokenLinkError:
             pass
@@ -276,12 +276,15 @@ class HubConnection:
         arrived.
         """
         heard_at, looks = link.heard_at, 0
-        while looks < LOOKS_MAX:
+        has_other_way = self._selector.has_choice
+        while looks < LOOKS_MAX or not has_other_way:
+            if looks >= LOOKS_MAX:  # a hub that has just woken up answers the ping before the next look
+                has_other_way = await self._selector.welcomes(RETRY_MAX_S)
             await anyio.sleep(LOOK_S)
             if link.left.is_set():
                 return
             if link.heard_at != heard_at:
-                heard_at, looks = link.heard_at, 0
+                heard_at, looks, has_other_way = link.heard_at, 0, self._selector.has_choice
             elif looks or self.room.of(link):
                 looks += 1
                 if looks == 1:

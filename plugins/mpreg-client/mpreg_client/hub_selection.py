@@ -1,6 +1,7 @@
 """Hub selection: the client dials all its hubs at once, and takes the first one that welcomes it."""
 
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from ssl import SSLContext
 
 import anyio
@@ -87,6 +88,14 @@ class HubSelector:
         lasting = [refusal for refusal in refusals if not refusal.retryable]
         self.refused_for_good = len(lasting) == len(self._addresses)
         return found[0] if found else None
+
+    async def welcomes(self, timeout_s: float) -> bool:
+        """True if the first address accepts a new connection in time. That connection is closed again."""
+        with anyio.move_on_after(timeout_s), suppress(MpregError, BrokenLinkError):
+            link = await Link.open(*self._addresses[0], self._name, self._federation, self._fresh_token(), self._tls)
+            await link.close()
+            return True
+        return False
 
     async def shortcut(self, hub: str, at: Endpoint, federation: str) -> Link:
         """Return a link to the hub of a shortcut. Raises `BrokenLinkError`, or the hub's refusal."""

@@ -2,6 +2,7 @@
 
 import socket
 from contextlib import asynccontextmanager, contextmanager
+from copy import copy
 from functools import partial
 
 import anyio
@@ -317,3 +318,28 @@ async def test_a_hub_that_refuses_or_says_something_else_is_no_hub():
     with pytest.raises(BrokenLinkError, match="expected a welcome, got Pong"):
         async with linked(Pong()):
             pass
+
+
+@pytest.mark.parametrize("wakes_up", [False, True], ids=["the connection was dropped", "the hub was frozen"])
+async def test_a_client_with_one_address_moves_only_if_just_its_connection_is_silent(wakes_up):
+    async def ask(port):
+        async with Client(f"127.0.0.1:{port}") as client:
+            await client.request("shop", 1, idempotent=True, timeout=20)
+
+    with listening() as hub:
+        probed, next_one = copy(hub), copy(hub)
+        async with anyio.create_task_group() as tasks:
+            tasks.start_soon(ask, hub.port)
+            await hub.take(ClientWelcome("hub"))
+            with anyio.fail_after(4):
+                await probed.take(ClientWelcome("hub"))
+            with hub.connected, probed.connected:
+                if wakes_up:
+                    hub.say(Pong())
+                with anyio.move_on_after(2) as stayed:
+                    await next_one.take(ClientWelcome("hub"))
+                    with next_one.connected:
+                        await next_one.hear(1)
+                    assert next_one.heard[0].service == "shop"
+                assert stayed.cancelled_caught == wakes_up
+                tasks.cancel_scope.cancel()
