@@ -13,11 +13,12 @@ from itertools import count
 from mpreg_testkit.sim.shrink import fewest
 from mpreg_testkit.sim.watchdog import watched
 from swarm.federation import Violation
-from swarm.plan import ENGINES, Plan, draw
+from swarm.plan import DAY_S, ENGINES, Plan, draw
 from swarm.run import Run
 
 SHRINK_RUNS_MAX = 60
 STUCK_S = 60.0
+IDLE_DAY_TAKES_S = 3_600
 
 
 def replay_command(plan: Plan) -> str:
@@ -59,7 +60,11 @@ def search(arguments: argparse.Namespace) -> int:
     with ProcessPoolExecutor(arguments.jobs, initializer=gc.set_threshold, initargs=(200_000,)) as pool:
         while running or time.monotonic() < end_s:
             while len(running) < arguments.jobs and time.monotonic() < end_s:
-                running.add(pool.submit(report, draw(next(seeds), arguments.engine), arguments.shrink))
+                plan = draw(next(seeds), arguments.engine)
+                if plan.idle_s >= DAY_S and time.monotonic() + IDLE_DAY_TAKES_S > end_s:
+                    print(f"seed {plan.seed} is skipped: it idles for a day, which can take an hour", flush=True)
+                else:
+                    running.add(pool.submit(report, plan, arguments.shrink))
             ended, running = wait(running, return_when=FIRST_COMPLETED)
             done += len(ended)
             for failure in filter(None, (each.result() for each in ended)):

@@ -15,7 +15,9 @@ LAYOUTS = ("hubs:1", "hubs:3", "hubs:3", "hubs:3", "hubs:5", "region:2", "region
 """Global hubs alone; a region with so many local hubs, and the scope `region`; so many regions with a hub each."""
 
 FOR_A_DAY = ("hubs:1", "hubs:3")
-"""The layouts that are small enough to idle for a day. Even that takes minutes."""
+"""The layouts that are small enough to idle for a day. Even that can take an hour."""
+
+DAY_S = 86_400
 
 TROUBLE_S = 20.0
 
@@ -149,7 +151,7 @@ def draw(seed: int, engine: str = "") -> Plan:
         far_s=stream("far").choice((0, 0.02, 0.15)),
         sync_s=stream("sync").choice((0.000_3, 0.003, 0.02)),
         rounds=rounds,
-        idle_s=stream("idle").choices((0, 700, 86_400 if layout in FOR_A_DAY else 0), (480, 19, 1))[0],
+        idle_s=stream("idle").choices((0, 700, DAY_S if layout in FOR_A_DAY else 0), (480, 19, 1))[0],
         settings={name: stream(name).choice(SETTINGS[name]) for name in settings},
         limits={name: stream(name).choice(LIMITS[name]) for name in some("limits", LIMITS, 0, 0.3, 0.7)},
         workloads=tuple(some("workloads", WORKLOADS, 0.2, 0.4, 0.7)),
