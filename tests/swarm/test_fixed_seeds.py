@@ -15,6 +15,10 @@ FAILED_ONCE = (
     (1033, "raft"),  # a pool's own hub started alone with an empty disk: a limit in the manual
     (1036, "quorum"),  # one of two voters lost its disk: a limit in the manual
     (1037, "raft"),  # a restore refused keys from a clock that was far ahead
+    (2000, "quorum"),  # hubs that restarted while their parent was down did not return to their pool
+    (2027, "quorum"),  # a hub kept the findings that it had last sent
+    (3011, "raft"),  # a node kept the failed members of a pool that it had left
+    (3021, "raft"),  # a client with one address stayed on a dropped connection
 )
 """Each seed that ever failed on code that was committed, with its engine."""
 
