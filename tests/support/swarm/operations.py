@@ -51,7 +51,7 @@ def rolling_restart(trouble: Trouble, step: "Step", rng: Random) -> Script:
             hub.stop()
             stopped = trouble.begin(hub, "is stopped for a rolling restart", hub.start)
             yield lambda hub=hub: not hub.is_alive
-            yield log_uniform(rng, 0.1, 5)
+            yield log_uniform(rng, 0.1, 60)  # an update may get stuck, and leave the hub down
             trouble.end(stopped)
             if rng.random() < 0.7 and hub in federation.deciders:
                 yield lambda hub=hub: any(hub.name in each.voters() for each in federation.deciders)
