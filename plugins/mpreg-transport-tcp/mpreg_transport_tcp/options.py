@@ -9,8 +9,8 @@ class TcpOptions(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """Connection settings.
 
     - `tcp_nodelay`: disables Nagle's algorithm (RFC 896). Turn it off only for links that are billed per packet.
-    - `tcp_keepalive`: probes idle connections (RFC 9293, 3.8.4). A vanished host is then detected after two and a half
-      minutes.
+    - `tcp_keepalive`: probes idle connections (RFC 9293, 3.8.4). A vanished host, or a connection that a firewall has
+      dropped, is then detected after about `connection_timeout`.
     - `connection_pooling`: keeps connections open. If it is off, each batch opens a connection and closes it: for
       networks that cut idle connections.
     - `max_connections_per_node`: the connections that every remote host is guaranteed. It may have more while less than

@@ -124,7 +124,8 @@ def tune(connected: socket.socket, options: TcpOptions) -> None:
     connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, options.tcp_nodelay)
     connected.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, options.tcp_keepalive)
     if options.tcp_keepalive:
-        for name, value in (("TCP_KEEPIDLE", 120), ("TCP_KEEPINTVL", 10), ("TCP_KEEPCNT", 3)):
+        every_s = min(max(1, int(options.connection_timeout / 3)), 120)
+        for name, value in (("TCP_KEEPIDLE", every_s), ("TCP_KEEPINTVL", every_s), ("TCP_KEEPCNT", 2)):
             if hasattr(socket, name):
                 connected.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
     if hasattr(socket, "TCP_USER_TIMEOUT"):  # RFC 5482: bytes that nobody takes in for this long end the connection

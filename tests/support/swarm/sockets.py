@@ -68,6 +68,7 @@ class Socket:
         self._error = 0
         self._is_closed = self._is_connected = self._is_shut = self._lingers_not = False
         self._timeout_s = GIVE_UP_S
+        self._keepalive_s = 0
 
     def __enter__(self) -> Self:
         return self
@@ -90,6 +91,8 @@ class Socket:
     def setsockopt(self, level: int, option: int, value: Any) -> None:
         if (level, option) == (socket.IPPROTO_TCP, getattr(socket, "TCP_USER_TIMEOUT", None)):
             self._timeout_s = value / 1000
+        if (level, option) == (socket.IPPROTO_TCP, getattr(socket, "TCP_KEEPIDLE", None)):
+            self._keepalive_s = value
         self._lingers_not |= (level, option) == (socket.SOL_SOCKET, socket.SO_LINGER)
 
     def getsockopt(self, level: int, option: int) -> int:
@@ -212,8 +215,15 @@ class Socket:
         self._peer.fail(number)
 
     def drop(self) -> None:
-        """From now on nothing passes, and neither end is told."""
-        self._is_dropped = self._peer._is_dropped = True
+        """From now on nothing passes, and neither end is told. An idle end finds out by its keepalives."""
+        for end in (self, self._peer):
+            end._is_dropped = True
+            if end._keepalive_s:
+                self._world.later(max(end._keepalive_s, end._timeout_s), end._miss_keepalives)
+
+    def _miss_keepalives(self) -> None:
+        if not self._unsent and not self._is_closed:
+            self.fail(errno.ETIMEDOUT)
 
     def _queue(self, segment: Any) -> None:
         self._unsent.append(segment)

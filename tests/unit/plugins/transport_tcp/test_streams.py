@@ -418,7 +418,7 @@ def test_the_options_reach_the_socket(on: bool) -> None:
                 client.getsockopt(socket.IPPROTO_TCP, option)
                 for option in (socket.TCP_KEEPIDLE, socket.TCP_KEEPINTVL, socket.TCP_KEEPCNT)
             )
-            assert idle_s + every_s * times == 150, "a host that vanished is noticed after two and a half minutes"
+            assert idle_s + every_s * times == 3, "a host that vanished is noticed after about the timeout"
         if hasattr(socket, "TCP_USER_TIMEOUT"):
             assert client.getsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT) == 2_500
 
