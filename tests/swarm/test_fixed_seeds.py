@@ -19,6 +19,7 @@ FAILED_ONCE = (
     (2027, "quorum"),  # a hub kept the findings that it had last sent
     (3011, "raft"),  # a node kept the failed members of a pool that it had left
     (3021, "raft"),  # a client with one address stayed on a dropped connection
+    (19587, "quorum"),  # a dropped idle connection outlasted its timeout: a limit in the manual
 )
 """Each seed that ever failed on code that was committed, with its engine."""
 
