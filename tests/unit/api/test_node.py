@@ -520,6 +520,7 @@ async def test_a_policy_of_a_plugin_merges_the_keys_of_a_node(node, plugins):
 
 @pytest.mark.slow
 @on_one_backend
+@pytest.mark.usefixtures("virtual_clock")
 async def test_the_last_of_two_thousand_services_is_discovered_at_the_top_and_at_a_leaf(node):
     async with tree(node) as (g, _, local, c):
         for number in range(60):

@@ -118,6 +118,7 @@ def test_a_file_that_cannot_be_written_is_told_at_the_start_and_once_later(audit
 
 
 @pytest.mark.anyio
+@pytest.mark.usefixtures("virtual_clock")
 async def test_the_service_writes_at_once_and_misses_no_answer_when_it_stops(node, service, file):
     node.hangs = True
     headers = {"authorization": "Bearer ann/operator"}
