@@ -11,24 +11,32 @@ FAILED_ONCE = (
     (3, "raft"),  # a waiter of an embedded node spun at its timeout
     (12, "quorum"),  # a deregistration missed an earlier registration at another hub
     (1008, "quorum"),  # a hub retried a refused write in a busy loop
-    (1029, "raft"),  # nobody missed a voter that did not return after a blackout
+    (1029, "raft", "slow_machines"),  # nobody missed a voter that did not return after a blackout
     (1033, "raft"),  # a pool's own hub started alone with an empty disk: a limit in the manual
-    (1036, "quorum"),  # one of two voters lost its disk: a limit in the manual
-    (1037, "raft"),  # a restore refused keys from a clock that was far ahead
+    (1036, "quorum", "slow_machines"),  # one of two voters lost its disk: a limit in the manual
+    (1037, "raft", "slow_machines"),  # a restore refused keys from a clock that was far ahead
     (2000, "quorum"),  # hubs that restarted while their parent was down did not return to their pool
     (2027, "quorum"),  # a hub kept the findings that it had last sent
-    (3011, "raft"),  # a node kept the failed members of a pool that it had left
-    (3021, "raft"),  # a client with one address stayed on a dropped connection
+    (3011, "raft", "slow_machines"),  # a node kept the failed members of a pool that it had left
+    (3021, "raft", "slow_machines"),  # a client with one address stayed on a dropped connection
+    (7110, "quorum"),  # in 0.2.0, permits stayed taken while nobody held them
     (19587, "quorum"),  # a dropped idle connection outlasted its timeout: a limit in the manual
+    (31217, "quorum"),  # in 0.2.0, a rolling restart stopped the engine
+    (37604, "quorum"),  # in 0.2.0, a write that had timed out overwrote later ones
 )
-"""Each seed that ever failed on code that was committed, with its engine."""
+"""Each seed that ever failed on code that was committed, with its engine, and the parts that its plan lacked then."""
+
+
+def as_it_failed(seed, engine, *without):
+    plan = draw(seed, engine)
+    return plan.keeping(set(plan.parts) - set(without))
 
 
 @pytest.mark.slow_except_first
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize(
     "plan",
-    [draw(*each) for each in (*((seed,) for seed in FIXED), *FAILED_ONCE)],
+    [*map(draw, FIXED), *(as_it_failed(*each) for each in FAILED_ONCE)],
     ids=lambda it: f"{it.seed}-{it.engine}",
 )
 def test_all_checks_hold(plan):

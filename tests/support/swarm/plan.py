@@ -142,6 +142,9 @@ def draw(seed: int, engine: str = "") -> Plan:
             moment = rng.randrange(3 * rounds)
             at_s = stream(f"moment/{moment}").uniform(0, TROUBLE_S - 5) + log_uniform(rng, 0.01, 5)
             steps.append(Step(kind, f"{kind}-{number}", moment % rounds, at_s, log_uniform(rng, 0.3, 30)))
+    if any(step.kind in OPERATIONS for step in steps) and (rng := stream("slow machines")).random() < 0.5:
+        # Operations change the voters. A fault that waits for that, but begins at a random time, mostly misses it.
+        steps.append(Step("pause_at_change", "slow_machines", rng.randrange(rounds), 0, log_uniform(rng, 1, 4)))
     return Plan(
         seed=seed,
         engine=engine,
