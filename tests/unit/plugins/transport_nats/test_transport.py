@@ -106,6 +106,7 @@ async def test_garbage_is_dropped_and_counted(nats_server):
         assert node.stats()["dropped_truncated"] == 2
 
 
+@pytest.mark.usefixtures("virtual_clock")
 async def test_a_second_node_with_the_same_address_says_so_and_waits(nats_server, monkeypatch):
     monkeypatch.setattr(link, "RETRY_S", 0.01)
     async with serving(nats_server.url) as (first, _), serving(nats_server.url) as (_, sink):

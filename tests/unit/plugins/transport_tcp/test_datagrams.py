@@ -129,6 +129,7 @@ async def test_a_closed_port_is_evidence_over_ipv6_too(serve: Any, listen: str, 
         assert one.sink.evidence == [(nobody, "refused")]
 
 
+@pytest.mark.usefixtures("virtual_clock")
 async def test_a_refused_peer_is_reported_once_and_others_are_still_heard(serve: Any) -> None:
     nobody = Endpoint("127.0.0.1", free_ports(1)[0])
     async with serve() as one, serve() as two:
