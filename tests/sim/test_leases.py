@@ -267,6 +267,7 @@ def test_a_resource_that_does_not_check_the_token_is_found(fleet, monkeypatch):
 @pytest.mark.planted
 @pytest.mark.slow
 def test_hubs_that_keep_the_lock_of_a_program_that_is_gone_are_found(fleet, monkeypatch):
+    """It shows only if a holder cannot release the lock, so not with each seed."""
     monkeypatch.setattr(LockLeases, "_left_ns", lambda *_: NEVER_NS)
     with pytest.raises(AssertionError, match=r"taken again and again|and still is"):
-        check(*play(fleet(1, loss=0.01), 1))
+        [check(*play(fleet(seed, loss=0.01), seed)) for seed in range(2, 12)]
