@@ -4,6 +4,7 @@ from random import Random
 
 import pytest
 from seeds import IS_DEEP
+from voting_pools import VotingPool
 
 from mpreg_node.api import vitals
 from mpreg_testkit import Fleet, installed_parts
@@ -136,3 +137,25 @@ def test_a_voter_that_restarts_while_another_is_dead_gives_the_quorum_back(engin
     asked, results = fleet.propose("global-2", "key", 1, 5), world.nodes["global-2"].results
     world.run_until(lambda: asked in results, 6)
     assert results[asked].applied
+
+
+@pytest.mark.slow_except_first
+@pytest.mark.parametrize("apart_s", [0.000_3, 0.000_6, 0.005])
+def test_a_busy_raft_leader_hands_over_without_a_lost_election(apart_s):
+    pool = VotingPool("raft")
+    world = pool.world
+    leader = pool.stack("a").consensus.machine.snapshot().leader
+    other = min({*"abc"} - {leader})
+    asked = []
+
+    def write():
+        at = (leader, other)[len(asked) % 2]
+        asked.append((at, pool.fleet.propose(at, f"key-{len(asked)}", 1, 5)))
+
+    for number in range(200):
+        world.later(number * apart_s, write)
+    world.run(50 * apart_s)
+    world._do(world.nodes[leader], world.nodes[leader].core.drain(world.now_ns))
+    world.run(150 * apart_s + 0.1)
+    assert pool.stack(other).consensus.machine.snapshot().leader not in ("", leader)
+    assert all(world.nodes[at].results[ticket].applied for at, ticket in asked)

@@ -43,10 +43,18 @@ class VotingPool:
         node = self.fleet.add(name, "global", "eu-west", None, seed_hub=next(iter(self.fleet.alive()), None))
         node.settings = replace(node.settings, seeds=tuple(map(address_of, others)))
 
-    def stop(self, name: str) -> None:
-        """Shut a hub down cleanly."""
-        self.world.leave(name)
-        self.world.run_until(lambda: not self.world.nodes[name].alive, WITHIN_S)
+    def stop(self, *names: str) -> None:
+        """Have hubs leave the pool for good."""
+        for name in names:
+            self.world.leave(name)
+        self.world.run_until(lambda: not any(self.world.nodes[name].alive for name in names), WITHIN_S)
+
+    def shut_down(self, *names: str) -> None:
+        """As SIGTERM does: they drain first."""
+        for node in map(self.world.nodes.get, names):
+            self.world._do(node, node.core.drain(self.world.now_ns))
+        self.world.run(0.01)
+        self.stop(*names)
 
     def stack(self, at: str) -> PoolStack:
         return self.world.nodes[at].core.state.stacks["global"]

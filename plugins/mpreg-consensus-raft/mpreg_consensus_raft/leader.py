@@ -116,6 +116,10 @@ class Leader:
         self._lease_until_ns = -1
         """Before this time, a lease read needs no round."""
         self._no_lease_until_ns = self._transfer_until_ns = -1
+        self._transferee: NodeId = ""
+        """The voter that gets TimeoutNow as soon as it has been sent the whole log."""
+        self._append_from_ns = -1
+        """Until then, proposals wait in the batch: the voters would refuse a transferee that lacks them."""
         self._unapplied: dict[str, int] = {}
         """Id of a proposal that is batched or in the log, but not applied -> size of its value."""
         self._batch: list[Proposal] = []
@@ -137,6 +141,7 @@ class Leader:
         self._queued_reads, self._reads_in_round, self._is_read_round_open = [], [], False
         self._lease_round_started_ns, self._lease_until_ns = {}, -1
         self._batch, self._is_commit_sent = [], True
+        self._transferee, self._append_from_ns = "", -1
         log = state.log
         unapplied = log.since(state.applied.index + 1)
         self._unapplied = {
@@ -174,7 +179,10 @@ class Leader:
         batch, self._batch = self._batch, []
         if state.role != "leader":
             return  # the proposers resend them to the new leader
-        if batch:
+        if batch and now_ns < self._append_from_ns:
+            self._batch = batch
+            state.set_timer("batch", self._append_from_ns)
+        elif batch:
             state.append([Entry(state.term, proposal) for proposal in batch])
         is_commit_sent, self._is_commit_sent = self._is_commit_sent, True
         self._replicate(empty=not is_commit_sent)
@@ -209,6 +217,7 @@ class Leader:
         if not is_quorum_active(config, lambda node: node == state.me or self._is_active(now_ns, node)):
             self._step_down(now_ns)  # check quorum (thesis, 6.2): there may be a new leader
             return
+        self._transferee = ""  # it is chosen anew, if the reason for the transfer remains
         self.maybe_change_config(now_ns)
         self.transfer_if_draining(now_ns)
         if state.options.lease_reads:
@@ -298,6 +307,8 @@ class Leader:
             self.maybe_commit(now_ns)
         if state.role == "leader" and progress.next <= state.log.last_index:
             self._send(sender, progress, empty=False)
+        if sender == self._transferee:
+            self._send_timeout_now(now_ns)
 
     def _on_response(self, now_ns: int, progress: Progress, round_: int) -> None:
         progress.last_contact_ns = now_ns
@@ -438,19 +449,29 @@ class Leader:
                 self.transfer_leadership(now_ns)
 
     def transfer_leadership(self, now_ns: int) -> None:
-        """Send TimeoutNow to the most up-to-date voter (thesis, 3.10).
-
-        The transferee may be elected before the lease ends, so the lease is given up.
-        """
+        """Make the most up-to-date voter the transferee (thesis, 3.10)."""
         state = self._state
-        self._lease_until_ns, self._no_lease_until_ns = -1, now_ns + 3 * state.election_ns
         # after a failed transfer, configuration changes get a turn
         if now_ns >= self._transfer_until_ns + state.election_ns:
             self._transfer_until_ns = now_ns + state.election_ns
         config = state.config
-        if config is None or state.cluster is None:
+        if config is None:
             return
         going = state.draining | state.gone.keys()
         best = [(node in going, -self._progress[node].match, node) for node in config.ids if node in self._progress]
         if best:
-            state.send_after_persist(min(best)[2], TimeoutNow(state.cluster, state.term))
+            self._transferee = min(best)[2]
+            self._send_timeout_now(now_ns)
+
+    def _send_timeout_now(self, now_ns: int) -> None:
+        """Send TimeoutNow if the transferee has been sent the whole log. Otherwise it would lose the election.
+
+        It may be elected before the lease ends, so the lease is given up.
+        """
+        state, progress = self._state, self._progress.get(self._transferee)
+        assert state.cluster is not None
+        if state.role != "leader" or progress is None or progress.is_probing or progress.next <= state.log.last_index:
+            return
+        self._lease_until_ns, self._no_lease_until_ns = -1, now_ns + 3 * state.election_ns
+        state.send_after_persist(self._transferee, TimeoutNow(state.cluster, state.term))
+        self._transferee, self._append_from_ns = "", now_ns + state.heartbeat_ns // 2
