@@ -109,6 +109,12 @@ class InstanceFetcher:
         """Drop the cached responses, so that the next query reaches the other nodes."""
         self._cache.clear()
 
+    def expire(self) -> None:
+        """Drop the responses whose time is over. They may be large, and no further query may come."""
+        while self._cache and self._is_stale(next(iter(self._cache.values()))):
+            self._cache.popitem(last=False)
+        self._responses.expire(clock.now_ns())
+
     async def gather(self, call: GatherCall) -> Gathered:
         """Return the instances that a call selects. A node that does not respond is listed, and nothing is raised."""
         state = self._core.state
@@ -230,8 +236,7 @@ class InstanceFetcher:
     async def _query(self, node: NodeId, call: GatherCall, rows: Hashable) -> Gathered | None:
         """Return another node's response, or None if there is none. Concurrent equal queries share one request."""
         key, timeout_s = (node, structs.replace(call, timeout=0.0)), call.timeout * LEFT_FOR_NEXT
-        while self._cache and self._is_stale(next(iter(self._cache.values()))):
-            self._cache.popitem(last=False)
+        self.expire()
         cached = self._cache.setdefault(key, Cached(anyio.Lock()))
         self._cache.move_to_end(key)
         with anyio.move_on_after(timeout_s + 0.1):

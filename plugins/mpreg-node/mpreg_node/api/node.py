@@ -372,7 +372,7 @@ class Node:
             self._node.on_occurrence(occurrence)
 
     async def _watch_health(self, node: RunningNode, tls: Certificates | None) -> None:
-        """Run the health checks periodically until the node leaves.
+        """Run the health checks, and drop expired responses, periodically until the node leaves.
 
         At each `health_check_interval`, also log the changes, and look for a renewed certificate.
         """
@@ -386,6 +386,7 @@ class Node:
                 return
             overflows.report()
             self.driver.resolver.review_address()
+            node.fetcher.expire()
             report = node.examine()
             if clock.now_ns() - logged_ns >= ns(interval_s):
                 logged_ns = clock.now_ns()
