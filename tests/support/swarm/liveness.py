@@ -6,6 +6,7 @@ from typing import Any
 
 import anyio
 
+from mpreg_consensus_raft.machine import Raft
 from mpreg_core import Cluster, MpregError
 from swarm.federation import Federation, Host, NodeHost
 
@@ -104,4 +105,12 @@ def has_quorum(federation: Federation, core: Sequence[NodeHost]) -> bool:
     if None in stacks:
         return False
     able = {hub.name for hub in core}.difference(*(stack.forgetful() for stack in stacks))
-    return all(len(able & hub.voters()) >= federation.quorum_of(len(hub.voters())) for hub in core)
+    return all(len(able & voters) >= federation.quorum_of(len(voters)) for hub in core for voters in _deciding(hub))
+
+
+def _deciding(hub: NodeHost) -> list[set[str]]:
+    """The sets of voters of which each must have a quorum: two in a joint configuration of Raft."""
+    engine = hub.stack().consensus.machine
+    if isinstance(engine, Raft) and (config := engine._state.config) is not None and config.old:
+        return [set(config.ids), set(config.old)]
+    return [hub.voters()]
