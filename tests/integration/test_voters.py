@@ -85,6 +85,8 @@ def missing(data):
 def test_a_returning_voter_stands_still_while_the_next_one_leaves(tools, tmp_path, engine):
     hubs = Hubs(tools, tmp_path, "abc", engine)
     hubs.stop("b")
+    assert hubs["a"].ask("POST", "/admin/force-leave", {"node": "b"})[0] == 200  # or it would keep its vote
+    hubs.until(lambda: hubs.voters("a") == "ac", "b is no voter")
     hubs.write("a", "key", 1)
     hubs["b"].start()
     hubs.until(lambda: hubs["a"].members("global")["b"]["status"] == "alive", "b is back")
@@ -102,6 +104,17 @@ def test_a_returning_voter_stands_still_while_the_next_one_leaves(tools, tmp_pat
     hubs.until(hubs["b"].answers, "b serves its API")
     assert hubs.read("b", "key") == 1
     hubs.write("a", "key", 2)
+
+
+@each_engine
+def test_a_hub_dies_while_another_is_restarted(tools, tmp_path, engine):
+    hubs = Hubs(tools, tmp_path, "abc", engine)
+    hubs.stop("c")
+    hubs.write("a", "key", 1)
+    hubs["a"].kill()
+    hubs.start("c")
+    assert hubs.read("c", "key") == 1
+    hubs.write("b", "key", 2)
 
 
 def test_one_command_removes_a_dead_hub(tools, tmp_path):

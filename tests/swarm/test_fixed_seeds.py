@@ -23,6 +23,9 @@ FAILED_ONCE = (
     (19587, "quorum"),  # a dropped idle connection outlasted its timeout: a limit in the manual
     (31217, "quorum"),  # in 0.2.0, a rolling restart stopped the engine
     (37604, "quorum"),  # in 0.2.0, a write that had timed out overwrote later ones
+    (329775435, "raft"),  # a joint configuration lacked the quorum of one half
+    (329775441, "raft"),  # a hub kept expired answers about instances
+    (329775442, "raft"),  # a restart left two voters, and a leader handed over to a voter that was behind
 )
 """Each seed that ever failed on code that was committed, with its engine, and the parts that its plan lacked then."""
 

@@ -89,13 +89,13 @@ def rename(trouble: Trouble, step: "Step", rng: Random) -> Script:
 
 
 def force_leave(trouble: Trouble, step: "Step", rng: Random) -> Script:
-    """Remove a hub as soon as another one calls it failed. It may be only cut off, and it returns in the end."""
+    """Remove a hub as soon as another one calls it failed or left. It may be only cut off. It returns in the end."""
     federation = trouble.federation
     hub = rng.choice(federation.deciders)
 
     def failed() -> list[str]:
         table = hub.stack().table if hub.is_running and hub.stack() is not None else ()
-        return [entry.member.id for entry in table if entry.member.status == "failed"]
+        return [entry.member.id for entry in table if entry.member.status in ("failed", "left")]
 
     async def ask() -> None:
         with suppress(MpregError):

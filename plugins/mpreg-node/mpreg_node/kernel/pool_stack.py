@@ -50,6 +50,12 @@ it within `AWAY_NS`.
 ABSENT_NS = 15 * NS_PER_S
 """Time after a restart in which a remembered voter must show up. Otherwise it counts as failed."""
 
+RESTART_NS = 300 * NS_PER_S
+"""Time for which a hub that was shut down remains one of three voters."""
+
+LINGER_NS = 500 * NS_PER_MS
+"""Time for which such a hub still runs. If another one leaves at the same moment, it must vote on their removal."""
+
 BOOTSTRAP_NS = NS_PER_S
 """Interval at which a hub that waits for `bootstrap_expect` checks whether its engine has learned the voters."""
 
@@ -239,10 +245,11 @@ class PoolStack:
         return entry.member.incarnation == member.incarnation != entry.reported_failed
 
     def force_leave(self, node: NodeId) -> None:
-        """Declare that a failed member has left. If it runs after all, it refutes that and rejoins."""
+        """Declare that a failed or stopped member has left for good. If it runs after all, it refutes that."""
         member = self.table.member(node)
-        if member is not None and member.status == "failed":
-            self.take(structs.replace(member, status="left"), "force-leave")
+        if member is not None and (member.status == "failed" or self._may_restart(member)):
+            incarnation = member.incarnation + (member.status == "left")  # or the record would be no news
+            self.take(structs.replace(member, status="left", draining=False, incarnation=incarnation), "force-leave")
 
     def take_page(self, welcome: Welcome) -> None:
         """Merge the records of a `Welcome`. The pool knows them already."""
@@ -394,7 +401,8 @@ class PoolStack:
         """
         self._voters_ns = self.state.now_ns
         known = (entry.member.id for entry in self.table if self.is_to_vote(entry.member))
-        ids = tuple(sorted([*known, *self._await_absent()]))
+        staying = [*known, *self._await_absent()]
+        ids = tuple(sorted([*staying, *self._await_restart(staying)]))
         due_ns = self.entered_ns + (AWAY_NS if self.state.is_remembered else ALONE_NS)
         if len(self.table) == 1 and self._may_have_forgotten and self.state.now_ns < due_ns:
             ids = ()
@@ -416,6 +424,27 @@ class PoolStack:
             return []
         self.absent = {node: it for node, it in self.absent.items() if node in voters and self.table.get(node) is None}
         return list(self.absent)
+
+    def _await_restart(self, staying: Sequence[NodeId]) -> list[NodeId]:
+        """Return the third voter if it is a hub that was shut down a short while ago. It stays desired.
+
+        The quorum is two either way. But if one of the others fails, only a hub that has kept its vote can replace it.
+        """
+        voters = self.counted()
+        if (len(staying), len(voters)) != (2, 3) or len(stopped := {*voters}.difference(staying)) != 1:
+            return []
+        if self.forgetful() or getattr(self.consensus.part.options, "threshold", 0) > 2 / 3:  # it is needed to decide
+            return []
+        entry = self.table.get(*stopped)
+        if entry is None or not self._may_restart(entry.member) or self.state.now_ns >= entry.since_ns + RESTART_NS:
+            return []
+        self.state.emit(self, VotersDue(entry.since_ns + RESTART_NS))
+        return [*stopped]
+
+    @staticmethod
+    def _may_restart(member: Member) -> bool:
+        """True for a hub that has drained and left, unlike one that moves to another pool or is forced out."""
+        return member.status == "left" and member.draining and member.tier != "cluster"
 
     def fail_absent(self) -> None:
         """Declare the remembered voters failed that have not shown up in time, although a majority has."""
@@ -542,4 +571,9 @@ class PoolStack:
     def may_leave(self) -> bool:
         """False while the pool's engine needs this node's vote."""
         is_alone = all(member.id == self.state.id for member in self.table.present())
-        return self.consensus.stopped or is_alone or bool(self.consensus.machine.may_leave())
+        if self.consensus.stopped or is_alone:
+            return True
+        me = self.table.get(self.state.id)
+        assert me is not None
+        keeps_vote = self.state.id in self.voters.ids and not self.is_to_vote(me.member)
+        return not (keeps_vote and self.state.now_ns < me.since_ns + LINGER_NS) and self.consensus.machine.may_leave()
