@@ -33,6 +33,7 @@ async def place(
     prefix = f"{SEMAPHORES}{name}/"
     end = anyio.current_time() + (inf if timeout_s is None else timeout_s)
     tried: list[Lease] = []
+    taken: set[str] = set()
     try:
         while not (tried and tried[-1].token):
             left_s = end - anyio.current_time()
@@ -41,13 +42,15 @@ async def place(
             with suppress(LeaseLostError):  # it was cut off while it was next, so it waits again
                 async with held(make(prefix + LINE), None if timeout_s is None else left_s):
                     with anyio.CancelScope(deadline=end):
-                        await _take(keys, prefix, most, scope, make, tried)
+                        await _take(keys, prefix, most, scope, make, tried, taken)
     except ExistsError:
         trouble = _no_answer(tried[-1], name) if tried else None
         await _give_back(tried)
         if trouble is not None:
             raise trouble from None
         message = f"all {most} permits of the semaphore are taken" if most > 1 else "the semaphore is taken"
+        if len(taken) < most:  # the queue admits one caller at a time, so permits may be free
+            message = f"timed out in the queue: earlier callers were still being admitted, or {message}"
         raise ExistsError(message, where=name) from None
     except BaseException:
         await _give_back(tried)
@@ -57,26 +60,34 @@ async def place(
 
 
 async def _take(
-    keys: KeyValueBase, prefix: str, most: int, scope: Scope, make: Callable[[str], Lease], tried: list[Lease]
+    keys: KeyValueBase,
+    prefix: str,
+    most: int,
+    scope: Scope,
+    make: Callable[[str], Lease],
+    tried: list[Lease],
+    taken: set[str],
 ) -> None:
-    """Acquire the first free permit. It is then the last one in `tried`."""
+    """Acquire the first free permit. It is then the last one in `tried`. `taken` has those that it saw held."""
     places = [f"{prefix}{number}" for number in range(most)]
     while True:
-        free, is_complete, relist_at = set(places), False, inf
+        taken.clear()
+        is_complete, relist_at = False, inf
         changes = keys.watch_prefix(prefix, scope=scope)
         while change := await _next_change(changes, relist_at):
-            (free.add if change.entry is None else free.discard)(change.key)
-            if change.key != prefix + LINE and size_of(change.value) not in (None, most):
-                free.add(places[0])  # ask anyway: the hub decides whether that is a conflict
+            if change.key != prefix + LINE:
+                (taken.discard if change.entry is None else taken.add)(change.key)
+                if size_of(change.value) not in (None, most):
+                    taken.discard(places[0])  # ask anyway: the hub decides whether that is a conflict
             is_complete = is_complete or change.key == prefix + LINE
             for key in places if is_complete else ():
-                if key in free:
+                if key not in taken:
                     await _give_back(tried)
                     tried.append(make(key))
                     await tried[-1].take(0)
                     if tried[-1].token:
                         return
-                    free.discard(key)  # this hub had not heard yet that somebody has it
+                    taken.add(key)  # this hub had not heard yet that somebody has it
                     relist_at = anyio.current_time() + RELIST_S
 
 

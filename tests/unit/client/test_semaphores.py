@@ -50,13 +50,23 @@ async def test_whoever_finds_all_places_taken_hears_it_in_time_and_leaves_nothin
         held = one.semaphore("db", 2, scope="pool"), one.semaphore("db", 2, scope="pool")
         async with held[0], held[1]:
             assert len(await one.state.list("mpreg.semaphores/")) == 2
-            with pytest.raises(ExistsError, match="all 2 permits of the semaphore are taken"):
+            with pytest.raises(ExistsError, match=r"^db: all 2 permits of the semaphore are taken"):
                 async with two.semaphore("db", 2, scope="pool", timeout=0.3):
                     pass
         async with one.semaphore("db", 1, scope="pool"):
             with pytest.raises(ExistsError, match="the semaphore is taken"):
                 async with two.semaphore("db", 1, scope="pool", timeout=0.3):
                     pass
+
+
+@on_one_backend
+async def test_a_caller_that_timed_out_in_the_queue_is_not_told_that_all_places_are_taken(node):
+    hub = node("hub", "local", "us")
+    async with hub as running, Client(port_of(hub)) as client:
+        await running.state.put("mpreg.semaphores/db/line", {"holder": "other"}, scope="pool", if_absent=True, ttl=60)
+        with pytest.raises(ExistsError, match="timed out in the queue: earlier callers were still being admitted"):
+            async with client.semaphore("db", 2, scope="pool", timeout=0.3):
+                pass
 
 
 @on_one_backend
