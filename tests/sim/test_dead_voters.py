@@ -109,6 +109,21 @@ def test_an_operator_removes_a_dead_voter_and_it_may_return(engine: str) -> None
 
 
 @pytest.mark.slow
+def test_a_removed_node_stays_removed_if_the_pool_crashes_right_afterwards() -> None:
+    pool = VotingPool("quorum")
+    pool.world.crash("c")
+    pool.world.run(15)
+    remove(pool.fleet, "a", "c")
+    assert pool.settles("ab", 1)
+    for name in "ab":
+        pool.world.crash(name)
+    for name in "ab":
+        pool.world.start(name)
+    pool.world.run(20)
+    assert findings_at(pool.fleet, "b") == []
+
+
+@pytest.mark.slow
 def test_a_node_of_another_pool_is_removed_at_its_hub() -> None:
     fleet, dead = Fleet.of_shape(installed_parts(), 1, 1, 1, 3), "us-east-1-c3"
     fleet.world.run(15)

@@ -116,10 +116,10 @@ class Kernel:
         self.witness.on_member(stack)
         if not self._remembered.has_peers:
             self._persist_round.hurry()
-        if event.change == "failed":
+        if event.change == "failed" or (event.previous, event.change) == ("failed", "left"):
             self._persist_round.hurry(self.state.now_ns + FAILED_NS)
-        elif event.change in ("joined", "left") and len(stack.table) <= VOTERS_REMEMBERED:
-            self._remember(structs.replace(self._remembered, voters=self.pools.voters()))
+        if event.change in ("joined", "left") and len(stack.table) <= VOTERS_REMEMBERED:
+            self._remember(structs.replace(self._remembered, voters=self.pools.voters(), failed=self.pools.failed()))
 
     def _own_frames(self) -> Mapping[type[Struct], OnFrame]:
         """Return the kernel's handlers of control messages."""
