@@ -172,7 +172,8 @@ ADVICE: dict[str, tuple[str, str]] = {
     ),
     "storage": (
         "A full store refuses new keys or jobs. Writes made while the disk is full are lost if the node restarts.",
-        "Free space in the named store, or on the disk of `node.data_dir`. The node recovers automatically.",
+        "Free space in the named store, or on the disk of `node.data_dir`: the node then recovers. After any other "
+        "error of the disk, fix its cause and restart the node.",
     ),
     "journals": (
         "The node gets the records back from its pools. Eventual writes and messages that only it had are lost.",
@@ -205,7 +206,7 @@ VOTERS = {
     "for this pool, with `--pool`, at a voter that can still vote.",
     AWAITED: "Start the other global hubs, with the same `federation.seeds`. If they run, `mpreg health` there shows "
     "why they do not join. If there are no more, lower `federation.bootstrap_expect`.",
-    FULL: "Free space on the full disk.",
+    FULL: "Free space on the full disk. After any other error of the disk, restart that node.",
     FORGETFUL: "Voters that lost their state get it from the others. If the pool has no quorum for over ten seconds, "
     "run `mpreg recover` at a voter that kept its state.",
 }
