@@ -80,8 +80,7 @@ async def copy(call: Call[PoolQuery, Nothing]) -> EventStream:
     backup, pool = _backup(call), call.query.pool
 
     async def source(sink: Sink) -> None:
-        async for line in backup.copy(pool):
-            await sink.open()
+        async for line in backup.copy(pool, sink.open):
             await sink.write(frame(line))
 
     return call.stream(source)

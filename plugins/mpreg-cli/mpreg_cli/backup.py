@@ -43,7 +43,7 @@ def command(
         with waiting(f"backing up {pool}"):
             copy = save(Path(file), _lines(node, pool))
     if not copy.complete:
-        say(f"mpreg: {pool} has no quorum, so the backup may lack its latest commits")
+        say(f"mpreg: {pool} has no quorum, so the backup may lack commits and keys that only other members have")
     write(copy._asdict(), draw, Asked(api, token, output))
 
 

@@ -39,6 +39,8 @@ def command(
     Example: mpreg restore global.backup
     """
     copy = check(Path(file))
+    if not copy.complete:
+        say(f"mpreg: this backup was taken without a quorum, and may lack keys; it has {copy.total}")
     with reaching(api, token) as node:
         _check_members(node, copy.pool)
         with waiting(f"checking {file}"):

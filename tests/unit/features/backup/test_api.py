@@ -6,8 +6,9 @@ from hashlib import sha256
 import pytest
 from real_nodes import until
 
-from mpreg_core import ConflictError, NotFoundError
+from mpreg_core import ConflictError, NoQuorumError, NotFoundError, UnavailableError
 from mpreg_node.crdt.copies import Copies
+from mpreg_node.features.backup.feature import Backup
 from mpreg_node.kernel.pool_stack import PoolStack
 
 pytestmark = pytest.mark.anyio
@@ -24,6 +25,26 @@ async def test_a_copy_ends_with_the_digest_of_its_lines(node):
         assert json.loads(lines[0]).items() >= {"version": 1, "pool": "global", "node": "g", "complete": True}.items()
         digest = sha256(b"".join(line + b"\n" for line in lines)).hexdigest()
         assert json.loads(end) == {"total": 1, "sha256": digest}
+
+
+@pytest.mark.parametrize("scope", ["federation", "pool"])
+async def test_a_copy_has_the_keys_that_gossip_has_not_brought_yet(node, monkeypatch, scope):
+    async with (top := node("g", "global", "world")) as g, node("r", "regional", "us", above=top) as r:
+        await until(lambda: r.ready() and r._state.stacks["global"].counted() == ["g", "r"])
+        monkeypatch.setattr(r._state.stacks["global"].items, "is_news", lambda item: False)
+        await g.state.put("k", 1, scope=scope)
+        assert r.feature("backup")._is_empty("global")
+        lines = await copied(r, "global")
+        assert (json.loads(lines[0])["complete"], json.loads(lines[-1])["total"]) == (True, 1)
+
+
+async def test_a_node_without_a_quorum_gives_a_copy_only_if_it_has_keys(node, monkeypatch):
+    async with node("g", "global", "world") as g:
+        monkeypatch.setattr(Backup, "read", lambda backup, pool, answer: answer(NoQuorumError("no quorum")))
+        with pytest.raises(UnavailableError, match="this node has none of its keys"):
+            await copied(g, "global")
+        await g.state.put("k", 1)
+        assert json.loads((await copied(g, "global"))[0])["complete"] is False
 
 
 async def test_the_members_of_a_pool_are_compared(node):

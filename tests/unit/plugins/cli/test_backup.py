@@ -18,6 +18,13 @@ def copy(ask, tmp_path):
     return file
 
 
+def test_a_restore_warns_of_a_copy_that_was_taken_without_a_quorum(ask, copy):
+    *lines, end = copy.read_text().replace('"complete": true', '"complete": false').splitlines(keepends=True)
+    digest = sha256("".join(lines).encode()).hexdigest()
+    copy.write_text("".join(lines) + json.dumps(json.loads(end) | {"sha256": digest}) + "\n")
+    assert "this backup was taken without a quorum" in ask("restore", str(copy), "--yes").stderr
+
+
 def test_a_pool_goes_back_to_its_copy(ask, copy):
     assert ask("state", "put", "copied", "2", "--scope", "pool").exit_code == 0
     assert ask("state", "put", "added", "2", "--scope", "pool").exit_code == 0

@@ -6,7 +6,7 @@ lines before. `docs/backup.md` describes the format.
 
 import json
 from collections import Counter
-from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime
 from hashlib import sha256
@@ -16,8 +16,9 @@ from typing import Any, NamedTuple
 
 import anyio
 import msgspec
+from anyio.lowlevel import checkpoint
 
-from mpreg_core import ConflictError, Json, MpregError, NodeId, NotFoundError, PoolId, Request
+from mpreg_core import ConflictError, Json, MpregError, NodeId, NotFoundError, PoolId, Request, UnavailableError
 from mpreg_node import FeatureAccess
 from mpreg_node.crdt.copies import CopyEntry
 from mpreg_node.features.backup.feature import Backup, Needs
@@ -32,6 +33,7 @@ UNABLE = "unable"
 """Instead of a reason, if a member has no part in restores, because it runs an older version or lacks this plugin."""
 
 ASK_S = 5.0
+CATCH_UP_TRIES = 3
 TURN_KEYS = 500
 CONTENT_S = 10.0
 """Lifetime of a cached digest. Tombstones can change without a new revision."""
@@ -59,9 +61,17 @@ class BackupApi:
 
     # backup
 
-    async def copy(self, pool: PoolId) -> AsyncIterator[bytes]:
-        """Yield the lines of a point-in-time backup."""
-        is_complete = await self._has_quorum(pool)
+    async def copy(self, pool: PoolId, on_begin: Callable[[], Awaitable[None]] = checkpoint) -> AsyncIterator[bytes]:
+        """Yield the lines of a point-in-time backup. The first one may come long after `on_begin`.
+
+        Raises `UnavailableError` if the node has no keys and cannot tell whether the pool has any.
+        """
+        has_quorum = await self._has_quorum(pool)
+        if not has_quorum and self._is_empty(pool):
+            do = "back up at another member, or when the pool has a quorum"
+            raise UnavailableError(f"the pool has no quorum, and this node has none of its keys; {do}", where=pool)
+        await on_begin()
+        is_complete = await self._catch_up(pool) and has_quorum
         memory, jobs = await self._jobs(pool)
         with self._access.step():
             keys = self._backup.copies(pool).parts(pool)
@@ -88,6 +98,19 @@ class BackupApi:
             yield line
             begun_s = monotonic()
         yield json.dumps({**counts, "sha256": digest.hexdigest()}).encode()
+
+    def _is_empty(self, pool: PoolId) -> bool:
+        with self._access.step():
+            return not any(self._backup.copies(pool).parts(pool))
+
+    async def _catch_up(self, pool: PoolId) -> bool:
+        """Fetch the keys that gossip has not brought yet, as to a new disk. False if too few voters respond."""
+        keys: Any = self._access.node.state
+        for _ in range(CATCH_UP_TRIES):
+            with suppress(UnavailableError):
+                await keys.catch_up_pool(pool)
+                return True
+        return False
 
     async def _jobs(self, pool: PoolId) -> tuple[str, Iterator[Sequence[Any]]]:
         """Return the backup of the feature `queues`, if the node has it."""
