@@ -9,6 +9,7 @@ from types import BuiltinFunctionType, CodeType, FunctionType, ModuleType
 from typing import Any
 
 HISTORIES = frozenset(("BoundedCache", "EventRing", "History", "RequestLog", "Log", "Ledger", "StateTransfer"))
+HISTORIES |= {"PersistentState"}  # what a node read at its start; the later ones are copies of tables
 """Types that remember the past on purpose, within a bound, and the engines' decisions. The walk does not enter them."""
 
 PRUNED_LATER = frozenset((".former", "._orphans", "._sent_ns"))
