@@ -178,7 +178,8 @@ ADVICE: dict[str, tuple[str, str]] = {
     "journals": (
         "The node gets the records back from its pools. Eventual writes and messages that only it had are lost.",
         "Find out why `node.data_dir` lost data: a failing disk, a restored copy, a volume that is not kept. The "
-        "finding clears after a minute, once the node has caught up. If its pool has no quorum, run `mpreg recover`.",
+        "finding clears after a minute, once the node has caught up. If its pool has no quorum, restart the voters "
+        "that are down. Run `mpreg recover` only if that does not help.",
     ),
     "certificates": (
         "Other nodes and clients refuse the node as soon as its certificate has expired.",
@@ -208,7 +209,7 @@ VOTERS = {
     "why they do not join. If there are no more, lower `federation.bootstrap_expect`.",
     FULL: "Free space on the full disk. After any other error of the disk, restart that node.",
     FORGETFUL: "Voters that lost their state get it from the others. If the pool has no quorum for over ten seconds, "
-    "run `mpreg recover` at a voter that kept its state.",
+    "and no other voter can be brought back, run `mpreg recover` at a voter that kept its state.",
 }
 """Remedy for voters that do not vote, by reason."""
 
