@@ -66,6 +66,10 @@ class Hubs:
         return answers[-1][1].get("value")
 
 
+def has_the_new_value(data):
+    return any(b"the new value" in file.read_bytes() for file in (data / JOURNAL).glob("*.log"))
+
+
 def cut(data):
     for file in (data / JOURNAL).glob("*.log"):
         file.write_bytes(file.read_bytes().partition(b"the new value")[0])
@@ -153,6 +157,25 @@ def test_a_single_hub_refuses_to_start_with_a_journal_that_lost_writes_until_tha
     watermark.unlink()
     hubs.start("a")
     assert hubs.read("a", "key") == "the old value"
+
+
+@each_engine
+def test_a_pool_is_recovered_after_all_its_journals_were_cut(tools, tmp_path, engine):
+    hubs = Hubs(tools, tmp_path, "abc", engine)
+    for value in ("the old value", "the new value"):
+        hubs.write("a", "key", value)
+        assert [hubs.read(name, "key") for name in "abc"] == [value] * 3
+    hubs.until(lambda: all(map(has_the_new_value, map(hubs.data, "abc"))), "all have it on their disks")
+    hubs.write("a", "other", 1)
+    for name in "abc":
+        hubs[name].kill()
+        cut(hubs.data(name))
+    hubs.start(*"abc")
+    hubs.until(lambda: {*hubs["b"].get("/api/quorum?pool=global")["voters"].values()} == {"lost its disk"}, "b knows")
+    assert hubs["b"].get("/api/quorum?pool=global")["newest_ms"] or engine == "quorum"  # it writes decisions late
+    code, _, error = tools.mpreg("recover", "--yes", "--api", hubs["b"].address("listen_port"))
+    assert code == 0, error
+    assert hubs.read("c", "key") == "the old value"
 
 
 @pytest.mark.parametrize("damage", ["cut", "an older copy"])

@@ -34,11 +34,16 @@ class Election:
     # candidate
 
     def on_election_timeout(self, now_ns: int) -> None:
-        """Start a pre-vote, if this node may campaign."""
+        """Start a pre-vote, if this node may campaign. If it has lost its state, say so: perhaps no voter can ask."""
         state = self._state
         state.reset_election_timer(now_ns)
         if state.role != "leader" and state.is_voter and state.cluster is not None:
             self._pre_campaign(now_ns)
+        elif state.is_amnesiac and state.cluster is not None and state.config is not None:
+            state.set_leader("")
+            for node in members(state.config) if state.me in members(state.config) else ():
+                if node != state.me:
+                    state.send_after_persist(node, RequestVoteResponse(state.cluster, 0, False, True, forgot=True))
 
     def on_leader_failed(self, now_ns: int) -> None:
         """Shorten the election timeout, because the leader is reported as failed or has left."""

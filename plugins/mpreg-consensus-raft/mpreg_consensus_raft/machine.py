@@ -85,6 +85,8 @@ class RaftSnapshot(Struct, frozen=True):
     proposals_open: int
     reads: int
     drops: dict[str, int]
+    newest_ms: int = 0
+    """When the last proposal in the log was made. Without a leader, a restarted node has not applied it."""
 
 
 class Raft:
@@ -303,6 +305,7 @@ class Raft:
     def snapshot(self) -> RaftSnapshot:
         """Counters and sizes."""
         state = self._state
+        proposals = (state.log.entry(index).proposal for index in range(state.log.last_index, state.log.base, -1))
         return RaftSnapshot(
             role=state.role,
             leader=state.leader,
@@ -318,6 +321,7 @@ class Raft:
             proposals_open=self._requests.open_count,
             reads=self._requests.reads_count,
             drops=dict(sorted(state.drops.items())),
+            newest_ms=next((each.created_ms for each in proposals if each is not None), 0),
         )
 
     # cluster identity

@@ -223,6 +223,8 @@ class BackupApi:
         decides = await self._has_quorum(pool)
         with self._access.step():
             stack, newest_ms = self._backup.stack(pool), self._backup.copies(pool).newest_ms(pool)
+            if not stack.consensus.stopped:  # an engine may hold more than it has applied
+                newest_ms = max(newest_ms, getattr(stack.consensus.machine.snapshot(), "newest_ms", 0))
             forgetful = stack.forgetful()
             status = {node: getattr(stack.table.member(node), "status", "unknown") for node in stack.counted()}
         voters = {node: "lost its disk" if node in forgetful else word for node, word in status.items()}
