@@ -26,6 +26,9 @@ FAILED_ONCE = (
     (329775435, "raft"),  # a joint configuration lacked the quorum of one half
     (329775441, "raft"),  # a hub kept expired answers about instances
     (329775442, "raft"),  # a restart left two voters, and a leader handed over to a voter that was behind
+    (634865211, "quorum"),  # the walk took the record that a node read at its start for a table
+    (634865217, "quorum"),  # a registration reached its first hub after the deregistration at another
+    (791648177, "raft"),  # the same, when that hub had the tombstone already
 )
 """Each seed that ever failed on code that was committed, with its engine, and the parts that its plan lacked then."""
 

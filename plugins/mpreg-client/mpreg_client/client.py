@@ -52,12 +52,13 @@ from mpreg_client.wire.frames import Answer, Ask, Done, Forget, Offer, Publish, 
 from mpreg_client.wire.outcomes import HUB_LOST, NO_ANSWER, NODE_LOST, NOT_SENT, PROGRAM_LOST, error_at, error_in
 from mpreg_client.wire.payload import decode_payload, encode_payload
 from mpreg_client.wire.services import WORK
-from mpreg_client.write_order import WriteOrder
+from mpreg_client.write_order import IN_DOUBT_MS, WriteOrder, raise_if_late
 from mpreg_core.api.catalog import Catalog, InstanceStatus
 from mpreg_core.api.clusters import Candidate, Cluster, Coordinates
 from mpreg_core.api.members import MemberSeen
 from mpreg_core.api.messages import Handler, Json, Message, Payload, Reply, T, Value, typed_request
 from mpreg_core.api.state import (
+    ANYTHING,
     DEFAULT_SCOPE,
     Consistency,
     Decision,
@@ -523,7 +524,7 @@ class Client(Federation):
         registered, call = self._registered, calls.ClustersCall("register", cluster)
         registered.under_way.append(cluster.id)
         try:
-            kept = await self._ask(calls.CLUSTERS, call, Cluster, idempotent=True)
+            kept = await self._change_registration(cluster.id, call, Cluster)
         except anyio.get_cancelled_exc_class():
             if self.hub is not None:  # else no hub has heard of it
                 spawn_detached(partial(self._undo_register, cluster))
@@ -542,7 +543,25 @@ class Client(Federation):
             raise
 
     async def _remove(self, cluster: str) -> None:
-        await self._ask(calls.CLUSTERS, calls.ClustersCall("deregister", id=cluster), type(None))
+        await self._change_registration(cluster, calls.ClustersCall("deregister", id=cluster), type(None))
+
+    async def _change_registration(self, cluster: str, call: calls.ClustersCall, kind: type[T]) -> T:
+        """Register or deregister, in its place among this client's calls for the id, as for a key."""
+        key, attached = f"{calls.CLUSTERS}/{cluster}", self._attached
+
+        async def send(window: calls.Window | None, left_s: float) -> T:
+            call.window, link = window or msgspec.UNSET, attached.link
+            try:
+                answer: Any = await self._ask(
+                    calls.CLUSTERS, call, ANYTHING, left_s, idempotent=call.verb == "register"
+                )
+            finally:
+                if window is not None and link is not attached.link:  # the hub before may yet get the call
+                    self._order.note("pool", key, window.until, IN_DOUBT_MS)
+            raise_if_late(answer)
+            return msgspec.convert(answer, kind)
+
+        return await self._order.write("pool", key, ANSWER_S, send)
 
     async def _undo_register(self, cluster: Cluster) -> None:
         """The hub may have refused the call, because another application has this id. That one stays."""

@@ -9,9 +9,9 @@ import pytest
 from real_nodes import port_of, until
 
 from mpreg_client import Client
-from mpreg_client.wire.services import Late
+from mpreg_client.wire.services import CLUSTERS, Late
 from mpreg_client.write_order import STAMPS_PER_MS, WriteOrder
-from mpreg_core import InvalidInputError, NotFoundError, RequestTimeoutError
+from mpreg_core import Cluster, InvalidInputError, NotFoundError, RequestTimeoutError
 from mpreg_node.api.linearizable import LinearizableAccess
 
 pytestmark = [pytest.mark.anyio, pytest.mark.parametrize("anyio_backend", ["asyncio"])]
@@ -145,3 +145,24 @@ async def test_writes_that_are_given_up_do_not_push_a_key_far_ahead_and_are_forg
     with suppress(RequestTimeoutError):
         await order.write("pool", "k", 1, send)
     assert windows[-1].after == 0
+
+
+@pytest.mark.parametrize("first", ["register", "deregister"])
+async def test_a_registration_or_its_removal_that_arrives_after_the_other_does_nothing(node, monkeypatch, first):
+    app, calls = Cluster(id="app", services=("shop",), endpoints=("http://127.0.0.1:9",)), []
+    async with (hub := node("g", "global", "us")) as g, Client(port_of(hub)) as client:
+        verbs = {"register": lambda: client.register(app), "deregister": lambda: client.deregister("app")}
+        ask = client._ask
+
+        async def lose(service, call, *_, **__):
+            calls.append(copy(call))
+            raise RequestTimeoutError("no answer")
+
+        await client.register(app)
+        monkeypatch.setattr(client, "_ask", lose)
+        with pytest.raises(RequestTimeoutError):
+            await verbs.pop(first)()
+        monkeypatch.setattr(client, "_ask", ask)
+        await verbs.popitem()[1]()
+        assert await ask(CLUSTERS, calls[0], Late)
+        assert [each.id for each in g.clusters()] == ([] if first == "register" else ["app"])

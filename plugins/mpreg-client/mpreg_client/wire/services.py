@@ -87,10 +87,21 @@ class DiscoverCall(msgspec.Struct, forbid_unknown_fields=True):
     down: bool = False
 
 
+class Window(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """The place of a write among those of its key, in stamps of the hybrid clock: see `write_order.py`.
+
+    The write comes after all with a stamp up to `after`. It is refused if the key or the time is beyond `until`.
+    """
+
+    after: Natural
+    until: Natural
+
+
 class ClustersCall(msgspec.Struct, forbid_unknown_fields=True):
     """Register, deregister or heartbeat a cluster at the asked hub, or list the best `limit` ones that serve `id`.
 
-    A hub that drains lends its clusters to another one, and that one returns them (`lend`, `return`).
+    A hub that drains lends its clusters to another one, and that one returns them (`lend`, `return`). If a client's
+    registration or deregistration misses its `window`, the response is `Late`.
     """
 
     verb: str
@@ -100,6 +111,7 @@ class ClustersCall(msgspec.Struct, forbid_unknown_fields=True):
     status: str | None = None
     near: Coordinates | None = None
     limit: int = 10
+    window: Window | msgspec.UnsetType = msgspec.UNSET
 
 
 class GetCall(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True):
@@ -109,16 +121,6 @@ class GetCall(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True):
     scope: Scope = "federation"
     consistency: Consistency = "eventual"
     timeout: Seconds = 5.0
-
-
-class Window(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The place of a write among those of its key, in stamps of the hybrid clock: see `write_order.py`.
-
-    The write comes after all with a stamp up to `after`. It is refused if the key or the time is beyond `until`.
-    """
-
-    after: Natural
-    until: Natural
 
 
 class Late(msgspec.Struct):

@@ -9,6 +9,7 @@ from msgspec import structs
 from mpreg_client.wire import services as calls
 from mpreg_client.wire.catalog import CatalogCall, PartCall
 from mpreg_client.wire.services import ClustersCall, DiscoverCall, ProposeCall, to_json
+from mpreg_client.write_order import LateWriteError
 from mpreg_core.api.messages import Handler, Json, Request
 from mpreg_core.errors import InvalidInputError, NoQuorumError
 from mpreg_core.limits import NAME_CHARACTERS_MAX
@@ -55,12 +56,18 @@ def handlers(node: RunningNode, core: NodeCore) -> dict[str, Handler]:
     async def clusters(request: Request) -> Json:
         call, caller = decode_call(request, ClustersCall), core.state.member(request.caller)
         passed = len(request.path) > 1 and (caller is None or caller.tier != "cluster")
+        after = 0
+        if call.window is not msgspec.UNSET:
+            try:
+                after = node.registrations.admit(call.cluster.id if call.cluster else call.id, call.window)
+            except LateWriteError as late:
+                return to_json(calls.Late(late.stamp))
         if call.verb in ("register", "lend", "return") and call.cluster is not None:
-            return to_json(await node.registrations.register(call.cluster, call.verb))
+            return to_json(await node.registrations.register(call.cluster, call.verb, after))
         if call.verb == "heartbeat":
             return to_json(await node.registrations.heartbeat(call.id, call.load, call.status, passed=passed))
         if call.verb == "deregister":
-            await node.registrations.deregister(call.id, passed=passed)
+            await node.registrations.deregister(call.id, passed=passed, after=after)
             return None
         if call.verb == "serving":  # from a node of an older release
             found = await node.fetcher.gather(GatherCall(call.id[:NAME_CHARACTERS_MAX], timeout=0.9))

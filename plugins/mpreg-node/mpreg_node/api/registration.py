@@ -9,7 +9,8 @@ import anyio
 
 from mpreg_client.cluster_checks import check_cluster, place
 from mpreg_client.runtime.background import spawn_detached
-from mpreg_client.wire.services import CLUSTERS, ClustersCall
+from mpreg_client.wire.services import CLUSTERS, ClustersCall, Window
+from mpreg_client.write_order import STAMPS_PER_MS, LateWriteError
 from mpreg_core.api.clusters import Cluster
 from mpreg_core.errors import (
     ConflictError,
@@ -22,6 +23,7 @@ from mpreg_core.errors import (
 from mpreg_core.ids import ClusterId, NodeId
 from mpreg_node.api.commands import Commands
 from mpreg_node.api.instance_fetch import GatherCall, InstanceFetcher
+from mpreg_node.api.linearizable import LEAD_MS_MAX
 from mpreg_node.features.node_core import NodeCore
 from mpreg_node.features.registry.rows import SERVICE, decode_groups
 from mpreg_node.features.tables import has_tables
@@ -96,17 +98,27 @@ class Registrations:
         if cluster not in self._at_hub and cluster not in self._under_way:
             await self.deregister(cluster)
 
-    async def register(self, cluster: Cluster, verb: str = "register") -> Cluster:
-        """`verb` is that of a `ClustersCall`: register, lend or return."""
+    def admit(self, cluster: ClusterId, window: Window) -> int:
+        """Return the version that a client's call must follow. Raises `LateWriteError` if it has missed its window."""
+        with self._driver.step() as core:
+            now_ms, newest = core.state.wall_ms, core.clusters.newest(cluster)
+        after = window.after // STAMPS_PER_MS
+        after, newest = (version if version <= now_ms + LEAD_MS_MAX else 0 for version in (after, newest))
+        if (late := max(now_ms, newest) + 1) > window.until // STAMPS_PER_MS:
+            raise LateWriteError(late * STAMPS_PER_MS)
+        return after
+
+    async def register(self, cluster: Cluster, verb: str = "register", after: int = 0) -> Cluster:
+        """`verb` is that of a `ClustersCall`: register, lend or return. `after` is from `admit`."""
         check_cluster(cluster)
         if self._core.state.settings.tier == "cluster":
             return await self._at_parent(ClustersCall("register", cluster), Cluster)
         self._driver.handlers.callers.need(filter(None, [*cluster.endpoints, cluster.check]))
-        method = {"register": "register", "lend": "take_in", "return": "take_back"}[verb]
 
         def change(core: NodeCore) -> Cluster:
-            kept: Cluster = getattr(core.clusters, method)(cluster)
-            return kept
+            if verb == "register":
+                return core.clusters.register(cluster, after)
+            return core.clusters.take_in(cluster) if verb == "lend" else core.clusters.take_back(cluster)
 
         try:
             return await self._commands.write(CLUSTERS_JOURNAL, change)
@@ -116,7 +128,7 @@ class Registrations:
         await anyio.sleep(REPLICATED_S)
         return await self._commands.write(CLUSTERS_JOURNAL, change)
 
-    async def deregister(self, cluster: ClusterId, *, passed: bool = False) -> None:
+    async def deregister(self, cluster: ClusterId, *, passed: bool = False, after: int = 0) -> None:
         """Remove a registration, or the report of a lost instance, at whichever node has it."""
         call = ClustersCall("deregister", id=cluster)
         with self._driver.step() as core:
@@ -124,7 +136,7 @@ class Registrations:
         try:
             if not await self._elsewhere(call, passed=passed):
                 borrowers = self._borrowers(cluster)
-                await self._commands.write(CLUSTERS_JOURNAL, lambda core: core.clusters.deregister(cluster))
+                await self._commands.write(CLUSTERS_JOURNAL, lambda core: core.clusters.deregister(cluster, after))
                 await self._forward_all(borrowers, call)
         except NotFoundError:
             if not was_lost and not await self._forget_lost(call, passed=passed):

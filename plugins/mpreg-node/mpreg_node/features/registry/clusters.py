@@ -158,28 +158,32 @@ class Clusters(Feature):
             raise NotFoundError(f"there is no cluster {cluster!r:.80}", where=f"hub {self._state.id}")
         return held
 
-    def register(self, cluster: Cluster) -> Cluster:
+    def register(self, cluster: Cluster, after: int = 0) -> Cluster:
         """Register a cluster, or update one from the same place, and return it as stored.
 
         The place is the member that serves it or, without one, its endpoints. If another hub of the region has the
         cluster, it moves here. Its `ttl` is how long it lives without a heartbeat, None for until it is deregistered.
-        Raises `InvalidInputError`, also at a node that is no hub, `ConflictError`, `UnavailableError`.
+        Its version is above `after`. Raises `InvalidInputError`, also at a node that is no hub, `ConflictError`,
+        `UnavailableError`.
         """
         check_cluster(cluster)
         cluster = replace(cluster, home="")  # a program may pass on what it read from the list of clusters
         name, home = cluster.id, self._state.id
-        known = self.copies(name)
-        rivals = [it for it in known if it.is_near and not self.is_tombstoned(name, it.home, it.version)]
+        rivals = [it for it in self.copies(name) if it.is_near and not self.is_tombstoned(name, it.home, it.version)]
         if name not in self._clusters and not any(it.is_present and it.is_same(cluster) for it in rivals):
             for rival in (it for it in rivals if it.is_present):
                 raise _id_conflict(rival.cluster, cluster, rival.hub)
-        earlier = (self.versions.get(name, 0), *self.tombstones.get(name, {}).values(), *(it.version for it in known))
-        version = self._version_after(*earlier)
+        version = self._version_after(self.newest(name), after)
         kept = self._admit(cluster, version)
         for rival in rivals:
             if rival.home != home and (rival.is_same(cluster) or not rival.is_present):
                 self.add_tombstone(name, rival.home, version)
         return kept
+
+    def newest(self, cluster: ClusterId) -> int:
+        """The highest version of an id that this hub knows, of a registration or a tombstone; 0 for none."""
+        copies = (it.version for it in self.copies(cluster))
+        return max((self.versions.get(cluster, 0), *self.tombstones.get(cluster, {}).values(), *copies))
 
     def _version_after(self, *versions: int) -> int:
         return min(VERSION_MAX, max(self._state.wall_ms, max(versions) + 1))
@@ -312,15 +316,18 @@ class Clusters(Feature):
         if nearest_km < km / 2 and km - nearest_km > NEARER_KM:
             self._state.emit(None, ClusterMisplaced(cluster.id, round(km, 1), hub, round(nearest_km, 1)))
 
-    def deregister(self, cluster: ClusterId) -> None:
-        """Forget a cluster, and have other hubs forget their copies of it. Raises `NotFoundError`."""
+    def deregister(self, cluster: ClusterId, after: int = 0) -> None:
+        """Forget a cluster, and have other hubs forget their copies of it. Raises `NotFoundError`.
+
+        That includes the application's registrations up to the version `after`, which may still be on their way.
+        """
         held = self.get(cluster)
-        home, version = self.home_of(held), self.versions[cluster]
+        home, version = self.home_of(held), max(self.versions[cluster], after + 1)
         versions = [it.version for it in self.copies(cluster) if it.home == home]
         self._drop(cluster, "deregistered")
         # a sibling may miss the removal, if this hub fails now, and take the cluster over
         may_have_siblings = self._state.remembered.has_peers or any(self._siblings())  # it may not have rejoined yet
-        if held.home or versions or self._state.draining or may_have_siblings:
+        if held.home or versions or after or self._state.draining or may_have_siblings:
             self.deregistered[cluster] = Deregistered(version, place(held))
             self.add_tombstone(cluster, home, self._version_after(version, *versions))
 
