@@ -4,6 +4,7 @@ import pytest
 from voting_pools import ENGINES, VotingPool
 
 from mpreg_core import seconds
+from mpreg_node.features.operations.advice import advise
 from mpreg_node.features.operations.force_leave import force_leave
 from mpreg_node.kernel.pool_stack import RESTART_NS
 
@@ -23,6 +24,31 @@ def test_a_hub_that_returns_stands_in_for_one_that_died_meanwhile(engine, dead):
     pool.world.run(1)
     assert pool.reads("c", "key") == 1
     assert pool.writes("c", "key", 2)
+
+
+@pytest.mark.slow
+@each_engine
+def test_the_others_remember_it_through_a_power_cut(engine):
+    pool = VotingPool(engine)
+    pool.shut_down("c")
+    for act in (pool.world.crash, pool.world.start):
+        for name in "ab":
+            act(name)
+    pool.world.run(100)
+    pool.world.crash("a")
+    pool.world.start("c")
+    pool.world.run(1)
+    assert pool.writes("c", "key", 1)
+
+
+@pytest.mark.slow
+def test_doctor_says_that_it_was_shut_down():
+    pool = VotingPool("quorum")
+    pool.shut_down("c")
+    pool.world.run(10)
+    (found,) = pool.world.nodes["a"].core.plugin_features["operations"].findings.known()
+    assert found.what == "pool global: 2 of 3 voters can vote, and the quorum is 2; shut down: c"
+    assert "mpreg force-leave" in advise(found).do
 
 
 @pytest.mark.slow

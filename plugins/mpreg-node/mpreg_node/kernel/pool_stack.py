@@ -435,7 +435,7 @@ class PoolStack:
             return []
         if self.forgetful() or getattr(self.consensus.part.options, "threshold", 0) > 2 / 3:  # it is needed to decide
             return []
-        entry = self.table.get(*stopped)
+        entry = self.table.get(min(stopped))
         if entry is None or not self._may_restart(entry.member) or self.state.now_ns >= entry.since_ns + RESTART_NS:
             return []
         self.state.emit(self, VotersDue(entry.since_ns + RESTART_NS))
@@ -480,6 +480,10 @@ class PoolStack:
         if self.tier == "regional" and member.region != place:
             return False
         return member.status != "left" or (self.tier == "regional" and member.leads("regional"))
+
+    def keeps_vote(self, member: Member) -> bool:
+        """True for a hub that was shut down, while the pool waits for its restart."""
+        return member.id in self.voters.ids and not self.is_to_vote(member)
 
     def counted(self) -> Sequence[NodeId]:
         """Return the current voters according to the engine."""
@@ -575,5 +579,5 @@ class PoolStack:
             return True
         me = self.table.get(self.state.id)
         assert me is not None
-        keeps_vote = self.state.id in self.voters.ids and not self.is_to_vote(me.member)
-        return not (keeps_vote and self.state.now_ns < me.since_ns + LINGER_NS) and self.consensus.machine.may_leave()
+        lingers = self.keeps_vote(me.member) and self.state.now_ns < me.since_ns + LINGER_NS
+        return not lingers and bool(self.consensus.machine.may_leave())

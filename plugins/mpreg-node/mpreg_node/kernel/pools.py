@@ -95,7 +95,7 @@ class Pools:
                 found[stack.pool] = tuple(
                     structs.replace(member, status="failed", incarnation=0, load=0.0, network=None, proof=b"")
                     for member in members
-                    if member is not None and member.status != "left"
+                    if member is not None and (member.status != "left" or stack.keeps_vote(member))
                 )
         return found
 

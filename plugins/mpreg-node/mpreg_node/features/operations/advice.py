@@ -11,6 +11,7 @@ from mpreg_node.features.operations.findings import (
     FORGETFUL,
     FULL,
     MOVED,
+    SHUT_DOWN,
     SILENT,
     WHAT_CHARACTERS_MAX,
     Finding,
@@ -203,6 +204,8 @@ ADVICE: dict[str, tuple[str, str]] = {
 VOTERS = {
     SILENT: "Restart the unreachable voters, each with its old `node.data_dir`. If they run, fix the network path to "
     "them.",
+    SHUT_DOWN: "A hub that was shut down keeps its vote for five minutes. Start it again before you stop another. If "
+    "it will not return, run `mpreg force-leave ID`.",
     MOVED: "Voters that failed over to another hub vote again after failback. If they stay there, run `mpreg recover` "
     "for this pool, with `--pool`, at a voter that can still vote.",
     AWAITED: "Start the other global hubs, with the same `federation.seeds`. If they run, `mpreg health` there shows "

@@ -50,6 +50,7 @@ FINDINGS_PER_NOTICE_MAX = 32
 """Most findings that one node publishes to a pool."""
 
 SILENT, MOVED = "unreachable", "running, but attached to another hub"
+SHUT_DOWN = "shut down"
 FULL, FORGETFUL = "running, but with a full disk", "running, but without their state"
 AWAITED = "not joined yet"
 """Why voters do not vote."""
@@ -407,9 +408,11 @@ def _votes(state: NodeState, stack: PoolStack, full: Mapping[NodeId, int]) -> It
     if left < needed or (left == needed and stack.counted()):
         lost = {node for node in silent if node in forgetful and is_present(stack, node)}
         moved = {node for node in silent if not is_present(stack, node) and _is_elsewhere(state, stack, node)}
+        stopped = {node for node in silent if (it := stack.table.member(node)) and stack.keeps_vote(it)}
         named = {
-            SILENT: silent.keys() - lost - moved - full.keys(),
-            MOVED: moved,
+            SILENT: silent.keys() - lost - moved - stopped - full.keys(),
+            SHUT_DOWN: stopped,
+            MOVED: moved - stopped,
             FULL: full.keys(),
             FORGETFUL: lost,
             "with their state": {*voters} - silent.keys() if lost else set[NodeId](),
@@ -417,7 +420,7 @@ def _votes(state: NodeState, stack: PoolStack, full: Mapping[NodeId, int]) -> It
         what = f"pool {stack.pool}: {left} of {len(voters)} voters can vote, and the quorum is {needed}"
         what += "".join(f"; {how}: {listed(sorted(nodes))}" for how, nodes in named.items() if nodes)
         kind = "no_quorum" if left < needed else "quorum_at_risk"
-        lacking = tuple(how for how in (SILENT, MOVED, FULL, FORGETFUL) if named[how])
+        lacking = tuple(how for how in (SILENT, SHUT_DOWN, MOVED, FULL, FORGETFUL) if named[how])
         since_ms = _wall_ms(state, max(silent.values()))
         yield Finding(kind, stack.pool, shortened(what), since_ms, left < needed, lacking=lacking)
 
