@@ -21,9 +21,7 @@ PART_BYTES_MAX = 768 * 1024
 
 
 class Copy(NamedTuple):
-    """The header and trailer of a backup. `complete`: the pool decided, so the backup has all its
-    decisions.
-    """
+    """The header and trailer of a backup. `complete`: the pool decided, and its live members responded."""
 
     pool: str
     node: str

@@ -40,7 +40,7 @@ def command(
     """
     copy = check(Path(file))
     if not copy.complete:
-        say(f"mpreg: this backup was taken without a quorum, and may lack keys; it has {copy.total}")
+        say(f"mpreg: a quorum or a member was missing at this backup, so it may lack keys; it has {copy.total}")
     with reaching(api, token) as node:
         _check_members(node, copy.pool)
         with waiting(f"checking {file}"):

@@ -559,7 +559,8 @@ class Client(Federation):
                 if window is not None and link is not attached.link:  # the hub before may yet get the call
                     self._order.note("pool", key, window.until, IN_DOUBT_MS)
             raise_if_late(answer)
-            return msgspec.convert(answer, kind)
+            result: T = msgspec.convert(answer, kind)
+            return result
 
         return await self._order.write("pool", key, ANSWER_S, send)
 

@@ -269,14 +269,13 @@ class Keys(KeyValueBase, StateApi):
     ) -> tuple[Sequence[StateChange], int]:
         return self._core.replication.changes(since, prefix, scope, most)
 
-    async def catch_up_pool(self, pool: str) -> None:
-        """Merge all keys of a pool from a majority of its voters. Raises `UnavailableError` if too few respond.
+    async def catch_up_pool(self, pool: str) -> bool:
+        """Merge all keys of a pool from other members, voters first. Return False if one of them did not respond.
 
         :meta private:
         """
-        for root in self._driver.core.itself.replication.scopes.everywhere(""):
-            if root.pool == pool:
-                await self.catch_ups.reach(Span(root.scope, root.domain, "", True))
+        roots = [root for root in self._core.replication.scopes.everywhere("") if root.pool == pool]
+        return all([await self.catch_ups.gather(Span(root.scope, root.domain, "", True)) for root in roots])
 
     async def catch_up(self, revision: int, key: str, *, scope: Scope = DEFAULT_SCOPE, is_prefix: bool = False) -> None:
         if scope is DEFAULT_SCOPE:

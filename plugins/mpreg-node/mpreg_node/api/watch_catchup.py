@@ -50,6 +50,9 @@ PEER_S, CONFIRM_S = 1.0, 2.0
 HUB_S = 2 * (PEER_S + CONFIRM_S) + 1
 """Total time for a member, the engine and the hub to respond."""
 
+PAGE_S = 5.0
+"""Time for each further call to a member that has responded. A failure wastes all calls before it."""
+
 
 class Span(Struct, frozen=True):
     """The keys of a watch: one key of a domain, or all that begin with it."""
@@ -93,12 +96,13 @@ class Proof(NamedTuple):
     """The result of a round of reads.
 
     `runs` are the process runs that responded. `has_majority`: the node now has all that a majority has.
-    `has_decisions`: it has all committed decisions.
+    `has_decisions`: it has all committed decisions. `has_all`: every member that it asked has responded.
     """
 
     runs: frozenset[str]
     has_majority: bool
     has_decisions: bool
+    has_all: bool = False
 
 
 def rank_of(payload: bytes) -> Rank:
@@ -153,6 +157,10 @@ class CatchUp:
             "catch up; retry, or resume at another node"
         )
         raise UnavailableError(message, where=self._core.state.id)
+
+    async def gather(self, span: Span) -> bool:
+        """Merge a span from other members. True if all responded: a majority may lack an eventual key."""
+        return (await self._shared_round(span)).has_all
 
     def _holds(self, span: Span, seen: Seen) -> bool:
         rank = rank_of(self._core.replication.store.payload(full_key(span.scope, span.domain, seen.key)))
@@ -212,7 +220,7 @@ class CatchUp:
         is_survivor = 0 < 2 * reached == len(voters) and any(entry.heard_ns > 0 for entry in stack.table)
         has_majority = 2 * reached > len(voters) or reached >= PEERS_MAX or is_survivor
         is_sure = stack.pool != span.full.pool or (has_majority and await self._confirm(span.scope))
-        return Proof(runs, has_majority, is_sure)
+        return Proof(runs, has_majority, is_sure, answers.keys() >= {*peers})
 
     async def _confirm(self, scope: Scope) -> bool:
         with suppress(MpregError):
@@ -227,7 +235,7 @@ class CatchUp:
             mine = list(islice(self.versions(span, after), COMPARED_MAX))
             last = mine[-1][0].key if len(mine) == COMPARED_MAX else ""
             call = VersionsCall(span, after, last, _digest(mine), catches_up and first is None)
-            answer = await self._call(node, call)
+            answer = await self._call(node, call, PEER_S if first is None else PAGE_S)
             first = first or answer
             following = answer.versions[-1][0] if answer.versions else last
             if answer.differs:
@@ -243,9 +251,9 @@ class CatchUp:
         while part := _encoded(alive):
             await self._call(node, VersionsCall(span, "", "", 0, offered=part))
 
-    async def _call(self, node: NodeId, call: VersionsCall) -> VersionsAnswer:
+    async def _call(self, node: NodeId, call: VersionsCall, timeout_s: float = PAGE_S) -> VersionsAnswer:
         """Make one call, and merge the versions in its response. Raises `UnavailableError` if the store refuses one."""
-        timeout_s = HUB_S if call.catches_up else PEER_S
+        timeout_s = HUB_S if call.catches_up else timeout_s
         answer = await self._commands.ask(node, VERSIONS_SERVICE, call, VersionsAnswer, timeout_s=timeout_s)
         refusals = self._core.replication.refusals
         self._merge(node, call.span, answer.versions)

@@ -6,7 +6,8 @@ from hashlib import sha256
 import pytest
 from real_nodes import until
 
-from mpreg_core import ConflictError, NoQuorumError, NotFoundError, UnavailableError
+from mpreg_core import ConflictError, NoQuorumError, NotFoundError, RequestTimeoutError, UnavailableError
+from mpreg_node.api.watch_catchup import CatchUp
 from mpreg_node.crdt.copies import Copies
 from mpreg_node.features.backup.feature import Backup
 from mpreg_node.kernel.pool_stack import PoolStack
@@ -36,6 +37,21 @@ async def test_a_copy_has_the_keys_that_gossip_has_not_brought_yet(node, monkeyp
         assert r.feature("backup")._is_empty("global")
         lines = await copied(r, "global")
         assert (json.loads(lines[0])["complete"], json.loads(lines[-1])["total"]) == (True, 1)
+
+
+async def test_a_copy_is_not_complete_if_a_live_member_does_not_give_its_keys(node, monkeypatch):
+    top = node("g", "global", "world")
+    async with top as g, node("r", "regional", "us", above=top) as r, node("s", "regional", "eu", above=top):
+        await until(lambda: r.ready() and len(r._state.stacks["global"].counted()) == 3)
+        read_at = CatchUp._read_at
+
+        async def fails_at_g(self, member, span, **how):
+            if member == g.name:
+                raise RequestTimeoutError("no answer")
+            return await read_at(self, member, span, **how)
+
+        monkeypatch.setattr(CatchUp, "_read_at", fails_at_g)
+        assert json.loads((await copied(r, "global"))[0])["complete"] is False
 
 
 async def test_a_node_without_a_quorum_gives_a_copy_only_if_it_has_keys(node, monkeypatch):

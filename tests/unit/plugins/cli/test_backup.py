@@ -22,7 +22,7 @@ def test_a_restore_warns_of_a_copy_that_was_taken_without_a_quorum(ask, copy):
     *lines, end = copy.read_text().replace('"complete": true', '"complete": false').splitlines(keepends=True)
     digest = sha256("".join(lines).encode()).hexdigest()
     copy.write_text("".join(lines) + json.dumps(json.loads(end) | {"sha256": digest}) + "\n")
-    assert "this backup was taken without a quorum" in ask("restore", str(copy), "--yes").stderr
+    assert "so it may lack keys" in ask("restore", str(copy), "--yes").stderr
 
 
 def test_a_pool_goes_back_to_its_copy(ask, copy):

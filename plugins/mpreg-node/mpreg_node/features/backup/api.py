@@ -104,11 +104,10 @@ class BackupApi:
             return not any(self._backup.copies(pool).parts(pool))
 
     async def _catch_up(self, pool: PoolId) -> bool:
-        """Fetch the keys that gossip has not brought yet, as to a new disk. False if too few voters respond."""
+        """Fetch the keys that gossip has not brought yet, as to a new disk. False if a member does not respond."""
         keys: Any = self._access.node.state
         for _ in range(CATCH_UP_TRIES):
-            with suppress(UnavailableError):
-                await keys.catch_up_pool(pool)
+            if await keys.catch_up_pool(pool):
                 return True
         return False
 
