@@ -29,6 +29,7 @@ FAILED_ONCE = (
     (634865211, "quorum"),  # the walk took the record that a node read at its start for a table
     (634865217, "quorum"),  # a registration reached its first hub after the deregistration at another
     (791648177, "raft"),  # the same, when that hub had the tombstone already
+    (290884747, "quorum"),  # the swarm took a restore without connection pooling for a busy loop
 )
 """Each seed that ever failed on code that was committed, with its engine, and the parts that its plan lacked then."""
 

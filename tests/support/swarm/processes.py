@@ -22,8 +22,8 @@ from mpreg_testkit.sim.world import EPOCH_MS, World
 ITERATIONS_MAX, TURN_S = 64, 0.000_1
 """After so many iterations of its loop, a process has used this much time. So polling for a timer ends."""
 
-ITERATIONS_PER_S_MAX = 20_000
-"""More within a second is a busy loop, alone or with another process."""
+ITERATIONS_PER_S_MAX, BURST_MAX = 20_000, 100_000
+"""A higher rate is a busy loop, alone or with another process, once the excess is more than a burst of work."""
 
 
 @dataclass(eq=False)
@@ -142,13 +142,14 @@ class Process(asyncio.AbstractEventLoop):
         self._due_ns = None
         if self.is_paused or not self.is_alive:
             return
-        if self._second != self.world.now_ns // NS_PER_S:
-            self._second, self._iterations = self.world.now_ns // NS_PER_S, 0
+        if seconds := self.world.now_ns // NS_PER_S - self._second:
+            self._second += seconds
+            self._iterations = max(0, self._iterations - seconds * ITERATIONS_PER_S_MAX)
         self._is_turning = True
         with self.entered():
             is_idle = not all(self._iterate() for _ in range(ITERATIONS_MAX))
         self._is_turning = False
-        if self._iterations > ITERATIONS_PER_S_MAX:
+        if self._iterations > BURST_MAX:
             self._on_error(f"{self.name} is in a busy loop")
         elif not is_idle:
             self._wake(self.world.now_ns + round(TURN_S * NS_PER_S))
