@@ -93,6 +93,11 @@ def stalls(federation: Federation, hosts: Sequence[Host]) -> list[str]:
     return [f"{what}: {why}" for what, why in waiting.items()]
 
 
+def have_joined(core: Sequence[NodeHost]) -> bool:
+    """True if each hub is in the pool. One that has restarted is not connected to the others before that."""
+    return all(hub.stack() is not None for hub in core)
+
+
 def is_led_from_outside(federation: Federation, core: Sequence[NodeHost]) -> bool:
     """True if a hub with a lasting fault still leads. Raft keeps a leader that is slow, or reaches only a quorum."""
     outside = [hub for hub in federation.deciders if hub not in core and hub.is_running and hub.stack() is not None]

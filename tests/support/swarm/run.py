@@ -228,6 +228,7 @@ class Run:
 
     def _check_progress(self, core: Sequence[NodeHost], hosts: Sequence[Host]) -> bool:
         """Return False if operations stall as the manual allows: the core is no quorum, or its leader has a fault."""
+        self.federation.wait(lambda: liveness.have_joined(core), liveness.WITHIN_S)
         self._note("each operation must succeed")
         stalls = liveness.stalls(self.federation, hosts)
         is_quorum = len(core) == len(self.federation.deciders) or liveness.has_quorum(self.federation, core)
