@@ -7,6 +7,7 @@ thread or a process. That is observed while it runs, so no marker can be forgott
   flaky. Any other test gets no second try.
 - With `--pause SECONDS`, each real-time test that passes runs again, and the process pauses once within that run.
   A test that shares running servers with others may not be repeatable. It runs once, and is paused near its start.
+  The `DETERMINISTIC` folders do not run.
 """
 
 import _thread
@@ -89,6 +90,10 @@ class RealTime:
         self._patches = pytest.MonkeyPatch()
         for owner, name in ENTRY_POINTS:
             self._patches.setattr(owner, name, self._counted(getattr(owner, name)))
+
+    def pytest_collection_modifyitems(self, items):
+        if self._pause_s:
+            items[:] = [item for item in items if not item.nodeid.startswith(DETERMINISTIC)]
 
     def pytest_unconfigure(self):
         self._patches.undo()
