@@ -278,7 +278,8 @@ class CatchUp:
             answer.versions = _encoded(self._merge(self._core.state.id, call.span, call.offered))
             return answer
         if call.catches_up:
-            _, answer.has_majority, answer.has_decisions = await self._shared_round(call.span)
+            proof = await self._shared_round(call.span)
+            answer.has_majority, answer.has_decisions = proof.has_majority, proof.has_decisions
         asked = takewhile(lambda it: not call.last or it[0].key <= call.last, self.versions(call.span, call.after))
         held = list(islice(asked, COMPARED_MAX + 1))
         if _digest(held) != call.digest:
