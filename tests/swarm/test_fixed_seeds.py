@@ -13,7 +13,7 @@ FAILED_ONCE = (
     (1008, "quorum"),  # a hub retried a refused write in a busy loop
     (1029, "raft", "slow_machines"),  # nobody missed a voter that did not return after a blackout
     (1033, "raft"),  # a pool's own hub started alone with an empty disk: a limit in the manual
-    (1036, "quorum", "slow_machines"),  # one of two voters lost its disk: a limit in the manual
+    (1036, "quorum", "slow_machines"),  # a new hub bootstrapped a second pool while the voters were down
     (1037, "raft", "slow_machines"),  # a restore refused keys from a clock that was far ahead
     (2000, "quorum"),  # hubs that restarted while their parent was down did not return to their pool
     (2027, "quorum"),  # a hub kept the findings that it had last sent

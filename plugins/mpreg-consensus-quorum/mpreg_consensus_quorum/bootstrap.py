@@ -49,7 +49,8 @@ class Bootstrap:
         present = self._desired.present()
         missing = [node for node in present if node != state.me and not reports.knows_nothing(node)]
         reports.is_late = now_ns - self._begun_ns >= QUERY_ALL_NS
-        is_enough = not missing or (reports.is_late and 2 * (len(present) - len(missing)) > len(self._desired.ids))
+        is_majority = 2 * (len(present) - len(missing)) > len(self._desired.ids)  # the failed may have a configuration
+        is_enough = is_majority and (not missing or reports.is_late)
         if self._is_first and present[:1] == [state.me] and is_enough and state.voter_set.config_id == NO_CONFIG_ID:
             return True
         state.timers.set(("bootstrap", ""), now_ns + QUERY_INTERVAL_NS)

@@ -55,7 +55,8 @@ class Bootstrap:
         others = [node for node in voters if node != state.me]
         missing = [node for node in others if node not in self._without_log]
         is_late = now_ns - self._begun_ns >= QUERY_ALL_NS
-        if missing and not (is_late and 2 * (len(others) - len(missing) + 1) > len(state.desired)):
+        is_majority = 2 * (len(voters) - len(missing)) > len(state.desired)  # the failed may have a log
+        if not is_majority or (missing and not is_late):
             for node in others:
                 state.send(node, ClusterQuery(wall_ms))
             return False

@@ -402,7 +402,7 @@ class PoolStack:
         self._voters_ns = self.state.now_ns
         known = (entry.member.id for entry in self.table if self.is_to_vote(entry.member))
         staying = [*known, *self._await_absent()]
-        ids = tuple(sorted([*staying, *self._await_restart(staying)]))
+        ids = tuple(sorted([*staying, *self._await_restart(staying), *self._await_expected(staying)]))
         due_ns = self.entered_ns + (AWAY_NS if self.state.is_remembered else ALONE_NS)
         if len(self.table) == 1 and self._may_have_forgotten and self.state.now_ns < due_ns:
             ids = ()
@@ -440,6 +440,19 @@ class PoolStack:
             return []
         self.state.emit(self, VotersDue(entry.since_ns + RESTART_NS))
         return [*stopped]
+
+    def _await_expected(self, staying: Sequence[NodeId]) -> list[NodeId]:
+        """With `bootstrap_expect`, return the hubs that were shut down before the engine had learned its voters.
+
+        They may have bootstrapped the pool. They stay desired, so that a minority does not bootstrap another.
+        """
+        if self.tier != "global" or self.state.settings.bootstrap_expect < 2 or self.counted():
+            return []
+        gone = (self.table.member(node) for node in {*self.voters.ids}.difference(staying))
+        stopped = [member.id for member in gone if member is not None and self._may_restart(member)]
+        if stopped:
+            self.state.emit(self, VotersDue(self.state.now_ns + BOOTSTRAP_NS))
+        return stopped
 
     @staticmethod
     def _may_restart(member: Member) -> bool:

@@ -167,4 +167,6 @@ class Backup(Feature):
             if me in stack.counted():
                 return
         where = f"run `mpreg recover` at {' or '.join(others[:NAMED])}" if others else "restart all its hubs"
+        if not stack.counted() and not stack.has_majority() and (gone := sorted({*stack.voters.ids} - present)):
+            where = f"start {', '.join(gone[:NAMED])} again, or give up their decisions with `mpreg force-leave`"
         raise ConflictError(f"this node has lost the consensus state of {pool}; {where}", where=me)
