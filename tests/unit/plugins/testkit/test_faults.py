@@ -31,6 +31,8 @@ def test_a_fault_of_each_kind_changes_the_world_and_its_end_changes_it_back(flee
     fault = Fault(kind, 0, 1, target, KINDS[kind].amount)  # a rolling restart begins with its first node
     before = picture(made.world)
     KINDS[kind].begin(made.world, fault, targets_of(fault, made.regions))
+    if kind in ("leave", "rolling-restart"):  # a hub stops only when the other voters can do without it
+        made.world.run_until(lambda: picture(made.world) != before, 1)
     assert picture(made.world) != before
     made.world.run(0.5)
     KINDS[kind].end(made.world, fault, targets_of(fault, made.regions))
