@@ -8,6 +8,8 @@ from collections.abc import Iterator
 from types import BuiltinFunctionType, CodeType, FunctionType, ModuleType
 from typing import Any
 
+from mpreg_core import Item
+
 HISTORIES = frozenset(("BoundedCache", "EventRing", "History", "RequestLog", "Log", "Ledger", "StateTransfer"))
 HISTORIES |= {"PersistentState"}  # what a node read at its start; the later ones are copies of tables
 """Types that remember the past on purpose, within a bound, and the engines' decisions. The walk does not enter them."""
@@ -45,6 +47,8 @@ def _referents(holder: Any) -> Iterator[tuple[str, object]]:
         yield from (("()", cell) for cell in holder.__closure__ or ())
     elif isinstance(holder, dict):
         yield from (("[]", each) for item in holder.items() for each in item)
+    elif isinstance(holder, Item) and holder.key.startswith("s/"):  # a replicated key outlives its `origin`
+        yield ".key", holder.key
     elif type(holder).__module__.startswith("mpreg"):
         slots = (name for kind in type(holder).__mro__ for name in getattr(kind, "__slots__", ()))
         for name in (*getattr(holder, "__dict__", ()), *slots, *getattr(holder, "_fields", ())):
