@@ -121,6 +121,19 @@ def test_a_hub_dies_while_another_is_restarted(tools, tmp_path, engine):
     hubs.write("b", "key", 2)
 
 
+@each_engine
+def test_each_hub_is_restarted_with_an_empty_disk_as_soon_as_the_last_is_ready(tools, tmp_path, engine):
+    hubs = Hubs(tools, tmp_path, "abc", engine)
+    hubs.write("a", "key", 1)
+    for name in "abc":
+        hubs.stop(name)
+        shutil.rmtree(hubs.data(name))
+        hubs.start(name)
+        hubs.until(lambda name=name: hubs[name].ask("GET", "/readyz")[0] == 200, f"{name} is ready")
+    assert hubs.read("c", "key") == 1
+    hubs.write("a", "key", 2)
+
+
 def test_one_command_removes_a_dead_hub(tools, tmp_path):
     hubs = Hubs(tools, tmp_path, "abc")
 

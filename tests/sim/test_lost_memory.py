@@ -1,6 +1,7 @@
 """The hubs that decide restart without a disk, as they do by default; the nodes below still hold what was decided."""
 
 from dataclasses import replace
+from itertools import permutations
 from random import Random
 from typing import Any
 
@@ -23,15 +24,15 @@ LOCK_S = 5
 class Writer:
     """Writes linearizable at a hub of the pool that decides."""
 
-    def __init__(self, fleet: Fleet) -> None:
-        self.fleet = fleet
+    def __init__(self, fleet: Fleet, scope: Scope = "federation") -> None:
+        self.fleet, self.scope = fleet, scope
 
     def write(self, key: str, value: Any, **how: Any) -> DecisionMade:
         """Propose, and wait for the end."""
 
         def act(core: Any, answer: Any) -> None:
             lease = core.leases.lease(how.pop("ttl", None), ephemeral=False)
-            core.decisions.propose(answer, "federation", key, value, 5 * NS_PER_S, lease=lease, **how)
+            core.decisions.propose(answer, self.scope, key, value, 5 * NS_PER_S, lease=lease, **how)
 
         token = self.fleet.world.ask("us-east", act)
         results = self.fleet.world.nodes["us-east"].results
@@ -46,6 +47,17 @@ class Writer:
         self.fleet.world.run_until(is_so, 10)
         self.fleet.world.run(10)
         return is_so()
+
+
+def restart_without_a_disk(world, name, down_s):
+    """Return, once the hub is ready again, how long it took to stop."""
+    hub = world.nodes[name]
+    world.leave(name)
+    stayed_s = world.run_until(lambda: not hub.alive, 6)
+    world.run(down_s)
+    world.replace(name)
+    assert world.run_until(lambda: hub.core.state.phase == "ready", 30) < 30
+    return stayed_s
 
 
 @pytest.mark.slow
@@ -224,15 +236,29 @@ def test_all_hubs_restart_one_by_one_without_a_disk_and_the_pool_decides_on(
     world.run(15)
     assert writer.write("key", "old").applied
     for name in HUBS:
-        hub = world.nodes[name]
-        world.leave(name)
-        assert world.run_until(lambda hub=hub: not hub.alive, 6) < 4, "it does not stay longer than it is needed"
-        world.run(pause_s)
-        world.replace(name)
-        assert world.run_until(lambda hub=hub: hub.core.state.phase == "ready", 30) < 30
+        assert restart_without_a_disk(world, name, pause_s) < 4, "it does not stay longer than it is needed"
         world.run(pause_s)
     assert writer.holds("key", "old")
     assert writer.write("key", "new", exactly_next=True).applied
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("engine", ["quorum", "raft"])
+@pytest.mark.parametrize("scope", ["federation", "region"])
+@pytest.mark.parametrize(("down_s", "pause_s"), [(0.5, 0), (0.2, 0.2)])
+def test_a_hub_stays_until_the_one_that_restarted_before_it_votes_again(engine, scope, down_s, pause_s):
+    hubs, shape = (HUBS, (2, 1, 0)) if scope == "federation" else (["us-east", "us-east-1", "us-east-2"], (1, 2, 0))
+    for seed, order in enumerate(permutations(hubs), 1):
+        fleet = Fleet.of_shape(installed_parts(f"consensus={engine}"), seed, *shape)
+        world, writer = fleet.world, Writer(fleet, scope)
+        assert world.run_until(fleet.is_whole, 30) < 30
+        world.run(12)
+        assert writer.write("key", "old").applied
+        for name in order:
+            restart_without_a_disk(world, name, down_s)
+            world.run(pause_s)
+        world.run(8)
+        assert writer.write("key", "new", exactly_next=True).applied, order
 
 
 @pytest.mark.slow_except_first

@@ -34,9 +34,10 @@ class DesiredVoters:
         """Member -> the process run in its last `VoterStatus`. Only such a member can be promoted."""
         self.leavers: set[NodeId] = set()
         """Members that announced that they give up their vote."""
+        self.before_wire_5: set[NodeId] = set()
+        """Live members with a wire version below 5. They keep dead voters, and set no `votes` in a response."""
         self._seen: set[NodeId] = set()
         self._gone_ns: dict[NodeId, int] = {}
-        self._keep_the_dead: set[NodeId] = set()  # members with a wire version below 5
         self._due_ns: dict[NodeId, int] = {}
         self._unseen_until_ns = started_ns + PROMOTION_DELAY_NS
 
@@ -59,7 +60,7 @@ class DesiredVoters:
             wire = min((each.wire_max for each in ours), default=WIRE)
             (older.add if wire < 3 else older.discard)(member.id)
             (cannot_compact.add if wire < 4 else cannot_compact.discard)(member.id)
-            (self._keep_the_dead.add if wire < 5 and member.id not in self.gone else self._keep_the_dead.discard)(
+            (self.before_wire_5.add if wire < 5 and member.id not in self.gone else self.before_wire_5.discard)(
                 member.id
             )
         if any(member.status == "left" and member.id not in self._due_ns for member in members):
@@ -164,7 +165,7 @@ class DesiredVoters:
 
     def _dead(self, now_ns: int) -> list[NodeId]:
         """Return the remaining voters that may be removed because they are dead."""
-        if not self._state.is_auto_voting or not self._keep_the_dead.isdisjoint(self._state.voter_set.ids):
+        if not self._state.is_auto_voting or not self.before_wire_5.isdisjoint(self._state.voter_set.ids):
             return []
         return sorted(node for node in self._kept(now_ns) if now_ns - self._gone_ns.get(node, now_ns) >= DEAD_NS)
 

@@ -249,6 +249,8 @@ class Quorum:
                 case "activate":
                     self._reconfiguration.on_activation_timer(now_ns)
                     self._reconfiguration.try_activate(now_ns)
+                case "leave":
+                    self._reconfiguration.on_leave_timer(now_ns)
                 case "end":
                     self._closure.advance(now_ns)
                     self._acceptor.reconsider_held(now_ns)
@@ -264,7 +266,8 @@ class Quorum:
         return self._state.timers.next()
 
     def on_leave(self, now_ns: int) -> Effects:
-        """Write pending decisions. A reconfiguration removes this voter (`may_leave`)."""
+        """Write pending decisions. The others then get a quorum without this voter (`may_leave`)."""
+        self._reconfiguration.on_leave(now_ns)
         self._state.out.flush()
         return self._finish(now_ns)
 
@@ -277,7 +280,7 @@ class Quorum:
         return sorted(self._state.forgetful)
 
     def may_leave(self) -> bool:
-        """False while this node awaits its removal, or the next voters may need its state transfer."""
+        """False while this node awaits its removal, or other voters may need it to become active."""
         return self._reconfiguration.may_leave
 
     def on_recover(self, now_ns: int) -> Effects:

@@ -64,6 +64,9 @@ QUERIES_MAX = 32
 
 BOOT_STEP_MAX = 1_000
 
+LEAVE_QUERY_NS = 100 * NS_PER_MS
+"""Interval at which a leaving voter asks whether the others are active."""
+
 LINGER_NS = NS_PER_S
 """Time that a removed voter waits for all new voters to activate. Then one is enough: the others can copy from it."""
 
@@ -108,10 +111,31 @@ class Reconfiguration:
 
     @property
     def may_leave(self) -> bool:
-        """True if the others can go on without this node's vote, or it is to remain a voter."""
+        """True if the others can go on without this node's vote."""
         me, ids = self._state.me, self._state.voter_set.ids
+        if me in self._desired.ids:
+            return not self._inactive()
         is_awaited = self._awaited and (not self._has_handed_over or ("linger", "") in self._state.timers)
-        return me in self._desired.ids or ids <= {me} or not (me in ids or is_awaited)
+        has_no_successor = ids <= {me} and not self._desired.present()
+        return has_no_successor or not (me in ids or is_awaited)
+
+    def _inactive(self) -> list[NodeId]:
+        """Return the live voters that have not reported as active, if a quorum without this node waits for them."""
+        voter_set = self._state.voter_set
+        live = {*voter_set.others} - self._desired.gone
+        inactive = (live & self._awaited) - self._desired.before_wire_5  # those do not report it
+        return sorted(inactive) if len(live - inactive) < voter_set.needed <= len(live) else []
+
+    def on_leave(self, now_ns: int) -> None:
+        """Have the other voters report anew that they are active: one may just have restarted without its state."""
+        if self._state.is_voter:
+            self._awaited = {*self._state.voter_set.others}
+        self._state.timers.set(("leave", ""), now_ns + 1)
+
+    def on_leave_timer(self, now_ns: int) -> None:
+        """Query the voters that this node waits for."""
+        self._query_some(self._inactive())
+        self._state.timers.set(("leave", ""), now_ns + LEAVE_QUERY_NS)
 
     def begin(self) -> None:
         """Start a process run with the configuration from the journal, if there is one."""
@@ -217,7 +241,7 @@ class Reconfiguration:
         state, ours = self._state, self._state.voter_set.config_id
         is_new = self._desired.on_status(sender, message)
         if message.asks or (message.config_id == NO_CONFIG_ID and ours != NO_CONFIG_ID):
-            self._send_status(sender)
+            self._send_status(sender, votes=message.config_id == ours and state.voter_set.ready and state.is_voter)
         if message.votes and message.config_id == ours:
             self._awaited.discard(sender)
             self._has_handed_over = True
@@ -428,7 +452,7 @@ class Reconfiguration:
         for node in self._state.rng.sample(unconfirmed, QUERIES_MAX) if len(unconfirmed) > QUERIES_MAX else unconfirmed:
             self._send_status(node, asks=True)
 
-    def _send_status(self, to: NodeId, *, asks: bool = False, forgot: bool = False) -> None:
+    def _send_status(self, to: NodeId, *, asks: bool = False, forgot: bool = False, votes: bool = False) -> None:
         state = self._state
         leaves = state.me not in self._desired.ids
-        state.out.send_to(to, VoterStatus(state.voter_set.config_id, state.boot, asks, forgot, leaves=leaves))
+        state.out.send_to(to, VoterStatus(state.voter_set.config_id, state.boot, asks, forgot, votes, leaves))

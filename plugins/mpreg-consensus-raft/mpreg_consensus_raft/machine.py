@@ -28,7 +28,7 @@ from mpreg_consensus_raft.compaction import Compaction
 from mpreg_consensus_raft.election import Election
 from mpreg_consensus_raft.follower import Follower
 from mpreg_consensus_raft.leader import Leader
-from mpreg_consensus_raft.majority import members
+from mpreg_consensus_raft.majority import has_majority, members
 from mpreg_consensus_raft.messages import (
     AppendEntries,
     AppendEntriesResponse,
@@ -236,7 +236,8 @@ class Raft:
         return min(self._state.timers.values()) if self._state.timers else None
 
     def on_leave(self, now_ns: int) -> Effects:
-        """Transfer leadership before this node leaves."""
+        """Transfer leadership before this node leaves. Each heartbeat retries, as during a drain."""
+        self._state.draining.add(self._me)
         if self._state.role == "leader":
             self._leader.transfer_leadership(now_ns)
         return self._finish(now_ns)
@@ -251,8 +252,17 @@ class Raft:
         return self._election.forgetful()
 
     def may_leave(self) -> bool:
-        """False while this member is a voter whose removal is pending. A desired voter, such as a hub, may leave."""
-        return self._me in self._state.desired or self._me not in self.voters() or not self._state.desired
+        """False while this member is a voter whose removal is pending.
+
+        One that remains a voter waits until another leader has committed an entry, if the others are a majority. One of
+        them may have lost its state: it votes only after that.
+        """
+        state, voters = self._state, self.voters()
+        if state.config is None or self._me not in voters or not state.desired:
+            return True
+        others = {*voters} - state.gone.keys() - {self._me}
+        is_led = state.leader in others and state.log.term_at(state.commit) == state.term
+        return self._me in state.desired and (is_led or not has_majority(state.config, others))
 
     def on_recover(self, now_ns: int) -> Effects:
         """Recover from the loss of a quorum: lead alone, and keep uncommitted entries, which may have been committed.

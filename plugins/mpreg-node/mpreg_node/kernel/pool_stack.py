@@ -402,7 +402,7 @@ class PoolStack:
         self._voters_ns = self.state.now_ns
         known = (entry.member.id for entry in self.table if self.is_to_vote(entry.member))
         staying = [*known, *self._await_absent()]
-        ids = tuple(sorted([*staying, *self._await_restart(staying), *self._await_expected(staying)]))
+        ids = tuple(sorted([*staying, *self._await_restart(staying), *self._await_configuration(staying)]))
         due_ns = self.entered_ns + (AWAY_NS if self.state.is_remembered else ALONE_NS)
         if len(self.table) == 1 and self._may_have_forgotten and self.state.now_ns < due_ns:
             ids = ()
@@ -441,17 +441,22 @@ class PoolStack:
         self.state.emit(self, VotersDue(entry.since_ns + RESTART_NS))
         return [*stopped]
 
-    def _await_expected(self, staying: Sequence[NodeId]) -> list[NodeId]:
-        """With `bootstrap_expect`, return the hubs that were shut down before the engine had learned its voters.
+    def _await_configuration(self, staying: Sequence[NodeId]) -> list[NodeId]:
+        """Return the hubs that were shut down before the engine had learned its voters. They may be those voters.
 
-        They may have bootstrapped the pool. They stay desired, so that a minority does not bootstrap another.
+        They stay desired while they still run, so that the engine hears them. With `bootstrap_expect` they stay longer,
+        so that a minority does not bootstrap a second pool.
         """
-        if self.tier != "global" or self.state.settings.bootstrap_expect < 2 or self.counted():
+        if self.counted():
             return []
-        gone = (self.table.member(node) for node in {*self.voters.ids}.difference(staying))
-        stopped = [member.id for member in gone if member is not None and self._may_restart(member)]
+        now_ns, are_expected = self.state.now_ns, self.tier == "global" and self.state.settings.bootstrap_expect > 1
+        stopped = [
+            entry.member.id
+            for entry in map(self.table.get, {*self.voters.ids}.difference(staying, (self.state.id,)))
+            if entry and self._may_restart(entry.member) and (are_expected or now_ns < entry.since_ns + LEAVING_NS)
+        ]
         if stopped:
-            self.state.emit(self, VotersDue(self.state.now_ns + BOOTSTRAP_NS))
+            self.state.emit(self, VotersDue(now_ns + BOOTSTRAP_NS))
         return stopped
 
     @staticmethod
@@ -592,5 +597,6 @@ class PoolStack:
             return True
         me = self.table.get(self.state.id)
         assert me is not None
-        lingers = self.keeps_vote(me.member) and self.state.now_ns < me.since_ns + LINGER_NS
-        return not lingers and bool(self.consensus.machine.may_leave())
+        if self.keeps_vote(me.member) and (self.state.now_ns < me.since_ns + LINGER_NS or not self.has_majority()):
+            return False  # another voter may be about to leave, or to return without its state
+        return bool(self.consensus.machine.may_leave())

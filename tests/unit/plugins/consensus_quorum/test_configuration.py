@@ -110,7 +110,7 @@ def test_whoever_is_behind_is_helped_on(me: Story, theirs: ConfigId, answers: li
     assert [type(message) for _, message in me.hear("a", VoterStatus(theirs, 1)).sent()] == answers
     assert me.hear("a", VoterStatus(theirs, 1, asks=True)).sent(VoterStatus)[0] == (
         ("a",),
-        VoterStatus(me.solo.config_id, 1),
+        VoterStatus(me.solo.config_id, 1, votes=theirs == me.solo.config_id),
     )
 
 
@@ -242,13 +242,14 @@ def test_a_removed_voter_stays_until_all_next_voters_are_active_or_after_a_secon
     assert me.wait(1).solo.engine.may_leave() is later
 
 
-def test_who_has_no_vote_or_is_the_only_voter_may_leave_at_any_time(make_solo: Any) -> None:
+def test_a_non_voter_may_leave_and_an_only_voter_waits_for_its_successors(make_solo: Any) -> None:
     for voters in (("a", "b", "c"), ("me",)):
         solo = make_solo()
         solo.records = seated(voters)
         solo.start(Voters(1, voters))
+        assert tell(Story(solo)).solo.engine.may_leave(), "nobody could take over"
         me = tell(Story(solo), "a", "b")
-        assert me.solo.engine.may_leave()
+        assert me.solo.engine.may_leave() == (voters != ("me",))
         decide(me, list_of(3, "a", "b", before=voters))
         assert me.solo.engine.may_leave() or voters == ("me",)
 

@@ -320,7 +320,9 @@ def test_a_leader_that_leaves_has_the_follower_that_is_furthest_take_over() -> N
     agree(lone, "n2")
     lone.do(lone.machine.on_leave(lone.now_ns))
     assert lone.sent == [("n2", TimeoutNow(LOG, 2))]
-    assert lone.machine.may_leave()
+    assert not lone.machine.may_leave(), "n2 may need its vote"
+    lone.do(lone.machine.on_members(lone.now_ns, [structs.replace(member("n1"), status="failed")]))
+    assert lone.machine.may_leave(), "the others are no majority, however long it waits"
 
 
 def test_a_leader_that_drains_hands_over_to_a_voter_that_does_not_until_it_is_replaced() -> None:
