@@ -31,6 +31,7 @@ FAILED_ONCE = (
     (791648177, "raft"),  # the same, when that hub had the tombstone already
     (290884747, "quorum"),  # the swarm took a restore without connection pooling for a busy loop
     (290884763, "quorum"),  # the swarm's 10 s began before a restarted voter had rejoined
+    (634865235, "quorum"),  # the swarm took the disk of a hub that became the only voter while it stopped
 )
 """Each seed that ever failed on code that was committed, with its engine, and the parts that its plan lacked then."""
 

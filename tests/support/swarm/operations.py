@@ -64,11 +64,13 @@ def _replaced(trouble: Trouble, step: "Step", rng: Random, hub: NodeHost, name: 
     """The hub is stopped or killed. Another one takes its address, with an empty disk."""
     if not hub.is_running or not trouble.take_disk(hub):
         return
+    stack = hub.stack()
 
     def start() -> None:
         hub.kill()
-        hub.wipe()
-        hub.name = name
+        if stack is None or [*stack.consensus.machine.voters()] != [hub.name]:  # the others may have left meanwhile
+            hub.wipe()
+            hub.name = name
         hub.start()
 
     rng.choice((hub.stop, hub.kill))()
