@@ -204,7 +204,7 @@ ADVICE: dict[str, tuple[str, str]] = {
 VOTERS = {
     SILENT: "Restart the unreachable voters, each with its old `node.data_dir`. If they run, fix the network path to "
     "them.",
-    SHUT_DOWN: "A hub that was shut down keeps its vote for five minutes. Start it again before you stop another. If "
+    SHUT_DOWN: "A hub that was shut down still counts as a voter. Start it again before you stop another. If "
     "it will not return, run `mpreg force-leave ID`.",
     MOVED: "Voters that failed over to another hub vote again after failback. If they stay there, run `mpreg recover` "
     "for this pool, with `--pool`, at a voter that can still vote.",
