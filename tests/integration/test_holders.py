@@ -49,9 +49,14 @@ def nodes(tools, tmp_path):
         made[name].start()
     for each in made.values():
         tools.until(lambda each=each: each.answers("/readyz"), 30, f"{each.id} is ready")
-    voters = lambda: made[GLOBAL].get("/api/consensus/status")["pools"][0]["voters"]  # noqa: E731
-    tools.until(lambda: len(voters()) == 3, 20, "all vote")
+    tools.until(lambda: all(map(is_one_of_three_voters, made.values())), 30, "all vote")
     return made
+
+
+def is_one_of_three_voters(node):
+    """A new voter is listed before it has the state of the earlier ones. It answers a read only after that."""
+    (pool,) = [each for each in node.get("/api/consensus/status")["pools"] if each["pool"] == "global"]
+    return len(pool["voters"]) == 3 and node.ask("GET", "/api/state/none?consistency=linearizable")[0] == 404
 
 
 async def test_a_holder_outlives_its_hub_and_is_replaced_when_it_dies(nodes):
