@@ -32,6 +32,7 @@ FAILED_ONCE = (
     (290884747, "quorum"),  # the swarm took a restore without connection pooling for a busy loop
     (290884763, "quorum"),  # the swarm's 10 s began before a restarted voter had rejoined
     (634865235, "quorum"),  # the swarm took the disk of a hub that became the only voter while it stopped
+    (4873077, "quorum"),  # the search for a linearization tried each subset of the unanswered writes
 )
 """Each seed that ever failed on code that was committed, with its engine, and the parts that its plan lacked then."""
 

@@ -110,13 +110,23 @@ def _judge(operations: Sequence[Operation], step: Step, initial: Hashable) -> Op
     tried: set[tuple[int, Hashable]] = set()
     stack: list[tuple[_Moment, Hashable]] = []
     deepest, stuck = -1, None
+
+    def is_redundant(operation: Operation, after: Hashable) -> bool:
+        """True if the same state is reached without an unanswered operation: this one, or the one before it."""
+        if operation.ended_s is None and after == state:
+            return True
+        if not stack:
+            return False
+        last, before = stack[-1]
+        return operations[last.index].ended_s is None and step(before, operation) == (True, after)
+
     at = head.next
     while head.next is not None:
         assert at is not None
         if at.is_call:
             fits, after = step(state, operations[at.index])
             mark = (done | 1 << at.index, after)
-            if fits and mark not in tried:
+            if fits and mark not in tried and not is_redundant(operations[at.index], after):
                 tried.add(mark)
                 if len(tried) > VISITS_MAX:
                     raise UndecidedError(f"{operations[at.index].key}: more than {VISITS_MAX} cases to look at")

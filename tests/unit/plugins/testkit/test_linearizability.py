@@ -1,6 +1,7 @@
 """The linearizability checker: known good histories pass, known bad ones are found, whoever answers late or never."""
 
-from itertools import permutations
+from itertools import combinations, permutations
+from math import inf
 from random import Random
 
 import pytest
@@ -68,9 +69,9 @@ def test_what_is_wrong_names_key_operation_and_client():
 
 
 def brute_force(history):
-    """Every order that keeps to the times, by definition; for histories where all was answered."""
+    """Every order that keeps to the times, by definition. An operation without an answer may come last."""
     for order in permutations(history):
-        if any(later.ended_s < earlier.begun_s for at, earlier in enumerate(order) for later in order[at + 1 :]):
+        if any((later.ended_s or inf) < earlier.begun_s for earlier, later in combinations(order, 2)):
             continue
         state = None
         for each in order:
@@ -84,11 +85,11 @@ def brute_force(history):
 
 def test_it_agrees_with_brute_force():
     rng, found = Random(1), set()
-    for _ in range(400):
+    for _ in range(3000):
         history = []
         for _ in range(rng.randrange(2, 6)):
             begun = rng.randrange(10)
-            ended = begun + rng.randrange(1, 6)
+            ended = begun + rng.randrange(1, 6) if rng.random() < 0.6 else None
             kind = rng.choice(("write", "read", "cas"))
             value = rng.choice("ab")
             call = {"write": ("write", value), "read": ("read",), "cas": ("cas", "a", "b")}[kind]
@@ -115,6 +116,13 @@ def test_a_long_history_of_a_correct_register_is_judged_in_time():
         else:
             history.append(op(begun, ended, "read", result=state))
     assert not_linearizable(history, register, None) == ""
+
+
+@pytest.mark.parametrize(("value", "is_good"), [("0", True), (None, True), ("x", False)])
+def test_unanswered_writes_are_not_tried_in_every_combination(monkeypatch, value, is_good):
+    monkeypatch.setattr(linearizability, "VISITS_MAX", 100)
+    history = [op(0, None, "write", str(number)) for number in range(30)] + [op(1, 2, "read", result=value)]
+    assert (not_linearizable(history, register, None) == "") is is_good
 
 
 def test_a_history_too_tangled_is_given_up(monkeypatch):
