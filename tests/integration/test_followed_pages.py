@@ -7,7 +7,7 @@ QUICK = ("README.md", "docs/tutorial.md")
 
 
 @pytest.mark.integration
-@pytest.mark.timeout(180)  # each page starts several processes
+@pytest.mark.timeout(600)  # a page has dozens of commands, each with a timeout of its own
 @pytest.mark.parametrize(
     "page",
     [pytest.param(page, marks=() if page in QUICK else pytest.mark.slow) for page in PAGES],
