@@ -59,6 +59,7 @@ PARTS = {
     },
 }
 SWARM = ROOT / "tests/swarm/test_fixed_seeds.py"  # its seeds run whole nodes and clients, so they count for every part
+SEEDS_MAX = 4  # the quickest that reach a block: all seeds would cost each survivor minutes
 # If a test takes so much longer than without the mistake, it loops or waits for ever: the mistake is caught.
 CPU_S = 5.0
 WAIT_S = 20.0
@@ -172,10 +173,12 @@ class Mutants:
         signal.signal(signal.SIGTERM, signal.default_int_handler)  # ends the children, too
         gc.freeze()  # or the children's collectors would copy all memory
         seen = self.look(session)
-        reaching = defaultdict(list)
+        reaching, seeds = defaultdict(list), Counter[str]()
         for item in sorted(session.items, key=lambda item: seen[item.nodeid].seconds):
             for block in seen[item.nodeid].blocks if seen[item.nodeid].passed else ():
-                reaching[block].append(item)
+                seeds[block] += item.path == SWARM
+                if item.path != SWARM or seeds[block] <= SEEDS_MAX:
+                    reaching[block].append(item)
         changes = self.sample()
         print(f"{len(changes)} mistakes, seed {self.seed}", flush=True)
 
@@ -309,6 +312,7 @@ def main() -> int:
         "-oaddopts=",
         "-otimeout=0",
         "-mnot bench and not planted and not compat",
+        "-knot test_a_seed_that_failed_once",
     ]
     return int(pytest.main([*options, *tests], plugins=[Mutants(args.only, args.seed, args.count, args.jobs)]))
 

@@ -5,6 +5,8 @@ from swarm.command import replay_command
 from swarm.plan import draw
 from swarm.run import Run
 
+pytestmark = pytest.mark.timeout(300)
+
 FIXED = range(20, 36)
 
 FAILED_ONCE = (
@@ -42,13 +44,22 @@ def as_it_failed(seed, engine, *without):
     return plan.keeping(set(plan.parts) - set(without))
 
 
-@pytest.mark.slow_except_first
-@pytest.mark.timeout(300)
-@pytest.mark.parametrize(
-    "plan",
-    [*map(draw, FIXED), *(as_it_failed(*each) for each in FAILED_ONCE)],
-    ids=lambda it: f"{it.seed}-{it.engine}",
-)
-def test_all_checks_hold(plan):
+def name_of(plan):
+    return f"{plan.seed}-{plan.engine}"
+
+
+def check(plan):
     violation = Run(plan).play()
     assert violation is None, f"{violation}\n{replay_command(plan)}"
+
+
+@pytest.mark.slow_except_first
+@pytest.mark.parametrize("plan", [draw(seed) for seed in FIXED], ids=name_of)
+def test_all_checks_hold(plan):
+    check(plan)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("plan", [as_it_failed(*each) for each in FAILED_ONCE], ids=name_of)
+def test_a_seed_that_failed_once(plan):
+    check(plan)
