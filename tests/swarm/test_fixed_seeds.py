@@ -35,6 +35,7 @@ FAILED_ONCE = (
     (290884763, "quorum"),  # the swarm's 10 s began before a restarted voter had rejoined
     (634865235, "quorum"),  # the swarm took the disk of a hub that became the only voter while it stopped
     (4873077, "quorum"),  # the search for a linearization tried each subset of the unanswered writes
+    (109674128, "quorum"),  # the swarm set `retry_interval` below a round trip
 )
 """Each seed that ever failed on code that was committed, with its engine, and the parts that its plan lacked then."""
 

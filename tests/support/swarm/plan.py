@@ -135,6 +135,9 @@ def draw(seed: int, engine: str = "") -> Plan:
     strategies = {family: stream(family).choices(names, (3, 1))[0] for family, names in STRATEGIES.items()}
     unused = {*ENGINES, *(name for names in STRATEGIES.values() for name in names)} - {engine, *strategies.values()}
     settings = [name for name in some("settings", SETTINGS, 0, 0.15, 0.4) if name.partition(".")[0] not in unused]
+    if layout.startswith("planet") and "network.connection_pooling" in settings:
+        # The manual wants it above a round trip, which then includes two handshakes across an ocean.
+        settings = [name for name in settings if name != "quorum.retry_interval"]
     steps = []
     for kind in (*some("faults", FAULTS, 0, 0.15, 0.3, 0.6), *some("operations", OPERATIONS, 0, 0.2, 0.5)):
         rng = stream(f"steps/{kind}")
