@@ -392,6 +392,12 @@ def test_voters_whose_disks_are_full_do_not_vote(federation):
     )
 
 
+def test_a_pool_without_a_quorum_is_not_also_said_to_have_one(fed):
+    both = [Finding(kind, "global", "", fed.world.wall_ms) for kind in ("quorum_at_risk", "no_quorum")]
+    fed.world.command("g", lambda core: core.plugin_features["operations"].findings.say(both))
+    assert [each.kind for each in all_known(fed.world.nodes["g"].core) if "quorum" in each.kind] == ["no_quorum"]
+
+
 def test_different_versions_in_a_pool_are_found(fed):
     entry = fed.world.nodes["l-us-1"].core.state.stacks["local:l-us-1"].table.get("c-us-1-2")
     entry.member = replace(entry.member, version="2")

@@ -75,7 +75,8 @@ ADVICE: dict[str, tuple[str, str]] = {
     ),
     "no_quorum": (
         "The pool has no quorum: linearizable writes, locks and leader elections block or fail.",
-        "Restart the other voters, each with its old `node.data_dir`.",
+        "Restart the other voters, each with its old `node.data_dir`. If all hubs were shut down, the last one is "
+        "needed. If it or its disk is lost, run `mpreg recover` at the hub that stopped before it.",
     ),
     "undecided": (
         "Linearizable writes, locks and leader elections block or fail there. If it is critical, most members are "
@@ -174,7 +175,7 @@ ADVICE: dict[str, tuple[str, str]] = {
     "storage": (
         "A full store refuses new keys or jobs. Writes made while the disk is full are lost if the node restarts.",
         "Free space in the named store, or on the disk of `node.data_dir`: the node then recovers. After any other "
-        "error of the disk, fix its cause and restart the node.",
+        "error of the disk, fix its cause and restart the node. If its files are gone, try `mpreg backup` first.",
     ),
     "journals": (
         "The node gets the records back from its pools. Eventual writes and messages that only it had are lost.",

@@ -157,7 +157,10 @@ class Findings(Feature):
         stacks = self._state.lowest_first()
         seen = [*self._lost(), *self._in_pools(stacks), *self.own, *self._of_services]
         reported = [self.remote, *(notice.findings for stack in stacks for notice in self._received(stack))]
-        return _causes_first(_deduplicated(seen, reported))
+        found = _deduplicated(seen, reported)
+        for pool in [where for kind, where in found if kind == "no_quorum"]:
+            found.pop(("quorum_at_risk", pool), None)  # it may count the voters of an earlier configuration
+        return _causes_first(found)
 
     def _received(self, stack: PoolStack) -> list[FindingsNotice]:
         """Return the notices of a pool's present members."""
