@@ -30,6 +30,7 @@ class Follower:
         self._chunks = bytearray()
         self._acknowledged: AppendEntriesResponse | None = None  # the last response to a matching AppendEntries
         self._acknowledged_ns = 0
+        self.is_asked_to_stay = False
 
     def on_append_entries(self, now_ns: int, sender: NodeId, request: AppendEntries) -> None:
         """AppendEntries, receiver (figure 2)."""
@@ -39,6 +40,7 @@ class Follower:
             state.send_after_persist(sender, state.append_response(False, 0, request.round))
             return
         self._on_leader_contact(now_ns, request.term, sender)
+        self.is_asked_to_stay = request.stay
         matched = request.prev_index + len(request.entries)
         if request.prev_index >= log.base:
             if log.term_at(request.prev_index) != request.prev_term:

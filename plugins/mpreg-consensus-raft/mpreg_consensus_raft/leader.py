@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 
-from mpreg_consensus_raft.majority import is_quorum_active, members, quorum_index
+from mpreg_consensus_raft.majority import has_majority, is_quorum_active, members, quorum_index
 from mpreg_consensus_raft.messages import (
     CHUNK_BYTES,
     ENTRIES_MAX,
@@ -58,6 +58,7 @@ class Progress:
 
     __slots__ = (
         "boot",
+        "catch_up_index",
         "inflight",
         "is_probing",
         "is_recently_active",
@@ -85,6 +86,8 @@ class Progress:
         """The highest round that it acknowledged. It never decreases."""
         self.boot = 0
         """The process run that sent its last `AppendEntriesResponse`; 0 before the first."""
+        self.catch_up_index = next_index - 1
+        """The leader's last index when that run first responded."""
         self.snapshot: tuple[int, int, bytes] | None = None
         """Last index, last term and bytes of the snapshot being sent."""
         self.offset = 0
@@ -248,12 +251,25 @@ class Leader:
             return
         term = log.term_at(progress.next - 1)
         assert term is not None
+        stay = self._depends_on(node) if node in state.gone else node in state.draining
+        previous = progress.next - 1
         state.send(
-            node, AppendEntries(state.cluster, state.term, progress.next - 1, term, state.commit, self._round, entries)
+            node, AppendEntries(state.cluster, state.term, previous, term, state.commit, self._round, entries, stay)
         )
         if entries:
             progress.inflight += 1
             progress.next += len(entries)
+
+    def _depends_on(self, leaving: NodeId) -> bool:
+        """True until a majority without a member has responded since it left, each with the log that it lacked."""
+        state = self._state
+        assert state.config is not None
+        caught_up = {
+            node
+            for node, each in self._progress.items()
+            if node != leaving and each.last_contact_ns > state.gone[leaving] and each.match >= each.catch_up_index
+        }
+        return not has_majority(state.config, {state.me, *caught_up})
 
     def _send_chunk(self, node: NodeId, progress: Progress) -> None:
         state = self._state
@@ -289,6 +305,7 @@ class Leader:
         self._on_response(now_ns, progress, response.round)
         if response.boot != progress.boot:  # it restarted, and may have lost what it acknowledged
             progress.boot, progress.match, progress.snapshot = response.boot, 0, None
+            progress.catch_up_index = state.log.last_index
         progress.inflight = max(0, progress.inflight - 1)
         if not response.ok:
             if response.index >= progress.match:

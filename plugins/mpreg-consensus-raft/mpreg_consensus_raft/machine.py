@@ -238,6 +238,7 @@ class Raft:
     def on_leave(self, now_ns: int) -> Effects:
         """Transfer leadership before this node leaves. Each heartbeat retries, as during a drain."""
         self._state.draining.add(self._me)
+        self._follower.is_asked_to_stay = True  # until the leader says otherwise
         if self._state.role == "leader":
             self._leader.transfer_leadership(now_ns)
         return self._finish(now_ns)
@@ -254,15 +255,16 @@ class Raft:
     def may_leave(self) -> bool:
         """False while this member is a voter whose removal is pending.
 
-        One that remains a voter waits until another leader has committed an entry, if the others are a majority. One of
-        them may have lost its state: it votes only after that.
+        One that remains a voter waits until another leader has committed an entry and lets it go, if the others are a
+        majority. One of them may have lost its state: it votes only after it has caught up.
         """
         state, voters = self._state, self.voters()
         if state.config is None or self._me not in voters or not state.desired:
             return True
         others = {*voters} - state.gone.keys() - {self._me}
         is_led = state.leader in others and state.log.term_at(state.commit) == state.term
-        return self._me in state.desired and (is_led or not has_majority(state.config, others))
+        is_released = is_led and not self._follower.is_asked_to_stay
+        return self._me in state.desired and (is_released or not has_majority(state.config, others))
 
     def on_recover(self, now_ns: int) -> Effects:
         """Recover from the loss of a quorum: lead alone, and keep uncommitted entries, which may have been committed.

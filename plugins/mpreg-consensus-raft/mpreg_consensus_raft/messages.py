@@ -62,6 +62,8 @@ class AppendEntries(Struct, frozen=True, array_like=True, tag=1):
     commit: Number
     round: Number
     entries: Annotated[tuple[Entry, ...], Meta(max_length=ENTRIES_MAX)] = ()
+    stay: bool = False
+    """Asks a follower that is leaving to stay: no majority without it is known to have caught up."""
 
 
 class AppendEntriesResponse(Struct, frozen=True, array_like=True, tag=2):

@@ -107,6 +107,7 @@ class Node:
         self.served: dict[str, Endpoint] = {}
         self.driver: Driver | None = None
         self.grace_s = config.node.drain_timeout
+        self._unused_s = 0.0  # of the time that `finish` was given
 
     @property
     def departed(self) -> bool:
@@ -154,13 +155,13 @@ class Node:
         open_features(node, driver, self._plugins.of(FeatureSpec))
         self._watch_token_files()
         tasks.start_soon(self._watch_health, node, plan.tls)
-        self._exit.push_async_exit(_unless_failed(partial(leave, driver)))
+        self._exit.push_async_exit(_unless_failed(lambda: leave(driver, self._grace_left_s)))
         self._exit.push_async_exit(_unless_failed(node.keys.give_back))
         if self._services:
             tasks = await self._exit.enter_async_context(anyio.create_task_group())  # ends before the node does
             self._exit.callback(tasks.cancel_scope.cancel)
             await tasks.start(self._serve, node)
-        self._exit.push_async_exit(_unless_failed(lambda: finish(driver, self.grace_s)))
+        self._exit.push_async_exit(_unless_failed(lambda: self.finish(self.grace_s)))
         self._exit.push_async_exit(_unless_failed(node.give_jobs_back))
         return node
 
@@ -277,7 +278,9 @@ class Node:
         """
         assert self.driver is not None, "the node does not run"
         self.grace_s = 0.0  # they have had their time
+        end_s = anyio.current_time() + within_s
         await finish(self.driver, within_s)
+        self._unused_s = max(self._unused_s, end_s - anyio.current_time())
 
     async def leave(self) -> None:
         """Leave the pools gracefully. The node then takes no part in the federation: end the context next.
@@ -292,7 +295,11 @@ class Node:
         assert self.driver is not None, "the node does not run"
         assert self._node is not None
         await self._node.keys.give_back()
-        await leave(self.driver)
+        await leave(self.driver, self._grace_left_s)
+
+    @property
+    def _grace_left_s(self) -> float:
+        return max(self.grace_s, self._unused_s)
 
     def _planned(self, config: NodeConfig) -> Plan:
         return plan_of(config, self._plugins, self._specs, backend=self._backend, services=self._services)

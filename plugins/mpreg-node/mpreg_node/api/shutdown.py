@@ -6,6 +6,7 @@ from typing import Any
 import anyio
 
 from mpreg_core.api.node import Remaining
+from mpreg_core.units import ns
 from mpreg_node.kernel.admission import children
 from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_node.runtime import clock
@@ -67,19 +68,36 @@ async def finish(driver: Driver, within_s: float) -> None:
         logger.warning(text, within_s, driver.under_way, extra={"event": "DrainTimedOut"})
 
 
-async def leave(driver: Driver) -> None:
+async def leave(driver: Driver, grace_s: float = 0.0) -> None:
     """Announce the departure, and flush the outbox.
 
-    The node still votes for at most `STAY_S`, until the other voters have reconfigured without it.
+    The node still votes until the other voters decide without it, for `STAY_S` at most. It adds up to `grace_s` while
+    they are up and respond: a new voter may have much state to copy.
     """
     core = driver.core
     if core.state.phase == "stopped":  # it has said so
         return
     driver.carry_out(core.leave(clock.now_ns()))
     if not core.may_stop():
-        text = "the node keeps voting for %g s at most, until the other voters have a quorum without it"
-        logger.info(text, STAY_S, extra={"event": "DrainWaits"})
+        text = "the node keeps voting for %.0f s at most, until the other voters have a quorum without it"
+        logger.info(text, STAY_S + grace_s, extra={"event": "DrainWaits"})
     with anyio.move_on_after(STAY_S):
         while not core.may_stop():
             await anyio.sleep(LOOK_S)
+    with anyio.move_on_after(grace_s):
+        while any(map(_is_handing_over, core.state.lowest_first())):
+            await anyio.sleep(LOOK_S)
+    for stack in filter(_is_handing_over, core.state.lowest_first()):
+        text = (
+            "the other voters of %s did not catch up within node.drain_timeout; keep this node's data directory, "
+            "and start it again if `mpreg doctor` finds no quorum"
+        )
+        logger.warning(text, stack.pool, extra={"event": "DrainTimedOut"})
     await driver.outbox.flush(FLUSH_S)
+
+
+def _is_handing_over(stack: PoolStack) -> bool:
+    """True if the pool still needs this node's vote, and enough other members are up to do without it."""
+    present = {member.id for member in stack.table.present()}.intersection(stack.voters.ids)
+    do_respond = clock.now_ns() - stack.consensus.heard_ns < ns(STAY_S)
+    return do_respond and 2 * len(present) > len(stack.voters.ids) and not stack.may_leave()

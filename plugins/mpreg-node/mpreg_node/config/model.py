@@ -59,8 +59,8 @@ class NodeSection(Section, frozen=True, kw_only=True):
     - `goes_home`: failback: whether the node returns to its parent hub after that has failed and recovered.
     - `stands_by_for`: makes this hub the standby of the hub with this id, which it replaces on failure. Both must be
       global hubs, or regional hubs of one region.
-    - `drain_timeout`: how long a graceful shutdown waits for requests in flight. A supervisor must wait longer before
-      it kills the process.
+    - `drain_timeout`: how long a graceful shutdown waits for requests in flight, and for new voters to catch up. A
+      supervisor must wait longer before it kills the process.
     - `data_dir`: the directory that persists the node's identity, keys and consensus state. Without it, a restart loses
       them.
     - `tags`: metadata that other nodes can read. `zone` names its availability zone.
