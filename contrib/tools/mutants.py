@@ -63,6 +63,7 @@ SEEDS_MAX = 4  # the quickest that reach a block: all seeds would cost each surv
 # If a test takes so much longer than without the mistake, it loops or waits for ever: the mistake is caught.
 CPU_S = 5.0
 WAIT_S = 20.0
+PROBE_S = 300  # a test that takes longer without a mistake is left out
 MEMORY_BYTES = 4 << 30
 FAILED = 2
 
@@ -264,7 +265,9 @@ class Mutants:
         for function, code in self.probes:
             give(function, code)
         seen = {}
+        signal.signal(signal.SIGALRM, lambda *_: pytest.fail(f"it took over {PROBE_S} s"))
         for item, following in zip_longest(items, items[1:]):
+            signal.alarm(PROBE_S)
             start, failed = time.perf_counter(), session.testsfailed
             item.config.hook.pytest_runtest_protocol(item=item, nextitem=following)
             blocks = sorted(block for block in reached if block.startswith(parts))

@@ -179,7 +179,7 @@ async def test_a_file_that_is_not_whole_is_refused(node):
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("virtual_clock")
-async def test_a_replay_starts_from_a_snapshot_of_the_running_node(node, monkeypatch):
+async def test_a_replay_starts_from_a_snapshot_of_the_running_node(node, monkeypatch, caplog):
     monkeypatch.setattr(ring, "REST_S", 0.0)
     monkeypatch.setattr(ring, "SHARE", 0)
     top = node("g", "global", "world", recorder={"minutes": 0.001, "bytes_max": 1_000_000})
@@ -191,6 +191,7 @@ async def test_a_replay_starts_from_a_snapshot_of_the_running_node(node, monkeyp
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(anext, g.queue("jobs").work())
             while kept.snapshot() is first:
+                assert ENDED not in caplog.messages, caplog.text
                 await g.request("echo", 1, target="r")
                 await g.state.put("k", 1)
             tasks.cancel_scope.cancel()
