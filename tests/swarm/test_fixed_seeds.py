@@ -36,6 +36,7 @@ FAILED_ONCE = (
     (634865235, "quorum"),  # the swarm took the disk of a hub that became the only voter while it stopped
     (4873077, "quorum"),  # the search for a linearization tried each subset of the unanswered writes
     (109674128, "quorum"),  # the swarm set `retry_interval` below a round trip
+    (802021448, "raft"),  # a hub with an empty disk waited for its parent: a limit in the manual
 )
 """Each seed that ever failed on code that was committed, with its engine, and the parts that its plan lacked then."""
 

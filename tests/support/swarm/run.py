@@ -239,10 +239,11 @@ class Run:
         return not stalls
 
     def _check_doctor(self, hubs: Sequence[NodeHost], dead: Any, decides: bool) -> None:
-        federation, running = self.federation, {hub.name for hub in hubs}
+        federation = self.federation
 
         def complaints() -> list[str]:
             found = []
+            running = {hub.name for hub in hubs if hub not in federation.deciders or hub.stack() is not None}
             for hub in hubs:
                 findings = hub.look(lambda node: node.findings())
                 for each in findings:
