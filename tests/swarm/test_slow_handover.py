@@ -61,6 +61,14 @@ def test_a_hub_stays_until_the_new_voter_has_caught_up(federation):
     assert STAY_S + 1 < took_s < 60
 
 
+def test_a_hub_stays_while_the_new_voter_is_paused(federation):
+    _, second, third = federation.hubs
+    restart_with_a_slow_empty_disk(federation, third)
+    third.process.pause()
+    federation.world.later(25, third.process.resume)
+    assert 25 < time_to_stop(federation, second) < 60
+
+
 @pytest.mark.parametrize("drain_timeout", [0.5])
 def test_a_hub_that_cannot_wait_for_that_says_so(federation, logged):
     restart_with_a_slow_empty_disk(federation, federation.hubs[2])

@@ -133,8 +133,9 @@ class Reconfiguration:
         self._state.timers.set(("leave", ""), now_ns + 1)
 
     def on_leave_timer(self, now_ns: int) -> None:
-        """Query the voters that this node waits for."""
-        self._query_some(self._inactive())
+        """Query all voters while this node waits for one: it stops waiting if none responds."""
+        if self._inactive():
+            self._query_some(self._state.voter_set.others)
         self._state.timers.set(("leave", ""), now_ns + LEAVE_QUERY_NS)
 
     def begin(self) -> None:
