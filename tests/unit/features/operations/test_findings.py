@@ -388,7 +388,8 @@ def test_voters_whose_disks_are_full_do_not_vote(federation):
     why = "1 of 3 voters can vote, and the quorum is 2; unreachable: c-us-1-2; running, but with a full disk: c-us-1-1"
     assert (found.kind, found.what) == ("no_quorum", f"pool local:l-us-1: {why}")
     assert advise(found).do.endswith(
-        " Free space on the full disk. After any other error of the disk, restart that node."
+        " Free space on the full disk."
+        " After any other error of the disk, run `mpreg backup` at that node, and restart it."
     )
 
 

@@ -211,7 +211,8 @@ VOTERS = {
     "for this pool, with `--pool`, at a voter that can still vote.",
     AWAITED: "Start the other global hubs, with the same `federation.seeds`. If they run, `mpreg health` there shows "
     "why they do not join. If there are no more, lower `federation.bootstrap_expect`.",
-    FULL: "Free space on the full disk. After any other error of the disk, restart that node.",
+    FULL: "Free space on the full disk. After any other error of the disk, run `mpreg backup` at that node, "
+    "and restart it.",
     FORGETFUL: "Voters that lost their state get it from the others. If the pool has no quorum for over ten seconds, "
     "and no other voter can be brought back, run `mpreg recover` at a voter that kept its state.",
 }
