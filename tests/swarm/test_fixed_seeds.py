@@ -37,6 +37,7 @@ FAILED_ONCE = (
     (4873077, "quorum"),  # the search for a linearization tried each subset of the unanswered writes
     (109674128, "quorum"),  # the swarm set `retry_interval` below a round trip
     (802021448, "raft"),  # a hub with an empty disk waited for its parent: a limit in the manual
+    (802021451, "raft"),  # an election and a semaphore took over 10 s between regions without connection pooling
 )
 """Each seed that ever failed on code that was committed, with its engine, and the parts that its plan lacked then."""
 
