@@ -1,6 +1,7 @@
 """Takeovers after random faults, and the rules that only matter when two things go wrong."""
 
 import dataclasses
+from contextlib import suppress
 from random import Random
 
 import pytest
@@ -8,6 +9,7 @@ from msgspec import msgpack
 from services import Services
 
 from mpreg_core.api.clusters import Cluster
+from mpreg_core.errors import ConflictError
 from mpreg_node.features import tables
 
 HOME = "l-us-1"
@@ -71,6 +73,22 @@ def test_a_hub_that_drains_is_no_successor(pay):
     pay.world.run(1)
     core = pay.core(HOME)
     assert core.takeover.successors(core.clusters.get("app-0"), core.state.member(HOME)) == ["l-us-3", "r-us"]
+
+
+@pytest.mark.parametrize("has_tombstone", [True, False])
+def test_a_late_handoff_does_not_undo_a_deregistration(pay, has_tombstone):
+    if not has_tombstone:
+        pay.world.network.partition(["l-us-2"])
+    pay.world.command(HOME, lambda core: core.clusters.register(Cluster(id="late", services=("pay",))))
+    pay.world.command(HOME, lambda core: core.clusters.deregister("late"))
+    pay.world.command(HOME, lambda core: (core.state.set_phase("draining"), core.state.announce()))
+    pay.world.run(0.2)
+    guest = Cluster(id="late", services=("pay",), home=HOME)
+    with suppress(ConflictError):
+        pay.world.command("l-us-2", lambda core: core.clusters.take_in(guest))
+    pay.world.network.heal()
+    pay.world.run(10)
+    assert holders(pay, "late") == []
 
 
 def test_guests_do_not_take_the_room_of_a_hubs_own_registrations(pay):

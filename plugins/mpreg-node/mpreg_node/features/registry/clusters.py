@@ -222,13 +222,13 @@ class Clusters(Feature):
     def take_in(self, cluster: Cluster, version: int | None = None) -> Cluster:
         """Serve a cluster of another hub for a while. One that registered here itself stays what it is.
 
-        Raises what `register` raises.
+        A handoff has no `version`, and may arrive after a deregistration. Raises what `register` raises.
         """
         held, home = self._clusters.get(cluster.id), self.home_of(cluster)
         if held is not None and not held.home:
             return held
         if version is None:
-            version = self._replicated_version(cluster.id, home, self._state.wall_ms)
+            version = self._replicated_version(cluster.id, home)
         if self.is_tombstoned(cluster.id, home, version):
             raise ConflictError(f"cluster {cluster.id!r} was deregistered, or has moved", where=f"hub {self._state.id}")
         return self._admit(replace(cluster, home="" if home == self._state.id else home), version)
@@ -239,15 +239,16 @@ class Clusters(Feature):
         One that was deregistered or has moved meanwhile is dropped. Raises as `register`.
         """
         held, me = self._clusters.get(cluster.id), self._state.id
-        version = self._replicated_version(cluster.id, me, 0)
+        version = self._replicated_version(cluster.id, me)
         if held is not None and not held.home and version <= self.versions[held.id]:
             return self.heartbeat(held.id, cluster.load, cluster.status)
         if self.is_tombstoned(cluster.id, me, version):
             return cluster
         return self._admit(cluster, version or self._state.wall_ms)
 
-    def _replicated_version(self, cluster: ClusterId, home: NodeId, default: int) -> int:
-        return max((it.version for it in self.copies(cluster) if it.home == home and it.is_present), default=default)
+    def _replicated_version(self, cluster: ClusterId, home: NodeId) -> int:
+        """0 if no hub replicates the registration here, so that any tombstone invalidates it."""
+        return max((it.version for it in self.copies(cluster) if it.home == home and it.is_present), default=0)
 
     def home_of(self, cluster: Cluster) -> NodeId:
         """The hub with which a cluster of this one registered."""
