@@ -12,7 +12,10 @@ from mpreg_core import Decided
 from mpreg_core.units import NS_PER_S
 from mpreg_node.kernel.strategy_runner import StrategyRunner
 from mpreg_queues import feature
+from mpreg_queues.backup import QueueBackup
+from mpreg_queues.broker import QueueBroker
 from mpreg_queues.consensus import ConsensusClient
+from mpreg_queues.dead_letters import MOVE_TIMEOUT_MS
 from mpreg_queues.options import QueueOptions
 from mpreg_queues.waiters import SlotChange
 
@@ -243,3 +246,17 @@ def test_a_change_that_is_tried_again_waits_for_the_marks_that_are_being_decided
     fed.world.command("l-us-1", lambda _: broker._retry(broker.job_index.slots[first.jobs[0].id.place], SlotChange()))
     assert ask(fed, "l-us-1", done(second), timeout_s=0.1) is None
     assert len(broker.consensus.open) == 1
+
+
+def test_a_job_whose_hub_fails_during_the_move_is_only_a_dead_letter(fleet):
+    fed = region(fleet, clusters=0)
+    ask(fed, "l-us-1", put(b"a"))
+    assert ask(fed, "l-us-1", take(within_ms=100)).jobs
+    with patch.object(QueueBroker, "settle"):
+        assert ask(fed, "l-us-1", take(attempts=1)) == Given()
+    broker = fed.world.nodes["r-us"].core.plugin_features["queues"].brokers["regional:us"]
+    assert sorted(broker.job_index.queues) == ["mail", "mail.dead"]
+    assert [job.queue for job in QueueBackup(broker).held()] == ["mail.dead"]
+    fed.world.run(MOVE_TIMEOUT_MS / 1000)
+    assert ask(fed, "r-us", take(attempts=100)) == Given()
+    assert [(it.name, it.waiting) for it in ask(fed, "r-us", Look("region")).queues] == [("mail.dead", 1)]

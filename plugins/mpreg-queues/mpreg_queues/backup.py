@@ -51,9 +51,10 @@ class QueueBackup:
 
     def held(self) -> Iterator[CopiedJob]:
         """Return a snapshot of the unfinished jobs, in order. The iterator may be read in later steps."""
-        slots = [slot for slot in self._broker.job_index.slots.values() if slot.unfinished]
+        index = self._broker.job_index
+        slots = [slot for slot in index.slots.values() if slot.unfinished]
         slots.sort(key=lambda slot: (slot.page.number, slot.number))
-        pages = [(slot.number, slot.page, sorted(slot.unfinished)) for slot in slots]
+        pages = [(it.number, it.page, sorted(it.unfinished - index.dead_lettered(it, it.unfinished))) for it in slots]
         return (job for number, page, left in pages for job in _jobs(number, page, left))
 
     def needs(self, name: str, jobs: Sequence[CopiedJob], reply: Callable[[Any], None]) -> None:

@@ -413,6 +413,7 @@ class QueueBroker:
             take = waiting[0].take
             slot, positions = picked
             is_dead = {each for each in positions if slot.delivery(each).charged >= take.attempts}
+            is_dead |= self.job_index.dead_lettered(slot, positions)
             claims = self._changes.setdefault(slot.number, SlotChange()).claims
             if is_dead and not queue.name.endswith(DEAD_LETTER_SUFFIX):
                 claims.append((dead_letter_consumer(self, take, self._state.now_ns), slot.page.number, sorted(is_dead)))

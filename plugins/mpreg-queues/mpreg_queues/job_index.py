@@ -11,10 +11,10 @@ from heapq import heappop, heappush
 from itertools import islice
 from typing import TypeAlias
 
-from mpreg_client.wire.jobs import JOBS_MAX, PLACES_MAX, NewJob
+from mpreg_client.wire.jobs import JOBS_MAX, PLACES_MAX, JobId, NewJob
 from mpreg_core import NS_PER_MS
 from mpreg_queues.deduplication import FORMER_MIN, DeduplicationIndex, former_of
-from mpreg_queues.records import DeliveryState, DeliveryStates, Page
+from mpreg_queues.records import DeliveryState, DeliveryStates, Page, dead_letter_id
 from mpreg_queues.slot import PageSlot
 
 JobRef: TypeAlias = tuple[int, int, int]
@@ -68,6 +68,11 @@ class JobIndex:
     def unknown(self, jobs: Iterable[NewJob]) -> list[NewJob]:
         """Return the jobs that are no duplicates: no page has or remembers their ids."""
         return [job for job in jobs if job.id not in self.ids]
+
+    def dead_lettered(self, slot: PageSlot, positions: Iterable[int]) -> set[int]:
+        """Return those of the jobs whose dead letter is stored. An unfinished one only lacks the hub's ack."""
+        delivered = (each for each in positions if slot.delivery(each).attempts)
+        return {each for each in delivered if dead_letter_id(JobId(slot.number, slot.page.number, each)) in self.ids}
 
     def slot(self, number: int) -> PageSlot:
         """Return the slot with this number, and create it if it is new."""
