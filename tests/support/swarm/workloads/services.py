@@ -1,13 +1,14 @@
 """Requests, and registered applications."""
 
 from collections import Counter
+from contextlib import suppress
 from functools import partial
 from random import Random
 from typing import Any
 
 import anyio
 
-from mpreg_core import Cluster
+from mpreg_core import Cluster, NotFoundError
 from swarm.chance import log_uniform
 from swarm.federation import Host
 from swarm.workloads.workload import Outcome, Workload
@@ -75,7 +76,9 @@ class Registrations(Workload):
             self.gone.add(name)
 
     async def check(self, client: Any) -> None:
-        listed = {each.id for service in await client.services("shop") for each in service.instances}
+        listed = set()
+        with suppress(NotFoundError):
+            listed = {each.id for service in await client.services("shop") for each in service.instances}
         if self.trouble.lost_data:
             return
         self.require(not listed & self.gone, f"{sorted(listed & self.gone)} were deregistered, and are listed")
