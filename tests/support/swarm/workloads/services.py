@@ -66,14 +66,21 @@ class Registrations(Workload):
     async def act(self, host: Host, rng: Random) -> None:
         name = f"shop-{next(self.numbers)}"
         cluster = Cluster(id=name, services=("shop",), endpoints=(f"http://198.19.0.1:9000/{name}",))
+        group = self._replica_group(host)
         if not (await self.attempt(rng, partial(host.api.register, cluster))).is_done:
             return
         if rng.random() < 0.3:
             self.stays[name] = host
             return
         await anyio.sleep(log_uniform(rng, 0.01, 5))
-        if (await self.attempt(rng, partial(host.api.deregister, name))).is_done:
+        if (await self.attempt(rng, partial(host.api.deregister, name))).is_done and group == self._replica_group(host):
             self.gone.add(name)
+
+    def _replica_group(self, host: Host) -> object:
+        """Names the hubs that replicate a program's registrations. A client that leaves them may register twice."""
+        if host not in self.federation.clients or not self.federation.plan.layout.startswith("planet"):
+            return None
+        return {(hub.region, hub.tier == "global") for hub in self.federation.hubs if hub.name == host.api.hub}
 
     async def check(self, client: Any) -> None:
         listed = set()
