@@ -14,10 +14,14 @@ from typing import Any
 from mpreg_client.wire.jobs import CopiedJob, JobId, Kept, NewJob, Put
 from mpreg_core import Decided, MpregError, NoQuorumError
 from mpreg_queues.broker import QueueBroker
+from mpreg_queues.options import QueueOptions
 from mpreg_queues.records import HISTORY_ID_KEY, Page
 from mpreg_queues.waiters import Reply
 
 PART_BYTES = 256 * 1024
+
+OVERCOMMIT = 2
+"""A restore may fill this multiple of the limits, because concurrent puts take a full queue beyond them."""
 
 
 class QueueBackup:
@@ -61,7 +65,7 @@ class QueueBackup:
         """Reply with the room that `restore` would take and the room that is left, by the name of each limit."""
 
         def measure(missing: Sequence[CopiedJob]) -> None:
-            index, options = self._broker.job_index, self._broker.options()
+            index, options = self._broker.job_index, self._limits()
             size = sum(len(job.payload) for job in missing)
             found = {"bytes of jobs (`max_bytes`)": (size, options.max_bytes - index.bytes)}
             for queue, count in Counter(job.queue for job in missing).items():
@@ -104,9 +108,13 @@ class QueueBackup:
             reply(outcome if isinstance(outcome, MpregError) else Kept())
             return
         try:
-            self._broker.put(put, partial(self._put_next, puts, reply))
+            self._broker.put(put, partial(self._put_next, puts, reply), self._limits())
         except MpregError as error:
             reply(error)
+
+    def _limits(self) -> QueueOptions:
+        options = self._broker.options()
+        return QueueOptions(max_jobs=OVERCOMMIT * options.max_jobs, max_bytes=OVERCOMMIT * options.max_bytes)
 
     def _is_done(self, at: JobId) -> bool:
         slot = self._broker.job_index.slot(at.place)

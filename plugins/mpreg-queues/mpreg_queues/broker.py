@@ -93,13 +93,14 @@ class QueueBroker:
 
     # Calls of programs
 
-    def put(self, put: Put, reply: Reply) -> None:
+    def put(self, put: Put, reply: Reply, limits: QueueOptions | None = None) -> None:
         """Enqueue jobs, except those whose ids are known. Raises `OverloadedError` or `InvalidInputError`.
 
         If this hub's process was paused, the producer may have retried at another hub. If the deduplication window may
         have passed since, the jobs are refused.
         """
-        self._batcher.check_room(self.job_index.queue(put.queue), self.job_index.unknown(put.jobs), self.options())
+        limits = limits or self.options()
+        self._batcher.check_room(self.job_index.queue(put.queue), self.job_index.unknown(put.jobs), limits)
         end_ns, is_late = self._state.now_ns + DECISION_TIMEOUT_NS, self.consensus.may_be_behind
         may_have_waited = self._state.now_ns < self._state.woke_ns + DECISION_TIMEOUT_NS
         turnover = self._turnover_before_waking() if is_late and may_have_waited else inf

@@ -5,7 +5,7 @@ from base64 import b64decode
 import msgspec
 import pytest
 
-from mpreg_core.errors import NotFoundError
+from mpreg_core.errors import NotFoundError, OverloadedError
 from mpreg_queues import backup
 from mpreg_queues.deduplication import DeduplicationIndex
 
@@ -99,7 +99,7 @@ async def test_a_check_counts_only_the_jobs_that_are_missing(node):
         backups, jobs = hub.feature("backup"), jobs_of(["mail"] * 5)
         await backups.put_jobs_back("local:hub", "lost", jobs[:1])
         needs = await backups.check("local:hub", (), "lost", jobs)
-        assert needs["jobs in the queue mail (`max_jobs`)"] == (4, 2)
+        assert needs["jobs in the queue mail (`max_jobs`)"] == (4, 5)
         assert [queue.waiting for queue in await hub.feature("queues").seen("pool")] == [1]
 
 
@@ -108,3 +108,11 @@ async def test_a_backup_without_a_history_id_does_not_rely_on_the_slots_of_a_new
         await hub.queue("new", scope="pool").put(0)
         await hub.feature("backup").put_jobs_back("local:hub", "", jobs_of(["mail"] * 300))
         assert [queue.waiting for queue in await hub.feature("queues").seen("pool")] == [300, 1]
+
+
+async def test_a_queue_that_was_over_its_limits_is_restored_with_the_same_settings(node):
+    async with node("hub", "local", "us", options={"queues": {"max_jobs": 3, "max_bytes": 3}}) as hub:
+        await hub.feature("backup").put_jobs_back("local:hub", "", jobs_of(["mail"] * 6))
+        with pytest.raises(OverloadedError):
+            await hub.feature("backup").put_jobs_back("local:hub", "", jobs_of(["mail"] * 7))
+        assert len(await done(hub, "mail")) == 6
