@@ -2,6 +2,7 @@
 
 import errno
 import os
+import shutil
 import tempfile
 import threading
 from pathlib import Path
@@ -63,6 +64,15 @@ async def test_many_records_share_a_sync_and_the_last_one_is_told(tmp_path, monk
     again = JournalWriter(tmp_path / "n")
     assert again.load() == {"global/consensus": tuple(b"%d" % token for token in range(100))}
     await again.close()
+
+
+async def test_a_directory_that_is_removed_fails_its_journals(tmp_path):
+    (tmp_path / "n" / "a").mkdir(parents=True)
+    journal = JournalWriter(tmp_path / "n")
+    journal.load()
+    shutil.rmtree(tmp_path / "n")
+    await run(journal, lambda: None, lambda _, failures: failures)
+    assert "the data directory was removed" in journal.failure_of("a")
 
 
 async def test_in_memory_a_record_is_durable_at_once():

@@ -177,11 +177,16 @@ class JournalWriter:
                 self._later = None
 
     async def _watch_room(self) -> None:
-        """Poll the free disk space. If the disk hangs, only this task waits."""
+        """Poll the free disk space, and whether the directory still exists. If the disk hangs, only this task waits."""
         while self._folder is not None:
-            with suppress(OSError):
+            try:
                 usage = await anyio.to_thread.run_sync(shutil.disk_usage, self._folder, abandon_on_cancel=True)
                 self.room = usage.free, usage.total
+            except FileNotFoundError:  # the open files would take records until the process ends
+                for name in sorted(self._logs.keys() - self._lost.keys()):
+                    self._lose(name, OSError(errno.ENOENT, "the data directory was removed"))
+            except OSError:
+                pass
             await anyio.sleep(ROOM_EVERY_S)
         await anyio.sleep_forever()
 

@@ -385,7 +385,8 @@ def test_voters_whose_disks_are_full_do_not_vote(federation):
     fed.world.crash("c-us-1-2")
     fed.world.run(10)
     (found,) = [each for each in all_known(fed.world.nodes["l-us-1"].core) if "quorum" in each.kind]
-    why = "1 of 3 voters can vote, and the quorum is 2; unreachable: c-us-1-2; running, but with a full disk: c-us-1-1"
+    why = "1 of 3 voters can vote, and the quorum is 2; unreachable: c-us-1-2; "
+    why += "running, but with a full or failed disk: c-us-1-1"
     assert (found.kind, found.what) == ("no_quorum", f"pool local:l-us-1: {why}")
     assert advise(found).do.endswith(
         " Free space on the full disk."

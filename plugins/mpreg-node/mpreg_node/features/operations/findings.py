@@ -51,7 +51,7 @@ FINDINGS_PER_NOTICE_MAX = 32
 
 SILENT, MOVED = "unreachable", "running, but attached to another hub"
 SHUT_DOWN = "shut down"
-FULL, FORGETFUL = "running, but with a full disk", "running, but without their state"
+FULL, FORGETFUL = "running, but with a full or failed disk", "running, but without their state"
 AWAITED = "not joined yet"
 """Why voters do not vote."""
 
