@@ -103,7 +103,7 @@ class Reconfiguration:
         self._pending_transfers: dict[NodeId, StateTransferRequest] = {}
         self._config_token = 0
         self._is_sealed = False
-        self._changes = 0
+        self._changes = self._due_ns = 0
         self._is_changing = False
         state.reconcile, state.accepts_config = self.reconcile, self._accepts
 
@@ -425,7 +425,11 @@ class Reconfiguration:
             is_forming = self._changed_ns is not None and now_ns - self._changed_ns < FORMING_NS
             base_ns = 0 if state.is_closing else URGENT_CHANGE_DELAY_NS if is_urgent or is_forming else CHANGE_DELAY_NS
             rank = sum(node < state.me for node in voter_set.ids - self._desired.gone)
-            state.timers.set(("change", ""), now_ns + state.backoff_ns(base_ns, 0) + rank * URGENT_CHANGE_DELAY_NS)
+            due_ns = now_ns + state.backoff_ns(base_ns, 0) + rank * URGENT_CHANGE_DELAY_NS
+            if voter_set.forgot and now_ns < self._due_ns:  # repeated reports must not postpone the change
+                due_ns = min(due_ns, self._due_ns)
+            self._due_ns = due_ns
+            state.timers.set(("change", ""), due_ns)
         self._is_changing = target is not None or bool(unconfirmed)
 
     def _accepts(self, now_ns: int, voter_config: VoterConfig, sender: NodeId) -> bool:
