@@ -38,6 +38,12 @@ FAILED_ONCE = (
     (109674128, "quorum"),  # the swarm set `retry_interval` below a round trip
     (802021448, "raft"),  # a hub with an empty disk waited for its parent: a limit in the manual
     (802021451, "raft"),  # an election and a semaphore took over 10 s between regions without connection pooling
+    (357260209, "raft"),  # a late handoff undid a deregistration
+    (357260231, "raft"),  # a backup had a job and its dead letter
+    (161321307, "raft"),  # the backup of a full queue did not fit its own limit
+    (161321341, "raft"),  # the swarm took an empty catalog for a stall
+    (161321351, "raft"),  # a client registered again in another region: a limit in the manual
+    (161321372, "raft"),  # a restarted voter looked for its hub too rarely, and that bootstrapped a second pool
 )
 """Each seed that ever failed on code that was committed, with its engine, and the parts that its plan lacked then."""
 

@@ -1,11 +1,8 @@
 """A hub is shut down while a new voter is slow to catch up. The hubs are whole nodes, as in the swarm."""
 
-from dataclasses import replace
 
 import pytest
-from swarm import system
-from swarm.federation import Federation
-from swarm.plan import ENGINES, draw
+from swarm.plan import ENGINES
 
 from mpreg_node.api.shutdown import STAY_S
 
@@ -13,27 +10,8 @@ pytestmark = [pytest.mark.slow, pytest.mark.parametrize("engine", ENGINES)]
 
 
 @pytest.fixture
-def drain_timeout():
-    return 60
-
-
-@pytest.fixture
-def logged():
-    return []
-
-
-@pytest.fixture
-def federation(tmp_path, engine, drain_timeout, logged):
-    plan = replace(draw(0, engine), layout="hubs:3", loss=0, settings={"node.drain_timeout": drain_timeout})
-    made = Federation(plan, tmp_path)
-    with system.replaced(made.internet, {}, lambda record: logged.append(record.getMessage())):
-        for hub in made.hubs:
-            hub.start()
-        made.world.run(15)
-        made.call(made.hubs[0], lambda node: node.state.put("key", 1, consistency="linearizable"))
-        yield made
-        for hub in made.hubs:
-            hub.kill()
+def settings():
+    return {"node.drain_timeout": 60}
 
 
 def time_to_stop(federation, hub):
@@ -69,7 +47,7 @@ def test_a_hub_stays_while_the_new_voter_is_paused(federation):
     assert 25 < time_to_stop(federation, second) < 60
 
 
-@pytest.mark.parametrize("drain_timeout", [0.5])
+@pytest.mark.parametrize("settings", [{"node.drain_timeout": 0.5}])
 def test_a_hub_that_cannot_wait_for_that_says_so(federation, logged):
     restart_with_a_slow_empty_disk(federation, federation.hubs[2])
     assert time_to_stop(federation, federation.hubs[1]) < STAY_S + 2

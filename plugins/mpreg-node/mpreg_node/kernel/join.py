@@ -34,7 +34,10 @@ FIRST_WAIT_NS = 250 * NS_PER_MS
 WAIT_MAX_NS = 5 * NS_PER_S
 FEW = 32
 FEW_WAIT_NS = 1500 * NS_PER_MS
-"""Backoff limit in a pool of at most `FEW` members: a hub that has forgotten them needs a `Hello` within `ALONE_NS`."""
+"""Backoff limit in a pool of at most `FEW` members, and of a voter that has restarted.
+
+A hub that has forgotten them needs a `Hello` within `ALONE_NS`.
+"""
 
 CHECK_NS = 2 * NS_PER_S
 """Interval at which a node checks that its hub still serves it. It also checks when the hub's record changes."""
@@ -189,7 +192,8 @@ class Joiner:
 
     def _backoff(self) -> int:
         upper = self._state.upper_stack()
-        are_few = upper is not None and 1 < len(upper.table) <= FEW
+        members = len(upper.table) if upper is not None else 0
+        are_few = members <= FEW if members > 1 else bool(self._state.remembered.voters)
         doubled: int = FIRST_WAIT_NS << min(self._attempts, 6)
         return min(doubled, FEW_WAIT_NS if are_few else WAIT_MAX_NS)
 

@@ -1,0 +1,34 @@
+"""A hub restarts with an empty disk. The hubs are whole nodes, as in the swarm."""
+
+import pytest
+from swarm.plan import ENGINES
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.mark.parametrize("engine", ["quorum"])
+@pytest.mark.parametrize("settings", [{"quorum.retry_interval": 0.02}])
+def test_it_votes_again_however_often_it_reports_the_loss(federation):
+    first, second, _ = federation.hubs
+    first.kill()
+    first.wipe()
+    first.start()
+    federation.world.run(5)
+    second.kill()
+    assert federation.call(first, lambda node: node.state.get("key", consistency="linearizable")).value == 1
+
+
+@pytest.mark.parametrize("engine", ENGINES)
+@pytest.mark.parametrize("layout", ["planet:2"])
+@pytest.mark.parametrize("down_s", [9, 10, 14])
+def test_voters_that_have_restarted_find_it_before_it_bootstraps(federation, down_s):
+    first, *others = federation.deciders
+    for hub in federation.deciders:
+        hub.kill()
+    for hub in others:
+        hub.start()
+    federation.world.run(down_s)
+    first.wipe()
+    first.start()
+    assert not federation.wait(lambda: first.voters() == {first.name}, 5, 0.25)
+    assert federation.call(first, lambda node: node.state.get("key", consistency="linearizable")).value == 1
