@@ -86,14 +86,24 @@ class Barrier:
             gate = came.get(self._prefix + GATE)
             through: list[str] = gate.value if gate is not None else []
             if mine in through:
-                return through.index(mine)
+                return through.index(mine) % self._parties
             waiting = sorted((entry.index, key) for key, entry in came.items() if key not in through and entry != gate)
             if len(waiting) >= self._parties and waiting[self._parties - 1][1] == mine:
-                left = [key for key in through if key in came] + [key for key in through if key not in came][:LEFT_MAX]
                 together = [key for _, key in waiting[: self._parties]]
                 if await self._wait_still(together[:-1]):
-                    await self._open(together + left, gate)
+                    await self._open(together + self._earlier_rounds(through, came), gate)
         raise AssertionError("a watch never ends")
+
+    def _earlier_rounds(self, through: list[str], came: dict[str, StateEntry]) -> list[str]:
+        """Return what the next gate keeps of this one. Rounds stay whole, so that a slow waiter finds its index."""
+        kept, left = list[str](), 0
+        for first in range(0, len(through), self._parties):
+            together = through[first : first + self._parties]
+            has_left = came.keys().isdisjoint(together)
+            if not has_left or left < LEFT_MAX:
+                kept += together
+            left += has_left * len(together)
+        return kept
 
     async def _wait_still(self, others: list[str]) -> bool:
         """Ask the pool: a hub may not have heard yet that a program has left. The watch tells of it later."""

@@ -4,10 +4,10 @@ from itertools import count
 
 import anyio
 import pytest
-from real_nodes import port_of
+from real_nodes import port_of, until
 
 from mpreg_client import Client, semaphores
-from mpreg_client.barriers import BARRIERS, GATE
+from mpreg_client.barriers import BARRIERS, GATE, Barrier
 from mpreg_client.hub_keys import HubKeys
 from mpreg_core.errors import (
     ConflictError,
@@ -229,3 +229,26 @@ async def test_of_two_sizes_that_wait_in_line_together_one_is_refused(node, size
         for size in sizes:
             tasks.start_soon(enter, size)
     assert sorted(outcomes) == ["in", "refused"]
+
+
+@on_one_backend
+async def test_waiters_that_miss_their_gate_find_their_index_in_a_later_one(node, monkeypatch):
+    through, waiters, indexes, is_late = Barrier._through, [], {}, anyio.Event()
+
+    async def slowly(barrier, mine, came):
+        waiters.append(mine)
+        if len(waiters) == 2:
+            await is_late.wait()
+        return await through(barrier, mine, came)
+
+    async def wait(number):
+        indexes[number] = await hub.barrier("b", 3).wait()
+
+    monkeypatch.setattr(Barrier, "_through", slowly)
+    async with node("g", "global", "us") as hub, anyio.create_task_group() as tasks:
+        for number in range(9):
+            tasks.start_soon(wait, number)
+            await until(lambda number=number: len(waiters) > number)
+        await until(lambda: len(indexes) == 8)
+        is_late.set()
+    assert indexes == {number: number % 3 for number in range(9)}
