@@ -1,17 +1,18 @@
 """Queues in whole federations: jobs are kept by the pool, and workers get them, whatever fails."""
 
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 from functools import partial
+from itertools import cycle
 from unittest.mock import patch
 
 import pytest
 
 from mpreg_client.wire.jobs import End, Given, Kept, Look, NewJob, Put, Settle, Take
 from mpreg_consensus_quorum.messages import Commit
-from mpreg_core import Decided
+from mpreg_core import Decided, OverloadedError
 from mpreg_core.units import NS_PER_S
 from mpreg_node.kernel.strategy_runner import StrategyRunner
-from mpreg_queues import feature
+from mpreg_queues import batcher, feature, job_index
 from mpreg_queues.backup import QueueBackup
 from mpreg_queues.broker import QueueBroker
 from mpreg_queues.consensus import ConsensusClient
@@ -259,4 +260,61 @@ def test_a_job_whose_hub_fails_during_the_move_is_only_a_dead_letter(fleet):
     assert [job.queue for job in QueueBackup(broker).held()] == ["mail.dead"]
     fed.world.run(MOVE_TIMEOUT_MS / 1000)
     assert ask(fed, "r-us", take(attempts=100)) == Given()
-    assert [(it.name, it.waiting) for it in ask(fed, "r-us", Look("region")).queues] == [("mail.dead", 1)]
+    assert backlog(fed) == {"mail.dead": 1}
+
+
+def backlog(fed):
+    return {queue.name: queue.waiting for queue in ask(fed, "r-us", Look("region")).queues}
+
+
+@pytest.mark.parametrize("limit", ["bytes", "pages"])
+def test_jobs_become_dead_letters_in_a_full_pool(fleet, monkeypatch, limit):
+    if limit == "bytes":
+        monkeypatch.setattr(feature, "QueueOptions", partial(QueueOptions, max_bytes=3))
+    else:
+        monkeypatch.setattr(job_index, "PLACES_MAX", 4)
+    fed = region(fleet, clusters=0)
+    for key in "abc":
+        assert ask(fed, "l-us-1", put(key.encode(), key=key)) == Kept()
+    with suppress(OverloadedError):
+        assert isinstance(ask(fed, "l-us-1", put(b"d", key="d")), OverloadedError)
+    assert ask(fed, "l-us-1", take(most=1, within_ms=100)).jobs
+    fed.world.run(1)
+    ask(fed, "l-us-1", take(most=1, attempts=1))
+    fed.world.run(1)
+    assert backlog(fed)["mail.dead"] == 1
+
+
+def test_a_backlog_of_jobs_with_keys_shares_pages_and_keeps_its_order(fleet, monkeypatch):
+    monkeypatch.setattr(job_index, "PLACES_MAX", 8)
+    monkeypatch.setattr(batcher, "BACKLOG_PAGES", 3)
+    fed, payloads = region(fleet, clusters=0), [b"%d" % number for number in range(20)]
+    for payload, hub in zip(payloads, cycle(HUBS)):
+        assert ask(fed, hub, put(payload, key="k")) == Kept()
+    for payload in payloads:
+        given = ask(fed, "r-us", take())
+        assert [job.payload for job in given.jobs] == [payload]
+        ask(fed, "r-us", done(given))
+
+
+def test_a_slow_put_waits_for_the_job_of_its_key_that_has_begun(fleet):
+    fed = region(fleet, clusters=0)
+    with patch.object(ConsensusClient, "propose", autospec=True) as delayed:
+        ask(fed, "l-us-1", put(b"slow", key="k"), 0.2)
+    ask(fed, "l-us-2", put(b"quick", key="k"))
+    given = ask(fed, "l-us-2", take())
+    fed.world.command("l-us-1", lambda core: ConsensusClient.propose(*delayed.call_args.args))
+    assert ask(fed, "r-us", take()) == Given()
+    ask(fed, "l-us-2", done(given))
+    assert [job.payload for job in ask(fed, "r-us", take()).jobs] == [b"slow"]
+
+
+def test_new_jobs_do_not_renew_the_age_of_older_ones(fleet, monkeypatch):
+    monkeypatch.setattr(feature, "QueueOptions", partial(QueueOptions, max_age=20))
+    fed = fleet(1, "raft")
+    fed.grow(regions=("us",), clusters=0, cleanup_ns=NS_PER_S)
+    fed.world.run(15)
+    for payload in (b"a", b"b", b"c"):
+        ask(fed, "l-us-1", put(payload))
+        fed.world.run(8)
+    assert backlog(fed) == {"mail": 2, "mail.dead": 1}

@@ -262,8 +262,8 @@ class Queue(Generic[T]):
         A job that is not of the queue's type is skipped and logged, which counts as an attempt.
 
         The visibility timeout of a prefetched job starts when it is fetched. Prefetched jobs return to the queue,
-        without being charged an attempt, if half of `within` passes, if the worker dies, or when an `async with` around
-        the iterator ends.
+        without being charged an attempt, at the first iteration after half of `within`, if the worker dies, or when an
+        `async with` around the iterator ends.
 
         :param within: the visibility timeout: a job that is not acknowledged in so many seconds is redelivered. Up to
             one day.

@@ -6,6 +6,7 @@ from mpreg_client.wire.jobs import JOBS_MAX, PLACES_MAX, NewJob
 from mpreg_core import InvalidInputError, MpregError, NoQuorumError, OverloadedError
 from mpreg_node.kernel.state import NodeState
 from mpreg_queues.consensus import ConsensusClient
+from mpreg_queues.dead_letters import DEAD_LETTER_SUFFIX
 from mpreg_queues.job_index import JobIndex, QueueIndex
 from mpreg_queues.options import QueueOptions
 from mpreg_queues.records import PAGE_PREFIX, UNDELIVERED, DeliveryState, Job, Page, encode
@@ -18,6 +19,12 @@ BATCH_FULL = JOBS_MAX // 2
 
 APPEND_BYTES_MAX = 8 * 1024
 """Jobs are appended to a page with fewer bytes, so that single jobs do not need a slot each."""
+
+BACKLOG_PAGES = PLACES_MAX // 10
+"""From this many pages on, jobs with keys are appended too. That is slower, because all hubs compete for one page."""
+
+RESERVED_SLOTS = 1
+"""Slots that only dead letters get: a job frees its own slot only after it has moved."""
 
 
 class EnqueueBatcher:
@@ -121,16 +128,20 @@ class EnqueueBatcher:
     def _choose_slot(self, name: str, *, is_ordered: bool) -> PageSlot | None:
         """Return the slot of the queue's last page if that is short, else a vacant one, else None.
 
-        Jobs with keys need a new page: their order is that of the pages.
+        The order of jobs with keys is that of the pages, so only the newest page of any hub takes them.
         """
-        last = self._job_index.slots.get(self._last.get(name, -1))
-        if not is_ordered and last is not None and last.unfinished and last.page.queue == name:
+        index = self._job_index
+        last = index.slots.get(self._last.get(name, -1))
+        if is_ordered:
+            has_backlog = len(index.slots) - len(index.vacant) >= BACKLOG_PAGES
+            last = index.tail(name) if has_backlog and not self._consensus.is_putting(name) else None
+        if last is not None and last.unfinished and last.page.queue == name:
             jobs = last.page.jobs
             is_short = len(jobs) < JOBS_MAX and sum(map(_size, jobs)) < APPEND_BYTES_MAX
             if is_short and not self._consensus.is_putting(name, last):
                 return last
-        free = self._job_index.vacant_slots()
-        if not free:
+        free = index.vacant_slots()
+        if len(free) <= (0 if name.endswith(DEAD_LETTER_SUFFIX) else RESERVED_SLOTS):
             return None
         if len(self._last) > 2 * len(self._job_index.queues):  # only queues with jobs have a last page
             self._last = {each: at for each, at in self._last.items() if each in self._job_index.queues}

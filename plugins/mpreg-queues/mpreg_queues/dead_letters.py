@@ -4,10 +4,15 @@ The hub takes such a job as a worker does, enqueues it in the dead-letter queue,
 meanwhile, another one does the same after the visibility timeout.
 """
 
+import sys
+from collections.abc import Callable
 from typing import Protocol
+
+from msgspec.structs import replace
 
 from mpreg_client.wire.jobs import Answer, End, Given, Kept, NewJob, Put, Settle, Take
 from mpreg_core import MpregError
+from mpreg_queues.options import QueueOptions
 from mpreg_queues.records import dead_letter_id
 from mpreg_queues.waiters import Consumer, Reply
 
@@ -19,7 +24,9 @@ DEAD_LETTER_SUFFIX = ".dead"
 class Broker(Protocol):
     """The part of `QueueBroker` that the dead-letter consumer calls."""
 
-    def put(self, put: Put, reply: Reply) -> None: ...
+    options: Callable[[], QueueOptions]
+
+    def put(self, put: Put, reply: Reply, limits: QueueOptions) -> None: ...
 
     def settle(self, settle: Settle, reply: Reply) -> None: ...
 
@@ -39,8 +46,9 @@ def dead_letter_consumer(broker: Broker, take: Take, now_ns: int) -> Consumer:
             acknowledge(Kept())
             return
         jobs = tuple(NewJob(dead_letter_id(job.id), job.payload, job.key) for job in given.jobs)
+        limits = replace(broker.options(), max_bytes=sys.maxsize)  # the ack frees as much as the put takes
         try:
-            broker.put(Put(f"{take.queue}{DEAD_LETTER_SUFFIX}", take.scope, jobs), acknowledge)
+            broker.put(Put(f"{take.queue}{DEAD_LETTER_SUFFIX}", take.scope, jobs), acknowledge, limits)
         except MpregError as error:
             acknowledge(error)
 

@@ -30,7 +30,7 @@ VACANT_MIN = 256
 class QueueIndex:
     """The unfinished jobs of one queue. `count` and `bytes` are their number and the size of their payloads."""
 
-    __slots__ = ("by_key", "bytes", "count", "is_reading", "name", "ready", "unconfirmed")
+    __slots__ = ("by_key", "bytes", "count", "is_reading", "name", "ready", "tail", "unconfirmed")
 
     def __init__(self, name: str) -> None:
         self.name = name
@@ -41,6 +41,8 @@ class QueueIndex:
         """Ordering key -> its unfinished jobs, oldest first, never empty. Only the first one may be delivered."""
         self.unconfirmed: dict[int, PageSlot] = {}
         """The slots that have `PageSlot.unconfirmed` jobs, by number."""
+        self.tail = 0, 0
+        """Page number and slot number of the newest page."""
         self.is_reading = False
         """True while a read barrier for these slots is under way."""
 
@@ -98,13 +100,18 @@ class JobIndex:
         """Return the index of a queue. An empty one is not stored, because callers may name any number of queues."""
         return self.queues.get(name) or QueueIndex(name)
 
+    def tail(self, name: str) -> PageSlot | None:
+        """Return the slot of a queue's newest page, unless that page was replaced."""
+        page, number = self.queue(name).tail
+        return self.slots[number] if page and self.slots[number].page.number == page else None
+
     # Decisions of the engine
 
     def learn_page(self, slot: PageSlot, index: int, page: Page, visible_ns: int) -> None:
         """Apply a decided page. Its new jobs are invisible until `visible_ns`, and unconfirmed until `release`."""
         if index <= slot.page_index:
             return
-        slot.page_index, slot.since_ns = index, visible_ns
+        slot.page_index = index
         self.newest = max(self.newest, page.number)
         learned = len(slot.page.jobs)
         if page.number != slot.page.number:
@@ -117,6 +124,8 @@ class JobIndex:
         if learned < len(page.jobs):
             self.queues[page.queue] = queue
             queue.unconfirmed[slot.number] = slot
+            queue.tail = max(queue.tail, (page.number, slot.number))
+            slot.learned_ns += [visible_ns] * (len(page.jobs) - learned)
             self.turnover += (len(page.jobs) - learned) / (VACANT_MIN * FORMER_MIN)
         for position in range(learned, len(page.jobs)):
             job = page.jobs[position]
@@ -127,11 +136,16 @@ class JobIndex:
             queue.count += 1
             self._add_bytes(queue, len(job.payload))
             if job.key:
-                insort(queue.by_key.setdefault(job.key, deque()), (page.number, slot.number, position))
+                self._insert(queue.by_key.setdefault(job.key, deque()), (page.number, slot.number, position))
         for position, delivery in slot.all_deliveries().items():
             if learned <= position < len(page.jobs):
                 self._apply(slot, queue, position, delivery, visible_ns)
         self.update_vacancy(slot)
+
+    def _insert(self, fifo: deque[JobRef], ref: JobRef) -> None:
+        """Add a job to those of its key. One whose put was slow does not overtake a job that a worker has."""
+        has_begun = bool(fifo) and self.slots[fifo[0][1]].delivery(fifo[0][2]).attempts > 0
+        insort(fifo, ref, lo=int(has_begun))
 
     def release(self, slot: PageSlot, page: int, positions: Iterable[int]) -> None:
         """Confirm jobs: a read barrier has shown this hub all that was decided before them."""
@@ -205,6 +219,7 @@ class JobIndex:
             self._finish(slot, queue, position)
         slot.invisible.clear()
         slot.claimed.clear()
+        slot.learned_ns.clear()
 
     def update_vacancy(self, slot: PageSlot) -> None:
         """Mark a slot as vacant if all its jobs are finished, and as occupied if not."""
@@ -263,10 +278,11 @@ class JobIndex:
                     heappush(self.queue(slot.page.queue).ready, (slot.page.number, slot.number, position))
 
     def claim_expired(self, before_ns: int) -> Iterator[tuple[PageSlot, list[int]]]:
-        """Claim the visible jobs of all pages that have not changed since `before_ns`."""
+        """Claim the visible jobs of which this hub learned before `before_ns`."""
         for slot in self.slots.values():
-            if slot.unfinished and slot.since_ns < before_ns:
-                found = sorted(slot.unfinished - slot.invisible.keys() - slot.claimed - slot.unconfirmed)
+            if slot.unfinished and slot.learned_ns[0] < before_ns:
+                old = {each for each in slot.unfinished if slot.learned_ns[each] < before_ns}
+                found = sorted(old - slot.invisible.keys() - slot.claimed - slot.unconfirmed)
                 found = [each for each in found if self.ids.verdict(slot, each) == "give"]
                 slot.claimed.update(found)
                 if found:

@@ -12,10 +12,10 @@ class PageSlot:
         "deliveries_index",
         "deliveries_page",
         "invisible",
+        "learned_ns",
         "number",
         "page",
         "page_index",
-        "since_ns",
         "unconfirmed",
         "unfinished",
     )
@@ -25,8 +25,10 @@ class PageSlot:
         """Number of the slot, below `PLACES_MAX`. The wire calls it `JobId.place`."""
         self.page = Page(0, "")
         """The latest page learned. Page number 0 means that the slot was never used."""
-        self.page_index = self.since_ns = 0
-        """Consensus index of that page, 0 for none; it never decreases. `since_ns` is when this hub learned of it."""
+        self.page_index = 0
+        """Consensus index of that page, 0 for none; it never decreases."""
+        self.learned_ns: list[int] = []
+        """When this hub learned of each job of the page, by position."""
         self.deliveries: dict[int, DeliveryState] = {}
         """Delivery states decided after the page. They override `Page.deliveries` if `deliveries_page` is this page."""
         self.deliveries_page = 0
