@@ -44,6 +44,7 @@ FAILED_ONCE = (
     (161321341, "raft"),  # the swarm took an empty catalog for a stall
     (161321351, "raft"),  # a client registered again in another region: a limit in the manual
     (161321372, "raft"),  # a restarted voter looked for its hub too rarely, and that bootstrapped a second pool
+    (161321396, "raft"),  # after a swap, the new engine took a stopped voter for a live one
 )
 """Each seed that ever failed on code that was committed, with its engine, and the parts that its plan lacked then."""
 

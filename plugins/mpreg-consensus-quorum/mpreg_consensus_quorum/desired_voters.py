@@ -76,6 +76,8 @@ class DesiredVoters:
     def _forget(self) -> None:
         """Drop what is known of members that neither vote nor are to vote."""
         concerned = {*self.ids, *self._state.voter_set.ids}
+        if not concerned:  # a new engine learns the members first
+            return
         self._seen -= self.gone - concerned
         self._state.voter_set.older -= self.gone - concerned
         self._state.voter_set.cannot_compact -= self.gone - {*self.ids}
