@@ -82,17 +82,22 @@ class EngineSwap:
         pool, now_ns, swap, engine = stack.pool, self._state.now_ns, strategies.swap, strategies.engine
         if engine is not None and engine.number > self.number(pool):
             self._close(stack, engine)
-            if pool in self._closing and now_ns - self._closing[pool][1] >= CLOSE_TIMEOUT_NS:
+            if pool in self._closing and now_ns - self._closing[pool][1] >= self._close_timeout_ns(stack):
                 self._lead(stack, engine, Closed(engine.number, engine.voters, forgot=True), knows_all=False)
         elif swap is not None and swap.family == "consensus" and swap.closes == self.number(pool):
             self._close(stack, Engine(swap.id, swap.to))
         elif stack.consensus.beside is not None and swap is None:
-            if not all(self._has_changed(stack, member.id) for member in stack.table.present()):
+            if not all(self._runs_ours(stack, member.id) for member in stack.table.present()):
                 self._since_ns[pool] = now_ns
             elif now_ns - self._since_ns.get(pool, now_ns) >= LINGER_NS:
                 self._beside.end(stack, "consensus")
 
-    def _has_changed(self, stack: PoolStack, node: str) -> bool:
+    def _close_timeout_ns(self, stack: PoolStack) -> int:
+        """One attempt is enough if no other member runs the old engine any more."""
+        others = (member.id for member in stack.table.present() if member.id != self._state.id)
+        return CLOSE_TIMEOUT_NS if any(self._runs_ours(stack, each) for each in others) else AGAIN_NS
+
+    def _runs_ours(self, stack: PoolStack, node: str) -> bool:
         member, protocol = stack.table.member(node), stack.consensus.part.protocol
         return member is None or any((each.family, each.strategy) == ("consensus", protocol) for each in member.speaks)
 
