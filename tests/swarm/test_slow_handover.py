@@ -1,6 +1,5 @@
 """A hub is shut down while a new voter is slow to catch up. The hubs are whole nodes, as in the swarm."""
 
-
 import pytest
 from swarm.plan import ENGINES
 
