@@ -20,6 +20,7 @@ from anyio._backends import _asyncio
 
 from mpreg_core import limits
 from mpreg_node.storage.threads import DiskThreads
+from mpreg_queues import batcher
 from swarm.processes import Process
 from swarm.sockets import Internet, Socket
 
@@ -111,6 +112,8 @@ def replaced(
             put_everywhere(time, name, lambda read=read, real=real: read(it) if (it := Process.current) else real())
         for name, value in small.items():
             put_everywhere(limits, name, value)
+        if "STATE_HISTORY_MAX" in small:  # a draw of its own would change the plans of all seeds
+            put(batcher, "BACKLOG_PAGES", 2)
         put(socket, "socket", Socket)
         put(Socket, "internet", internet)
         put(_asyncio, "set", OrderedSet)
