@@ -318,3 +318,28 @@ def test_new_jobs_do_not_renew_the_age_of_older_ones(fleet, monkeypatch):
         ask(fed, "l-us-1", put(payload))
         fed.world.run(8)
     assert backlog(fed) == {"mail": 2, "mail.dead": 1}
+
+
+def test_large_puts_that_compete_for_a_page_keep_their_order(fleet, monkeypatch):
+    monkeypatch.setattr(batcher, "BACKLOG_PAGES", 0)
+    fed = region(fleet, clusters=0)
+    ask(fed, "r-us", put(*(b"%d" % number for number in range(200)), key="first"))
+    for hub in HUBS:
+        ask(fed, hub, put(*(f"{hub} {number}".encode() for number in range(200)), key=hub), 0)
+    fed.world.run(2)
+    heads = [ask(fed, "r-us", take(most=1)).jobs[0].payload for _ in range(4)]
+    assert sorted(heads) == [b"0", b"l-us-1 0", b"l-us-2 0", b"r-us 0"]
+
+
+@pytest.mark.parametrize("are_acks_late", [False, True])
+def test_a_job_that_stays_does_not_keep_the_finished_ones_of_its_page(fleet, are_acks_late):
+    fed, payloads = region(fleet, clusters=0), [bytes([number]) * 1_000 for number in range(10)]
+    index = fed.world.nodes["r-us"].core.plugin_features["queues"].brokers["regional:us"].job_index
+    ask(fed, "l-us-1", put(*payloads))
+    with patch.object(index, "learn_deliveries") if are_acks_late else nullcontext():
+        ask(fed, "l-us-1", done(ask(fed, "l-us-1", take(most=9))))
+        fed.world.run(10)
+    assert [job.payload for slot in index.slots.values() for job in slot.page.jobs if job.payload] == payloads[9:]
+    assert [job.payload for job in ask(fed, "l-us-2", take()).jobs] == payloads[9:]
+    fed.world.run(1)
+    assert index.bytes == 1_000

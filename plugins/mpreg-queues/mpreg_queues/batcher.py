@@ -60,12 +60,18 @@ class EnqueueBatcher:
         """Propose pages. The same decision delivers jobs to waiting workers."""
         for name, waiting in list(self._jobs.items()):
             while waiting and not self._consensus.is_busy:
-                if len(waiting) < BATCH_FULL and self._consensus.is_putting(name):
+                if self._consensus.is_putting(name) and (len(waiting) < BATCH_FULL or self._could_overtake(name)):
                     break
                 if not self._skip(waiting):
                     self._propose_page(self._job_index.queue(name), waiting, consumers.get(name))
             if not waiting:
                 del self._jobs[name]
+
+    def _could_overtake(self, name: str) -> bool:
+        """True if a waiting job has the key of a proposed one. That may be refused, and then goes to a later page."""
+        proposed = (each for each in self._consensus.open.values() if each.queue == name)
+        keys = {job.key for each in proposed for job, _ in each.jobs if job.key}
+        return bool(keys) and any(job.key in keys for job, _ in self._jobs[name])
 
     def _skip(self, waiting: deque[tuple[Job, PendingReply]]) -> bool:
         """Drop the first job if it is a duplicate, or if its deadline passed while this process was paused."""

@@ -400,7 +400,9 @@ class QueueBroker:
             self._state.count("mpreg_jobs_total", len(change.discards), step="duplicate")
         if not slot.unfinished:
             self._compactor.on_finished(slot)
-            self._wake(self._compactor.quiet_ns or NEVER_NS)
+        elif done:
+            self._compactor.on_partly_finished(slot)
+        self._wake(self._compactor.quiet_ns or NEVER_NS)
         for _, pending in change.ends:
             pending.done()
         for consumer, page, positions in change.claims:

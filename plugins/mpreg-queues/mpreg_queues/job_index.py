@@ -119,8 +119,10 @@ class JobIndex:
             self.ids.replace(slot, page)
             self._clear(slot)
             learned = 0
-        slot.page = page
         queue = self.queue(page.queue)
+        if freed := [each for each in slot.unfinished if not page.jobs[each].payload]:  # their acks have yet to arrive
+            self._add_bytes(queue, -sum(len(slot.page.jobs[each].payload) for each in freed))
+        slot.page = page
         if learned < len(page.jobs):
             self.queues[page.queue] = queue
             queue.unconfirmed[slot.number] = slot
