@@ -55,7 +55,7 @@ class Services:
             return "not_found", b""
         act = {
             "return": lambda core: core.clusters.take_back(call.cluster),
-            "lend": lambda core: core.clusters.take_in(call.cluster),
+            "lend": lambda core: core.clusters.take_in(call.cluster, call.version or None),
             "heartbeat": lambda core: core.clusters.heartbeat(call.id, call.load, call.status),
             "deregister": lambda core: call.id in core.clusters.held_keys() and core.clusters.deregister(call.id),
         }[call.verb]

@@ -112,6 +112,7 @@ class ClustersCall(msgspec.Struct, forbid_unknown_fields=True):
     near: Coordinates | None = None
     limit: int = 10
     window: Window | msgspec.UnsetType = msgspec.UNSET
+    version: Natural | msgspec.UnsetType = msgspec.UNSET  # of a registration that is lent
 
 
 class GetCall(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True):

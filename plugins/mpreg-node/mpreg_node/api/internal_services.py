@@ -63,7 +63,7 @@ def handlers(node: RunningNode, core: NodeCore) -> dict[str, Handler]:
             except LateWriteError as late:
                 return to_json(calls.Late(late.stamp))
         if call.verb in ("register", "lend", "return") and call.cluster is not None:
-            return to_json(await node.registrations.register(call.cluster, call.verb, after))
+            return to_json(await node.registrations.register(call.cluster, call.verb, after, call.version or None))
         if call.verb == "heartbeat":
             return to_json(await node.registrations.heartbeat(call.id, call.load, call.status, passed=passed))
         if call.verb == "deregister":

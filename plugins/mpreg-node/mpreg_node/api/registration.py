@@ -108,8 +108,10 @@ class Registrations:
             raise LateWriteError(late * STAMPS_PER_MS)
         return after
 
-    async def register(self, cluster: Cluster, verb: str = "register", after: int = 0) -> Cluster:
-        """`verb` is that of a `ClustersCall`: register, lend or return. `after` is from `admit`."""
+    async def register(
+        self, cluster: Cluster, verb: str = "register", after: int = 0, version: int | None = None
+    ) -> Cluster:
+        """`verb` (register, lend or return) and `version` are those of a `ClustersCall`. `after` is from `admit`."""
         check_cluster(cluster)
         if self._core.state.settings.tier == "cluster":
             return await self._at_parent(ClustersCall("register", cluster), Cluster)
@@ -118,7 +120,7 @@ class Registrations:
         def change(core: NodeCore) -> Cluster:
             if verb == "register":
                 return core.clusters.register(cluster, after)
-            return core.clusters.take_in(cluster) if verb == "lend" else core.clusters.take_back(cluster)
+            return core.clusters.take_in(cluster, version) if verb == "lend" else core.clusters.take_back(cluster)
 
         try:
             return await self._commands.write(CLUSTERS_JOURNAL, change)

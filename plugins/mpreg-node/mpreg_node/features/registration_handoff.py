@@ -27,12 +27,15 @@ from mpreg_node.features.requests.requests import Requests
 from mpreg_node.features.tables import has_tables
 from mpreg_node.kernel.feature import Feature
 from mpreg_node.kernel.pool_stack import PoolStack
-from mpreg_node.kernel.state import NodeState
+from mpreg_node.kernel.state import NodeState, has_protocol
 
 LOOK_NS = NS_PER_S
 ANSWER_NS = 3 * NS_PER_S
 TRY_NS = 15 * NS_PER_S
 """Interval at which one guest is offered to a home hub in another region, whose recovery this hub would not see."""
+
+SINCE_PROTOCOL = 5
+"""The version of `CORE_PROTOCOL` from which hubs accept `ClustersCall.version`."""
 
 ASKED_MAX = 64
 """Limit of handoffs in flight."""
@@ -169,7 +172,10 @@ class RegistrationHandoff(Feature):
         call = ClustersCall(verb, cluster)
         if verb in ("heartbeat", "deregister"):
             call = ClustersCall(verb, id=cluster.id, load=cluster.load, status=cluster.status)
-        on_reply = partial(self._on_reply, verb, hub, cluster, self._clusters.versions.get(cluster.id, 0))
+        version, member = self._clusters.versions.get(cluster.id, 0), self._state.member(hub)
+        if verb == "lend" and member is not None and has_protocol(member, SINCE_PROTOCOL):
+            call.version = version
+        on_reply = partial(self._on_reply, verb, hub, cluster, version)
         self._requests.ask(on_reply, CLUSTERS, msgspec.json.encode(call), ANSWER_NS, idempotent=True, node=hub)
 
     def _on_reply(self, verb: str, hub: NodeId, cluster: Cluster, version: int, outcome: Outcome) -> None:

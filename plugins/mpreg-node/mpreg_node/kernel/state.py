@@ -476,3 +476,8 @@ class NodeState:
             if member is not None and (found is None or GRAVITY[member.status] < GRAVITY[found.status]):
                 found = member
         return found
+
+
+def has_protocol(member: Member, version: int) -> bool:
+    """True if a member speaks `CORE_PROTOCOL` of this version, or a later one."""
+    return any(each.strategy == CORE_PROTOCOL.strategy and each.wire_max >= version for each in member.speaks)

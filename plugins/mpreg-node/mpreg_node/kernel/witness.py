@@ -24,7 +24,7 @@ from mpreg_core.toolbox import first_position
 from mpreg_core.units import NEVER_NS, NS_PER_MS, NS_PER_S
 from mpreg_node.kernel.feature import Channel, OnFrame
 from mpreg_node.kernel.pool_stack import PoolStack
-from mpreg_node.kernel.state import CORE_PROTOCOL, NodeState
+from mpreg_node.kernel.state import NodeState, has_protocol
 from mpreg_node.kernel.strategy_runner import POSITION_MAX, StrategyRunner
 from mpreg_node.wire.channels import WITNESS_CHANNEL
 
@@ -299,5 +299,5 @@ class Witness:
 
 
 def _is_witness(member: Member) -> bool:
-    is_able = any(it.strategy == CORE_PROTOCOL.strategy and it.wire_max >= SINCE_PROTOCOL for it in member.speaks)
+    is_able = has_protocol(member, SINCE_PROTOCOL)
     return is_able and member.status != "left"

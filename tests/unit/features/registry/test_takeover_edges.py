@@ -91,6 +91,18 @@ def test_a_late_handoff_does_not_undo_a_deregistration(pay, has_tombstone):
     assert holders(pay, "late") == []
 
 
+def test_a_hub_without_a_replica_takes_in_what_was_registered_again(pay):
+    for hub in SIBLINGS:
+        pay.core(hub).clusters.copies = lambda cluster: []
+    pay.world.command(HOME, lambda core: core.clusters.register(Cluster(id="app-0", services=("pay",))))
+    pay.world.command(HOME, lambda core: core.clusters.deregister("app-0"))
+    pay.world.run(0.2)
+    pay.place(HOME)
+    pay.world.command(HOME, lambda core: (core.state.set_phase("draining"), core.state.announce()))
+    pay.world.run(2)
+    assert len({*holders(pay)} & {*SIBLINGS}) == 1
+
+
 def test_guests_do_not_take_the_room_of_a_hubs_own_registrations(pay):
     state = pay.core(HOME).state
     state.settings = dataclasses.replace(state.settings, capacity=1)

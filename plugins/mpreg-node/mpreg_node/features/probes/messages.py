@@ -8,7 +8,7 @@ from mpreg_core.frames.codec import FrameEncoder, MessageDecoder, decode_frame
 from mpreg_core.frames.numbers import Natural
 from mpreg_core.ids import PLANES, Lane, Plane, PoolId
 from mpreg_node.kernel.feature import Channel
-from mpreg_node.kernel.state import CORE_PROTOCOL
+from mpreg_node.kernel.state import has_protocol
 from mpreg_node.wire.channels import PROBE_CHANNEL
 
 PROBES = Channel(PROBE_CHANNEL, PLANES)
@@ -62,7 +62,7 @@ class ItemAck(Struct, frozen=True, array_like=True, tag=5):
 
 def answers_probes(member: Member) -> bool:
     """False for a member of an older release."""
-    return any(each.strategy == CORE_PROTOCOL.strategy and each.wire_max >= WIRE_MIN for each in member.speaks)
+    return has_protocol(member, WIRE_MIN)
 
 
 def probe_frame(token: int, plane: Plane) -> bytes:

@@ -222,7 +222,7 @@ class Clusters(Feature):
     def take_in(self, cluster: Cluster, version: int | None = None) -> Cluster:
         """Serve a cluster of another hub for a while. One that registered here itself stays what it is.
 
-        A handoff has no `version`, and may arrive after a deregistration. Raises what `register` raises.
+        A handoff may lack the `version`, and arrive after a deregistration. Raises what `register` raises.
         """
         held, home = self._clusters.get(cluster.id), self.home_of(cluster)
         if held is not None and not held.home:
@@ -231,7 +231,7 @@ class Clusters(Feature):
             version = self._replicated_version(cluster.id, home)
         if self.is_tombstoned(cluster.id, home, version):
             raise ConflictError(f"cluster {cluster.id!r} was deregistered, or has moved", where=f"hub {self._state.id}")
-        return self._admit(replace(cluster, home="" if home == self._state.id else home), version)
+        return self._admit(replace(cluster, home="" if home == self._state.id else home), min(version, VERSION_MAX))
 
     def take_back(self, cluster: Cluster) -> Cluster:
         """Take a cluster back from the hub that served it meanwhile. Unless that copy is newer, this is a heartbeat.

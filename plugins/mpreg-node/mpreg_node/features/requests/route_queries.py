@@ -16,7 +16,7 @@ from mpreg_core.limits import HOPS_MAX, RELAYS_MAX, SHORTCUTS_MAX
 from mpreg_node.features.requests.frames import Exit, RequestFrame, RouteFound, RouteQuery, TreePath, Waypoint
 from mpreg_node.features.requests.locator import Locator
 from mpreg_node.features.requests.next_hop import NextHop, next_hop
-from mpreg_node.kernel.state import CORE_PROTOCOL, NodeState
+from mpreg_node.kernel.state import NodeState, has_protocol
 from mpreg_node.wire.channels import REQUEST_CHANNEL
 
 SINCE_PROTOCOL = 4
@@ -146,4 +146,4 @@ class RouteQueries:
 
 def knows_shortcuts(member: Member) -> bool:
     """Return False for a node of a release without shortcuts."""
-    return any(each.strategy == CORE_PROTOCOL.strategy and each.wire_max >= SINCE_PROTOCOL for each in member.speaks)
+    return has_protocol(member, SINCE_PROTOCOL)

@@ -24,7 +24,7 @@ from mpreg_core.names import Endpoint
 from mpreg_core.units import NEVER_NS, NS_PER_MS, NS_PER_S
 from mpreg_node.kernel.feature import CONTROL, Feature
 from mpreg_node.kernel.pool_stack import PoolStack
-from mpreg_node.kernel.state import CORE_PROTOCOL, NodeState
+from mpreg_node.kernel.state import NodeState, has_protocol
 
 TOLERANCE_NS = NS_PER_S
 """Clocks that differ by less count as equal."""
@@ -300,7 +300,7 @@ class ClockSync(Feature):
 
 
 def _supports_time_query(member: Member) -> bool:
-    return any(each.strategy == CORE_PROTOCOL.strategy and each.wire_max >= SINCE_PROTOCOL for each in member.speaks)
+    return has_protocol(member, SINCE_PROTOCOL)
 
 
 def _can_answer(member: Member) -> bool:
