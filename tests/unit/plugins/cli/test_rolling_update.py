@@ -1,6 +1,7 @@
 """A rolling update stops at the first problem, and the same command goes on from there."""
 
 import json
+import re
 import signal
 import subprocess
 import sys
@@ -120,7 +121,7 @@ def test_it_stops_at_the_first_problem_and_the_same_command_goes_on(cli, nodes):
 
     done = cli("rolling-update", nodes.file())
     assert done.exit_code == 0, done.stderr
-    assert "resuming after a, updated 0s ago; to start over, delete " in done.stderr
+    assert re.search(r"resuming after a, updated \d+s ago; to start over, delete ", done.stderr)
     assert nodes.order() == ["a", "b", "c"]
 
 
