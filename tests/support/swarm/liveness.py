@@ -115,6 +115,8 @@ def has_quorum(federation: Federation, core: Sequence[NodeHost]) -> bool:
     if None in stacks:
         return False
     able = {hub.name for hub in core}.difference(*(stack.forgetful() for stack in stacks))
+    if len(core) < len(federation.deciders):  # a readmitted voter may still need the state of a hub outside
+        able -= {hub.name for hub in core if not getattr(hub.stack().consensus.machine.snapshot(), "active", True)}
     return all(len(able & voters) >= federation.quorum_of(len(voters)) for hub in core for voters in _deciding(hub))
 
 
