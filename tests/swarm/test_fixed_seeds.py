@@ -46,6 +46,7 @@ FAILED_ONCE = (
     (161321372, "raft"),  # a restarted voter looked for its hub too rarely, and that bootstrapped a second pool
     (161321396, "raft"),  # after a swap, the new engine took a stopped voter for a live one
     (947163200, "quorum"),  # the swarm counted a voter that had lost records and not caught up
+    (947163216, "quorum"),  # a disputed change of the voters blocked all reads
 )
 """Each seed that ever failed on code that was committed, with its engine, and the parts that its plan lacked then."""
 

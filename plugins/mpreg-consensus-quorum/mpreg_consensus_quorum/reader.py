@@ -6,12 +6,16 @@ the decided instance of each key, and whether the voter accepted a value in the 
 A read completes when a quorum has reported after its start, every reported decision is applied here, and no reported
 vote can be part of a quorum. A decision may be known only to its proposer, but a quorum accepted it, so at least one
 report shows it. If the decision for such votes does not arrive, a recovery settles the instance.
+
+Votes for the next configuration block no read. It decides nothing before a voter of each quorum has sealed this one,
+and such a voter does not report.
 """
 
 from itertools import islice
 
 from mpreg_consensus_quorum.messages import (
     FETCH_MAX,
+    VOTERS_KEY,
     Fetch,
     Inventory,
     InventoryEntry,
@@ -299,6 +303,8 @@ class Reader:
         for key, votes in self._votes.items():
             if len(found) >= RECOVERIES_PER_ROUND_MAX:
                 break
+            if key == VOTERS_KEY:
+                continue
             voters = voter_set.ids & votes.keys()
             is_older = any(votes[voter][1] != voter_set.epoch for voter in sorted(voters))
             if is_older or len(voters | silent) >= voter_set.needed:
