@@ -1,5 +1,6 @@
 """Locks of programs, whatever fails: hubs crash, freeze and are cut off, answers are lost, programs freeze."""
 
+import asyncio
 import random
 from random import Random
 from types import SimpleNamespace
@@ -99,7 +100,7 @@ class Program(Federation):
 
     def close(self):
         self.task.cancel()
-        for _ in range(200):
+        while asyncio.all_tasks(self.loop):
             self.world.run(TICK_S)
             self.loop.turn()
         self.loop.close()
