@@ -66,6 +66,25 @@ def test_a_read_does_not_go_back_although_the_only_voter_with_the_write_is_slow(
 
 @pytest.mark.slow_except_first
 @each_engine
+def test_the_first_votes_of_a_new_voter_are_witnessed(engine: str) -> None:
+    pool = VotingPool(engine, "ac")
+    world = pool.world
+    pool.add("b")
+    assert world.run_until(lambda: pool.voters("a") == "abc", 60) < 60
+    world.crash("c")  # before b has asked it for a position
+    assert pool.writes("a", "key", "old")
+    older = deepcopy(world.nodes["b"].disk.journals)
+    assert pool.writes("a", "key", "new")
+    world.crash("b")
+    world.nodes["b"].disk.journals = older
+    world.start("b")
+    world.start("c")
+    assert pool.reads("c", "key") == "new"
+    assert "a has seen later ones" in problems(pool, "b")
+
+
+@pytest.mark.slow_except_first
+@each_engine
 def test_a_witness_remembers_across_its_own_restart(engine: str) -> None:
     pool = VotingPool(engine)
     lose_a_write(pool)

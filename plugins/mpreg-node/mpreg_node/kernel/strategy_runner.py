@@ -76,16 +76,17 @@ class StrategyRunner:
 
     For an engine that `is_numbered` (`kernel/witness.py`):
 
-    - `position`: the token of its last durable record. Its frames carry it if it `shows_position`.
-    - `seen`: the highest position of each peer.
+    - `position`: the token of its last durable record.
+    - `shown_from`: the position from which its frames carry `position`. 0 while they do not.
+    - `seen`, `first_seen`: the highest position of each peer, and the first one that this run knew.
     - `has_news`: one of these has changed, and `PositionChanged` was emitted.
     - `held`: the messages that wait until its journal is checked. None if none has to.
     """
 
     __slots__ = (
-        "_breaks", "_state", "beside", "channel", "decoder", "due_ns", "follows", "has_news", "heard_ns", "held",
-        "is_numbered", "journal", "machine", "muted", "part", "plane", "position", "sealer", "seen", "sent_bytes",
-        "shows_position", "stack", "stopped", "streamed",
+        "_breaks", "_state", "beside", "channel", "decoder", "due_ns", "first_seen", "follows", "has_news",
+        "heard_ns", "held", "is_numbered", "journal", "machine", "muted", "part", "plane", "position",
+        "sealer", "seen", "sent_bytes", "shown_from", "stack", "stopped", "streamed",
     )  # fmt: skip
 
     def __init__(
@@ -115,7 +116,9 @@ class StrategyRunner:
         self.is_numbered = part.family == "consensus" and hasattr(self.machine, "on_loss")
         self.position: int = self.machine.position() if self.is_numbered else 0
         self.seen: dict[NodeId, int] = {}
-        self.shows_position = self.has_news = False
+        self.first_seen: dict[NodeId, int] = {}
+        self.shown_from = 0
+        self.has_news = False
         is_unchecked = self.is_numbered and state.settings.durable and self.journal.records()
         self.held: deque[tuple[NodeId, Struct]] | None = deque(maxlen=HELD_MAX) if is_unchecked else None
         if self.is_numbered:
@@ -187,8 +190,17 @@ class StrategyRunner:
     def witness(self, source: NodeId, position: int) -> None:
         """Note the position of a member's journal."""
         if self.is_numbered and self.seen.get(source, 0) < position <= POSITION_MAX and self.stack.table.get(source):
+            if source not in self.seen:
+                self.first_seen[source] = position
             self.seen[source] = position
             self._on_position()
+
+    def show_position_if_voter(self) -> None:
+        """Begin to show the position as soon as the engine may vote, so that each vote has a witness."""
+        if self.shown_from or self.held is not None or self.stopped or not self._state.settings.durable:
+            return
+        if self._state.id in self.machine.voters():
+            self.shown_from = self.position
 
     def _on_position(self) -> None:
         if not self.has_news:
@@ -231,6 +243,7 @@ class StrategyRunner:
         if not self.stack.is_left:
             if self.is_numbered:
                 self.position = persist.token
+                self.show_position_if_voter()
                 self._on_position()
             self.apply(rest)
             self.call("on_persisted", persist.token)
@@ -244,7 +257,7 @@ class StrategyRunner:
             lane = send.lane
             if lane != "datagram" or len(frame := self.sealer.frame(body)) > DATAGRAM_BYTES_MAX - SEAL_BYTES_MAX:
                 lane, streamed = "stream", self.streamed
-                frame = streamed.positioned(body, self.position) if self.shows_position else streamed.frame(body)
+                frame = streamed.positioned(body, self.position) if self.shown_from else streamed.frame(body)
             self.sent_bytes += len(frame) * len(endpoints)
             if lane == "datagram":
                 endpoints = self._by_datagram(send.to, endpoints, body)

@@ -68,11 +68,12 @@ class PositionQuery(Struct, frozen=True, array_like=True, tag=1):
 
 
 class PositionAnswer(Struct, frozen=True, array_like=True, tag=2):
-    """Response to `PositionQuery`. `position` is 0 if the sender has seen none."""
+    """Response to `PositionQuery`. `position` is 0 if the sender has seen none. `first` is the lowest that it knows."""
 
     journal: str
     run: int
     position: Position
+    first: Position = 0
 
 
 class PositionReport(Struct, frozen=True, array_like=True, tag=3):
@@ -88,7 +89,7 @@ _positions = msgpack.Decoder(dict[str, dict[NodeId, Position]])
 class Check:
     """The check of one engine's journal, whose position was `found` at the start.
 
-    Until it `is_done`, the node shows no position, so all that a witness has seen is from an earlier run.
+    An engine with records waits until it `is_done`. One that `was_empty` has its own rules for when it may vote.
     """
 
     def __init__(self, engine: StrategyRunner) -> None:
@@ -99,6 +100,12 @@ class Check:
         self.asked: set[NodeId] = set()
         self.answered: set[NodeId] = set()
         self.rounds = self.query_ns = self.reported = self.report_ns = 0
+
+    def proves_loss(self, answer: PositionAnswer) -> bool:
+        """True if a witness has seen a position that the journal lacked at the start, and this run has not shown."""
+        engine = self.engine
+        last_shown = engine.position if engine.shown_from else 0
+        return answer.position > max(self.found, last_shown) or self.found < answer.first < engine.shown_from
 
 
 class Witness:
@@ -157,6 +164,7 @@ class Witness:
         if not check.was_empty and not check.found:  # an earlier release ran here, and so perhaps at the peers
             self._seen.pop(name, None)
         engine.seen = self._seen.setdefault(name, {})
+        engine.first_seen = dict(engine.seen)
         if self._state.losses.pop(name, ""):
             self._tell(check, 0)
         self.due_ns = self._state.now_ns
@@ -166,13 +174,15 @@ class Witness:
         check = self._checks.get(stack.consensus.journal.name)
         if check is not None and not (check.is_done or check.was_empty):
             self.due_ns = min(self.due_ns, self._state.now_ns)
-        elif check is not None and check.engine.shows_position:
+        elif check is not None and check.engine.shown_from:
             self.due_ns = min(self.due_ns, self._state.now_ns + SETTLE_NS)
 
     def _on_query(self, source: NodeId, endpoint: Endpoint, query: PositionQuery) -> None:
-        answer = PositionAnswer(query.journal, query.run, self._seen.get(query.journal, {}).get(source, 0))
+        check, position = self._checks.get(query.journal), self._seen.get(query.journal, {}).get(source, 0)
+        first = position if check is None else check.engine.first_seen.get(source, 0)
+        answer = PositionAnswer(query.journal, query.run, position, first)
         self._state.send((endpoint,), WITNESS_CHANNEL, "consensus", answer)
-        if (check := self._checks.get(query.journal)) is not None and check.engine.shows_position:
+        if check is not None and check.engine.shown_from:
             check.reported = 0  # the sender may have lost what it saw
             self.due_ns = min(self.due_ns, self._state.now_ns + REPORT_NS)
 
@@ -187,7 +197,7 @@ class Witness:
         check.answered.add(source)
         self.due_ns = min(self.due_ns, state.now_ns)
         engine = check.engine
-        if answer.position <= max(check.found, engine.position if check.is_done else 0):
+        if not check.proves_loss(answer):
             return
         what = "it was empty at the start" if check.was_empty else "it is shorter, or an older copy"
         self._note_loss(answer.journal, f"{what}, and {source} has seen later ones")
@@ -203,7 +213,7 @@ class Witness:
             if check is not None and not check.engine.stopped and self._state.settings.durable:
                 check.engine.has_news = False
                 self._advance(stack, check)
-                is_voter |= check.engine.shows_position
+                is_voter |= check.engine.shown_from > 0
         if is_voter:
             self._save()
 
@@ -221,6 +231,7 @@ class Witness:
             check.answered &= known
             for node in check.engine.seen.keys() - known:
                 del check.engine.seen[node]
+                check.engine.first_seen.pop(node, None)
         if self._saved:
             self._save()
 
@@ -251,8 +262,8 @@ class Witness:
         if not check.is_done and (not silent or check.rounds > GRACE_ROUNDS):
             check.is_done = True
             engine.release()
-        if check.is_done and state.id in voters:
-            engine.shows_position = True
+        engine.show_position_if_voter()
+        if engine.shown_from and state.id in voters:
             self._report(check, [members[node] for node in voters if node != state.id])
 
     def _query(self, check: Check, silent: dict[NodeId, Member | None]) -> None:
