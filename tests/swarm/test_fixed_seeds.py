@@ -47,6 +47,7 @@ FAILED_ONCE = (
     (161321396, "raft"),  # after a swap, the new engine took a stopped voter for a live one
     (947163200, "quorum"),  # the swarm counted a voter that had lost records and not caught up
     (947163216, "quorum"),  # a disputed change of the voters blocked all reads
+    (860901931, "raft"),  # a former leader kept the progress of members that were gone
 )
 """Each seed that ever failed on code that was committed, with its engine, and the parts that its plan lacked then."""
 

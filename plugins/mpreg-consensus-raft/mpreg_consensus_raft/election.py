@@ -14,9 +14,10 @@ STAGGER_NS = 50 * NS_PER_MS
 class Election:
     """The pre-candidate and candidate roles, and the voter's side of RequestVote."""
 
-    def __init__(self, state: RaftState, elected: Callable[[int], None]) -> None:
+    def __init__(self, state: RaftState, elected: Callable[[int], None], deposed: Callable[[], None]) -> None:
         self._state = state
         self._elected = elected
+        self._deposed = deposed
         self._granted: set[NodeId] = set()
         """Voters that granted the current pre-vote or vote."""
         self._self_vote_token = 0
@@ -174,6 +175,8 @@ class Election:
         state = self._state
         if term > state.term:
             state.set_term(term)
+        if state.role == "leader":
+            self._deposed()
         state.role = "follower"
         state.timers.pop("heartbeat", None)
         state.set_leader(leader)

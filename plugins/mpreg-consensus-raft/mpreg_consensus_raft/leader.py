@@ -95,7 +95,7 @@ class Progress:
 
 
 class Leader:
-    """The leader role (section 5.3 onwards). `become_leader` resets it for each term."""
+    """The leader role (section 5.3 onwards)."""
 
     def __init__(
         self, state: RaftState, commit_to: Callable[[int, int], None], step_down: Callable[[int], None]
@@ -134,17 +134,22 @@ class Leader:
         self._uncommitted_bytes = 0
         self.respond_to_read: Callable[[int, NodeId, int, int], None] = lambda now_ns, to, nonce, index: None
 
+    def reset(self) -> None:
+        """Drop the state of a term, with the snapshots that were being sent."""
+        self._progress = {}
+        self._queued_reads, self._reads_in_round, self._is_read_round_open = [], [], False
+        self._lease_round_started_ns, self._lease_until_ns = {}, -1
+        self._batch, self._is_commit_sent = [], True
+        self._transferee, self._append_from_ns = "", -1
+        self._unapplied, self._uncommitted_bytes = {}, 0
+
     def become_leader(self, now_ns: int) -> None:
         """Take office and append a no-op: earlier entries commit only with one of this term (5.4.2, figure 8)."""
         state = self._state
         state.role = "leader"
         state.timers.pop("election", None)
         state.set_leader(state.me)
-        self._progress = {}
-        self._queued_reads, self._reads_in_round, self._is_read_round_open = [], [], False
-        self._lease_round_started_ns, self._lease_until_ns = {}, -1
-        self._batch, self._is_commit_sent = [], True
-        self._transferee, self._append_from_ns = "", -1
+        self.reset()
         log = state.log
         unapplied = log.since(state.applied.index + 1)
         self._unapplied = {

@@ -98,8 +98,8 @@ class Raft:
         state = self._state = RaftState(
             self._me, context.tier, context.me.started_ms, context.rng, options, context.now_ns
         )
-        self._election = Election(state, lambda now_ns: self._leader.become_leader(now_ns))
         self._leader = Leader(state, self._commit_to, lambda now_ns: self._election.become_follower(now_ns, state.term))
+        self._election: Election = Election(state, self._leader.become_leader, self._leader.reset)
         self._follower = Follower(state, self._on_leader_contact, self._commit_to, self._install)
         self._requests = LocalRequests(state, self._leader, context.me.started_ms)
         self._bootstrap = Bootstrap(state, context.now_ns, is_first=context.follows is None)
