@@ -5,6 +5,7 @@ import pytest
 from real_nodes import until
 
 from mpreg_core.errors import InvalidInputError
+from mpreg_node.features.requests.requests import Requests
 
 pytestmark = pytest.mark.anyio
 
@@ -35,6 +36,20 @@ async def test_if_nobody_answers_in_time_the_last_node_says_where_the_time_went(
     assert trace.hops[-1].here_seconds > trace.hops[0].here_seconds
     (past,) = above.traces()
     assert (past.service, past.outcome, past.where) == ("hangs", "timeout", "g")
+
+
+@pytest.mark.usefixtures("virtual_clock")
+async def test_the_last_node_is_asked_also_if_one_on_the_way_gave_up_first(monkeypatch, above):
+    admit = Requests._admit
+
+    def time_out_at_r(self, pending):
+        admit(self, pending)
+        if (self._state.id, pending.frame.service) == ("r", "hangs"):
+            self._time_out(pending)
+
+    monkeypatch.setattr(Requests, "_admit", time_out_at_r)
+    trace = await above.trace("hangs", None, timeout=0.5)
+    assert (trace.outcome, trace.where) == ("timeout", "l")
 
 
 async def test_what_cannot_begin_is_an_error(above):

@@ -1,6 +1,6 @@
 """Builds the trace of a request from the per-hop timings in its reply.
 
-After a time-out, the first node gives up first and gets no timings from the others. So it queries the next hop for the
+After a time-out, a node may give up before it has the timings of later hops. So it queries the next hop for the
 request's result, and that one queries the next. The last one knows where the time went.
 """
 
@@ -68,9 +68,9 @@ class TraceCollector:
 
     async def follow(self, reply: ReplyFrame, timeout_s: float = TIMEOUT_S) -> ReplyFrame:
         """Complete a reply with the timings of later hops, if they replied too late."""
-        own = reply.hops[-1] if reply.hops else None
-        if not reply.code or own is None or not own.to or own.to in {hop.node for hop in reply.hops}:
+        if not (reply.code and reply.hops and reply.hops[0].to):  # the farthest hop that replied did not hand it on
             return reply
+        own = reply.hops[-1]
         with suppress(MpregError):  # the node may be gone: then this one has the last word
             call = ResultQuery(reply.id, timeout_s)
             ended = await self._ask(own.to, ENDED, call, RequestResult, timeout_s=timeout_s, idempotent=True)
