@@ -67,9 +67,10 @@ class QueueBackup:
         def measure(missing: Sequence[CopiedJob]) -> None:
             index, options = self._broker.job_index, self._limits()
             size = sum(len(job.payload) for job in missing)
-            found = {"bytes of jobs (`max_bytes`)": (size, options.max_bytes - index.bytes)}
+            found = {f"bytes of jobs ({OVERCOMMIT} times `max_bytes`)": (size, options.max_bytes - index.bytes)}
             for queue, count in Counter(job.queue for job in missing).items():
-                found[f"jobs in the queue {queue} (`max_jobs`)"] = count, options.max_jobs - index.queue(queue).count
+                limit = f"jobs in the queue {queue} ({OVERCOMMIT} times `max_jobs`)"
+                found[limit] = count, options.max_jobs - index.queue(queue).count
             reply(found)
 
         self._find_missing(name, jobs, measure, reply)

@@ -99,7 +99,7 @@ async def test_a_check_counts_only_the_jobs_that_are_missing(node):
         backups, jobs = hub.feature("backup"), jobs_of(["mail"] * 5)
         await backups.put_jobs_back("local:hub", "lost", jobs[:1])
         needs = await backups.check("local:hub", (), "lost", jobs)
-        assert needs["jobs in the queue mail (`max_jobs`)"] == (4, 5)
+        assert needs["jobs in the queue mail (2 times `max_jobs`)"] == (4, 5)
         assert [queue.waiting for queue in await hub.feature("queues").seen("pool")] == [1]
 
 
