@@ -66,13 +66,16 @@ async def test_many_records_share_a_sync_and_the_last_one_is_told(tmp_path, monk
     await again.close()
 
 
-async def test_a_directory_that_is_removed_fails_its_journals(tmp_path):
+@pytest.mark.parametrize("replace", [lambda copy, to: None, lambda copy, to: to.mkdir(), shutil.copytree])
+async def test_a_directory_that_is_removed_or_replaced_fails_its_journals(tmp_path, replace):
     (tmp_path / "n" / "a").mkdir(parents=True)
     journal = JournalWriter(tmp_path / "n")
     journal.load()
+    copy = shutil.copytree(tmp_path / "n", tmp_path / "copy")
     shutil.rmtree(tmp_path / "n")
+    replace(copy, tmp_path / "n")
     await run(journal, lambda: None, lambda _, failures: failures)
-    assert "the data directory was removed" in journal.failure_of("a")
+    assert "the data directory or its lock file was removed" in journal.failure_of("a")
 
 
 async def test_in_memory_a_record_is_durable_at_once():

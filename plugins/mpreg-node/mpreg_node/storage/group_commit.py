@@ -180,11 +180,10 @@ class JournalWriter:
         """Poll the free disk space, and whether the directory still exists. If the disk hangs, only this task waits."""
         while self._folder is not None:
             try:
-                usage = await anyio.to_thread.run_sync(shutil.disk_usage, self._folder, abandon_on_cancel=True)
-                self.room = usage.free, usage.total
+                self.room = await anyio.to_thread.run_sync(_room, self._folder, self._lock, abandon_on_cancel=True)
             except FileNotFoundError:  # the open files would take records until the process ends
                 for name in sorted(self._logs.keys() - self._lost.keys()):
-                    self._lose(name, OSError(errno.ENOENT, "the data directory was removed"))
+                    self._lose(name, OSError(errno.ENOENT, "the data directory or its lock file was removed"))
             except OSError:
                 pass
             await anyio.sleep(ROOM_EVERY_S)
@@ -263,6 +262,14 @@ class JournalWriter:
             log.append(rest)
         elif not records[0].record:  # the journal has ended
             self._logs.pop(name).remove()
+
+
+def _room(folder: Path, lock: int) -> tuple[int, int]:
+    """Return the free and total bytes. Raises `FileNotFoundError` if the folder is not the one that was locked."""
+    if lock >= 0 and not os.path.samestat(os.fstat(lock), (folder / "lock").stat()):
+        raise FileNotFoundError(folder)
+    usage = shutil.disk_usage(folder)
+    return usage.free, usage.total
 
 
 def _lock(folder: Path) -> int:
