@@ -301,6 +301,10 @@ class Table:
 
     # subscribing
 
+    def discard(self, stack: PoolStack, writer: NodeId) -> None:
+        """Empty a copy that gets no more changes. If its writer returns, it is copied anew, as after a restart."""
+        stack.told[self._topic][writer] = Replica(started_ms=0)
+
     def on_started(self, stack: PoolStack, writer: Member, started_ms: int) -> bool:
         """Drop the copy of a writer's earlier process run. True if there was one."""
         replica = self.replicas(stack).get(writer.id)

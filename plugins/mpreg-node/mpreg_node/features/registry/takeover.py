@@ -91,8 +91,8 @@ _REPLICATED = [name for name in Cluster.__struct_fields__ if name not in ("load"
 class Takeover(Feature):
     """`_adopted` are the guests that this hub took over, each as it was then.
 
-    `_orphaned` has the process run of each hub whose registrations were made orphans already, or must not be.
-    `reported` are the guests of which their home hub only lacks the status.
+    `_orphaned` has the process run of each hub whose registrations were made orphans already. `reported` are the guests
+    of which their home hub only lacks the status.
     """
 
     def __init__(self, state: NodeState, tables: Tables, clusters: Clusters, directory: Directory) -> None:
@@ -288,7 +288,7 @@ class Takeover(Feature):
                 self._orphaned[member.id] = replica.started_ms
                 self._orphan(member, replica.rows, 0)
         elif member.status == "left" and replica is not None and member.region != self._state.settings.region:
-            self._orphaned[member.id] = replica.started_ms  # its own region has newer rows, and all tombstones
+            self._table.discard(stack, member.id)  # its own region has newer rows, and all tombstones
         elif member.status == "alive" and self._orphaned.get(member.id) == member.started_ms:
             del self._orphaned[member.id]
             self._on_recovered(member)
