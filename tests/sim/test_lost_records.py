@@ -65,6 +65,23 @@ def test_a_read_does_not_go_back_although_the_only_voter_with_the_write_is_slow(
 
 
 @pytest.mark.slow_except_first
+@pytest.mark.parametrize("off_s", [-3600, 3600])
+@each_engine
+def test_an_empty_disk_does_not_vote_whatever_its_clock_says(engine: str, off_s: int) -> None:
+    pool = VotingPool(engine)
+    world = pool.world
+    lose_a_write(pool, "emptied")
+    world.crash("a")
+    world.jump("b", off_s)
+    world.start("c")
+    world.start("b")
+    world.run(20)
+    world.start("a")
+    assert pool.settles("abc", 30)
+    assert [pool.reads(name, "key") for name in "abc"] == ["new"] * 3
+
+
+@pytest.mark.slow_except_first
 @each_engine
 def test_the_first_votes_of_a_new_voter_are_witnessed(engine: str) -> None:
     pool = VotingPool(engine, "ac")

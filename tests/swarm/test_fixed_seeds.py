@@ -48,6 +48,8 @@ FAILED_ONCE = (
     (947163200, "quorum"),  # the swarm counted a voter that had lost records and not caught up
     (947163216, "quorum"),  # a disputed change of the voters blocked all reads
     (860901931, "raft"),  # a former leader kept the progress of members that were gone
+    (860901967, "raft"),  # a hub with an empty disk and a slow clock voted as a founding member
+    (119798612, "quorum"),  # a hub of another region adopted from a stale replica when its writer came back
 )
 """Each seed that ever failed on code that was committed, with its engine, and the parts that its plan lacked then."""
 

@@ -382,7 +382,7 @@ class Raft:
             and state.last_cluster_query.founder == theirs.founder
             and state.last_cluster_query <= theirs
         )
-        state.is_amnesiac = state.boot > theirs.founded_ms and not is_from_this_run
+        state.is_amnesiac = not is_from_this_run
         state.checkpoint()
 
     # handlers

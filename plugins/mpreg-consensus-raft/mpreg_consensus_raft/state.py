@@ -86,7 +86,7 @@ class RaftState:
         that is no older was bootstrapped during this run, whatever the clock skew.
         """
         self.is_amnesiac = False
-        """True if this node joined, with an empty journal, a log that is older than this run, or if its journal has
+        """True if this node joined, with an empty journal, a log whose bootstrap it did not see, or if its journal has
         lost records. Persistent.
 
         An earlier run may have voted or acknowledged entries. So the node neither votes nor campaigns until it has all

@@ -6,11 +6,11 @@ from typing import Any
 from raft_harness import member
 
 from mpreg_consensus_raft.machine import Raft
-from mpreg_consensus_raft.messages import AppendEntries, ClusterId, Config, Entry, RequestVoteResponse
+from mpreg_consensus_raft.messages import AppendEntries, ClusterId, ClusterQuery, Config, Entry, RequestVoteResponse
 from mpreg_consensus_raft.options import RaftOptions
 from mpreg_core import NS_PER_S, ConsensusContext, Effect, Emit, Event, Persist, Proposal, Send, Voters
 
-LOG = ClusterId(5, "n0")
+LOG = ClusterId(5, "n1")
 VOTERS = ("n0", "n1", "n2")
 
 
@@ -69,7 +69,8 @@ class Lone:
         return [message for _, message in sent]
 
     def follow(self, *terms: int, commit: int = 0, leader: str = "n1") -> list[Any]:
-        """A log with entries of these terms, the first one the configuration."""
+        """A log with entries of these terms, the first one the configuration. This node saw its bootstrap."""
+        self.hear(LOG.founder, ClusterQuery(LOG.founded_ms))
         entries = [Entry(term, config=Config(VOTERS)) if not at else entry(term, at) for at, term in enumerate(terms)]
         return self.hear(leader, AppendEntries(LOG, terms[-1], 0, 0, commit, 0, tuple(entries)))
 
