@@ -50,6 +50,7 @@ FAILED_ONCE = (
     (860901931, "raft"),  # a former leader kept the progress of members that were gone
     (860901967, "raft"),  # a hub with an empty disk and a slow clock voted as a founding member
     (119798612, "quorum"),  # a hub of another region adopted from a stale replica when its writer came back
+    (116616860, "quorum"),  # two hubs that had missed a swap waited for each other
 )
 """Each seed that ever failed on code that was committed, with its engine, and the parts that its plan lacked then."""
 

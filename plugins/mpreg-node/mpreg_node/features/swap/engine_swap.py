@@ -82,7 +82,7 @@ class EngineSwap:
         pool, now_ns, swap, engine = stack.pool, self._state.now_ns, strategies.swap, strategies.engine
         if engine is not None and engine.number > self.number(pool):
             self._close(stack, engine)
-            if pool in self._closing and now_ns - self._closing[pool][1] >= self._close_timeout_ns(stack):
+            if pool in self._closing and now_ns - self._closing[pool][1] >= self._close_timeout_ns(stack, engine):
                 self._lead(stack, engine, Closed(engine.number, engine.voters, forgot=True), knows_all=False)
         elif swap is not None and swap.family == "consensus" and swap.closes == self.number(pool):
             self._close(stack, Engine(swap.id, swap.to))
@@ -92,8 +92,10 @@ class EngineSwap:
             elif now_ns - self._since_ns.get(pool, now_ns) >= LINGER_NS:
                 self._beside.end(stack, "consensus")
 
-    def _close_timeout_ns(self, stack: PoolStack) -> int:
-        """One attempt is enough if no other member runs the old engine any more."""
+    def _close_timeout_ns(self, stack: PoolStack, following: Engine) -> int:
+        """One attempt is enough if most voters, or all other members, have ended the old engine."""
+        if 2 * sum(not self._runs_ours(stack, each) for each in following.voters) > len(following.voters):
+            return AGAIN_NS
         others = (member.id for member in stack.table.present() if member.id != self._state.id)
         return CLOSE_TIMEOUT_NS if any(self._runs_ours(stack, each) for each in others) else AGAIN_NS
 
