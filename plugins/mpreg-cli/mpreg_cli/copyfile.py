@@ -1,15 +1,14 @@
 """The file of a backup: lines of JSON. A header, then parts with keys and jobs, and the SHA-256 of all lines before."""
 
 import json
-import os
 from collections import Counter
 from collections.abc import Iterable, Iterator
-from contextlib import suppress
 from hashlib import sha256
 from pathlib import Path
 from typing import Any, NamedTuple
 
 from mpreg_cli.program.exits import fail
+from mpreg_cli.program.files import write_atomically
 
 VERSION = 1
 HEADER_BYTES_MAX = 64 * 1024
@@ -34,24 +33,7 @@ class Copy(NamedTuple):
 
 def save(file: Path, lines: Iterable[str]) -> Copy:
     """Write the lines that a node sends. The file is there as a whole, or as it was before. Ends the program if not."""
-    beside = file.with_name(f"{file.name}.part")
-    try:
-        with beside.open("w", encoding="utf-8") as out:
-            for line in lines:
-                out.write(f"{line}\n")
-            out.flush()
-            os.fsync(out.fileno())
-        copy = check(beside)
-        beside.replace(file)
-        folder = os.open(file.parent, os.O_RDONLY)
-        os.fsync(folder)
-        os.close(folder)
-    except OSError as error:
-        fail(f"{file}: cannot write the backup: {error.strerror}")
-    finally:
-        with suppress(OSError):  # it may have been refused, too
-            beside.unlink()
-    return copy
+    return write_atomically(file, lines, "backup", check)
 
 
 def check(file: Path) -> Copy:

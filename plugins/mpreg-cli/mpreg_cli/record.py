@@ -1,7 +1,7 @@
 """`mpreg record`: what nodes heard in their latest minutes, in files."""
 
 from collections.abc import Iterator
-from contextlib import closing, suppress
+from contextlib import closing
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
@@ -12,6 +12,7 @@ from mpreg_cli.http import Answer, NodeHttp, Refused, Unreachable, reaching
 from mpreg_cli.options import API_URL, ApiOption, TokenOption
 from mpreg_cli.output import Asked, write
 from mpreg_cli.program.exits import NO, fail
+from mpreg_cli.program.files import write_atomically
 from mpreg_cli.program.groups import group
 from mpreg_cli.program.options import OutputOption, VerbCommand
 from mpreg_cli.program.progress_bar import waiting
@@ -113,18 +114,7 @@ def _make(folder: Path) -> None:
 
 def _save(node: NodeHttp, name: str, path: Path) -> None:
     """Write the recording of a node, which is there as a whole or not at all. Ends the program if the disk refuses."""
-    beside = path.with_name(f"{path.name}.part")
-    try:
-        beside.touch(OWN)
-        with beside.open("w", encoding="utf-8") as out:
-            for line in _lines(node, name):
-                out.write(f"{line}\n")
-        beside.replace(path)
-    except OSError as error:
-        fail(f"{path}: cannot write the recording: {error.strerror}")
-    finally:
-        with suppress(OSError):  # it may have been refused, too
-            beside.unlink()
+    write_atomically(path, _lines(node, name), "recording", lambda _: None, OWN)
 
 
 def _lines(node: NodeHttp, name: str) -> Iterator[str]:
