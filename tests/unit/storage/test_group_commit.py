@@ -78,6 +78,21 @@ async def test_a_directory_that_is_removed_or_replaced_fails_its_journals(tmp_pa
     assert "the data directory or its lock file was removed" in journal.failure_of("a")
 
 
+@pytest.mark.parametrize(
+    "name", ["a/._00000001.log", "a/00000001 copy.log", "._a.synced", "logs/hub.log", "logs/notes.tmp"]
+)
+async def test_a_foreign_file_is_left_alone(tmp_path, name):
+    journal = JournalWriter(tmp_path)
+    journal.load()
+    await run(journal, lambda: journal.append(WriteRecord("a", 1, b"x", False)), lambda done, _: done)
+    (tmp_path / name).parent.mkdir(exist_ok=True)
+    (tmp_path / name).write_text("foreign")
+    again = JournalWriter(tmp_path)
+    assert again.load()["a"] == (b"x",)
+    await again.close()
+    assert (tmp_path / name).read_text() == "foreign"
+
+
 async def test_in_memory_a_record_is_durable_at_once():
     journal = JournalWriter(None)
     done, _ = await run(journal, lambda: journal.append(WriteRecord("a", 1, b"x", False)), lambda done, _: done)

@@ -37,6 +37,9 @@ ROOM_EVERY_S = 10.0
 FULL = frozenset((errno.ENOSPC, errno.EDQUOT))
 RETRIABLE = FULL | {errno.EROFS, errno.EACCES, errno.EMFILE, errno.ENFILE, errno.EAGAIN}
 
+APPLE_DOUBLE = "._"
+"""An archive that was made on macOS has a file with this prefix beside each of ours."""
+
 Persisted = Callable[[str, int], None]
 """Called with a journal and a token: that record and all before it are durable."""
 
@@ -119,7 +122,8 @@ class JournalWriter:
             self._lock = _lock(self._folder)
             found, damaged = dict[str, tuple[bytes, ...]](), dict[str, DamagedLogError]()
             folders = {path for path in self._folder.iterdir() if path.is_dir()}
-            for folder in sorted(folders.union(path.with_suffix("") for path in self._folder.glob(f"*{SUFFIX}"))):
+            watermarks = (path for path in self._folder.glob(f"*{SUFFIX}") if not path.name.startswith(APPLE_DOUBLE))
+            for folder in sorted(folders.union(path.with_suffix("") for path in watermarks)):
                 name = unquote(folder.name)
                 self._logs[name] = WriteAheadLog(folder, Watermark(folder))
                 try:

@@ -25,6 +25,7 @@ from mpreg_core.errors import StorageError
 from mpreg_core.limits import JOURNAL_AHEAD_BYTES, JOURNAL_SEGMENT_BYTES
 from mpreg_node.storage.watermark import Extent, Watermark
 
+_SEGMENT = re.compile(r"[0-9]{8}(\.base)?\.log")
 _HEAD = struct.Struct("<II")
 _MARK = b"\0\0\0\0mpreg synced"
 """A mark begins with this. To versions without marks, it is a damaged record: they refuse to start and lose nothing."""
@@ -61,7 +62,7 @@ class WriteAheadLog:
     def open(self) -> list[bytes]:
         """Return the stored records, truncate a torn tail, and prepare for appending. Raises `StorageError`."""
         make_folder(self._folder)
-        for stale in self._folder.glob("*.tmp"):
+        for stale in self._folder.glob("[0-9]" * 8 + ".tmp"):
             stale.unlink()
         names = self._live_segments()
         if _unbroken(names) != names:
@@ -168,7 +169,7 @@ class WriteAheadLog:
 
     def _live_segments(self) -> list[Path]:
         """Return the live segments in order, and delete those that a checkpoint replaced."""
-        names = sorted(self._folder.glob("*.log"))
+        names = sorted(name for name in self._folder.glob("*.log") if _SEGMENT.fullmatch(name.name))
         base = max((index for index, name in enumerate(names) if name.name.endswith(".base.log")), default=0)
         for name in names[:base]:
             name.unlink()
@@ -222,7 +223,7 @@ def _write_all(file: int, data: bytes) -> None:
 
 def _sync(file: int) -> None:
     try:
-        os.fdatasync(file)
+        getattr(os, "fdatasync", os.fsync)(file)  # macOS lacks it
     except OSError as error:
         raise OSError(errno.EIO, f"sync failed: {error.strerror}") from error
 
