@@ -61,7 +61,9 @@ STALL_S = 0.9
 """If the pool has a write that the watch has not delivered after this time, the watch is opened again.
 
 A NAT or load balancer may drop an idle connection without a reset. etcd's progress notifications are too rare to show
-that in time, and the gateway cannot request one. If the new watch is silent too, its endpoint has failed.
+that in time, and the gateway cannot request one. If the new watch is silent too, its endpoint has failed. But if
+etcd has confirmed it, the backlog may be too large: etcd encodes up to 1,000 revisions as one message before it sends a
+byte. So the keys are loaded instead.
 """
 
 PAGE_KEYS = 200
@@ -95,7 +97,7 @@ class Companion:
         self._watch = anyio.CancelScope()
         self._watched_at = 0
         self._watch_error = ""
-        self._behind: tuple[int, float] | None = None  # `_delivered` when the watch was first found behind, and when
+        self._behind: tuple[tuple[int, int], float] | None = None  # the progress of a late watch, and since when
         self._stalls = 0  # in a row
         self._wrote = self._own_writes = 0  # the revision of this node's last write, and how many were in a row
 
@@ -262,18 +264,26 @@ class Companion:
         self._answer(Progress(request.round, revision, store, self._watch_error))
 
     def _check_stall(self, delivered: int) -> None:
-        """The watch is behind. Open it again if it has delivered nothing for too long."""
-        now = anyio.current_time()
-        if self._behind is None or self._behind[0] != delivered:
-            self._behind = delivered, now
+        """The watch is behind. Open it again if it has received nothing for too long."""
+        now, progress = anyio.current_time(), (delivered, self._etcd.watch_bytes)
+        if self._behind is None or self._behind[0] != progress:
+            self._behind = progress, now
         elif now - self._behind[1] >= (self._etcd.timeout_s if self._stalls else STALL_S):
-            if self._stalls:
+            if self._stalls == 1 and self._etcd.watch_bytes:
+                self._skip_history(delivered)
+            elif self._stalls:
                 self._watch_error = self._watch_error or (
                     "its watch delivers no changes: check that no proxy in front of it buffers responses"
                 )
                 self._etcd.fail_over(self._watched_at)
-            self._behind, self._stalls = (delivered, now), self._stalls + 1
+            self._behind, self._stalls = (progress, now), self._stalls + 1
             self._watch.cancel()
+
+    def _skip_history(self, delivered: int) -> None:
+        """End the watch, and have the engine load all keys."""
+        self._answer(HistoryCompacted(delivered))
+        self._delivered = None
+        self._watch.cancel()
 
     async def _run_watch(self) -> None:
         while True:
@@ -292,9 +302,7 @@ class Companion:
                             self._stalls = 0 if seen.events or seen.compact_revision else self._stalls
                             self._watch_error = self._watch_error if self._stalls else ""
                             if seen.compact_revision and self._delivered is not None:
-                                self._answer(HistoryCompacted(self._delivered))
-                                self._delivered = None
-                                self._watch.cancel()
+                                self._skip_history(self._delivered)
                             self._deliver(seen.events)
                 except EtcdError as error:
                     self._watch_error = str(error)

@@ -162,16 +162,16 @@ class AuthResponse(Struct, frozen=True):
 
 
 class Gateway:
-    """HTTP client with failover. `at` is the index of the current endpoint.
+    """HTTP client with failover. `at` is the index of the current endpoint. `watch_bytes` came on the last watch.
 
     `_token` is None before the login, and empty if etcd has no authentication.
     """
 
     def __init__(self, options: EtcdOptions) -> None:
-        self.at = 0
+        self.at = self.watch_bytes = 0
         self.timeout_s = options.timeout
         self._options = options
-        self._endpoints = [endpoint.rstrip("/") for endpoint in options.endpoints]
+        self._endpoints = options.urls()
         self._token: str | None = None
         self._time: dict[str, float | None] = dict.fromkeys(("connect", "read", "write", "pool"), options.timeout)
         self._network = Network(options)
@@ -271,7 +271,7 @@ class Gateway:
 
         Raises `EtcdError` when the watch ends. The next request then goes to the next endpoint.
         """
-        at, rest = self.at, bytearray()
+        at, rest, self.watch_bytes = self.at, bytearray(), 0
         body = {"create_request": {"key": begin, "range_end": end, "start_revision": revision, "progress_notify": True}}
         try:
             await self._log_in(at)
@@ -281,6 +281,7 @@ class Gateway:
                     raise _error(await response.aread(), response.status)
                 async for data in response.aiter_stream():
                     rest += data
+                    self.watch_bytes += len(data)
                     if b"\n" in data:
                         *lines, rest = rest.split(b"\n")
                         for line in lines:

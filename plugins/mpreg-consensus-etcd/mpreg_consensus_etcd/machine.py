@@ -401,7 +401,7 @@ class Etcd:
         if self._is_early:
             return "most members use another engine: it stays active until they have this one, too"
         why = self._read_error or self._silent or self._write_error or self._watch_error
-        return f"etcd at {', '.join(self._options.endpoints)}: {why}" if why else ""
+        return f"etcd at {', '.join(self._options.urls())}: {why}" if why else ""
 
     def horizon(self) -> Horizon:
         """Return the horizon. It is empty during the takeover, because an absent key may still arrive."""

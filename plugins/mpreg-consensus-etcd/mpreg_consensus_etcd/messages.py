@@ -110,7 +110,7 @@ class KeyMissing(Struct, frozen=True):
 
 
 class HistoryCompacted(Struct, frozen=True):
-    """etcd has compacted the revisions just after `after`. The engine must load all keys."""
+    """etcd has compacted the revisions just after `after`, or is slow to send them. The engine must load all keys."""
 
     after: int
 

@@ -33,6 +33,10 @@ class EtcdOptions(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True)
     timeout: Annotated[float, Meta(ge=0.1, le=60)] = 3.0
     max_proposals: Annotated[int, Meta(ge=1, le=PROPOSALS_MAX)] = 1_000
 
+    def urls(self) -> list[str]:
+        """Return the endpoints without `user:password@`, which is never sent and must not show in an error."""
+        return [re.sub(r"//[^/@]*@", "//", endpoint, count=1).rstrip("/") for endpoint in self.endpoints]
+
     def __post_init__(self) -> None:
         for endpoint in self.endpoints:
             if not ENDPOINT.fullmatch(endpoint):

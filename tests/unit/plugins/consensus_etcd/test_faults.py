@@ -20,7 +20,7 @@ from free_ports import free_ports
 
 from mpreg_consensus_etcd import companion
 from mpreg_consensus_etcd.gateway import EtcdError, Gateway, RangeResponse
-from mpreg_consensus_etcd.messages import Changes, HistoryLost, Progress, Watch, Write
+from mpreg_consensus_etcd.messages import Changes, HistoryCompacted, HistoryLost, Progress, Watch, Write
 from mpreg_consensus_etcd.options import EtcdOptions
 
 pytestmark = [pytest.mark.anyio, needs_etcd]
@@ -119,9 +119,12 @@ async def test_a_restart_is_not_taken_for_a_restore(tmp_path):
 
 @asynccontextmanager
 async def proxy(endpoint):
-    """A TCP proxy. It sends no more responses of the watches in `dropped`, or of any watch if it `drops_all`."""
+    """A TCP proxy. It sends no more responses of the watches in `dropped`, or of any watch if it `drops_all`.
+
+    The events of a watch pass in pieces of 16 bytes with `gap_s` before each, if that is set.
+    """
     host, port = endpoint.removeprefix("http://").split(":")
-    state = SimpleNamespace(watches=[], dropped=[], drops_all=False)
+    state = SimpleNamespace(watches=[], dropped=[], drops_all=False, gap_s=0)
 
     async def serve(client):
         async def forward(source, target):
@@ -129,7 +132,12 @@ async def proxy(endpoint):
                 async for data in source:
                     if b"/v3/watch" in data:
                         state.watches.append(client)
-                    if source is client or client not in (state.watches if state.drops_all else state.dropped):
+                    if state.gap_s and (start := data.find(b'"events"')) >= 0:
+                        await target.send(data[:start])
+                        for at in range(start, len(data), 16):
+                            await anyio.sleep(state.gap_s)
+                            await target.send(data[at : at + 16])
+                    elif source is client or client not in (state.watches if state.drops_all else state.dropped):
                         await target.send(data)
             both.cancel_scope.cancel()
 
@@ -157,6 +165,25 @@ async def test_a_watch_that_is_dropped_without_a_reset_is_opened_again(etcd, mon
         nat.dropped += nat.watches
         direct.ask("b", Write(0, second := record("second")))
         await poll(behind, "a", revision, has(second))
+
+
+@pytest.mark.parametrize(("gap_s", "outcome"), [(0.2, Changes), (60, HistoryCompacted)])
+@pytest.mark.usefixtures("virtual_clock")
+async def test_a_slow_backlog_is_awaited_while_it_arrives_and_else_loaded(etcd, gap_s, outcome):
+    pool = f"backlog-{gap_s}"
+    async with (
+        proxy(etcd.endpoints[0]) as slow,
+        companions(etcd, pool, endpoints=(slow.url,), timeout=2) as behind,
+        companions(etcd, pool) as direct,
+    ):
+        slow.gap_s = gap_s
+        await behind.follow("a")
+        direct.ask("b", Write(0, record("k")))
+        assert type(await poll(behind, "a", 0, lambda it: isinstance(it, Changes | HistoryCompacted))) is outcome
+
+
+def test_a_password_in_an_endpoint_is_not_shown():
+    assert EtcdOptions(endpoints=("https://me:secret@etcd:2379/",)).urls() == ["https://etcd:2379"]
 
 
 @pytest.mark.parametrize("has_another", [False, True])
