@@ -343,3 +343,20 @@ def test_a_job_that_stays_does_not_keep_the_finished_ones_of_its_page(fleet, are
     assert [job.payload for job in ask(fed, "l-us-2", take()).jobs] == payloads[9:]
     fed.world.run(1)
     assert index.bytes == 1_000
+
+
+def test_a_cleanup_frees_finished_jobs_whose_hub_died_before_it_did(fleet):
+    fed, payloads = region(fleet, clusters=0), [bytes([number]) * 1_000 for number in range(10)]
+    broker = fed.world.nodes["r-us"].core.plugin_features["queues"].brokers["regional:us"]
+
+    def kept():
+        return [job.payload for slot in broker.job_index.slots.values() for job in slot.page.jobs if job.payload]
+
+    ask(fed, "l-us-1", put(*payloads))
+    ask(fed, "l-us-1", done(ask(fed, "l-us-1", take(most=9))))
+    fed.world.crash("l-us-1")
+    fed.world.run(5)
+    assert kept() == payloads
+    fed.world.command("r-us", lambda _: broker.clean())
+    fed.world.run(5)
+    assert kept() == payloads[9:]
