@@ -44,6 +44,7 @@ def write_atomically(file: Path, lines: Iterable[str], what: str, check: Callabl
     try:
         with suppress(FileNotFoundError):
             if not stat.S_ISREG(before := file.stat().st_mode):
+                next(iter(lines), None)  # an unreachable node has its own exit code, which goes first
                 fail(f"{refusal}: expected a regular file, got a directory, pipe or device; choose another path")
             mode &= before
         with open(os.open(part, os.O_WRONLY | os.O_CREAT, mode | 0o600), "w", encoding="utf-8") as out:
