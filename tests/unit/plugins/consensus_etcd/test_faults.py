@@ -187,6 +187,7 @@ def test_a_password_in_an_endpoint_is_not_shown():
 
 
 @pytest.mark.parametrize("has_another", [False, True])
+@pytest.mark.usefixtures("virtual_clock")
 async def test_an_endpoint_whose_watches_are_silent_is_reported_or_left(etcd, monkeypatch, has_another):
     monkeypatch.setattr(companion, "STALL_S", 0.1)
     pool = f"silent-{has_another}"
