@@ -23,10 +23,7 @@ def test_each_kind_of_fault_has_its_causes():
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", seeds(1, 4))
 @pytest.mark.parametrize("kind", KINDS)
-def test_a_lasting_failure_has_a_finding_that_names_the_fault(request, parts, kind, seed):
-    if (kind, seed) == ("loss", 0):
-        reason = "with 50% loss, a value fails for 11 s without a finding"
-        request.applymarker(pytest.mark.xfail(reason=reason, raises=AssertionError, strict=True))
+def test_a_lasting_failure_has_a_finding_that_names_the_fault(parts, kind, seed):
     trial = Trial(parts[ENGINES[seed % 2]], seed)
     trial.work(2)
     assert trial.findings() == set()
@@ -34,6 +31,15 @@ def test_a_lasting_failure_has_a_finding_that_names_the_fault(request, parts, ki
     assert trial.violations == []
     if kind != "bandwidth":  # what is queued takes minutes
         assert trial.recovers(90), trial.findings()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", [13, 21, 28])
+def test_a_path_that_answers_one_probe_of_several_does_not_pass(parts, seed):
+    trial = Trial(parts["quorum"], seed)
+    trial.work(2)
+    trial.suffer(*parse_faults("loss*0.5@0+18", trial.fleet.regions, seed, 18))
+    assert trial.violations == []
 
 
 @pytest.mark.slow

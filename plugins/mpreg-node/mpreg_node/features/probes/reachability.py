@@ -49,7 +49,7 @@ PROVED_NS = 4 * NS_PER_S
 """A path that has answered is not tested again for so long, unless something fails on it."""
 
 DOUBTED_ACKS = 4
-"""If something has failed on a UDP path, it needs so many answers during the test. One would not show heavy loss."""
+"""Answers that a UDP path needs if something has failed on it, even a probe. One would not show heavy loss."""
 
 RECOVERY_ACKS = 8
 """A UDP path works again after so many answers in a row. One that loses most datagrams stays on TCP."""
@@ -80,7 +80,7 @@ class PathFailure(NamedTuple):
 class PathTest:
     """The probes of a path carry `token`, the control probes one more. `port` is where the member listened then.
 
-    `acks_needed` counts down with each answer.
+    The path passes when `acks` reaches `acks_needed`.
     """
 
     token: int
@@ -90,6 +90,7 @@ class PathTest:
     controls: int = 0
     awaits_control: bool = False
     broken_ns: int = 0
+    acks: int = 0
     acks_needed: int = 1
 
 
@@ -189,6 +190,8 @@ class Reachability:
                 self._break(path, member)
             else:
                 test.due_ns = now_ns + STEP_NS
+                if path.lane == "datagram":
+                    test.acks_needed = DOUBTED_ACKS
                 if test.awaits_control and self.latency.watch(member, test.begun_ns):
                     self._waiting.setdefault(Path(member.id, "membership", "stream"), False)
                 self._send(test.port, path.plane, path.lane, Probe(test.token, path.plane))
@@ -200,7 +203,8 @@ class Reachability:
     def _break(self, path: Path, member: Member) -> None:
         """A firewall seldom concerns one path: test the member's other ports, and this port of the other members."""
         test = self._broken[path] = self._open.pop(path)
-        test.broken_ns, test.acks_needed = self._state.now_ns, RECOVERY_ACKS if path.lane == "datagram" else 1
+        test.broken_ns = self._state.now_ns
+        test.acks, test.acks_needed = 0, RECOVERY_ACKS if path.lane == "datagram" else 1
         self._control(member, path, PathDoubted(path.plane, path.lane, is_closed=True))
         if path.lane == "datagram":
             is_first = not any(each.plane == path.plane and each != path for each in self._broken)
@@ -218,7 +222,7 @@ class Reachability:
         if known is None or known.status == "left" or _port(known, path.plane) != test.port:
             self._end(path)
         elif member is not None:
-            test.acks_needed = RECOVERY_ACKS if path.lane == "datagram" else 1
+            test.acks = 0
             self._send(test.port, path.plane, path.lane, Probe(test.token, path.plane))
             if path.lane == "stream":
                 self._control(member, path, PathDoubted(path.plane, path.lane, is_closed=True))
@@ -266,8 +270,9 @@ class Reachability:
         test = self._open.get(path) or self._broken[path]
         if ack.token & 1:
             test.controls, test.awaits_control = test.controls + test.awaits_control, False
-        elif test.acks_needed > 1:
-            test.acks_needed -= 1
+            return
+        test.acks += 1
+        if test.acks < test.acks_needed:
             self._send(test.port, path.plane, path.lane, Probe(test.token, path.plane))
         else:
             was_broken = path in self._broken
