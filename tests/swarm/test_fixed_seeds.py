@@ -51,6 +51,7 @@ FAILED_ONCE = (
     (860901967, "raft"),  # a hub with an empty disk and a slow clock voted as a founding member
     (119798612, "quorum"),  # a hub of another region adopted from a stale replica when its writer came back
     (116616860, "quorum"),  # two hubs that had missed a swap waited for each other
+    (116616896, "quorum"),  # a hub dropped a tombstone that its live siblings had not received
 )
 """Each seed that ever failed on code that was committed, with its engine, and the parts that its plan lacked then."""
 

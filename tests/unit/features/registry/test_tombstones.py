@@ -7,6 +7,7 @@ from services import Services
 
 from mpreg_core.api.clusters import Cluster
 from mpreg_core.errors import ConflictError
+from mpreg_testkit.sim.network import Closed
 
 HOME = "l-us-1"
 APP = {"id": "app-0", "endpoints": ("http://app-0",)}
@@ -222,6 +223,21 @@ def test_a_hub_that_was_cut_off_does_not_bring_back_what_was_deregistered_at_hom
     pay.world.run(60)
     assert holders(pay) == []
     assert not pay.core(HOME).clusters.tombstones
+
+
+@pytest.mark.slow
+def test_a_tombstone_stays_until_each_live_hub_has_acknowledged_it(pay):
+    pay.place(HOME)
+    pay.world.run(12)
+    pay.world.network.closed.add(Closed("stream", plane="gossip"))
+    pay.world.command("l-us-2", lambda core: core.clusters.register(pay.core(HOME).clusters.get("app-0")))
+    deregister(pay, "l-us-2")
+    pay.world.run(35)
+    assert holders(pay) == [HOME]
+    pay.world.network.closed.clear()
+    pay.world.run(40)
+    assert holders(pay) == []
+    assert not pay.core("l-us-2").clusters.tombstones
 
 
 @pytest.mark.slow

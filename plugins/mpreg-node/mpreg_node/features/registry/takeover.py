@@ -175,17 +175,19 @@ class Takeover(Feature):
     def _drop_tombstones(self) -> None:
         """A tombstone stays until its home hub has been back for a while, or is forgotten.
 
-        The home hub itself keeps it while another hub is away, which may come back with a guest.
+        The home hub itself keeps it while another hub is away, which may come back with a guest. Each hub keeps
+        it while a subscriber lags: that one is alive, but may not have received it.
         """
         state, is_sibling_away = self._state, self._clusters.is_sibling_away(TOMBSTONE_NS)
+        is_replicated = not self._table.lagging(TOMBSTONE_NS // 2)
         for name, home in self._tombstone_timers.pop_due(state.now_ns):
             entries = filter(None, (stack.table.get(home) for stack in state.lowest_first()))
             is_back = any(
                 it.member.status == "alive" and not it.member.draining and state.now_ns - it.since_ns > TOMBSTONE_NS
                 for it in entries
             )
-            is_back = is_back and not (home == state.id and is_sibling_away)
-            if is_back or (state.wall_ms - self._clusters.tombstones[name][home]) * NS_PER_MS > REAP_AFTER_NS:
+            is_applied = is_back and is_replicated and not (home == state.id and is_sibling_away)
+            if is_applied or (state.wall_ms - self._clusters.tombstones[name][home]) * NS_PER_MS > REAP_AFTER_NS:
                 self._clusters.drop_tombstone(name, home)
             else:
                 self._tombstone_timers.set((name, home), state.now_ns + TOMBSTONE_NS)
