@@ -334,12 +334,14 @@ def test_large_puts_that_compete_for_a_page_keep_their_order(fleet, monkeypatch)
 @pytest.mark.parametrize("are_acks_late", [False, True])
 def test_a_job_that_stays_does_not_keep_the_finished_ones_of_its_page(fleet, are_acks_late):
     fed, payloads = region(fleet, clusters=0), [bytes([number]) * 1_000 for number in range(10)]
-    index = fed.world.nodes["r-us"].core.plugin_features["queues"].brokers["regional:us"].job_index
+    broker = fed.world.nodes["r-us"].core.plugin_features["queues"].brokers["regional:us"]
+    index = broker.job_index
     ask(fed, "l-us-1", put(*payloads))
     with patch.object(index, "learn_deliveries") if are_acks_late else nullcontext():
         ask(fed, "l-us-1", done(ask(fed, "l-us-1", take(most=9))))
         fed.world.run(10)
     assert [job.payload for slot in index.slots.values() for job in slot.page.jobs if job.payload] == payloads[9:]
+    assert [job.payload for job in QueueBackup(broker).held()] == payloads[9:]
     assert [job.payload for job in ask(fed, "l-us-2", take()).jobs] == payloads[9:]
     fed.world.run(1)
     assert index.bytes == 1_000

@@ -125,7 +125,8 @@ class QueueBackup:
 def _jobs(slot: int, page: Page, left: Iterable[int]) -> Iterator[CopiedJob]:
     for position in left:
         job = page.jobs[position]
-        yield CopiedJob(page.queue, job.id, job.payload, job.key, JobId(slot, page.number, position))
+        if job.payload:  # else it is finished and compacted, and its ack has yet to arrive
+            yield CopiedJob(page.queue, job.id, job.payload, job.key, JobId(slot, page.number, position))
 
 
 def parts(jobs: Iterable[CopiedJob]) -> Iterator[list[CopiedJob]]:
