@@ -81,6 +81,27 @@ def test_an_empty_disk_does_not_vote_whatever_its_clock_says(engine: str, off_s:
     assert [pool.reads(name, "key") for name in "abc"] == ["new"] * 3
 
 
+@pytest.mark.slow
+@each_engine
+def test_a_founder_with_an_empty_disk_and_a_slow_clock_does_not_make_another_one_vote(engine: str) -> None:
+    pool = VotingPool(engine, "abcde")
+    world = pool.world
+    for value, names in (("old", "de"), ("new", "abc")):
+        assert pool.writes("a", "key", value)
+        world.run(0.3)
+        for name in names:
+            world.crash(name)
+    for name in "ab":
+        world.nodes[name].disk.journals = {}
+    world.jump("a", -3600)
+    for name in "deab":
+        world.start(name)
+    world.run(20)
+    world.start("c")
+    assert pool.settles("abcde", 30)
+    assert [pool.reads(name, "key") for name in "cd"] == ["new"] * 2
+
+
 @pytest.mark.slow_except_first
 @each_engine
 def test_the_first_votes_of_a_new_voter_are_witnessed(engine: str) -> None:

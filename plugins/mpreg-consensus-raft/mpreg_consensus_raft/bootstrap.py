@@ -12,6 +12,9 @@ from mpreg_consensus_raft.state_machine import KeyDecision, SnapshotData
 from mpreg_core import NS_PER_MS, NS_PER_S, Closed, Decided, NodeId
 from mpreg_core.toolbox import proposal_of
 
+BOOTSTRAP_TERM = 1
+"""The term of the first entry. It has no leader."""
+
 QUERY_INTERVAL_NS = 500 * NS_PER_MS
 """Time between two `ClusterQuery` rounds, and before the first, so that the pool has time to form."""
 
@@ -62,8 +65,8 @@ class Bootstrap:
             return False
         state.timers.pop("bootstrap", None)
         state.set_cluster(ClusterId(wall_ms, state.me))
-        state.set_term(1)
-        state.append((Entry(1, config=Config(self._first_voters())),))
+        state.set_term(BOOTSTRAP_TERM)
+        state.append((Entry(BOOTSTRAP_TERM, config=Config(self._first_voters())),))
         return True
 
     def take_over(self, closed: Closed, decided: Sequence[Decided]) -> None:

@@ -22,7 +22,7 @@ from typing import Any
 
 from msgspec import Struct
 
-from mpreg_consensus_raft.bootstrap import Bootstrap
+from mpreg_consensus_raft.bootstrap import BOOTSTRAP_TERM, Bootstrap
 from mpreg_consensus_raft.closure import LogClosure
 from mpreg_consensus_raft.compaction import Compaction
 from mpreg_consensus_raft.election import Election
@@ -347,7 +347,7 @@ class Raft:
         if state.cluster is None or theirs < state.cluster:
             if not isinstance(message, AppendEntries | InstallSnapshot | RequestVote):
                 return False
-            self._adopt_cluster(now_ns, theirs)
+            self._adopt_cluster(now_ns, theirs, is_new=self._is_first_election(sender, message))
             return True
         state.drop("other_log")
         state.send_after_persist(sender, ClusterQueryResponse(state.cluster))
@@ -362,10 +362,20 @@ class Raft:
         if state.cluster is None:
             self._bootstrap.on_cluster_query_response(sender, response)
         elif response.cluster is not None and response.cluster < state.cluster:
-            self._adopt_cluster(now_ns, response.cluster)
+            self._adopt_cluster(now_ns, response.cluster, is_new=False)
 
-    def _adopt_cluster(self, now_ns: int, theirs: ClusterId) -> None:
-        """Discard the local log and state, and join another cluster."""
+    def _is_first_election(self, sender: NodeId, message: RaftMessage) -> bool:
+        """True if a member that had no log during this run has bootstrapped one, and asks for its first votes.
+
+        The times alone prove nothing: the founder may have restarted with an empty disk and an earlier clock.
+        """
+        query = self._state.last_cluster_query
+        if query is None or not isinstance(message, RequestVote) or message.last_term != BOOTSTRAP_TERM:
+            return False
+        return sender == query.founder == message.cluster.founder and query <= message.cluster
+
+    def _adopt_cluster(self, now_ns: int, theirs: ClusterId, *, is_new: bool) -> None:
+        """Discard the local log and state, and join another cluster. This node cannot have voted in a new one."""
         state = self._state
         if state.cluster is not None:
             state.drop("log_given_up")
@@ -377,12 +387,7 @@ class Raft:
         state.vote = ""
         state.cluster = theirs
         state.leader_contact_ns = LONG_AGO_NS
-        is_from_this_run = (
-            state.last_cluster_query is not None
-            and state.last_cluster_query.founder == theirs.founder
-            and state.last_cluster_query <= theirs
-        )
-        state.is_amnesiac = not is_from_this_run
+        state.is_amnesiac = not is_new
         state.checkpoint()
 
     # handlers

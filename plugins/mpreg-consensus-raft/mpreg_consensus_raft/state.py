@@ -82,9 +82,7 @@ class RaftState:
         self.cluster: ClusterId | None = None
         """Identity of the log. None until this node bootstraps or joins one. Persistent."""
         self.last_cluster_query: ClusterId | None = None
-        """The id that the sender of the last `ClusterQuery` would have bootstrapped at that time. A log of that sender
-        that is no older was bootstrapped during this run, whatever the clock skew.
-        """
+        """The id that the sender of the last `ClusterQuery` would have bootstrapped at that time."""
         self.is_amnesiac = False
         """True if this node joined, with an empty journal, a log whose bootstrap it did not see, or if its journal has
         lost records. Persistent.

@@ -6,7 +6,15 @@ from typing import Any
 from raft_harness import member
 
 from mpreg_consensus_raft.machine import Raft
-from mpreg_consensus_raft.messages import AppendEntries, ClusterId, ClusterQuery, Config, Entry, RequestVoteResponse
+from mpreg_consensus_raft.messages import (
+    AppendEntries,
+    ClusterId,
+    ClusterQuery,
+    Config,
+    Entry,
+    RequestVote,
+    RequestVoteResponse,
+)
 from mpreg_consensus_raft.options import RaftOptions
 from mpreg_core import NS_PER_S, ConsensusContext, Effect, Emit, Event, Persist, Proposal, Send, Voters
 
@@ -68,9 +76,13 @@ class Lone:
         self.now_ns, self.sent, self.events = end_ns, sent, events
         return [message for _, message in sent]
 
+    def see_bootstrap(self) -> None:
+        self.hear(LOG.founder, ClusterQuery(LOG.founded_ms))
+        self.hear(LOG.founder, RequestVote(LOG, 2, 1, 1, trial=True))
+
     def follow(self, *terms: int, commit: int = 0, leader: str = "n1") -> list[Any]:
         """A log with entries of these terms, the first one the configuration. This node saw its bootstrap."""
-        self.hear(LOG.founder, ClusterQuery(LOG.founded_ms))
+        self.see_bootstrap()
         entries = [Entry(term, config=Config(VOTERS)) if not at else entry(term, at) for at, term in enumerate(terms)]
         return self.hear(leader, AppendEntries(LOG, terms[-1], 0, 0, commit, 0, tuple(entries)))
 

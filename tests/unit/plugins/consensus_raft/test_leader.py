@@ -226,7 +226,7 @@ def test_members_that_came_and_went_leave_nothing_behind() -> None:
 def test_who_leads_again_does_not_count_what_followers_had_before() -> None:
     lone, five = Lone(), (*VOTERS, "n3", "n4")
     tell(lone, *five)
-    lone.hear(LOG.founder, ClusterQuery(LOG.founded_ms))
+    lone.see_bootstrap()
     lone.hear("n4", AppendEntries(LOG, 1, 0, 0, 0, 0, (Entry(1, config=Config(five)),)))
     lead(lone, 2, "n1", "n2")
     propose(lone, 1, 2, 3)
@@ -639,7 +639,7 @@ def test_a_member_of_a_younger_log_votes_at_once_in_the_older_one_if_it_cannot_h
     lone.follow(1, 1)
     older = ClusterId(4, "n2")
     lone.hear("n2", ClusterQuery(4))
-    (answer,) = lone.hear("n2", RequestVote(older, 3, 9, 3))
+    (answer,) = lone.hear("n2", RequestVote(older, 3, 1, 1))
     assert (answer.cluster, answer.granted) == (older, True)
     lone = Lone()
     lone.follow(1, 1)

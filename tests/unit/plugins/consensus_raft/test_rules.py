@@ -187,11 +187,17 @@ def test_a_member_that_may_have_voted_in_an_earlier_life_votes_when_it_has_all_t
     assert lone.hear("n2", RequestVote(old, 2, 9, 1, trial=True)) == [RequestVoteResponse(old, 2, True, True)]
 
 
-@pytest.mark.parametrize(("asked_ms", "votes"), [(None, False), (0, True), (1, False)])
-def test_a_member_whose_clock_is_ahead_votes_in_a_log_that_was_founded_after_its_founder_asked(asked_ms, votes) -> None:
+@pytest.mark.parametrize(
+    ("asked_ms", "candidate", "last_term", "votes"),
+    [(0, "n1", 1, True), (None, "n1", 1, False), (1, "n1", 1, False), (0, "n2", 1, False), (0, "n1", 2, False)],
+)
+def test_an_empty_member_votes_only_if_it_saw_the_query_and_the_first_election(
+    asked_ms, candidate, last_term, votes
+) -> None:
     lone, log = Lone(), ClusterId(0, "n1")  # by the clocks, the log is older than this run
     if asked_ms is not None:
         lone.hear("n1", ClusterQuery(asked_ms))
+    lone.hear(candidate, RequestVote(log, 2, 1, last_term, trial=True))
     lone.hear("n1", AppendEntries(log, 1, 0, 0, 3, 0, (Entry(1, config=Config(VOTERS)),)))
     lone.now_ns += 10**12
     (answer,) = lone.hear("n2", RequestVote(log, 2, 9, 1, trial=True))
