@@ -241,6 +241,25 @@ def test_a_tombstone_stays_until_each_live_hub_has_acknowledged_it(pay):
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("absent", ["l-us-2", "l-us-3"])
+def test_a_hub_that_missed_a_deregistration_learns_of_it_after_the_home_hub_has_died(pay, absent):
+    pay.place(HOME)
+    pay.world.run(12)
+    pay.world.pause(absent)
+    pay.world.network.partition([absent])
+    pay.world.run(10)
+    deregister(pay, HOME)
+    pay.world.run(30)
+    pay.world.crash(HOME)
+    pay.world.network.heal()
+    pay.world.resume(absent)
+    pay.world.run(40)
+    assert holders(pay) == []
+    restart(pay, HOME, 60)
+    assert not any(node.core.clusters.tombstones for node in pay.world.nodes.values())
+
+
+@pytest.mark.slow
 def test_a_guest_in_another_region_goes_home(pay):
     def change(hub, how):
         node = pay.world.nodes[hub]

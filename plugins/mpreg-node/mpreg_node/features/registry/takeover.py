@@ -164,7 +164,7 @@ class Takeover(Feature):
 
     def _publish(self, cluster: ClusterId, home: NodeId) -> None:
         """Replicate a tombstone, or that it is gone. A global hub only receives it in the pool above."""
-        version, key = self._clusters.tombstones.get(cluster, {}).get(home), f"{TOMBSTONE}{cluster}/{home}"
+        version, key = self._clusters.tombstones.get(cluster, {}).get(home), _tombstone_key(cluster, home)
         deregistered = self._clusters.deregistered.get(cluster)
         row = msgpack.encode(Tombstone(home, version, deregistered)) if version is not None else None
         self._table.put(self._tier, key, row)
@@ -176,7 +176,8 @@ class Takeover(Feature):
         """A tombstone stays until its home hub has been back for a while, or is forgotten.
 
         The home hub itself keeps it while another hub is away, which may come back with a guest. Each hub keeps
-        it while a subscriber lags: that one is alive, but may not have received it.
+        it while a subscriber lags: that one is alive, but may not have received it. The other hubs keep it as long as
+        the home hub does, and replicate it if that one fails.
         """
         state, is_sibling_away = self._state, self._clusters.is_sibling_away(TOMBSTONE_NS)
         is_replicated = not self._table.lagging(TOMBSTONE_NS // 2)
@@ -187,11 +188,19 @@ class Takeover(Feature):
                 for it in entries
             )
             is_applied = is_back and is_replicated and not (home == state.id and is_sibling_away)
-            if is_applied or (state.wall_ms - self._clusters.tombstones[name][home]) * NS_PER_MS > REAP_AFTER_NS:
+            is_old = (state.wall_ms - self._clusters.tombstones[name][home]) * NS_PER_MS > REAP_AFTER_NS
+            if is_old or (is_applied and not self._is_kept_at_home(name, home)):
                 self._clusters.drop_tombstone(name, home)
-            else:
-                self._tombstone_timers.set((name, home), state.now_ns + TOMBSTONE_NS)
-            self._publish(name, home)
+                self._publish(name, home)
+                continue
+            self._tombstone_timers.set((name, home), state.now_ns + TOMBSTONE_NS)
+            if not is_applied:
+                self._publish(name, home)
+
+    def _is_kept_at_home(self, cluster: ClusterId, home: NodeId) -> bool:
+        stack = self._state.stack_of(self._tier)
+        replica = self._table.replicas(stack).get(home) if stack is not None and _is_present(stack, home) else None
+        return replica is not None and _tombstone_key(cluster, home) in replica.rows
 
     # what other hubs replicate
 
@@ -356,6 +365,10 @@ class Takeover(Feature):
         self._orphaned = {hub: started_ms for hub, started_ms in self._orphaned.items() if known(hub) is not None}
         for name in [name for name, orphan in self._orphans.items() if known(orphan.holder.id) is None]:
             self._drop_orphan(name)
+
+
+def _tombstone_key(cluster: ClusterId, home: NodeId) -> str:
+    return f"{TOMBSTONE}{cluster}/{home}"
 
 
 def _is_present(stack: PoolStack, hub: NodeId) -> bool:
