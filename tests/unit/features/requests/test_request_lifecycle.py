@@ -10,7 +10,7 @@ from mpreg_node.features.requests.replies import OVERHEAD_BYTES, size_of
 
 
 @pytest.mark.parametrize("lost", [0, 1], ids=["the first", "the second"])
-@pytest.mark.parametrize("how", ["unreachable", "gone", "refuses"])
+@pytest.mark.parametrize("how", ["unreachable", "gone", "refuses", "not_found", "budget_spent"])
 def test_when_one_way_of_a_hedged_request_fails_the_other_one_still_brings_the_answer(desk, lost, how):
     id, *ways = desk.asks(idempotent=True, hedge_ns=50 * NS_PER_MS)
     assert [to for to, _ in desk.later(60)] == [ways[1]]
@@ -19,11 +19,20 @@ def test_when_one_way_of_a_hedged_request_fails_the_other_one_still_brings_the_a
         assert desk.loses(failed) == []
     elif how == "gone":
         assert desk.does(lambda requests: requests.on_gone(failed)) == []
-    else:
+    elif how == "refuses":
         assert desk.hears(failed, id, "unavailable") == []
+    else:
+        assert desk.hears(failed, id, how, delivered=False) == []
     ((to, reply),) = desk.hears(left, id)
     assert (to, reply.code, reply.payload) == ("caller", "", b"2")
     assert len(desk.core.requests) == 0
+
+
+@pytest.mark.parametrize("has_run", [False, True])
+def test_a_request_goes_to_another_instance_if_the_chosen_one_no_longer_serves_it(desk, has_run):
+    id, first, second = desk.asks()
+    ((to, _),) = desk.hears(first, id, "not_found", delivered=has_run)
+    assert to == ("caller" if has_run else second)
 
 
 def test_when_both_ways_failed_the_caller_is_told_once(desk):

@@ -322,7 +322,14 @@ class Requests(Feature):
             self._breakers.record(attempt.backend, caller, attempt.sent_ns, result, message)
 
     def _may_retry(self, pending: PendingRequest, attempt: Attempt, reply: ReplyFrame) -> bool:
-        """Return True if a failed idempotent request may try one more instance, within the retry budget."""
+        """Return True if an error does not end the request.
+
+        A refusal leaves it to a hedged attempt, which may be running, or to an instance that still has the service.
+        After a fault, an idempotent request may try one more instance, within the retry budget.
+        """
+        is_stale = reply.code == outcomes.NOT_SERVED.code and attempt.backend is not None
+        if not reply.delivered and (is_stale or len(pending.attempts) > 1):
+            return True
         health, frame = attempt.backend.service if attempt.backend is not None else None, pending.frame
         if health is None or len(health.backends) < 2 or reply.code not in FAULTS or not frame.idempotent:
             return False
