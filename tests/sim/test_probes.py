@@ -71,6 +71,14 @@ def test_without_udp_all_goes_by_tcp_until_udp_is_back(fleet, combination, rule)
 
 
 @pytest.mark.slow
+def test_a_path_that_loses_some_datagrams_is_not_called_silent(fleet):
+    fed = settled(fleet())
+    fed.world.network.faults.loss = 0.4
+    fed.world.run(60)
+    assert "UDP loses datagrams between" in reasons(fed, ONE)["reachability"]
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize("plane", ["gossip", "membership", "consensus", "routing"])
 def test_an_idle_node_learns_that_its_advertised_port_is_closed(fleet, plane):
     fed = settled(fleet())

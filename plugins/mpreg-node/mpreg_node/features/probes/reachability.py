@@ -5,8 +5,8 @@ another port. Ordinary traffic is the usual proof: a path is probed only if data
 failed on it.
 
 A test sends probes on the path, and control probes by TCP to another port. The path counts as broken only if the member
-answered several control probes in turn, and none on the path. So a member that is slow, frozen or dead breaks no path.
-A UDP probe needs both directions, and both ends test, so both fall back if one direction is blocked.
+answered several control probes in turn, and too few on the path. So a member that is slow, frozen or dead breaks no
+path. A UDP probe needs both directions, and both ends test, so both fall back if one direction is blocked.
 """
 
 from collections.abc import Iterable
@@ -92,6 +92,7 @@ class PathTest:
     broken_ns: int = 0
     acks: int = 0
     acks_needed: int = 1
+    is_silent: bool = True
 
 
 class Reachability:
@@ -271,7 +272,7 @@ class Reachability:
         if ack.token & 1:
             test.controls, test.awaits_control = test.controls + test.awaits_control, False
             return
-        test.acks += 1
+        test.acks, test.is_silent = test.acks + 1, False
         if test.acks < test.acks_needed:
             self._send(test.port, path.plane, path.lane, Probe(test.token, path.plane))
         else:
@@ -317,7 +318,8 @@ class Reachability:
                 sorted({f"{self._broken[path].port.port} ({path.plane})" for path in blocked})[:NAMED_MAX]
             )
             between = f"between {state.id} and {_listed(path.node for path in blocked)}"
-            what = f"UDP gets no response {between} on port {ports}; TCP works, and is used instead"
+            fault = "gets no response" if all(self._broken[it].is_silent for it in blocked) else "loses datagrams"
+            what = f"UDP {fault} {between} on port {ports}; TCP works, and is used instead"
             found.append(PathFailure("datagram", state.id, what, min(self._broken[it].begun_ns for it in blocked)))
         return found
 
