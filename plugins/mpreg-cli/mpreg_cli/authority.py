@@ -45,6 +45,7 @@ def renew(authority: Authority, cert_file: Path, now: datetime, days: int) -> x5
     key = old.public_key()
     assert isinstance(key, ec.EllipticCurvePublicKey), "the CA signs no other certificates"
     certificate = sign(authority, names, key, now, days)
+    cert_file = cert_file.resolve()
     newer = cert_file.with_name(f"{cert_file.name}.new")
     newer.write_bytes(certificate.public_bytes(serialization.Encoding.PEM))
     shutil.copymode(cert_file, newer)

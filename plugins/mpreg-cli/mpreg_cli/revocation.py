@@ -1,5 +1,7 @@
 """The certificates that a CA has issued and revoked, and its CRL (RFC 5280) for `security.crl_file`."""
 
+import fcntl
+from contextlib import suppress
 from datetime import datetime
 from pathlib import Path
 
@@ -42,10 +44,13 @@ def revoke(authority: Authority, directory: Path, owner: str, now: datetime) -> 
         raise ConfigError("expected a serial number and a URI on each line", where=str(noted)) from None
     if not serials:
         raise ConfigError(f"this CA has issued no certificate for {owner}", where=str(noted))
-    entries = {entry.serial_number: entry for entry in _read(crl_file)} if crl_file.exists() else {}
-    for serial in serials - set(entries):
-        entries[serial] = x509.RevokedCertificateBuilder().serial_number(serial).revocation_date(now).build()
-    write_revoked(authority, directory, list(entries.values()), now)
+    with noted.open("rb") as lock:  # two commands at once would each write the list without the other's entries
+        with suppress(OSError):  # the file system has no locks
+            fcntl.flock(lock, fcntl.LOCK_EX)
+        entries = {entry.serial_number: entry for entry in _read(crl_file)} if crl_file.exists() else {}
+        for serial in serials - set(entries):
+            entries[serial] = x509.RevokedCertificateBuilder().serial_number(serial).revocation_date(now).build()
+        write_revoked(authority, directory, list(entries.values()), now)
     return len(serials)
 
 

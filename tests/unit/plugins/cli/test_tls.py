@@ -1,11 +1,15 @@
 """`mpreg tls`: what it writes is an authority and certificates that nodes and clients take."""
 
 import stat
+from concurrent.futures import ThreadPoolExecutor
+from datetime import UTC, datetime
 from pathlib import Path
 
 import pytest
 from cryptography import x509
 
+from mpreg_cli.authority import load_authority
+from mpreg_cli.revocation import revoke
 from mpreg_node.security.certificates import Certificates
 
 
@@ -99,6 +103,22 @@ def test_all_certificates_of_an_owner_are_revoked_also_those_that_were_replaced(
     assert revoked(folder) == {first[0], renewed}
     assert cli("tls", "cert", "revoke", "--client", "a.c", "--dir", str(folder)).exit_code == 0
     assert revoked(folder) == {first[0], renewed, first[2]}
+
+
+def test_revocations_at_the_same_time_all_count(cli, folder):
+    authority, now = load_authority(folder / "ca.pem", folder / "ca.key"), datetime.now(UTC)
+    names = [created(cli, folder, "--node", f"n{number}")[0].stem for number in range(16)]
+    with ThreadPoolExecutor(len(names)) as threads:
+        counts = threads.map(lambda name: revoke(authority, folder, f"spiffe://planet/node/{name}", now), names)
+    assert sum(counts) == len(revoked(folder)) == len(names)
+
+
+def test_a_renewal_follows_a_link(cli, folder):
+    cert, link = created(cli, folder, "--node", "a")[0], folder / "current.pem"
+    link.symlink_to(cert)
+    before = cert.read_bytes()
+    assert cli("tls", "cert", "renew", str(link), "--dir", str(folder)).exit_code == 0
+    assert link.read_bytes() == cert.read_bytes() != before
 
 
 def test_a_revoked_certificate_is_not_renewed_because_its_key_may_be_stolen(cli, folder):
