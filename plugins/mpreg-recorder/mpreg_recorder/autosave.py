@@ -80,7 +80,7 @@ class Saver:
 
     def _files(self) -> Sequence[Path]:
         """Return the files, oldest first. Some may be partial files of a process that was killed."""
-        return sorted(self._folder.glob("*_*"))
+        return sorted(it for it in self._folder.glob("????-??-??T??-??-??_*") if it.suffix in (".rec", ".part"))
 
 
 def _reason(path: Path) -> str:

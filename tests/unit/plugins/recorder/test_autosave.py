@@ -53,7 +53,7 @@ def save(tmp_path):
 
     def save(reason, hours, saver=None):
         saver = saver or Saver("n", tmp_path)
-        path = saver._write(f"{99 - hours:02}_{reason}", Snapshot("a node"), [])
+        path = saver._write(f"2026-01-01T{23 - hours:02}-00-00_{reason}", Snapshot("a node"), [])
         os.utime(path, (path.stat().st_mtime - 3600 * hours,) * 2)
         saver._make_room()
         return path
@@ -76,3 +76,12 @@ def test_a_reason_that_comes_again_and_again_is_saved_now_and_then(save, tmp_pat
     save("ended", 1)
     again = Saver("n", tmp_path)
     assert [again.is_due(reason) for reason in ("hub-lost", "ended", "other")] == [False, True, True]
+
+
+def test_other_files_in_the_folder_stay_and_take_no_room(save, tmp_path, monkeypatch):
+    monkeypatch.setattr(autosave, "FILES_MAX", 1)
+    others = {tmp_path / name for name in ("2025_notes.txt", "keep_1.rec", "2025-01-01T00-00-00_ended.rec.gz")}
+    for path in others:
+        path.touch()
+    latest = save("ended", 0)
+    assert set(tmp_path.iterdir()) == {latest, *others}
