@@ -75,7 +75,7 @@ async def test_a_drain_tells_what_is_left_and_its_nodes_go_to_another_hub(node):
                 assert first.remaining() == Remaining(nodes=["c"])
                 await first.drain()
                 await until(lambda: first.remaining() == Remaining())
-                assert second.status().children == ["c"]
+                await until(lambda: second.status().children == ["c"])
 
 
 @pytest.mark.slow
