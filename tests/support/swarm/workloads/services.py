@@ -61,7 +61,7 @@ class Registrations(Workload):
 
     def prepare(self) -> None:
         self.stays: dict[str, Host] = {}
-        self.gone: set[str] = set()
+        self.gone: dict[str, object] = {}  # with the replica group that removed it
 
     async def act(self, host: Host, rng: Random) -> None:
         name = f"shop-{next(self.numbers)}"
@@ -74,13 +74,22 @@ class Registrations(Workload):
             return
         await anyio.sleep(log_uniform(rng, 0.01, 5))
         if (await self.attempt(rng, partial(host.api.deregister, name))).is_done and group == self._replica_group(host):
-            self.gone.add(name)
+            self.gone[name] = group
 
     def _replica_group(self, host: Host) -> object:
         """Names the hubs that replicate a program's registrations. A client that leaves them may register twice."""
         if host not in self.federation.clients or not self.federation.plan.layout.startswith("planet"):
             return None
-        return {(hub.region, hub.tier == "global") for hub in self.federation.hubs if hub.name == host.api.hub}
+        return self._group_of(host.api.hub)
+
+    def _group_of(self, name: str) -> object:
+        return {(hub.region, hub.tier == "global") for hub in self.federation.hubs if hub.name == name}
+
+    def _is_second_registration(self, name: str) -> bool:
+        """True if its client made it while it was away from the group in which it registered and deregistered."""
+        tables = [hub.api._driver.core.clusters for hub in self.federation.hubs if hub.api is not None]
+        groups = [self._group_of(it.home_of(it.get(name))) for it in tables if name in it.held_keys()]
+        return bool(self.gone[name] and groups) and self.gone[name] not in groups
 
     async def check(self, client: Any) -> None:
         listed = set()
@@ -88,6 +97,7 @@ class Registrations(Workload):
             listed = {each.id for service in await client.services("shop") for each in service.instances}
         if self.trouble.lost_data:
             return
-        self.require(not listed & self.gone, f"{sorted(listed & self.gone)} were deregistered, and are listed")
+        revived = sorted(name for name in listed & self.gone.keys() if not self._is_second_registration(name))
+        self.require(not revived, f"{revived} were deregistered, and are listed")
         if not self.trouble.lost_registrations:
             self.require(self.stays.keys() <= listed, f"{sorted(self.stays.keys() - listed)} are not listed")
