@@ -122,7 +122,7 @@ async def test_a_plain_program_holds_a_lock_and_hears_that_it_is_lost(address):
             with client.semaphore("db", 2, scope="pool"), client.semaphore("db", 2, scope="pool") as place:
                 assert 13 < place.left_s <= 13.5
                 with pytest.raises(InvalidInputError, match="already holds all permits of this semaphore"):
-                    client.semaphore("db", 2, scope="pool", timeout=1).__enter__()
+                    client.semaphore("db", 2, scope="pool", timeout=5).__enter__()
             assert client.barrier("start", 1, scope="pool").wait(5) == 0
             with client.lock("a", scope="pool", timeout=5) as lock:
                 assert lock.token > 0
@@ -256,13 +256,13 @@ with (
             else:
                 raise AssertionError(call)
         try:
-            client.lock("l", scope="pool", timeout=0.1).__enter__()
+            client.lock("l", scope="pool", timeout=0).__enter__()
         except ExistsError:
             client.state.put("k", 1, scope="pool")
         assert next(values) == 1
 if not child:
     try:
-        with client.lock("l", scope="pool", timeout=0.1):
+        with client.lock("l", scope="pool", timeout=0):
             print("the child has the lock of its parent")
     except Exception as error:
         print(type(error).__name__, flush=True)
