@@ -1,4 +1,4 @@
-"""Figures: measured several times, printed against their goals. Only a gross miss fails: the machine may be busy."""
+"""Fixtures that print measurements against their goals."""
 
 import os
 import statistics
@@ -15,7 +15,7 @@ from mpreg_node.kernel.bindings import PartsOf
 from mpreg_node.plugins.discovery import load_plugins
 
 GROSS = 5.0
-"""A median this many times over its goal fails."""
+"""A median of this many times its goal fails. It is wide because the machine may be busy. Test names state it: `5x`."""
 
 
 @dataclass(frozen=True)
@@ -51,16 +51,27 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
 
 
 @pytest.fixture
-def figure() -> Callable[[str, str, float, Sequence[float]], None]:
-    """`figure(name, unit, goal, values)` tells of one measurement."""
+def report() -> Callable[[str, str, float, Sequence[float]], Figure]:
+    """`report(name, unit, goal, values)` prints one measurement. The test asserts its own bound."""
 
-    def tell(name: str, unit: str, goal: float, values: Sequence[float]) -> None:
+    def record(name: str, unit: str, goal: float, values: Sequence[float]) -> Figure:
         found = Figure(name, unit, goal, tuple(values))
         FIGURES.append(found)
         print(f"\n{found}")
-        assert found.median < GROSS * goal, f"far off: {found}"
+        return found
 
-    return tell
+    return record
+
+
+@pytest.fixture
+def figure(report: Callable[..., Figure]) -> Callable[[str, str, float, Sequence[float]], None]:
+    """`figure(name, unit, goal, values)` prints one measurement, and fails at `GROSS` times the goal."""
+
+    def check(name: str, unit: str, goal: float, values: Sequence[float]) -> None:
+        found = report(name, unit, goal, values)
+        assert found.median < GROSS * goal, f"at least {GROSS:g} times the goal: {found}"
+
+    return check
 
 
 @pytest.fixture(scope="session")

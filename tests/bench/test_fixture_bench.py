@@ -13,5 +13,5 @@ def began():
 
 
 @pytest.mark.bench
-async def test_the_client_of_a_test_is_ready_at_once(anyio_backend_name, began, mpreg_client, figure):
+async def test_the_client_fixture_starts_within_5x_its_goal(anyio_backend_name, began, mpreg_client, figure):
     figure(f"mpreg_client on {anyio_backend_name}", "s of processor time", GOAL_S, [time.process_time() - began])

@@ -62,7 +62,7 @@ def is_answered(world, source, target, plane, frame):
     return len(actions) == 1 and isinstance(actions[0], Transmit)
 
 
-def test_a_ping_is_answered(figure, default_parts):
+def test_a_ping_costs_under_5x_its_goal(figure, default_parts):
     world = pair(default_parts)
     sent = [each for each in world.sent if each[2] == "membership" and is_answered(world, *each)]
     source, target, plane, frame = sent[-1]
@@ -76,7 +76,7 @@ def test_a_ping_is_answered(figure, default_parts):
     figure("a frame through NodeCore, decoded, dispatched and answered", "µs", GOAL_US, costs)
 
 
-def test_a_client_is_answered_by_another_one(figure, default_parts):
+def test_a_request_between_clients_costs_under_5x_its_goal(figure, default_parts):
     """The hub's part of a request: two frames in, two out, and when to wake next."""
     core, now_ns = pair(default_parts).nodes["hub"].core, 20 * NS_PER_S
     asking, serving = (Endpoint("127.0.0.1", port) for port in (50_001, 50_002))

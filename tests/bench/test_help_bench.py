@@ -12,7 +12,7 @@ GOAL_S = 0.4
 
 @pytest.mark.bench
 @pytest.mark.parametrize("args", [("--help",), ("members", "--help")], ids=" ".join)
-def test_help_answers_at_once(figure, args):
+def test_help_prints_within_5x_its_goal(figure, args):
     times = []
     for _ in range(RUNS):
         began = time.perf_counter()

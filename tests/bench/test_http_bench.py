@@ -37,7 +37,7 @@ def ask(client, path):
     return response + client.recv(65_536) if response.endswith(b"\r\n\r\n") else response
 
 
-def test_a_thousand_idle_event_streams(figure, tmp_path):
+def test_idle_event_streams_take_under_5x_their_memory_goal(figure, tmp_path):
     with hub(tmp_path) as (process, place), ExitStack() as clients:
         with socket.create_connection(place) as client:
             ask(client, "/health")
@@ -50,7 +50,7 @@ def test_a_thousand_idle_event_streams(figure, tmp_path):
         figure("memory of 1,000 idle event streams", "MB", 30.0, [resident_mb(process.pid) - before])
 
 
-def test_health_checks_of_a_busy_hub(figure, tmp_path, scripts):
+def test_a_busy_hub_answers_health_checks_within_5x_their_goal(figure, tmp_path, scripts):
     took = []
     with hub(tmp_path) as (_, place), socket.create_connection(place) as client:
         command = [sys.executable, scripts / "busy_clients.py", str(place[1]), str(WRITERS)]

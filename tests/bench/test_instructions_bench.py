@@ -1,4 +1,4 @@
-"""Instructions of a hub, counted by callgrind, beside those of the last release.
+"""Instructions of a hub, counted by callgrind, beside those of a fixed baseline.
 
 The count depends less on the machine than a time does, but periodic work adds to it on a busy machine. The hub
 is `mpreg run` with the defaults and the recorder, and without a disk. Its clients are in another process, which is not
@@ -19,8 +19,11 @@ OPERATIONS = {"request": 3200, "eventual": 640, "linearizable": 640, "job": 640}
 
 CALLGRIND = ("valgrind", "--tool=callgrind", "--callgrind-out-file=callgrind")
 
-TOLERANCE = 1.05
-"""The goal, as a multiple of the last release's count."""
+BASELINE = "b37f0c74"
+"""Release 0.2.0. It does not follow the latest release, so that small regressions cannot compound."""
+
+RATIO_MAX = 1.10
+"""A count above this multiple of the baseline's fails."""
 
 
 def counted(hub, name):
@@ -59,10 +62,12 @@ def instructions(installation, folder, load):
 @pytest.mark.bench
 @pytest.mark.timeout(1800)
 @pytest.mark.skipif(not shutil.which("callgrind_control"), reason="needs valgrind")
-def test_a_hub_takes_no_more_instructions_than_in_the_last_release(figure, scripts, tmp_path):
-    load, release = scripts / "instruction_load.py", releases.install(releases.RELEASES[-1], tmp_path / "installed")
+def test_a_hub_takes_at_most_10_percent_more_instructions_than_the_baseline(report, scripts, tmp_path):
+    load, release = scripts / "instruction_load.py", releases.install(BASELINE, tmp_path / "installed")
     before = instructions(release, tmp_path / "release", load)
     now = instructions(releases.HEAD, tmp_path / "head", load)
+    ratios = {name: count / before[name] for name, count in now.items()}
     for name, count in now.items():
         what = f"instructions, {name}: {count:,.0f}, and {before[name]:,.0f} in {release.name}"
-        figure(what, "times", TOLERANCE, [count / before[name]])
+        report(what, "times", RATIO_MAX, [ratios[name]])
+    assert {name: ratio for name, ratio in ratios.items() if ratio > RATIO_MAX} == {}

@@ -23,7 +23,7 @@ def cpu_s(pid):
     return (int(user) + int(system)) / os.sysconf("SC_CLK_TCK")
 
 
-def test_a_process_is_ready_soon_and_small(figure, tmp_path):
+def test_start_time_and_memory_stay_under_5x_their_goals(figure, tmp_path):
     file = tmp_path / "node.yaml"
     file.write_text(CONFIG)
     ready, cpu, memory = [], [], []
@@ -45,7 +45,7 @@ def test_a_process_is_ready_soon_and_small(figure, tmp_path):
 
 
 @pytest.mark.parametrize(("nodes", "goal_kb"), [(30, 500.0), (100, 500.0)])
-def test_further_nodes_in_one_process(figure, scripts, nodes, goal_kb):
+def test_further_nodes_in_one_process_cost_under_5x_their_goals(figure, scripts, nodes, goal_kb):
     # Nodes that share a core bootstrap so slowly that each queries all others, and both ends are in this process.
     if resource.getrlimit(resource.RLIMIT_NOFILE)[1] < (files := 3 * nodes**2):
         pytest.skip(f"needs a hard limit of {files} open files")
@@ -61,7 +61,7 @@ def test_further_nodes_in_one_process(figure, scripts, nodes, goal_kb):
     figure(f"an idle node of {nodes} in one pool, of a core", "%", 1.0, [found["core_percent_each"]])
 
 
-def test_the_demo_is_formed_soon(figure):
+def test_the_demo_forms_within_5x_its_goal(figure):
     seconds = []
     for _ in range(3):
         begun = time.perf_counter()

@@ -16,7 +16,7 @@ FLEET_S = 60.0
 FLEET_GOAL_S = 90.0
 
 
-def test_a_delivered_frame_of_a_small_pool(figure, default_parts):
+def test_a_simulated_frame_costs_under_5x_its_goal(figure, default_parts):
     """Ten cluster nodes below a hub, at rest but for eighty requests a second among them."""
     costs = []
     for seed in range(ROUNDS):
@@ -32,7 +32,7 @@ def test_a_delivered_frame_of_a_small_pool(figure, default_parts):
     figure("a delivered frame in the simulator, small pool", "µs", FRAME_GOAL_US, costs)
 
 
-def test_a_thousand_nodes_for_a_minute_under_faults(figure, default_parts):
+def test_simulating_a_thousand_nodes_takes_under_5x_its_goal(figure, default_parts):
     """Three tiers of hubs and their cluster nodes: from the first frame to the verdict."""
     faults = parse_faults("default,region-loss", Fleet.names_of(*FLEET), 1, FLEET_S)
     begun = time.perf_counter()

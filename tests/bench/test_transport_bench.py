@@ -236,7 +236,7 @@ def test_round_trips_against_a_bare_protocol(
     assert min(ratio for *_, ratio in rows) >= RATIO_MIN
 
 
-def test_bulk_throughput_is_printed(capsys: pytest.CaptureFixture[str]) -> None:
+def test_bulk_throughput_exceeds_20_mb_a_second(capsys: pytest.CaptureFixture[str]) -> None:
     """64 MiB in frames of 64 KiB, one way."""
     frames = [bytes(64 * 1024)] * 64
 

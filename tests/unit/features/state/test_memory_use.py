@@ -50,7 +50,7 @@ def test_a_hundred_thousand_keys_with_their_items_fit_in_150_mb() -> None:
     assert each < 1_500
 
 
-def test_writes_merges_and_items_take_microseconds() -> None:
+def test_writes_merges_and_items_take_under_100_us() -> None:
     source, sink, items = filled(), Replica("hub-eu-2", WALL_MS), ItemStore(lambda new: True)
     held = {key: item(source, key) for key in KEYS}
     figures = {
@@ -65,7 +65,7 @@ def test_writes_merges_and_items_take_microseconds() -> None:
     assert max(figures.values()) < 100
 
 
-def test_a_snapshot_of_all_keys_is_made_and_restored_quickly() -> None:
+def test_a_snapshot_of_a_hundred_thousand_keys_is_made_and_restored_within_5_s() -> None:
     store = filled()
     start = process_time()
     data = store.store.excerpt(store.store.held_keys())

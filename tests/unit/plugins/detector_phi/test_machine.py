@@ -528,7 +528,7 @@ def test_what_is_out_of_bounds_does_not_decode(junk: list[object]) -> None:
 
 @pytest.mark.bench
 @pytest.mark.parametrize("members", [30, 10_000])
-def test_a_heartbeat_and_an_answer_cost_the_same_in_any_pool(make_member: MakeMember, members: int) -> None:
+def test_a_heartbeat_and_an_ack_take_under_100_us_in_any_pool(make_member: MakeMember, members: int) -> None:
     lone = Lone(make_member, others=members)
     machine, watched = lone.machine, lone.machine._watched[0].id
     machine._seq = 10**9  # every answer below was asked for

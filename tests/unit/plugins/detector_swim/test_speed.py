@@ -27,7 +27,7 @@ def microseconds(act: Callable[[int], object]) -> float:
 
 @pytest.mark.bench
 @pytest.mark.parametrize("members", [30, 10_000])
-def test_a_ping_costs_the_same_in_any_pool(
+def test_a_ping_takes_under_50_us_and_a_probe_under_200_us_in_any_pool(
     make_machine: Callable[..., Any], make_member: Callable[..., Any], members: int
 ) -> None:
     machine = make_machine(SPEC, SwimOptions())

@@ -47,7 +47,7 @@ def micros(call: Callable[[int], object], rounds: int) -> float:
 
 
 @pytest.mark.parametrize("size", [100, 1_000, 10_000])
-def test_a_decision_asked_for_again_is_a_look_up(size: int) -> None:
+def test_a_repeated_decision_takes_under_10_us(size: int) -> None:
     router, ids, _ = router_in_pool_of(size)
     targets = [Target(node=id, hub="l1", region="us") for id in ids[1:100]]
     for target in targets:
