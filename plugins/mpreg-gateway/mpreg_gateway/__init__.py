@@ -2,7 +2,7 @@
 
 1. `server.py` accepts the connection, and `http1.py` parses the request.
 2. `access.py` authenticates it, and `rewrite.py` finds its service and makes the head for the application.
-3. `picker.py` picks a backend with the node's load balancer. If that is another hub, `tickets.py` gets its pick.
+3. The node's `LoadBalancer` picks a backend. If that is another hub, `tickets.py` gets its pick.
 4. `upstreams.py` connects to the instance: directly (`dialer.py`), or through its hub (`tunnels.py`).
 5. `exchange.py` streams the request and the response. `proxy.py` retries, and reports each outcome to the breakers.
 """

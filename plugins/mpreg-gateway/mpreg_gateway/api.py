@@ -4,21 +4,21 @@ from functools import cached_property
 from typing import TYPE_CHECKING
 
 from mpreg_client.wire.services import GATEWAY, GATEWAY_PICK, GATEWAY_REPORT
-from mpreg_core import ForbiddenError, InvalidInputError, Request
-from mpreg_core.api.node import Check
-from mpreg_gateway.picker import Picker
-from mpreg_node.features.spec import FeatureAccess
+from mpreg_core import Check, ForbiddenError, InvalidInputError, Request
+from mpreg_gateway.counters import Counters
+from mpreg_node import FeatureAccess
 
 if TYPE_CHECKING:
     from mpreg_gateway.tickets import Resolver
     from mpreg_gateway.tunnels import Tunnels
+    from mpreg_node import LoadBalancer
 
 
 class GatewayApi:
     """The node's side of all gateways. `in_flight` counts the requests of its own port."""
 
-    def __init__(self, picker: Picker, access: FeatureAccess) -> None:
-        self.picker = picker
+    def __init__(self, counters: Counters, access: FeatureAccess) -> None:
+        self.counters = counters
         self.access = access
         self._has_check = False
         self.in_flight = 0
@@ -32,11 +32,18 @@ class GatewayApi:
         return tuple(self.access.in_force()[0].config.hubs.application_networks)
 
     @cached_property
+    def balancer(self) -> "LoadBalancer":
+        """The node's load balancer."""
+        from mpreg_node import LoadBalancer
+
+        return LoadBalancer(self.access.node, "gateway")
+
+    @cached_property
     def resolver(self) -> "Resolver":
         """Turns picks into instances."""
         from mpreg_gateway.tickets import Resolver
 
-        return Resolver(self.picker, self.access, self.networks)
+        return Resolver(self.balancer, self.access, self.networks)
 
     def report_health(self, check: Check | None) -> None:
         """Set the health check `gateway`. None: the port is off. A node that never had one has no such check."""
@@ -48,7 +55,7 @@ class GatewayApi:
     def _tunnels(self) -> "Tunnels":
         from mpreg_gateway.tunnels import Tunnels
 
-        tunnels = Tunnels(self.picker, self.networks, self.access.start_soon)
+        tunnels = Tunnels(self.balancer, self.networks, self.access.start_soon)
         self.access.start_soon(tunnels.run)
         return tunnels
 

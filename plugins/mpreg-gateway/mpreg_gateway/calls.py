@@ -9,12 +9,11 @@ from mpreg_client.wire.opaque import HEAD_BYTES, frame_chunk
 from mpreg_core import InvalidInputError
 from mpreg_core.limits import HOPS_MAX
 from mpreg_gateway.options import TIMEOUT_S_MAX
-from mpreg_node.features.requests.breakers import Result
-from mpreg_node.features.requests.frames import RequestFrame
-from mpreg_node.features.spec import FeatureAccess
+from mpreg_node import FeatureAccess, Result, RouteState
 
 PICKS_MAX = 256
 OUTCOMES_MAX = 1_024
+MESSAGE_CHARACTERS_MAX = 200
 
 Seconds: TypeAlias = Annotated[float, Meta(gt=0, le=TIMEOUT_S_MAX)]
 
@@ -23,9 +22,9 @@ Outcome: TypeAlias = tuple[str, str, Result, str, Annotated[int, Meta(ge=0, le=1
 
 
 class PickCall(Struct, array_like=True):
-    """Asks a hub for the instances of `count` requests like `frame`, except the backends in `avoid`."""
+    """Asks a hub for the instances of `count` requests on `route`, except the backends in `avoid`."""
 
-    frame: RequestFrame
+    route: RouteState
     count: Annotated[int, Meta(ge=1, le=PICKS_MAX)]
     avoid: Annotated[tuple[str, ...], Meta(max_length=16 * HOPS_MAX)]
     timeout_s: Seconds

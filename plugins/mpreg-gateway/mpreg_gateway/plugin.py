@@ -10,7 +10,7 @@ if TYPE_CHECKING:
     from anyio.abc import TaskStatus
 
     from mpreg_gateway.api import GatewayApi
-    from mpreg_gateway.picker import Picker
+    from mpreg_gateway.counters import Counters
     from mpreg_node import FeatureSpec
 
 NAME = "gateway"
@@ -49,11 +49,11 @@ def mpreg_services() -> Sequence[ServiceSpec[GatewayOptions]]:
 
 
 @hookimpl
-def mpreg_features() -> "Sequence[FeatureSpec[Picker]]":
+def mpreg_features() -> "Sequence[FeatureSpec[Counters]]":
     """Provide the feature `gateway`."""
     from mpreg_gateway.api import GatewayApi
-    from mpreg_gateway.picker import Picker
+    from mpreg_gateway.counters import Counters
     from mpreg_node import FeatureSpec
 
     summary = "Picks instances for HTTP gateways, and relays their connections."
-    return (FeatureSpec(name=NAME, summary=summary, create=Picker, api=GatewayApi),)
+    return (FeatureSpec(name=NAME, summary=summary, create=Counters, api=GatewayApi),)

@@ -8,10 +8,9 @@ hand, and no byte of a response has arrived. A response is never retried, whatev
 import time
 from collections import Counter
 
-import anyio
 from anyio.abc import TaskGroup
 
-from mpreg_core.units import ns, seconds
+from mpreg_core import NoRouteError
 from mpreg_gateway.api import GatewayApi
 from mpreg_gateway.calls import Picked, Ticket
 from mpreg_gateway.dialer import base_url
@@ -24,11 +23,7 @@ from mpreg_gateway.streams import Stream, Streams
 from mpreg_gateway.tickets import Tickets
 from mpreg_gateway.tunnels import RelayError, StaleError, TunnelStream
 from mpreg_gateway.upstreams import Upstreams
-from mpreg_node.api.catalog_cache import MOVING_S
-from mpreg_node.api.running_node import RunningNode
-from mpreg_node.features.requests.breakers import Result
-from mpreg_node.features.requests.hold_policy import GONE_NS, LOST_NS, WAITS_NS
-from mpreg_node.kernel.context import CounterKey
+from mpreg_node import Attempt, CounterKey, Result, RouteWaiter
 
 ATTEMPTS_MAX = 8
 IDEMPOTENT = frozenset((b"GET", b"HEAD", b"OPTIONS", b"TRACE", b"PUT", b"DELETE"))
@@ -39,15 +34,14 @@ CUT_OFF: CounterKey = "mpreg_gateway_responses_cut_off_total", ()
 REPORTS_LOST: CounterKey = "mpreg_gateway_reports_lost_total", ()
 
 
-class Attempt:
-    """One pick of a request. It ends at the head of the response, or at a failure. Only its first end counts."""
+class HttpAttempt:
+    """An attempt at this node (`local`) and at the hubs of its ticket. It ends at the response head, or a failure."""
 
-    __slots__ = ("is_delivered", "is_sample", "is_timed", "number", "proxy", "sent_ns", "ticket")
+    __slots__ = ("is_delivered", "is_timed", "local", "proxy", "sent_ns", "ticket")
 
-    def __init__(self, proxy: "Proxy", number: int, *, is_sample: bool, is_timed: bool) -> None:
+    def __init__(self, proxy: "Proxy", local: Attempt, *, is_timed: bool) -> None:
         self.proxy = proxy
-        self.number = number
-        self.is_sample = is_sample
+        self.local = local
         self.is_timed = is_timed  # else its duration depends on the client's upload
         self.is_delivered = False
         self.ticket: Ticket | None = None
@@ -62,15 +56,14 @@ class Attempt:
 
     def end(self, result: Result | None, message: str = "") -> None:
         """Report the result to the breakers of this node and of the hubs. None says nothing about the instance."""
-        if not self.number:
+        local, ticket = self.local, self.ticket
+        if not local.is_open:
             return
-        api, ticket, number, self.number = self.proxy.api, self.ticket, self.number, 0
         is_remote = ticket is not None and bool(ticket.breakers)
-        with api.access.step():
-            api.picker.end(number, None if is_remote and result == "refused" else result, message, self.is_sample)
+        local.end(None if is_remote and result == "refused" else result, message)
         if ticket is not None and is_remote and result is not None:
             took_ns = time.monotonic_ns() - self.sent_ns
-            self.proxy.tickets.report(ticket, result, message, took_ns, is_sample=self.is_sample)
+            self.proxy.tickets.report(ticket, result, message, took_ns, is_sample=local.is_first)
 
 
 class Proxy:
@@ -85,16 +78,11 @@ class Proxy:
         self._id = api.access.node.status().node.id
         self._options = options
         self._counts = counts
-        self._served_ns: dict[str, int] = {}
-        assert isinstance(api.access.node, RunningNode)
-        self._are_nodes_moving = api.access.node.catalog_cache.are_nodes_moving
+        self._balancer = api.balancer
+        self._waiter = RouteWaiter(api.access.node)
 
     async def forward(self, client: Client, request: Routed, body: Body) -> None:
-        """Relay a request and its response. Raises `RefusalError` and `ClientGoneError`.
-
-        Routes disappear briefly while instances move between hubs. So a request for a service that has just responded
-        is held for a moment if it has none, and longer during a restart of a hub.
-        """
+        """Relay a request and its response. Raises `RefusalError` and `ClientGoneError`."""
         first, began_ns = body.take(), time.monotonic_ns()
         while True:
             try:
@@ -102,37 +90,30 @@ class Proxy:
             except RefusalError as refusal:
                 if refusal.code == "no_route" and self.api.access.node.status().node.state == "draining":
                     raise RefusalError("unavailable", "this node is draining: use the gateway of another") from None
-                if not (refusal.code == "no_route" and request.service in self._served_ns and self._may_wait(began_ns)):
+                if not (refusal.code == "no_route" and await self._waiter.wait(request.service, began_ns)):
                     raise
             else:
-                self._served_ns[request.service] = began_ns
+                self._waiter.on_response(request.service, began_ns)
                 return
-            await anyio.sleep(seconds(WAITS_NS[1]))
-
-    def _may_wait(self, began_ns: int) -> bool:
-        waited_ns = time.monotonic_ns() - began_ns
-        return waited_ns < GONE_NS or (waited_ns < ns(MOVING_S) and self._are_nodes_moving())
 
     def sweep(self, now: float) -> None:
         """Drop the connections, tickets and services that are no longer used."""
         self.upstreams.sweep(now)
         self.tickets.sweep(now)
-        self._are_nodes_moving()  # it notes when the hubs change
-        self._served_ns = {service: at_ns for service, at_ns in self._served_ns.items() if at_ns + LOST_NS > ns(now)}
+        self._waiter.sweep()
 
     async def _dispatch(self, client: Client, request: Routed, body: Body, first: bytes) -> None:
         """Try one instance after the other. The error `no_route` means that none has received the request."""
-        api, is_whole = self.api, body.is_complete
+        is_whole = body.is_complete
         may_repeat = is_whole and request.head.method in IDEMPOTENT
         avoid: tuple[str, ...] = ()
         refusal: RefusalError | None = None
         for _ in range(ATTEMPTS_MAX):
-            with api.access.step():
-                begun = api.picker.begin(request.service, avoid)
-            if isinstance(begun, str):
-                raise refusal or RefusalError("no_route", begun)
-            number, pick = begun
-            attempt = Attempt(self, number, is_sample=not avoid, is_timed=is_whole)
+            try:
+                local = self._balancer.begin(request.service, avoid)
+            except NoRouteError as error:
+                raise refusal or RefusalError("no_route", error.message) from None
+            pick, attempt = local.pick, HttpAttempt(self, local, is_timed=is_whole)
             try:
                 if pick.endpoint:
                     ticket: Ticket | Picked = Ticket(pick.service, pick.key, pick.endpoint, self._id)
@@ -154,14 +135,13 @@ class Proxy:
             avoid = (*avoid, ticket.key)
             if attempt.is_delivered:
                 may_repeat = False
-                with api.access.step():
-                    if not api.picker.may_retry(pick.service):
-                        break
+                if not self._balancer.may_retry(pick.service):
+                    break
         assert refusal is not None
         raise refusal
 
     async def _try(
-        self, attempt: Attempt, client: Client, request: Routed, body: Body, first: bytes, *, may_repeat: bool
+        self, attempt: HttpAttempt, client: Client, request: Routed, body: Body, first: bytes, *, may_repeat: bool
     ) -> RefusalError | None:
         """Make one attempt. Return its failure if another instance may get the request, and raise it if not."""
         ticket = attempt.ticket
@@ -205,7 +185,7 @@ class Proxy:
                     upstream.close()
             upstream = None
 
-    def _failed(self, attempt: Attempt, result: Result, error: OSError) -> RefusalError:
+    def _failed(self, attempt: HttpAttempt, result: Result, error: OSError) -> RefusalError:
         """End an attempt, and return the error for the client."""
         assert attempt.ticket is not None
         why = error.strerror.lower() if error.strerror else str(error)

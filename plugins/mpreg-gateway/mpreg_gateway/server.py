@@ -19,8 +19,7 @@ from mpreg_admin_http.exposure import refuse_exposure, serves_anybody
 from mpreg_admin_http.options import AdminHttpOptions
 from mpreg_admin_http.server import bind, endpoint_of
 from mpreg_client.runtime.teardown import only
-from mpreg_core import ANYBODY, Endpoint, ForbiddenError, Identity, ServiceContext, Tls
-from mpreg_core.api.node import Check
+from mpreg_core import ANYBODY, Check, Endpoint, ForbiddenError, Identity, ServiceContext, Tls
 from mpreg_core.sockets import certificate_of, connections_max, not_inherited, secure
 from mpreg_gateway.access import authenticate
 from mpreg_gateway.api import GatewayApi
@@ -31,7 +30,7 @@ from mpreg_gateway.proxy import CUT_OFF, DIRECT, RELAYED, REPORTS_LOST, Proxy
 from mpreg_gateway.refusal import STATUS_OF, RefusalError
 from mpreg_gateway.rewrite import Routed
 from mpreg_gateway.streams import SWEEP_S, SocketStream, Streams
-from mpreg_node.kernel.context import CounterKey
+from mpreg_node import CounterKey
 
 _log = logging.getLogger(__name__)
 
@@ -126,7 +125,7 @@ class Server:
         while True:
             if self._counts:
                 with self._api.access.step():
-                    self._api.picker.count(list(self._counts.items()))
+                    self._api.counters.add(list(self._counts.items()))
                 self._counts.clear()
             await anyio.sleep(SWEEP_S)
             now = time.monotonic()

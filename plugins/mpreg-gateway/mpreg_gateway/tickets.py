@@ -14,12 +14,21 @@ from anyio.abc import TaskGroup
 from msgspec import structs
 
 from mpreg_client.wire.services import GATEWAY_PICK, GATEWAY_REPORT
-from mpreg_core import MpregError, NotFoundError
-from mpreg_gateway.calls import OUTCOMES_MAX, PICKS_MAX, Outcome, PickCall, Picked, Report, Ticket, ask, decode, encode
-from mpreg_gateway.picker import Pick, Picker
-from mpreg_node.features.requests.breakers import REASON_CHARACTERS_MAX, Result
-from mpreg_node.features.requests.frames import RequestFrame
-from mpreg_node.features.spec import FeatureAccess
+from mpreg_core import MpregError, NoRouteError, NotFoundError
+from mpreg_gateway.calls import (
+    MESSAGE_CHARACTERS_MAX,
+    OUTCOMES_MAX,
+    PICKS_MAX,
+    Outcome,
+    PickCall,
+    Picked,
+    Report,
+    Ticket,
+    ask,
+    decode,
+    encode,
+)
+from mpreg_node import FeatureAccess, LoadBalancer, Pick, Result, RouteState
 
 PICK_S, NEXT_HOP_SHARE = 3.0, 0.7
 """Timeout of a call for picks. A hub gives the next one a share of its own time, so that it can still try another."""
@@ -35,16 +44,16 @@ REPORT_EVERY_S, REPORT_S = 0.05, 3.0
 class Resolver:
     """Turns this node's picks into tickets, by asking the next hubs."""
 
-    def __init__(self, picker: Picker, access: FeatureAccess, networks: tuple[str, ...]) -> None:
-        self._picker = picker
+    def __init__(self, balancer: LoadBalancer, access: FeatureAccess, networks: tuple[str, ...]) -> None:
+        self._balancer = balancer
         self._access = access
         self._networks = networks
         self._id = access.node.status().node.id
 
     async def fetch(self, pick: Pick, count: int, avoid: tuple[str, ...] = (), timeout_s: float = PICK_S) -> Picked:
         """Ask the next hub of a pick for tickets."""
-        assert pick.frame is not None
-        call = PickCall(pick.frame, count, avoid, timeout_s)
+        assert pick.route is not None
+        call = PickCall(pick.route, count, avoid, timeout_s)
         try:
             picked: Picked = await ask(self._access, pick.to, GATEWAY_PICK, call, Picked, timeout_s)
         except NotFoundError:
@@ -56,15 +65,12 @@ class Resolver:
     async def on_pick(self, payload: bytes) -> bytes:
         """Answer a `PickCall`. If the next hubs have no instance, pick again without them."""
         call: PickCall = decode(payload, PickCall)
-        frame, avoid, reason = call.frame, call.avoid, ""
-        if self._id in frame.path or frame.hops_left <= 0:
-            return encode(Picked([], f"routing loop at {self._id}"))
-        frame = structs.replace(frame, path=(*frame.path, self._id), hops_left=frame.hops_left - 1)
+        avoid, reason = call.avoid, ""
         for _ in range(HUBS_TRIED_MAX):
-            with self._access.step():
-                picks = self._picker.pick(frame, avoid, call.count)
-            if isinstance(picks, str):
-                return encode(Picked([], reason or picks))
+            try:
+                picks = self._balancer.continue_picks(call.route, call.count, avoid)
+            except NoRouteError as error:
+                return encode(Picked([], reason or error.message))
             picked = await self._resolve(picks, call.avoid, call.timeout_s * NEXT_HOP_SHARE)
             if picked.tickets:
                 return encode(picked)
@@ -95,8 +101,7 @@ class Resolver:
     def on_report(self, origin: str, payload: bytes) -> bytes:
         """Answer a `Report`."""
         report: Report = decode(payload, Report)
-        with self._access.step():
-            self._picker.record(origin, report.outcomes)
+        self._balancer.record(origin, report.outcomes)
         return encode(None)
 
 
@@ -121,7 +126,7 @@ class Tickets:
         self._access = access
         self._tasks = tasks
         self._on_lost = on_lost
-        self._stocks: dict[tuple[str, RequestFrame | None], Stock] = {}
+        self._stocks: dict[tuple[str, RouteState | None], Stock] = {}
         self._outcomes: dict[str, list[Outcome]] = {}  # by node
 
     async def take(self, pick: Pick, avoid: tuple[str, ...]) -> Ticket | Picked:
@@ -129,7 +134,7 @@ class Tickets:
         if avoid:
             picked = await self._resolver.fetch(pick, 1, avoid)
             return picked.tickets[0] if picked.tickets else picked
-        flow, now = (pick.to, pick.frame), time.monotonic()
+        flow, now = (pick.to, pick.route), time.monotonic()
         stock = self._stocks.get(flow) or self._stocks.setdefault(flow, Stock())
         stock.requests.append(now)
         while stock.requests[0] < now - TICKET_S / 2:
@@ -164,6 +169,7 @@ class Tickets:
 
     def report(self, ticket: Ticket, result: Result, message: str, took_ns: int, *, is_sample: bool) -> None:
         """Queue an outcome for the breakers of a ticket. A refused connection says nothing about the hubs between."""
+        message = message[:MESSAGE_CHARACTERS_MAX]
         for node, service, key in ticket.breakers:
             if result == "refused" and node != ticket.hub:
                 continue
@@ -171,7 +177,7 @@ class Tickets:
                 self._outcomes[node] = []
                 self._tasks.start_soon(self._send, node)
             if len(self._outcomes[node]) < OUTCOMES_MAX:
-                self._outcomes[node].append((service, key, result, message[:REASON_CHARACTERS_MAX], took_ns, is_sample))
+                self._outcomes[node].append((service, key, result, message, took_ns, is_sample))
             else:
                 self._on_lost(1)
 

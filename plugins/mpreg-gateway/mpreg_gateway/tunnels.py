@@ -20,9 +20,8 @@ from mpreg_core.limits import REQUEST_TIMEOUT_S_MAX
 from mpreg_core.sockets import connections_max
 from mpreg_gateway.calls import Close, Open, Read, Ticket, TunnelState, Write, ask, decode, encode
 from mpreg_gateway.dialer import CONNECT_S, HANDSHAKE_S, Dialer
-from mpreg_gateway.picker import Picker
 from mpreg_gateway.streams import SWEEP_S, SocketStream, Streams
-from mpreg_node.features.spec import FeatureAccess
+from mpreg_node import FeatureAccess, LoadBalancer
 
 TUNNELS_MAX = 1_024
 """Tunnels of one hub, if the process may open enough files."""
@@ -55,8 +54,8 @@ class HeldTunnel:
 class Tunnels:
     """The tunnels that end at this hub. `run` must be running."""
 
-    def __init__(self, picker: Picker, networks: Sequence[str], start_soon: Callable[..., object]) -> None:
-        self._picker = picker
+    def __init__(self, balancer: LoadBalancer, networks: Sequence[str], start_soon: Callable[..., object]) -> None:
+        self._balancer = balancer
         self._allows = EgressFilter(networks).allows
         self._streams = Streams(start_soon, READ_BYTES)
         self._dialer = Dialer(self._streams)
@@ -85,7 +84,7 @@ class Tunnels:
             return encode(TunnelState(error=(error.strerror or str(error)).lower() or "timed out"))
 
     async def _open(self, origin: str, call: Open) -> TunnelState:
-        endpoint = self._picker.endpoint_of(call.service, call.key)
+        endpoint = self._balancer.endpoint_of(call.service, call.key)
         if not endpoint:
             return TunnelState(error="is no longer registered")
         if len(self._held) + self._opening >= self._held_max:

@@ -14,7 +14,7 @@ from mpreg_gateway.calls import Ticket
 from mpreg_gateway.dialer import Dialer
 from mpreg_gateway.streams import Stream, Streams
 from mpreg_gateway.tunnels import TunnelStream
-from mpreg_node.features.spec import FeatureAccess
+from mpreg_node import FeatureAccess
 
 IDLE_S = 1.5
 """Keep-alive time of an idle connection. Common servers close theirs after 2 to 5 s."""

@@ -2,6 +2,9 @@
 
 from mpreg_node.api.event_ring import EventRing as EventRing
 from mpreg_node.api.event_ring import event_json as event_json
+from mpreg_node.api.load_balancer import Attempt as Attempt
+from mpreg_node.api.load_balancer import LoadBalancer as LoadBalancer
+from mpreg_node.api.load_balancer import RouteWaiter as RouteWaiter
 from mpreg_node.api.node import Node as Node
 from mpreg_node.api.rpc import answering as answering
 from mpreg_node.api.topology import registry_status as registry_status
@@ -9,11 +12,15 @@ from mpreg_node.api.topology import topology as topology
 from mpreg_node.config.load import load_config as load_config
 from mpreg_node.config.model import NodeConfig as NodeConfig
 from mpreg_node.config.problems import ConfigProblems as ConfigProblems
+from mpreg_node.features.requests.breakers import Result as Result
+from mpreg_node.features.requests.picker import Pick as Pick
+from mpreg_node.features.requests.picker import RouteState as RouteState
 from mpreg_node.features.spec import Answer as Answer
 from mpreg_node.features.spec import AnyFeatureSpec as AnyFeatureSpec
 from mpreg_node.features.spec import FeatureAccess as FeatureAccess
 from mpreg_node.features.spec import FeatureContext as FeatureContext
 from mpreg_node.features.spec import FeatureSpec as FeatureSpec
+from mpreg_node.kernel.context import CounterKey as CounterKey
 from mpreg_node.kernel.feature import Channel as Channel
 from mpreg_node.kernel.feature import Feature as Feature
 from mpreg_node.kernel.feature import Usage as Usage

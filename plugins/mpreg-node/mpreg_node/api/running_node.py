@@ -120,6 +120,7 @@ class RunningNode(Federation, NodeApi):
         self.plan = plan
         self.waits: Mapping[str, str] = {}
         self.stopping = anyio.Event()
+        self.step = driver.step
         self._driver = driver
         self._reload = reload
         self._core = driver.core.itself

@@ -22,6 +22,7 @@ from mpreg_node.features.registry.registry import NodeRegistry
 from mpreg_node.features.registry.takeover import Takeover
 from mpreg_node.features.requests.hold_policy import HoldPolicy
 from mpreg_node.features.requests.locator import Locator
+from mpreg_node.features.requests.picker import Picker
 from mpreg_node.features.requests.requests import Requests
 from mpreg_node.features.spec import AnyFeatureSpec, FeatureContext, FindStrategy
 from mpreg_node.features.standby.succession import Succession
@@ -69,6 +70,7 @@ class NodeCore(Kernel):
         services = ClientServices(state, self.registry)
         hold_policy = HoldPolicy(state, self.uplink, self.directory)
         self.requests = Requests(state, locator, hold_policy, services)
+        self.picker = Picker(state, self.directory, locator)
         self.decisions = Decisions(state, self.replication)
         self.rollback = Rollback(state, self.replication, self.decisions)
         self.compaction = Compaction(state, self.replication, self.decisions, self.rollback)
@@ -89,7 +91,7 @@ class NodeCore(Kernel):
             self.clusters, self.directory, self.registry, self.takeover,
             self.messages.fanout.propagation, self.messages, self.requests,
             self.clients, fast_path, self.succession, self.round_trips, self.failback, self.id_conflicts,
-            self.handoff, self.tables, self.probes,
+            self.handoff, self.tables, self.probes, self.picker,
         ):  # fmt: skip
             self.add(feature)
         self.plugin_features: dict[str, Feature] = {}

@@ -8,7 +8,8 @@ from http_peers import response
 from real_nodes import until
 
 from mpreg_core import Cluster
-from mpreg_gateway import proxy, tickets, upstreams
+from mpreg_gateway import tickets, upstreams
+from mpreg_node.api import load_balancer
 
 pytestmark = pytest.mark.anyio
 
@@ -113,7 +114,7 @@ async def test_traffic_moves_to_another_region_within_3_s_of_the_failed_check_an
 
 
 async def test_a_request_is_held_while_its_instance_moves_to_another_hub(site, monkeypatch):
-    monkeypatch.setattr(proxy, "GONE_NS", proxy.LOST_NS)  # a loaded machine may need longer
+    monkeypatch.setattr(load_balancer, "GONE_NS", load_balancer.LOST_NS)  # a loaded machine may need longer
     async with site("direct") as it:
         client = await it.client()
         assert (await client.ask()).status == 200

@@ -8,8 +8,8 @@ from real_nodes import until
 
 from mpreg_client.wire.services import GATEWAY_PICK
 from mpreg_core import NotFoundError
-from mpreg_gateway import proxy, tickets
-from mpreg_node.api import catalog_cache, instance_fetch
+from mpreg_gateway import tickets
+from mpreg_node.api import catalog_cache, instance_fetch, load_balancer
 
 pytestmark = pytest.mark.anyio
 
@@ -56,9 +56,9 @@ async def test_a_regional_hub_hands_its_applications_to_a_hub_of_its_region_in_t
 
 
 async def test_a_request_is_held_longer_after_a_hub_has_left(site, monkeypatch):
-    monkeypatch.setattr(proxy, "GONE_NS", 0)
-    monkeypatch.setattr(proxy, "LOST_NS", 600 * 10**9)
-    for module in (proxy, catalog_cache):
+    monkeypatch.setattr(load_balancer, "GONE_NS", 0)
+    monkeypatch.setattr(load_balancer, "LOST_NS", 600 * 10**9)
+    for module in (load_balancer, catalog_cache):
         monkeypatch.setattr(module, "MOVING_S", 600)
     async with site() as it:
         top = await it.node("g", "global", "eu", gateway={})

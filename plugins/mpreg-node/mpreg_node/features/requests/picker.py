@@ -1,36 +1,37 @@
-"""The inner part of the feature: picks backends with the node's load balancer, and feeds its circuit breakers.
+"""Picks backends for listeners that carry requests themselves, and feeds their outcomes to the circuit breakers.
 
 It has no rules of its own. A pick is the first candidate that a request for the service would go to, if that is an HTTP
-endpoint or a hub.
+endpoint or a hub. `api/load_balancer.py` is the public interface.
 """
 
 from collections.abc import Sequence
-from typing import NamedTuple
+from typing import NamedTuple, TypeAlias
 
 from msgspec import structs
 
 from mpreg_core.limits import HOPS_MAX
 from mpreg_core.units import NS_PER_S
+from mpreg_node.features.registry.directory import Directory
 from mpreg_node.features.requests.breakers import Backend, Result
 from mpreg_node.features.requests.frames import RequestFrame
+from mpreg_node.features.requests.locator import Locator
 from mpreg_node.features.requests.next_hop import next_hop
 from mpreg_node.features.requests.request_state import HERE, Attempt
-from mpreg_node.features.spec import FeatureContext
-from mpreg_node.kernel.context import CounterKey
 from mpreg_node.kernel.feature import Feature
+from mpreg_node.kernel.state import NodeState
 from mpreg_node.kernel.timers import TimerQueue
-
-CALLER = "gateway"
-"""The client in whose name a gateway's requests are balanced."""
 
 PROBE_NS = 2 * NS_PER_S
 """Another node may never use its pick of a half-open backend. After this time, the backend gets another probe."""
 
 NAMES_NS = NS_PER_S
 
+RouteState: TypeAlias = RequestFrame
+"""The route of a pick so far, for the next hub. It is opaque: hash it, compare it, or encode it with msgspec."""
+
 
 class Pick(NamedTuple):
-    """The backend `key` of a service: an `endpoint` registered here, or the next hub `to`, which gets `frame`.
+    """The backend `key` of a service: an `endpoint` registered here, or the next hub `to`, which gets `route`.
 
     `is_tracked`: the backend has a circuit breaker at this node.
     """
@@ -40,16 +41,19 @@ class Pick(NamedTuple):
     is_tracked: bool
     endpoint: str = ""
     to: str = ""
-    frame: RequestFrame | None = None
+    route: RouteState | None = None
 
 
 class Picker(Feature):
-    """Picks for this node's own port (`begin`, `end`), and for the ports of other nodes (`pick`, `record`)."""
+    """Picks for this node's listeners (`begin`, `end`), and for those of other nodes (`pick`, `record`).
 
-    def __init__(self, context: FeatureContext) -> None:
-        self._state = context.state
-        self._directory = context.directory
-        self._locator = context.requests.locator
+    `client` is the listener's name. Its requests are balanced as those of one client.
+    """
+
+    def __init__(self, state: NodeState, directory: Directory, locator: Locator) -> None:
+        self._state = state
+        self._directory = directory
+        self._locator = locator
         self._breakers = self._locator.planner.breakers
         self._attempts: dict[int, Attempt] = {}
         self._number = 0
@@ -58,14 +62,14 @@ class Picker(Feature):
         self._names_version = self._names_due_ns = -1
         self.timed = (self._probes,)
 
-    def begin(self, service: str, avoid: tuple[str, ...]) -> tuple[int, Pick] | str:
+    def begin(self, client: str, service: str, avoid: tuple[str, ...]) -> tuple[int, Pick] | str:
         """Start an attempt at the best backend that is not in `avoid`. Return its number, or why there is none."""
         state = self._state
         if state.draining and not avoid:
             return f"{state.id} is draining"
         frame = RequestFrame(
-            id=CALLER, service=self._spelled(service), payload=b"", path=(state.id,), hops_left=HOPS_MAX, budget_ms=0,
-            client=CALLER,
+            id=client, service=self._spelled(service), payload=b"", path=(state.id,), hops_left=HOPS_MAX, budget_ms=0,
+            client=client,
         )  # fmt: skip
         found = self._first(frame, frozenset((state.id, *avoid)))
         if isinstance(found, str):
@@ -80,11 +84,11 @@ class Picker(Feature):
         self._attempts[self._number] = Attempt(HERE, "", state.now_ns, backend=backend)
         return self._number, pick
 
-    def end(self, number: int, result: Result | None, message: str, is_sample: bool) -> None:
+    def end(self, client: str, number: int, result: Result | None, message: str, is_sample: bool) -> None:
         """End an attempt. Without a `result`, it says nothing about the backend. A retry is no unbiased sample."""
         attempt = self._attempts.pop(number)
         if attempt.backend is not None and result is not None:
-            caller = (self._state.id, CALLER) if is_sample else None
+            caller = (self._state.id, client) if is_sample else None
             self._breakers.record(attempt.backend, caller, attempt.sent_ns, result, message)
         attempt.release()
 
@@ -97,7 +101,11 @@ class Picker(Feature):
 
     def pick(self, frame: RequestFrame, avoid: tuple[str, ...], count: int) -> list[Pick] | str:
         """Pick the backends for `count` requests that arrive here as `frame`, or return why there is none."""
-        frame = structs.replace(frame, service=self._spelled(frame.service))
+        here = self._state.id
+        if here in frame.path or frame.hops_left <= 0:
+            return f"routing loop at {here}"
+        service = self._spelled(frame.service)
+        frame = structs.replace(frame, service=service, path=(*frame.path, here), hops_left=frame.hops_left - 1)
         picks, avoided = [], frozenset((*frame.path, *avoid))
         for _ in range(count):
             found = self._first(frame, avoided)
@@ -110,18 +118,13 @@ class Picker(Feature):
             picks.append(pick)
         return picks
 
-    def record(self, origin: str, outcomes: Sequence[tuple[str, str, Result, str, int, bool]]) -> None:
-        """Record what the gateway of `origin` got: service, backend, result, message, duration in ns, is a sample."""
+    def record(self, client: str, origin: str, outcomes: Sequence[tuple[str, str, Result, str, int, bool]]) -> None:
+        """Record the outcomes at `origin`: service, backend, result, message, duration in ns, is a sample."""
         for service, key, result, message, took_ns, is_sample in outcomes:
             backend = self._breakers.find(service, key)
             if backend is not None:
-                caller = (origin, CALLER) if is_sample else None
+                caller = (origin, client) if is_sample else None
                 self._breakers.record(backend, caller, self._state.now_ns - took_ns, result, message)
-
-    def count(self, counts: Sequence[tuple[CounterKey, int]]) -> None:
-        """Add to the node's counters."""
-        for (name, labels), amount in counts:
-            self._state.count(name, amount, **dict(labels))
 
     def endpoint_of(self, service: str, key: str) -> str:
         """Return the endpoint of an instance that is registered here, or an empty string."""
