@@ -4,7 +4,7 @@ import time
 
 import pytest
 
-from mpreg_client.wire.frames import TO_CLIENT, Ask, ClientHello, Handled, Offer
+from mpreg_client.wire.frames import TO_CLIENT, ClientHello, ClientRequest, Handled, Offer
 from mpreg_core.api.clusters import Coordinates
 from mpreg_core.frames.codec import CLIENT_CHANNEL, FrameEncoder, MessageDecoder, decode_frame
 from mpreg_core.names import Endpoint
@@ -91,7 +91,7 @@ def test_a_request_between_clients_costs_under_5x_its_goal(figure, default_parts
     says(serving, Offer(1, "bench"))
     costs = []
     for _ in range(ROUNDS):
-        asked = [to_hub.encode(Ask(number, "bench", b"1", 5_000)) for number in range(FRAMES)]
+        asked = [to_hub.encode(ClientRequest(number, "bench", b"1", 5_000)) for number in range(FRAMES)]
         spent = 0.0
         for frame in asked:
             now_ns += 50_000

@@ -33,7 +33,7 @@ def messages() -> Iterator[tuple[str, type[Struct]]]:
             if is_own and kind.__struct_config__.tag is not None:
                 yield RENAMED.get(f"core/{name}", f"core/{name}"), kind
     for kind in (*client.FROM_CLIENT, *client.TO_CLIENT):
-        yield f"client/{kind.__name__}", kind
+        yield RENAMED.get(f"client/{kind.__name__}", f"client/{kind.__name__}"), kind
     for name, kind in vars(services).items():
         if isinstance(kind, type) and issubclass(kind, Struct) and kind.__module__ == services.__name__:
             yield f"service/{name}", kind

@@ -1,6 +1,6 @@
 """A real hub in a simulated federation whose neighbours or clients are played by the test."""
 
-from mpreg_client.wire.frames import TO_CLIENT, Ask, ClientHello, Done, Offer
+from mpreg_client.wire.frames import TO_CLIENT, ClientHello, ClientRequest, Done, Offer
 from mpreg_core.frames.codec import CLIENT_CHANNEL, FrameEncoder, MessageDecoder, decode_frame
 from mpreg_core.names import Endpoint
 from mpreg_core.units import NS_PER_MS, NS_PER_S
@@ -143,4 +143,4 @@ class Hub:
         assert self.hears(source, HELLO, Offer(1, service))[-1] == (source, Done(1))
 
     def ask(self, source, service, **more):
-        return self.hears(source, Ask(7, service, b'"hi"', more.pop("budget_ms", 1000), **more))
+        return self.hears(source, ClientRequest(7, service, b'"hi"', more.pop("budget_ms", 1000), **more))

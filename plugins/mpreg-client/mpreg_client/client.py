@@ -48,7 +48,7 @@ from mpreg_client.typed import read_reply
 from mpreg_client.watch import WAIT_S, Events
 from mpreg_client.wire import services as calls
 from mpreg_client.wire.catalog import SERVICES_LISTED, CatalogCall, fetch
-from mpreg_client.wire.frames import Answer, Ask, Done, Forget, Offer, Publish, Subscribe
+from mpreg_client.wire.frames import Answer, CancelRequest, ClientRequest, Done, Offer, Publish, Subscribe
 from mpreg_client.wire.outcomes import HUB_LOST, NO_ANSWER, NODE_LOST, NOT_SENT, PROGRAM_LOST, error_at, error_in
 from mpreg_client.wire.payload import decode_payload, encode_payload
 from mpreg_client.wire.services import WORK
@@ -290,7 +290,7 @@ class Client(Federation):
         is_open = target is None and hedge is None
         flow = attached.shortcuts.flows.get(service) if is_open else None
         upstream = attached.shortcuts.pick(service, flow, begun_ns) if flow is not None else None
-        ask = Ask(
+        ask = ClientRequest(
             attached.room.new_number(), service, encoded, round(timeout * 1000) or 1, idempotent, target,
             round(hedge * 1000) if hedge else 0, trace, upstream.scope if upstream is not None else None,
         )  # fmt: skip
@@ -306,7 +306,9 @@ class Client(Federation):
         took_s = (time.monotonic_ns() - begun_ns) // 1000 / 1_000_000
         return Reply(came, answer.where, answer.path, took_s, answer.instance)
 
-    async def _by_shortcut(self, ask: Ask, flow: ClientFlow, upstream: ClientUpstream, begun_ns: int) -> Answer:
+    async def _by_shortcut(
+        self, ask: ClientRequest, flow: ClientFlow, upstream: ClientUpstream, begun_ns: int
+    ) -> Answer:
         """Send a request over a shortcut. If that fails and a retry is safe, the client's own hub routes it."""
         upstream.acquire(len(ask.payload))
         try:
@@ -634,7 +636,12 @@ class Client(Federation):
         return done
 
     async def _outcome(
-        self, message: Ask | Offer | Publish | Subscribe, timeout_s: float, *, again: bool, link: Link | None = None
+        self,
+        message: ClientRequest | Offer | Publish | Subscribe,
+        timeout_s: float,
+        *,
+        again: bool,
+        link: Link | None = None,
     ) -> Any:
         """Send a message to the client's own hub, or on another `link`. Return its `Answer` or `Done`."""
         attached, number = self._attached, message.number
@@ -649,13 +656,13 @@ class Client(Federation):
                 await anyio.lowlevel.checkpoint()
             await waiting.ended
         except BaseException:  # cancelled
-            if isinstance(waiting.message, Ask) and waiting.message.service == WORK:
+            if isinstance(waiting.message, ClientRequest) and waiting.message.service == WORK:
                 room.cancelled(number, partial(self._queue_channel.unread, waiting.message.payload))
             raise
         finally:
             room.leave(number)
-            if waiting.link is not None and not waiting.is_over and isinstance(waiting.message, Ask):
-                waiting.link.put(Forget(number))  # whoever asked was cancelled
+            if waiting.link is not None and not waiting.is_over and isinstance(waiting.message, ClientRequest):
+                waiting.link.put(CancelRequest(number))  # whoever asked was cancelled
         hub = waiting.link.hub if waiting.link is not None else self.hub  # the client may have left that hub since
         if waiting.answer is None:
             refusal = self._selector.refusal

@@ -28,9 +28,9 @@ from mpreg_client.shortcuts.links import ClientShortcuts
 from mpreg_client.subscriptions import Subscriptions
 from mpreg_client.wire.frames import (
     Answer,
-    Ask,
     Call,
-    CallOff,
+    CancelCall,
+    ClientRequest,
     ClientWelcome,
     Delivery,
     Done,
@@ -104,7 +104,7 @@ class HubConnection:
         A part of an open body goes to the draining hub if there is no other one.
         """
         link = self.link
-        if link is None and isinstance(waiting.message, Ask) and waiting.message.service.startswith(PARTS):
+        if link is None and isinstance(waiting.message, ClientRequest) and waiting.message.service.startswith(PARTS):
             link = next(reversed(self._calls), None)
         if link is not None:
             waiting.send(link)
@@ -225,8 +225,8 @@ class HubConnection:
                 if message.to_acknowledge:
                     self._to_acknowledge[message.message.id, message.queues[0]] = None
                 self._subscriptions.take(message.message, message.queues, plain=message.plain)
-            elif isinstance(message, CallOff):
-                calls.call_off(message.call)
+            elif isinstance(message, CancelCall):
+                calls.cancel(message.call)
             elif isinstance(message, ShortcutOffer):
                 self.shortcuts.on_offer(message)
             elif isinstance(message, MoveOn):

@@ -16,7 +16,16 @@ import anyio
 from anyio.abc import TaskGroup
 from msgspec import Struct
 
-from mpreg_client.wire.frames import PADDING_BYTES, TO_CLIENT, Ask, ClientHello, ClientWelcome, Ping, Pong, Publish
+from mpreg_client.wire.frames import (
+    PADDING_BYTES,
+    TO_CLIENT,
+    ClientHello,
+    ClientRequest,
+    ClientWelcome,
+    Ping,
+    Pong,
+    Publish,
+)
 from mpreg_client.wire.outcomes import error_of
 from mpreg_client.write_order import HubClock
 from mpreg_core.api.identity import identify
@@ -187,7 +196,7 @@ class Link:
         frame = self._frames.encode(message)
         if self._out_bytes + len(frame) > OUTBOX_BYTES_MAX:
             full = f"{self._out_bytes} bytes wait to be sent to {self.hub} already"
-            if isinstance(message, Ask | Publish):
+            if isinstance(message, ClientRequest | Publish):
                 raise UnavailableError(f"{full}; retry when the send buffer has drained", where=self.hub)
             if self._out_bytes > 2 * OUTBOX_BYTES_MAX:
                 self._broken = full

@@ -7,7 +7,7 @@ from msgspec import Struct, structs
 
 from mpreg_client.link import Link
 from mpreg_client.runtime.timers import Deadlines, OneShot, one_shots
-from mpreg_client.wire.frames import Answer, Ask, Done, Publish
+from mpreg_client.wire.frames import Answer, ClientRequest, Done, Publish
 from mpreg_core.errors import MpregError, UnavailableError
 
 UNREAD_MAX = 1_000
@@ -57,7 +57,7 @@ class PendingCall:
 
 def _shortened(message: Struct, passed_ms: int) -> Struct:
     """Reduce a request's time budget by the time that it waited for a hub."""
-    if isinstance(message, Ask):
+    if isinstance(message, ClientRequest):
         return structs.replace(message, budget_ms=max(1, message.budget_ms - passed_ms))
     if isinstance(message, Publish):
         return structs.replace(message, wait_ms=max(0, message.wait_ms - passed_ms))

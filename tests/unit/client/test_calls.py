@@ -54,8 +54,8 @@ async def test_a_call_that_takes_too_long_or_is_called_off_ends_alone():
             start(calls, told, waits, f"c{number}", timeout_s=0.3 if number == 3 else 60.0)
         assert len(calls) == 20
         await anyio.wait_all_tasks_blocked()
-        calls.call_off("c7")
-        calls.call_off("nobody")
+        calls.cancel("c7")
+        calls.cancel("nobody")
         await told.all(1)
         assert told == {"c3": ("timeout", b"")}, "nobody waits for c7"
         assert {"c7"} <= set(ended) <= {"c3", "c7"}, "on a busy machine the time of c3 is up before it begins"
@@ -63,7 +63,7 @@ async def test_a_call_that_takes_too_long_or_is_called_off_ends_alone():
         await told.all(19)
         assert len(calls) == 0
         assert told["c0"] == ("", b'"c0"')
-        calls.call_off("c0")  # over already: its task must not be harmed
+        calls.cancel("c0")  # over already: its task must not be harmed
         start(calls, told, waits, "again")
         await told.all(20)
         assert told["again"][0] == ""
@@ -104,7 +104,7 @@ async def test_a_call_that_is_called_off_before_it_began_does_not_begin():
         calls = HandlerPool(tasks)
         start(calls, told, answers, "a")
         start(calls, told, answers, "b")
-        calls.call_off("a")
+        calls.cancel("a")
         await told.all(1)
         await anyio.wait_all_tasks_blocked()
         tasks.cancel_scope.cancel()
@@ -133,7 +133,7 @@ async def test_an_id_that_comes_again_while_its_first_handler_ends_is_a_call_of_
         tasks.start_soon(calls.run)
         start(calls, told, cleans_up, "a", timeout_s=50.0)
         await anyio.wait_all_tasks_blocked()
-        calls.call_off("a")
+        calls.cancel("a")
         start(calls, told, cleans_up, "a", timeout_s=50.0)
         await anyio.wait_all_tasks_blocked()
         start(calls, told, answers, "a", timeout_s=500.0)  # without a word that the one before is called off
@@ -244,7 +244,7 @@ async def test_a_handler_that_swallows_its_cancellation_leaves_no_dead_worker():
         calls = HandlerPool(tasks)
         start(calls, told, swallows, "a")
         await begun.wait()
-        calls.call_off("a")
+        calls.cancel("a")
         await anyio.wait_all_tasks_blocked()
         start(calls, told, answers, "b")
         await told.all(1)

@@ -14,8 +14,8 @@ from mpreg_client.link import BURST, BrokenLinkError, Link
 from mpreg_client.wire.frames import (
     FROM_CLIENT,
     Answer,
-    Ask,
     ClientHello,
+    ClientRequest,
     ClientWelcome,
     Handled,
     Offer,
@@ -141,7 +141,7 @@ async def test_a_hub_that_reads_late_gets_all_in_order_and_one_that_does_not_is_
         while link._out_bytes + 51_000 < OUTBOX_BYTES_MAX:
             link.put(message(count, 50_000))
             count += 1
-        for refused in (message(count, 100_000), Ask(count, "s", b"x" * 100_000, 1_000)):
+        for refused in (message(count, 100_000), ClientRequest(count, "s", b"x" * 100_000, 1_000)):
             with pytest.raises(UnavailableError, match="wait to be sent to hub already"):
                 link.put(refused)
         assert count * 50_000 > OUTBOX_BYTES_MAX

@@ -9,8 +9,8 @@ from mpreg_client import Client, RequestTimeoutError
 from mpreg_client.wire.frames import (
     FROM_CLIENT,
     Answer,
-    Ask,
     ClientHello,
+    ClientRequest,
     ClientWelcome,
     Done,
     MoveOn,
@@ -55,7 +55,7 @@ async def leave_if_asked(leaves, message, say):
     """The hub `one` sends its client away at the first question, and welcomes nobody after that."""
     if isinstance(message, ClientHello):
         await say(ClientWelcome("one", "unavailable" if leaves.is_set() else ""))
-    elif isinstance(message, Ask):
+    elif isinstance(message, ClientRequest):
         await say(MoveOn())
         leaves.set()
 
@@ -66,7 +66,7 @@ async def test_what_a_hub_that_is_about_to_stop_refuses_goes_to_the_next_one():
 
     async def one(message, say):
         await leave_if_asked(leaves, message, say)
-        if isinstance(message, Ask):
+        if isinstance(message, ClientRequest):
             await is_there.wait()
             await say(Answer(message.number, "unavailable", b"", "one", ("one",), "one is draining"))
 
@@ -75,7 +75,7 @@ async def test_what_a_hub_that_is_about_to_stop_refuses_goes_to_the_next_one():
             await leaves.wait()
             await say(ClientWelcome("two"))
             is_there.set()
-        elif isinstance(message, Ask):
+        elif isinstance(message, ClientRequest):
             await say(Answer(message.number, "", b"7", "two", ("two",)))
 
     with anyio.fail_after(20):
@@ -139,7 +139,7 @@ async def test_a_client_says_hello_again_only_to_a_hub_that_has_forgotten_it(is_
         if isinstance(message, ClientHello):
             hellos.append(message)
             await say(ClientWelcome("one"))
-        elif isinstance(message, Ask):
+        elif isinstance(message, ClientRequest):
             asked.append(message)
             await say(Pong(is_known or len(asked) > 1))
             if is_known or len(asked) > 1:

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import pytest
 
 from mpreg_client import pending_calls as waiting
-from mpreg_client.wire.frames import Ask, Done, Offer, Publish
+from mpreg_client.wire.frames import ClientRequest, Done, Offer, Publish
 
 
 def test_the_first_answer_to_a_call_counts():
@@ -21,7 +21,12 @@ def test_the_first_answer_to_a_call_counts():
 @pytest.mark.parametrize(
     ("message", "at_once", "after_3_s", "after_9_s"),
     [
-        (Ask(1, "s", b"1", 5_000), Ask(1, "s", b"1", 5_000), Ask(1, "s", b"1", 2_000), Ask(1, "s", b"1", 1)),
+        (
+            ClientRequest(1, "s", b"1", 5_000),
+            ClientRequest(1, "s", b"1", 5_000),
+            ClientRequest(1, "s", b"1", 2_000),
+            ClientRequest(1, "s", b"1", 1),
+        ),
         (
             Publish(1, "t", b"1", True, wait_ms=5_000),
             Publish(1, "t", b"1", True, wait_ms=5_000),

@@ -6,7 +6,7 @@ import pytest
 from msgspec import structs
 from played import FRAMES, FROM_NODE, HELLO, ME, TO_NODE, Desk
 
-from mpreg_client.wire.frames import Answer, Ask, Call, Forget, Handled, Offer
+from mpreg_client.wire.frames import Answer, Call, CancelRequest, ClientRequest, Handled, Offer
 from mpreg_core.api.identity import Identity
 from mpreg_core.contracts.events import Occurrence, RequestDone
 from mpreg_core.frames.codec import CLIENT_CHANNEL, FrameEncoder, decode_frame
@@ -52,7 +52,7 @@ class Hub(Desk):
     def warm(self, service="own"):
         """Send requests until one takes the fast path, and give where it went."""
         for number in (1, 2):
-            ((to, message),) = self.says(ME, Ask(number, service, b"1", 5000))
+            ((to, message),) = self.says(ME, ClientRequest(number, service, b"1", 5000))
         assert len(self.core.requests.young) == 1
         return to, message
 
@@ -84,10 +84,10 @@ def step(rng, number, sent):
     earlier, ms = number - rng.randrange(8), rng.choices([1, 350], [30, 1])[0]
     return rng.choices(
         [
-            lambda hub: hub.says(ME, Ask(number, service, b"1", 1500, is_idempotent)),
+            lambda hub: hub.says(ME, ClientRequest(number, service, b"1", 1500, is_idempotent)),
             lambda hub: hub.is_asked("r-us", frame),
             lambda hub: hub.passes(ms),
-            lambda hub: hub.says(ME, Forget(earlier)),
+            lambda hub: hub.says(ME, CancelRequest(earlier)),
             lambda hub: hub.is_asked("r-us", CancelFrame(f"r{earlier}")),
             lambda hub: hub.is_asked("r-us", structs.replace(frame, id=f"r{earlier}")),
         ],
@@ -158,7 +158,7 @@ def test_a_cached_route_gives_no_access(federation, role, expires_ms, code):
     session = hub.core.clients.sessions[ME]
     session.identity = Identity("eye", role, expires_ms)
     session.may_ask_until_ns = may_ask_until_ns(session.identity)
-    assert answers(hub.says(ME, Ask(3, "own", b"1", 5000))) == {3: (code, False)}
+    assert answers(hub.says(ME, ClientRequest(3, "own", b"1", 5000))) == {3: (code, False)}
 
 
 def test_a_hub_that_drains_finishes_its_requests_and_takes_no_more(federation):
@@ -166,12 +166,12 @@ def test_a_hub_that_drains_finishes_its_requests_and_takes_no_more(federation):
     server, call = hub.warm()
     hub.core.drain(hub.now_ns)
     assert len(hub.core.requests) == 2
-    assert answers(hub.says(ME, Ask(3, "own", b"1", 5000))) == {3: ("unavailable", False)}
+    assert answers(hub.says(ME, ClientRequest(3, "own", b"1", 5000))) == {3: ("unavailable", False)}
     assert answers(hub.says(server, Handled(call.call, "", b"2"))) == {2: ("", True)}
 
 
 def test_the_limit_of_a_host_counts_its_requests_too(federation, monkeypatch):
     monkeypatch.setattr("mpreg_node.features.requests.admission.REQUESTS_PENDING_MAX", 80)
     hub = Hub(federation)
-    done = hub.says(ME, *(Ask(number, "own", b"1", 5000) for number in range(50)))
+    done = hub.says(ME, *(ClientRequest(number, "own", b"1", 5000) for number in range(50)))
     assert answers(done) == dict.fromkeys(range(40, 50), ("overloaded", False))

@@ -53,7 +53,7 @@ class HandlerPool:
     def start(self, call: str, run: Run, timeout_s: float, ended: Ended) -> None:
         """Run a handler soon; after `timeout_s` its outcome is `timeout`."""
         if call in self._numbers:
-            self.call_off(call)
+            self.cancel(call)
         self._numbers[call] = self._number = number = self._number + 1
         self._scopes[number] = None
         self._deadlines.add(number, timeout_s)
@@ -68,7 +68,7 @@ class HandlerPool:
         else:
             self._tasks.start_soon(self._work)
 
-    def call_off(self, call: str) -> None:
+    def cancel(self, call: str) -> None:
         """Cancel a call: end its handler, or never start it. No result is reported."""
         number = self._numbers.pop(call, None)
         if number is not None:

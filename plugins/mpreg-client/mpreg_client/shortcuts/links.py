@@ -20,10 +20,10 @@ from mpreg_client.shortcuts.flow import LEASE_NS, Flow, Upstream
 from mpreg_client.shortcuts.keepalive import TICK_NS, Keepalive
 from mpreg_client.wire.frames import (
     Answer,
-    Ask,
+    CancelRequest,
+    ClientRequest,
     ClientWelcome,
     FindShortcut,
-    Forget,
     HubShare,
     InstanceScope,
     MoveOn,
@@ -192,8 +192,8 @@ class ClientShortcuts:
             return
         link.discard_at_close()
         for waiting in self._calls.of(link):
-            if waiting.again and isinstance(waiting.message, Ask):
-                link.put(Forget(waiting.message.number))  # it may still arrive
+            if waiting.again and isinstance(waiting.message, ClientRequest):
+                link.put(CancelRequest(waiting.message.number))  # it may still arrive
                 waiting.end(error_at(HUB_LOST, path.hub))
 
     def _retire(self, path: HubPath, trouble: str) -> None:

@@ -57,7 +57,7 @@ class ClientHello(Struct, frozen=True, array_like=True, tag=1):
     is_shortcut: bool = False
 
 
-class Ask(Struct, frozen=True, array_like=True, tag=2, gc=False):
+class ClientRequest(Struct, frozen=True, array_like=True, tag=2, gc=False):
     """A request; `Answer` follows within `budget_ms`. `trace` is the program's `traceparent`, if it has one.
 
     With a `scope`, the request takes a shortcut: the hub serves it from there, or refuses it at once.
@@ -142,7 +142,7 @@ class ClientWelcome(Struct, frozen=True, array_like=True, tag=8):
 
 
 class Answer(Struct, frozen=True, array_like=True, tag=9, gc=False):
-    """The outcome of an `Ask`, as `ReplyFrame` has it."""
+    """The outcome of a `ClientRequest`, as `ReplyFrame` has it."""
 
     number: int
     code: Name
@@ -204,13 +204,13 @@ class MoveOn(Struct, frozen=True, array_like=True, tag=14):
     """The node drains: finish the calls in flight, and connect elsewhere."""
 
 
-class Forget(Struct, frozen=True, array_like=True, tag=15):
+class CancelRequest(Struct, frozen=True, array_like=True, tag=15):
     """Client to hub: cancel a request."""
 
     number: int
 
 
-class CallOff(Struct, frozen=True, array_like=True, tag=16):
+class CancelCall(Struct, frozen=True, array_like=True, tag=16):
     """Hub to client: cancel a call."""
 
     call: Name
@@ -264,5 +264,5 @@ class ShortcutOffer(Struct, frozen=True, array_like=True, tag=20):
     needs_tls: bool = False
 
 
-FROM_CLIENT = (ClientHello, Ask, Offer, Handled, Publish, Subscribe, Ping, Forget, Took, FindShortcut)
-TO_CLIENT = (ClientWelcome, Answer, Call, Delivery, Done, Pong, MoveOn, CallOff, QueueDelivery, ShortcutOffer)
+FROM_CLIENT = (ClientHello, ClientRequest, Offer, Handled, Publish, Subscribe, Ping, CancelRequest, Took, FindShortcut)
+TO_CLIENT = (ClientWelcome, Answer, Call, Delivery, Done, Pong, MoveOn, CancelCall, QueueDelivery, ShortcutOffer)

@@ -12,7 +12,7 @@ from collections.abc import Hashable
 
 from msgspec import Struct, structs
 
-from mpreg_client.wire.frames import Answer, Ask, Call, Handled
+from mpreg_client.wire.frames import Answer, Call, ClientRequest, Handled
 from mpreg_client.wire.services import UNCOUNTED
 from mpreg_core.contracts.events import RequestDone
 from mpreg_core.frames.codec import CLIENT_CHANNEL
@@ -87,7 +87,7 @@ class Young(Struct, gc=False):
     started_ns: int
     deadline_ns: int
     caller: Caller
-    message: Ask | RequestFrame
+    message: ClientRequest | RequestFrame
     source: Endpoint
     client: ClientSession | None
     previous: NodeId = ""
@@ -116,14 +116,14 @@ class FastPath(Feature):
         self.due_ns = NEVER_NS
         self.timed = (self,)
         self.frames = {
-            CLIENTS: {Ask: self.on_ask, Handled: self.on_handled},
+            CLIENTS: {ClientRequest: self.on_ask, Handled: self.on_handled},
             REQUESTS: {RequestFrame: self.on_request, ReplyFrame: self.on_reply},
         }
         requests.young, requests.promote = self._young, self.promote
 
     # requests
 
-    def on_ask(self, name: str, source: Endpoint, ask: Ask) -> None:
+    def on_ask(self, name: str, source: Endpoint, ask: ClientRequest) -> None:
         """Handle a request of a client."""
         state, client = self._state, self._sessions.get(source)
         if client is not None and ask.target is None and state.now_ns + state.wall_offset_ns < client.may_ask_until_ns:
@@ -141,7 +141,7 @@ class FastPath(Feature):
     def on_request(self, previous: NodeId, source: Endpoint, it: RequestFrame) -> None:
         """Handle a request of another node."""
         state, requests = self._state, self._requests
-        is_plain = it.path and 0 < it.hops_left <= HOPS_MAX and not (it.route or it.is_retry or it.other_way)
+        is_plain = it.path and 0 < it.hops_left <= HOPS_MAX and not (it.route or it.is_retry or it.is_hedge)
         if it.id in self._young:
             self._promote(it.id)
         elif is_plain and state.id not in it.path and not requests.has_seen(it.id):
@@ -156,7 +156,7 @@ class FastPath(Feature):
         requests.on_request(previous, source, it)
 
     def _choose(
-        self, key: Hashable, message: Ask | RequestFrame, caller: Caller
+        self, key: Hashable, message: ClientRequest | RequestFrame, caller: Caller
     ) -> tuple[Route | None, Destination | None]:
         """Return the route and the destination of a request, if it may take the fast path."""
         state, size = self._state, len(message.payload)
@@ -194,8 +194,8 @@ class FastPath(Feature):
             health.turn = turn  # so `Requests` picks the same
         return route, destination
 
-    def _route(self, message: Ask | RequestFrame) -> Route | None:
-        if isinstance(message, Ask):
+    def _route(self, message: ClientRequest | RequestFrame) -> Route | None:
+        if isinstance(message, ClientRequest):
             frame = self._clients.frame_of("flow", message, "flow")
         else:
             frame = structs.replace(message, path=(*message.path, self._state.id))
@@ -278,7 +278,7 @@ class FastPath(Feature):
         else:
             server.heard_ns, it = state.now_ns, young.message
             self._succeed(handled.call, young)
-            if isinstance(it, Ask):
+            if isinstance(it, ClientRequest):
                 answer = Answer(it.number, "", handled.payload, state.id, self._path, "", True, 0, server.name)
                 self._answer(young, answer)
                 return
@@ -307,7 +307,7 @@ class FastPath(Feature):
             elif (stack := state.stacks.get(attempt.pool)) is not None:
                 stack.router.call("on_outcome", source, True, took_ns)
             self._succeed(reply.id, young)
-            if isinstance(it, Ask):
+            if isinstance(it, ClientRequest):
                 answer = Answer(it.number, "", reply.payload, reply.where, reply.path, "", True, 0, reply.instance)
                 self._answer(young, answer)
             else:
@@ -356,7 +356,7 @@ class FastPath(Feature):
         it, candidate, server = young.message, young.destination.candidate, young.destination.client
         host = young.source.host
         self._bytes -= len(it.payload)
-        if isinstance(it, Ask):
+        if isinstance(it, ClientRequest):
             assert young.client is not None
             frame, answer = self._clients.frame_of(request_id, it, young.client.name), self._clients.answering
             pending = PendingRequest(frame, young.deadline_ns, young.started_ns, None, answer(young.client, it), host)

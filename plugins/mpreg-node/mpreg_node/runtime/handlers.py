@@ -32,7 +32,7 @@ class Handlers:
         self._by_name: dict[str, Served] = {}
         self._checked = checked
         self._calls = HandlerPool(tasks)
-        self.run, self.abandon = self._calls.run, self._calls.call_off
+        self.run, self.abandon = self._calls.run, self._calls.cancel
         self.callers = callers or Callers()
         self.close = self.callers.close
 

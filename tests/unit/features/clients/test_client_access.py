@@ -5,7 +5,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from mpreg_client.wire.frames import Ask, ClientHello, Ping, Subscribe
+from mpreg_client.wire.frames import ClientHello, ClientRequest, Ping, Subscribe
 from mpreg_core.api.identity import Identity
 from mpreg_core.contracts.access import ANYBODY
 from mpreg_core.errors import ForbiddenError, MpregError, UnauthenticatedError
@@ -43,9 +43,9 @@ def test_a_client_begins_nothing_after_its_token_has_expired_and_may_still_ping(
         require(bill, Ping(), at(wall_ms))
         if is_expired:
             with pytest.raises(UnauthenticatedError, match="expired"):
-                require(bill, Ask(1, "s", b"1", 1), at(wall_ms))
+                require(bill, ClientRequest(1, "s", b"1", 1), at(wall_ms))
         else:
-            require(bill, Ask(1, "s", b"1", 1), at(wall_ms))
+            require(bill, ClientRequest(1, "s", b"1", 1), at(wall_ms))
 
 
 @pytest.fixture

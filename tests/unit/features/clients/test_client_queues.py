@@ -4,10 +4,10 @@ import pytest
 from played import HELLO, ME, OTHER
 
 from mpreg_client.wire.frames import (
-    CallOff,
+    CancelCall,
+    CancelRequest,
     Delivery,
     Done,
-    Forget,
     Handled,
     Ping,
     Publish,
@@ -153,10 +153,10 @@ def test_a_client_that_waits_no_longer_has_its_call_stopped(hub, how):
     hub.hears(ME, HELLO)
     ((_, call),) = hub.ask(ME, "slow")
     if how == "says so":
-        assert hub.hears(ME, Forget(8)) == []
-        told = hub.hears(ME, Forget(7))
+        assert hub.hears(ME, CancelRequest(8)) == []
+        told = hub.hears(ME, CancelRequest(7))
     else:
         told = hub.sent(hub.core.on_closed(hub.fed.world.now_ns, ME))
-    assert told == [(OTHER, CallOff(call.call))]
+    assert told == [(OTHER, CancelCall(call.call))]
     assert hub.hears(OTHER, Handled(call.call, "", b"1")) == []
     assert len(hub.core.requests) == 0

@@ -8,9 +8,9 @@ from played import FRAMES, HELLO, ME, OTHER, TO_NODE
 
 from mpreg_client.wire.frames import (
     Answer,
-    Ask,
     Call,
     ClientHello,
+    ClientRequest,
     ClientWelcome,
     Delivery,
     Done,
@@ -48,7 +48,7 @@ def test_a_client_says_hello_and_asks(hub):
     assert hub.ask(ME, "mpreg.echo") == []  # the node itself runs it
 
 
-@pytest.mark.parametrize("message", [Ask(1, "s", b"1", 100), Ping(), Offer(1, "s"), Publish(1, "t", b"1")])
+@pytest.mark.parametrize("message", [ClientRequest(1, "s", b"1", 100), Ping(), Offer(1, "s"), Publish(1, "t", b"1")])
 def test_who_did_not_say_hello_is_told_so_and_counted(hub, message):
     assert hub.hears(ME, message) == [(ME, Pong(False))]
     assert hub.core.state.counters["mpreg_client_strangers_total", ()] == 1
@@ -113,15 +113,15 @@ def test_where_tokens_are_wanted_it_is_the_token_that_counts_not_the_host(guarde
 
 MAY = {
     "viewer": {Subscribe},
-    "operator": {Subscribe, Ask, Offer, Publish},
-    "admin": {Subscribe, Ask, Offer, Publish},
+    "operator": {Subscribe, ClientRequest, Offer, Publish},
+    "admin": {Subscribe, ClientRequest, Offer, Publish},
 }
 
 
 @pytest.mark.parametrize("role", MAY)
 @pytest.mark.parametrize(
     "message",
-    [Ask(5, "s", b"1", budget_ms=0), Offer(5, "s"), Publish(5, "t", b"1"), Subscribe(5, "t")],
+    [ClientRequest(5, "s", b"1", budget_ms=0), Offer(5, "s"), Publish(5, "t", b"1"), Subscribe(5, "t")],
     ids=lambda m: type(m).__name__,
 )
 def test_what_a_client_may_say_depends_on_its_role(guarded, role, message):
@@ -178,7 +178,7 @@ def test_what_a_client_began_before_its_token_expired_may_end(guarded):
     ((_, theirs),) = guarded.ask(OTHER, "double", budget_ms=60_000)
     begun_ns = guarded.fed.world.now_ns
     assert guarded.to_clients(guarded.core.on_deadline(begun_ns + 21 * NS_PER_S)) == []
-    for message in (Ask(3, "double", b"1", 1000), Offer(3, "more"), Publish(3, "a", b"1"), Subscribe(3, "b")):
+    for message in (ClientRequest(3, "double", b"1", 1000), Offer(3, "more"), Publish(3, "a", b"1"), Subscribe(3, "b")):
         ((_, refused),) = guarded.hears(ME, message)
         assert refused.code == "unauthenticated"
     assert ME not in [to for to, _ in guarded.ask(OTHER, "double")], "it gets no more calls"
@@ -353,7 +353,7 @@ def test_a_call_says_all_that_its_handler_may_want_to_know(hub):
 def test_a_request_goes_on_with_all_that_its_client_said(hub, said, hedge_ms):
     hub.hears(ME, HELLO)
     hub.fed.world.run(1)
-    ask = Ask(7, "far", b"1", 900, idempotent=True, target="r-us", hedge_ms=said)
+    ask = ClientRequest(7, "far", b"1", 900, idempotent=True, target="r-us", hedge_ms=said)
     actions = hub.core.on_frames(hub.fed.world.now_ns, "routing", ME, [TO_NODE.encode(ask)])
     (sent,) = [each for each in actions if isinstance(each, Transmit)]
     frame = FRAMES.decode(decode_frame(sent.frame).body)
@@ -368,7 +368,7 @@ def test_a_request_goes_on_with_all_that_its_client_said(hub, said, hedge_ms):
 def test_a_client_may_send_the_largest_request_and_wait_for_the_longest_time(hub):
     hub.serves(OTHER, "double")
     hub.hears(ME, HELLO)
-    ask = Ask(7, "double", b"1" * REQUEST_BYTES_MAX, int(REQUEST_TIMEOUT_S_MAX * MS_PER_S))
+    ask = ClientRequest(7, "double", b"1" * REQUEST_BYTES_MAX, int(REQUEST_TIMEOUT_S_MAX * MS_PER_S))
     assert [to for to, _ in hub.hears(ME, ask)] == [OTHER]
 
 
@@ -585,9 +585,9 @@ def test_a_client_that_says_nothing_for_long_is_forgotten_and_one_that_pings_is_
         (Publish(1, "t", b"no json"), InvalidInputError.code),
         (Offer(1, "mpreg.echo"), InvalidInputError.code),
         (Offer(1, ""), InvalidInputError.code),
-        (Ask(1, "s", b"1", 0), InvalidInputError.code),
-        (Ask(1, "s", b"1", 10**9), InvalidInputError.code),
-        (Ask(1, "s", b"x" * (REQUEST_BYTES_MAX + 1), 100), InvalidInputError.code),
+        (ClientRequest(1, "s", b"1", 0), InvalidInputError.code),
+        (ClientRequest(1, "s", b"1", 10**9), InvalidInputError.code),
+        (ClientRequest(1, "s", b"x" * (REQUEST_BYTES_MAX + 1), 100), InvalidInputError.code),
     ],
 )
 def test_what_is_out_of_bounds_is_refused_with_its_code(hub, message, code):

@@ -316,7 +316,7 @@ def test_a_request_that_was_held_goes_a_second_way_as_long_after_the_first_one(d
     assert desk.later(HEDGE_MS - 1) == []
     ((second, frame),) = desk.later(1)
     assert {first, second} == {"a", "b"}
-    assert frame.other_way
+    assert frame.is_hedge
 
 
 def test_a_second_way_that_would_begin_after_the_time_is_up_delays_no_end(desk):

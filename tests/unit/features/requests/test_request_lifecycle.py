@@ -105,7 +105,7 @@ def test_a_request_that_comes_again_while_it_runs_does_not_run_twice_and_who_ask
 
 def test_the_second_way_of_a_hedged_request_is_to_end_at_another_place(desk):
     desk.is_asked("a", arriving())
-    refused = desk.is_asked("b", arriving(path=("b",), other_way=True))
+    refused = desk.is_asked("b", arriving(path=("b",), is_hedge=True))
     assert [(to, reply.code, reply.delivered) for to, reply in refused] == [("b", "no_route", False)]
     assert [to for to, _ in desk.does(lambda requests: requests.on_handled("x", "", b"2", ""))] == ["a"]
 
@@ -113,10 +113,10 @@ def test_the_second_way_of_a_hedged_request_is_to_end_at_another_place(desk):
 def test_the_second_way_says_that_it_is_one(desk):
     _, _, second = desk.asks(idempotent=True, hedge_ns=50 * NS_PER_MS)
     ((to, frame),) = desk.later(60)
-    assert (to, frame.other_way) == (second, True)
+    assert (to, frame.is_hedge) == (second, True)
     for is_second in (False, True):
-        ((_, sent),) = desk.is_asked("r-us", arriving(id=f"{is_second}", service="pay", other_way=is_second))
-        assert sent.other_way == is_second, "and so does each node on its way"
+        ((_, sent),) = desk.is_asked("r-us", arriving(id=f"{is_second}", service="pay", is_hedge=is_second))
+        assert sent.is_hedge == is_second, "and so does each node on its way"
 
 
 @pytest.fixture

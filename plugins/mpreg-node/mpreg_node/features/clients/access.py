@@ -4,7 +4,7 @@ from ipaddress import ip_address
 
 from msgspec import Struct
 
-from mpreg_client.wire.frames import Ask, ClientHello, FindShortcut, Offer, Publish, Subscribe
+from mpreg_client.wire.frames import ClientHello, ClientRequest, FindShortcut, Offer, Publish, Subscribe
 from mpreg_client.wire.services import READS
 from mpreg_core.api.identity import ROLES, Identity, Role
 from mpreg_core.contracts.access import ANYBODY
@@ -22,7 +22,7 @@ from mpreg_core.units import MS_PER_S, NEVER_NS, NS_PER_MS
 from mpreg_node.kernel.state import NodeState
 
 _REQUIRED_ROLES: dict[type[Struct], tuple[Role, str]] = {
-    Ask: ("operator", "calling a service"),
+    ClientRequest: ("operator", "calling a service"),
     FindShortcut: ("operator", "calling a service"),
     Offer: ("operator", "serving"),
     Publish: ("operator", "publishing"),
@@ -62,7 +62,7 @@ def _identify(state: NodeState, source: Endpoint, token: str) -> Identity:
     return ANYBODY
 
 
-def check_request(state: NodeState, ask: Ask) -> None:
+def check_request(state: NodeState, ask: ClientRequest) -> None:
     """Raise the `MpregError` to refuse a request with."""
     if state.refuses(ask.service):
         raise state.refusal()
@@ -77,7 +77,7 @@ def require(identity: Identity, message: Struct, state: NodeState) -> None:
     required = _REQUIRED_ROLES.get(type(message))
     if required is None:
         return
-    if isinstance(message, Ask) and message.service in READS:
+    if isinstance(message, ClientRequest) and message.service in READS:
         required = ("viewer", "reading")
     elif isinstance(message, Subscribe) and message.queue:
         required = ("operator", "subscribing with a queue")  # it takes work from the others
@@ -88,7 +88,7 @@ def require(identity: Identity, message: Struct, state: NodeState) -> None:
 
 def may_ask_until_ns(identity: Identity) -> int:
     """Return the wall-clock time until which `require` lets a client call services."""
-    if ROLES.index(identity.role) < ROLES.index(_REQUIRED_ROLES[Ask][0]):
+    if ROLES.index(identity.role) < ROLES.index(_REQUIRED_ROLES[ClientRequest][0]):
         return 0
     return identity.expires_ms * NS_PER_MS or NEVER_NS
 

@@ -13,13 +13,13 @@ from mpreg_client.wire.frames import (
     FROM_CLIENT,
     TO_CLIENT,
     Answer,
-    Ask,
     Call,
+    CancelRequest,
     ClientHello,
+    ClientRequest,
     ClientWelcome,
     Done,
     FindShortcut,
-    Forget,
     Handled,
     MoveOn,
     Offer,
@@ -89,7 +89,7 @@ class Clients(Feature):
         self._round = Round(state, lambda: CHECK_NS, self._check_sessions)
         self.timed = (self._round,)
         self._handlers: dict[type[Struct], Callable[[ClientSession, Any], None]] = {
-            Ask: self._on_request,
+            ClientRequest: self._on_request,
             Handled: self._on_handled,
             Offer: self._on_offer,
             Publish: self.subscriptions.on_publish,
@@ -97,7 +97,7 @@ class Clients(Feature):
             Took: self.subscriptions.on_took,
             FindShortcut: self.offers.on_find,
             Ping: lambda session, _: send_to_client(state, session.source, Pong()),
-            Forget: self._on_forget,
+            CancelRequest: self._on_cancel,
         }
         self.frames = {CLIENTS: dict.fromkeys(FROM_CLIENT, self.on_message)}
         self.events = {
@@ -134,7 +134,7 @@ class Clients(Feature):
             self._state.count("mpreg_clients_forbidden_total")
         number: int = message.number  # type: ignore[attr-defined]
         refusal: Struct = Done(number, error.code, error.message)
-        if isinstance(message, Ask):
+        if isinstance(message, ClientRequest):
             me, retry_after_ms = self._state.id, round(error.retry_after_s * MS_PER_S)
             refusal = Answer(number, error.code, b"", me, (me,), error.message, retry_after_ms=retry_after_ms)
         send_to_client(self._state, session.source, refusal)
@@ -160,14 +160,14 @@ class Clients(Feature):
         welcome = ClientWelcome(state.id, default_scope=state.default_scope, has_shortcuts=True, wall_ms=state.wall_ms)
         send_to_client(state, source, welcome)
 
-    def _on_request(self, session: ClientSession, ask: Ask) -> None:
+    def _on_request(self, session: ClientSession, ask: ClientRequest) -> None:
         check_request(self._state, ask)
         frame = self.frame_of(self._requests.new_id(), ask, session.name)
         self._requests.begin(frame, self.answering(session, ask), ask.budget_ms * NS_PER_MS, session.source.host)
         if self._requests.is_open(frame.id):
             session.asked[ask.number] = frame.id
 
-    def frame_of(self, request_id: str, ask: Ask, client: str) -> RequestFrame:
+    def frame_of(self, request_id: str, ask: ClientRequest, client: str) -> RequestFrame:
         """Return a client's request as it begins at this node."""
         me, scope = self._state.id, ask.scope
         node, cluster = self._registry.split_target(ask.target, ask.service)
@@ -184,7 +184,7 @@ class Clients(Feature):
             frame, node=me if scope.is_here else None, hub=me, served_in=scope.region, zone=scope.zone
         )
 
-    def answering(self, session: ClientSession, ask: Ask) -> Callable[[Outcome], None]:
+    def answering(self, session: ClientSession, ask: ClientRequest) -> Callable[[Outcome], None]:
         """Return the callback for the outcome of a client's request."""
         number = ask.number
 
@@ -195,10 +195,10 @@ class Clients(Feature):
 
         return answered
 
-    def _on_forget(self, session: ClientSession, forget: Forget) -> None:
-        if forget.number not in session.asked:
+    def _on_cancel(self, session: ClientSession, cancel: CancelRequest) -> None:
+        if cancel.number not in session.asked:
             self._requests.promote()
-        self._requests.cancel(session.asked.pop(forget.number, ""))
+        self._requests.cancel(session.asked.pop(cancel.number, ""))
 
     def _on_handled(self, session: ClientSession, outcome: Handled) -> None:
         """Handle the result of a call. It counts only from the client that was called."""

@@ -1,6 +1,6 @@
 """Services of clients: each client is an instance of the services that it offers, and runs their calls."""
 
-from mpreg_client.wire.frames import Call, CallOff
+from mpreg_client.wire.frames import Call, CancelCall
 from mpreg_core.errors import OverloadedError
 from mpreg_core.limits import SERVICES_PER_CLUSTER_MAX
 from mpreg_core.units import NS_PER_MS
@@ -62,7 +62,7 @@ class ClientServices(ClientHandlers):
         session = self._runs.get(call)
         if session is not None:
             self.finish(call)
-            send_to_client(self._state, session.source, CallOff(call))
+            send_to_client(self._state, session.source, CancelCall(call))
 
     def finish(self, call: str) -> None:
         session = self._runs.pop(call, None)

@@ -118,7 +118,7 @@ class Dispatcher:
             frame,
             budget_ms=(pending.deadline_ns - now_ns) // NS_PER_MS,
             hedge_ms=pending.hedge_ms if is_to_hub else 0,
-            other_way=frame.other_way or bool(pending.attempts),
+            is_hedge=frame.is_hedge or bool(pending.attempts),
             is_retry=frame.is_retry or pending.error is not None,
         )
         expires_ns = self._acquire(pending, candidate)
@@ -132,7 +132,7 @@ class Dispatcher:
         The candidate does not count as tried, so the next attempt may reach it along the tree.
         """
         state, frame = self._state, pending.frame
-        is_first_try = not (pending.tried or pending.holds or frame.is_retry or frame.other_way) and not pending.failed
+        is_first_try = not (pending.tried or pending.holds or frame.is_retry or frame.is_hedge) and not pending.failed
         if not is_first_try or frame.hedge_ms or frame.service.startswith(INTERNAL):
             return False
         picked = self._shortcuts.pick(hop, frame.path)

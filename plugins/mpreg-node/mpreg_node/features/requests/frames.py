@@ -28,7 +28,7 @@ class RequestFrame(Struct, frozen=True, array_like=True, tag=1, kw_only=True, gc
     - `node`, `cluster`, `hub` and `region` narrow the target. `climb` instead targets the nearest member of the global
       or regional pool above.
     - `hedge_ms` is the delay after which the node that knows the candidates hedges an idempotent request; 0 is never.
-    - `other_way` marks the hedged request. A node that already has the request refuses it, because it must reach
+    - `is_hedge` marks the hedged request. A node that already has the request refuses it, because it must reach
       another instance.
     - `client` names the calling client of the first node. `trace` is its `traceparent` (W3C Trace Context), or empty.
     - `served_in` is the region to try first, by the service's failover policy or the caller's own. None means the
@@ -54,7 +54,7 @@ class RequestFrame(Struct, frozen=True, array_like=True, tag=1, kw_only=True, gc
     climb: PoolTier | None = None
     policy: Policy = "optimal"
     hedge_ms: int = 0
-    other_way: bool = False
+    is_hedge: bool = False
     client: Name = ""
     trace: Name = ""
     served_in: Name | None = None

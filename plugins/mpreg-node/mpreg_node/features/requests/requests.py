@@ -224,7 +224,7 @@ class Requests(Feature):
         """
         if known.previous is None or self._state.id in frame.path:
             return False
-        return known.previous == source or not frame.other_way
+        return known.previous == source or not frame.is_hedge
 
     def on_reply(self, source: NodeId, reply: ReplyFrame) -> None:
         """Handle a reply. It counts only from a node with an open attempt."""
