@@ -1,4 +1,4 @@
-"""Programs that we did not write, against a federation of two regions. Their configurations are those of the page."""
+"""Programs that we did not write, against a federation of two regions. Their configurations are those of the docs."""
 
 import json
 import os
@@ -27,7 +27,7 @@ pytestmark = [
     pytest.mark.skipif(sys.platform != "linux", reason="only Linux has more loopback addresses than one"),
 ]
 
-PAGE = (Path(__file__).parents[2] / "docs" / "any-language.md").read_text()
+PAGES = "".join((Path(__file__).parents[2] / "docs" / page).read_text() for page in ("dns.md", "consul.md"))
 SOURCES = {
     "dig": "Debian: bind9-dnsutils",
     "nginx": "Debian: nginx-light",
@@ -80,7 +80,7 @@ def web(hubs):
             getattr(hubs, name[:2]).ask("DELETE", f"/api/registry/clusters/{name}")
 
         def printed(heading):
-            block = re.search(rf"^### {heading}\n.*?^```\w+\n(.*?)^```", PAGE, re.DOTALL | re.MULTILINE)[1]
+            block = re.search(rf"^## {heading}\n.*?^```\w+\n(.*?)^```", PAGES, re.DOTALL | re.MULTILINE)[1]
             ports = {"8600": hubs.dns, "8500": hubs.consul, "9000": port}
             return re.sub(r":(8600|8500|9000)", lambda found: f":{ports[found[1]]}", block)
 

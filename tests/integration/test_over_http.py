@@ -246,7 +246,7 @@ def test_nodes_are_listed_for_prometheus(hubs):
 @pytest.mark.slow
 @pytest.mark.skipif(shutil.which("prometheus") is None, reason="needs Prometheus: apt-get install prometheus")
 def test_prometheus_follows_nodes_and_instances(hubs, tmp_path, module_tools):
-    page = (ROOT / "docs/any-language.md").read_text()
+    page = (ROOT / "docs/MONITORING.md").read_text()
     jobs = next(block for block in re.findall(r"```text\n(.*?)```", page, re.DOTALL) if "http_sd_configs" in block)
     jobs = jobs.replace("127.0.0.1:8080", at(hubs["g"], "listen_port")).replace("15s", "1s")
     (tmp_path / "config").write_text("global: {scrape_interval: 1s}\n" + jobs)
