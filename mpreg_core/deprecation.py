@@ -1,6 +1,6 @@
 """Deprecated import paths: they keep working, with a `DeprecationWarning` that names the new path.
 
-Each distribution has one table, `ALIASES` in its `aliases.py`, and registers it in the entry point group
+Each distribution has one table, `ALIASES` in its module `aliases`, and registers it in the entry point group
 `mpreg.aliases`. The table belongs to the distribution that has the new name. So the core finds the node's names through
 the node's entry point, and never imports upward. A key is a module, `old.module`, or a name in one, `old.module:Name`.
 Its value has the same form. The tables load when an import would otherwise fail.
@@ -58,6 +58,9 @@ def forward(module: ModuleType) -> None:
     old = module.__name__
     if old in aliases():
         _warn(old, aliases()[old])
+        if old.endswith(".plugin"):  # an installed entry point may name it, and pluggy does not call `__getattr__`
+            new = vars(import_module(aliases()[old]))
+            vars(module).update({name: hook for name, hook in new.items() if name.startswith("mpreg_")})
     vars(module).setdefault("__file__", __file__)
     vars(module).update(__path__=[], __getattr__=partial(_attribute, old), __dir__=partial(_exports, old))
 

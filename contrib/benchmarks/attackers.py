@@ -20,7 +20,7 @@ from mpreg_core.frames.codec import encode_body, encode_frame
 from mpreg_core.frames.framing import stream_batches
 from mpreg_gossip_epidemic.messages import Carried, News
 from mpreg_node.features.messages.records import INTEREST, InterestRecord
-from mpreg_node.features.notices import notice_item
+from mpreg_node.features.shared.notices import notice_item
 from mpreg_node.kernel.frames import Hello
 from mpreg_node.kernel.item_store import make_item
 from mpreg_node.kernel.pool_stack import member_item

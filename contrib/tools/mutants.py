@@ -36,14 +36,25 @@ NODE = "plugins/mpreg-node/mpreg_node"
 WHOLE_NODES = "tests/unit/[fk]*"  # `kernel` and `features`: the tests of both run whole nodes
 # Folder or file -> its tests. Only these and `SWARM` count. The first match holds.
 PARTS = {
-    f"{NODE}/features/swap": "tests/sim/test_swap.py",
-    **{f"{NODE}/features/{name}": f"tests/unit/features/{name}" for name in ("backup", "locks", "operations")},
+    **{f"{NODE}/{half}/swap": "tests/sim/test_swap.py" for half in ("features", "builtin")},
+    **{
+        f"{NODE}/{half}/{name}": f"tests/unit/features/{name}"
+        for half in ("features", "builtin")
+        for name in ("backup", "locks", "operations")
+    },
+    f"{NODE}/features/probes/health.py": "tests/unit/observe",
+    f"{NODE}/compat/configuration.py": "tests/unit/[cd][oi]*",  # `config` and `discovery`
+    f"{NODE}/compat": "tests/unit/[af]*",
+    f"{NODE}/wire/directory_rows.py": WHOLE_NODES,
+    f"{NODE}/plugins/resolve.py": "tests/unit/config",
+    f"{NODE}/kernel/journal.py": "tests/unit/[fkrs]*",
+    f"{NODE}/features/shared/journaled_store.py": "tests/unit/[fkrs]*",
     f"{NODE}/kernel": WHOLE_NODES,
     f"{NODE}/features": WHOLE_NODES,
     f"{NODE}/security/jwt.py": "tests/unit/tokens",
     f"{NODE}/security/token_files.py": "tests/unit/tokens",
     **{f"{NODE}/{name}": f"tests/unit/{name}" for name in ("config", "crdt", "observe", "runtime", "security", "wire")},
-    f"{NODE}/storage": "tests/unit/[fkrs]*",  # its pure half runs in whole nodes
+    f"{NODE}/storage": "tests/unit/[rs]*",
     f"{NODE}/plugins": "tests/unit/discovery",
     f"{NODE}/api": "tests/unit/[af]*",  # a node's views of requests and clusters are tested beside those features
     "plugins/mpreg-client": "tests/unit/client",

@@ -10,9 +10,9 @@ import pytest
 
 from mpreg_node.assembly import parts_of
 from mpreg_node.config.load import read_config
-from mpreg_node.config.resolve import resolve
 from mpreg_node.kernel.bindings import PartsOf
 from mpreg_node.plugins.discovery import load_plugins
+from mpreg_node.plugins.resolve import resolve
 
 GROSS = 5.0
 """A median of this many times its goal fails. It is wide because the machine may be busy. Test names state it: `5x`."""

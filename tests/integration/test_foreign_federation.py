@@ -7,9 +7,9 @@ import pytest
 
 from mpreg_node.assembly import parts_of
 from mpreg_node.config.load import read_config
-from mpreg_node.config.resolve import resolve
 from mpreg_node.kernel.bindings import NodeSettings
 from mpreg_node.plugins.discovery import load_plugins
+from mpreg_node.plugins.resolve import resolve
 from mpreg_testkit import World
 from mpreg_testkit.sim.world import address_of
 

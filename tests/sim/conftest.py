@@ -10,11 +10,11 @@ from seeds import IS_DEEP
 
 from mpreg_node.assembly import parts_of
 from mpreg_node.config.load import read_config
-from mpreg_node.config.resolve import resolve
 from mpreg_node.features.node_core import NodeCore
 from mpreg_node.features.spec import FeatureSpec
 from mpreg_node.kernel.bindings import PartsOf
 from mpreg_node.plugins.discovery import load_plugins
+from mpreg_node.plugins.resolve import resolve
 from mpreg_testkit import Faults, World, core_with
 
 COMBINATIONS = {

@@ -20,13 +20,13 @@ from mpreg_core.contracts.gossip import Item
 from mpreg_core.contracts.members import Address, Member
 from mpreg_core.frames.codec import encode_body, encode_frame
 from mpreg_core.names import Endpoint
-from mpreg_node.features.hierarchy import HUB
 from mpreg_node.features.messages.records import INTEREST, MESSAGE, InterestRecord, MessageRecord
 from mpreg_node.features.operations.census import CENSUS, CensusNotice
 from mpreg_node.features.operations.findings import FINDING, FindingsNotice
 from mpreg_node.features.operations.spread import PROBE, ProbeRecord
 from mpreg_node.features.registry.registry import CLUSTER, ClusterRecord
 from mpreg_node.features.state.replication import STATE
+from mpreg_node.features.topology.hierarchy import HUB
 from mpreg_node.kernel.item_store import make_stamp
 from mpreg_node.kernel.pool_stack import member_item
 from mpreg_node.wire.channels import CONTROL_CHANNEL

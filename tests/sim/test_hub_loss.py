@@ -7,8 +7,8 @@ import pytest
 from mpreg_core.contracts.events import MemberChanged, ParentChanged
 from mpreg_core.units import NS_PER_S
 from mpreg_node.api.views import NodeViews
-from mpreg_node.features import failback as homing
-from mpreg_node.observe.health import Observed, assess
+from mpreg_node.features.failover import failback as homing
+from mpreg_node.features.probes.health import Observed, assess
 from mpreg_testkit import Fleet, installed_parts
 from mpreg_testkit.sim.world import address_of
 

@@ -10,12 +10,12 @@ from mpreg_core.api.node import HealthReport
 from mpreg_core.contracts.events import Published
 from mpreg_core.errors import NoReceiversError, OverloadedError
 from mpreg_core.limits import INTEREST_GROUPS_MAX, INTEREST_PATTERNS_MAX
-from mpreg_node.features import tables
 from mpreg_node.features.messages import propagation, queries, subscribers, unclaimed
 from mpreg_node.features.messages import spool as kept
 from mpreg_node.features.messages import store_and_forward as custody
 from mpreg_node.features.messages.unclaimed import Taken
 from mpreg_node.features.node_core import NodeCore
+from mpreg_node.features.shared import tables
 from mpreg_node.kernel.events import Examined
 from mpreg_node.kernel.state import CORE_PROTOCOL
 from mpreg_node.wire.channels import CONTROL_CHANNEL, TABLE_CHANNEL

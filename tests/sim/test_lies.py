@@ -9,10 +9,10 @@ from mpreg_core.api.clusters import Cluster
 from mpreg_core.contracts.events import Published
 from mpreg_core.limits import CLOCK_AHEAD_MS_MAX
 from mpreg_node.crdt.registers import Decision
-from mpreg_node.features.hierarchy import hub_item
 from mpreg_node.features.messages.records import INTEREST, InterestRecord
-from mpreg_node.features.notices import notice_item
 from mpreg_node.features.registry.registry import ClusterRecord, cluster_item
+from mpreg_node.features.shared.notices import notice_item
+from mpreg_node.features.topology.hierarchy import hub_item
 from mpreg_node.wire.hub_summary import HubSummary
 from mpreg_testkit.sim.world import address_of
 

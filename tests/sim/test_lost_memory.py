@@ -11,8 +11,8 @@ from seeds import seeds
 from mpreg_core import Scope
 from mpreg_core.units import NS_PER_S
 from mpreg_node.api.vitals import _quorum
+from mpreg_node.features.probes.health import Quorum
 from mpreg_node.features.state.decisions import DecisionMade, ReadReady
-from mpreg_node.observe.health import Quorum
 from mpreg_testkit import Fleet, installed_parts
 from mpreg_testkit.sim.fleet import region_name
 from mpreg_testkit.sim.world import address_of

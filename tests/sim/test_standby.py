@@ -6,7 +6,7 @@ from mpreg_core.contracts.events import SuccessionChanged
 from mpreg_node.crdt.keys import full_key
 from mpreg_node.crdt.registers import Decision
 from mpreg_node.crdt.version import DECIDED_AHEAD_MS_MAX, Version, encode
-from mpreg_node.features.standby.succession import LEAD_KEY
+from mpreg_node.features.failover.succession import LEAD_KEY
 from mpreg_node.features.state.replication import state_item
 from mpreg_testkit import Fleet, installed_parts
 

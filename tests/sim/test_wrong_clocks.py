@@ -6,10 +6,10 @@ from msgspec import msgpack
 from mpreg_core.api.node import HealthReport
 from mpreg_node.crdt.keys import full_key
 from mpreg_node.crdt.store import StateStore
+from mpreg_node.features.shared.journaled_store import STATE_JOURNAL
 from mpreg_node.features.state import clock
 from mpreg_node.features.state.leases import GRACE_MS
 from mpreg_node.kernel.events import Examined
-from mpreg_node.storage.journaled_store import STATE_JOURNAL
 
 pytestmark = pytest.mark.usefixtures("replays")
 

@@ -10,9 +10,9 @@ from random import Random
 from mpreg_core.units import ns, seconds
 from mpreg_node.api.views import NodeViews
 from mpreg_node.api.vitals import observed_in
+from mpreg_node.features.probes.health import assess
 from mpreg_node.features.state.decisions import ReadReady
 from mpreg_node.kernel.events import Examined
-from mpreg_node.observe.health import assess
 from mpreg_testkit import KINDS, Fleet, parse_faults
 from mpreg_testkit.sim.faults import targets_of
 

@@ -8,10 +8,10 @@ from typing import Any
 from mpreg_core import NS_PER_S, Json
 from mpreg_node.assembly import parts_of
 from mpreg_node.config.load import read_config
-from mpreg_node.config.resolve import resolve
 from mpreg_node.features.state.decisions import ReadReady
 from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_node.plugins.discovery import load_plugins
+from mpreg_node.plugins.resolve import resolve
 from mpreg_testkit import Fleet
 from mpreg_testkit.sim.world import address_of
 

@@ -8,6 +8,8 @@ from pathlib import Path
 import pytest
 
 from mpreg_core.deprecation import aliases
+from mpreg_node.features.spec import BUILT_IN, FeatureSpec
+from mpreg_node.plugins.discovery import load_plugins
 
 ROOT = Path(__file__).resolve().parents[2]
 NAMES = [(old, new) for old, new in aliases().items() if ":" in old]
@@ -92,3 +94,10 @@ def test_without_the_node_its_old_name_says_what_to_install(monkeypatch):
     monkeypatch.setattr("mpreg_core.deprecation.aliases", dict)
     with pytest.raises(ImportError, match="install the distribution mpreg-node"):
         from mpreg_core import Node  # noqa: F401
+
+
+@pytest.mark.filterwarnings("ignore::DeprecationWarning")
+@pytest.mark.parametrize("name", BUILT_IN)
+def test_an_editable_install_keeps_its_plugins_after_a_pull(name):
+    plugins = load_plugins(entry_points=[], extra=[(name, import_module(f"mpreg_node.features.{name}.plugin"))])
+    assert [spec.name for spec in plugins.of(FeatureSpec)] == [name]

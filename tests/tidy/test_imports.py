@@ -1,6 +1,6 @@
 """Imports run one way: core < client < node < optional parts < `mpreg`.
 
-Inside the node: kernel < features < runtime < api.
+Inside the node: kernel < features < runtime < api < builtin. All up to `features` is pure.
 
 The rules are tables, the checkers are functions from source text to complaints. So each rule is shown to bite on a
 planted violation before it is asked about the tree.
@@ -41,23 +41,33 @@ PURE_LAYERS = (
     ("mpreg_core", "mpreg_core.toolbox"),
     below("mpreg_client", "arguments cluster_checks shortcuts.flow shortcuts.keepalive trie wire"),
     node("wire __version__"),
-    node("storage.journal kernel"),
-    node("storage.journaled_store"),
-    features("bounded_cache hierarchy notices tables"),  # several features need these
+    node("kernel"),
+    node("crdt"),
+    node("compat"),
+    below("mpreg_node.config", "decode placeholders problems quantities redact"),  # a swap decodes options
+    features("shared"),
+    features("topology"),
     features("registry messages"),
     features("requests"),
-    node("crdt"),
     features("state clients"),
-    features("standby"),
-    node("features"),  # the node with all of them
+    features("failover probes"),
+    features("fast_path identity"),
+    features("spec"),
+    features("node_core backup locks operations swap"),
+    node("features"),
 )
 IMPURE_LAYERS = (
     below("mpreg_core", "sockets"),
     ("mpreg_client",),
-    node("config plugins aliases"),
-    node("runtime storage security observe"),
-    ("mpreg_node", *node("api assembly plan")),
-    features("backup locks operations swap"),  # plugins of the node
+    node("config storage"),
+    node("plugins observe"),
+    node("security"),
+    node("runtime"),
+    node("plan"),
+    node("assembly"),
+    ("mpreg_node", *node("api")),
+    node("builtin"),
+    node("aliases"),
 )
 LEVEL = {name: level for level, names in enumerate((*PURE_LAYERS, *IMPURE_LAYERS)) for name in names}
 PACKAGES = ("mpreg_core", "mpreg_client", "mpreg_node")
@@ -65,7 +75,7 @@ PACKAGES = ("mpreg_core", "mpreg_client", "mpreg_node")
 
 IMPURE = {"anyio", "asyncio", "logging", "os", "random", "secrets", "socket", "threading", "time", "uuid"}
 # Machines are handed their random generator; only the modules that hand it on may name its type.
-PURE_EXCEPT = {"random.Random": {"mpreg_core.contracts", "mpreg_node.kernel"}}
+PURE_EXCEPT = {"random.Random": {"mpreg_core.contracts", "mpreg_node.kernel", "mpreg_node.features.locks"}}
 
 # The list of what is public is mpreg_core/__init__.pyi; this file has none of its own.
 PUBLIC_NAMES = {"__version__", *mpreg_core._HOME}
@@ -134,7 +144,7 @@ def part_of(name: str) -> str:
 def layer_complaints(source: str, module: str, *, is_package: bool = False) -> list[str]:
     """What a module of the core, the client or the node imports against the rules."""
     part = part_of(module)
-    if part == "mpreg_node" != module:
+    if part in ("mpreg_node", "mpreg_node.features") and part != module:
         return [f"{module} has no layer; give it one"]
     is_pure = LEVEL[part] < len(PURE_LAYERS)
     complaints = []
@@ -148,6 +158,9 @@ def layer_complaints(source: str, module: str, *, is_package: bool = False) -> l
             complaints.append(f"{where}: {part} never imports a plugin, got {name}")
         elif is_pure and root in IMPURE and not found.for_types and part not in PURE_EXCEPT.get(name, ()):
             complaints.append(f"{where}: {part} is pure, it may not import {name}; effects go out, time comes in")
+    if is_pure and part.startswith("mpreg_node"):  # the core's contracts declare async methods
+        coroutines = (each for each in ast.walk(ast.parse(source)) if isinstance(each, ast.AsyncFunctionDef))
+        complaints += [f"{module}:{each.lineno}: {part} is pure, {each.name} may not be async" for each in coroutines]
     return complaints
 
 
@@ -200,8 +213,8 @@ def plugin_complaints(source: str, module: str, *, is_package: bool = False, is_
         ("mpreg_node.runtime.driver", "import mpreg_testkit", "never imports a plugin"),
         ("mpreg_node.plan", "from mpreg.production import ProductionNode", "never imports a plugin"),
         ("mpreg_node.kernel.join", "from mpreg_node.storage.wal import make_folder", "a layer above"),
-        ("mpreg_node.storage.journal", "import os", "pure"),
-        ("mpreg_node.storage.journaled_store", "import time", "pure"),
+        ("mpreg_node.kernel.journal", "import os", "pure"),
+        ("mpreg_node.features.shared.journaled_store", "import time", "pure"),
         ("mpreg_node.kernel.join", "import time", "pure"),
         ("mpreg_node.kernel.join", "import os.path", "pure"),
         ("mpreg_node.crdt.store", "from random import Random", "pure"),
@@ -211,6 +224,11 @@ def plugin_complaints(source: str, module: str, *, is_package: bool = False, is_
         ("mpreg_core.contracts.strategy", "from random import randint", "pure"),
         ("mpreg_core.toolbox.timers", "import time", "pure"),
         ("mpreg_client.wire.frames", "import time", "pure"),
+        ("mpreg_node.features.locks.leases", "async def renew(): ...", "pure"),
+        ("mpreg_node.features.locks.leases", "from mpreg_node import FeatureContext", "a layer above"),
+        ("mpreg_node.features.swap.feature", "if TYPE_CHECKING:\n    import mpreg_node.plan", "a layer above"),
+        ("mpreg_node.api.node", "from mpreg_node.aliases import ALIASES", "a layer above"),
+        ("mpreg_node.features.loose_file", "", "has no layer"),
         ("mpreg_node.helpers.text", "", "has no layer"),
     ],
 )

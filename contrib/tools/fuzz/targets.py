@@ -32,8 +32,8 @@ from mpreg_gossip_epidemic.codec import unpack
 from mpreg_gossip_epidemic.messages import Packed
 from mpreg_node.config.load import load_config
 from mpreg_node.config.problems import ConfigProblems
-from mpreg_node.config.resolve import resolve
 from mpreg_node.plugins.discovery import load_plugins
+from mpreg_node.plugins.resolve import resolve
 from mpreg_node.security.datagram_cipher import CHALLENGE, FRAME, RESPONSE, DatagramCipher
 from mpreg_node.security.jwt import Tokens
 from mpreg_node.storage.wal import WriteAheadLog

@@ -1,8 +1,7 @@
 """Composition root: builds a node from its plan and the installed plugins."""
 
 import os
-from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager
+from collections.abc import Callable, Mapping
 from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any
@@ -13,25 +12,27 @@ from mpreg_core.contracts.events import MemberChanged, Occurrence
 from mpreg_core.contracts.members import Address
 from mpreg_core.contracts.merge import MergePolicySpec
 from mpreg_core.contracts.transport import Transport, TransportContext
-from mpreg_core.errors import ConfigError, MpregError, PluginLoadError, in_words, place_of
+from mpreg_core.errors import ConfigError
 from mpreg_core.ids import Plane
 from mpreg_core.limits import PROPOSALS_MAX
 from mpreg_core.names import Endpoint, is_id
 from mpreg_core.units import ns
 from mpreg_node.config.model import NodeConfig, Peer
-from mpreg_node.config.resolve import Chosen, Resolved
 from mpreg_node.features.node_core import NodeCore
 from mpreg_node.features.spec import FeatureSpec
 from mpreg_node.kernel.bindings import (
     NODE_JOURNAL,
+    Chosen,
     NodeSettings,
     PartsOf,
     PoolBindings,
-    StrategyBinding,
+    as_plugin_error,
     decode_remembered,
+    part_of,
 )
 from mpreg_node.plan import Plan
 from mpreg_node.plugins.registry import Plugins
+from mpreg_node.plugins.resolve import Resolved
 from mpreg_node.runtime import clock
 from mpreg_node.runtime.addresses import addresses_of, guess_address
 from mpreg_node.runtime.callers import Callers
@@ -126,7 +127,7 @@ def carrier(plan: Plan, chosen: Chosen) -> Transport:
         tls=plan.tls if spec.encrypts else None,
         dual_stack=plan.dual_stack,
     )
-    with _as_plugin_error(chosen):
+    with as_plugin_error(chosen):
         made: Transport = spec.build(context, chosen.options)
         return made
 
@@ -138,42 +139,6 @@ def parts_of(resolved: Resolved) -> PartsOf:
         for tier, pool in resolved.pools.items()
     }
     return made.__getitem__
-
-
-@contextmanager
-def _as_plugin_error(chosen: Chosen) -> Iterator[None]:
-    """Attribute an error to the plugin while it creates a strategy, which may import modules."""
-    try:
-        yield
-    except MpregError:
-        raise
-    except Exception as error:
-        text = f"its strategy cannot be created: {in_words(error)} ({place_of(error)})"
-        raise PluginLoadError(text, plugin=chosen.spec.name, distribution=chosen.source) from error
-
-
-def part_of(chosen: Chosen) -> StrategyBinding:
-    """One strategy with its options bound."""
-    spec = chosen.spec
-
-    def create(context: Any) -> object:
-        with _as_plugin_error(chosen):
-            return spec.create(context, chosen.options)
-
-    def bound(function: Callable[..., Any] | None) -> Callable[..., Any] | None:
-        return None if function is None else lambda *given: function(*given, chosen.options)
-
-    return StrategyBinding(
-        family=spec.family,
-        strategy=spec.name,
-        protocol=spec.protocol or spec.name,
-        wire=spec.wire,
-        messages=getattr(spec, "messages", ()),
-        create=create,
-        companion=bound(getattr(spec, "companion", None)),
-        outside=bound(getattr(spec, "outside", None)),
-        options=chosen.options,
-    )
 
 
 def settings_of(

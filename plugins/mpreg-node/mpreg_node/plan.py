@@ -20,11 +20,12 @@ from mpreg_core.sockets import reason_of
 from mpreg_node.config.load import POOL_TIERS
 from mpreg_node.config.model import NodeConfig, SecuritySection
 from mpreg_node.config.problems import ConfigProblems, Problem, problem_at
-from mpreg_node.config.resolve import Chosen, Resolved, resolve, resolve_sockets
+from mpreg_node.features.probes.health import judge
+from mpreg_node.kernel.bindings import Chosen
 from mpreg_node.observe import otel_variables
-from mpreg_node.observe.health import judge
 from mpreg_node.plugins.discovery import deprecated_names
 from mpreg_node.plugins.registry import Plugins
+from mpreg_node.plugins.resolve import Resolved, resolve, resolve_sockets
 from mpreg_node.runtime import clock
 from mpreg_node.runtime.addresses import is_assigned, loopback
 from mpreg_node.security.certificates import Certificates, certificates_of, own_certificate

@@ -36,11 +36,6 @@ IO_MODULES = frozenset(
 )  # fmt: skip
 """A module that imports one of these, or a name from it, is no part of a node."""
 
-PURE_CODE = {
-    ("mpreg_node.assembly", "part_of.<locals>.create"),
-    ("mpreg_node.assembly", "part_of.<locals>.bound.<locals>.<lambda>"),
-}
-"""Code that every node holds, and that does no I/O although its module can."""
 
 TOOLS = ("mpreg_cli", "mpreg_recorder", "mpreg_testkit")
 """Packages that handle nodes, and are no part of one."""
@@ -170,13 +165,13 @@ def is_trusted(module: str) -> bool:
 
 
 def part_module(name: str, code: str = "") -> types.ModuleType:
-    """Import a module if it, or at least the named code in it, is part of a node. Raises `NotAllowedError`."""
+    """Import a module if it is part of a node. Raises `NotAllowedError`, which names `code`."""
     top = name.partition(".")[0]
     if is_trusted(name):
         return import_module(name)
     if top in TOOLS or name.endswith("__main__") or not (top.startswith("mpreg_") or top in _of_plugins()):
         raise _refused(name, code, "belongs to no installed plugin")
-    if (name, code) not in PURE_CODE and (by := io_import(name)):
+    if by := io_import(name):
         raise _refused(name, code, f"can reach outside by {by}")
     return import_module(name)
 

@@ -8,8 +8,7 @@ from typing import Any
 from msgspec import Struct, to_builtins
 
 from mpreg_core import InvalidInputError, Member, NodeId, PoolId
-from mpreg_node.assembly import part_of
-from mpreg_node.config.resolve import Chosen
+from mpreg_node.kernel.bindings import Chosen, part_of
 from mpreg_recorder.pool_model import PoolModel
 from mpreg_recorder.reachability import Accusation, Reachability, Silence
 from mpreg_recorder.serialization import installed

@@ -5,10 +5,10 @@ from functools import cache
 
 from mpreg_node import AnyFeatureSpec, FeatureSpec, NodeConfig, load_config
 from mpreg_node.assembly import parts_of
-from mpreg_node.config.resolve import resolve
 from mpreg_node.features.node_core import NodeCore
 from mpreg_node.kernel.bindings import NodeSettings, PartsOf
 from mpreg_node.plugins.discovery import load_plugins
+from mpreg_node.plugins.resolve import resolve
 
 
 def installed_parts(*specs: str, config: str | None = None) -> PartsOf:

@@ -10,7 +10,7 @@ from msgspec import structs
 from real_nodes import until
 
 from mpreg_core import MemberChanged
-from mpreg_node.observe import health
+from mpreg_node.features.probes import health
 
 pytestmark = pytest.mark.anyio
 

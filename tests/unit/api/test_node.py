@@ -351,7 +351,7 @@ async def test_a_node_does_not_wait_long_for_a_pool_that_cannot_take_its_locks_b
     async with node("g", "global", "us") as g:
         await g.state.put("lock", 1, if_absent=True, ephemeral=True)
         monkeypatch.setattr(g.commands, "decide", lambda *args, **how: anyio.sleep_forever())
-        monkeypatch.setattr("mpreg_node.features.locks.api.GIVE_BACK_S", 0.01)
+        monkeypatch.setattr("mpreg_node.builtin.locks.api.GIVE_BACK_S", 0.01)
         with anyio.fail_after(5):
             await g.keys.give_back()
 

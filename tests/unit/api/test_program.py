@@ -11,7 +11,7 @@ from prometheus_client import REGISTRY, Gauge
 from real_nodes import until
 
 from mpreg_core import Check, Endpoint, ServiceSpec, hookimpl
-from mpreg_node.observe.health import _CHECKS
+from mpreg_node.features.probes.health import _CHECKS
 from mpreg_node.plugins.discovery import load_plugins
 from mpreg_node.plugins.registry import Plugins
 

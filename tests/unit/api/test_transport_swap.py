@@ -75,8 +75,8 @@ def in_global(node):
 
 @pytest.fixture
 async def three(riding, monkeypatch):
-    monkeypatch.setattr("mpreg_node.features.swap.transport_swap.LINGER_S", 0.3)
-    monkeypatch.setattr("mpreg_node.features.swap.preload.PAUSE_S", 0.0)
+    monkeypatch.setattr("mpreg_node.builtin.swap.transport_swap.LINGER_S", 0.3)
+    monkeypatch.setattr("mpreg_node.builtin.swap.preload.PAUSE_S", 0.0)
     async with Three(riding) as three:
         yield three
 
@@ -113,7 +113,7 @@ async def test_a_pool_changes_its_transport_and_changes_it_back_and_no_request_f
 @pytest.mark.slow
 @pytest.mark.usefixtures("virtual_clock")
 async def test_a_transport_by_which_a_member_is_not_reached_is_refused_and_the_answer_names_it(three, monkeypatch):
-    monkeypatch.setattr("mpreg_node.features.swap.transport_swap.TRY_S", 1.0)
+    monkeypatch.setattr("mpreg_node.builtin.swap.transport_swap.TRY_S", 1.0)
     deaf = three._runners["s"].endpoints["membership"]
     carry = Bus._carry
     monkeypatch.setattr(Bus, "_carry", lambda bus, to, *more: to != deaf and carry(bus, to, *more))
@@ -148,7 +148,7 @@ async def test_all_members_load_a_strategy_before_the_pool_changes(three, monkey
         epochs.append({row.epoch for row in swaps.all()})
         work()
 
-    monkeypatch.setattr("mpreg_node.features.swap.trial.run_throttled", load)
+    monkeypatch.setattr("mpreg_node.builtin.swap.trial.run_throttled", load)
     assert (await swaps.swap("global", "failure_detector", "phi")).done
     assert epochs == [{0}] * 3
 

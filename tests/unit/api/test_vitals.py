@@ -8,9 +8,9 @@ from mpreg_core.units import NS_PER_S
 from mpreg_node import topology
 from mpreg_node.api.views import NodeViews
 from mpreg_node.api.vitals import _incompatible, _quorum, counters, health
+from mpreg_node.builtin.operations.plugin import mpreg_features
 from mpreg_node.features.operations.census import count_known as _nodes
-from mpreg_node.features.operations.plugin import mpreg_features
-from mpreg_node.observe.health import Quorum
+from mpreg_node.features.probes.health import Quorum
 from mpreg_node.runtime import clock
 
 

@@ -8,7 +8,7 @@ import pytest
 from msgspec.structs import fields
 
 from mpreg_node.config.model import NodeConfig, Section
-from mpreg_node.config.resolve import HANDED_ON
+from mpreg_node.plugins.resolve import HANDED_ON
 
 READ_BY = {
     "assembly:settings_of": """
@@ -29,7 +29,7 @@ READ_BY = {
     "api.node:Node.__init__": "node.drain_timeout plugins.block plugins.require",
     "api.node:Node._watch_health": "monitoring.health_check_interval",
     "observe.traces:exporting": "monitoring.tracing.endpoint monitoring.tracing.sample_ratio",
-    "config.resolve:_Resolver.services": "plugins.options",
+    "plugins.resolve:_Resolver.services": "plugins.options",
     "mpreg_cli.program.run:write_log": "logging.level logging.format",
     "security.certificates:certificates_of": "security.tls_enabled security.tls_optional",
     "security.certificates:_version_of": "security.cert_file security.key_file security.ca_file security.crl_file",

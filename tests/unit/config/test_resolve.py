@@ -11,9 +11,9 @@ from mpreg_core import ServiceSpec, UnknownStrategyError, hookimpl
 from mpreg_core.ids import Family, PoolTier
 from mpreg_node.config.load import load_config, read_config
 from mpreg_node.config.problems import ConfigProblems
-from mpreg_node.config.resolve import PoolStrategies, Resolved, parse_selection, resolve
 from mpreg_node.plugins.discovery import find_plugins, load_plugins
 from mpreg_node.plugins.registry import Plugins
+from mpreg_node.plugins.resolve import PoolStrategies, Resolved, parse_selection, resolve
 
 DATA = Path(__file__).parent / "data"
 DEFAULTS = {

@@ -20,8 +20,8 @@ from mpreg_core.errors import UnavailableError
 from mpreg_core.frames.codec import FrameEncoder, MessageDecoder, decode_frame, encode_frame
 from mpreg_core.names import Endpoint
 from mpreg_core.units import NS_PER_MS
+from mpreg_node.builtin.operations.plugin import mpreg_features
 from mpreg_node.features.messages.records import Deliver, InterestRecord, MessageRecord, message_item
-from mpreg_node.features.operations.plugin import mpreg_features
 from mpreg_node.features.registry.registry import ClusterRecord
 from mpreg_node.features.requests import admission as room
 from mpreg_node.features.requests.frames import ReplyFrame, RequestFrame

@@ -2,14 +2,14 @@
 
 from mpreg_core.contracts.consensus import Proposal
 from mpreg_core.contracts.events import Decided, Published, RouteChanged
-from mpreg_node.features.hierarchy import Hierarchy
+from mpreg_node.compat.service_summaries import LegacySummaries
 from mpreg_node.features.messages.messages import Messages
 from mpreg_node.features.registry.clusters import Clusters
 from mpreg_node.features.registry.directory import Directory
 from mpreg_node.features.registry.instances import Instances
-from mpreg_node.features.registry.legacy import LegacySummaries
 from mpreg_node.features.registry.registry import NodeRegistry
-from mpreg_node.features.tables import Tables
+from mpreg_node.features.shared.tables import Tables
+from mpreg_node.features.topology.hierarchy import Hierarchy
 from mpreg_node.kernel.feature import Feature
 from mpreg_node.kernel.kernel import Kernel
 from mpreg_node.kernel.state import NodeState

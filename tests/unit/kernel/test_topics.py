@@ -7,19 +7,19 @@ from msgspec.structs import replace
 from mpreg_core.api.clusters import Cluster
 from mpreg_core.contracts.gossip import BULK, NORMAL, URGENT
 from mpreg_core.contracts.members import Address, Member
+from mpreg_node.builtin.operations.plugin import mpreg_features
 from mpreg_node.crdt.keys import full_key
-from mpreg_node.features.hierarchy import hub_item
 from mpreg_node.features.messages.records import (
     INTEREST,
     InterestRecord,
     MessageRecord,
     message_item,
 )
-from mpreg_node.features.notices import notice_item
-from mpreg_node.features.operations.plugin import mpreg_features
 from mpreg_node.features.operations.spread import ProbeRecord, probe_item
 from mpreg_node.features.registry.registry import ClusterRecord, cluster_item, read_cluster
+from mpreg_node.features.shared.notices import notice_item
 from mpreg_node.features.state.replication import state_item
+from mpreg_node.features.topology.hierarchy import hub_item
 from mpreg_node.kernel.pool_stack import member_item
 from mpreg_node.wire.hub_summary import HubSummary
 

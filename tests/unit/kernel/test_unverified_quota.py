@@ -6,10 +6,10 @@ from msgspec.structs import replace
 from mpreg_core.api.clusters import Cluster
 from mpreg_core.contracts.members import Address
 from mpreg_core.limits import UNHEARD_BYTES_MAX
-from mpreg_node.features.hierarchy import hub_item
 from mpreg_node.features.messages.records import INTEREST, InterestRecord
-from mpreg_node.features.notices import notice_item
 from mpreg_node.features.registry.registry import ClusterRecord, cluster_item
+from mpreg_node.features.shared.notices import notice_item
+from mpreg_node.features.topology.hierarchy import hub_item
 from mpreg_node.kernel.pool_stack import member_item
 from mpreg_node.kernel.unverified_quota import TIMES
 from mpreg_node.wire.hub_summary import HubSummary

@@ -8,7 +8,7 @@ from msgspec import structs
 from mpreg_core import NodeStatus, PoolStatus
 from mpreg_core.api.node import Check, Status
 from mpreg_core.limits import OUTBOX_BYTES_MAX
-from mpreg_node.observe.health import DAY_S, LOCKED_OUT_S, MIB, SILENCE_S, Certificate, Observed, Quorum, assess
+from mpreg_node.features.probes.health import DAY_S, LOCKED_OUT_S, MIB, SILENCE_S, Certificate, Observed, Quorum, assess
 
 POOL = PoolStatus("local:a", "local", 3, 3, 0, 0, 0, "a", {})
 ALONE = structs.replace(POOL, members=1, alive=1)

@@ -7,7 +7,7 @@ import pytest
 from mpreg_core.contracts.effects import Persist
 from mpreg_node.features.node_core import NodeCore
 from mpreg_node.kernel.actions import WriteRecord
-from mpreg_node.storage.journal import Journal
+from mpreg_node.kernel.journal import Journal
 
 POOL = "local:l-us-1"
 AWAY = "local:l-us-2"

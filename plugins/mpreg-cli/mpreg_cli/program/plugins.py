@@ -124,9 +124,9 @@ def look(file: str | None, specs: tuple[str, ...], sets: tuple[str, ...]) -> Ins
     from mpreg_core import ConfigError, PluginError
     from mpreg_node import ConfigProblems
     from mpreg_node.config.load import read_config
-    from mpreg_node.config.resolve import resolve
     from mpreg_node.plan import tiers_of
     from mpreg_node.plugins.discovery import load_plugins, plugins_for
+    from mpreg_node.plugins.resolve import resolve
 
     plugins: Plugins | None = None
     places: dict[tuple[str, str], list[str]] = defaultdict(list)

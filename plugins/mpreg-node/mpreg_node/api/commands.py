@@ -25,9 +25,9 @@ from mpreg_core.ids import NodeId, PoolTier
 from mpreg_core.units import ns, seconds
 from mpreg_node.features.node_core import NodeCore
 from mpreg_node.features.requests.request_state import Outcome
+from mpreg_node.features.shared.journaled_store import STATE_JOURNAL
 from mpreg_node.features.state.decisions import DecisionMade
 from mpreg_node.runtime.driver import Answer, Driver
-from mpreg_node.storage.journaled_store import STATE_JOURNAL
 
 DURABLE_TIMEOUT_S = 10.0
 

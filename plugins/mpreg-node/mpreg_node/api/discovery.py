@@ -5,17 +5,17 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 from msgspec import structs
 
 from mpreg_core.api.catalog import Instance, InstanceStatus, sum_traffic
-from mpreg_core.api.clusters import Candidate, Cluster, Coordinates
+from mpreg_core.api.clusters import Candidate, Coordinates
 from mpreg_core.ids import ZONE, NodeId
 from mpreg_core.names import BODY, PARTS
 from mpreg_core.units import NS_PER_MS, seconds
 from mpreg_node.features.node_core import NodeCore
 from mpreg_node.features.registry.directory import Advertisement
 from mpreg_node.features.registry.instances import LocalInstance
-from mpreg_node.features.registry.rows import InstanceGroup
 from mpreg_node.features.registry.selection import CallerLocation
 from mpreg_node.features.requests.breakers import Backend
 from mpreg_node.features.requests.locator import beginning
+from mpreg_node.wire.directory_rows import InstanceGroup
 
 OUTSIDE = "in no region of its failover policy"
 
@@ -156,23 +156,6 @@ def _age_s(core: NodeCore, instance: Instance) -> float | None:
     by = next((node for node in (instance.node, instance.hub) if state.member(node) is not None), state.parent or "")
     heard_ns = max((entry.heard_ns for stack in state.lowest_first() if (entry := stack.table.get(by))), default=-1)
     return None if heard_ns < 0 else round(seconds(state.now_ns - heard_ns), 3)
-
-
-def as_cluster(instance: Instance) -> Cluster:
-    """An instance for a node of an older release."""
-    return Cluster(
-        id=instance.id,
-        services=(instance.service,),
-        endpoints=instance.endpoints,
-        coordinates=instance.coordinates,
-        capacity=instance.capacity,
-        load=instance.load,
-        hub=instance.hub,
-        region=instance.region,
-        status="degraded" if instance.status == "unknown" else instance.status,
-        node="" if instance.kind == "application" else instance.node,
-        tags=instance.tags,
-    )
 
 
 def named(services: Collection[str]) -> tuple[str, ...]:

@@ -25,10 +25,10 @@ from mpreg_core.names import Name
 from mpreg_core.units import MIB, NS_PER_MS, NS_PER_S
 from mpreg_node.api.commands import Commands
 from mpreg_node.api.discovery import instances_here, lost_here, named, samples, through
-from mpreg_node.features.bounded_cache import BoundedCache
+from mpreg_node.compat.peers import has_tables
 from mpreg_node.features.node_core import NodeCore
 from mpreg_node.features.registry.directory import Advertisement
-from mpreg_node.features.tables import has_tables
+from mpreg_node.features.shared.bounded_cache import BoundedCache
 from mpreg_node.runtime import clock
 
 logger = logging.getLogger("mpreg.node")

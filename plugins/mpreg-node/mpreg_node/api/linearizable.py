@@ -31,16 +31,15 @@ from mpreg_core.frames.numbers import Seconds
 from mpreg_core.ids import NodeId
 from mpreg_core.units import ns, seconds
 from mpreg_node.api.commands import Commands
+from mpreg_node.compat.versions import legacy_version_of
 from mpreg_node.crdt.registers import Decision, FWWRegister, Lease, LWWRegister, holder_of
 from mpreg_node.crdt.store import ABSENT
-from mpreg_node.crdt.version import legacy_version_of, policy_of, version_of
+from mpreg_node.crdt.version import policy_of, version_of
 from mpreg_node.features.spec import LOCKS
 from mpreg_node.features.state.decisions import DecisionMade
+from mpreg_node.features.state.scopes import STATE_SERVICE
 from mpreg_node.runtime import clock
 from mpreg_node.runtime.driver import Driver
-
-STATE_SERVICE = "mpreg.state"
-"""The service of every node that acts on linearizable keys for other nodes."""
 
 LEAD_MS_MAX = 3_600_000
 """A writer's floor that is further ahead of this node's time came from a wrong clock, and is ignored."""

@@ -24,11 +24,11 @@ from mpreg_core.ids import ClusterId, NodeId
 from mpreg_node.api.commands import Commands
 from mpreg_node.api.instance_fetch import GatherCall, InstanceFetcher
 from mpreg_node.api.linearizable import LEAD_MS_MAX
+from mpreg_node.compat.peers import has_tables
 from mpreg_node.features.node_core import NodeCore
-from mpreg_node.features.registry.rows import SERVICE, decode_groups
-from mpreg_node.features.tables import has_tables
+from mpreg_node.features.shared.journaled_store import CLUSTERS_JOURNAL
 from mpreg_node.runtime.driver import Driver
-from mpreg_node.storage.journaled_store import CLUSTERS_JOURNAL
+from mpreg_node.wire.directory_rows import SERVICE, decode_groups
 
 T = TypeVar("T")
 

@@ -8,12 +8,13 @@ from msgspec import structs
 
 from mpreg_core.ids import Family
 from mpreg_core.sockets import reason_of
-from mpreg_node.assembly import changeable_settings, part_of, parts_of, seals_of
+from mpreg_node.assembly import changeable_settings, parts_of, seals_of
 from mpreg_node.config.model import SECTION_OF, NodeConfig
 from mpreg_node.config.problems import ConfigProblems, Path, Problem, problem_at
-from mpreg_node.config.resolve import HANDED_ON
 from mpreg_node.config.values import differing
+from mpreg_node.kernel.bindings import part_of
 from mpreg_node.plan import OPTIONAL_LISTENERS, Plan
+from mpreg_node.plugins.resolve import HANDED_ON
 from mpreg_node.runtime.driver import Driver
 
 KNOWN = "other nodes know this node by it"

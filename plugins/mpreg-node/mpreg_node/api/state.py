@@ -48,11 +48,11 @@ from mpreg_node.crdt.clock import Stamp
 from mpreg_node.crdt.store import ABSENT
 from mpreg_node.crdt.version import decode
 from mpreg_node.features.node_core import NodeCore
+from mpreg_node.features.shared.journaled_store import STATE_JOURNAL
 from mpreg_node.features.spec import LOCKS
 from mpreg_node.kernel.kernel import STILL_NS
 from mpreg_node.runtime import clock
 from mpreg_node.runtime.driver import Driver
-from mpreg_node.storage.journaled_store import STATE_JOURNAL
 
 _NUMBERS = (int, float)
 

@@ -7,9 +7,9 @@ from mpreg_core.api.node import AddedCheck, HealthReport, Status
 from mpreg_core.ids import Family
 from mpreg_core.units import MS_PER_S, NS_PER_S, seconds
 from mpreg_node.features.node_core import NodeCore
+from mpreg_node.features.probes.health import Observed, Quorum, assess
 from mpreg_node.kernel.context import CounterKey
 from mpreg_node.kernel.pool_stack import PoolStack
-from mpreg_node.observe.health import Observed, Quorum, assess
 from mpreg_node.runtime import clock
 from mpreg_node.runtime.driver import Driver
 from mpreg_node.security.certificates import Certificates, own_certificate

@@ -5,6 +5,7 @@ import re
 from collections.abc import Mapping
 from typing import NamedTuple
 
+from mpreg_node.compat.configuration import expand_flat
 from mpreg_node.config.decode import Text
 from mpreg_node.config.problems import Origins, Path, Problem, problem_at
 from mpreg_node.config.shell_forms import is_path_key, literal_path_is_used
@@ -12,8 +13,6 @@ from mpreg_node.config.shell_forms import is_path_key, literal_path_is_used
 _OPENING = re.compile(r"\$\{(?P<name>[A-Za-z_][A-Za-z0-9_]*)(?P<operator>:?[-?]|(?=\}))")
 _OPENING_OR_END = re.compile(rf"{_OPENING.pattern}|\}}")
 _NESTING_MAX = 16
-_FLAT = re.compile(r"\$\{(?P<name>[A-Za-z_][A-Za-z0-9_]*)(?::-(?P<default>[^}]*))?\}")
-"""A reference as release 0.1.0 has read it: the first brace ends it."""
 
 
 class _Expansion(NamedTuple):
@@ -53,10 +52,8 @@ def substitute(
 
 def _existing_path(written: str, env: Mapping[str, str], found: _Expansion) -> _Expansion | None:
     """Return the path that release 0.1.0 made of nested variables, if it exists: it may hold a node's data."""
-    if any(each["default"] is None and each["name"] not in env for each in _FLAT.finditer(written)):
-        return None
-    flat = _FLAT.sub(lambda each: env.get(each["name"]) or each["default"] or "", written)
-    if flat == found.text or not os.path.lexists(flat):
+    flat = expand_flat(written, env)
+    if flat is None or flat == found.text or not os.path.lexists(flat):
         return None
     return _Expansion(flat, (), (literal_path_is_used(flat, "a path without $" if found.errors else repr(found.text)),))
 

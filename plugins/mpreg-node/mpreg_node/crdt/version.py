@@ -133,16 +133,3 @@ def version_of(payload: bytes, version: Version | None = None) -> str:
     if type(version.state) is Decision and version.state.renewed:
         payload = encode(structs.replace(version, state=structs.replace(version.state, renewed=0)))
     return blake2b(payload, digest_size=10).hexdigest()
-
-
-def legacy_version_of(payload: bytes) -> str | None:
-    """Return the version that a decision had before decisions had leases, or None if it had none.
-
-    Programs may have saved it for `if_version`. It is the hash of the same decision without its last two fields.
-    """
-    version = decode(payload)
-    state = version.state
-    if not isinstance(state, Decision) or state.lease is not None:
-        return None
-    fields = (Decision.__struct_config__.tag, state.index, state.proposal, state.text)
-    return blake2b(_encoder.encode((version.epoch, fields)), digest_size=10).hexdigest()

@@ -5,27 +5,27 @@ from functools import partial
 
 from mpreg_core.deprecation import renamed
 from mpreg_core.ids import ClusterId
+from mpreg_node.compat.service_summaries import LegacySummaries
 from mpreg_node.features.clients.clients import Clients
 from mpreg_node.features.clients.services import ClientServices
-from mpreg_node.features.failback import Failback
+from mpreg_node.features.failover.failback import Failback
+from mpreg_node.features.failover.registration_handoff import RegistrationHandoff
+from mpreg_node.features.failover.succession import Succession
 from mpreg_node.features.fast_path import FastPath
-from mpreg_node.features.hierarchy import Hierarchy
-from mpreg_node.features.id_conflicts import NodeIdConflicts
+from mpreg_node.features.identity.id_conflicts import NodeIdConflicts
 from mpreg_node.features.messages.messages import Messages
 from mpreg_node.features.probes.probes import Probes
-from mpreg_node.features.registration_handoff import RegistrationHandoff
 from mpreg_node.features.registry.clusters import Clusters
 from mpreg_node.features.registry.directory import Directory
 from mpreg_node.features.registry.instances import Instances
-from mpreg_node.features.registry.legacy import LegacySummaries
 from mpreg_node.features.registry.registry import NodeRegistry
 from mpreg_node.features.registry.takeover import Takeover
 from mpreg_node.features.requests.hold_policy import HoldPolicy
 from mpreg_node.features.requests.locator import Locator
 from mpreg_node.features.requests.picker import Picker
 from mpreg_node.features.requests.requests import Requests
+from mpreg_node.features.shared.tables import Tables
 from mpreg_node.features.spec import AnyFeatureSpec, FeatureContext, FindStrategy
-from mpreg_node.features.standby.succession import Succession
 from mpreg_node.features.state.clock import ClockSync
 from mpreg_node.features.state.compaction import Compaction
 from mpreg_node.features.state.decisions import Decisions
@@ -33,8 +33,8 @@ from mpreg_node.features.state.future_writes import FutureWrites
 from mpreg_node.features.state.leases import EventualLeases
 from mpreg_node.features.state.replication import Replication
 from mpreg_node.features.state.rollback import Rollback
-from mpreg_node.features.tables import Tables
-from mpreg_node.features.vivaldi import RoundTrips
+from mpreg_node.features.topology.hierarchy import Hierarchy
+from mpreg_node.features.topology.vivaldi import RoundTrips
 from mpreg_node.kernel.actions import Action
 from mpreg_node.kernel.bindings import NodeSettings, PartsOf
 from mpreg_node.kernel.feature import Feature

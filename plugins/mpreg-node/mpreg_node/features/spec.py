@@ -32,10 +32,10 @@ if TYPE_CHECKING:
     from mpreg_node.features.registry.directory import Directory
     from mpreg_node.features.registry.takeover import Takeover
     from mpreg_node.features.requests.requests import Requests
+    from mpreg_node.features.shared.tables import Tables
     from mpreg_node.features.state.decisions import Decisions
     from mpreg_node.features.state.future_writes import FutureWrites
     from mpreg_node.features.state.replication import Replication
-    from mpreg_node.features.tables import Tables
     from mpreg_node.kernel.migration import StrategyMigration
     from mpreg_node.kernel.state import NodeState
 

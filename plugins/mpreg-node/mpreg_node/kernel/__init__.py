@@ -10,6 +10,6 @@
 7. `feature`: the interface of the features in `features/`.
 
 For look-up: `frames` and `events` (the kernel's own messages), `item_store` (a pool's gossip replica), `pool_keys`
-(datagram authentication), `unverified_quota`, `migration` (changing a pool's strategy), `paths`, `core_errors` and
-`throttle`.
+(datagram authentication), `unverified_quota`, `migration` (changing a pool's strategy), `paths`, `core_errors`,
+`throttle` and `journal` (the pure side of `storage/`).
 """

@@ -1,6 +1,7 @@
 """The inputs from which a node is built: settings, strategy bindings and persistent state. See `assembly.py`."""
 
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
@@ -12,6 +13,7 @@ from mpreg_core.contracts.access import Authenticator
 from mpreg_core.contracts.members import Address, Member
 from mpreg_core.contracts.merge import MergeFunction
 from mpreg_core.contracts.outside import CompanionContext, Outside
+from mpreg_core.errors import MpregError, PluginLoadError, in_words, place_of
 from mpreg_core.ids import Family, NodeId, PoolId, PoolTier, Region, Tier
 from mpreg_core.limits import PROPOSALS_MAX
 from mpreg_core.units import NS_PER_S
@@ -31,6 +33,51 @@ class StrategyBinding:
     companion: Callable[[CompanionContext], Awaitable[None]] | None = None
     outside: Callable[[], Outside] | None = None
     options: Struct | None = None  # those that `create` uses, if they are known
+
+
+@dataclass(frozen=True, slots=True)
+class Chosen:
+    """A strategy with its decoded options; `source` is its distribution and version."""
+
+    spec: Any
+    options: Struct
+    source: str
+
+
+def part_of(chosen: Chosen) -> StrategyBinding:
+    """One strategy with its options bound."""
+    spec = chosen.spec
+
+    def create(context: Any) -> object:
+        with as_plugin_error(chosen):
+            return spec.create(context, chosen.options)
+
+    def bound(function: Callable[..., Any] | None) -> Callable[..., Any] | None:
+        return None if function is None else lambda *given: function(*given, chosen.options)
+
+    return StrategyBinding(
+        family=spec.family,
+        strategy=spec.name,
+        protocol=spec.protocol or spec.name,
+        wire=spec.wire,
+        messages=getattr(spec, "messages", ()),
+        create=create,
+        companion=bound(getattr(spec, "companion", None)),
+        outside=bound(getattr(spec, "outside", None)),
+        options=chosen.options,
+    )
+
+
+@contextmanager
+def as_plugin_error(chosen: Chosen) -> Iterator[None]:
+    """Attribute an error to the plugin while it creates a strategy, which may import modules."""
+    try:
+        yield
+    except MpregError:
+        raise
+    except Exception as error:
+        text = f"its strategy cannot be created: {in_words(error)} ({place_of(error)})"
+        raise PluginLoadError(text, plugin=chosen.spec.name, distribution=chosen.source) from error
 
 
 class PoolBindings(NamedTuple):

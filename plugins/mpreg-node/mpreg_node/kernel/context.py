@@ -13,8 +13,8 @@ from mpreg_core.ids import Family, NodeId, PoolId, PoolTier
 from mpreg_core.names import Endpoint
 from mpreg_node.kernel.actions import Action
 from mpreg_node.kernel.bindings import NodeSettings, StrategyBinding
+from mpreg_node.kernel.journal import Journal
 from mpreg_node.kernel.paths import Paths
-from mpreg_node.storage.journal import Journal
 
 CounterKey = tuple[str, tuple[tuple[str, str], ...]]
 """A metric's name, and its label pairs sorted by label."""

@@ -6,7 +6,7 @@ guides. A guide is a hub of a higher tier, which cannot admit the node but names
 jitter. Each attempt resolves the names again, and goes to all their addresses.
 
 If the hub fails or drains, a standby hub in the pool gets a moment to take over before the node tries elsewhere.
-`features/failback.py` decides when the node returns to its home hub.
+`features/failover/failback.py` decides when the node returns to its home hub.
 """
 
 from collections.abc import Callable, Sequence

@@ -7,7 +7,7 @@ A record that would harm a present member is not enough by itself:
 - **Draining or left**: only the member can prove this. Its records carry a secret that is hashed twice. To drain, it
   reveals the secret hashed once, and to leave, the secret itself. This is Lamport's one-time password (CACM 24, 1981),
   a hash chain with two uses.
-- **Another address or tier**: the node queries the member at its old address (`features/id_conflicts.py`).
+- **Another address or tier**: the node queries the member at its old address (`features/identity/id_conflicts.py`).
 
 A record of a member that has already failed or left harms nobody, so it counts as it is.
 """

@@ -40,10 +40,10 @@ from mpreg_node.kernel.bindings import NODE_JOURNAL, NodeSettings, PartsOf, Stra
 from mpreg_node.kernel.context import CounterKey
 from mpreg_node.kernel.core_errors import CoreErrors
 from mpreg_node.kernel.frames import Goodbye
+from mpreg_node.kernel.journal import Journal, WriteTimes
 from mpreg_node.kernel.paths import Paths
 from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_node.kernel.throttle import EventThrottle
-from mpreg_node.storage.journal import Journal, WriteTimes
 from mpreg_node.wire.channels import CONTROL_CHANNEL
 from mpreg_node.wire.hub_summary import HubSummary, nodes_below
 

@@ -1,1 +1,1 @@
-"""Observability of a node: health checks and OpenTelemetry traces. Nothing here serves HTTP."""
+"""OpenTelemetry traces of a node."""

@@ -7,7 +7,6 @@ checks that a plugin's hooks are ones there are, with arguments they have; a man
 import inspect
 import os
 import re
-import warnings
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from importlib import metadata
 from types import ModuleType
@@ -36,7 +35,7 @@ from mpreg_core.errors import (
     place_of,
 )
 from mpreg_core.hookspecs import ENTRY_POINT_GROUP, PROJECT
-from mpreg_node.aliases import MERGED_DISTRIBUTIONS
+from mpreg_node.compat.configuration import MERGED_DISTRIBUTIONS, merge_notice, merged_into
 from mpreg_node.config.model import NodeConfig
 from mpreg_node.config.problems import Problem, problem_at
 from mpreg_node.config.requirements import Required, normalised, parse_requirement
@@ -120,7 +119,7 @@ def deprecated_names(config: NodeConfig) -> list[Problem]:
     names = [("block", normalised(name.strip())) for name in config.plugins.block]
     names += [("require", parse_requirement(text).name) for text in config.plugins.require]
     return [
-        problem_at(("plugins", key), _deprecation(name), config.origins)
+        problem_at(("plugins", key), merge_notice(name), config.origins)
         for key, name in names
         if name in MERGED_DISTRIBUTIONS
     ]
@@ -147,21 +146,10 @@ def why_skipped(found: Found, block: Sequence[str] = (), env: Mapping[str, str] 
     blocked = {normalised(name.strip()) for name in (*block, *env.get("MPREG_PLUGINS_BLOCK", "").split(","))}
     if normalised(found.distribution) in MERGED_DISTRIBUTIONS:
         return f"{NODE} has taken its place; uninstall {found.distribution}"
-    blocked |= {_merged_into(name) for name in sorted(blocked) if MERGED_DISTRIBUTIONS.get(name) == found.name}
+    blocked |= {merged_into(name) for name in sorted(blocked) if MERGED_DISTRIBUTIONS.get(name) == found.name}
     if env.get("MPREG_PLUGINS") == "none" or blocked & {normalised(found.name), normalised(found.distribution)}:
         return "blocked"
     return None
-
-
-def _merged_into(distribution: str) -> str:
-    """Return the plugin of the node that replaces a distribution of release 0.1.0, and warn."""
-    warnings.warn(_deprecation(distribution), DeprecationWarning, stacklevel=2)
-    return MERGED_DISTRIBUTIONS[distribution]
-
-
-def _deprecation(distribution: str) -> str:
-    plugin = MERGED_DISTRIBUTIONS[distribution]
-    return f"the distribution {distribution} is deprecated; it is now the plugin {plugin} of {NODE}"
 
 
 def _loader_of(plugin: object) -> Callable[[], object]:
@@ -261,7 +249,7 @@ def _require(required: Required, plugins: Plugins) -> None:
     everything: tuple[Loaded | Failure | Skipped, ...] = (*plugins.loaded, *plugins.failures, *plugins.skipped)
     named = [plugin for plugin in everything if _matches(required, plugin.found)]
     if required.name in MERGED_DISTRIBUTIONS:
-        _merged_into(required.name)
+        merged_into(required.name)
     if not named:
         raise PluginError(f"plugins.require: expected {text} to be installed, found no such plugin")
     for plugin in named:

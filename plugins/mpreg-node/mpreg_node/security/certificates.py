@@ -6,7 +6,7 @@ from mpreg_client.files import Version, version_of
 from mpreg_core.errors import ConfigError
 from mpreg_core.units import MS_PER_S
 from mpreg_node.config.model import NodeConfig
-from mpreg_node.observe.health import Certificate
+from mpreg_node.features.probes.health import Certificate
 from mpreg_node.security.pem_certificates import Certificates as Certificates
 from mpreg_node.security.pem_certificates import check_own
 

@@ -1,1 +1,1 @@
-"""Wire formats between nodes only: channel numbers, seals, Bloom filters, hub summaries. Frames are in the core."""
+"""Wire formats between nodes only: channel numbers, seals, Bloom filters, hub summaries and directory rows."""

@@ -2,7 +2,7 @@
 
 A hub publishes its summary into the pool above it. The hub that leads a pool relays the summaries of the pool above
 into its own, without the ids, so that every node knows the other hubs. Services are in a summary only for nodes of an
-older release (`features/registry/legacy.py`).
+older release (`compat/service_summaries.py`).
 """
 
 from bisect import bisect_right

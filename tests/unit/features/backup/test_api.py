@@ -98,7 +98,7 @@ async def test_a_voter_that_has_not_been_here_since_the_start_is_away(node, monk
 async def test_a_member_that_knows_no_restores_is_named(node, monkeypatch):
     async with (top := node("g", "global", "world")) as g, node("r", "regional", "us", above=top) as r:
         await until(r.ready)
-        monkeypatch.setattr("mpreg_node.features.backup.api.CONTENT", "mpreg.backup.later")
+        monkeypatch.setattr("mpreg_node.builtin.backup.api.CONTENT", "mpreg.backup.later")
         assert await g.feature("backup").others("global") == {"r": "unable"}
 
 

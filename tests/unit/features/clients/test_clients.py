@@ -35,8 +35,8 @@ from mpreg_node.features.messages.records import TOPIC_CHARACTERS_MAX
 from mpreg_node.features.messages.store_and_forward import LINGER_NS
 from mpreg_node.features.requests.frames import RequestFrame
 from mpreg_node.features.requests.requests import HOP_RESERVE_NS
+from mpreg_node.features.shared.journaled_store import CUSTODY_JOURNAL
 from mpreg_node.kernel.actions import Invoke, Transmit, WriteRecord
-from mpreg_node.storage.journaled_store import CUSTODY_JOURNAL
 
 FAR = Endpoint("10.0.0.9", 50_001)
 WELCOME = ClientWelcome("l-us-1", has_shortcuts=True, wall_ms=ANY)

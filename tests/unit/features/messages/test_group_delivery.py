@@ -9,8 +9,8 @@ from mpreg_core.units import NEVER_NS, NS_PER_S
 from mpreg_node.features.messages import spool as kept
 from mpreg_node.features.messages.records import Deliver, MessageRecord, TookCustody, message_item
 from mpreg_node.features.messages.store_and_forward import BACK_TRIES, YOUNG_NS
+from mpreg_node.features.shared.journaled_store import CUSTODY_JOURNAL
 from mpreg_node.kernel.actions import Transmit
-from mpreg_node.storage.journaled_store import CUSTODY_JOURNAL
 from mpreg_node.wire.channels import CONTROL_CHANNEL
 from mpreg_testkit.sim.world import address_of
 

@@ -15,7 +15,6 @@ from mpreg_core.contracts.events import Occurrence, PoolLeft, Published
 from mpreg_core.frames.codec import MessageDecoder, decode_frame
 from mpreg_core.limits import MESSAGE_BYTES_MAX, REAP_AFTER_NS
 from mpreg_core.units import NEVER_NS, NS_PER_MS
-from mpreg_node.features import tables
 from mpreg_node.features.messages import messages, propagation
 from mpreg_node.features.messages.fanout import TOPICS_REMEMBERED_MAX
 from mpreg_node.features.messages.messages import FRESH_NS
@@ -27,7 +26,8 @@ from mpreg_node.features.messages.records import (
     MessageRecord,
     message_item,
 )
-from mpreg_node.features.notices import is_present, notice_item
+from mpreg_node.features.shared import tables
+from mpreg_node.features.shared.notices import is_present, notice_item
 from mpreg_node.kernel.actions import Transmit
 
 decode_interests = msgpack.Decoder(InterestRecord).decode

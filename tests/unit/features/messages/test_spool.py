@@ -8,9 +8,9 @@ from hypothesis import strategies as st
 
 from mpreg_node.features.messages.records import MessageRecord
 from mpreg_node.features.messages.spool import Spool, SpooledMessage, SpoolEntry
-from mpreg_node.storage import journal as node_journals
-from mpreg_node.storage import journaled_store as keeping
-from mpreg_node.storage.journaled_store import CUSTODY_JOURNAL, JournaledStore
+from mpreg_node.features.shared import journaled_store as keeping
+from mpreg_node.features.shared.journaled_store import CUSTODY_JOURNAL, JournaledStore
+from mpreg_node.kernel import journal as node_journals
 
 
 class Journal:

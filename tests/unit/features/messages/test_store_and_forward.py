@@ -11,7 +11,7 @@ from mpreg_node.features.messages import spool as kept_messages
 from mpreg_node.features.messages import store_and_forward as custody
 from mpreg_node.features.messages.records import Deliver, MessageRecord, message_item
 from mpreg_node.features.messages.store_and_forward import YOUNG_NS
-from mpreg_node.storage.journaled_store import CUSTODY_JOURNAL
+from mpreg_node.features.shared.journaled_store import CUSTODY_JOURNAL
 
 SETTLED_S = YOUNG_NS / NS_PER_S + 1
 LONG_S = 25

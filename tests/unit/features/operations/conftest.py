@@ -5,7 +5,7 @@ from functools import partial
 import pytest
 from real_nodes import anyio_backend, node, plugins, pytest_generate_tests
 
-from mpreg_node.features.operations.plugin import mpreg_features
+from mpreg_node.builtin.operations.plugin import mpreg_features
 
 __all__ = ["anyio_backend", "node", "plugins", "pytest_generate_tests"]
 

@@ -7,7 +7,7 @@ import mpreg_node.features.operations
 from mpreg_core.api.node import Check, HealthReport, NodeStatus, Status
 from mpreg_node.features.operations.advice import ADVICE, advise, findings_of
 from mpreg_node.features.operations.findings import shortened
-from mpreg_node.observe.health import _CHECKS, Observed, assess
+from mpreg_node.features.probes.health import _CHECKS, Observed, assess
 
 FOLDER = Path(mpreg_node.features.operations.__file__).parent
 

@@ -5,8 +5,8 @@ import pytest
 from real_nodes import until
 
 from mpreg_core.api.members import MemberSeen, PoolSeen
-from mpreg_node.features.operations import overview
-from mpreg_node.features.operations.overview import (
+from mpreg_node.builtin.operations import overview
+from mpreg_node.builtin.operations.overview import (
     MEMBERS_MAX,
     REMEMBERED_MAX,
     REMEMBERED_S,

@@ -6,7 +6,7 @@ from mpreg_core.api.clusters import Cluster
 from mpreg_node.features.operations.findings import FINDING, FINDINGS_PER_NOTICE_MAX, OF_SERVICES, OTHER_SERVICES
 from mpreg_node.features.operations.service_index import LABELLED_MAX, ServiceIndex
 from mpreg_node.features.registry.instances import LocalInstance
-from mpreg_node.features.tables import Table
+from mpreg_node.features.shared.tables import Table
 
 
 @pytest.fixture

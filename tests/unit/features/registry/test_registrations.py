@@ -8,7 +8,7 @@ from mpreg_core.api.clusters import Cluster
 from mpreg_core.errors import StorageError
 from mpreg_core.units import NEVER_NS
 from mpreg_node.features.registry.clusters import NO_COMMANDS
-from mpreg_node.storage.journaled_store import CLUSTERS_JOURNAL
+from mpreg_node.features.shared.journaled_store import CLUSTERS_JOURNAL
 
 HUB = "l-us-1"
 

@@ -7,8 +7,8 @@ import pytest
 
 from mpreg_core import limits
 from mpreg_core.contracts.members import Address
-from mpreg_node.features.registry.rows import Holder, InstanceGroup, decode_groups, down, encode
-from mpreg_node.features.registry.summary import SUMMARY_BYTES_MAX, rows_of, summary_of
+from mpreg_node.compat.service_summaries import SUMMARY_BYTES_MAX, rows_of, summary_of
+from mpreg_node.wire.directory_rows import Holder, InstanceGroup, decode_groups, down, encode
 from mpreg_node.wire.hub_summary import HubSummary, ServiceLine, ServiceSummary
 
 DECODER = msgspec.msgpack.Decoder(ServiceSummary)

@@ -10,7 +10,7 @@ from services import Services
 
 from mpreg_core.api.clusters import Cluster
 from mpreg_core.errors import ConflictError
-from mpreg_node.features import tables
+from mpreg_node.features.shared import tables
 
 HOME = "l-us-1"
 SIBLINGS = ("l-us-2", "l-us-3")

@@ -6,7 +6,7 @@ from msgspec import to_builtins
 from mpreg_cli.trace import longest
 from mpreg_core.contracts.events import RequestPassed
 from mpreg_core.units import NS_PER_MS
-from mpreg_node.features.operations.tracing import trace_of
+from mpreg_node.builtin.operations.tracing import trace_of
 from mpreg_node.features.requests import request_log as log
 from mpreg_node.features.requests.request_log import LoggedRequest
 

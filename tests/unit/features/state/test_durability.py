@@ -5,9 +5,9 @@ from dataclasses import replace
 import pytest
 
 from mpreg_core.errors import StorageError
+from mpreg_node.features.shared import journaled_store as keeping
+from mpreg_node.features.shared.journaled_store import CLUSTERS_JOURNAL, CUSTODY_JOURNAL, STATE_JOURNAL
 from mpreg_node.kernel.actions import WriteRecord
-from mpreg_node.storage import journaled_store as keeping
-from mpreg_node.storage.journaled_store import CLUSTERS_JOURNAL, CUSTODY_JOURNAL, STATE_JOURNAL
 
 POOL_NODES = ("l-us-1", "c-us-1-1")
 

@@ -6,7 +6,7 @@ from threading import Thread
 
 import pytest
 
-from mpreg_node.features.swap import preload
+from mpreg_node.builtin.swap import preload
 
 
 @pytest.fixture

@@ -2,8 +2,8 @@
 
 import pytest
 
+from mpreg_node.builtin.swap.plugin import mpreg_features
 from mpreg_node.features.swap.messages import KnownIndex
-from mpreg_node.features.swap.plugin import mpreg_features
 from mpreg_node.features.swap.record import Change, Pick, Strategies, read, write
 from mpreg_node.kernel.actions import Transmit
 

@@ -94,7 +94,7 @@ def test_nothing_changes_if_the_pool_lacks_the_room(ask, copy, monkeypatch):
 
 
 def test_nothing_changes_if_a_member_knows_no_restores(ask, copy, monkeypatch):
-    monkeypatch.setattr("mpreg_node.features.backup.api.BackupApi.others", others_of({"old": "unable"}))
+    monkeypatch.setattr("mpreg_node.builtin.backup.api.BackupApi.others", others_of({"old": "unable"}))
     assert ask("state", "put", "copied", "2", "--scope", "pool").exit_code == 0
     refused = ask("restore", str(copy), "--yes")
     assert refused.exit_code == 1
@@ -107,8 +107,8 @@ def test_a_restore_says_first_who_is_away_and_that_no_majority_answers(ask, copy
         return False
 
     assert "unreachable" not in ask("restore", str(copy)).stderr
-    monkeypatch.setattr("mpreg_node.features.backup.api.BackupApi.others", others_of({"b": "failed", "c": "failed"}))
-    monkeypatch.setattr("mpreg_node.features.backup.api.BackupApi._has_quorum", has_no_quorum)
+    monkeypatch.setattr("mpreg_node.builtin.backup.api.BackupApi.others", others_of({"b": "failed", "c": "failed"}))
+    monkeypatch.setattr("mpreg_node.builtin.backup.api.BackupApi._has_quorum", has_no_quorum)
     told = ask("restore", str(copy)).stderr.splitlines()
     assert told[0] == f"mpreg: {POOL} has no quorum: a majority of its voters is unreachable"
     assert told[1].startswith(

@@ -6,8 +6,8 @@ from notary import NOTARY, Bring
 from mpreg_core import Ask
 from mpreg_node.api.vitals import _quorum
 from mpreg_node.features.operations.findings import _votes
+from mpreg_node.features.probes.health import Quorum
 from mpreg_node.kernel.actions import AskOutside
-from mpreg_node.observe.health import Quorum
 from mpreg_testkit.conformance.stand_ins import DICTATOR, NoOptions
 from mpreg_testkit.conformance.subject import HUB, POOL, Subject
 from mpreg_testkit.sim.outsides import OUTSIDE

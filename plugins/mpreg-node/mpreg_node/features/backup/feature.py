@@ -21,16 +21,15 @@ from mpreg_core import (
     ns,
 )
 from mpreg_core.names import Name
-from mpreg_node import Feature, FeatureContext
 from mpreg_node.crdt.clock import COUNTER_BITS
 from mpreg_node.crdt.copies import Copies, CopyEntry
 from mpreg_node.crdt.keys import read_path
 from mpreg_node.crdt.restore import moved
 from mpreg_node.crdt.version import arrived
-from mpreg_node.features.notices import is_present
-from mpreg_node.features.spec import Answer
+from mpreg_node.features.shared.notices import is_present
+from mpreg_node.features.spec import Answer, FeatureContext
 from mpreg_node.features.state.replication import item_key
-from mpreg_node.kernel.feature import CONTROL
+from mpreg_node.kernel.feature import CONTROL, Feature
 from mpreg_node.kernel.item_store import make_item
 from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_node.wire.channels import CONTROL_CHANNEL

@@ -18,12 +18,12 @@ from mpreg_client.wire.payload import decode_payload, encode_payload
 from mpreg_client.wire.services import LEASE_AGES
 from mpreg_core import NS_PER_MS, NS_PER_S, MpregError, NotFoundError, PoolId, ProtocolError, Scope
 from mpreg_core.frames.numbers import Natural
-from mpreg_node import FeatureContext
 from mpreg_node.crdt.keys import FullKey
 from mpreg_node.crdt.registers import Decision
 from mpreg_node.features.requests.request_state import Outcome
+from mpreg_node.features.shared.journaled_store import JournaledStore
+from mpreg_node.features.spec import FeatureContext
 from mpreg_node.features.state.decisions import ReadReady
-from mpreg_node.storage.journaled_store import JournaledStore
 
 JOURNAL = "leases"
 CHECKPOINT_NS = 5 * NS_PER_S

@@ -1,12 +1,13 @@
 """The feature `locks`: wait queues and leases for linearizable keys."""
 
 from mpreg_core import Json, NodeId, PoolId, Scope, StateChanged
-from mpreg_node import Feature, FeatureContext
 from mpreg_node.crdt.keys import FullKey
 from mpreg_node.crdt.registers import Decision, holder_of
 from mpreg_node.features.locks.leases import LockLeases
 from mpreg_node.features.locks.wait_queues import WaitQueues
+from mpreg_node.features.spec import FeatureContext
 from mpreg_node.features.state.scopes import Scopes
+from mpreg_node.kernel.feature import Feature
 
 
 class Locks(Feature):

@@ -19,14 +19,13 @@ from msgspec import Struct
 from mpreg_core import NS_PER_MS, NS_PER_S, ConflictError, MpregError, PoolId, Scope, StateEntry, UnavailableError
 from mpreg_core.toolbox.timers import Timers
 from mpreg_core.units import NEVER_NS
-from mpreg_node import FeatureContext
-from mpreg_node.api.linearizable import STATE_SERVICE
 from mpreg_node.crdt.keys import FullKey
 from mpreg_node.crdt.registers import Decision, Lease
 from mpreg_node.features.locks.ages import LeaseAges
 from mpreg_node.features.requests.request_state import Outcome
-from mpreg_node.features.spec import Answer
+from mpreg_node.features.spec import Answer, FeatureContext
 from mpreg_node.features.state.decisions import OWN_KEYS, DecisionMade
+from mpreg_node.features.state.scopes import STATE_SERVICE
 
 CHECK_NS = 500 * NS_PER_MS
 

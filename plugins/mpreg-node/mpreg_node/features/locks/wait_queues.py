@@ -27,12 +27,11 @@ from mpreg_core import (
     StateChanged,
     UnavailableError,
 )
-from mpreg_node import FeatureContext
 from mpreg_node.crdt.keys import FullKey
 from mpreg_node.crdt.registers import Decision, Lease
 from mpreg_node.crdt.value import encode_value
 from mpreg_node.features.locks.leases import LockLeases
-from mpreg_node.features.spec import Answer
+from mpreg_node.features.spec import Answer, FeatureContext
 from mpreg_node.features.state.decisions import DecisionMade
 from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_node.kernel.timers import TimerQueue

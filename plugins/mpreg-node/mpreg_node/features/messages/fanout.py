@@ -14,8 +14,8 @@ from mpreg_node.features.messages.propagation import Propagation
 from mpreg_node.features.messages.queries import ReceiverCache
 from mpreg_node.features.messages.records import MessageRecord, Receivers
 from mpreg_node.features.messages.subscribers import Subscribers
-from mpreg_node.features.notices import Counts, is_expected, is_present
-from mpreg_node.features.tables import Tables
+from mpreg_node.features.shared.notices import Counts, is_expected, is_present
+from mpreg_node.features.shared.tables import Tables
 from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_node.kernel.state import NodeState
 

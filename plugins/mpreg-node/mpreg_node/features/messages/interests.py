@@ -1,6 +1,6 @@
 """Interests, and their two forms on the wire. An interest is a pattern and a queue group, which may be empty.
 
-In a table (`features/tables.py`) each interest is a row with an empty value. An `InterestRecord` has all interests of a
+In a table (`shared/tables.py`) each interest is a row with an empty value. An `InterestRecord` has all interests of a
 node in bounded size: at most `INTEREST_GROUPS_MAX` with a group, and a Bloom filter in place of too many others. Such a
 filter goes on in tables as the row `FILTER_KEY`.
 """

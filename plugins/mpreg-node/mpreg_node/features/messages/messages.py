@@ -36,8 +36,8 @@ from mpreg_node.features.messages.records import (
 from mpreg_node.features.messages.recovery import InterestRecovery
 from mpreg_node.features.messages.store_and_forward import StoreAndForward
 from mpreg_node.features.messages.unclaimed import HeldMessage, PublishCallback, Taken, UnclaimedMessages
-from mpreg_node.features.notices import is_present
-from mpreg_node.features.tables import Tables
+from mpreg_node.features.shared.notices import is_present
+from mpreg_node.features.shared.tables import Tables
 from mpreg_node.kernel.feature import CONTROL, Feature
 from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_node.kernel.state import NodeState

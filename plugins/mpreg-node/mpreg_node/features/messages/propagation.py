@@ -25,6 +25,7 @@ from mpreg_core.contracts.members import GRAVITY, Member
 from mpreg_core.ids import NodeId, PoolId, PoolTier
 from mpreg_core.limits import INTEREST_GROUPS_MAX
 from mpreg_core.units import NEVER_NS, NS_PER_MS
+from mpreg_node.compat.peers import has_tables
 from mpreg_node.features.messages.interests import (
     FILTER_KEY,
     Filter,
@@ -37,8 +38,8 @@ from mpreg_node.features.messages.interests import (
 from mpreg_node.features.messages.records import INTEREST, INTEREST_TABLE, InterestRecord
 from mpreg_node.features.messages.routes import Routes
 from mpreg_node.features.messages.subscribers import Subscribers
-from mpreg_node.features.notices import Notices, is_expected, is_present
-from mpreg_node.features.tables import Tables, difference, has_tables
+from mpreg_node.features.shared.notices import Notices, is_expected, is_present
+from mpreg_node.features.shared.tables import Tables, difference
 from mpreg_node.kernel.feature import Feature
 from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_node.kernel.state import NodeState

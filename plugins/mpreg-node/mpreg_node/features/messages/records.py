@@ -12,8 +12,8 @@ from mpreg_core.contracts.gossip import BULK, Item
 from mpreg_core.frames.numbers import Natural
 from mpreg_core.limits import INTEREST_GROUPS_MAX, INTEREST_PATTERNS_MAX
 from mpreg_core.names import Name
-from mpreg_node.features.notices import Notice
-from mpreg_node.features.tables import Key
+from mpreg_node.features.shared.notices import Notice
+from mpreg_node.features.shared.tables import Key
 from mpreg_node.kernel.item_store import make_item
 
 MESSAGE, INTEREST = "e", "i"

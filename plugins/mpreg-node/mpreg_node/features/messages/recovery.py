@@ -11,8 +11,9 @@ from mpreg_core.contracts.events import MemberChanged
 from mpreg_core.contracts.members import Member
 from mpreg_core.ids import NodeId, PoolId
 from mpreg_core.units import NEVER_NS, NS_PER_MS
+from mpreg_node.compat.peers import has_tables
 from mpreg_node.features.messages.records import INTEREST_TABLE, InterestsCopy, InterestsQuery
-from mpreg_node.features.tables import Page, Table, has_tables
+from mpreg_node.features.shared.tables import Page, Table
 from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_node.kernel.state import NodeState
 from mpreg_node.wire.channels import CONTROL_CHANNEL

@@ -19,15 +19,15 @@ from mpreg_core.ids import NodeId, PoolId
 from mpreg_core.limits import CUSTODY_MESSAGES_MAX, CUSTODY_S_MAX, RECENT_BYTES_MAX, RECENT_MESSAGES_MAX
 from mpreg_core.names import matches
 from mpreg_core.units import MS_PER_S, NS_PER_S
-from mpreg_node.features.bounded_cache import BoundedCache
 from mpreg_node.features.messages.fanout import Fanout
 from mpreg_node.features.messages.records import Deliver, MessageRecord, TookCustody, message_item
 from mpreg_node.features.messages.spool import Key, Spool, SpooledMessage, SpoolEntry
-from mpreg_node.features.notices import Counts, is_expected, is_present
+from mpreg_node.features.shared.bounded_cache import BoundedCache
+from mpreg_node.features.shared.journaled_store import CUSTODY_JOURNAL, JournaledStore
+from mpreg_node.features.shared.notices import Counts, is_expected, is_present
 from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_node.kernel.state import NodeState
 from mpreg_node.kernel.timers import TimerQueue
-from mpreg_node.storage.journaled_store import CUSTODY_JOURNAL, JournaledStore
 from mpreg_node.wire.channels import CONTROL_CHANNEL
 
 RETRANSMIT_NS = (NS_PER_S, 2 * NS_PER_S, 5 * NS_PER_S, 10 * NS_PER_S)

@@ -17,7 +17,7 @@ from mpreg_node.features.operations.findings import (
     Finding,
     shortened,
 )
-from mpreg_node.observe.health import ONE_STRATEGY, STOPPED, lacking
+from mpreg_node.features.probes.health import ONE_STRATEGY, STOPPED, lacking
 
 ADVICE: dict[str, tuple[str, str]] = {
     "dead_hub": (

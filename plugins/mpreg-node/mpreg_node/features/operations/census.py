@@ -5,8 +5,8 @@ from typing import NamedTuple
 
 from mpreg_core import NS_PER_S
 from mpreg_core.frames.numbers import Natural
-from mpreg_node import Feature
-from mpreg_node.features.notices import Notice, Notices, is_present
+from mpreg_node.features.shared.notices import Notice, Notices, is_present
+from mpreg_node.kernel.feature import Feature
 from mpreg_node.kernel.state import NodeState
 from mpreg_node.kernel.timers import Round
 

@@ -16,10 +16,9 @@ from msgspec import Struct
 from mpreg_core import NS_PER_MS, NS_PER_S, PLANES, Endpoint, Member, NodeId, Plane
 from mpreg_core.frames.numbers import Natural
 from mpreg_core.units import MS_PER_S
-from mpreg_node import Feature
-from mpreg_node.features.notices import is_present
 from mpreg_node.features.operations.findings import Finding
-from mpreg_node.kernel.feature import Channel
+from mpreg_node.features.shared.notices import is_present
+from mpreg_node.kernel.feature import Channel, Feature
 from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_node.kernel.state import NodeState
 from mpreg_node.kernel.timers import Round

@@ -8,8 +8,8 @@ from collections.abc import Iterable
 from msgspec.structs import replace
 
 from mpreg_core import PARTS
-from mpreg_node import FeatureContext
 from mpreg_node.features.operations.findings import Finding, shortened
+from mpreg_node.features.spec import FeatureContext
 
 REQUESTS_MIN, SHARE_MIN = 20, 0.5
 """Of at least so many requests in the last 30 to 60 s, more than this share has failed."""

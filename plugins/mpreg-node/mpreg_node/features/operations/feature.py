@@ -5,8 +5,6 @@ from collections.abc import Iterator, Mapping
 from msgspec.structs import replace
 
 from mpreg_core import NS_PER_MS, FindingView
-from mpreg_node import Feature, FeatureContext
-from mpreg_node.features.notices import is_present
 from mpreg_node.features.operations.advice import advise, findings_of
 from mpreg_node.features.operations.capacity import capacity_findings
 from mpreg_node.features.operations.census import Census
@@ -20,8 +18,11 @@ from mpreg_node.features.operations.remote_diagnosis import RemoteDiagnosis
 from mpreg_node.features.operations.scheduling_lag import SchedulingLag
 from mpreg_node.features.operations.service_findings import ServiceFindings
 from mpreg_node.features.operations.spread import GossipTest
+from mpreg_node.features.shared.notices import is_present
+from mpreg_node.features.spec import FeatureContext
 from mpreg_node.kernel.context import CounterKey
 from mpreg_node.kernel.events import Examined
+from mpreg_node.kernel.feature import Feature
 from mpreg_node.kernel.pool_stack import PoolStack
 
 AHEAD_MS_MAX = 100 * 365 * 24 * 3600 * 1000

@@ -17,8 +17,6 @@ from msgspec.structs import replace
 from mpreg_core import NS_PER_MS, NS_PER_S, ClusterId, Member, NodeId
 from mpreg_core.frames.numbers import Natural
 from mpreg_core.names import Name
-from mpreg_node import Feature, FeatureContext
-from mpreg_node.features.notices import Notice, Notices, is_present
 from mpreg_node.features.operations.moved_nodes import (
     NO_RUN,
     RunVersion,
@@ -28,10 +26,13 @@ from mpreg_node.features.operations.moved_nodes import (
     run_version_of,
     seen_later,
 )
-from mpreg_node.features.registry.rows import INSTANCE, decode_holder
+from mpreg_node.features.shared.notices import Notice, Notices, is_present
+from mpreg_node.features.spec import FeatureContext
+from mpreg_node.kernel.feature import Feature
 from mpreg_node.kernel.pool_stack import LEAVING_NS, PoolStack
 from mpreg_node.kernel.state import NodeState
 from mpreg_node.kernel.timers import Round
+from mpreg_node.wire.directory_rows import INSTANCE, decode_holder
 from mpreg_node.wire.hub_summary import nodes_below
 
 FINDING = "f"

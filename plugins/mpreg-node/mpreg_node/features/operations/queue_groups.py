@@ -3,8 +3,8 @@
 from collections.abc import Iterator
 
 from mpreg_core.limits import INTEREST_GROUPS_MAX
-from mpreg_node import FeatureContext
 from mpreg_node.features.operations.findings import Finding, shortened
+from mpreg_node.features.spec import FeatureContext
 
 
 def truncated_groups(context: FeatureContext) -> Iterator[Finding]:

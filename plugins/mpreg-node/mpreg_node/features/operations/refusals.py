@@ -7,8 +7,8 @@ from collections.abc import Iterator
 from typing import NamedTuple
 
 from mpreg_core import NS_PER_S, FrameDropped
-from mpreg_node import Feature
 from mpreg_node.features.operations.findings import Finding, shortened
+from mpreg_node.kernel.feature import Feature
 from mpreg_node.kernel.state import NodeState
 
 OVER_NS = 60 * NS_PER_S

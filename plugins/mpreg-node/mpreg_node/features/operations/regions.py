@@ -1,7 +1,7 @@
 """Detects implausible regions in the configuration: distant coordinates, or two regional hubs for one region."""
 
 from mpreg_core import NS_PER_S, NodeId, NodeStateChanged, RegionContested, RegionDoubted, great_circle_km
-from mpreg_node import Feature
+from mpreg_node.kernel.feature import Feature
 from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_node.kernel.state import NodeState
 from mpreg_node.kernel.timers import Round

@@ -11,8 +11,8 @@ from msgspec import Meta, Struct
 
 from mpreg_core import NS_PER_S, Endpoint, NodeId
 from mpreg_core.frames.numbers import Natural
-from mpreg_node.features.notices import is_present
 from mpreg_node.features.operations.findings import FINDINGS_PER_NOTICE_MAX, LOST, Finding, Findings
+from mpreg_node.features.shared.notices import is_present
 from mpreg_node.kernel.state import NodeState
 from mpreg_node.kernel.timers import Round
 from mpreg_node.wire.channels import CHECKUP_CHANNEL

@@ -8,8 +8,8 @@ from collections import deque
 from collections.abc import Iterator
 
 from mpreg_core import NS_PER_MS, NS_PER_S
-from mpreg_node import Feature
 from mpreg_node.features.operations.findings import Finding
+from mpreg_node.kernel.feature import Feature
 from mpreg_node.kernel.state import NodeState
 
 EVERY_NS = 2 * NS_PER_S

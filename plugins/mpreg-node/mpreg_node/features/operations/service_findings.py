@@ -11,13 +11,13 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from mpreg_core import NS_PER_MS, NS_PER_S, PARTS
-from mpreg_node import FeatureContext
 from mpreg_node.features.operations.failing_services import FailingServices
 from mpreg_node.features.operations.findings import Finding, listed, shortened, summed_up
 from mpreg_node.features.operations.service_index import ServiceIndex, counts_of
-from mpreg_node.features.registry.rows import InstanceGroup
 from mpreg_node.features.requests.breakers import Backend
+from mpreg_node.features.spec import FeatureContext
 from mpreg_node.kernel.context import CounterKey
+from mpreg_node.wire.directory_rows import InstanceGroup
 
 SETTLE_NS = 1_500 * NS_PER_MS
 """A problem is reported after this time. A takeover, or a client that moves to another hub, takes less."""

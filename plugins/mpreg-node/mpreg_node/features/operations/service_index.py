@@ -13,13 +13,13 @@ from msgspec.structs import replace
 
 from mpreg_core import BODY, NS_PER_MS, PARTS
 from mpreg_core.units import NEVER_NS
-from mpreg_node.features.notices import is_present
 from mpreg_node.features.operations.findings import OTHER_SERVICES
 from mpreg_node.features.registry.directory import Directory
-from mpreg_node.features.registry.rows import InstanceGroup
 from mpreg_node.features.requests.breakers import Backend
+from mpreg_node.features.shared.notices import is_present
 from mpreg_node.kernel.context import CounterKey
 from mpreg_node.kernel.state import NodeState
+from mpreg_node.wire.directory_rows import InstanceGroup
 
 BATCH, BATCH_NS = 100, 20 * NS_PER_MS
 """Services that are counted in one step, and the time until the next: a failed hub changes thousands at once."""

@@ -6,8 +6,7 @@ from msgspec import Struct, msgpack
 
 from mpreg_core import BULK, Item, NodeId, SpreadMeasured
 from mpreg_core.names import Name
-from mpreg_node import Feature
-from mpreg_node.kernel.feature import CONTROL
+from mpreg_node.kernel.feature import CONTROL, Feature
 from mpreg_node.kernel.item_store import make_item
 from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_node.kernel.state import NodeState

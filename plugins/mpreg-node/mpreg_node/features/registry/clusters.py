@@ -19,12 +19,12 @@ from mpreg_core.errors import ConflictError, InvalidInputError, NotFoundError, P
 from mpreg_core.ids import ClusterId, NodeId
 from mpreg_core.limits import GUEST_CLUSTERS_MAX
 from mpreg_core.units import NS_PER_S, ns
+from mpreg_node.features.shared.journaled_store import CLUSTERS_JOURNAL, JournaledStore
 from mpreg_node.kernel.actions import CheckHealth
 from mpreg_node.kernel.feature import Feature
 from mpreg_node.kernel.member_table import MemberEntry
 from mpreg_node.kernel.state import NodeState
 from mpreg_node.kernel.timers import TimerQueue
-from mpreg_node.storage.journaled_store import CLUSTERS_JOURNAL, JournaledStore
 from mpreg_node.wire.hub_summary import HubSummary
 
 UNBOUNDED = 1_000_000

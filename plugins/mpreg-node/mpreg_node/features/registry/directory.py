@@ -1,6 +1,7 @@
 """Service directory: maps each service and instance to the members of this node's pools that lead to it.
 
-Each hub advertises a table of `rows.py` to the other hubs of its pools, by deltas (`features/tables.py`):
+Each hub advertises a table (`wire/directory_rows.py`) to the other hubs of its pools, by deltas
+(`features/shared/tables.py`):
 
 - To the pool above: its own instances, and the sum of what the members of the pool below advertise.
 - From a regional hub to the pool below: what lies beyond that pool. Other regions are only named, without counts.
@@ -19,9 +20,15 @@ from mpreg_core.contracts.members import Member
 from mpreg_core.ids import NodeId, PoolTier
 from mpreg_core.limits import REAP_AFTER_NS
 from mpreg_core.units import NEVER_NS, NS_PER_MS, NS_PER_S
-from mpreg_node.features.bounded_cache import BoundedCache
+from mpreg_node.compat.peers import has_tables
 from mpreg_node.features.registry.instances import Instances
-from mpreg_node.features.registry.rows import (
+from mpreg_node.features.shared.bounded_cache import BoundedCache
+from mpreg_node.features.shared.tables import Tables, difference
+from mpreg_node.kernel.feature import Feature
+from mpreg_node.kernel.pool_stack import PoolStack
+from mpreg_node.kernel.state import NodeState
+from mpreg_node.kernel.timers import Round
+from mpreg_node.wire.directory_rows import (
     COUNT,
     INSTANCE,
     SERVICE,
@@ -37,11 +44,6 @@ from mpreg_node.features.registry.rows import (
     merged,
     outline,
 )
-from mpreg_node.features.tables import Tables, difference, has_tables
-from mpreg_node.kernel.feature import Feature
-from mpreg_node.kernel.pool_stack import PoolStack
-from mpreg_node.kernel.state import NodeState
-from mpreg_node.kernel.timers import Round
 from mpreg_node.wire.hub_summary import COUNT_MAX
 
 TOPIC, DERIVED, REMAINING = "services", "derived services", "remaining services"

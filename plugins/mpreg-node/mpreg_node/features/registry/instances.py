@@ -12,8 +12,8 @@ from mpreg_core.api.clusters import Cluster, ClusterStatus
 from mpreg_core.ids import ZONE
 from mpreg_core.limits import LOST_INSTANCES_MAX
 from mpreg_node.features.registry.clusters import Removal
-from mpreg_node.features.registry.rows import Groups, Holder, InstanceGroup, down, merged
 from mpreg_node.kernel.state import NodeState
+from mpreg_node.wire.directory_rows import Groups, Holder, InstanceGroup, down, merged
 
 HANDLER = "."
 """The key of the node's own handler. No id can be the same."""

@@ -18,12 +18,18 @@ from mpreg_core.ids import ZONE, NodeId
 from mpreg_core.limits import ITEM_BYTES_MAX, NAME_CHARACTERS_MAX, RECORD_NAMES_BYTES_MAX, SERVICES_PER_NODE_MAX
 from mpreg_core.names import INTERNAL
 from mpreg_core.units import NEVER_NS
-from mpreg_node.features.hierarchy import SOON_NS
+from mpreg_node.compat.peers import has_older, has_tables
 from mpreg_node.features.registry.clusters import Clusters
 from mpreg_node.features.registry.directory import ADVERTISE_NS, Directory
 from mpreg_node.features.registry.instances import HANDLER, LocalInstance
-from mpreg_node.features.registry.legacy import has_older
-from mpreg_node.features.registry.rows import (
+from mpreg_node.features.topology.hierarchy import SOON_NS
+from mpreg_node.kernel.feature import Feature
+from mpreg_node.kernel.item_store import make_item
+from mpreg_node.kernel.pool_stack import PoolStack
+from mpreg_node.kernel.state import NodeState
+from mpreg_node.kernel.timers import Round
+from mpreg_node.kernel.topics import OwnRecord, Topic, Version
+from mpreg_node.wire.directory_rows import (
     COUNT,
     INSTANCE,
     SERVICE,
@@ -33,13 +39,6 @@ from mpreg_node.features.registry.rows import (
     decode_groups,
     encode,
 )
-from mpreg_node.features.tables import has_tables
-from mpreg_node.kernel.feature import Feature
-from mpreg_node.kernel.item_store import make_item
-from mpreg_node.kernel.pool_stack import PoolStack
-from mpreg_node.kernel.state import NodeState
-from mpreg_node.kernel.timers import Round
-from mpreg_node.kernel.topics import OwnRecord, Topic, Version
 
 SERVICE_CHARACTERS_MAX = 128
 

@@ -31,9 +31,10 @@ from mpreg_core.ids import ClusterId, NodeId, PoolTier
 from mpreg_core.limits import REAP_AFTER_NS
 from mpreg_core.names import Name
 from mpreg_core.units import NS_PER_MS, NS_PER_S
+from mpreg_node.compat.peers import has_tables
 from mpreg_node.features.registry.clusters import VERSION_MAX, Clusters, Deregistered, RemoteRegistration, Removal
 from mpreg_node.features.registry.directory import Directory
-from mpreg_node.features.tables import Tables, has_tables
+from mpreg_node.features.shared.tables import Tables
 from mpreg_node.kernel.feature import Feature
 from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_node.kernel.state import NodeState

@@ -19,14 +19,14 @@ from typing import TypeAlias
 
 from mpreg_core.ids import NodeId
 from mpreg_core.units import NS_PER_MS, NS_PER_S
-from mpreg_node.features.bounded_cache import BoundedCache
-from mpreg_node.features.hierarchy import VIEW_NS
 from mpreg_node.features.registry.directory import Directory
-from mpreg_node.features.registry.rows import INSTANCE, SERVICE
 from mpreg_node.features.requests.frames import RequestFrame
 from mpreg_node.features.requests.request_state import PendingRequest
+from mpreg_node.features.shared.bounded_cache import BoundedCache
+from mpreg_node.features.topology.hierarchy import VIEW_NS
 from mpreg_node.kernel.state import NodeState
 from mpreg_node.kernel.uplink import Uplink
+from mpreg_node.wire.directory_rows import INSTANCE, SERVICE
 
 LOST_NS = 5 * NS_PER_S
 """Hold time if the server was lost or has no route. The federation recovers and clients reconnect within it."""

@@ -18,13 +18,13 @@ from mpreg_core.units import NS_PER_MS
 from mpreg_node.features.registry.directory import Directory
 from mpreg_node.features.registry.failover import PREFIX, Failover
 from mpreg_node.features.registry.instances import HANDLER, LocalInstance
-from mpreg_node.features.registry.rows import unavailable
 from mpreg_node.features.requests.balancer import BackendChoice, BalancerPlan
 from mpreg_node.features.requests.breakers import Backend
 from mpreg_node.features.requests.frames import RequestFrame
 from mpreg_node.features.requests.planner import Demand, InstanceScope, Planner
 from mpreg_node.kernel.state import NodeState
 from mpreg_node.kernel.uplink import Uplink
+from mpreg_node.wire.directory_rows import unavailable
 
 
 class Candidate(Struct, frozen=True, gc=False):

@@ -12,12 +12,12 @@ from mpreg_core.ids import Region
 from mpreg_core.units import NEVER_NS, NS_PER_MS
 from mpreg_node.features.registry.directory import Advertisement, Directory
 from mpreg_node.features.registry.instances import HANDLER
-from mpreg_node.features.registry.rows import InstanceGroup, total
 from mpreg_node.features.requests.balancer import BackendChoice, BalancerPlan, Priority
 from mpreg_node.features.requests.breakers import FORGET_NS, Backend, CircuitBreakers
 from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_node.kernel.state import NodeState
 from mpreg_node.kernel.timers import Round
+from mpreg_node.wire.directory_rows import InstanceGroup, total
 
 PLAN_NS = 250 * NS_PER_MS
 """Lifetime of a cached plan. Round-trip times and slow-start weights change without an event."""

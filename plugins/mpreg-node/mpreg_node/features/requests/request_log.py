@@ -11,9 +11,9 @@ from msgspec import Struct, structs
 from mpreg_core.contracts.events import RequestPassed
 from mpreg_core.limits import PATH_NODES_MAX
 from mpreg_core.units import NS_PER_MS, NS_PER_S
-from mpreg_node.features.bounded_cache import BoundedCache
 from mpreg_node.features.requests.frames import Hop, ReplyFrame
 from mpreg_node.features.requests.request_state import PendingRequest
+from mpreg_node.features.shared.bounded_cache import BoundedCache
 from mpreg_node.kernel.state import NodeState
 from mpreg_node.kernel.throttle import EventThrottle
 

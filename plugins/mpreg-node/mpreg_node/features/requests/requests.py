@@ -22,7 +22,6 @@ from mpreg_core.ids import NodeId, PoolTier
 from mpreg_core.limits import DEDUPE_BYTES_MAX, DEDUPE_IDS_MAX, ERROR_CHARACTERS_MAX, HOPS_MAX, REQUEST_TIMEOUT_S_MAX
 from mpreg_core.names import INTERNAL, Endpoint
 from mpreg_core.units import NS_PER_MS, ns
-from mpreg_node.features.bounded_cache import BoundedCache
 from mpreg_node.features.requests.admission import AdmissionControl
 from mpreg_node.features.requests.breakers import Result, ServiceHealth
 from mpreg_node.features.requests.dispatcher import DRAINS, ClientHandlers, Dispatcher
@@ -34,6 +33,7 @@ from mpreg_node.features.requests.request_log import SLOW_NS, RequestLog
 from mpreg_node.features.requests.request_state import HERE, Attempt, Outcome, PendingRequest
 from mpreg_node.features.requests.shortcut_paths import PROBE, SourceRoute
 from mpreg_node.features.requests.shortcuts import Shortcuts
+from mpreg_node.features.shared.bounded_cache import BoundedCache
 from mpreg_node.kernel.actions import Abandon
 from mpreg_node.kernel.feature import Channel, Feature
 from mpreg_node.kernel.pool_stack import PoolStack

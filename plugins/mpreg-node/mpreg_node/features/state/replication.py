@@ -27,13 +27,13 @@ from mpreg_node.crdt.registers import Decision, Lease
 from mpreg_node.crdt.store import StateStore
 from mpreg_node.crdt.version import encode
 from mpreg_node.features.registry.failover import PREFIX, Failover, check_failover, read_failover
+from mpreg_node.features.shared.journaled_store import STATE_JOURNAL, JournaledStore
 from mpreg_node.features.state.scopes import Scopes
 from mpreg_node.kernel.feature import Feature, Usage
 from mpreg_node.kernel.item_store import make_item
 from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_node.kernel.state import NodeState
 from mpreg_node.kernel.topics import Topic
-from mpreg_node.storage.journaled_store import STATE_JOURNAL, JournaledStore
 
 STATE = "s"
 """The topic of replicated keys. An item's key is `s/<first letter of the scope>/<domain>/<key>`."""

@@ -12,6 +12,9 @@ from mpreg_node.crdt.keys import SCOPES, FullKey, full_key
 from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_node.kernel.state import NodeState
 
+STATE_SERVICE = "mpreg.state"
+"""The service of every node that acts on linearizable keys for other nodes."""
+
 
 class Scopes:
     """Resolves scopes by the node's position in the tree. A domain is a pool, a region, or empty for the federation."""

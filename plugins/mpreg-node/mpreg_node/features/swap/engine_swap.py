@@ -16,8 +16,8 @@ from collections.abc import Callable
 from msgspec import msgpack
 
 from mpreg_core import NS_PER_S, Closed, PoolId, PoolTier, StrategyFailed
-from mpreg_node import FeatureContext
 from mpreg_node.crdt.keys import full_key
+from mpreg_node.features.spec import FeatureContext
 from mpreg_node.features.swap.record import KEY, Engine, Pick, Strategies
 from mpreg_node.kernel.bindings import StrategyBinding
 from mpreg_node.kernel.pool_stack import PoolStack

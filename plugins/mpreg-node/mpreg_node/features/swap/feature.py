@@ -22,7 +22,9 @@ from mpreg_core import (
     ChannelRefused,
     Closed,
     ConflictError,
+    ConsensusContext,
     Family,
+    GossipContext,
     InvalidInputError,
     MemberChanged,
     MpregError,
@@ -33,10 +35,11 @@ from mpreg_core import (
     PoolTier,
     ReadDone,
     StateChanged,
+    StrategyContext,
     UnavailableError,
 )
 from mpreg_core.errors import in_words
-from mpreg_node import Feature, FeatureContext
+from mpreg_node.features.spec import FeatureContext
 from mpreg_node.features.state.decisions import DecisionMade
 from mpreg_node.features.swap.comparison import Compared, compare
 from mpreg_node.features.swap.engine_swap import EngineSwap, why_not
@@ -64,9 +67,10 @@ from mpreg_node.features.swap.record import CONFIGURED, FAMILIES, KEY, Change, P
 from mpreg_node.features.swap.retries import SwapRetry
 from mpreg_node.features.swap.stragglers import StragglerRepair
 from mpreg_node.features.swap.transports import OwnTransports
-from mpreg_node.features.swap.trial import Trial, context_for
-from mpreg_node.kernel.feature import Channel
+from mpreg_node.kernel.bindings import StrategyBinding
+from mpreg_node.kernel.feature import Channel, Feature
 from mpreg_node.kernel.pool_stack import PoolStack
+from mpreg_node.kernel.state import NodeState
 from mpreg_node.kernel.timers import Round
 from mpreg_node.wire.channels import SWAP_CHANNEL
 
@@ -351,12 +355,12 @@ class Swaps(Feature):
         """The present members of a pool of this node. Raises `NotFoundError`."""
         return [member.id for member in self._stack(pool).table.present()]
 
-    def trial(self, pool: PoolId, family: Family, pick: Pick) -> Trial | None:
-        """A strategy to try. None if it runs already. Raises `NotFoundError`, and what the strategy raises."""
+    def trial(self, pool: PoolId, family: Family, pick: Pick) -> tuple[StrategyBinding, StrategyContext] | None:
+        """A strategy to try, and its context. None if it runs. Raises `NotFoundError`, and what the strategy raises."""
         stack = self._stack(pool)
         if self.strategies(pool).pick(family) == pick:
             return None
-        return Trial(self.reconciler.part(stack.tier, family, pick), context_for(self._state, stack, family))
+        return self.reconciler.part(stack.tier, family, pick), _trial_context(self._state, stack, family)
 
     def compare(self, pool: PoolId) -> Compared:
         """Compare the shadow strategy with the active one at this node. Raises `NotFoundError`."""
@@ -400,3 +404,13 @@ class Swaps(Feature):
     def _on_closed(self, stack: PoolStack, closed: Closed) -> None:
         self.engines.on_closed(stack, closed)
         self._round.hurry()
+
+
+def _trial_context(state: NodeState, stack: PoolStack, family: Family) -> StrategyContext:
+    """Return the context of a machine that runs only for a trial."""
+    place = state.own_record(stack.tier), stack.pool, stack.tier, state.stream("trial", stack.pool), state.now_ns
+    if family == "consensus":
+        return ConsensusContext(*place, (), bytes, federation=state.settings.federation)
+    if family == "gossip":
+        return GossipContext(*place, stack.items, federation=state.settings.federation)
+    return StrategyContext(*place, federation=state.settings.federation)

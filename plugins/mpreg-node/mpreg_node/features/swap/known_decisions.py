@@ -9,9 +9,9 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from mpreg_core import NS_PER_S, PoolId, ReadDone, StateEntry
-from mpreg_node import FeatureContext
 from mpreg_node.crdt.keys import full_key
 from mpreg_node.crdt.value import encode_value
+from mpreg_node.features.spec import FeatureContext
 from mpreg_node.features.swap.record import KEY, UNCHANGED, Strategies, read
 
 READ_NS = 2 * NS_PER_S

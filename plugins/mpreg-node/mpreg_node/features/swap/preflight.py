@@ -7,7 +7,7 @@ import msgspec
 
 from mpreg_core import NS_PER_S, Endpoint, Family, NodeId
 from mpreg_core.errors import in_words
-from mpreg_node import FeatureContext
+from mpreg_node.features.spec import FeatureContext
 from mpreg_node.features.swap.engine_swap import why_not
 from mpreg_node.features.swap.messages import PreflightRequest, PreflightResponse
 from mpreg_node.features.swap.outcomes import SILENT

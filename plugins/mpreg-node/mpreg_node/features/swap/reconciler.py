@@ -22,15 +22,13 @@ from mpreg_core import (
     StrategyFailed,
     Verdict,
 )
-from mpreg_node import FeatureContext
-from mpreg_node.assembly import part_of
 from mpreg_node.config.decode import field_types
 from mpreg_node.config.quantities import with_plain_numbers
 from mpreg_node.config.redact import secrets_in
-from mpreg_node.config.resolve import Chosen
+from mpreg_node.features.spec import FeatureContext
 from mpreg_node.features.swap.outcomes import not_for_all
 from mpreg_node.features.swap.record import CONFIGURED, FAMILIES, Pick, Strategies
-from mpreg_node.kernel.bindings import StrategyBinding
+from mpreg_node.kernel.bindings import Chosen, StrategyBinding, part_of
 from mpreg_node.kernel.pool_stack import PoolStack
 
 LINGER_NS = 5 * NS_PER_S

@@ -1,9 +1,9 @@
 """Anti-entropy for members that missed a swap. It uses direct messages, because gossip itself may have changed."""
 
 from mpreg_core import NS_PER_S, Delivered, NodeId, PoolId
-from mpreg_node import FeatureContext
 from mpreg_node.crdt.keys import full_key
 from mpreg_node.crdt.registers import Decision
+from mpreg_node.features.spec import FeatureContext
 from mpreg_node.features.state.replication import item_key
 from mpreg_node.features.swap.messages import DecisionItem, KnownIndex
 from mpreg_node.features.swap.record import KEY

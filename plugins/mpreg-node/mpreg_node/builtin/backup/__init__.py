@@ -1,0 +1,1 @@
+"""The plugin `backup`: the entry point and the async API of `features/backup`."""

@@ -1,0 +1,1 @@
+"""The plugin `locks`: the entry point and the async API of `features/locks`."""

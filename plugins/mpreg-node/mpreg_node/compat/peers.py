@@ -1,0 +1,34 @@
+"""Peers of a release without tables: how to recognize them, and the form in which they read an instance."""
+
+from mpreg_core.api.catalog import Instance
+from mpreg_core.api.clusters import Cluster
+from mpreg_core.contracts.members import Member
+from mpreg_node.kernel.pool_stack import PoolStack
+from mpreg_node.kernel.state import CORE_PROTOCOL
+
+
+def has_tables(member: Member) -> bool:
+    """False for a node of a release without tables, which needs the legacy gossip records."""
+    return any((each.family, each.strategy) == (CORE_PROTOCOL.family, CORE_PROTOCOL.strategy) for each in member.speaks)
+
+
+def has_older(stack: PoolStack) -> bool:
+    """True if a node of a release without tables is present in a pool."""
+    return any(entry.member.status in ("alive", "suspect") and not has_tables(entry.member) for entry in stack.table)
+
+
+def as_cluster(instance: Instance) -> Cluster:
+    """An instance for a node of an older release."""
+    return Cluster(
+        id=instance.id,
+        services=(instance.service,),
+        endpoints=instance.endpoints,
+        coordinates=instance.coordinates,
+        capacity=instance.capacity,
+        load=instance.load,
+        hub=instance.hub,
+        region=instance.region,
+        status="degraded" if instance.status == "unknown" else instance.status,
+        node="" if instance.kind == "application" else instance.node,
+        tags=instance.tags,
+    )

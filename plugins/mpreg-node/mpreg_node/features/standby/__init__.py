@@ -1,1 +1,0 @@
-"""Standby hubs: failover of a pool's leadership when its hub is gone."""
