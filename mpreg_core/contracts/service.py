@@ -66,6 +66,8 @@ class ServiceSpec(Generic[OptionsT]):
       use), the node stops with that error.
     - `check`: raises `ConfigError` if the service cannot do this. The node asks before it binds a port, and
       `mpreg validate` asks, too.
+    - `listens`: declares the service a listener, and returns True if these options switch its port on. A listener
+      restarts alone if its options change. While it is down, the health check of its name says so.
     """
 
     name: str
@@ -73,3 +75,4 @@ class ServiceSpec(Generic[OptionsT]):
     options: type[OptionsT]
     run: "Callable[[ServiceContext, OptionsT, TaskStatus[Mapping[str, Endpoint]]], Awaitable[None]]"
     check: Callable[[ServicePlan, OptionsT], None] | None = None
+    listens: Callable[[OptionsT], bool] | None = None

@@ -32,7 +32,12 @@ def check(plan: ServicePlan, options: ConsulOptions) -> None:
 
 
 SPEC = ServiceSpec(
-    name="consul", summary="The discovery part of Consul's HTTP API.", options=ConsulOptions, run=run, check=check
+    name="consul",
+    summary="The discovery part of Consul's HTTP API.",
+    options=ConsulOptions,
+    run=run,
+    check=check,
+    listens=lambda options: options.port is not None,
 )
 
 

@@ -32,7 +32,14 @@ def check(plan: ServicePlan, options: DnsOptions) -> None:
     )
 
 
-SPEC = ServiceSpec(name="dns", summary="DNS for the service catalog.", options=DnsOptions, run=run, check=check)
+SPEC = ServiceSpec(
+    name="dns",
+    summary="DNS for the service catalog.",
+    options=DnsOptions,
+    run=run,
+    check=check,
+    listens=lambda options: options.port is not None,
+)
 
 
 @hookimpl

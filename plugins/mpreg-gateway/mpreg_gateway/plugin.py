@@ -41,11 +41,20 @@ def check(plan: ServicePlan, options: GatewayOptions) -> None:
         check_http(plan, NAME, options.host, options.port)
 
 
+SPEC = ServiceSpec(
+    name=NAME,
+    summary="An HTTP gateway to the nearest healthy instance of a service.",
+    options=GatewayOptions,
+    run=run,
+    check=check,
+    listens=lambda options: options.port is not None,
+)
+
+
 @hookimpl
 def mpreg_services() -> Sequence[ServiceSpec[GatewayOptions]]:
     """Provide the service `gateway`."""
-    summary = "An HTTP gateway to the nearest healthy instance of a service."
-    return (ServiceSpec(name=NAME, summary=summary, options=GatewayOptions, run=run, check=check),)
+    return (SPEC,)
 
 
 @hookimpl

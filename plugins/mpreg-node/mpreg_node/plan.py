@@ -34,9 +34,6 @@ from mpreg_node.storage.group_commit import JournalWriter
 
 ResultT = TypeVar("ResultT")
 
-OPTIONAL_LISTENERS = frozenset(("consul", "dns", "gateway"))
-"""Services that come with mpreg, and do not serve its HTTP API."""
-
 LOOPBACK_ONLY = "no authentication is configured: the HTTP API listens on loopback only"
 NO_KEYS = (
     "no keys are configured: this node talks only to nodes and programs on its own machine; for others, run `mpreg "
@@ -50,10 +47,11 @@ NO_HTTP = (
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Plan:
-    """All that is decided before a node binds a port or writes a file. `warnings` keep nothing from running.
+    """The decisions made before a node binds a port or writes a file. `warnings` do not prevent the start.
 
     `host` is where the node listens for other nodes and for clients. `transport` is the one over sockets, and `relays`
-    are the others, which pools have as their own. `at_next_start` is the plan of the whole file, if a part of it waits.
+    are the other transports, by pool. `listeners` maps each service that is a listener to whether its port is on.
+    `at_next_start` is the plan of the whole file, if some of its changes need a restart.
     `dual_stack`: the host `0.0.0.0` stands for the IPv6 addresses, too.
     """
 
@@ -65,6 +63,7 @@ class Plan:
     tls: Certificates | None
     authenticator: FileAuthenticator | None
     services: ServicePlan
+    listeners: Mapping[str, bool]
     journal: JournalWriter
     warnings: tuple[Problem, ...]
     at_next_start: "Plan | None" = None
@@ -108,7 +107,8 @@ def plan_of(
     journal.check()
     own = own_certificate(tls, clock.wall_ms()) if tls is not None else None
     late = judge(own) if own is not None else None
-    http = NO_HTTP if not plugins.services.keys() - OPTIONAL_LISTENERS else "" if _is_open(config) else LOOPBACK_ONLY
+    listeners = {name: spec.listens(resolved.services[name]) for name, spec in plugins.services.items() if spec.listens}
+    http = NO_HTTP if not plugins.services.keys() - listeners.keys() else "" if _is_open(config) else LOOPBACK_ONLY
     is_local = not _has_host(config) and not _may_meet_others(config)
     return Plan(
         config=config,
@@ -120,6 +120,7 @@ def plan_of(
         tls=tls,
         authenticator=authenticator,
         services=service_plan,
+        listeners=listeners,
         journal=journal,
         warnings=(
             *config.warnings,

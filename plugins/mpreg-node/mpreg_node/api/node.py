@@ -32,7 +32,7 @@ from mpreg_node.config.model import NodeConfig
 from mpreg_node.config.problems import ConfigProblems, dotted
 from mpreg_node.config.values import differing, keeping
 from mpreg_node.features.spec import FeatureSpec
-from mpreg_node.plan import OPTIONAL_LISTENERS, Plan, is_traced, plan_of
+from mpreg_node.plan import Plan, is_traced, plan_of
 from mpreg_node.plugins.discovery import load_plugins
 from mpreg_node.plugins.registry import Loaded, Plugins
 from mpreg_node.runtime import clock
@@ -243,7 +243,7 @@ class Node:
         assert self._node is not None
         before, config = self._plan, after.config
         change(self.driver, before, after)
-        after = replace(after, tls=before.tls)  # the transport has it, and it has changed itself
+        after = replace(after, tls=before.tls)  # the transport holds this object, which `change` has updated
         for warning in after.warnings:
             if warning not in before.warnings:
                 logger.warning("%s", warning, extra={"event": "ConfigDoubted"})
@@ -262,7 +262,7 @@ class Node:
             self._serving.cancel()
         for name in restarted & self._service_scopes.keys():  # the other listeners keep their connections
             self._service_scopes[name].cancel()
-            if name in OPTIONAL_LISTENERS and getattr(after.resolved.services[name], "port", None) is not None:
+            if after.listeners.get(name):
                 self._node.outages.setdefault(name, "")
 
     async def finish(self, within_s: float) -> None:
@@ -277,7 +277,7 @@ class Node:
                 await embedded.finish(5.0)
         """
         assert self.driver is not None, "the node does not run"
-        self.grace_s = 0.0  # they have had their time
+        self.grace_s = 0.0  # leaving the context must not wait for the requests again
         end_s = anyio.current_time() + within_s
         await finish(self.driver, within_s)
         self._unused_s = max(self._unused_s, end_s - anyio.current_time())
@@ -356,7 +356,7 @@ class Node:
                 return
             if not failure:
                 node.outages.pop(name, None)
-            elif name in OPTIONAL_LISTENERS or name in node.listeners:
+            elif name in self._plan.listeners or name in node.listeners:
                 node.outages[name] = failure
 
         while True:
@@ -369,7 +369,7 @@ class Node:
             node.listeners.pop(name, None)
 
     def _on_occurrence(self, occurrence: Occurrence) -> None:
-        if type(occurrence.event) is RequestDone and occurrence.event.outcome == "ok":  # only listeners want these
+        if type(occurrence.event) is RequestDone and occurrence.event.outcome == "ok":  # only subscribers want these
             self._events.put(occurrence)
             return
         if self.driver is not None and type(occurrence.event) in LINES:

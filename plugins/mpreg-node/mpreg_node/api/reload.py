@@ -13,7 +13,7 @@ from mpreg_node.config.model import SECTION_OF, NodeConfig
 from mpreg_node.config.problems import ConfigProblems, Path, Problem, problem_at
 from mpreg_node.config.values import differing
 from mpreg_node.kernel.bindings import part_of
-from mpreg_node.plan import OPTIONAL_LISTENERS, Plan
+from mpreg_node.plan import Plan
 from mpreg_node.plugins.resolve import HANDED_ON
 from mpreg_node.runtime.driver import Driver
 
@@ -127,7 +127,7 @@ def moves_services(before: Plan, after: Plan) -> bool:
     security = structs.replace(before.config.security, gossip_keys=after.config.security.gossip_keys)  # of nodes alone
     secured = security, before.services.http, before.services.metrics
     has_moved = secured != (after.config.security, after.services.http, after.services.metrics)
-    return has_moved or not changed_services(before, after) <= OPTIONAL_LISTENERS
+    return has_moved or not changed_services(before, after) <= after.listeners.keys()
 
 
 def changed_services(before: Plan, after: Plan) -> set[str]:

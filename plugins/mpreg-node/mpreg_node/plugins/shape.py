@@ -59,6 +59,7 @@ def check_shape(spec: Provided) -> None:
             _check_options(spec.options)
             _expect(callable(spec.run), "run to be an async function", spec.run)
             _expect(spec.check is None or _is_plain(spec.check), "check to be a plain function", spec.check)
+            _expect(spec.listens is None or _is_plain(spec.listens), "listens to be a plain function", spec.listens)
         else:
             _check_options(spec.options)
             _check_strategy(spec)
