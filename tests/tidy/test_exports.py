@@ -9,11 +9,12 @@ from zipfile import ZipFile
 
 import pytest
 
+import mpreg_admin_http
 import mpreg_client
 import mpreg_core
 import mpreg_node
 
-PACKAGES = (mpreg_client, mpreg_core, mpreg_node)
+PACKAGES = (mpreg_admin_http, mpreg_client, mpreg_core, mpreg_node)
 
 
 @pytest.mark.parametrize("package", PACKAGES)

@@ -13,8 +13,10 @@ from pathlib import Path
 
 import pytest
 
+import mpreg_admin_http
 import mpreg_cli
 import mpreg_core
+import mpreg_node
 import mpreg_testkit
 from mpreg_core import toolbox
 from mpreg_testkit.commands.new import TEMPLATES, project
@@ -89,9 +91,16 @@ ON_THE_NODE = (
     "mpreg_recorder",
     "mpreg_testkit",
 )
-"""These require the node of their own version, and may import any module of it. Other plugins see the public core."""
-ON_THE_HTTP_SERVER = ("mpreg_consul", "mpreg_gateway")
-"""These have an HTTP port of their own, and require mpreg-admin-http for it."""
+"""These require the node of their own version, and may import its modules unless they are `LISTENERS`.
+
+Other plugins see the public core.
+"""
+LISTENERS = {
+    "mpreg_consul": (mpreg_node, mpreg_admin_http),
+    "mpreg_dns": (mpreg_node,),
+    "mpreg_gateway": (mpreg_node, mpreg_admin_http),
+}
+"""Listeners see only the public names of these packages, as those of third parties do."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -170,7 +179,11 @@ def plugin_complaints(source: str, module: str, *, is_package: bool = False, is_
     complaints = []
     for found in imports_of(source, module if is_package else module.rpartition(".")[0]):
         root, where = found.target.split(".")[0], f"{module}:{found.line}"
-        if (root in PACKAGES and own in ON_THE_NODE) or (root == "mpreg_admin_http" and own in ON_THE_HTTP_SERVER):
+        if package := next((each for each in LISTENERS.get(own, ()) if each.__name__ == root), None):
+            if found.target.removeprefix(f"{root}.") not in package._HOME:
+                complaints.append(f"{where}: {found.target} is not public; see {root}/__init__.pyi")
+            continue
+        if root in PACKAGES and own in ON_THE_NODE:
             continue
         if (own, found.module) == ("mpreg_gateway", "mpreg_applications.egress"):  # one filter for all calls
             continue
@@ -273,6 +286,20 @@ def test_an_import_within_the_rules_is_left_alone(module: str, source: str) -> N
 def test_a_planted_import_in_a_plugin_is_found(source: str, complaint: str) -> None:
     (found,) = plugin_complaints(source, "mpreg_detector_swim.machine")
     assert complaint in found
+
+
+@pytest.mark.parametrize(
+    "source",
+    [
+        "from mpreg_node.api.listeners import listening",
+        "from mpreg_node import plan",
+        "import mpreg_node",
+        "if TYPE_CHECKING:\n    from mpreg_admin_http.backend import Backend",
+    ],
+)
+def test_a_planted_inner_import_in_a_listener_is_found(source: str) -> None:
+    (found,) = plugin_complaints(source, "mpreg_gateway.server")
+    assert "not public" in found
 
 
 def test_a_plugin_may_import_itself_the_public_core_and_the_toolbox() -> None:

@@ -9,7 +9,16 @@ from starlette.responses import Response
 from starlette.types import ASGIApp, Receive, Scope, Send
 
 from mpreg_admin_http.backend import Backend
-from mpreg_admin_http.call import Call, certificate_of, check_encoding, decode_body, decode_query, headers_of, read_body
+from mpreg_admin_http.call import (
+    Call,
+    bearer_token,
+    certificate_of,
+    check_encoding,
+    decode_body,
+    decode_query,
+    headers_of,
+    read_body,
+)
 from mpreg_admin_http.concurrency import Permit
 from mpreg_admin_http.errors import HEADERS, HttpError, error_response
 from mpreg_admin_http.route import AnyRoute, StatusOverride
@@ -49,10 +58,8 @@ def build_app(routes: Sequence[AnyRoute], backend: Backend) -> ASGIApp:
                 route, path = router.find(scope["method"], scope["path"], scope.get("raw_path") or b"")
                 identity, raw = ANYBODY, b""
                 if route.role != "none":  # a public route needs no permit, and reads no body
-                    try:
-                        identity = backend.identify(headers, certificate)
-                    except UnavailableError:
-                        identity = await backend.identify_after_fetch(headers)
+                    token = bearer_token(headers.get("authorization"))
+                    identity = await backend.authentication.identify(token, certificate)
                     scope["user"] = identity  # for the audit log
                     identity.require(route.role, f"{route.method} {route.path}")
                     permit = backend.limiter.acquire(_caller(identity, scope))

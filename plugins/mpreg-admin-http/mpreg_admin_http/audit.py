@@ -27,7 +27,7 @@ NOBODY = Identity("", "viewer")
 
 
 class Audit:
-    """Appends to a file that it opens for each write, so the file can be rotated at any time.
+    """The audit log. It opens its file for each write, so the file can be rotated at any time.
 
     The constructor raises `ConfigError` if it cannot write. A line has no bodies, queries or headers, because secrets
     could be in them. `run` writes in a thread, because a node must not wait for a slow disk.
@@ -46,7 +46,10 @@ class Audit:
             raise ConfigError(why, where="plugins.options.admin-http.audit_file") from None
 
     def note(self, scope: Scope, status: int) -> None:
-        """Queue a line for a write or a refused call. `scope` has the caller as `user`, if that is known."""
+        """Queue a line for a write or a refused call.
+
+        `scope` has `method`, `path` and `client` as in ASGI, and the caller's `Identity` as `user` if that is known.
+        """
         if scope["method"] in READS and status not in REFUSED:
             return
         user: Identity = scope.get("user", NOBODY)
@@ -68,14 +71,20 @@ class Audit:
         self._more.set()
 
     async def run(self) -> None:
-        """Write the queued lines, until cancelled."""
+        """Write the queued lines, until cancelled.
+
+        :meta private:
+        """
         while True:
             await self._more.wait()
             self._more = anyio.Event()
             await anyio.to_thread.run_sync(self.flush)
 
     def flush(self) -> None:
-        """Write all queued lines."""
+        """Write all queued lines.
+
+        :meta private:
+        """
         lines = [self._lines.popleft() for _ in range(len(self._lines))]
         try:
             self._write(b"".join(lines))

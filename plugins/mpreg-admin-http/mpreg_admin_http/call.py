@@ -69,7 +69,7 @@ class Call(Generic[QueryT, BodyT]):
     def stream(self, source: Source) -> EventStream:
         """Return an event stream that lasts while the caller's credentials are valid."""
         certificate = self.certificate if "authorization" not in self.headers else None
-        is_revoked = partial(self.backend.is_revoked, self.identity, certificate)
+        is_revoked = partial(self.backend.authentication.is_revoked, self.identity, certificate)
         backend = self.backend
         return EventStream(source, backend.streams, self.identity.expires_ms, is_revoked, backend.turn)
 
@@ -87,6 +87,14 @@ def headers_of(scope: Scope) -> Mapping[str, str]:
             name.decode("latin-1"): value.rstrip(b" \t").decode("latin-1") for name, value in reversed(scope["headers"])
         }
     return found
+
+
+def bearer_token(authorization: str | None) -> str | None:
+    """Return the token in an `Authorization` value (RFC 6750, 2.1): None without a value, "" for another scheme."""
+    if authorization is None:
+        return None
+    scheme, _, token = authorization.partition(" ")
+    return token.strip() if scheme.lower() == "bearer" else ""
 
 
 def certificate_of(scope: Scope) -> Mapping[str, object] | None:

@@ -8,8 +8,8 @@ from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
-from mpreg_admin_http.zeros import CounterKey
 from mpreg_core.sockets import network_of
+from mpreg_node import CounterKey
 
 Address = tuple[str, int]
 """The host and port of the other end."""

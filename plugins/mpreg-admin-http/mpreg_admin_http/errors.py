@@ -39,7 +39,7 @@ STATUS_OF: Mapping[str, int] = {
     "unavailable": 503,
     "timeout": 504,
 }
-"""A code that is not here is a bug of ours or of a plugin: 500."""
+"""The HTTP status of each error code. Any other code is a bug, and gets 500."""
 
 HEADERS = {
     "cache-control": "no-store",

@@ -16,9 +16,9 @@ from mpreg_admin_http.call import headers_of
 from mpreg_admin_http.connections import Connections
 from mpreg_admin_http.errors import HttpError, error_response
 from mpreg_admin_http.reverse_proxy import NO_PROXY, ReverseProxy
-from mpreg_admin_http.zeros import CounterKey
 from mpreg_core import MpregError, UnavailableError
 from mpreg_core.sockets import connections_max
+from mpreg_node import CounterKey
 
 
 class RequestScope(Protocol):

@@ -3,30 +3,43 @@
 The options `insecure`, `tls`, `audit_file` and `allowed_hosts` of `admin-http` apply to such a port, too.
 """
 
+import socket
 import time
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping
-from contextlib import ExitStack, asynccontextmanager
+from contextlib import AbstractContextManager, asynccontextmanager
+from dataclasses import dataclass
 from email.utils import formatdate
 from typing import Any
 
 import anyio
 import msgspec
+from anyio.abc import TaskGroup
 from starlette.types import ASGIApp, Scope
 
 from mpreg_admin_http.audit import Audit
-from mpreg_admin_http.backend import Backend
-from mpreg_admin_http.call import certificate_of
-from mpreg_admin_http.concurrency import Permit
+from mpreg_admin_http.bounds import requests_max
+from mpreg_admin_http.call import bearer_token, certificate_of, headers_of
+from mpreg_admin_http.concurrency import ConcurrencyLimiter
 from mpreg_admin_http.exposure import allowed_hosts, refuse_exposure, serves_anybody
 from mpreg_admin_http.guard import Guard
 from mpreg_admin_http.options import AdminHttpOptions
 from mpreg_admin_http.reverse_proxy import ReverseProxy
 from mpreg_admin_http.server import bind, endpoint_of, is_address, serve, server_for
-from mpreg_admin_http.zeros import OF_HTTP, CounterKey
-from mpreg_core import ANYBODY, ConfigError, Endpoint, Identity, ServiceContext, ServicePlan, UnavailableError
-from mpreg_core.api.identity import Role
-from mpreg_node.api.listeners import Listener, listening
+from mpreg_admin_http.zeros import OF_HTTP
+from mpreg_client.runtime.teardown import only
+from mpreg_core import (
+    ANYBODY,
+    ConfigError,
+    Endpoint,
+    Identity,
+    NodeApi,
+    Role,
+    ServiceContext,
+    ServicePlan,
+    Tls,
+)
+from mpreg_node import Authentication, CounterKey, Listener, listening
 
 _METRICS = {"mpreg_http_answers_total": "responses", "mpreg_http_connections_dropped_total": "connections_dropped"}
 
@@ -42,75 +55,101 @@ def check_http(plan: ServicePlan, name: str, host: str | None, port: int) -> Non
         refuse_exposure(endpoint, f"plugins.options.{name}.host")
 
 
-@asynccontextmanager
-async def serving_http(
-    context: ServiceContext,
-    name: str,
-    host: str | None,
-    port: int,
-    make_app: Callable[[Backend, Listener], ASGIApp],
-    *,
-    any_host: bool = False,
-) -> AsyncIterator[Endpoint]:
-    """Serve an application while the block runs, and yield the bound endpoint. The application calls `admit`.
+@dataclass(frozen=True, slots=True)
+class HttpPort:
+    """A listening, non-blocking socket, and the rules for its server. `tasks` are cancelled when the port closes.
 
-    The port has the health check `name`, and the counters `mpreg_NAME_responses_total` and
-    `mpreg_NAME_connections_dropped_total`. With `any_host`, the application checks the `Host` header itself.
-    Raises `ConfigError` and `TransportError`.
+    If `tls` is set, the server must encrypt. If `audit` is set, it must call `audit.note` for each request.
+    """
+
+    socket: socket.socket
+    endpoint: Endpoint
+    tls: Tls | None
+    audit: Audit | None
+    tasks: TaskGroup
+
+
+@asynccontextmanager
+async def http_port(context: ServiceContext, name: str, host: str | None, port: int) -> AsyncIterator[HttpPort]:
+    """Open the port of the plugin `name`, which has an HTTP server of its own. `host` None: that of the API.
+
+    Raises `ConfigError` if unauthenticated peers could reach it, and `TransportError` if it cannot be bound.
     """
     options, wanted = _options(context.config), _endpoint(context.http, host, port)
-    async with listening(context.node, name) as listener:
-        with ExitStack() as stack:
-            dual_stack = context.dual_stack and host is None
-            sock = stack.enter_context(await bind(wanted, f"plugins.options.{name}.port", dual_stack=dual_stack))
-            bound, me = endpoint_of(sock), listener.catalog.node_id
-            if context.authenticator is None and not serves_anybody(context.config, options):
-                refuse_exposure(bound, f"plugins.options.{name}.host")
-            audit = Audit(options.audit_file, me) if options.audit_file else None
-            if audit is not None:
-                stack.callback(audit.flush)
-            counted: Counter[CounterKey] = Counter(OF_HTTP)
-            listener.endpoint = bound
-            listener.counters = lambda: {
-                (f"mpreg_{name}_{_METRICS[metric]}_total", labels): count for (metric, labels), count in counted.items()
-            }
+    with await bind(wanted, f"plugins.options.{name}.port", dual_stack=context.dual_stack and host is None) as sock:
+        bound = endpoint_of(sock)
+        if context.authenticator is None and not serves_anybody(context.config, options):
+            refuse_exposure(bound, f"plugins.options.{name}.host")
+        audit = Audit(options.audit_file, context.node.status().node.id) if options.audit_file else None
+        try:
             async with anyio.create_task_group() as tasks:
-                backend = Backend(context, tasks)
-                hosts = None if any_host else allowed_hosts(bound, wanted.host, me)
-                proxy = ReverseProxy(AdminHttpOptions(allowed_hosts=options.allowed_hosts))
-                guard = Guard(make_app(backend, listener), hosts, counted, audit, proxy)
-                await tasks.start(serve, guard, sock, context.tls if options.tls else None, backend.stopping)
                 if audit is not None:
                     tasks.start_soon(audit.run)
-                try:
-                    yield bound
-                finally:
-                    backend.stopping.set()
-                    tasks.cancel_scope.cancel()
+                yield HttpPort(sock, bound, context.tls if options.tls else None, audit, tasks)
+                tasks.cancel_scope.cancel()
+        except Exception as group:
+            error = only(group) or group
+            raise error from error.__cause__
+        finally:
+            if audit is not None:
+                audit.flush()
 
 
-async def admit(backend: Backend, scope: Scope, headers: Mapping[str, str], role: Role) -> Permit:
-    """Authenticate a request, require a role, and return its permit. The caller's identity is then `scope["user"]`.
+class HttpContext:
+    """The context of an ASGI application in `serving_http`. `tasks` are cancelled when its port closes."""
 
-    Raises `UnauthenticatedError`, `ForbiddenError`, `UnavailableError` and `OverloadedError`.
+    node: NodeApi
+    listener: Listener
+    tasks: TaskGroup
+
+    def __init__(self, context: ServiceContext, listener: Listener, tasks: TaskGroup) -> None:
+        self.node = context.node
+        self.listener = listener
+        self.tasks = tasks
+        self._authentication = Authentication(context)
+        self._limiter = ConcurrencyLimiter(requests_max())
+
+    async def admit(self, scope: Scope, role: Role, token: str = "") -> AbstractContextManager[None]:
+        """Authenticate a request, and require a role. A `token` replaces the header `Authorization`.
+
+        Handle the request inside the result, which holds a permit of the concurrency limit. `scope["user"]` is then the
+        caller. Raises `UnauthenticatedError`, `ForbiddenError`, `UnavailableError` and `OverloadedError`.
+        """
+        shown = token.strip() if token else bearer_token(headers_of(scope).get("authorization"))
+        identity = scope["user"] = await self._authentication.identify(shown, certificate_of(scope))
+        identity.require(role, f"{scope['method']} {scope['path'][:200]}")
+        is_named = identity is not ANYBODY or scope["client"] is None
+        return self._limiter.acquire(identity.subject if is_named else scope["client"][0])
+
+    def is_still_valid(self, scope: Scope) -> bool:
+        """True unless the credentials of an admitted request have expired or were revoked since."""
+        identity: Identity = scope["user"]
+        if identity is ANYBODY:
+            return True
+        has_expired = 0 < identity.expires_ms <= time.time() * 1000
+        return not has_expired and not self._authentication.is_revoked(identity, certificate_of(scope))
+
+
+@asynccontextmanager
+async def serving_http(
+    context: ServiceContext, name: str, host: str | None, port: int, make_app: Callable[[HttpContext], ASGIApp]
+) -> AsyncIterator[Endpoint]:
+    """Serve an ASGI application on an `http_port` while the block runs, and yield the bound endpoint.
+
+    The application must call `HttpContext.admit` for each request. The port has the health check `name`, and the
+    counters `mpreg_NAME_responses_total` and `mpreg_NAME_connections_dropped_total`.
     """
-    try:
-        identity = backend.identify(headers, certificate_of(scope))
-    except UnavailableError:
-        identity = await backend.identify_after_fetch(headers)
-    scope["user"] = identity
-    identity.require(role, f"{scope['method']} {scope['path'][:200]}")
-    is_named = identity is not ANYBODY or scope["client"] is None
-    return backend.limiter.acquire(identity.subject if is_named else scope["client"][0])
-
-
-def is_still_valid(backend: Backend, scope: Scope) -> bool:
-    """True unless the credentials of an admitted request have expired or were revoked since."""
-    identity: Identity = scope["user"]
-    if identity is ANYBODY:
-        return True
-    has_expired = 0 < identity.expires_ms <= time.time() * 1000
-    return not has_expired and not backend.is_revoked(identity, certificate_of(scope))
+    async with listening(context.node, name) as listener, http_port(context, name, host, port) as opened:
+        counted: Counter[CounterKey] = Counter(OF_HTTP)
+        listener.endpoint = opened.endpoint
+        listener.counters = lambda: {
+            (f"mpreg_{name}_{_METRICS[metric]}_total", labels): count for (metric, labels), count in counted.items()
+        }
+        hosts = allowed_hosts(opened.endpoint, _endpoint(context.http, host, port).host, listener.catalog.node_id)
+        proxy = ReverseProxy(AdminHttpOptions(allowed_hosts=_options(context.config).allowed_hosts))
+        guard = Guard(make_app(HttpContext(context, listener, opened.tasks)), hosts, counted, opened.audit, proxy)
+        await opened.tasks.start(serve, guard, opened.socket, opened.tls, anyio.Event())
+        yield opened.endpoint
 
 
 def encode_response(headers: Iterable[tuple[bytes, bytes]], body: bytes) -> bytes:

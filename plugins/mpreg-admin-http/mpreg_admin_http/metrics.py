@@ -13,7 +13,7 @@ from prometheus_client.registry import Collector
 
 from mpreg_admin_http.request_batches import Batch, add_to_buckets
 from mpreg_admin_http.service_metrics import ServiceMetrics
-from mpreg_admin_http.zeros import OF_HTTP, CounterKey, zeros
+from mpreg_admin_http.zeros import OF_HTTP, zeros
 from mpreg_core import (
     NS_PER_MS,
     NS_PER_S,
@@ -26,6 +26,7 @@ from mpreg_core import (
     PoolStatus,
     RoundTrip,
 )
+from mpreg_node import CounterKey
 
 MEASURED = (RoundTrip, Delivered, PoolJoined, Decided)
 """The events that feed a histogram, or that set from when on it counts."""

@@ -10,8 +10,8 @@ from mpreg_admin_http.call import Call
 from mpreg_admin_http.messages import Nothing
 from mpreg_admin_http.route import AnyRoute, Route
 from mpreg_admin_http.routes_services import PAGE, NamedQuery
+from mpreg_admin_http.tags import CONSUL_META_PREFIX, CONSUL_PREFIX
 from mpreg_core import Endpoint, Instance, NotFoundError, UnavailableError
-from mpreg_node.api.catalog import CONSUL, CONSUL_META
 
 _NOT_IN_A_LABEL = re.compile(r"[^a-zA-Z0-9_]")
 
@@ -28,9 +28,9 @@ def _tag_labels(tags: Mapping[str, str]) -> dict[str, str]:
 
     Prometheus drops a label without a value, so such a tag has the value `true`.
     """
-    labels = {f"tag_{name}": value or "true" for name, value in tags.items() if not name.startswith(CONSUL)}
-    meta = (name for name in tags if name.startswith(CONSUL_META))
-    labels |= {f"meta_{name.removeprefix(CONSUL_META)}": tags[name] for name in meta}
+    labels = {f"tag_{name}": value or "true" for name, value in tags.items() if not name.startswith(CONSUL_PREFIX)}
+    meta = (name for name in tags if name.startswith(CONSUL_META_PREFIX))
+    labels |= {f"meta_{name.removeprefix(CONSUL_META_PREFIX)}": tags[name] for name in meta}
     return {_NOT_IN_A_LABEL.sub("_", name): value for name, value in sorted(labels.items())}
 
 

@@ -4,12 +4,10 @@
 """
 
 from collections.abc import Iterable, Iterator
-from typing import TypeAlias, get_args, get_type_hints
+from typing import get_args, get_type_hints
 
 from mpreg_core import PLANE_OF, PLANES, MemberChanged, PoolStatus
-
-CounterKey: TypeAlias = tuple[str, tuple[tuple[str, str], ...]]
-"""(name, labels), as in `NodeApi.counters`."""
+from mpreg_node import CounterKey
 
 PLAIN = (
     "membership_failures_total", "mpreg_client_strangers_total", "mpreg_clients_forbidden_total",

@@ -16,7 +16,7 @@ from mpreg_consul.inputs import CheckDefinition, CheckStatus, ServiceDefinition,
 from mpreg_consul.registration import AGENT, DEREGISTER, ORPHANED_S, STATUS_OF, TTL, check_id, number
 from mpreg_core import Cluster, ConflictError, Instance, MpregError, NodeApi, NotFoundError
 from mpreg_core.api.clusters import ClusterStatus
-from mpreg_node.api.catalog_cache import CatalogCache
+from mpreg_node import CatalogCache
 
 TICK_S = 0.1
 RETRY_S = 1.0

@@ -9,10 +9,17 @@ from typing import NamedTuple
 import anyio
 from starlette.types import Receive, Scope, Send
 
-from mpreg_admin_http.backend import Backend
-from mpreg_admin_http.call import check_encoding, headers_of, read_body
-from mpreg_admin_http.errors import HEADERS, STATUS_OF, HttpError
-from mpreg_admin_http.listener import admit, encode_response, is_still_valid, respond_now
+from mpreg_admin_http import (
+    HEADERS,
+    STATUS_OF,
+    HttpContext,
+    HttpError,
+    check_encoding,
+    encode_response,
+    headers_of,
+    read_body,
+    respond_now,
+)
 from mpreg_consul.agent import Agent
 from mpreg_consul.documents import AGENT, OF_ONE_SERVICE, Documents, Query, View, node_uuid, service_named
 from mpreg_consul.inputs import (
@@ -28,7 +35,6 @@ from mpreg_consul.inputs import (
 from mpreg_consul.registration import service_id
 from mpreg_consul.results import Result, Results, encode
 from mpreg_core import InvalidInputError, MpregError, NotFoundError, UnauthenticatedError, UnavailableError
-from mpreg_node.api.listeners import Listener
 
 _log = logging.getLogger(__name__)
 
@@ -88,14 +94,15 @@ class Route(NamedTuple):
 class ConsulApi:
     """Serves one port. A route whose path ends with a slash takes a name after it."""
 
-    def __init__(self, backend: Backend, listener: Listener) -> None:
-        self._backend = backend
+    def __init__(self, context: HttpContext) -> None:
+        listener = context.listener
+        self._context = context
         self._catalog = listener.catalog
-        self._agent = Agent(backend.node, self._catalog)
+        self._agent = Agent(context.node, self._catalog)
         self._documents = Documents(self._catalog, self._agent.ttl_checks)
         self._results = Results(self._catalog, self._documents.render)
-        backend.tasks.start_soon(self._agent.run)
-        backend.tasks.start_soon(self._results.run)
+        context.tasks.start_soon(self._agent.run)
+        context.tasks.start_soon(self._results.run)
         of_port = listener.counters
         listener.counters = lambda: {**of_port(), ("mpreg_consul_blocking_queries", ()): self._results.waiting()}
         table: Mapping[str, tuple[Handler, str]] = {
@@ -145,9 +152,8 @@ class ConsulApi:
 
     async def _handle(self, scope: Scope, receive: Receive) -> Reply:
         parameters, headers, method = Parameters(scope["query_string"]), headers_of(scope), scope["method"]
-        if token := parameters.text("token") or headers.get("x-consul-token"):
-            headers = {"authorization": f"Bearer {token}"}
-        with await admit(self._backend, scope, headers, "viewer" if method == "GET" else "operator"):
+        token = parameters.text("token") or headers.get("x-consul-token", "")
+        with await self._context.admit(scope, "viewer" if method == "GET" else "operator", token):
             check_encoding(scope["raw_path"], "path")
             route, name = self._find(scope["path"])
             if method != route.method:
@@ -203,14 +209,14 @@ class ConsulApi:
                     pass
             finally:
                 result.waiters.pop(waiter, None)
-        if not is_still_valid(self._backend, request.scope):
+        if not self._context.is_still_valid(request.scope):
             raise UnauthenticatedError("the credentials expired or were revoked while the query waited")
 
     def _deliver(self, scope: Scope, result: Result) -> None:
         """If this sends nothing, the request's own task responds."""
         if result.response is None:
             result.response = b"" if self._catalog.is_stale else encode_response(self._headers(result), result.body)
-        if result.response and is_still_valid(self._backend, scope):
+        if result.response and self._context.is_still_valid(scope):
             respond_now(scope, result.response)
 
     def _headers(self, result: Result) -> list[tuple[bytes, bytes]]:
@@ -261,7 +267,7 @@ class ConsulApi:
     async def _leader(self, request: Request) -> Reply:
         """Clients take an empty leader to mean that the cluster is not usable."""
         hubs = self._documents.hubs(self._region(request) or self._catalog.region)
-        node = self._backend.node
+        node = self._context.node
         return self._json(request, (hubs[0] if hubs else node.status().node.routing) if node.ready() else "")
 
     def _json(self, request: Request, document: object) -> Reply:
@@ -271,7 +277,7 @@ class ConsulApi:
     # the agent
 
     async def _self(self, request: Request) -> Reply:
-        node = self._backend.node.status().node
+        node = self._context.node.status().node
         config = {
             "Datacenter": node.region,
             "NodeName": node.id,

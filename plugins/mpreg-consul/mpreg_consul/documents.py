@@ -13,7 +13,7 @@ from mpreg_consul.inputs import CheckStatus
 from mpreg_consul.registration import CHECK_NAME, NOTES, OMITTED, TTL, WARNING_WEIGHT, agent_of, tags_of
 from mpreg_core import Endpoint, Instance
 from mpreg_core.contracts.members import great_circle_km
-from mpreg_node.api.catalog_cache import CachedService, CatalogCache, KnownNode, addresses, distance
+from mpreg_node import CachedService, CatalogCache, KnownNode, addresses_of, distance_key
 
 Document = dict[str, Any]
 View = Literal["services", "service", "nodes", "health", "checks", "state", "node_checks"]
@@ -92,7 +92,7 @@ class Documents:
     def agent_service(self, instance: Instance) -> Document:
         """Return the service as `agent/services` has it."""
         omitted = instance.tags.get(OMITTED, "")
-        host, port = next(iter(addresses(instance)), ("", 0))
+        host, port = next(iter(addresses_of(instance)), ("", 0))
         is_nodes = "address" in omitted and host == self._host(agent_of(instance))
         warning = int(registration.number(instance.tags, WARNING_WEIGHT, 1))
         host, port = "" if is_nodes else host, 0 if "port" in omitted else port
@@ -168,7 +168,7 @@ class Documents:
     def _sorted(self, instances: Iterable[Instance], near: str) -> list[Instance]:
         by_name = sorted(instances, key=lambda it: (agent_of(it), registration.service_id(it)))
         if near in (AGENT, self._catalog.node_id):
-            return sorted(by_name, key=lambda it: (agent_of(it) != self._catalog.node_id, distance(it)))
+            return sorted(by_name, key=lambda it: (agent_of(it) != self._catalog.node_id, distance_key(it)))
         return sorted(by_name, key=lambda it: self._km(near, agent_of(it))) if near else by_name
 
     def _by_node(self, checks: list[Document], near: str = "") -> list[Document]:

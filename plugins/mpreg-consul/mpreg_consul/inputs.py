@@ -11,7 +11,7 @@ from urllib.parse import parse_qsl
 import msgspec
 from msgspec import Meta, Struct, field
 
-from mpreg_admin_http.call import check_encoding
+from mpreg_admin_http import check_encoding
 from mpreg_core import InvalidInputError, MpregError
 
 T = TypeVar("T", bound=Struct)

@@ -15,7 +15,7 @@ async def run(context: ServiceContext, options: ConsulOptions, task_status: Task
         task_status.started({})
         await anyio.sleep_forever()
     else:
-        from mpreg_admin_http.listener import serving_http
+        from mpreg_admin_http import serving_http
         from mpreg_consul.app import ConsulApi
 
         async with serving_http(context, "consul", options.host, options.port, ConsulApi) as endpoint:
@@ -26,7 +26,7 @@ async def run(context: ServiceContext, options: ConsulOptions, task_status: Task
 def check(plan: ServicePlan, options: ConsulOptions) -> None:
     """Raise `ConfigError` if unauthenticated peers could reach it."""
     if options.port is not None:
-        from mpreg_admin_http.listener import check_http
+        from mpreg_admin_http import check_http
 
         check_http(plan, "consul", options.host, options.port)
 

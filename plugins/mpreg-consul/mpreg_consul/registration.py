@@ -18,14 +18,14 @@ from hashlib import sha256
 
 from msgspec import structs
 
+from mpreg_admin_http import CONSUL_META_PREFIX, CONSUL_PREFIX
 from mpreg_consul.inputs import CheckDefinition, CheckStatus, ServiceDefinition, UnsupportedError, seconds
 from mpreg_core import Cluster, Instance, InvalidInputError
 from mpreg_core.api.clusters import ClusterStatus
 from mpreg_core.limits import TAGS_MAX
 from mpreg_core.names import is_id
-from mpreg_node.api.catalog import CONSUL, CONSUL_META
 
-PREFIX, META = CONSUL, CONSUL_META
+PREFIX, META = CONSUL_PREFIX, CONSUL_META_PREFIX
 ID, AGENT, OMITTED, WARNING_WEIGHT = (f"{PREFIX}{it}" for it in ("id", "agent", "omitted", "warning"))
 CHECK = f"{PREFIX}check."
 CHECK_ID, CHECK_NAME, NOTES, TTL, DEREGISTER = (f"{CHECK}{it}" for it in ("id", "name", "notes", "ttl", "deregister"))

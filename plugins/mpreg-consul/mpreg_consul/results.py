@@ -10,7 +10,7 @@ import anyio
 import msgspec
 
 from mpreg_consul.documents import OF_ONE_SERVICE, Query, service_named
-from mpreg_node.api.catalog_cache import CatalogCache
+from mpreg_node import CatalogCache
 
 CACHED_BYTES_MAX, BYTES_PER_RESULT = 64 * 1024 * 1024, 2048
 """At this size, the results without a waiting query are dropped."""

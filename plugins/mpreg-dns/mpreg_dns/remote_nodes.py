@@ -2,10 +2,8 @@
 
 import anyio
 
-from mpreg_client.wire.services import CATALOG_LOCATION
-from mpreg_core import MpregError, NodeApi, NoRouteError
-from mpreg_node.api.instance_fetch import GatherCall, NodeLocation
-from mpreg_node.api.running_node import RunningNode
+from mpreg_core import MpregError
+from mpreg_node import CatalogCache, NodeLocation
 
 TIMEOUT_S = 1.5
 """Less than the 2 s after which most resolvers retry."""
@@ -26,9 +24,8 @@ class NotFetchedError(Exception):
 class RemoteNodes:
     """A cache of node locations, which also remembers that a node does not exist."""
 
-    def __init__(self, node: NodeApi) -> None:
-        assert isinstance(node, RunningNode)
-        self._commands = node.commands
+    def __init__(self, catalog: CatalogCache) -> None:
+        self._catalog = catalog
         self._cache: dict[str, tuple[float, NodeLocation | None]] = {}  # id -> (expiry, location)
 
     def get(self, node: str) -> NodeLocation | None:
@@ -41,10 +38,7 @@ class RemoteNodes:
     async def fetch(self, node: str) -> None:
         """Fetch a node's location. If the outcome is uncertain, as after a timeout, nothing is cached."""
         try:
-            call = GatherCall()
-            location = await self._commands.ask(node, CATALOG_LOCATION, call, NodeLocation, timeout_s=TIMEOUT_S)
-        except NoRouteError:
-            location = None
+            location = await self._catalog.locate(node, TIMEOUT_S)
         except MpregError:
             return
         if len(self._cache) >= CACHED_MAX:

@@ -22,7 +22,7 @@ from dns.rdtypes.IN.SRV import SRV
 from mpreg_dns.options import DnsOptions
 from mpreg_dns.remote_nodes import NotFetchedError, RemoteNodes
 from mpreg_dns.zone import NAME_SERVER, Target, Zone
-from mpreg_node.api.catalog_cache import CatalogCache
+from mpreg_node import CatalogCache
 
 Outcome = Literal["answer", "nodata", "nxdomain", "truncated", "servfail", "refused", "unsupported", "malformed"]
 

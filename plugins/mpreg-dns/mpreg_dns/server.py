@@ -18,7 +18,7 @@ from mpreg_core.sockets import connections_max, not_inherited, reason_of
 from mpreg_dns.options import DnsOptions
 from mpreg_dns.remote_nodes import FETCHES_MAX, NotFetchedError, RemoteNodes
 from mpreg_dns.responder import QUERY_BYTES_MAX, Outcome, Responder
-from mpreg_node.api.listeners import listening
+from mpreg_node import CounterKey, listening
 
 BATCH = 32
 """Datagrams that are answered before the node's other tasks run."""
@@ -49,7 +49,7 @@ async def serve(
             catalog = listener.catalog
             me = catalog.nodes.get(catalog.node_id)
             own_host = me.host if me is not None and ip_address(host).is_unspecified else host
-            responder = Responder(catalog, RemoteNodes(context.node), options, own_host)
+            responder = Responder(catalog, RemoteNodes(catalog), options, own_host)
             catalog.observers.append(responder.on_change)
             stack.callback(catalog.observers.remove, responder.on_change)
             server = Server(responder, _access_list(options))
@@ -70,7 +70,7 @@ class Server:
         self._dropped = {"evicted": 0, "send_failed": 0}
         self._fetches = 0  # of queries by UDP; `CONNECTIONS_MAX` bounds those by TCP
 
-    def counters(self) -> dict[tuple[str, tuple[tuple[str, str], ...]], float]:
+    def counters(self) -> dict[CounterKey, float]:
         """Return the metrics."""
         outcomes = self._responder.outcomes
         return {

@@ -18,7 +18,7 @@ from typing import NamedTuple
 from mpreg_core import Instance
 from mpreg_core.names import is_id
 from mpreg_dns.remote_nodes import RemoteNodes
-from mpreg_node.api.catalog_cache import CatalogCache, addresses, is_live
+from mpreg_node import CatalogCache, addresses_of, is_live
 
 KINDS = ("service", "node", "addr")
 NAME_SERVER = "ns"
@@ -146,7 +146,7 @@ class Zone:
         hosts: dict[str, dict[str, list[str]]] = {}
         instances = [it for service in self._catalog.services.values() for it in service.instances]
         named = [(it.id, it.region, [it.host]) for it in self._catalog.nodes.values()]
-        named += ((it.id, it.region, [host for host, _ in addresses(it)]) for it in instances)
+        named += ((it.id, it.region, [host for host, _ in addresses_of(it)]) for it in instances)
         named += ((it.node, it.region, []) for it in instances)
         for name, region, own in named:
             for suffix in _suffixes([name.lower()]):
@@ -167,7 +167,7 @@ def _targets(instances: Sequence[Instance]) -> list[Target]:
     """Return a target for each endpoint. Weights are the capacities, scaled if they are no integers of 16 bits."""
     weights: dict[tuple[str, int], float] = {}
     for instance in instances:
-        for address in (own := addresses(instance)):
+        for address in (own := addresses_of(instance)):
             weights[address] = weights.get(address, 0.0) + instance.capacity / len(own)
     fit = all(weight.is_integer() and weight <= WEIGHT_MAX for weight in weights.values())
     scale = 1.0 if fit else WEIGHT_MAX / max(weights.values())

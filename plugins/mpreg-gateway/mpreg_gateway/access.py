@@ -4,48 +4,48 @@ from base64 import b64decode
 from collections.abc import Mapping
 from contextlib import suppress
 
-from mpreg_admin_http.backend import Backend
-from mpreg_core import ForbiddenError, Identity, MpregError, UnauthenticatedError, UnavailableError
+from mpreg_admin_http import bearer_token
+from mpreg_core import ForbiddenError, Identity, MpregError, UnauthenticatedError
 from mpreg_gateway.http1 import Head
 from mpreg_gateway.refusal import RefusalError
+from mpreg_node import Authentication
 
 
-async def authenticate(backend: Backend, head: Head, certificate: Mapping[str, object] | None) -> Identity:
+async def authenticate(
+    authentication: Authentication, head: Head, certificate: Mapping[str, object] | None
+) -> Identity:
     """Return the caller, and remove each of mpreg's tokens from the head. Raises `RefusalError`.
 
     The credential is the first of these: `Proxy-Authorization`, a token of mpreg in `Authorization`, the certificate.
     """
     shown = head.noted.get(b"proxy-authorization")
     others = head.noted.get(b"authorization", ())
-    own = {value: identity for value in others if (identity := _owner(backend, value)) is not None}
+    own = {value: identity for value in others if (identity := _owner(authentication, value)) is not None}
     if own:
         head.lines = [line for line in head.lines if not _is_one_of(line, own)]
         if not shown:
             return next(iter(own.values()))
     values = shown or (() if certificate else others)
-    headers = {"authorization": _as_bearer(values[0]) if shown else values[0].decode("latin-1")} if values else {}
+    credential = (_as_bearer(values[0]) if shown else values[0].decode("latin-1")) if values else None
     try:
-        try:
-            identity = backend.identify(headers, certificate)
-        except UnavailableError:
-            identity = await backend.identify_after_fetch(headers)
+        identity = await authentication.identify(bearer_token(credential), certificate)
     except UnauthenticatedError as error:
         is_proxy = not head.target.startswith((b"/", b"*"))
         why = f"{error.message}; the gateway takes it as Proxy-Authorization: Bearer TOKEN"
         raise RefusalError("unauthenticated", why, 407 if is_proxy else 401) from None
     except MpregError as error:
         raise RefusalError("forbidden" if isinstance(error, ForbiddenError) else "unavailable", error.message) from None
-    if others and headers:  # its key may have been fetched just now
-        token = headers["authorization"].rpartition(" ")[2].encode("latin-1")
+    if others and credential is not None:  # its key may have been fetched just now
+        token = credential.rpartition(" ")[2].encode("latin-1")
         head.lines = [line for line in head.lines if not _is_one_of(line, [it for it in others if token in it])]
     return identity
 
 
-def _owner(backend: Backend, value: bytes) -> Identity | None:
+def _owner(authentication: Authentication, value: bytes) -> Identity | None:
     """Return the identity in an `Authorization` value, or None if it is the application's own."""
     if value[:7].lower() == b"bearer ":
         with suppress(MpregError):
-            return backend.identify({"authorization": value.decode("latin-1")})
+            return authentication.identify_nowait(bearer_token(value.decode("latin-1")))
     return None
 
 

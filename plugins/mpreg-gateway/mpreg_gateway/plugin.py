@@ -36,7 +36,7 @@ async def run(
 def check(plan: ServicePlan, options: GatewayOptions) -> None:
     """Raise `ConfigError` if the port is one of the HTTP API, or if unauthenticated peers could reach it."""
     if options.port is not None:
-        from mpreg_admin_http.listener import check_http
+        from mpreg_admin_http import check_http
 
         check_http(plan, NAME, options.host, options.port)
 

@@ -10,16 +10,14 @@ from collections.abc import Mapping
 from contextlib import ExitStack, suppress
 
 import anyio
-import msgspec
-from anyio.abc import TaskGroup, TaskStatus
+from anyio.abc import TaskStatus
 
-from mpreg_admin_http.audit import Audit
-from mpreg_admin_http.backend import Backend
-from mpreg_admin_http.exposure import refuse_exposure, serves_anybody
-from mpreg_admin_http.options import AdminHttpOptions
-from mpreg_admin_http.server import bind, endpoint_of
-from mpreg_client.runtime.teardown import only
-from mpreg_core import ANYBODY, Check, Endpoint, ForbiddenError, Identity, ServiceContext, Tls
+from mpreg_admin_http import (
+    Audit,
+    HttpPort,
+    http_port,
+)
+from mpreg_core import ANYBODY, Check, Endpoint, ForbiddenError, Identity, ServiceContext
 from mpreg_core.sockets import certificate_of, connections_max, not_inherited, secure
 from mpreg_gateway.access import authenticate
 from mpreg_gateway.api import GatewayApi
@@ -30,7 +28,7 @@ from mpreg_gateway.proxy import CUT_OFF, DIRECT, RELAYED, REPORTS_LOST, Proxy
 from mpreg_gateway.refusal import STATUS_OF, RefusalError
 from mpreg_gateway.rewrite import Routed
 from mpreg_gateway.streams import SWEEP_S, SocketStream, Streams
-from mpreg_node import CounterKey
+from mpreg_node import Authentication, CounterKey
 
 _log = logging.getLogger(__name__)
 
@@ -60,62 +58,31 @@ async def serve(
     context: ServiceContext, api: GatewayApi, options: GatewayOptions, task_status: TaskStatus[Mapping[str, Endpoint]]
 ) -> None:
     """Serve until cancelled. Raises `ConfigError` and `TransportError`; the node is then unhealthy until a restart."""
-    try:
-        await _serve(context, api, options, task_status)
-    except Exception as group:
-        error = only(group) or group
-        raise error from error.__cause__
-
-
-async def _serve(
-    context: ServiceContext, api: GatewayApi, options: GatewayOptions, task_status: TaskStatus[Mapping[str, Endpoint]]
-) -> None:
-    given = context.config["plugins"]["options"].get("admin-http") or {}
-    shared = msgspec.convert(given, AdminHttpOptions, strict=False)
-    wanted = Endpoint(options.host or (context.http.host if context.http else "127.0.0.1"), options.port or 0)
-    dual_stack = context.dual_stack and options.host is None
     with ExitStack() as stack:
-        listener = stack.enter_context(await bind(wanted, "plugins.options.gateway.port", dual_stack=dual_stack))
-        bound = endpoint_of(listener)
-        if context.authenticator is None and not serves_anybody(context.config, shared):
-            refuse_exposure(bound, "plugins.options.gateway.host")
-        listener.listen(BACKLOG)
-        audit = Audit(shared.audit_file, context.node.status().node.id) if shared.audit_file else None
-        if audit is not None:
-            stack.callback(audit.flush)
-        async with anyio.create_task_group() as tasks:
-            server = Server(context, api, options, tasks, context.tls if shared.tls else None, audit)
-            stack.callback(server.streams.close)
-            tasks.start_soon(server.sweep)
-            if audit is not None:
-                tasks.start_soon(audit.run)
-            api.report_health(Check("healthy", {"listening": str(bound)}))
-            task_status.started({"gateway": bound})
-            await server.accept(listener)
+        async with http_port(context, "gateway", options.host, options.port or 0) as port:
+            port.socket.listen(BACKLOG)
+            server = Server(context, api, options, port)
+            stack.callback(server.streams.close)  # after the tasks that use them have ended
+            port.tasks.start_soon(server.sweep)
+            api.report_health(Check("healthy", {"listening": str(port.endpoint)}))
+            task_status.started({"gateway": port.endpoint})
+            await server.accept(port.socket)
 
 
 class Server:
     """The connections of one port. Each has a task, which handles its requests in order."""
 
-    def __init__(
-        self,
-        context: ServiceContext,
-        api: GatewayApi,
-        options: GatewayOptions,
-        tasks: TaskGroup,
-        tls: Tls | None,
-        audit: Audit | None,
-    ) -> None:
-        self.streams = Streams(tasks.start_soon)
+    def __init__(self, context: ServiceContext, api: GatewayApi, options: GatewayOptions, port: HttpPort) -> None:
+        self.streams = Streams(port.tasks.start_soon)
         self._api = api
-        self._tasks = tasks
-        self._tls = tls
-        self._scheme = b"https" if tls is not None else b"http"
-        self._audit = audit
-        self._backend = Backend(context, tasks) if context.authenticator is not None else None
+        self._tasks = port.tasks
+        self._tls = port.tls
+        self._scheme = b"https" if port.tls is not None else b"http"
+        self._audit = port.audit
+        self._authentication = Authentication(context) if context.authenticator is not None else None
         zeros = (DIRECT, RELAYED, CUT_OFF, REPORTS_LOST, DROPPED, *map(_errors, STATUS_OF))
         self._counts: Counter[CounterKey] = Counter(dict.fromkeys(zeros, 0))
-        self._proxy = Proxy(api, self.streams, tasks, options, self._counts)
+        self._proxy = Proxy(api, self.streams, port.tasks, options, self._counts)
         self._connections: set[anyio.CancelScope] = set()
         self._connections_max = connections_max(CONNECTIONS_MAX)
         self._idle: dict[anyio.CancelScope, None] = {}  # those without a request, the longest first
@@ -210,7 +177,9 @@ class Server:
             head = parse_request(data)
             client.keeps_alive = head.keeps_alive
             request = Routed(head, client.peer[0], self._scheme)
-            caller = ANYBODY if self._backend is None else await authenticate(self._backend, head, certificate)
+            caller = (
+                ANYBODY if self._authentication is None else await authenticate(self._authentication, head, certificate)
+            )
             self._check(caller)
             body = Body(client.reader, head.length, as_chunks=head.length == CHUNKED)
             stream.on_end = scope.cancel  # a client that leaves cancels its request

@@ -1,7 +1,17 @@
 """The public names: `from mpreg_node import NAME`. Everything else may move in any release."""
 
+from mpreg_node.api.authentication import Authentication as Authentication
+from mpreg_node.api.catalog_cache import CachedService as CachedService
+from mpreg_node.api.catalog_cache import CatalogCache as CatalogCache
+from mpreg_node.api.catalog_cache import KnownNode as KnownNode
+from mpreg_node.api.catalog_cache import addresses_of as addresses_of
+from mpreg_node.api.catalog_cache import distance_key as distance_key
+from mpreg_node.api.catalog_cache import is_live as is_live
 from mpreg_node.api.event_ring import EventRing as EventRing
 from mpreg_node.api.event_ring import event_json as event_json
+from mpreg_node.api.instance_fetch import NodeLocation as NodeLocation
+from mpreg_node.api.listeners import Listener as Listener
+from mpreg_node.api.listeners import listening as listening
 from mpreg_node.api.load_balancer import Attempt as Attempt
 from mpreg_node.api.load_balancer import LoadBalancer as LoadBalancer
 from mpreg_node.api.load_balancer import RouteWaiter as RouteWaiter

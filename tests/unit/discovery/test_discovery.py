@@ -390,6 +390,7 @@ SERVICE = ServiceSpec(name="web", summary="serves", options=Good, run=later)
         ("mpreg_services", replace(SERVICE, options=5), "'web': expected options to be a msgspec Struct, got 5"),
         ("mpreg_services", replace(SERVICE, run=None), "'web': expected run to be an async function, got None"),
         ("mpreg_services", replace(SERVICE, check=later), "'web': expected check to be a plain function, got"),
+        ("mpreg_services", replace(SERVICE, listens=True), "'web': expected listens to be a plain function, got"),
         ("mpreg_callers", replace(CALLER, schemes=()), "caller 'web': expected a tuple of names as schemes, got ()"),
         ("mpreg_callers", replace(CALLER, schemes="http"), "'web': expected a tuple of names as schemes, got 'http'"),
         ("mpreg_callers", replace(CALLER, create=later), "'web': expected create to be a plain function, got"),

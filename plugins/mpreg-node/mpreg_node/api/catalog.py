@@ -10,9 +10,6 @@ from mpreg_core.limits import NAME_CHARACTERS_MAX
 from mpreg_node.api.instance_fetch import SERVICES_MAX, Gathered
 from mpreg_node.features.registry.selection import CallerLocation
 
-CONSUL, CONSUL_META = "consul.", "consul.meta."
-"""Prefixes of the tags that hold the rest of a registration through Consul's API, and of those with its `Meta`."""
-
 NAMED_MAX = 12
 """An error names so many of the regions or tags that there are."""
 

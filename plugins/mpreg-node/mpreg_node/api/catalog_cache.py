@@ -15,22 +15,25 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from math import inf
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 from urllib.parse import urlsplit
 
 import anyio
 from anyio.abc import TaskGroup
 from msgspec import Struct, structs
 
+from mpreg_client.wire.services import CATALOG_LOCATION
 from mpreg_core.api.catalog import NO_TRAFFIC, Instance
 from mpreg_core.api.clusters import Coordinates
 from mpreg_core.api.members import Status
 from mpreg_core.api.node import NodeApi
 from mpreg_core.contracts.events import ClusterChanged
 from mpreg_core.contracts.members import Member
-from mpreg_core.errors import InvalidInputError, MpregError, NotFoundError
+from mpreg_core.errors import InvalidInputError, MpregError, NoRouteError, NotFoundError
 from mpreg_core.ids import NodeId, Region, Tier
+from mpreg_node.api.commands import Commands
 from mpreg_node.api.discovery import named
+from mpreg_node.api.instance_fetch import GatherCall, InstanceFetcher, NodeLocation
 from mpreg_node.features.node_core import NodeCore
 from mpreg_node.features.registry.failover import PREFIX, Failover, read_failover
 from mpreg_node.features.registry.instances import drain_reason
@@ -58,9 +61,6 @@ READS_MAX = 32
 
 RTT_NOISE_SHARE, RTT_NOISE_MS = 0.25, 5.0
 """A round trip counts as changed only beyond both together. Else answers would flap between equally far regions."""
-
-Observer: TypeAlias = Callable[[Collection[str] | None], None]
-"""Gets the services that changed. None: the service names, the nodes or `unreachable` changed, too."""
 
 
 class KnownNode(Struct, frozen=True):
@@ -106,7 +106,7 @@ class CachedService:
         if not instances:
             return []
         if self.policy is None:
-            region = min(instances, key=lambda it: (it.region != here, distance(it), it.region)).region
+            region = min(instances, key=lambda it: (it.region != here, distance_key(it), it.region)).region
             return [it for it in instances if it.region == region]
         shares = self.policy.shares({it.region for it in instances}, here)
         chosen = [it for it in instances if it.region in shares]
@@ -123,38 +123,51 @@ def is_live(instance: Instance) -> bool:
     return instance.status in ("healthy", "degraded")
 
 
-def distance(instance: Instance) -> tuple[float, float]:
+def distance_key(instance: Instance) -> tuple[float, float]:
     """Sort key, nearest first: by round trip, then by kilometres."""
     steps = inf if instance.rtt_ms is None else instance.rtt_ms // RTT_STEP_MS
     return steps, inf if instance.distance_km is None else instance.distance_km
 
 
-def addresses(instance: Instance) -> list[tuple[str, int]]:
+def addresses_of(instance: Instance) -> list[tuple[str, int]]:
     """Return the distinct hosts and ports of an instance's endpoints. Handlers of nodes and clients have none."""
     urls = map(urlsplit, instance.endpoints)
     return list(dict.fromkeys((url.hostname or "", url.port or (443 if url.scheme == "https" else 80)) for url in urls))
 
 
 class CatalogCache:
-    """The services, nodes and regions of the federation. `bypass` drops the node's cached responses of other nodes.
+    """The services, nodes and regions of the federation. A listener gets it as `Listener.catalog`.
 
+    - `node_id`, `region`: those of this node.
     - `index` grows with each change. It starts from the wall clock in ms, so it also grows across restarts.
     - `unreachable`: the nodes that did not respond to the last sweep. Instances behind them are missing or `unknown`.
-    - `observers` are called after each change. They must not block.
+    - `observers` are called after each change, and must not block. They get the names of the changed services, or None
+      if the set of services, the nodes or `unreachable` changed, too.
     """
 
-    def __init__(self, node: NodeApi, core: NodeCore, bypass: Callable[[], None]) -> None:
+    node_id: NodeId
+    region: Region
+    services: dict[str, CachedService]
+    nodes: Mapping[NodeId, KnownNode]
+    regions: frozenset[Region]
+    unreachable: tuple[NodeId, ...]
+    index: int
+    observers: list[Callable[[Collection[str] | None], None]]
+    error: str
+
+    def __init__(self, node: NodeApi, core: NodeCore, fetcher: InstanceFetcher, commands: Commands) -> None:
         self._node = node
         self._core = core
-        self._bypass = bypass
-        self.node_id: NodeId = core.state.id
-        self.region: Region = core.state.settings.region
-        self.services: dict[str, CachedService] = {}
-        self.nodes: Mapping[NodeId, KnownNode] = {}
-        self.regions: frozenset[Region] = frozenset((self.region,))
-        self.unreachable: tuple[NodeId, ...] = ()
+        self._fetcher = fetcher
+        self._commands = commands
+        self.node_id = core.state.id
+        self.region = core.state.settings.region
+        self.services = {}
+        self.nodes = {}
+        self.regions = frozenset((self.region,))
+        self.unreachable = ()
         self.index = clock.wall_ms()
-        self.observers: list[Observer] = []
+        self.observers = []
         self.error = "it has not been read yet"
         self._swept_s = -inf
         self._reads = 0  # the number of the latest read
@@ -184,6 +197,8 @@ class CatalogCache:
         """True if a hub drains, or has just left or joined, so that a missing application may return.
 
         It compares the hubs with those of its last call. Without `run`, call it periodically.
+
+        :meta private:
         """
         hubs, now_s = self._hub_states(), anyio.current_time()
         if not hubs.items() <= self._hubs.items() or "draining" in hubs.values():
@@ -200,7 +215,10 @@ class CatalogCache:
         }
 
     async def run(self) -> None:
-        """Follow the catalog until cancelled. Each user runs this; one works, and the others stand by."""
+        """Follow the catalog until cancelled. Each user runs this; one works, and the others stand by.
+
+        :meta private:
+        """
         async with self._running, anyio.create_task_group() as tasks:
             tasks.start_soon(self._follow_registrations, tasks)
             tasks.start_soon(self._follow_directory, tasks)
@@ -215,7 +233,7 @@ class CatalogCache:
 
     async def refresh(self, name: str) -> bool:
         """Read one service now, so that a write through this node shows. Return False if the result is incomplete."""
-        self._bypass()
+        self._fetcher.clear()  # its cached responses may precede the write
         self._missed_s[name] = -inf  # the write may be a deregistration
         return await self._read(name)
 
@@ -230,6 +248,16 @@ class CatalogCache:
                     self.error = str(error)
                     return False
         return not self.unreachable
+
+    async def locate(self, node: NodeId, timeout_s: float) -> NodeLocation | None:
+        """Fetch the location of a node that is not in `nodes`. Return None if there is no route to such a node.
+
+        Raises `MpregError` if the outcome is uncertain, as after a timeout.
+        """
+        try:
+            return await self._commands.ask(node, CATALOG_LOCATION, GatherCall(), NodeLocation, timeout_s=timeout_s)
+        except NoRouteError:
+            return None
 
     async def _sweep(self) -> None:
         self._reads += 1

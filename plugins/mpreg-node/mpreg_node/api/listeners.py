@@ -19,14 +19,20 @@ FIRST_READ_S = 1.0
 
 @dataclass(slots=True)
 class Listener:
-    """A running listener. It sets `endpoint` once it is bound, and `counters` to the source of its metrics."""
+    """A running listener. It sets `endpoint` once it is bound, and `counters` to the source of its metrics.
+
+    `counters` returns the value of each `(metric, ((label, value), ...))`.
+    """
 
     catalog: CatalogCache
     endpoint: Endpoint | None = None
     counters: Callable[[], Mapping[CounterKey, float]] = dict
 
     def check(self, others: Mapping[str, Check]) -> Check:
-        """Return its health: degraded while its answers are incomplete, unhealthy while it has none."""
+        """Return its health: degraded while its answers are incomplete, unhealthy while it has none.
+
+        :meta private:
+        """
         catalog, details = self.catalog, {"listening": str(self.endpoint or ""), "services": len(self.catalog.services)}
         if catalog.is_stale:
             return Check("unhealthy", {**details, "reasons": [f"the catalog is stale: {catalog.error}"]})
@@ -40,7 +46,7 @@ class Listener:
 async def listening(node: NodeApi, name: str) -> AsyncIterator[Listener]:
     """Follow the catalog, and report the listener as the health check `name`.
 
-    Until the service has reported its start, the node overrides that check: see `RunningNode.outages`.
+    `name` must be that of the service. Until the service has reported its start, the node overrides that check.
     """
     assert isinstance(node, RunningNode)
     listener = Listener(node.catalog_cache)

@@ -156,7 +156,7 @@ class RunningNode(Federation, NodeApi):
         """
         from mpreg_node.api.catalog_cache import CatalogCache  # imported by the nodes that have a listener
 
-        return CatalogCache(self, self._core, self.fetcher.clear)
+        return CatalogCache(self, self._core, self.fetcher, self.commands)
 
     # snapshots
 

@@ -145,7 +145,7 @@ async def test_the_more_readers_there_are_the_longer_each_gathers_what_comes(mon
 
 @pytest.mark.anyio
 async def test_long_answers_are_made_in_small_parts_and_the_node_works_between_two():
-    backend, done = Backend(SimpleNamespace(node=None), None), []
+    backend, done = Backend(SimpleNamespace(node=None, authenticator=None, tls=None), None), []
 
     async def answer():
         for _ in range(5):

@@ -199,7 +199,7 @@ async def test_an_answer_fits_its_transport(serving):
 async def test_an_uncertain_or_stale_answer_is_a_server_failure(serving, monkeypatch):
     async with serving() as it:
         cache = it.node.catalog_cache
-        responder = Responder(cache, RemoteNodes(it.node), DnsOptions(), "127.0.0.1")
+        responder = Responder(cache, RemoteNodes(it.node.catalog_cache), DnsOptions(), "127.0.0.1")
 
         def code(name):
             responder.check_age()
@@ -236,7 +236,7 @@ def damaged(rng):
 async def test_malformed_queries_are_refused_and_counted(serving, seed):
     rng, queries = random.Random(seed), 400
     async with serving() as it:
-        responder = Responder(it.node.catalog_cache, RemoteNodes(it.node), DnsOptions(), "127.0.0.1")
+        responder = Responder(it.node.catalog_cache, RemoteNodes(it.node.catalog_cache), DnsOptions(), "127.0.0.1")
         with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as client:
             for number in range(1, queries + 1):
                 query, is_malformed = damaged(rng)
