@@ -49,8 +49,9 @@ from mpreg_client.watch import WAIT_S, Events
 from mpreg_client.wire import services as calls
 from mpreg_client.wire.catalog import SERVICES_LISTED, CatalogCall, fetch
 from mpreg_client.wire.frames import Answer, CancelRequest, ClientRequest, Done, Offer, Publish, Subscribe
-from mpreg_client.wire.outcomes import HUB_LOST, NO_ANSWER, NODE_LOST, NOT_SENT, PROGRAM_LOST, error_at, error_in
+from mpreg_client.wire.outcomes import NO_ANSWER, NODE_LOST, NOT_SENT, error_at, error_in
 from mpreg_client.wire.payload import decode_payload, encode_payload
+from mpreg_client.wire.reasons import Reason, lacks_service, reason_of
 from mpreg_client.wire.services import WORK
 from mpreg_client.write_order import IN_DOUBT_MS, WriteOrder, raise_if_late
 from mpreg_core.api.catalog import Catalog, InstanceStatus
@@ -88,7 +89,7 @@ SPARE_S = 0.25
 CALL_SPARE_S = 1.0
 """Like `SPARE_S`, for a call of an internal service."""
 
-_LOST = (HUB_LOST.when, PROGRAM_LOST.when)
+_LOST = (Reason.HUB_LOST, Reason.INSTANCE_LOST)
 _CHOICES = {"scope": get_args(Scope), "consistency": get_args(Consistency)}
 
 
@@ -324,7 +325,7 @@ class Client(Federation):
             upstream.release()
         now_ns, code, delivered = time.monotonic_ns(), failure.code, not failure.definite
         flow.on_error(upstream, now_ns, code, delivered=delivered)
-        is_lost = code == NODE_LOST.code or failure.message in _LOST or (code in FAULTS and flow.has_others)
+        is_lost = code == NODE_LOST.code or reason_of(failure.message) in _LOST or (code in FAULTS and flow.has_others)
         left_ms = ask.budget_ms - (now_ns - begun_ns) // NS_PER_MS
         if left_ms <= 0 or not (is_refusal(code, delivered=delivered) or (is_lost and ask.idempotent)):
             raise failure
@@ -516,7 +517,7 @@ class Client(Federation):
         try:
             return await fetch(ask, calls.CATALOG, call, Catalog)
         except NotFoundError as error:
-            if repr(calls.CATALOG) in error.message and name != calls.CATALOG:
+            if lacks_service(error, calls.CATALOG) and name != calls.CATALOG:
                 raise WrongVersionError("the hub has no catalog yet: update it", where=error.where) from None
             error.definite = True
             raise

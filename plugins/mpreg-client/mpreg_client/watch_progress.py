@@ -7,6 +7,7 @@ from typing import NamedTuple
 import anyio
 import msgspec
 
+from mpreg_client.wire.reasons import lacks_field
 from mpreg_client.wire.services import STAMPED, UNORDERED, Rank, Seen, WatchAnswer, WatchCall
 from mpreg_core.api.state import StateEntry
 from mpreg_core.errors import InvalidInputError
@@ -21,7 +22,7 @@ async def ask(look: Callable[[WatchCall], Awaitable[WatchAnswer]], call: WatchCa
     try:
         return await look(call)
     except InvalidInputError as error:
-        if call.seen is None or "unknown field `seen`" not in error.message:
+        if call.seen is None or not lacks_field(error, "seen"):
             raise
     call.seen = None
     return await look(call)

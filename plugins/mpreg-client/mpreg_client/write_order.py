@@ -14,9 +14,10 @@ from typing import Any, NamedTuple, TypeVar
 
 import anyio
 
+from mpreg_client.wire.reasons import lacks_field
 from mpreg_client.wire.services import Window
 from mpreg_core.api.state import Scope
-from mpreg_core.errors import InvalidInputError, MpregError, RequestTimeoutError
+from mpreg_core.errors import MpregError, RequestTimeoutError
 
 T = TypeVar("T")
 
@@ -42,11 +43,6 @@ def raise_if_late(answer: Any) -> None:
     """Raise `LateWriteError` if the JSON response to a write is `Late`."""
     if type(answer) is dict and type(answer.get("late")) is int:
         raise LateWriteError(answer["late"])
-
-
-def lacks_windows(error: MpregError) -> bool:
-    """True if a node of an older release has refused a write for its window."""
-    return isinstance(error, InvalidInputError) and "unknown field `window`" in error.message
 
 
 class HubClock:
@@ -95,7 +91,7 @@ class WriteOrder:
             except LateWriteError as late:
                 ahead, width_ms = late.stamp, min(2 * width_ms, IN_DOUBT_MS)
             except MpregError as error:
-                if lacks_windows(error):
+                if lacks_field(error, "window"):
                     break
                 if not error.definite:
                     self.note(scope, key, until, IN_DOUBT_MS)

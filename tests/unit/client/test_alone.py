@@ -29,7 +29,7 @@ async def test_a_thread_without_an_event_loop_starts_nothing():
 
 
 @pytest.mark.slow_except_first
-async def test_later_work_begins_in_time_and_can_be_called_off_at_any_time():
+async def test_later_work_begins_in_time_and_can_be_cancelled_at_any_time():
     done = []
 
     async def work(name):

@@ -1,4 +1,4 @@
-"""Handlers side by side: their time, their being called off, and tasks that stay for the next."""
+"""Handlers side by side: their time, their being cancelled, and tasks that stay for the next."""
 
 import asyncio
 from contextlib import suppress
@@ -35,7 +35,7 @@ def start(calls, told, handler, call, timeout_s=60.0):
     calls.start(call, partial(Served(handler).run, call, "s", b'"x"', ("caller",)), timeout_s, told)
 
 
-async def test_a_call_that_takes_too_long_or_is_called_off_ends_alone():
+async def test_a_call_that_takes_too_long_or_is_cancelled_ends_alone():
     told, ended = Told(), []
     go_on = anyio.Event()
 
@@ -94,7 +94,7 @@ async def test_a_handler_that_times_out_does_not_cost_those_that_come_after():
     assert codes.count("timeout") == IDLE_MAX
 
 
-async def test_a_call_that_is_called_off_before_it_began_does_not_begin():
+async def test_a_call_that_is_cancelled_before_it_began_does_not_begin():
     told, begun = Told(), []
 
     async def answers(request):
@@ -136,7 +136,7 @@ async def test_an_id_that_comes_again_while_its_first_handler_ends_is_a_call_of_
         calls.cancel("a")
         start(calls, told, cleans_up, "a", timeout_s=50.0)
         await anyio.wait_all_tasks_blocked()
-        start(calls, told, answers, "a", timeout_s=500.0)  # without a word that the one before is called off
+        start(calls, told, answers, "a", timeout_s=500.0)  # without a word that the one before is cancelled
         await anyio.wait_all_tasks_blocked()
         now[0] = 100.0
         start(calls, told, answers, "late", timeout_s=-60.0)  # with its time, that of the first two is looked at

@@ -36,8 +36,8 @@ from mpreg_client.bodies.parts import (
 from mpreg_client.bodies.replies import ReplyBody
 from mpreg_client.runtime.background import run_shielded, spawn_detached
 from mpreg_client.traces import current_trace
-from mpreg_client.wire.outcomes import NO_ROOM
 from mpreg_client.wire.payload import carry
+from mpreg_client.wire.reasons import Reason, reason_of
 from mpreg_core.api.messages import Body, Json, MessagesApi, Reply
 from mpreg_core.errors import (
     HandlerError,
@@ -269,4 +269,6 @@ def _read(reply: Reply, kind: type[T]) -> T:
 
 def _found_no_room(error: MpregError) -> bool:
     """True if a part was refused as overloaded on its way, and not by the handler itself."""
-    return isinstance(error, OverloadedError | UnavailableError) and (error.definite or error.message == NO_ROOM.when)
+    return isinstance(error, OverloadedError | UnavailableError) and (
+        error.definite or reason_of(error.message) is Reason.REPLY_DROPPED
+    )

@@ -16,8 +16,9 @@ from typing import Any
 import msgspec
 from msgspec import structs
 
+from mpreg_client.wire.reasons import lacks_field
 from mpreg_client.wire.services import Late, Window, to_json
-from mpreg_client.write_order import STAMPS_PER_MS, LateWriteError, lacks_windows, raise_if_late
+from mpreg_client.write_order import STAMPS_PER_MS, LateWriteError, raise_if_late
 from mpreg_core.api.state import Scope
 from mpreg_core.errors import (
     ConflictError,
@@ -83,7 +84,7 @@ async def forward(call: StateCall, ask: Callable[[StateCall], Awaitable[Any]]) -
     try:
         answer = await ask(call)
     except InvalidInputError as error:  # hubs of an older release refuse new fields, and do without them
-        if lacks_windows(error):
+        if lacks_field(error, "window"):
             return await forward(structs.replace(call, window=None), ask)
         if call.undecided:
             return await forward(structs.replace(call, undecided=False), ask)

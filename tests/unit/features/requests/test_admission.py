@@ -94,8 +94,8 @@ def test_a_neighbour_cannot_give_a_request_more_time_or_hops_than_a_caller_can(d
     assert sent.hops_left == HOPS_MAX - 1
 
 
-def test_requests_that_are_called_off_at_once_leave_no_more_than_a_bound(monkeypatch):
-    """Each may have 300 seconds, and a member can send and call off thousands in a second, also under one id."""
+def test_requests_that_are_cancelled_at_once_leave_no_more_than_a_bound(monkeypatch):
+    """Each may have 300 seconds, and a member can send and cancel thousands in a second, also under one id."""
     monkeypatch.setattr(room, "REQUESTS_PENDING_MAX", 10)
     places = AdmissionControl(list)
     for turn in range(1_000):

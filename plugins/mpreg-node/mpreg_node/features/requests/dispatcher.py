@@ -4,11 +4,13 @@ from collections.abc import Iterator
 
 from msgspec import structs
 
+from mpreg_client.wire import outcomes
+from mpreg_client.wire.reasons import Reason
 from mpreg_core.ids import NodeId
 from mpreg_core.names import INTERNAL, Endpoint
 from mpreg_core.units import NS_PER_MS
 from mpreg_node.features.registry.instances import HANDLER
-from mpreg_node.features.requests.frames import RequestFrame
+from mpreg_node.features.requests.frames import ReplyFrame, RequestFrame
 from mpreg_node.features.requests.locator import Candidate, Locator
 from mpreg_node.features.requests.next_hop import NextHop, next_hop
 from mpreg_node.features.requests.request_state import HERE, Attempt, PendingRequest
@@ -16,8 +18,6 @@ from mpreg_node.features.requests.shortcuts import Shortcuts
 from mpreg_node.kernel.actions import Invoke
 from mpreg_node.kernel.state import NodeState, endpoint_of
 from mpreg_node.wire.channels import REQUEST_CHANNEL
-
-DRAINS = "the node is draining"
 
 HEDGE_HUBS = 4
 """A node that forwards to a hub lets the hub hedge, and hedges itself only after this multiple of the delay."""
@@ -45,8 +45,8 @@ class Dispatcher:
         self._clients = programs
         self._shortcuts = shortcuts
 
-    def dispatch(self, pending: PendingRequest) -> str:
-        """Start an attempt at the best remaining candidate. Return why there is none, or an empty string."""
+    def dispatch(self, pending: PendingRequest) -> ReplyFrame | None:
+        """Start an attempt at the best remaining candidate. Return the refusal if there is none."""
         frame = pending.frame
         if frame.route:
             return self._relay(pending)
@@ -57,17 +57,17 @@ class Dispatcher:
                 continue
             if candidate.target is None:
                 if pending.answer is None and self._state.refuses(frame.service):
-                    return DRAINS
+                    return pending.refusal(self._state.id, outcomes.DRAINING, Reason.DRAINING.value)
                 self._run(pending, candidate)
-                return ""
+                return None
             hop = next_hop(self._state, frame, candidate, avoid)
             if not isinstance(hop, str):
                 if not self._take_shortcut(pending, candidate, hop):
                     self._forward(pending, candidate, hop)
-                return ""
+                return None
             reason = hop
             pending.is_known = pending.is_known or candidate.is_known
-        return self._locator.why_not(frame, reason)
+        return pending.refusal(self._state.id, outcomes.NO_WAY, self._locator.why_not(frame, reason))
 
     def routes(self, frame: RequestFrame, avoid: frozenset[NodeId]) -> Iterator[tuple[Candidate, NextHop | str | None]]:
         """Yield each candidate, best first, with its next hop, the reason why it has none, or None if it is local."""
@@ -153,17 +153,17 @@ class Dispatcher:
         state.send_to((path.endpoint,), REQUEST_CHANNEL, "routing", sent)
         return True
 
-    def _relay(self, pending: PendingRequest) -> str:
+    def _relay(self, pending: PendingRequest) -> ReplyFrame | None:
         """Send a source-routed request to its next waypoint. There is no second attempt: the first hub retries."""
         state, frame = self._state, pending.frame
         if state.refuses(frame.service):
-            return DRAINS
+            return pending.refusal(self._state.id, outcomes.DRAINING, Reason.DRAINING.value)
         to = frame.route[0]
         if pending.failed is not None or to.id in frame.path:
-            return f"{to.id} cannot be reached from {state.id}"
+            return pending.refusal(self._state.id, outcomes.NO_WAY, f"{to.id} cannot be reached from {state.id}")
         endpoint = Endpoint(to.host, to.port)
         pending.attempts += (Attempt(to.id, sent_ns=state.now_ns, endpoint=endpoint),)
         budget_ms = (pending.deadline_ns - state.now_ns) // NS_PER_MS
         sent = structs.replace(frame, budget_ms=budget_ms, hedge_ms=0, route=frame.route[1:])
         state.send_to((endpoint,), REQUEST_CHANNEL, "routing", sent)
-        return ""
+        return None

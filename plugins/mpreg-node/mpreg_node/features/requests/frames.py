@@ -5,6 +5,7 @@ from typing import Annotated
 from msgspec import Meta, Struct
 
 from mpreg_client.wire.frames import ErrorText, Micros, Path, Port, Share
+from mpreg_client.wire.reasons import Reason, reason_of
 from mpreg_core.contracts.router import Policy
 from mpreg_core.frames.numbers import Natural
 from mpreg_core.ids import PoolTier
@@ -107,6 +108,11 @@ class ReplyFrame(Struct, frozen=True, array_like=True, tag=2, kw_only=True, gc=F
     was_retried: bool = False
     is_transient: bool = False
     is_from_handler: bool = False
+
+    @property
+    def reason(self) -> Reason | None:
+        """The cause of the error, if it is one that nodes act on."""
+        return reason_of(self.message)
 
 
 class CancelFrame(Struct, frozen=True, array_like=True, tag=3):

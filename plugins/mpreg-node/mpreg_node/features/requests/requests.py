@@ -14,6 +14,7 @@ from msgspec import structs
 
 from mpreg_client.shortcuts.flow import FAULTS, is_refusal
 from mpreg_client.wire import outcomes
+from mpreg_client.wire.reasons import Reason
 from mpreg_client.wire.services import GATEWAY_STREAM, UNCOUNTED, WAITS
 from mpreg_core.contracts.events import MemberChanged
 from mpreg_core.deprecation import renamed
@@ -24,7 +25,7 @@ from mpreg_core.names import INTERNAL, Endpoint
 from mpreg_core.units import NS_PER_MS, ns
 from mpreg_node.features.requests.admission import AdmissionControl
 from mpreg_node.features.requests.breakers import Result, ServiceHealth
-from mpreg_node.features.requests.dispatcher import DRAINS, ClientHandlers, Dispatcher
+from mpreg_node.features.requests.dispatcher import ClientHandlers, Dispatcher
 from mpreg_node.features.requests.frames import CancelFrame, ReplyFrame, RequestFrame, RouteFound, RouteQuery
 from mpreg_node.features.requests.hold_policy import GONE_NS, LOST_NS, HoldPolicy
 from mpreg_node.features.requests.locator import Locator
@@ -311,7 +312,7 @@ class Requests(Feature):
                 self._record(pending, attempt, "rejected" if reply.code else "ok")
         elif reply.delivered:
             self._record(pending, attempt, "timeout" if reply.code == "timeout" else "error", reply.message)
-        elif reply.code == "unavailable" and reply.message != DRAINS:
+        elif reply.code == "unavailable" and reply.reason is not Reason.DRAINING:
             self._record(pending, attempt, "refused" if attempt.cluster else "error", reply.message)
 
     def _record(self, pending: PendingRequest, attempt: Attempt, result: Result, message: str = "") -> None:
@@ -391,7 +392,7 @@ class Requests(Feature):
         """Close a failed attempt. Unless another is open, retry the request, hold it or finish it."""
         if not pending.close(attempt, reply):
             return
-        if pending.previous is None and (reply.delivered or reply.message == DRAINS):
+        if pending.previous is None and (reply.delivered or reply.reason is Reason.DRAINING):
             self._hold_policy.expect(pending.frame, LOST_NS)
         is_authoritative = reply.where == pending.frame.node and pending.frame.service.startswith(INTERNAL)
         may_repeat = pending.frame.idempotent or not pending.doubt
@@ -403,7 +404,7 @@ class Requests(Feature):
         if may_repeat and in_time and not is_authoritative:  # the named node itself has refused
             if not self._dispatch(pending):
                 return  # a new attempt has started
-            if not is_full and pending.error is None and self._hold(pending, reply.message):
+            if not is_full and pending.error is None and self._hold(pending, reply):
                 return  # held; holding for an overloaded backend would add to its load
         self._finish(pending, pending.error or reply)
 
@@ -457,27 +458,34 @@ class Requests(Feature):
         self._dispatch_or_hold(pending)
 
     def _dispatch_or_hold(self, pending: PendingRequest) -> None:
-        why = self._dispatch(pending)
-        if why and not self._hold(pending, why):
-            self._end(pending, outcomes.DRAINING if why == DRAINS else outcomes.NO_WAY, why)
+        refusal = self._dispatch(pending)
+        if refusal is not None and not self._hold(pending, refusal):
+            self._finish(pending, refusal)
 
-    def _dispatch(self, pending: PendingRequest) -> str:
-        """Start the next attempt and set its timer. Return why there is none, or an empty string."""
-        why = self.dispatcher.dispatch(pending)
+    def _dispatch(self, pending: PendingRequest) -> ReplyFrame | None:
+        """Start the next attempt and set its timer. Return the refusal if there is none."""
+        refusal = self.dispatcher.dispatch(pending)
         if pending.attempts and pending.attempts[-1].expires_ns and not pending.hedge_ms:
             self.admission.schedule(pending, pending.attempts[-1].expires_ns)
         elif pending.hedge_ms and pending.hedge_ns > self._state.now_ns:
             self.admission.schedule(pending, pending.hedge_ns)
-        return why
+        return refusal
 
-    def _hold(self, pending: PendingRequest, why: str) -> bool:
+    def _hold(self, pending: PendingRequest, refusal: ReplyFrame) -> bool:
         """Hold the request if the hold policy expects a route soon. Return True if it is held."""
-        is_final = why == DRAINS and (pending.previous is not None or pending.frame.node is not None)
+        is_final = refusal.reason is Reason.DRAINING and (
+            pending.previous is not None or pending.frame.node is not None
+        )
         is_final = is_final or bool(pending.frame.route) or pending.is_from_shortcut  # its sender decides
         wait_ns = None if is_final else self._hold_policy.wait_ns(pending)
         if wait_ns is None:
             return False
-        pending.why, pending.holds, pending.tried, pending.failed = why, pending.holds + 1, frozenset(), None
+        pending.why, pending.holds, pending.tried, pending.failed = (
+            refusal.message,
+            pending.holds + 1,
+            frozenset(),
+            None,
+        )
         pending.is_transient = False
         self.admission.schedule(pending, self._state.now_ns + wait_ns)
         return True
