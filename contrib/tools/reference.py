@@ -17,10 +17,12 @@ from typing import get_args, get_type_hints
 
 from msgspec import Struct
 
+import mpreg_admin_http
 import mpreg_cli
 import mpreg_client
 import mpreg_core
 import mpreg_core.toolbox
+import mpreg_node
 from mpreg_cli.program.option_docs import descriptions, rows
 from mpreg_core import hookspecs
 from mpreg_core.contracts import effects, events, failure_detector, machine, router, service
@@ -128,6 +130,16 @@ of `mpreg plugins show NAME --output json`, such an option is a number, and `x-u
 
 SERVICES = (ServiceSpec, ServicePlan, ServiceContext)
 
+FOR_LISTENERS = (
+    "listening", "Listener", "CounterKey", "Authentication",
+    "CatalogCache", "CachedService", "KnownNode", "NodeLocation", "addresses_of", "distance_key", "is_live",
+    "LoadBalancer", "Attempt", "Pick", "Result", "RouteState", "RouteWaiter",
+)  # fmt: skip
+"""The public names of the node that make up the contract for listeners."""
+
+NOT_CONSTRUCTED = (mpreg_node.Attempt, mpreg_node.CatalogCache, mpreg_admin_http.Audit, mpreg_admin_http.HttpContext)
+"""Plugins receive instances of these classes, so the constructors are not documented."""
+
 
 def pages() -> dict[str, str]:
     """Every generated page, by its file name."""
@@ -137,6 +149,7 @@ def pages() -> dict[str, str]:
         "hooks.md": hooks(),
         "effects.md": effects_page(),
         "events.md": events_page(),
+        "listeners.md": listeners(),
         "options.md": options(),
         "python.md": python(),
         "services.md": services(),
@@ -178,10 +191,10 @@ def toolbox() -> str:
 
 
 def _word(module: ModuleType, name: str) -> str:
-    """A type of a few words, and what its module says of them."""
+    """A type alias or a constant, with its docstring."""
     source = inspect.getsource(module)
     for node, after in pairwise(ast.parse(source).body):
-        if isinstance(node, ast.Assign) and ast.unparse(node.targets[0]) == name:
+        if isinstance(node, ast.Assign | ast.AnnAssign) and re.match(rf"{name}\b", ast.unparse(node)):
             assert isinstance(after, ast.Expr)
             head = ast.get_source_segment(source, node)
             return f"## `{name}`\n\n```python\n{head}\n```\n\n{_prose(ast.literal_eval(after.value))}\n\n"
@@ -198,6 +211,27 @@ def services() -> str:
     return (text + _contracts(SERVICES)).rstrip() + "\n"
 
 
+def listeners() -> str:
+    """The names that the node and the HTTP server offer a listener."""
+    text = f"# Listeners\n\n{NOTE}\n[Write a listener](../listeners.md) shows how these fit together.\n\n"
+    for package, names in ((mpreg_node, FOR_LISTENERS), (mpreg_admin_http, mpreg_admin_http._HOME)):
+        text += f"## From `{package.__name__}`\n\n"
+        text += "".join(f"#{_definition(import_module(package._HOME[name]), name)}" for name in names)
+    return text.rstrip() + "\n"
+
+
+def _definition(module: ModuleType, name: str) -> str:
+    """The section of a class, a function, a type alias or a constant."""
+    value = getattr(module, name)
+    if inspect.isclass(value) and value.__name__ == name:
+        return _contracts([value])
+    if not inspect.isfunction(value):
+        return _word(module, name)
+    (tree,) = ast.parse(inspect.getsource(value)).body
+    assert isinstance(tree, ast.FunctionDef | ast.AsyncFunctionDef)
+    return f"## `{name}`\n\n{_function(tree)}"
+
+
 def _contracts(kinds: Iterable[type]) -> str:
     """Each with its fields, and its methods as they stand in the source."""
     text = ""
@@ -212,9 +246,11 @@ def _contracts(kinds: Iterable[type]) -> str:
         lines = [line.strip() for node in fields for line in source.splitlines()[node.lineno - 1 : node.end_lineno]]
         text += "```python\n{}\n```\n\n".format("\n".join(lines)) if lines else ""
         for node in tree.body:
-            if isinstance(node, ast.FunctionDef) and node.name == "__init__" and node.args.args[1:]:
+            if not isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
+                continue
+            if node.name == "__init__" and node.args.args[1:] and kind not in NOT_CONSTRUCTED:
                 text += f"```python\n{kind.__name__}({ast.unparse(node.args).removeprefix('self, ')})\n```\n\n"
-            if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef) and not node.name.startswith("_"):
+            if not node.name.startswith("_") and ":meta private:" not in (ast.get_docstring(node) or ""):
                 text += _function(node)
     return text
 
@@ -397,8 +433,9 @@ def _function(node: ast.FunctionDef | ast.AsyncFunctionDef) -> str:
     kind = "async def" if isinstance(node, ast.AsyncFunctionDef) else "def"
     gives = f" -> {ast.unparse(node.returns)}" if node.returns is not None else ""
     head = re.sub(r"(: |-> )'([^']*)'", r"\1\2", f"{kind} {node.name}({ast.unparse(node.args)}){gives}")
-    if any(ast.unparse(each) == "property" for each in node.decorator_list):
-        head = f"@property\n{head}"
+    for decorator in map(ast.unparse, node.decorator_list):
+        if decorator in ("property", "asynccontextmanager"):
+            head = f"@{decorator}\n{head}"
     return f"```python\n{head}\n```\n\n{_prose(ast.get_docstring(node))}\n\n"
 
 

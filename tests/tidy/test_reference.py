@@ -35,7 +35,11 @@ def pages():
 
 
 @pytest.mark.parametrize(
-    "name", ["configuration.md", "contracts.md", "hooks.md", "effects.md", "events.md", "python.md", "services.md"]
+    "name",
+    [
+        f"{name}.md"
+        for name in ("configuration", "contracts", "hooks", "effects", "events", "listeners", "python", "services")
+    ],
 )
 def test_a_page_of_the_core_is_up_to_date(pages, name):
     assert (FOLDER / name).read_text() == pages[name], "run: python contrib/tools/reference.py"

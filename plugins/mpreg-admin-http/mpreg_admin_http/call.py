@@ -157,7 +157,7 @@ def decode_body(raw: bytes, type: type[BodyT]) -> BodyT:
 
 
 async def read_body(scope: Scope, receive: Receive) -> bytes:
-    """Read the whole body. Raises `HttpError` if it exceeds `HTTP_BODY_BYTES_MAX` or `BODY_S_MAX`."""
+    """Read the whole body. Raises `HttpError` if it is too large or too slow."""
     headers = headers_of(scope)
     if "content-length" not in headers and "transfer-encoding" not in headers:
         return b""  # RFC 9112, section 6.3

@@ -19,10 +19,7 @@ FIRST_READ_S = 1.0
 
 @dataclass(slots=True)
 class Listener:
-    """A running listener. It sets `endpoint` once it is bound, and `counters` to the source of its metrics.
-
-    `counters` returns the value of each `(metric, ((label, value), ...))`.
-    """
+    """A running listener. It sets `endpoint` once it is bound, and `counters` to the source of its metrics."""
 
     catalog: CatalogCache
     endpoint: Endpoint | None = None

@@ -1,0 +1,138 @@
+"""The contract for listeners, used by the examples of `docs/listeners.md` as they are printed."""
+
+import re
+import socket
+import time
+from dataclasses import replace
+from pathlib import Path
+from types import ModuleType
+
+import anyio
+import httpx2
+import pytest
+from msgspec import structs
+from real_nodes import until
+
+from mpreg_core import Cluster, NoRouteError
+from mpreg_node import LoadBalancer
+from mpreg_node.plugins.discovery import load_plugins
+from mpreg_node.plugins.registry import Plugins
+
+pytestmark = pytest.mark.anyio
+
+PAGE = (Path(__file__).resolve().parents[3] / "docs" / "listeners.md").read_text()
+SECURITY = {"authentication": {"secret_key": "a-secret-that-is-long-enough-for-a-test-0123456789"}}
+
+
+@pytest.fixture
+def roster():
+    module = ModuleType("roster")
+    exec("\n".join(re.findall(r"^```python\n(.*?)^```", PAGE, re.DOTALL | re.MULTILINE)), vars(module))
+    return module
+
+
+@pytest.fixture
+def hub(node, plugins, roster):
+    def make(**sections):
+        options = {"roster": {"port": 0}}
+        runner = node("g", "global", "eu", services=True, monitoring={"metrics_port": 0}, options=options, **sections)
+        runner._plugins = Plugins([*plugins.loaded, *load_plugins(entry_points=[], extra=[("roster", roster)]).loaded])
+        return runner
+
+    return make
+
+
+async def register(hub, *names):
+    for name in names:
+        await hub.register(Cluster(id=name, services=("web",), endpoints=(f"http://{name}.test/",)))
+    await hub.catalog_cache.refresh("web")
+
+
+def viewer_token(hub):
+    return hub.plan.authenticator.issue("viewer", "viewer", int(time.time()), 600)
+
+
+async def query(runner, line):
+    async with await anyio.connect_tcp("127.0.0.1", runner.served["roster"].port) as stream:
+        await stream.send(line + b"\n")
+        return b"".join([chunk async for chunk in stream]).decode()
+
+
+async def test_a_listener_has_the_catalog_authentication_health_and_metrics(hub):
+    runner = hub(security=SECURITY)
+    async with runner as g:
+        await register(g, "web-1")
+        assert await query(runner, b"\xff") == ""
+        assert await query(runner, b"") == "error: unauthenticated\n"
+        assert await query(runner, viewer_token(g).encode()) == "web web-1 healthy\n"
+        check = g.health().checks["roster"]
+        assert (check.status, check.details["listening"]) == ("healthy", str(runner.served["roster"]))
+        assert g.counters()["roster_queries_total", ()] == 3
+
+
+async def test_a_listener_restarts_alone_and_its_outage_shows(hub):
+    def set_port(port):
+        plugins = structs.replace(runner._config.plugins, options={"roster": {"port": port}})
+        runner.change(structs.replace(runner._config, plugins=plugins))
+
+    def status():
+        return getattr(g.health().checks.get("roster"), "status", None)
+
+    runner = hub()
+    async with runner as g:
+        api = runner.served["http"]
+        with socket.create_server(("127.0.0.1", 0)) as taken:
+            set_port(taken.getsockname()[1])
+            assert status() == "degraded"
+            await until(lambda: status() == "unhealthy")
+            set_port(None)
+            await until(lambda: status() is None)
+        assert runner.served["http"] is api
+
+
+async def test_an_asgi_application_admits_callers_as_the_http_api_does(hub, roster):
+    roster.SPEC = replace(roster.SPEC, run=roster.run_http)
+    runner = hub(security=SECURITY)
+    async with runner as g, httpx2.AsyncClient(trust_env=False) as client:
+        await register(g, "web-1")
+        url = f"http://{runner.served['roster']}/"
+        assert (await client.get(url)).status_code == 401
+        assert (await client.get(url, headers={"authorization": f"Bearer {viewer_token(g)}"})).json() == ["web"]
+
+
+async def test_reported_failures_eject_an_instance(node, roster):
+    async def send(endpoint):
+        if "dead" in endpoint:
+            raise ConnectionRefusedError("connection refused")
+        return endpoint
+
+    async with node("g", "global", "eu") as g:
+        await register(g, "dead", "live")
+        balancer = LoadBalancer(g, "roster")
+        assert {await roster.forward(balancer, "web", send) for _ in range(100)} == {"http://live.test/"}
+        (web,) = (await g.catalog("web")).services
+        assert {it.id: it.is_available for it in web.instances} == {"dead": False, "live": True}
+        await g.deregister("live")
+        with pytest.raises(NoRouteError):
+            await roster.forward(balancer, "web", send)
+
+
+async def test_the_next_hub_continues_a_pick_and_a_loop_is_refused(node):
+    def pick():
+        try:
+            with LoadBalancer(g, "roster").begin("web") as attempt:
+                return attempt.pick
+        except NoRouteError:
+            return None
+
+    top = node("g", "global", "eu")
+    async with top as g, node("r", "regional", "eu", top) as r:
+        await until(r.ready)
+        await register(r, "web-1")
+        await until(pick)
+        first = pick()
+        assert (first.to, first.endpoint) == ("r", "")
+        picks = LoadBalancer(r, "roster").continue_picks(first.route, 2)
+        assert [it.endpoint for it in picks] == ["http://web-1.test/"] * 2
+        with pytest.raises(NoRouteError, match="routing loop at g"):
+            LoadBalancer(g, "roster").continue_picks(first.route, 1)
