@@ -79,7 +79,7 @@ class _Server:
         while True:
             try:
                 accepted, address = await self._loop.sock_accept(self._sock)
-            except OSError:  # it is gone already, or there are too many open files
+            except OSError:  # the client has disconnected, or there are too many open files
                 self._app.connections.evict()
                 await anyio.sleep(ACCEPT_RETRY_S)
             else:
@@ -97,13 +97,13 @@ class _Server:
                 transport, _ = await self._loop.connect_accepted_socket(
                     lambda: connection,
                     accepted,
-                    ssl=self._tls.incoming("routing") if self._tls else None,  # anew, as it may have been renewed
+                    ssl=self._tls.incoming("routing") if self._tls else None,  # the certificate may be renewed
                     ssl_handshake_timeout=bounds.HEAD_S if self._tls else None,
                 )
             except Exception as error:
-                if not isinstance(error, OSError):  # that one is gone already, or does not speak TLS
+                if not isinstance(error, OSError):  # an OSError is a disconnect, or a failed handshake
                     _log.warning("a connection broke", exc_info=True, extra={"event": "HttpBroke"})
-                error.__traceback__ = None  # its frames hold it, and with it 256 KB of asyncio's TLS
+                error.__traceback__ = None  # breaks a cycle that holds asyncio's TLS buffer of 256 KB
                 accepted.close()
                 return
             try:

@@ -172,7 +172,7 @@ class MembersAnswer(Struct, frozen=True):
 
 
 class RoutesQuery(Input, frozen=True):
-    """`to` is a node, cluster, service or region."""
+    """`to` is a node, instance, service or region."""
 
     to: Name
     policy: Policy = "optimal"
@@ -356,7 +356,7 @@ class NamesQuery(Input, frozen=True):
 
 
 class ClusterBody(Input, frozen=True):
-    """A cluster to register with this hub, or with the node's own hub.
+    """An instance to register with this hub, or with the node's own hub.
 
     `capacity` is its load-balancing weight; `ttl` the seconds it stays without a heartbeat (null = until deregistered).
     `check` is its health check: `http://...`, `tcp://host:port`, `grpc://host:port/service`, `command:...`.
@@ -377,20 +377,20 @@ class ClusterBody(Input, frozen=True):
 
 
 class HeartbeatBody(Input, frozen=True):
-    """A heartbeat, with the cluster's load and status."""
+    """A heartbeat, with the instance's load and status."""
 
     load: Annotated[float, Meta(ge=0)] | None = None
     status: HealthWord | None = None
 
 
 class ClustersAnswer(Struct, frozen=True):
-    """The clusters known here in full, by id."""
+    """The instances whose full registration this node has, by id."""
 
     clusters: list[Cluster]
 
 
 class DeregisteredAnswer(Struct, frozen=True):
-    """The cluster is no longer registered."""
+    """The instance is no longer registered."""
 
     id: str
     deregistered: bool

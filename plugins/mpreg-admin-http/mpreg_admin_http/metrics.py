@@ -49,7 +49,7 @@ _HELP = {
     "mpreg_client_strangers_total": "Messages from clients that have not completed the handshake.",
     "mpreg_clients_forbidden_total": "Client calls denied because of the caller's role.",
     "mpreg_clients_refused_total": "Client connections refused, by error code.",
-    "mpreg_cluster_checks_total": "Health checks of registered clusters, by outcome.",
+    "mpreg_cluster_checks_total": "Health checks of registered instances, by outcome.",
     "mpreg_consul_blocking_queries": "Blocking queries that wait on the port of `consul`. Only if it is on.",
     "mpreg_consul_connections_dropped_total": "Idle connections closed at the limit of `consul`. Only if it is on.",
     "mpreg_consul_responses_total": "Responses of `consul`, by HTTP `status`. Only if it is on.",
@@ -127,7 +127,7 @@ HOPS = (0.0, 1.0, 2.0, 3.0, 4.0, 5.0, 6.0, 8.0)
 class NodeMetrics(Collector):
     """The metrics of one node in a registry of its own, so that a process may run many nodes.
 
-    What the program registers with `prometheus_client` is on the page of each of its nodes, beside the node's own.
+    Each node's page also has the metrics that the embedding program registers with `prometheus_client`.
     `plugins` is what `mpreg plugins list --output json` prints; `wall` the wall clock in seconds, against which the
     spread of gossip and the time of proposals are measured (so they are as true as the clocks of the two hosts agree).
     """

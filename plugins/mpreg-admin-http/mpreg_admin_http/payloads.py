@@ -13,7 +13,7 @@ _TRACEPARENT = re.compile("[0-9a-f]{2}-[0-9a-f]{32}-[0-9a-f]{16}-[0-9a-f]{2}")
 
 
 class RequestBody(Input, frozen=True):
-    """A request to a service. `target` is a node or cluster; an `idempotent` one may be tried again elsewhere.
+    """A request to a service. `target` is a node or instance; an `idempotent` one may be tried again elsewhere.
 
     After `hedge` seconds without an answer an idempotent one is asked elsewhere as well.
     """
@@ -50,7 +50,7 @@ class SubscribeQuery(Input, frozen=True):
 class ReplyAnswer(Struct, frozen=True, kw_only=True):
     """The outcome of a request: `payload`, or `payload_base64` if the service answered bytes.
 
-    `instance` is the client or the registered cluster that answered for the node `served_by`, or empty.
+    `instance` is the client or the registered application that answered for the node `served_by`, or empty.
     """
 
     payload: Json | UnsetType = UNSET

@@ -39,7 +39,7 @@ class RestoreBody(Input, frozen=True):
 
 
 class RestoreAnswer(Struct, frozen=True):
-    """`missed`: so many keys take the version of the copy only after `end`. Put them again then.
+    """`missed`: the number of keys that can take the backup's version only after `end`. Put them again then.
 
     `needs` answers `check`. For each limit, it has how much the checked data takes, and how much is left.
     """

@@ -202,7 +202,7 @@ ROUTES: tuple[AnyRoute, ...] = (
     ),
     Route(
         method="GET", path="/api/topology", role="viewer", handler=topology, query=Nothing, body=Nothing,
-        response=Anything, summary="The nodes, edges, pools and clusters that this node knows.",
+        response=Anything, summary="The nodes, edges, pools and instances that this node knows.",
     ),
     Route(
         method="GET", path="/api/doctor", role="viewer", handler=doctor, query=Nothing, body=Nothing,

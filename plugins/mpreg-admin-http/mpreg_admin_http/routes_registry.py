@@ -1,4 +1,4 @@
-"""The registry of clusters, and where services are."""
+"""The registry of instances, and service discovery."""
 
 from contextlib import suppress
 
@@ -23,11 +23,11 @@ async def registry_status(call: Call[Nothing, Nothing]) -> Json:
     return registry_status_of(call.node, await call.node.fetch_hubs())
 
 
-async def clusters(call: Call[Nothing, Nothing]) -> ClustersAnswer:
+async def instances(call: Call[Nothing, Nothing]) -> ClustersAnswer:
     return ClustersAnswer(list(call.node.clusters()))
 
 
-async def cluster(call: Call[Nothing, Nothing]) -> Cluster:
+async def instance(call: Call[Nothing, Nothing]) -> Cluster:
     for known in call.node.clusters():
         if known.id == call.path["id"]:
             return known
@@ -35,7 +35,7 @@ async def cluster(call: Call[Nothing, Nothing]) -> Cluster:
 
 
 async def _elsewhere(node: NodeApi, name: str) -> Cluster:
-    """Return a cluster of another hub. If that hub does not return its registration, use the catalog's entry."""
+    """Return an instance of another hub. If that hub does not return its registration, use the catalog's entry."""
     try:
         found = [it for service in (await node.catalog(name)).services for it in service.instances if it.id == name]
     except (NotFoundError, InvalidInputError):
@@ -99,27 +99,27 @@ def coordinates_of(text: str) -> Coordinates:
 ROUTES: tuple[AnyRoute, ...] = (
     Route(
         method="GET", path="/api/registry/status", role="viewer", handler=registry_status, query=Nothing,
-        body=Nothing, response=dict[str, Json], summary="Counts of clusters, services and hubs by region.",
+        body=Nothing, response=dict[str, Json], summary="Counts of instances, services and hubs by region.",
     ),
     Route(
-        method="GET", path="/api/registry/clusters", role="viewer", handler=clusters, query=Nothing, body=Nothing,
-        response=ClustersAnswer, summary="The clusters known here in full.",
+        method="GET", path="/api/registry/clusters", role="viewer", handler=instances, query=Nothing, body=Nothing,
+        response=ClustersAnswer, summary="The instances whose full registration this node has.",
     ),
     Route(
         method="POST", path="/api/registry/clusters", role="operator", handler=register, query=Nothing,
-        body=ClusterBody, response=Cluster, status=201, summary="Registers a cluster, or changes it.",
+        body=ClusterBody, response=Cluster, status=201, summary="Registers an instance, or changes it.",
     ),
     Route(
-        method="GET", path="/api/registry/clusters/{id}", role="viewer", handler=cluster, query=Nothing, body=Nothing,
-        response=Cluster, summary="One cluster, of any hub.",
+        method="GET", path="/api/registry/clusters/{id}", role="viewer", handler=instance, query=Nothing, body=Nothing,
+        response=Cluster, summary="One instance, of any hub.",
     ),
     Route(
         method="DELETE", path="/api/registry/clusters/{id}", role="operator", handler=deregister, query=Nothing,
-        body=Nothing, response=DeregisteredAnswer, summary="Removes a cluster.",
+        body=Nothing, response=DeregisteredAnswer, summary="Removes an instance.",
     ),
     Route(
         method="PUT", path="/api/registry/clusters/{id}/heartbeat", role="operator", handler=heartbeat, query=Nothing,
-        body=HeartbeatBody, response=Cluster, summary="Sends a heartbeat for a cluster, with its load and status.",
+        body=HeartbeatBody, response=Cluster, summary="Sends a heartbeat for an instance, with its load and status.",
     ),
     Route(
         method="GET", path="/api/registry/discover", role="viewer", handler=discover, query=DiscoverQuery,

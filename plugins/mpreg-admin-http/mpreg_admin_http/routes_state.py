@@ -164,7 +164,7 @@ async def watch(call: Call[WatchQuery, Nothing]) -> EventStream:
             before = after
             try:
                 recent, after = changes(before)
-            except CompactedError as error:  # the reader was away, or is slower than what changes
+            except CompactedError as error:  # the reader was away, or has fallen behind
                 gap = {"oldest": error.oldest, "revision": error.revision}
                 await sink.write(frame(json.encode(gap), event="compacted"))
                 after = await show_all(sink)

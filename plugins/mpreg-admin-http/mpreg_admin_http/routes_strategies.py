@@ -18,7 +18,7 @@ class SwapBody(Input, frozen=True):
     """`strategy` is to lead in a pool of this node, with these `options`.
 
     `dry_run`: only ask all members whether they could run it. If they do not all run it within `timeout` seconds, the
-    old strategy goes on. `shadow`: for so many seconds, the new strategy only works beside the old one. The next
+    old strategy stays. `shadow`: the seconds for which the new strategy only runs beside the old one. The next
     swap in the pool ends it.
     """
 

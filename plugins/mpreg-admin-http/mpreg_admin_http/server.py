@@ -34,7 +34,7 @@ async def bind(endpoint: Endpoint, setting: str, *, dual_stack: bool = False) ->
     except OSError as error:
         message = f"expected a host name or address of this machine, got {endpoint.host!r} ({error.strerror})"
         raise TransportError(message, where=setting) from None
-    # A name such as `localhost` may stand for both; what people type is the IPv4 one.
+    # A name such as `localhost` may resolve to both families. Prefer IPv4, which users expect.
     family, kind, protocol, _, address = min(found, key=lambda info: info[0] != socket.AF_INET)
     sock = not_inherited(socket.socket(family, kind, protocol))
     try:

@@ -47,7 +47,7 @@ class Traffic:
 
     def __init__(self) -> None:
         self._steps: deque[_Step] = deque(maxlen=KEPT_MAX)
-        self._ends = 0.0  # when the last step does
+        self._ends = 0.0  # the end of the last step
 
     def add(self, batch: Batch, at: float) -> None:
         """Count requests that ended at a wall-clock time, in seconds."""

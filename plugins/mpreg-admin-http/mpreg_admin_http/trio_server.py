@@ -85,7 +85,7 @@ class _Server:
                     state["certificate"] = certificate_of(secured._ssl_object)
                 await TCPServer(self._app, self._config, self._context, cast("Any", state), cast("Any", secured))
         except (OSError, trio.BrokenResourceError, trio.ClosedResourceError, trio.TooSlowError):
-            # It is gone already, was evicted, or does not speak TLS.
+            # The client has disconnected, was evicted, or does not speak TLS.
             await trio.aclose_forcefully(stream)
         except Exception:
             _log.warning("a connection broke", exc_info=True, extra={"event": "HttpBroke"})

@@ -31,7 +31,7 @@ EXPIRED = "TTL expired"
 class TtlCheck:
     """A TTL check. At `due_s` it expires, or the registration of an expired one is renewed."""
 
-    cluster: str
+    instance_id: str
     service: str
     ttl_s: float
     due_s: float
@@ -49,11 +49,11 @@ class Agent:
         self.ttl_checks: dict[str, TtlCheck] = {}
         self._own: dict[str, Instance] = {}
         self._own_index = 0
-        self._critical_since: dict[str, float] = {}  # by cluster id
+        self._critical_since: dict[str, float] = {}  # by instance id
 
     @property
     def instances(self) -> dict[str, Instance]:
-        """The instances that registered through this node, by cluster id."""
+        """The instances that registered through this node, by instance id."""
         catalog = self._catalog
         if self._own_index != catalog.index:
             everywhere = (it for service in catalog.services.values() for it in service.instances)
@@ -63,7 +63,7 @@ class Agent:
 
     def instance(self, service_id: str) -> Instance:
         """Return a service by its Consul id. Raises `NotFoundError`."""
-        found = self.instances.get(registration.cluster_id(service_id, self._catalog.node_id))
+        found = self.instances.get(registration.instance_id(service_id, self._catalog.node_id))
         if found is None:
             raise NotFoundError(f"unknown service ID {service_id!r:.80} at {self._catalog.node_id}")
         return found
@@ -71,11 +71,11 @@ class Agent:
     async def register(self, service: ServiceDefinition) -> None:
         """Register a service, or replace the one with its id."""
         host = self._node.status().node.routing.rpartition(":")[0].strip("[]")
-        await self._store(*registration.cluster_of(service, self._catalog.node_id, host))
+        await self._store(*registration.record_of(service, self._catalog.node_id, host))
 
     async def deregister(self, service_id: str) -> None:
         """Remove a service, if it is there."""
-        await self._remove(registration.cluster_id(service_id, self._catalog.node_id))
+        await self._remove(registration.instance_id(service_id, self._catalog.node_id))
 
     async def add_check(self, check: CheckDefinition) -> None:
         """Give a service its check, or replace that."""
@@ -84,11 +84,11 @@ class Agent:
         instance, name = self.instance(check.service_id), check.check_id or check.id or check.name
         if _has_check(instance) and check_id(instance.tags, instance.id) != name:
             raise UnsupportedError("more than one check for a service")
-        await self._store(_cluster_of(instance), structs.replace(check, check_id=name))
+        await self._store(_record_of(instance), structs.replace(check, check_id=name))
 
     async def remove_check(self, name: str) -> None:
         """Remove a check. Its service stays, and is passing."""
-        await self._store(_cluster_of(self._checked_by(name)), None)
+        await self._store(_record_of(self._checked_by(name)), None)
 
     async def update(self, name: str, status: CheckStatus, output: str) -> None:
         """Set the status of a TTL check, and restart its timer."""
@@ -105,7 +105,7 @@ class Agent:
         async with anyio.create_task_group() as tasks:
             while True:
                 now_s = anyio.current_time()
-                if not has_adopted:  # those of an earlier process run, or from before a reload
+                if not has_adopted:  # TTL checks from before a restart or a reload
                     has_adopted = not (self._catalog.is_stale or self._catalog.unreachable)
                     for instance in self.instances.values():
                         self._adopt(instance)
@@ -115,8 +115,8 @@ class Agent:
                         tasks.start_soon(self._expire, name, check, check.due_s)
                 if reap_s <= now_s:
                     reap_s = now_s + RETRY_S
-                    for cluster in self._critical_for_too_long(now_s):
-                        tasks.start_soon(self._reap, cluster)
+                    for instance_id in self._critical_for_too_long(now_s):
+                        tasks.start_soon(self._reap, instance_id)
                 await anyio.sleep(TICK_S if self.ttl_checks else RETRY_S / 2)
 
     def _checked_by(self, name: str) -> Instance:
@@ -132,42 +132,42 @@ class Agent:
         check = TtlCheck(instance.id, instance.service, ttl_s, anyio.current_time() + ttl_s, instance.status)
         return self.ttl_checks.setdefault(check_id(instance.tags, instance.id), check)
 
-    async def _store(self, cluster: Cluster, check: CheckDefinition | None) -> None:
-        cluster = registration.with_check(cluster, check)
-        check_cluster(cluster)
-        name, before = check_id(cluster.tags, cluster.id), self.instances.get(cluster.id)
+    async def _store(self, record: Cluster, check: CheckDefinition | None) -> None:
+        record = registration.with_check(record, check)
+        check_cluster(record)
+        name, before = check_id(record.tags, record.id), self.instances.get(record.id)
         earlier = self.ttl_checks.get(name)
-        if check is not None and earlier is not None and earlier.cluster != cluster.id:
+        if check is not None and earlier is not None and earlier.instance_id != record.id:
             raise ConflictError(f"check ID {name!r:.80} is in use by the service {earlier.service!r}; choose another")
-        if before is not None and before.endpoints != cluster.endpoints:
-            await self._remove(cluster.id)  # mpreg would take it for another application with the same id
+        if before is not None and before.endpoints != record.endpoints:
+            await self._remove(record.id)  # mpreg would take it for another application with the same id
         elif before is not None and check is not None and check.status is None:
-            is_same_check = _has_check(before) and before.check == cluster.check
+            is_same_check = _has_check(before) and before.check == record.check
             if is_same_check and before.status != "unknown":
-                cluster = structs.replace(cluster, status=before.status)
-        await self._node.register(cluster)
-        self._forget(cluster.id)
-        if ttl_s := number(cluster.tags, TTL):
+                record = structs.replace(record, status=before.status)
+        await self._node.register(record)
+        self._forget(record.id)
+        if ttl_s := number(record.tags, TTL):
             due_s, output = anyio.current_time() + ttl_s, earlier.output if earlier is not None else ""
-            self.ttl_checks[name] = TtlCheck(cluster.id, cluster.services[0], ttl_s, due_s, cluster.status, output)
-        await self._show(*cluster.services, *([before.service] if before is not None else []))
+            self.ttl_checks[name] = TtlCheck(record.id, record.services[0], ttl_s, due_s, record.status, output)
+        await self._show(*record.services, *([before.service] if before is not None else []))
 
-    async def _remove(self, cluster: str) -> None:
-        before = self.instances.get(cluster)
+    async def _remove(self, instance_id: str) -> None:
+        before = self.instances.get(instance_id)
         with suppress(NotFoundError):
-            await self._node.deregister(cluster)
-        self._forget(cluster)
+            await self._node.deregister(instance_id)
+        self._forget(instance_id)
         if before is not None:
             await self._show(before.service)
 
-    def _forget(self, cluster: str) -> None:
-        for name in [name for name, check in self.ttl_checks.items() if check.cluster == cluster]:
+    def _forget(self, instance_id: str) -> None:
+        for name in [name for name, check in self.ttl_checks.items() if check.instance_id == instance_id]:
             del self.ttl_checks[name]
 
     async def _report(self, name: str, check: TtlCheck, status: ClusterStatus, output: str) -> None:
-        check.output = output  # the answers that the heartbeat triggers have it
+        check.output = output  # first, because the heartbeat wakes blocking queries
         try:
-            await self._node.heartbeat(check.cluster, status=status)
+            await self._node.heartbeat(check.instance_id, status=status)
         except NotFoundError:
             if self.ttl_checks.get(name) is check:
                 del self.ttl_checks[name]
@@ -192,9 +192,9 @@ class Agent:
         since = self._critical_since = {it.id: self._critical_since.get(it.id, now_s) for it in critical}
         return [it.id for it in critical if 0 < number(it.tags, DEREGISTER) <= now_s - since[it.id]]
 
-    async def _reap(self, cluster: str) -> None:
+    async def _reap(self, instance_id: str) -> None:
         with suppress(MpregError):  # the next round tries again
-            await self._remove(cluster)
+            await self._remove(instance_id)
 
     async def _show(self, *services: str) -> None:
         with anyio.move_on_after(VISIBLE_S):
@@ -206,7 +206,7 @@ def _has_check(instance: Instance) -> bool:
     return bool(instance.check) or TTL in instance.tags
 
 
-def _cluster_of(instance: Instance) -> Cluster:
+def _record_of(instance: Instance) -> Cluster:
     services = (instance.service,)
     return Cluster(
         id=instance.id, services=services, endpoints=instance.endpoints, capacity=instance.capacity, tags=instance.tags

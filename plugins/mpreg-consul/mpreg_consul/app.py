@@ -265,7 +265,7 @@ class ConsulApi:
         return self._json(request, self._documents.hubs(self._region(request) or self._catalog.region))
 
     async def _leader(self, request: Request) -> Reply:
-        """Clients take an empty leader to mean that the cluster is not usable."""
+        """Clients take an empty leader to mean that the datacenter is not usable."""
         hubs = self._documents.hubs(self._region(request) or self._catalog.region)
         node = self._context.node
         return self._json(request, (hubs[0] if hubs else node.status().node.routing) if node.ready() else "")

@@ -125,7 +125,7 @@ class Documents:
                 "Name": instance.tags.get(CHECK_NAME) or f"Service '{instance.service}' check",
                 "Status": status,
                 "Notes": instance.tags.get(NOTES, ""),
-                "Output": own.output if own is not None and own.cluster == instance.id else output,
+                "Output": own.output if own is not None and own.instance_id == instance.id else output,
                 "ServiceID": registration.service_id(instance),
                 "ServiceName": instance.service,
                 "ServiceTags": tags_of(instance),
@@ -140,7 +140,7 @@ class Documents:
         service, here = service_named(self._catalog, query.name), self._catalog.region
         if service is None:
             return []
-        # Clients pick any entry and connect to it, so one without an address is listed only if all are such.
+        # Clients pick any entry and connect to it, so entries without an address are listed only if none has one.
         listed = [it for it in service.instances if it.endpoints] or service.instances
         found = [it for it in listed if query.tags <= {tag.lower() for tag in tags_of(it)}]
         if query.region:

@@ -36,7 +36,7 @@ ORPHANED_S = 30.0
 STATUS_OF: Mapping[CheckStatus, ClusterStatus] = {"passing": "healthy", "warning": "degraded", "critical": "unhealthy"}
 
 
-def cluster_id(service_id: str, agent: str) -> str:
+def instance_id(service_id: str, agent: str) -> str:
     """Return `ID.NODE`. If that is no valid id, return its valid characters and a hash."""
     whole = f"{service_id}.{agent}"
     if is_id(whole):
@@ -45,7 +45,7 @@ def cluster_id(service_id: str, agent: str) -> str:
     return f"{readable}-{sha256(whole.encode()).hexdigest()[:16]}"
 
 
-def cluster_of(service: ServiceDefinition, agent: str, agent_host: str) -> tuple[Cluster, CheckDefinition | None]:
+def record_of(service: ServiceDefinition, agent: str, agent_host: str) -> tuple[Cluster, CheckDefinition | None]:
     """Return the registration without its check, and that check."""
     checks = [check for check in (service.check, *service.checks) if check is not None]
     if len(checks) > 1:
@@ -60,20 +60,20 @@ def cluster_of(service: ServiceDefinition, agent: str, agent_host: str) -> tuple
     if service.weights.warning != 1:
         tags[WARNING_WEIGHT] = str(service.weights.warning)
     authority = (f"[{host}]" if ":" in host else host) + (f":{service.port}" if service.port else "")
-    cluster = Cluster(
-        id=cluster_id(service_id, agent),
+    record = Cluster(
+        id=instance_id(service_id, agent),
         services=(service.name,),
         endpoints=(f"http://{authority}/",),
         capacity=float(service.weights.passing),
         tags=tags,
     )
-    return cluster, checks[0] if checks else None
+    return record, checks[0] if checks else None
 
 
-def with_check(cluster: Cluster, check: CheckDefinition | None) -> Cluster:
+def with_check(record: Cluster, check: CheckDefinition | None) -> Cluster:
     """Return a registration with this check instead of its own. A new check is critical, unless it has a `Status`."""
-    tags = {name: value for name, value in cluster.tags.items() if not name.startswith(CHECK)}
-    cluster = structs.replace(cluster, check="", check_error="", ttl=None, status="healthy")
+    tags = {name: value for name, value in record.tags.items() if not name.startswith(CHECK)}
+    record = structs.replace(record, check="", check_error="", ttl=None, status="healthy")
     if check is not None:
         ttl_s, url = seconds(check.ttl, "TTL"), _url_of(check)
         if bool(ttl_s) == bool(url):
@@ -82,15 +82,15 @@ def with_check(cluster: Cluster, check: CheckDefinition | None) -> Cluster:
         own = {CHECK_ID: check.check_id or check.id, CHECK_NAME: check.name, NOTES: check.notes}
         own |= {TTL: f"{ttl_s:g}" if ttl_s else "", DEREGISTER: f"{deregister_s:g}" if deregister_s else ""}
         tags |= {name: value for name, value in own.items() if value}
-        cluster = structs.replace(cluster, status=STATUS_OF[check.status or "critical"])
+        record = structs.replace(record, status=STATUS_OF[check.status or "critical"])
         if url:
-            cluster = structs.replace(cluster, check=url, check_interval=seconds(check.interval, "Interval"))
+            record = structs.replace(record, check=url, check_interval=seconds(check.interval, "Interval"))
         else:
-            cluster = structs.replace(cluster, ttl=ttl_s + ORPHANED_S)
+            record = structs.replace(record, ttl=ttl_s + ORPHANED_S)
     if len(tags) > TAGS_MAX:
         used = sum(name.startswith(PREFIX) and not name.startswith(META) for name in tags)
         raise InvalidInputError(f"expected at most {TAGS_MAX - used} Tags and Meta together, got {len(tags) - used}")
-    return structs.replace(cluster, tags=tags)
+    return structs.replace(record, tags=tags)
 
 
 def _url_of(check: CheckDefinition) -> str:

@@ -64,7 +64,7 @@ class Dialer:
         return SocketStream(connected, self._streams)
 
     async def _secure(self, connected: socket.socket, host: str) -> socket.socket:
-        with connected, anyio.fail_after(HANDSHAKE_S):  # the handshake detaches it
+        with connected, anyio.fail_after(HANDSHAKE_S):  # the handshake detaches the plain socket
             if self._tls is None:
                 self._tls = await anyio.to_thread.run_sync(_client_context)
             return await secure(connected, self._tls, server_side=False, server_hostname=host)

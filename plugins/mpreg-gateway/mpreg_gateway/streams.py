@@ -118,7 +118,7 @@ class SocketStream:
 
     async def send_eof(self) -> None:
         with suppress(OSError):
-            socket.socket.shutdown(self.socket, socket.SHUT_WR)  # a TLS socket's own would forget its keys
+            socket.socket.shutdown(self.socket, socket.SHUT_WR)  # `SSLSocket.shutdown` would drop the TLS state
 
     def close(self) -> None:
         if self in self._streams.open:
