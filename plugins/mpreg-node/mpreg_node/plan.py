@@ -2,7 +2,7 @@
 
 import socket
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from ipaddress import ip_address
 from itertools import pairwise
@@ -63,7 +63,7 @@ class Plan:
     tls: Certificates | None
     authenticator: FileAuthenticator | None
     services: ServicePlan
-    listeners: Mapping[str, bool]
+    listeners: Mapping[str, bool] = field(default_factory=dict)
     journal: JournalWriter
     warnings: tuple[Problem, ...]
     at_next_start: "Plan | None" = None
