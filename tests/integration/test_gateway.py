@@ -51,6 +51,9 @@ def test_an_instance_is_reached_directly_if_there_is_a_route_and_else_through_th
 
         with running(tmp_path, *on_hub, sys.executable, "-m", "http.server", "-d", files, "9000"):
             tools.until(lambda: hub.answers() and edge.answers("/readyz"), 60, "both nodes serve")
+            # If the server began to listen between a direct attempt and the hub's, the gateway would keep relaying.
+            direct = f"http://{hosts.address('hub')}:9000"
+            tools.until(lambda: curl("--noproxy", "*", direct), 60, "the file server listens")
             # The gateway's host has an address 127.0.0.1, too, where the instance is not.
             for name, host in {"public": hosts.address("hub"), "private": PRIVATE, "loopback": "127.0.0.1"}.items():
                 instance = {"id": name, "services": [name], "endpoints": [f"http://{host}:9000"]}
