@@ -50,6 +50,7 @@ from mpreg_core.api.state import StateEntry as StateEntry
 from mpreg_core.api.state import StatePolicy as StatePolicy
 from mpreg_core.api.traces import HopView as HopView
 from mpreg_core.api.traces import TraceView as TraceView
+from mpreg_core.backoff import Backoff as Backoff
 from mpreg_core.contracts.access import ANYBODY as ANYBODY
 from mpreg_core.contracts.access import Authenticator as Authenticator
 from mpreg_core.contracts.caller import Call as Call

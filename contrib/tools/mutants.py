@@ -59,6 +59,7 @@ PARTS = {
     f"{NODE}/api": "tests/unit/[af]*",  # a node's views of requests and clusters are tested beside those features
     "plugins/mpreg-client": "tests/unit/client",
     **{f"mpreg_core/{name}": "tests/unit/client" for name in ("api", "frames", "sockets", "errors.py", "names.py")},
+    "mpreg_core/backoff.py": "tests/unit/test_backoff.py",
     "mpreg_core/toolbox/pause_guard.py": "tests/unit/plugins/detector_*",
     "mpreg_core/toolbox/routing.py": "tests/unit/plugins/routing_*",
     "mpreg_core/toolbox/outliers.py": WHOLE_NODES,

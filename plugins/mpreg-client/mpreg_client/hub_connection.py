@@ -47,6 +47,7 @@ from mpreg_client.wire.outcomes import HUB_LOST, error_at, error_of
 from mpreg_client.write_order import HubClock
 from mpreg_core.api.messages import Message
 from mpreg_core.api.state import Scope
+from mpreg_core.backoff import Backoff
 from mpreg_core.errors import UnavailableError
 from mpreg_core.names import PARTS
 
@@ -66,7 +67,7 @@ FINISH_LOOK_S = 0.02
 WITHDRAW_S = 5.0
 """Time for a draining hub to confirm that it sends no more calls."""
 
-RETRY_MIN_S, RETRY_MAX_S = 0.05, 5.0
+RECONNECT_S = Backoff(0.05, 5.0)
 
 
 class HubConnection:
@@ -157,7 +158,7 @@ class HubConnection:
                         text = "the client lost its hub and tries again: %s"
                         logger.warning(text, self._selector.why(), extra={"event": "HubLost"})
                     failures += 1
-                    await anyio.sleep(min(RETRY_MAX_S, RETRY_MIN_S * 2 ** min(failures, 10)) * random.uniform(0.5, 1.0))
+                    await anyio.sleep(RECONNECT_S.delay(failures) * random.uniform(0.5, 1.0))
                     continue
                 if self._had_hub and failures:
                     logger.warning("the client is connected again, to %s", link.hub, extra={"event": "HubFound"})
@@ -279,7 +280,7 @@ class HubConnection:
         has_other_way = self._selector.has_choice
         while looks < LOOKS_MAX or not has_other_way:
             if looks >= LOOKS_MAX:  # a hub that has just woken up answers the ping before the next look
-                has_other_way = await self._selector.welcomes(RETRY_MAX_S)
+                has_other_way = await self._selector.welcomes(RECONNECT_S.limit)
             await anyio.sleep(LOOK_S)
             if link.left.is_set():
                 return

@@ -13,6 +13,7 @@ from mpreg_client.runtime.background import spawn_detached
 from mpreg_client.state import KeyValueBase
 from mpreg_core.api.messages import Json
 from mpreg_core.api.state import Scope, StateEntry
+from mpreg_core.backoff import Backoff
 from mpreg_core.errors import ConflictError, MpregError, NotFoundError
 
 logger = logging.getLogger("mpreg.leases")
@@ -21,7 +22,7 @@ READ_S = 2.0
 GRANT_S = 3.0
 """Time in which a grant may still be committed after the wait of its request has ended."""
 
-PAUSE_S_MIN, PAUSE_S_MAX = 0.25, 4.0
+RETRY_S = Backoff(0.25, 4.0)
 CLOSE_S = 2.0
 """Time in which a client or node that closes makes the last attempts."""
 
@@ -66,12 +67,12 @@ class Release:
 
     async def run(self) -> None:
         """Try until it is done, or until the lease has expired anyway."""
-        pause_s = PAUSE_S_MIN
+        pause_s = RETRY_S.first
         with anyio.CancelScope(deadline=max(anyio.current_time(), self.doubt_ends_at) + self._ttl_s):
             while not self.is_done:
                 await self.attempt()
                 await anyio.sleep(0 if self.is_done else pause_s)
-                pause_s = min(2 * pause_s, PAUSE_S_MAX)
+                pause_s = RETRY_S.after(pause_s)
 
 
 class Releases:

@@ -19,6 +19,7 @@ from mpreg_client.wire.services import EventsAnswer, EventsCall, WatchAnswer, Wa
 from mpreg_core.api.members import Happening
 from mpreg_core.api.messages import T
 from mpreg_core.api.state import DEFAULT_SCOPE, NOTHING, Scope, StateEntry
+from mpreg_core.backoff import Backoff
 from mpreg_core.errors import MpregError
 
 A = TypeVar("A")
@@ -30,12 +31,12 @@ RECHECK_S = 5.0
 """Interval at which a watch rereads keys that it saw elsewhere, and that are absent at its node. If the removal of such
 a key arrives there, nothing changes visibly."""
 
-RETRY_MIN_S, RETRY_MAX_S = 0.02, 2.0
+RETRY_S = Backoff(0.02, 2.0)
 
 
 async def with_retries(ask: Callable[[], Awaitable[A]]) -> A:
     """Retry a call with exponential backoff and jitter. Raises only errors that are not retryable."""
-    wait_s = RETRY_MIN_S
+    wait_s = RETRY_S.first
     while True:
         try:
             return await ask()
@@ -43,7 +44,7 @@ async def with_retries(ask: Callable[[], Awaitable[A]]) -> A:
             if not error.retryable:
                 raise
             await anyio.sleep(max(error.retry_after_s, uniform(wait_s / 2, wait_s)))
-            wait_s = min(2 * wait_s, RETRY_MAX_S)
+            wait_s = RETRY_S.after(wait_s)
 
 
 class Watch(Generic[T]):

@@ -17,6 +17,7 @@ import anyio
 from mpreg_client.wire.reasons import lacks_field
 from mpreg_client.wire.services import Window
 from mpreg_core.api.state import Scope
+from mpreg_core.backoff import Backoff
 from mpreg_core.errors import MpregError, RequestTimeoutError
 
 T = TypeVar("T")
@@ -89,7 +90,7 @@ class WriteOrder:
             try:
                 return await send(Window(after, until), left_s)
             except LateWriteError as late:
-                ahead, width_ms = late.stamp, min(2 * width_ms, IN_DOUBT_MS)
+                ahead, width_ms = late.stamp, Backoff(WINDOW_MS, IN_DOUBT_MS).after(width_ms)
             except MpregError as error:
                 if lacks_field(error, "window"):
                     break

@@ -36,7 +36,7 @@ from mpreg_consensus_etcd.messages import (
     Write,
 )
 from mpreg_consensus_etcd.options import EtcdOptions
-from mpreg_core import CompanionContext
+from mpreg_core import Backoff, CompanionContext
 from mpreg_core.toolbox import COMPACTION_KEY
 
 logger = logging.getLogger(__name__)
@@ -68,8 +68,8 @@ byte. So the keys are loaded instead.
 
 PAGE_KEYS = 200
 CHANGES_MAX = 1_000
-DELAY_S, DELAY_S_MAX = 0.1, 5.0
-"""Initial and maximum backoff after an error."""
+RETRY_S = Backoff(0.1, 5.0)
+"""Delay after an error."""
 
 
 class Companion:
@@ -134,8 +134,8 @@ class Companion:
             self._on_history_lost(error)
             return
         self._answer(Failure(str(error), writing))
-        delay_s = self._delays_s.get(writing, DELAY_S)
-        self._delays_s[writing] = min(2 * delay_s, DELAY_S_MAX)
+        delay_s = self._delays_s.get(writing, RETRY_S.first)
+        self._delays_s[writing] = RETRY_S.after(delay_s)
         await anyio.sleep(delay_s * (0.5 + random()))  # many nodes were refused together
 
     def _on_history_lost(self, error: HistoryLostError) -> None:

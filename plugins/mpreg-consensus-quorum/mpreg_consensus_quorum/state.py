@@ -10,7 +10,7 @@ from mpreg_consensus_quorum.options import QuorumOptions
 from mpreg_consensus_quorum.outbox import Outbox
 from mpreg_consensus_quorum.tracker import Status, Tracker
 from mpreg_consensus_quorum.voter_set import VoterSet
-from mpreg_core import NS_PER_MS, Decided, NodeId, Proposal, ns
+from mpreg_core import NS_PER_MS, Backoff, Decided, NodeId, Proposal, ns
 from mpreg_core.toolbox import Timers, is_compaction_due
 
 AHEAD_MS_MAX = 100 * 365 * 24 * 3600 * 1000
@@ -23,7 +23,7 @@ clock is wrong. The limit grows with time, so a member that sends the highest va
 WRITE_NS = 100 * NS_PER_MS
 """Maximum time that a learned decision waits to share a journal write with another record."""
 
-_BACKOFF_DOUBLINGS_MAX = 3
+_BACKOFF_FACTOR = Backoff(1, 8)
 
 
 class PaxosState:
@@ -100,7 +100,7 @@ class PaxosState:
 
     def backoff_ns(self, base_ns: int, attempts: int) -> int:
         """Return an exponential backoff: up to eight times `base_ns`, with 25 % jitter."""
-        doubled = base_ns << min(attempts, _BACKOFF_DOUBLINGS_MAX)
+        doubled = base_ns * _BACKOFF_FACTOR.delay(attempts)
         return max(1, round(doubled * self.rng.uniform(0.75, 1.25)))
 
     def end(self, now_ns: int, proposal: Proposal, status: Status, votes: dict[NodeId, bool], index: int = 0) -> None:

@@ -12,6 +12,7 @@ from mpreg_core import (
     NS_PER_MS,
     NS_PER_S,
     URGENT,
+    Backoff,
     Delivered,
     Effect,
     Effects,
@@ -300,7 +301,7 @@ class Plumtree:
 
     def _compare(self, now_ns: int) -> list[Effect]:
         self._recent.expire(now_ns)
-        backoff = min(1 << max(0, self._quiet_rounds - BUSY_ROUNDS), max(1, IDLE_INTERVAL_NS // self._interval_ns))
+        backoff = Backoff(1, max(1, IDLE_INTERVAL_NS // self._interval_ns)).delay(self._quiet_rounds - BUSY_ROUNDS)
         self._quiet_rounds = min(self._quiet_rounds + 1, QUIET_ROUNDS_MAX)
         self._anti_entropy_ns = now_ns + int(self._interval_ns * backoff * (0.75 + 0.5 * self._rng.random()))
         peer = self._view.anyone()

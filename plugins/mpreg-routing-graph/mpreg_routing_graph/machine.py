@@ -16,6 +16,7 @@ from msgspec import Struct
 from mpreg_core import (
     NOTHING,
     NS_PER_S,
+    Backoff,
     Effect,
     Effects,
     Emit,
@@ -246,7 +247,8 @@ class GraphRouter:
         large = len(self._peers) > self._options.flood_direct
         refresh_min_s = len(self._peers) * self._options.flood_fanout / REFRESHES_PER_S_MAX if large else 0.0
         self._advertise_at = now_ns + round(self._refresh_ns * self._rng.uniform(1.0, 1.25))
-        self._refresh_ns = min(2 * self._refresh_ns, ns(max(self._options.refresh_interval, refresh_min_s)))
+        limit_ns = ns(max(self._options.refresh_interval, refresh_min_s))  # it changes with the size of the pool
+        self._refresh_ns = Backoff(self._refresh_ns, limit_ns).delay(1)
         to = self._sample() if large else self._peers
         return (Send(tuple(to), self._advertised),) if to else NOTHING
 

@@ -7,10 +7,9 @@ from collections.abc import Callable
 from random import Random
 from typing import Literal, NamedTuple
 
-from mpreg_core import Endpoint, Trouble
+from mpreg_core import Backoff, Endpoint, Trouble
 
-BACKOFF_MIN_S = 0.05
-BACKOFF_MAX_S = 5.0
+RECONNECT_S = Backoff(0.05, 5.0)
 ENDPOINTS_MAX = 4096  # endpoints that a table below remembers; the oldest entry goes first
 EVIDENCE_PERIOD_S = 1.0
 FLOOD_PER_S = 3_000
@@ -22,7 +21,7 @@ class _Failures(NamedTuple):
     retry_at: float
 
 
-class Backoff:
+class ReconnectDelays:
     """Exponential reconnect backoff per endpoint, from 50 ms to 5 s.
 
     Jitter cuts each wait by up to half, so that the peers of a restarted node do not all reconnect at once.
@@ -43,7 +42,7 @@ class Backoff:
         attempts = failures.attempts if failures else 0
         if len(self._failures) >= ENDPOINTS_MAX:
             del self._failures[next(iter(self._failures))]
-        wait = min(BACKOFF_MAX_S, BACKOFF_MIN_S * 2 ** min(attempts, 16)) * self._rng.uniform(0.5, 1.0)
+        wait = RECONNECT_S.delay(attempts) * self._rng.uniform(0.5, 1.0)
         self._failures[to] = _Failures(attempts + 1, now + wait)
 
     def succeeded(self, to: Endpoint) -> None:

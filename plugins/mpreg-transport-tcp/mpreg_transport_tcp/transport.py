@@ -34,7 +34,7 @@ from mpreg_transport_tcp.admission import Admission
 from mpreg_transport_tcp.connection import Connection
 from mpreg_transport_tcp.datagrams import DatagramPort
 from mpreg_transport_tcp.handshakes import Handshakes, InboundConnection
-from mpreg_transport_tcp.machine import Backoff, ConnectionTimeouts
+from mpreg_transport_tcp.machine import ConnectionTimeouts, ReconnectDelays
 from mpreg_transport_tcp.options import TcpOptions
 from mpreg_transport_tcp.reports import Reports
 from mpreg_transport_tcp.sockets import CONNECTIONS_MAX, PlanePort, bind_all, has_ended, is_unassigned, tune
@@ -60,7 +60,7 @@ class TcpTransport:
         self._dual_stack = dual_stack
         self._options = options
         self._tls = tls
-        self._backoff = Backoff(random.Random())
+        self._backoff = ReconnectDelays(random.Random())
         self._counts: defaultdict[str, int] = defaultdict(int)
         self._slots = connections_max(CONNECTIONS_MAX)
         self._admission: Admission[InboundConnection] = Admission(self._slots, options.max_connections_per_node)

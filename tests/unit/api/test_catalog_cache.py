@@ -10,7 +10,7 @@ import pytest
 from msgspec import structs
 from real_nodes import until
 
-from mpreg_core import Catalog, Cluster, Instance, TransportError, UnavailableError
+from mpreg_core import Backoff, Catalog, Cluster, Instance, TransportError, UnavailableError
 from mpreg_node.api import catalog_cache
 from mpreg_node.api.catalog_cache import CachedService
 from mpreg_node.api.listeners import listening
@@ -180,8 +180,7 @@ async def test_a_listener_that_cannot_bind_is_at_no_moment_healthy(node, name, m
             seen.add(g.health().status)
         return seen
 
-    monkeypatch.setattr(supervisor, "FIRST_DELAY_S", 0.01)
-    monkeypatch.setattr(supervisor, "DELAY_MAX_S", 0.02)
+    monkeypatch.setattr(supervisor, "RESTART_S", Backoff(0.01, 0.02))
     runner = node("g", "global", "eu", services=True, monitoring={"metrics_port": 0}, options={name: {"port": 0}})
     async with runner as g:
         await until(lambda: g.health().status == "healthy")

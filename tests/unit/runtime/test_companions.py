@@ -5,6 +5,7 @@ from types import SimpleNamespace
 import anyio
 import pytest
 
+from mpreg_core import Backoff
 from mpreg_node.kernel.actions import AskOutside
 from mpreg_node.runtime import companions as module
 from mpreg_node.runtime import supervisor
@@ -54,7 +55,7 @@ async def test_questions_reach_the_companion_and_answers_the_engine():
 
 @pytest.mark.usefixtures("virtual_clock")
 async def test_a_companion_that_fails_starts_again_and_gets_what_waits(monkeypatch, caplog):
-    monkeypatch.setattr(supervisor, "FIRST_DELAY_S", 0.001)
+    monkeypatch.setattr(supervisor, "RESTART_S", Backoff(0.001, supervisor.RESTART_S.limit))
     seen, done = [], anyio.Event()
 
     async def companion(context):

@@ -8,6 +8,7 @@ import anyio
 import pytest
 
 from mpreg_applications.plugin import mpreg_callers
+from mpreg_core import Backoff
 from mpreg_core.contracts.events import Occurrence, PoolLeft, RoundTrip
 from mpreg_core.errors import InvalidInputError, UnavailableError
 from mpreg_core.limits import REQUEST_BYTES_MAX
@@ -150,7 +151,7 @@ async def test_a_service_that_goes_on_failing_is_restarted_more_and_more_seldom_
 
 @pytest.mark.usefixtures("virtual_clock")
 async def test_a_service_that_fails_is_restarted_and_one_that_never_starts_stops_the_node(monkeypatch, caplog):
-    monkeypatch.setattr(supervisor, "FIRST_DELAY_S", 0.001)
+    monkeypatch.setattr(supervisor, "RESTART_S", Backoff(0.001, supervisor.RESTART_S.limit))
     runs = []
     third = anyio.Event()
 
@@ -183,7 +184,7 @@ async def test_a_service_that_fails_is_restarted_and_one_that_never_starts_stops
 @pytest.mark.parametrize("anyio_backend", ["asyncio"])  # only there can a task that others await be cancelled
 @pytest.mark.usefixtures("virtual_clock")
 async def test_a_service_that_awaits_a_cancelled_task_is_restarted(monkeypatch, anyio_backend):
-    monkeypatch.setattr(supervisor, "FIRST_DELAY_S", 0.001)
+    monkeypatch.setattr(supervisor, "RESTART_S", Backoff(0.001, supervisor.RESTART_S.limit))
     runs = []
     again = anyio.Event()
 

@@ -39,6 +39,7 @@ from mpreg_client.traces import current_trace
 from mpreg_client.wire.payload import carry
 from mpreg_client.wire.reasons import Reason, reason_of
 from mpreg_core.api.messages import Body, Json, MessagesApi, Reply
+from mpreg_core.backoff import Backoff
 from mpreg_core.errors import (
     HandlerError,
     InvalidInputError,
@@ -51,8 +52,8 @@ from mpreg_core.errors import (
 
 T = TypeVar("T")
 
-AGAIN_S, AGAIN_S_MAX = 0.05, 1.0
-"""A part that found no room is sent again after so long, and after twice as long each further time."""
+RESEND_S = Backoff(0.05, 1.0)
+"""Delay before a part that found no room is sent again."""
 
 
 async def request_body(
@@ -243,7 +244,7 @@ class Exchange:
             await self._ask(Fetch(self._body, 0, stop=True))
 
     async def _ask(self, message: Part | Fetch | Stay) -> Reply:
-        sent, pause_s = msgspec.to_builtins(message), AGAIN_S
+        sent, pause_s = msgspec.to_builtins(message), RESEND_S.first
         while True:
             left_s = max(0.001, self._begun + self._timeout_s - time.monotonic())
             try:
@@ -256,7 +257,7 @@ class Exchange:
                     error.definite = False  # whatever became of this part, the handler began with the first
                     raise
             await anyio.sleep(pause_s * random.uniform(0.5, 1.0))
-            pause_s = min(2 * pause_s, AGAIN_S_MAX)
+            pause_s = RESEND_S.after(pause_s)
 
 
 def _read(reply: Reply, kind: type[T]) -> T:

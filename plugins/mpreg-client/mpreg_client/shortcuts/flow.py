@@ -11,6 +11,7 @@ from itertools import accumulate
 from typing import Generic, TypeVar
 
 from mpreg_client.shortcuts.keepalive import Keepalive
+from mpreg_core.backoff import Backoff
 from mpreg_core.units import NS_PER_MS, NS_PER_S
 
 PathT = TypeVar("PathT", bound=Keepalive)
@@ -35,7 +36,7 @@ Latencies do not include the path's round trip, which would hide the difference 
 STALLED_NS = 250 * NS_PER_MS
 """Margin over a peer's latency after which an upstream without any reply is an outlier."""
 
-SUSPEND_NS, SUSPEND_NS_MAX = 2 * NS_PER_S, 30 * NS_PER_S
+SUSPEND_NS = Backoff(2 * NS_PER_S, 30 * NS_PER_S)
 
 LATENCY_SMOOTHING = 0.125
 GOLDEN = 0.6180339887498949
@@ -181,8 +182,8 @@ class Flow(Generic[PathT, ScopeT]):
     def suspend(self, now_ns: int, reason: str) -> None:
         """Leave the flow to the circuit breakers. The time doubles if that was needed a short while ago."""
         if now_ns >= self.resume_ns:
-            self._suspensions = self._suspensions + 1 if 0 < self.resume_ns > now_ns - SUSPEND_NS_MAX else 0
-            self.resume_ns = now_ns + min(SUSPEND_NS << min(self._suspensions, 8), SUSPEND_NS_MAX)
+            self._suspensions = self._suspensions + 1 if 0 < self.resume_ns > now_ns - SUSPEND_NS.limit else 0
+            self.resume_ns = now_ns + SUSPEND_NS.delay(self._suspensions)
             self.drop(reason)
 
 

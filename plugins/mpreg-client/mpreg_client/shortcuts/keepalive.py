@@ -7,6 +7,7 @@ The machine counts ticks, not time. So a pause of this process is one tick, and 
 
 from typing import Literal
 
+from mpreg_core.backoff import Backoff
 from mpreg_core.units import NS_PER_MS, NS_PER_S
 
 TICK_NS = 100 * NS_PER_MS
@@ -20,7 +21,7 @@ TICK_BYTES, BACKLOG_BYTES_MAX = 12_500, 400_000
 CONNECT_TICKS = 30
 """Time for the first reply, which waits for the handshakes."""
 
-RETRY_NS, RETRY_NS_MAX = 2 * NS_PER_S, 60 * NS_PER_S
+RETRY_NS = Backoff(2 * NS_PER_S, 60 * NS_PER_S)
 
 IDLE_NS = 10 * NS_PER_S
 """A path that no flow has wanted for this long is closed."""
@@ -75,10 +76,10 @@ class Keepalive:
 
     def fail(self, now_ns: int, trouble: str) -> None:
         """Take the path down. The back-off doubles unless the path has been up for long."""
-        if self.state == "up" and now_ns - self._up_ns >= RETRY_NS_MAX:
+        if self.state == "up" and now_ns - self._up_ns >= RETRY_NS.limit:
             self._failures = 0
         if self.state != "down":
-            self._retry_ns = now_ns + min(RETRY_NS << min(self._failures, 8), RETRY_NS_MAX)
+            self._retry_ns = now_ns + RETRY_NS.delay(self._failures)
             self.state, self.trouble, self._failures = "down", trouble, self._failures + 1
 
     def is_idle(self, now_ns: int) -> bool:

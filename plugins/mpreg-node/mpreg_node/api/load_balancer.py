@@ -125,7 +125,7 @@ class RouteWaiter:
             waited_ns < GONE_NS or (waited_ns < ns(MOVING_S) and self._are_nodes_moving())
         )
         if may_wait:
-            await anyio.sleep(seconds(WAITS_NS[1]))
+            await anyio.sleep(seconds(WAITS_NS.delay(1)))
         return may_wait
 
     def sweep(self) -> None:

@@ -13,6 +13,7 @@ from collections.abc import Callable, Sequence
 
 from msgspec import structs
 
+from mpreg_core.backoff import Backoff
 from mpreg_core.contracts.events import JoinRefused, MemberChanged
 from mpreg_core.contracts.members import Address
 from mpreg_core.ids import NodeId, PoolId, is_pool_id
@@ -194,8 +195,7 @@ class Joiner:
         upper = self._state.upper_stack()
         members = len(upper.table) if upper is not None else 0
         are_few = members <= FEW if members > 1 else bool(self._state.remembered.voters)
-        doubled: int = FIRST_WAIT_NS << min(self._attempts, 6)
-        return min(doubled, FEW_WAIT_NS if are_few else WAIT_MAX_NS)
+        return Backoff(FIRST_WAIT_NS, FEW_WAIT_NS if are_few else WAIT_MAX_NS).delay(self._attempts)
 
     # candidates
 

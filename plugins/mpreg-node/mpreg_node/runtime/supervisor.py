@@ -7,13 +7,13 @@ import anyio
 from anyio.abc import TaskStatus
 
 from mpreg_client.runtime.handler_call import stops_task
+from mpreg_core.backoff import Backoff
 from mpreg_core.errors import MpregError, in_words, place_of
 from mpreg_core.names import Endpoint
 
 logger = logging.getLogger("mpreg.services")
 
-FIRST_DELAY_S = 0.5
-DELAY_MAX_S = 30.0
+RESTART_S = Backoff(0.5, 30.0)
 
 Run = Callable[[TaskStatus[Mapping[str, Endpoint]]], Awaitable[None]]
 """A service's own coroutine, which reports its endpoints once it serves."""
@@ -45,11 +45,11 @@ async def supervise(
 ) -> None:
     """Run a service until cancelled, and restart it with exponential backoff whenever it fails or ends.
 
-    The backoff is reset after a run of more than `DELAY_MAX_S`. If the service `must_start`, an exception before its
+    The backoff is reset after a run that outlasts its limit. If the service `must_start`, an exception before its
     first start propagates. `on_state` gets the reason whenever the service is down, and "" whenever it has started.
     """
     started = _Started(task_status, on_state)
-    delay_s = FIRST_DELAY_S
+    delay_s = RESTART_S.first
     while True:
         begun_s = anyio.current_time()
         try:
@@ -64,9 +64,9 @@ async def supervise(
                 started.started()
             level, what, text = logging.WARNING, "ended", "it has ended"
         on_state(text)
-        if anyio.current_time() - begun_s > DELAY_MAX_S:
-            delay_s = FIRST_DELAY_S
+        if anyio.current_time() - begun_s > RESTART_S.limit:
+            delay_s = RESTART_S.first
         text = "service %s %s; it restarts in %.1f s"
         logger.log(level, text, name, what, delay_s, extra={"event": "ServiceRestarts"})
         await anyio.sleep(delay_s)
-        delay_s = min(2 * delay_s, DELAY_MAX_S)
+        delay_s = RESTART_S.after(delay_s)

@@ -82,14 +82,16 @@ def test_a_node_that_drains_holds_its_own_requests_alone(core, holding, monkeypa
 
 def test_the_first_looks_come_soon_and_the_later_ones_more_seldom(core, holding, monkeypatch):
     holding.expect(asks().frame, LOST_NS)
-    assert [holding.wait_ns(asks(holds=holds)) for holds in range(5)] == [*WAITS_NS, WAITS_NS[-1], WAITS_NS[-1]]
+    assert [holding.wait_ns(asks(holds=holds)) for holds in range(5)] == [
+        ms * NS_PER_MS for ms in (50, 100, 200, 200, 200)
+    ]
     monkeypatch.setattr(core.state.own_pool(), "view_dirty", True)
     assert [holding.wait_ns(asks("nobody", holds=holds)) for holds in range(3)] == [VIEW_NS, VIEW_NS, None]
 
 
 def test_a_node_between_two_hubs_holds_whatever_it_is_asked_for(core, holding, monkeypatch):
     monkeypatch.setattr(core.uplink, "is_moving", lambda: True)
-    assert holding.wait_ns(asks("nobody")) == WAITS_NS[0]
+    assert holding.wait_ns(asks("nobody")) == WAITS_NS.first
 
 
 def test_what_it_remembers_is_bounded_and_frees_itself(core, holding):

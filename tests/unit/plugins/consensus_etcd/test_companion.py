@@ -8,7 +8,7 @@ import pytest
 from etcd_members import record
 
 from mpreg_consensus_etcd import companion as module
-from mpreg_consensus_etcd.companion import BATCH_BYTES_MAX, BATCH_MAX, DELAY_S, DELAY_S_MAX, Companion
+from mpreg_consensus_etcd.companion import BATCH_BYTES_MAX, BATCH_MAX, RETRY_S, Companion
 from mpreg_consensus_etcd.gateway import EtcdError, Gateway, RangeResponse
 from mpreg_consensus_etcd.messages import Failure, Write
 from mpreg_consensus_etcd.options import EtcdOptions
@@ -50,8 +50,8 @@ async def test_after_each_error_the_next_try_comes_later(monkeypatch):
     companion._writes["k"] = None
     async with anyio.create_task_group() as tasks:
         tasks.start_soon(companion._write)
-    assert slept[:4] == [DELAY_S, 2 * DELAY_S, 4 * DELAY_S, 8 * DELAY_S]
-    assert slept[-1] == DELAY_S_MAX
+    assert slept[:4] == [RETRY_S.first, 2 * RETRY_S.first, 4 * RETRY_S.first, 8 * RETRY_S.first]
+    assert slept[-1] == RETRY_S.limit
     assert set(companion.heard) == {Failure("it is overloaded", writing=True)}
 
 

@@ -12,6 +12,7 @@ from etcd_servers import Etcd, needs_etcd
 
 from mpreg_consensus_etcd import companion
 from mpreg_consensus_etcd.messages import Changes, Delete, Failure, Load, Page, Progress, Watch, Write, WriteProbe
+from mpreg_core import Backoff
 from mpreg_core.toolbox import COMPACTION_KEY
 
 pytestmark = [pytest.mark.anyio, needs_etcd]
@@ -53,7 +54,7 @@ async def test_if_a_member_of_etcd_fails_another_one_is_asked(tmp_path):
 
 
 async def test_an_etcd_without_space_says_what_to_do_and_goes_on_when_it_has_some(tmp_path, monkeypatch):
-    monkeypatch.setattr(companion, "DELAY_S", 0.001)
+    monkeypatch.setattr(companion, "RETRY_S", Backoff(0.001, companion.RETRY_S.limit))
     with Etcd(tmp_path, options=["--quota-backend-bytes", "200000"]) as servers:
         servers.wait()
         async with companions(servers) as members:

@@ -9,17 +9,17 @@ from mpreg_transport_tcp.machine import (
     ENDPOINTS_MAX,
     FLOOD_PER_S,
     FLOOD_SAMPLE,
-    Backoff,
     ConnectionTimeouts,
     EvidenceLimiter,
     FloodDetector,
+    ReconnectDelays,
 )
 
 PEER = Endpoint("10.0.0.1", 8081)
 
 
 def test_waits_double_from_50_ms_to_5_s_and_are_cut_by_up_to_half() -> None:
-    backoff = Backoff(Random(1))
+    backoff = ReconnectDelays(Random(1))
     assert backoff.wait_s(PEER, 0.0) <= 0
     for attempt in range(12):
         backoff.failed(PEER, 100.0)
@@ -29,7 +29,7 @@ def test_waits_double_from_50_ms_to_5_s_and_are_cut_by_up_to_half() -> None:
 
 
 def test_a_success_makes_the_next_wait_short_again() -> None:
-    backoff = Backoff(Random(1))
+    backoff = ReconnectDelays(Random(1))
     for _ in range(8):
         backoff.failed(PEER, 0.0)
     backoff.succeeded(PEER)
@@ -54,7 +54,7 @@ def test_datagrams_are_a_crowd_by_their_rate_until_fewer_come(share: float, is_t
 
 
 def test_many_dead_endpoints_do_not_fill_the_memory() -> None:
-    backoff, limiter = Backoff(Random(1)), EvidenceLimiter()
+    backoff, limiter = ReconnectDelays(Random(1)), EvidenceLimiter()
     for port in range(ENDPOINTS_MAX + 10):
         backoff.failed(Endpoint("h", port), 100.0)
         assert limiter.passes(Endpoint("h", port), "refused", 100.0) is (port < ENDPOINTS_MAX)

@@ -5,6 +5,7 @@ more children the hub had, the longer they spread their attempts. If the node so
 drain, its hold-down time doubles, so a flapping hub does not pull nodes along.
 """
 
+from mpreg_core.backoff import Backoff
 from mpreg_core.units import NEVER_NS, NS_PER_MS, NS_PER_S
 from mpreg_node.kernel.events import HomeLost, HubRecovered
 from mpreg_node.kernel.feature import Feature
@@ -21,9 +22,8 @@ SETTLED_NS = MOVED_NS + 250 * NS_PER_MS
 CHILD_NS = 10 * NS_PER_MS
 """Jitter of the attempts, per child of the hub. The total is at most `PROBE_NS`."""
 
-AWAY_NS = 10 * NS_PER_S
-AWAY_MAX_NS = 120 * NS_PER_S
-"""Hold-down time after the second loss of the home hub, and its maximum."""
+HOLD_DOWN_NS = Backoff(10 * NS_PER_S, 120 * NS_PER_S)
+"""Hold-down time after the second loss of the home hub, and after each further one."""
 
 CALM_NS = 300 * NS_PER_S
 """The hold-down time is reset once the home hub has served the node for so long."""
@@ -37,7 +37,7 @@ class Failback(Feature):
         self._uplink = uplink
         self._joining = joining
         self._due_ns = 0
-        self._away_ns = 0  # hold-down time after the next loss
+        self._hold_down_ns = 0  # after the next loss
         self._until_ns = 0
         self.timed = (self,)
         self.events = {HomeLost: self._on_lost, HubRecovered: self._on_back}
@@ -58,10 +58,10 @@ class Failback(Feature):
         """Start the hold-down time and double the next one. It is reset if the home hub was stable, or drains."""
         home = self._state.member(self._state.home_hub or "")
         if event.stayed_ns >= CALM_NS or (home is not None and home.draining):
-            self._away_ns = 0
-        self._until_ns = self._state.now_ns + self._away_ns
+            self._hold_down_ns = 0
+        self._until_ns = self._state.now_ns + self._hold_down_ns
         self._due_ns = max(self._until_ns, self._state.now_ns + PROBE_NS)
-        self._away_ns = min(max(2 * self._away_ns, AWAY_NS), AWAY_MAX_NS)
+        self._hold_down_ns = HOLD_DOWN_NS.after(self._hold_down_ns)
 
     def _on_back(self, _: PoolStack, event: HubRecovered) -> None:
         """Schedule an attempt for when a recovered home hub has settled."""

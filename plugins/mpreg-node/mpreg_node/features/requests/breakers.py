@@ -22,6 +22,7 @@ from typing import Literal, NamedTuple, TypeAlias
 from msgspec import Struct, field
 
 from mpreg_core.api.catalog import BUCKETS_PER_DOUBLING, NO_TRAFFIC, BreakerState, Traffic, traffic_of
+from mpreg_core.backoff import Backoff
 from mpreg_core.contracts.events import BreakerChanged
 from mpreg_core.units import NS_PER_MS, NS_PER_S
 from mpreg_node.kernel.state import NodeState
@@ -71,7 +72,7 @@ SLOW_TIMES, SLOW_MARGIN_NS = 3, 5 * NS_PER_MS
 SLOW_FOR_NS = 500 * NS_PER_MS
 """A reply is slow if it takes `SLOW_TIMES` the peers' latency plus the margin. Ejection needs `SLOW_FOR_NS` of that."""
 
-EJECT_NS, EJECT_NS_MAX = NS_PER_S, 30 * NS_PER_S
+EJECT_NS = Backoff(NS_PER_S, 30 * NS_PER_S)
 HALF_OPEN_NS = 30 * NS_PER_S
 """A half-open backend that gets no probe request within this time recovers without one."""
 
@@ -122,7 +123,7 @@ class Backend(Struct, eq=False):
     changed_ns: int = 0
     """When `state` was entered."""
     ejections: int = 0
-    """Recent ejections. Each doubles the next ejection time, up to `EJECT_NS_MAX`."""
+    """Recent ejections. Each doubles the next ejection time, up to `EJECT_NS.limit`."""
     reason: str = ""
     is_probed: bool = False
     """True while the probe request of the half-open state is in flight."""
@@ -436,7 +437,7 @@ class CircuitBreakers:
         backend.service.forget(backend)
         backend.reason, backend.refusals = reason[:REASON_CHARACTERS_MAX], 0
         self._state.count("mpreg_breaker_ejections_total", reason=reason.partition(":")[0])
-        self._enter(backend, "open", min(EJECT_NS << min(backend.ejections, 8), EJECT_NS_MAX))
+        self._enter(backend, "open", EJECT_NS.delay(backend.ejections))
         backend.ejections += 1
 
     def _enter(self, backend: Backend, state: BreakerState, for_ns: int = 0) -> None:

@@ -17,6 +17,7 @@ never go backwards.
 
 from typing import TypeAlias
 
+from mpreg_core.backoff import Backoff
 from mpreg_core.ids import NodeId
 from mpreg_core.units import NS_PER_MS, NS_PER_S
 from mpreg_node.features.registry.directory import Directory
@@ -34,8 +35,8 @@ LOST_NS = 5 * NS_PER_S
 GONE_NS = NS_PER_S
 """Hold time if the service is no longer known: it was deregistered, or is moving between hub summaries."""
 
-WAITS_NS = (50 * NS_PER_MS, 100 * NS_PER_MS, 200 * NS_PER_MS)
-"""Back-off between route lookups of a held request. The last value repeats."""
+WAITS_NS = Backoff(50 * NS_PER_MS, 200 * NS_PER_MS)
+"""Delays between the route lookups of a held request."""
 
 VIEW_WAITS = 2
 """Number of times that a request waits `VIEW_NS` for the routers' view of a changing pool."""
@@ -75,7 +76,7 @@ class HoldPolicy:
             return VIEW_NS
         if not self._uplink.is_moving() and not self._is_expected(pending):
             return None
-        return WAITS_NS[min(pending.holds, len(WAITS_NS) - 1)]
+        return WAITS_NS.delay(pending.holds)
 
     def is_transient(self, pending: PendingRequest) -> bool:
         """Return True if a request has no route because its target may be moving between hubs."""

@@ -21,6 +21,7 @@ from typing import Annotated, Literal, TypeAlias
 
 from msgspec import Meta, Struct
 
+from mpreg_core.backoff import Backoff
 from mpreg_core.contracts.events import MemberChanged, SuccessionChanged
 from mpreg_core.contracts.members import Member
 from mpreg_core.frames.numbers import Natural
@@ -48,6 +49,8 @@ GREET_NS = 50 * NS_PER_MS
 PROBE_NS = NS_PER_S
 PROBE_NS_MAX = 4 * NS_PER_S
 """Initial and maximum time that a writer waits for an acknowledgement before it probes."""
+
+PROBE_BACKOFF_NS = Backoff(GREET_NS, PROBE_NS_MAX)
 
 FRAME_BYTES = 256 * 1024
 """A frame ends with the row that reaches this size."""
@@ -222,7 +225,7 @@ class Table:
                 self._expect(export, node, PROBE_NS)
             for node, subscriber in export.behind.items():
                 if subscriber.probe_ns <= self._state.now_ns:
-                    subscriber.unsent, subscriber.backoff_ns = None, min(2 * subscriber.backoff_ns, PROBE_NS_MAX)
+                    subscriber.unsent, subscriber.backoff_ns = None, PROBE_BACKOFF_NS.after(subscriber.backoff_ns)
                     subscriber.probe_ns = self._state.now_ns + subscriber.backoff_ns
                     self._send((subscribers[node],), Delta(self._topic, tier, started_ms, export.digest, {}))
         probes = (each.probe_ns for export in self._exports.values() for each in export.behind.values())

@@ -14,6 +14,7 @@ from msgspec import structs
 
 from mpreg_core.api.messages import Json
 from mpreg_core.api.state import Scope
+from mpreg_core.backoff import Backoff
 from mpreg_core.errors import InvalidInputError, MpregError
 from mpreg_core.limits import LEASE_S_MAX, LEASE_S_MIN
 from mpreg_core.units import MS_PER_S, NEVER_NS, NS_PER_MS, NS_PER_S
@@ -30,7 +31,7 @@ CHECKS_MAX, PAUSE_NS = 250, 5 * NS_PER_MS
 GRACE_MS = 2_000
 """Extra wait of replicas other than the writer, whose clocks may be ahead."""
 
-AGAIN_NS_MAX = 60 * NS_PER_S
+REWRITE_NS = Backoff(CHECK_NS, 60 * NS_PER_S)
 
 
 class EphemeralKey(NamedTuple):
@@ -38,7 +39,7 @@ class EphemeralKey(NamedTuple):
 
     value: Json
     lease: Lease
-    wait_ns: int = CHECK_NS
+    wait_ns: int = REWRITE_NS.first
     not_before_ns: int = 0
 
 
@@ -146,7 +147,7 @@ class EventualLeases(Feature):
             return
         if last.lease is not None and last.lease.pool == own_pool.pool:
             return
-        wait_ns = min(mine.wait_ns * 2, AGAIN_NS_MAX)
+        wait_ns = REWRITE_NS.after(mine.wait_ns)
         lease = structs.replace(mine.lease, pool=own_pool.pool)
         try:
             change = store.put(full, mine.value, lease=lease, wall_ms=self._state.wall_ms)
