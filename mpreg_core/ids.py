@@ -1,4 +1,4 @@
-"""Names of things: nodes, pools, clusters, regions and the closed vocabularies of the federation."""
+"""Names of things: nodes, pools, instances, regions and the closed vocabularies of the federation."""
 
 from typing import Literal, TypeAlias, get_args
 
@@ -39,7 +39,7 @@ PARENT_TIER: dict[Tier, Tier | None] = {"global": None, "regional": "global", "l
 """The tier a parent hub must have."""
 
 ZONE = "zone"
-"""The tag that names the part of a region which a node or cluster is in."""
+"""The tag that names the availability zone of a node or an instance."""
 
 
 def is_pool_id(text: str, tier: PoolTier) -> bool:

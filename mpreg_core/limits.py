@@ -20,7 +20,7 @@ FRAME_BYTES_MAX = 1024 * 1024  # one frame on a stream, envelope included
 """Finding `limit_exceeded`, at the node that cannot send the frame. Payloads have lower bounds."""
 NAME_CHARACTERS_MAX = 256  # of any name or id in a frame; most may be no longer than 63 or 128
 """Refused: `InvalidInputError`."""
-ERROR_CHARACTERS_MAX = 4_096  # of what a caller is told of a handler's error
+ERROR_CHARACTERS_MAX = 4_096  # of a handler's error text, as the caller gets it
 """Harmless: the caller gets the error, without the end of its text."""
 HOPS_MAX = 8
 """Refused: the request ends with an error that says so."""
@@ -34,14 +34,14 @@ REQUEST_TIMEOUT_S_MAX = 300.0
 """Refused: `InvalidInputError`."""
 HEDGE_S_MIN = 0.001
 """Refused: `InvalidInputError`."""
-DRAIN_RETRY_MS = 1_000  # until what a draining node refused is worth another try
+DRAIN_RETRY_MS = 1_000  # delay before retrying a call that a draining node refused
 """No bound: a hint."""
 BODY_BYTES_MAX = 64 * 1024 * 1024  # of one request, sent in parts
 """Refused: `PayloadTooLargeError`."""
 BODIES_OPEN_MAX = 64  # at one server
 """Refused: `OverloadedError`."""
 
-# clusters, and the tags of nodes
+# instances, and the tags of nodes
 TAGS_MAX = 16
 """Refused: at the registration, or in the node's configuration."""
 TAG_BYTES_MAX = 128
@@ -116,21 +116,21 @@ WIRING_ROUNDS_MAX = 16  # rounds of Emit between sibling machines in one step
 """Finding `limit_exceeded`."""
 EVENTS_PER_STEP_MAX = 10_000
 """Finding `limit_exceeded`."""
-REPEATS_MAX = 1_000  # kinds of errors and drops whose repeats are told apart
-"""Harmless: a kind that was forgotten is told again sooner."""
-REPEATS_TOLD_NS = NS_PER_S  # an error or a drop that repeats is told once in this time; the counters have them all
+REPEATS_MAX = 1_000  # kinds of errors and drops that are rate limited separately
+"""Harmless: an evicted kind is reported again sooner."""
+REPEATS_TOLD_NS = NS_PER_S  # a repeated error or drop is reported once in this time; counters count all
 """No bound: a pace."""
 
 # membership
 MEMBERS_PER_POOL_MAX = 5_000  # for how many members a machine keeps data
 """Finding `limit_exceeded`, while a pool is full. A hub also refuses the next node."""
-ADDRESSES_PER_NAME_MAX = 64  # of a seed's name, at which a node asks for a place
-"""Harmless: all nodes ask at the same ones, and each member names all the others."""
+ADDRESSES_PER_NAME_MAX = 64  # resolved addresses of one seed that a node tries to join
+"""Harmless: all nodes try the same addresses, and each member reports all the others."""
 PATH_TESTS_MAX = 32  # ports of members that a node probes at once
 """Harmless: the others wait for their turn."""
-WAYS_MAX = 80_000  # endpoints of which a node with several transports remembers the way: four of each member
-"""Harmless: a cache. The way to a member is looked up again."""
-MEMBERS_TOLD_MAX = 1_000  # in a pool: of whom one connection told, and who never sent anything to this node
+WAYS_MAX = 80_000  # endpoints whose transport a node with several transports caches: four per member
+"""Harmless: a cache. The member's transport is looked up again."""
+MEMBERS_TOLD_MAX = 1_000  # members of a pool that one connection reported, and that never contacted this node
 """Harmless: this node learns of the others from other members, or when they contact it."""
 UNHEARD_BYTES_MAX = 10 * MIB  # for records of one topic in a pool, of nodes that were never heard
 """Finding `limit_exceeded`."""
@@ -144,25 +144,25 @@ INCARNATION_MAX = 1 << 62  # no record may hold more; the clock keeps all member
 """Harmless: only a false record has more."""
 CLOCK_AHEAD_MS_MAX = 24 * 3600 * 1000  # a notice dated further after now, and after its node's start, is refused
 """Finding `limit_exceeded`, at the nodes that ignore it."""
-POOL_KEYS_MAX = 4  # that seal a pool's datagrams, while those who have different ones tell each other
+POOL_KEYS_MAX = 4  # keys that seal a pool's datagrams, until its members converge on one
 """Harmless: all members keep the highest key, and use that one."""
 REAP_AFTER_NS = 24 * 3600 * NS_PER_S  # failed and left members are forgotten after this
 """Harmless: a member that comes back later joins as a new one."""
 OVERCOMMIT_MAX = 2  # times its configured limit: the children of a hub, with the orphans of other hubs
 """Refused: the hub says that it is full. `doctor` warns beforehand."""
-SIBLING_HUBS_MAX = 16  # other hubs that a hub names to a node that asks for a place
+SIBLING_HUBS_MAX = 16  # alternative hubs that a hub offers to a joining node
 """Harmless: the best are named, and a node hears of the others in its pools."""
 FAILED_REMEMBERED_MAX = 1_000  # members that failed, which a node keeps over a restart
 """Harmless: the latest are kept, and the other members of the pool still know all."""
-HUBS_REMEMBERED_MAX = 64  # that a node keeps for the day on which its own hub is gone, also over a restart
+HUBS_REMEMBERED_MAX = 64  # failover hubs that a node remembers, also across restarts
 """Harmless: the best are kept, and those name others."""
 SUMMARY_NODES_BYTES_MAX = 130_000  # of the node ids in one hub's summary: 2,000 of the longest, 6,000 usual ones
 """Finding `unlisted_nodes`."""
-SUMMARY_IDS_MAX = 2_000  # cluster ids in a summary for nodes of an older release
+SUMMARY_IDS_MAX = 2_000  # instance ids in a summary for nodes of an older release
 """Harmless: newer nodes have all ids, and older ones had this bound themselves."""
 SUMMARY_SERVICES_MAX = 4_096  # in a summary for nodes of an older release
 """Harmless: a Bloom filter has the other names, and newer nodes have all rows."""
-SUMMARY_REGIONS_MAX = 8  # of one service in such a summary; a hub has clusters of other regions only after failovers
+SUMMARY_REGIONS_MAX = 8  # of one service in such a summary; a hub has instances of other regions only after failovers
 """Harmless: the request still goes to the hub, which knows all regions."""
 
 # services
@@ -208,7 +208,7 @@ CLIENT_SUBSCRIPTIONS_MAX = 1_024  # of one client
 """Refused: `OverloadedError`."""
 
 # gossip and state
-CUSTODY_MESSAGES_MAX = 10_000  # that are to arrive at least once and were not taken on by the next node
+CUSTODY_MESSAGES_MAX = 10_000  # at-least-once messages that the next node has not acknowledged
 """Finding `limit_exceeded`, if messages for absent receivers make room. Else the sender is refused, or waits."""
 CUSTODY_BYTES_MAX = 32 * MIB
 """Finding `limit_exceeded`, as for the number of messages."""

@@ -8,7 +8,7 @@ from msgspec import Meta
 from mpreg_core.limits import NAME_CHARACTERS_MAX
 
 Name: TypeAlias = Annotated[str, Meta(max_length=NAME_CHARACTERS_MAX)]
-"""Any name, id or code as a frame may bring it. Nodes remember many of them, so none may be long."""
+"""A name, id or code in a frame. Its length is bounded, because nodes store many of them."""
 
 Tier = Literal["global", "regional", "local", "cluster"]
 """A node's level. `cluster` is a plain member below a local hub; the other three are hubs."""
@@ -33,7 +33,7 @@ _ID = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}")
 
 
 def is_id(text: str) -> bool:
-    """True if `text` can name a node, cluster or region: 1 to 63 letters, digits, `.`, `_` or `-`.
+    """True if `text` can name a node, instance or region: 1 to 63 letters, digits, `.`, `_` or `-`.
 
     It begins with a letter or a digit.
     """

@@ -1,7 +1,7 @@
-"""Reach and price of the ring against others that are installed: `python measure.py ring hybrid random`.
+"""Compares the coverage and cost of installed gossip strategies: `python measure.py ring hybrid random`.
 
-A pool of 60 in the simulator, one item of 1,000 bytes: who has it after 3 ms, when the last one has it, and how many
-copies of it went over the wire for each member; with no loss, and with a tenth of all frames late or lost.
+It simulates a pool of 60 and one item of 1,000 bytes, without loss and with a tenth of all frames late or lost. It
+prints the coverage after 3 ms, the time to reach the last member, and the copies sent per member.
 """
 
 import sys
@@ -19,7 +19,7 @@ def one(name: str, loss: float, seed: int) -> tuple[float, float, float]:
     fleet = Fleet.of_shape(installed_parts(name), 1, 1, 1, CLUSTERS, seed=seed)
     world = fleet.world
     world.run(20)
-    for number in range(8):  # strategies that learn their ways have learnt them
+    for number in range(8):  # adaptive strategies have converged by now
         fleet.put(f"us-east-1-c{number + 1}", f"warm-{number}", number, "pool")
         world.run(1)
     members = [node for node in fleet.regions if node.startswith("us-east-1")]

@@ -1,4 +1,4 @@
-"""Registered clusters, and the places that serve a service."""
+"""Registered instances, and the candidates for a request. `Cluster` is the old public name of an instance."""
 
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Annotated, Literal, get_args
@@ -20,9 +20,9 @@ CLUSTER_STATUSES: tuple[ClusterStatus, ...] = get_args(ClusterStatus)
 
 
 class Cluster(Struct, frozen=True, kw_only=True):
-    """An application cluster registered with a hub.
+    """An instance that is registered with a hub.
 
-    - `endpoints`: URLs that take a request as a POST, if the cluster is no member of the federation.
+    - `endpoints`: URLs that take a request as a POST, if the instance is no member of the federation.
     - `capacity`: its weight in load balancing. It limits nothing.
     - `ttl`: how many seconds it lives without a heartbeat. None: until it is deregistered.
     - `check`: the health check that its hub runs every `check_interval` seconds. `http(s)://...` expects a
@@ -82,11 +82,11 @@ class Cluster(Struct, frozen=True, kw_only=True):
 class Candidate(Struct, frozen=True):
     """An instance of a service. `discover` lists the best one first, and `why` gives the reason.
 
-    `status` is the cluster's status. It is `unknown` if no route leads there now: then the other fields have what was
+    `status` is the instance's status. It is `unknown` if no route leads there now: then the other fields have what was
     known last.
 
-    `age_seconds` is the time since the last contact with the member that serves the cluster, or the hub that reports
-    it. It is 0 for the node's own clusters, may be a second too high, and is None without a direct contact.
+    `age_seconds` is the time since the last contact with the member that serves the instance, or the hub that reports
+    it. It is 0 for the node's own instances, may be a second too high, and is None without a direct contact.
 
     `breaker` and `breaker_reason` are as in `Instance`.
     """

@@ -466,13 +466,13 @@ class NodeApi(MessagesApi, OperationsApi, Protocol):
         """
 
     async def register(self, cluster: Cluster) -> Cluster:
-        """Register a cluster with this hub, or with the hub above. Raises `InvalidInputError` or `UnavailableError`."""
+        """Register an instance with this hub or the hub above. Raises `InvalidInputError` or `UnavailableError`."""
 
     async def deregister(self, cluster: str) -> None:
-        """Remove a registered cluster, whichever hub has it. Raises `NotFoundError`."""
+        """Remove a registered instance, whichever hub has it. Raises `NotFoundError`."""
 
     async def heartbeat(self, cluster: str, *, load: float | None = None, status: str | None = None) -> Cluster:
-        """Say that a registered cluster is alive, whichever hub has it. Raises `NotFoundError`."""
+        """Send the heartbeat of a registered instance, whichever hub has it. Raises `NotFoundError`."""
 
     async def register_cluster(self, cluster: Cluster) -> Cluster:
         """Deprecated: use `register`."""
@@ -502,7 +502,7 @@ class NodeApi(MessagesApi, OperationsApi, Protocol):
     def registry_status(self) -> dict[str, Any]:
         """Count the registrations that this node knows, without a network call.
 
-        :returns: the numbers of clusters, services and hubs by region, as JSON.
+        :returns: the numbers of instances, services and hubs by region, as JSON.
 
         Example::
 
@@ -510,7 +510,7 @@ class NodeApi(MessagesApi, OperationsApi, Protocol):
         """
 
     def clusters(self) -> Sequence[Cluster]:
-        """List the registered clusters whose full records this node has.
+        """List the registered instances whose full records this node has.
 
         :returns: each `Cluster`, sorted by id.
 
@@ -552,7 +552,7 @@ class NodeApi(MessagesApi, OperationsApi, Protocol):
     def route(self, to: str, policy: Policy = "optimal") -> RouteView:
         """Explain the first hop of a route, without sending anything.
 
-        :param to: a node, cluster, service or region.
+        :param to: a node, instance, service or region.
         :param policy: the metric: `optimal` (latency), `fastest` (hops), `balanced` (load) or `geographic` (distance).
         :returns: a `RouteView` with the next hop, its cost, the alternatives and the reason.
         :raises NoRouteError: there is no route.
@@ -593,7 +593,7 @@ class NodeApi(MessagesApi, OperationsApi, Protocol):
     def remaining(self) -> Remaining:
         """Report the progress of a drain.
 
-        :returns: the requests, clients, nodes, clusters and leaderships that must still finish or move.
+        :returns: the requests, clients, nodes, instances and leaderships that must still finish or move.
 
         Example::
 

@@ -17,9 +17,9 @@ class TraceView(Struct, frozen=True):
     """A request that began at this node, and how long it was at each hop, from here to `where` it ended.
 
     `at` is the wall-clock time, in seconds, when it began. `outcome` is `ok` or the code of an error, which `message`
-    explains. `instance` is the client or the registered cluster that answered for the last node. `times` is how many
-    requests ended like this one since the last one that was kept. `trace_id` is as in the log; it is empty if nobody
-    followed the request.
+    explains. `instance` is the client or the registered application that answered for the last node. `times` is how
+    many requests ended like this one since the last one that was kept. `trace_id` is as in the log; it is empty if
+    the request was not traced.
     """
 
     service: str

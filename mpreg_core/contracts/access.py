@@ -19,4 +19,4 @@ class Authenticator(Protocol):
         """
 
     def is_revoked(self, identity: Identity, wall_ms: int) -> bool:
-        """True if the operator has ended this caller's token, or everything that the caller has, in the meantime."""
+        """True if the operator has since revoked this caller's token, or all of its credentials."""

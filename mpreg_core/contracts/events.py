@@ -212,7 +212,7 @@ class RegionContested(Event, frozen=True):
 
 
 class ClusterMisplaced(Event, frozen=True):
-    """A cluster registered with this hub, although `hub` is much nearer to the cluster and has room."""
+    """An instance registered with this hub, although `hub` is much nearer to it and has room."""
 
     cluster: ClusterId
     distance_km: float
@@ -321,9 +321,9 @@ class SpreadMeasured(Event, frozen=True):
 
 
 class ClusterChanged(Event, frozen=True):
-    """A cluster of this hub was registered, changed or removed.
+    """An instance of this hub was registered, changed or removed.
 
-    If the hub's own check changed the cluster's status, `status` is the new one, and `reason` says what the check
+    If the hub's own check changed the instance's status, `status` is the new one, and `reason` says what the check
     found.
     """
 
@@ -334,7 +334,7 @@ class ClusterChanged(Event, frozen=True):
 
 
 class ClusterTakenOver(Event, frozen=True):
-    """This hub checks and serves a registered cluster from now on, because its `hub` is gone or has forgotten it."""
+    """This hub now checks and serves a registered instance, because its `hub` is gone or has forgotten it."""
 
     cluster: ClusterId
     hub: NodeId

@@ -108,9 +108,9 @@ class Member(Struct, frozen=True, array_like=True, kw_only=True):
     speaks: tuple[Speaks, ...] = ()
     version: str = ""
     draining: bool = False
-    load: Load = 0.0  # 0 is empty, 1 is full: what is under it, of what the configuration allows
+    load: Load = 0.0  # its use of the configured limits: 0 is empty, 1 is full
     tags: dict[str, str] = {}
-    network: NetworkCoordinates | None = None  # where it lies in the network, as it last said
+    network: NetworkCoordinates | None = None  # its last advertised network coordinates
     home: NodeId | None = None  # the hub in its configuration; it may be under another one now
     stands_by_for: NodeId | None = None  # if that hub fails, this one leads its pool; until then it leads none
     proof: bytes = b""  # shows that the member itself says that it drains or leaves (`kernel/record_trust.py`)

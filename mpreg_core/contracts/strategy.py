@@ -152,10 +152,9 @@ class RouterSpec(StrategySpec[OptionsT], Generic[OptionsT, MessageT]):
 class TransportSpec(StrategySpec[OptionsT], Generic[OptionsT]):
     """A transport.
 
-    - `proves_source`: whoever writes to a `source` reaches the sender of the frame, because the address is not only
-      what the sender says. Otherwise the core seals all frames, takes no clients by it, and uses it in the pools that
-      choose it only. For all others the node has a transport over sockets as well. `listen` is then the address by
-      which others know the node.
+    - `proves_source`: a sender cannot forge a frame's `source`, so a reply to that address reaches only the sender.
+      Otherwise the core seals all frames, takes no clients by it, and uses it in the pools that choose it only. For all
+      others the node has a transport over sockets as well. `listen` is then the address by which others know the node.
     - `encrypts`: it uses the certificates in its context. Otherwise `security.tls_enabled` refuses it.
     - `backends`: the event loops on which it runs.
     - `create_secure`: deprecated. A transport whose `create` takes only its options is made by

@@ -51,9 +51,9 @@ class FrameSink(Protocol):
         """
 
     def screen(self, plane: Plane, datagrams: Sequence[Datagram]) -> Sequence[Datagram]:
-        """The datagrams that are worth a look. The others are forged: drop them, and count them by `on_dropped`.
+        """Return the datagrams that may be authentic. Drop the others, and count them by `on_dropped`.
 
-        If very many come, ask this before `on_frames`. Then a forged one costs least.
+        During a flood, call this before `on_frames`: it is the cheapest way to reject forged datagrams.
         """
 
     def on_evidence(self, peer: Endpoint, evidence: Trouble) -> None:

@@ -1,4 +1,4 @@
-"""Numbers as the wire may bring them. Without a bound, the sum of two of them may be one that no message can hold."""
+"""Bounded numbers for wire messages. Without a bound, the sum of two received numbers might not be encodable."""
 
 from typing import Annotated, TypeAlias
 

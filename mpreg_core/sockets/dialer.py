@@ -29,7 +29,7 @@ async def dial(to: Endpoint) -> socket.socket:
 
 
 def alternate(addresses: Sequence[Address]) -> list[Address]:
-    """The families by turns, so that a broken one costs one head start (RFC 8305, section 4)."""
+    """Interleave the address families, so that a broken one costs one attempt delay (RFC 8305, section 4)."""
     first = [entry for entry in addresses if entry.family == addresses[0].family]
     second = [entry for entry in addresses if entry.family != addresses[0].family]
     turns = [entry for pair in zip(first, second, strict=False) for entry in pair]
@@ -37,7 +37,7 @@ def alternate(addresses: Sequence[Address]) -> list[Address]:
 
 
 async def race(addresses: Sequence[Address]) -> socket.socket:
-    """The first connection of several attempts. Raises the `OSError` that says most when all fail."""
+    """Return the first attempt that connects. If all fail, raise the most informative `OSError`."""
     connected: list[socket.socket] = []
     errors: list[OSError] = []
 
@@ -80,8 +80,8 @@ async def connect(address: Address) -> socket.socket:
             await anyio.wait_writable(made)
             number = made.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
         if not number and made.getsockname() == made.getpeername():
-            # A port of this host where nobody listens, and which the system happened to pick for this side as well:
-            # such a socket is joined to itself (RFC 9293, 3.5, simultaneous open).
+            # If nothing listens on a local port, the kernel may pick that port as the source, too.
+            # The socket then connects to itself (RFC 9293, 3.5, simultaneous open).
             number = errno.ECONNREFUSED
         if number:
             raise OSError(number, os.strerror(number))

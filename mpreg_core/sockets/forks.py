@@ -21,9 +21,9 @@ def not_inherited(made: SocketT) -> SocketT:
 
 
 def _let_go() -> None:
-    """The descriptors lead to the null device from now on.
+    """Redirect the marked descriptors to the null device.
 
-    They are not closed: objects that have their numbers would later close, or write to, what the child has opened.
+    Closing them would free their numbers. Inherited objects could then close, or write to, the child's new files.
     """
     numbers = [number for each in _sockets if (number := each.fileno()) >= 0]
     _sockets.clear()

@@ -53,7 +53,7 @@ async def from_peer(accepted: socket.socket, tls: Tls, plane: Plane) -> tuple[so
 def certificate_of(secured: SSLSocket | SSLObject) -> Mapping[str, object] | None:
     """The certificate that the other end showed, for `Tls.identify`; None if it showed none.
 
-    It is what `getpeercert` gives, and `authority`: the certificate, as DER, of the authority that made it count.
+    It is what `getpeercert` gives, and `authority`: the certificate, as DER, of the CA that verified it.
     `chain` has all certificates from the other end's up to that one, as DER.
     """
     certificate = secured.getpeercert()

@@ -1,8 +1,8 @@
 """Waiting until a socket may be read or written.
 
-What comes in is dealt with by plain functions, so on asyncio (and uvloop) the event loop calls them itself: a standing
-registration costs one system call and one task switch less per wake-up than waiting anew each time, which makes a
-datagram or frame two to three times cheaper. Every other backend waits in a task.
+Input handlers are plain functions, so asyncio and uvloop call them directly. A permanent registration saves a system
+call and a task switch per wake-up, which makes a datagram or frame two to three times cheaper. Every other backend
+waits in a task.
 """
 
 import asyncio
@@ -18,8 +18,8 @@ from anyio.abc import TaskGroup
 from mpreg_core.sockets.secure import WOULD_BLOCK
 
 RENEW_S = 0.1
-"""If a connection is reset, libuv tells so once, and stops watching it. A turn that finds data then does not see the
-reset. So the watch is renewed this long after a turn: after each one, it would cost too much."""
+"""libuv reports a reset once, and then stops polling the socket. A turn that reads data misses that reset. So the
+socket is registered again this long after a turn. Doing so after every turn would cost too much."""
 
 
 class Readiness:
@@ -68,7 +68,7 @@ class Readiness:
             anyio.notify_closing(self._socket)
 
     def renew(self) -> None:
-        """To be called after a turn that met an error of a socket which stays in use: libuv stops watching it then."""
+        """Register the socket again after an error that leaves it in use, because libuv has stopped polling it."""
         if self._loop is not None and not self._stopped:
             self._loop.remove_reader(self._socket)
             self._loop.add_reader(self._socket, self._call)
@@ -100,9 +100,9 @@ class Readiness:
 
 
 def say_asyncio() -> None:
-    """Let what the loop calls know where it runs: in a program of plain `asyncio.run` only tasks are known to.
+    """Tell sniffio that this task's callbacks run on asyncio. Under plain `asyncio.run`, it detects only tasks.
 
-    A callback has this task's context, and anyio asks sniffio, where that is installed.
+    Callbacks inherit this task's context, and anyio asks sniffio if that is installed.
     """
     sniffio = sys.modules.get("sniffio")
     if sniffio is not None:

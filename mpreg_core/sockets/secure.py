@@ -41,7 +41,7 @@ async def secure(
 
 
 async def _hear_out(refused: socket.socket) -> None:
-    """Throw away what comes, for a moment: a connection closed on unread bytes is reset, and the alert goes unread."""
+    """Discard input briefly. Closing with unread bytes resets the connection, and the peer would miss the alert."""
     end_writing(refused)
     with anyio.move_on_after(HEAR_OUT_S), suppress(OSError):
         while True:
@@ -78,4 +78,4 @@ def end_writing(connected: socket.socket) -> None:
         if isinstance(connected, ssl.SSLSocket):
             connected.unwrap()
     with suppress(OSError):
-        socket.socket.shutdown(connected, socket.SHUT_WR)  # a TLS socket's own would forget its keys
+        socket.socket.shutdown(connected, socket.SHUT_WR)  # `SSLSocket.shutdown` would discard the TLS state

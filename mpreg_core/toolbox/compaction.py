@@ -12,7 +12,7 @@ COMPACTION_KEY = "\0compaction"
 
 TOMBSTONES_MIN = 8_192
 TOMBSTONES_MAX = 25_000
-"""An engine compacts at the first number. With many live keys that costs more, so it waits, up to the second."""
+"""Tombstones that trigger a compaction. With many live keys it costs more, so the threshold rises to the maximum."""
 
 ENGINE_KEYS_MAX = STATE_KEYS_MAX * 5 // 4
 ENGINE_BYTES_MAX = 2 * STATE_BYTES_MAX

@@ -30,7 +30,7 @@ def ending(number: int, voters: Sequence[NodeId], started_ms: Mapping[NodeId, in
 
 
 def begun_ms(context: ConsensusContext) -> int:
-    """The wall clock in milliseconds, about, when an engine began: as the node started, or as the last engine ended."""
+    """Estimate when an engine began, in wall-clock ms: at the node's start, or when the previous engine closed."""
     return max(context.me.started_ms, context.follows.number if context.follows is not None else 0)
 
 

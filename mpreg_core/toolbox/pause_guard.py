@@ -3,7 +3,7 @@
 from mpreg_core import NS_PER_S
 
 LATE_DECAY = 4
-"""A node that was late forgets this after so many times its lateness."""
+"""A measured lag expires after this multiple of its length."""
 
 ANSWER_TURNS = 2
 """Turns of a late event loop that delay a response: one to send, and one to read."""

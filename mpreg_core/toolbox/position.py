@@ -4,7 +4,7 @@ _RECORDS_PER_MS = 1_000
 
 
 def first_position(wall_ms: int) -> int:
-    """Return the position after which a journal begins that is new at this time.
+    """Return the starting position of a journal that is created at this time.
 
     It follows the clock, so it is above all positions of a journal that this node may have lost.
     """

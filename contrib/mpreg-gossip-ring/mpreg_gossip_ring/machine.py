@@ -1,7 +1,7 @@
-"""The strategy: what is news goes on to the next members of the ring; now and then a node compares with a random one.
+"""Ring gossip: a node forwards new items to its successors, and runs anti-entropy with a random member.
 
-An item stops where it is no news, so it goes around once. What a loss or a dead stretch of the ring swallowed comes by
-comparison, which needs one number while nothing differs:
+A node does not forward a known item, so each item goes around once. Anti-entropy repairs what packet loss or dead
+members dropped. It costs one digest while the replicas are equal:
 
     Digest -> (equal: nothing) | Differs -> Stamps and what was lacking -> Stamps, newer items both ways
 """
@@ -54,7 +54,7 @@ class RingGossip:
         self._counts = {"passed": 0, "repaired": 0, "duplicates": 0}
 
     def on_members(self, now_ns: int, members: Sequence[Member]) -> Effects:
-        """The dead leave the ring: it closes behind them."""
+        """Keep only live members on the ring."""
         for member in members:
             if member.id == self._context.me.id:
                 continue
@@ -65,7 +65,7 @@ class RingGossip:
         return NOTHING
 
     def on_round_trip(self, now_ns: int, peer: NodeId, rtt_ns: int) -> Effects:
-        """A ring does not ask how far anyone is."""
+        """Ignore the measurement: the ring does not use distances."""
         return NOTHING
 
     def on_publish(self, now_ns: int, item: Item) -> Effects:
@@ -97,7 +97,7 @@ class RingGossip:
         return self._due_ns
 
     def on_leave(self, now_ns: int) -> Effects:
-        """What was published is under way already."""
+        """Send nothing: published items were already forwarded."""
         return NOTHING
 
     def snapshot(self) -> RingSnapshot:
@@ -147,7 +147,7 @@ class RingGossip:
         return effects
 
     def _on_stamps(self, sender: NodeId, message: Stamps) -> Effects:
-        """Give what is newer here, or missing there; show ours once, so that the other side does the same."""
+        """Send the items that the peer lacks, and respond once with this node's stamps, so that it does the same."""
         known = {branch for branch in message.branches if 0 <= branch < DIGEST_FANOUT}
         ours = self._stamps(sorted(known))
         better = [key for key, stamp in ours.items() if message.stamps.get(key) != stamp]
@@ -157,7 +157,7 @@ class RingGossip:
         return effects
 
     def _give(self, to: NodeId, messages: Iterable[int], keys: Iterable[str]) -> Effects:
-        """Items that the other lacks, as many as one message may carry; it says itself what is news to it."""
+        """Send one message of items that the peer may lack. The peer filters duplicates."""
         wanted = set(messages)
         items = [item for item in self._recent if item.stamp in wanted]
         items += [item for key in keys if (item := self._replica.get(key)) is not None]

@@ -1,4 +1,4 @@
-"""What goes over the wire, and what status shows. Fields are only ever appended, with defaults."""
+"""Wire messages and the status snapshot. Fields may only be appended, with defaults."""
 
 from typing import Annotated
 
@@ -7,7 +7,7 @@ from msgspec import Meta, Struct
 from mpreg_core import Item
 
 ITEMS_MAX = 64
-"""Of one message; a repair of more goes on with the next comparison."""
+"""Limit for one message. The next anti-entropy round repairs the rest."""
 
 STAMPS_MAX = 4096
 PASSED_MAX = 64
@@ -22,7 +22,7 @@ class Passed(Struct, frozen=True, array_like=True, tag=1):
 
 
 class Digest(Struct, frozen=True, array_like=True, tag=2):
-    """All that the sender holds, as one number, and the stamps of the messages that passed it lately."""
+    """The root digest of the sender's replica, and the stamps of its recent messages."""
 
     root: int
     passed: Annotated[tuple[int, ...], Meta(max_length=PASSED_MAX)]
@@ -48,7 +48,7 @@ MESSAGES: tuple[type[RingMessage], ...] = (Passed, Digest, Differs, Stamps)
 
 
 class RingSnapshot(Struct, frozen=True):
-    """What `mpreg status` and checkers see: members on the ring, items passed on, repaired, and seen twice."""
+    """Status for operators: members on the ring, and counts of forwarded, repaired and duplicate items."""
 
     members: int
     passed: int

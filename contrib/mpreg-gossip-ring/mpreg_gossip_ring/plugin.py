@@ -1,4 +1,4 @@
-"""What the entry point names: the spec of `ring`."""
+"""Entry point: the spec of `ring`."""
 
 from collections.abc import Sequence
 

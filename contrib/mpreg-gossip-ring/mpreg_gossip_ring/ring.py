@@ -21,7 +21,7 @@ class Ring:
         return at < len(self._places) and self._places[at][1] == peer
 
     def add(self, peer: NodeId) -> None:
-        """One more; one that is there already is fine."""
+        """Add a member, unless it is already present."""
         if peer not in self:
             insort(self._places, _place(peer))
 

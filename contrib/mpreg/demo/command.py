@@ -71,7 +71,7 @@ def _show(shape: "Shape", specs: tuple[str, ...], api_port: int, duration_s: flo
 
 
 def _port(asked: int | None) -> int:
-    """The port asked for; where none was, the usual one if it is free, else any."""
+    """Return the requested port. Without one, return the default port if it is free, else any."""
     if asked is not None:
         return asked
     with socket.socket() as trial:

@@ -64,7 +64,7 @@ class Fleet:
         self.events: deque[str] = deque(maxlen=EVENTS_KEPT)
         self.on_event: Callable[[str], None] = lambda line: None
         self.served: Mapping[str, Endpoint] = {}
-        self._broken: set[str] = set()  # errors of strategies that were told
+        self._broken: set[str] = set()  # strategy errors that were already reported
         self._key = new_key()  # as every federation should have one
         self._plugins, self._specs, self._data, self._api_port, self._tasks = plugins, specs, data, api_port, tasks
 
@@ -109,7 +109,7 @@ class Fleet:
         await self._tasks.start(self._run, self.seats[node])
 
     async def kill(self, node: NodeId) -> None:
-        """End a node without a word to anybody, as a crash does."""
+        """Stop a node without notifying its peers, as in a crash."""
         seat = self.seats[node]
         seat.scope.cancel()
         await seat.gone.wait()

@@ -26,7 +26,7 @@ REGIONS: tuple[tuple[str, Coordinates], ...] = (
 
 @dataclass(frozen=True, slots=True)
 class Place:
-    """One node of the federation to be; `seed` is the hub of its own tier that it joins by, for further global hubs."""
+    """A planned node. `seed` is the hub through which a further global hub joins."""
 
     id: NodeId
     tier: Tier
@@ -56,7 +56,7 @@ class Shape:
 
 
 def shape_of(text: str) -> Shape:
-    """The shape that a text like `1x2x2` says. Raises `InvalidInputError`."""
+    """Parse a shape such as `1x2x2`. Raises `InvalidInputError`."""
     match = re.fullmatch(r"([1-9]\d?)x([1-9]\d?)x([1-9]\d?)", text.strip().lower())
     if match is None:
         raise InvalidInputError(

@@ -34,7 +34,7 @@ class Wanted:
 
 
 async def show(wanted: Wanted, console: Console) -> Step | None:
-    """Run it; gives the step that did not hold. Raises what starting a `Node` does."""
+    """Run the demo, and return the step that failed, if any. Raises the errors of starting a `Node`."""
     begun_s = perf_counter()
     with TemporaryDirectory(prefix="mpreg-demo-") as data:
         async with anyio.create_task_group() as tasks:
@@ -47,7 +47,7 @@ async def show(wanted: Wanted, console: Console) -> Step | None:
                     tasks.start_soon(_until_signal, wanted_on)
                     await fleet.start_all()
                     await _play(tour, fleet, wanted, begun_s, say)
-            fleet.on_event = lambda line: None  # that all nodes leave now is no news
+            fleet.on_event = lambda line: None  # do not report the departures at shutdown
             _summary(tour, console)
             with anyio.CancelScope(shield=True):
                 await fleet.stop_all()
@@ -84,7 +84,7 @@ async def _until_signal(scope: anyio.CancelScope) -> None:
 
 
 class Screen:
-    """On a terminal a picture that redraws itself; elsewhere the lines that are said."""
+    """Show a live display on a terminal, and plain lines elsewhere."""
 
     def __init__(self, view: View, console: Console) -> None:
         self._console = console

@@ -137,7 +137,7 @@ class Tour:
 
     @property
     def _victim(self) -> Place:
-        """The hub to lose: the last local hub of the first region, if its cluster has another one to go to."""
+        """Return the hub to kill: the first region's last local hub, if its child can fail over to another."""
         hubs = self._fleet.shape.of("local", self._fleet.shape.region_names[0])
         if len(hubs) < 2:
             raise SkipStepError("needs two local hubs in a region, like 1x1x2")
@@ -199,7 +199,7 @@ async def _play(step: Step) -> State:
 
 
 async def until(condition: Callable[[], bool]) -> None:
-    """Look every 10 ms until it is so. The caller sets the deadline."""
+    """Poll a condition every 10 ms until it holds. The caller sets the deadline."""
     while not condition():
         await anyio.sleep(0.01)
 

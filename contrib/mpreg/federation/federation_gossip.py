@@ -8,7 +8,7 @@ from mpreg_core import NodeApi, NotFoundError
 
 
 class GossipStrategy(StrEnum):
-    """To whom news goes first. All speak the same protocol, so a node may change from one to another."""
+    """Peer selection of gossip. All share one protocol, so a node may change from one to another."""
 
     RANDOM = "random"
     PROXIMITY = "proximity"

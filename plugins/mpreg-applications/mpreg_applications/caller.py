@@ -68,7 +68,7 @@ class ApplicationCaller:
         It has no timeout, because the node cancels what takes too long.
         """
         transport = httpx2.AsyncHTTPTransport(verify=self._tls[http2], trust_env=False)
-        transport._pool = httpcore2.AsyncConnectionPool(  # httpx2 has no other way to say who connects
+        transport._pool = httpcore2.AsyncConnectionPool(  # httpx2 has no public way to set the network backend
             ssl_context=self._tls[http2],
             max_connections=None,
             max_keepalive_connections=idle,
@@ -152,7 +152,7 @@ class ApplicationCaller:
         request = health_request(parts.path.strip("/"))
         response_body = b""
         async with self._grpc_checks.stream("POST", url, content=request, headers=headers) as response:
-            async for part in response.aiter_raw():  # to its end: trio complains of a generator that is left before
+            async for part in response.aiter_raw():  # exhaust it: trio warns of an abandoned generator
                 response_body = (response_body + part)[:GRPC_RESPONSE_BYTES_MAX]
         status = health_status(response_body, response.headers)
         return "" if status == "SERVING" else f"expected SERVING, got {status}"
@@ -191,7 +191,7 @@ async def _bounded(response: httpx2.Response) -> bytes | None:
         return None
     body = bytearray()
     size = 0
-    async for part in response.aiter_bytes():  # to its end: the client cannot be left in the middle on every backend
+    async for part in response.aiter_bytes():  # exhaust it: not every backend can abandon the stream
         size += len(part)
         if size <= REQUEST_BYTES_MAX:
             body += part

@@ -61,7 +61,7 @@ def _read(cert_file: Path) -> x509.Certificate:
 
 
 def load_authority(cert_file: Path, key_file: Path) -> Authority:
-    """One that was written before. Raises `ConfigError`."""
+    """Load an existing CA. Raises `ConfigError`."""
     try:
         certificate = x509.load_pem_x509_certificate(read_pem(cert_file))
         key = serialization.load_pem_private_key(read_pem(key_file), password=None)
@@ -76,7 +76,7 @@ def load_authority(cert_file: Path, key_file: Path) -> Authority:
 
 
 def write(certificate: x509.Certificate, key: ec.EllipticCurvePrivateKey, cert_file: Path, key_file: Path) -> None:
-    """Both as PEM; the key for its owner alone. Raises `OSError`, and `FileExistsError` rather than replace one."""
+    """Write both as PEM, the key with owner-only access. Raises `OSError`; never overwrites (`FileExistsError`)."""
     if cert_file.exists():
         raise FileExistsError(errno.EEXIST, os.strerror(errno.EEXIST), str(cert_file))
     with open(key_file, "xb", opener=_owner_only) as file:

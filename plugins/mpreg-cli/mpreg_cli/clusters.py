@@ -1,4 +1,4 @@
-"""`mpreg clusters`: the application clusters registered with hubs."""
+"""`mpreg clusters`: the instances registered with hubs."""
 
 from collections.abc import Sequence
 from typing import Annotated
@@ -167,7 +167,7 @@ def draw(answer: Answer) -> Rows:
 
 
 def _told(cluster: Answer, name: str) -> object:
-    """A property; with the status why it is not the best."""
+    """Return one field for the table. The status includes the error of a failed check."""
     error = cluster.get("check_error")
     return f"{cluster['status']}: {error}" if name == "status" and error else cluster[name]
 
@@ -177,7 +177,7 @@ def _path(cluster: str) -> str:
 
 
 def _listed(texts: Sequence[str]) -> list[str]:
-    """Texts that come one by one or by commas."""
+    """Flatten the values of a repeated or comma-separated option."""
     return [part.strip() for text in texts for part in text.split(",") if part.strip()]
 
 

@@ -19,7 +19,7 @@ ANSWER_S = 0.7
 NAMES_MAX = 100
 
 _SAFE = re.compile(r"[\w@%+=:,./-]+", re.ASCII)
-"""Others choose these names, and a shell runs what is in a line. So a name with `$` or a space is left out."""
+"""Names are untrusted, and the shell executes the completed line. So a name with `$` or a space is left out."""
 
 Complete = Callable[[typer.Context, str], list[str]]
 
@@ -48,7 +48,7 @@ def _get(node: NodeHttp, path: str) -> Answer:
 
 
 def _nodes(node: NodeHttp, ctx: typer.Context, incomplete: str) -> Iterable[str]:
-    """Those that the node knows itself; and those of all pools, if the hubs tell of them in the time that is left."""
+    """Return the node's own members, and those of all pools if the hubs respond in time."""
     until = time.monotonic() + ANSWER_S
     found = [each["id"] for each in _get(node, "/api/topology")["nodes"]]
     if (left_s := until - time.monotonic()) > 0:

@@ -32,7 +32,7 @@ class Copy(NamedTuple):
 
 
 def save(file: Path, lines: Iterable[str]) -> Copy:
-    """Write the lines that a node sends. The file is there as a whole, or as it was before. Ends the program if not."""
+    """Write a node's backup stream to the file atomically. Exit the program on failure."""
     return write_atomically(file, lines, "backup", check)
 
 

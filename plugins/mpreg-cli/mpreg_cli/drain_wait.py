@@ -1,4 +1,4 @@
-"""Waits until a draining node is empty: no requests, clients, child nodes, clusters or leadership."""
+"""Waits until a draining node is empty: no requests, clients, child nodes, instances or leadership."""
 
 import time
 from collections.abc import Callable
@@ -7,7 +7,7 @@ from mpreg_cli.http import Answer, NodeHttp
 
 LOOK_S = 0.25
 QUIET_S = 10.0
-"""If no request runs and nothing has changed for so long, the rest stays where it is: it has no other place."""
+"""The wait ends after this long without requests or progress: the remaining work has nowhere to move."""
 
 
 def empty(node: NodeHttp, within_s: float, tell: Callable[[str], None]) -> Answer:

@@ -18,7 +18,7 @@ KEPT_MAX = 1024
 """The size of a node's event history: after this many, all events are new."""
 
 QUIET_S = 0.5
-"""A stream that says nothing for so long has told all that the node kept."""
+"""After this much silence, the stream has delivered the node's whole history."""
 
 LIST_S = 10.0
 
@@ -44,7 +44,7 @@ def command(
 
 
 def _kept(asked: Asked, quiet_s: float) -> int:
-    """Print what the node kept, and end if its stream pauses for so long. Gives how many events there were."""
+    """Print the node's event history until the stream pauses. Return the number of events."""
     until, number = time.monotonic() + LIST_S, 0
     with reaching(asked.api, asked.token) as node:
         try:

@@ -9,14 +9,14 @@ TIERS = ("global", "regional", "local", "cluster")
 _STATUSES = ("alive", "suspect", "failed", "left")
 
 OLD_S = 10.0
-"""If what is shown of a pool is older, its hub does not answer."""
+"""A pool's report is stale after this time: its hub does not respond."""
 
 
 def members_of(pools: Sequence[Answer]) -> dict[str, Answer]:
-    """The members of all pools. Two pools know a hub, or a node that has moved: the best status counts.
+    """Merge the members of all pools. A hub or a moved node is in two pools, and its best status wins.
 
-    Of a pool whose hub does not answer, nobody knows more than who was in it. Whoever left another pool later has left
-    for good. Whoever left it before had moved.
+    The members of a stale report have the status `unknown`. One that left another pool after that report is dropped.
+    One that left before it had only moved, and stays listed.
     """
     found: dict[str, Answer] = {}
     for pool in sorted(pools, key=is_old):
@@ -32,7 +32,7 @@ def members_of(pools: Sequence[Answer]) -> dict[str, Answer]:
 
 
 def moved_from(pools: Sequence[Answer]) -> set[tuple[str, str]]:
-    """Pool and member, if the pool's hub does not answer, and another pool of that tier had the member later."""
+    """Return (pool, member) for each member of a stale report that another pool of that tier reported later."""
     last_at = {
         (pool["tier"], member["id"]): pool["at"]
         for pool in sorted(pools, key=lambda pool: pool["at"])
@@ -53,10 +53,10 @@ def _rank(member: Answer) -> tuple[int, float]:
 
 
 def unknown_since(pool: Answer) -> Answer:
-    """The status of the members of a pool of which nobody has told for a while."""
+    """Return the status fields for the members of a stale report."""
     return {"status": "unknown", "since": pool["at"]}
 
 
 def is_old(pool: Answer) -> bool:
-    """True if nobody has told of this pool for a while."""
+    """True if the pool's report is stale."""
     return time.time() - float(pool["at"]) > OLD_S

@@ -1,4 +1,4 @@
-"""A node's HTTP API as the verbs use it: calls, event streams, and what their failures mean to who asked."""
+"""Client of a node's HTTP API for commands: calls, event streams, and error messages."""
 
 import json
 import re
@@ -37,11 +37,11 @@ _CHECK_URL = "check that --api or MPREG_API has the node's listen_port and the r
 
 
 class Refused(Exception):
-    """The node answered that it will not or cannot."""
+    """The node responded with an error."""
 
 
 class Unreachable(Exception):
-    """No node answered at the URL. `quiet` when a stream that was open said nothing for the time it was given."""
+    """No node responded at the URL. `quiet` is true if an open stream timed out."""
 
     def __init__(self, text: str, *, quiet: bool = False) -> None:
         super().__init__(text)
@@ -166,7 +166,7 @@ class NodeHttp:
 
     @contextmanager
     def _reaching(self, timeout_s: float, method: str = "GET") -> Iterator[None]:
-        """Map what goes wrong on the way to `Unreachable`."""
+        """Map transport errors to `Unreachable`."""
         import httpx2
 
         effect = "" if method == "GET" else "; the operation may have taken effect"
@@ -219,7 +219,7 @@ def error_text(error: Answer) -> str:
 
 @contextmanager
 def reaching(api: str, token: str) -> Iterator[NodeHttp]:
-    """A node's API for a verb: what it refuses ends the program with 1, what it does not answer with 3."""
+    """Open a node's API for a command. An error response exits with 1, and no response with 3."""
     node = NodeHttp(api, token)
     try:
         yield node
@@ -260,7 +260,7 @@ def _host(url: str) -> str:
 
 
 def _has_ipv4_loopback() -> bool:
-    """If the machine has none, its node listens on `::1`."""
+    """True if the machine has an IPv4 loopback address. Otherwise its node listens on `::1`."""
     try:
         with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
             probe.bind(("127.0.0.1", 0))

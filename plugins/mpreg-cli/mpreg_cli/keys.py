@@ -1,4 +1,4 @@
-"""`mpreg keys`: the keys that make somebody a node of a federation. No node is asked."""
+"""`mpreg keys`: the gossip keys that authenticate a federation's nodes. It contacts no node."""
 
 import base64
 import secrets

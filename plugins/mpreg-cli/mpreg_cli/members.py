@@ -96,7 +96,7 @@ def everybody(seen: Sequence[Answer], pool: str | None, status: str | None) -> A
 
 
 def draw_federation(answer: Answer) -> "RenderableType":
-    """A row per member and pool; `seen` is how old it is what the node knows."""
+    """A row per member and pool. `seen` is the age of the report."""
     if not answer["members"]:
         return "no such member in the federation, as far as this node knows"
     rows = Rows(

@@ -52,7 +52,7 @@ TLS_RECORDS = (b"\x15\x03", b"\x16\x03")
 
 
 class Files(NamedTuple):
-    """A certificate with its key, and the authority that the node's own must be of. Any of them may be empty.
+    """A certificate, its key, and the CA that verifies the node. Any of them may be empty.
 
     Without a certificate, the `config` of a node has one, or keys.
     """
@@ -100,7 +100,7 @@ def command(
 
 
 def look(host: str, port: int, files: Files, timeout_s: float) -> Answer:
-    """All that can be found out from here. Ends the program if nobody listens at the port."""
+    """Run all probes. Exit the program if nothing listens on the port."""
     from mpreg_core import PLANES, WIRE_VERSION, Endpoint
 
     reached = reach(host, port, timeout_s)
@@ -171,7 +171,7 @@ def ask_secured(
 
 
 def _own_context(files: Files) -> ssl.SSLContext | None:
-    """As a node with this configuration connects to others. None without keys and certificate, or with `cert`."""
+    """Return the TLS settings of a node with this configuration. None if it has no credentials, or with `cert`."""
     from mpreg_core import ConfigError
     from mpreg_node import certificates_of, load_config
 

@@ -145,7 +145,7 @@ def follow(path: str, line: Callable[[Answer], str], asked: Asked, *, last_id: s
 
 
 def print_event(kind: str, data: str, line: Callable[[Answer], str], asked: Asked) -> None:
-    """Print one event of a stream; a gap in it is said."""
+    """Print one event of a stream, or report a gap."""
     event = json.loads(data)
     if kind == "gap":
         say(f"mpreg: {event['lost']} events were lost: they arrived faster than they were read")

@@ -1,4 +1,4 @@
-"""`mpreg restore`: a pool goes back to a copy."""
+"""`mpreg restore`: restores a pool from a backup."""
 
 import time
 from collections import Counter
@@ -20,7 +20,7 @@ AGREE_S = 120.0
 """Time for the other members to take the backup."""
 
 CONFLICT = 409
-"""The status if something outside decides for a pool, and does not now."""
+"""The HTTP status if the external consensus system of a pool is unavailable."""
 
 LOOK_S = 0.5
 PUT_S = 60.0
@@ -60,7 +60,7 @@ def command(
 
 
 def _check_members(node: NodeHttp, pool: str) -> None:
-    """Say who is not here, and whether the pool decides. End the program if a member knows no restores."""
+    """Report absent members and the state of the quorum. Exit if a member does not support restores."""
     others = _others(node, pool)
     if unable := [name for name, why in others.items() if why == "unable"]:
         names = ", ".join(unable)
@@ -100,7 +100,7 @@ def _check_content(node: NodeHttp, file: Path, pool: str) -> None:
 
 
 def _put_back(node: NodeHttp, file: Path, copy: Copy) -> None:
-    """All steps. Keys that hold a decision where the copy has none come last: they take it once the rest is over."""
+    """Run the restore. Keys that have a decision in the pool but none in the backup are written again after `end`."""
     step = partial(_step, node, copy.pool)
     epoch = step("begin")["epoch"]
     missed = [part for part in parts(file, "keys") if step("put", epoch=epoch, **part)["missed"]]
@@ -112,13 +112,13 @@ def _put_back(node: NodeHttp, file: Path, copy: Copy) -> None:
 
 
 def _others(node: NodeHttp, pool: str) -> dict[str, str]:
-    """The members that hold something else than the node, and why."""
+    """Return the members whose state differs from the node's, each with the reason."""
     others: dict[str, str] = node.get("/api/backup/differences", pool=pool, timeout_s=PUT_S)["members"]
     return others
 
 
 def _wait(node: NodeHttp, pool: str) -> dict[str, str]:
-    """Wait until all members that are there hold the same. Gives those that do not, and why."""
+    """Wait until the reachable members converge. Return those that do not, each with the reason."""
     ends = time.monotonic() + AGREE_S
     while True:
         begun = time.monotonic()

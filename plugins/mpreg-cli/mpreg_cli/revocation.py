@@ -69,7 +69,7 @@ def _read(crl_file: Path) -> x509.CertificateRevocationList:
 
 
 def write_revoked(authority: Authority, directory: Path, entries: list[x509.RevokedCertificate], now: datetime) -> None:
-    """Write the list. It has no other end than the authority, so that a forgotten copy refuses nobody by mistake."""
+    """Write the CRL. It expires with the CA, so that a stale copy does not reject valid certificates."""
     issuer = authority.certificate
     identifier = issuer.extensions.get_extension_for_class(x509.SubjectKeyIdentifier).value
     builder = (

@@ -1,4 +1,4 @@
-"""`mpreg topology`: the tree of the whole federation, with round trips and clusters as the node knows them."""
+"""`mpreg topology`: the tree of the whole federation, with round trips and instances as the node knows them."""
 
 from collections import defaultdict
 from typing import TYPE_CHECKING
@@ -69,7 +69,7 @@ def draw(answer: Answer) -> "Tree":
             hang(twig, below.pop(name, []))
 
     hang(tree, below.pop("", []))
-    while astray := sorted(nodes.keys() - drawn):  # parents in a circle: while a hub moves, for a moment
+    while astray := sorted(nodes.keys() - drawn):  # parents can form a cycle briefly while a hub moves
         hang(tree, astray[:1])
     for left in list(clusters.values()):
         for cluster in left:
@@ -81,7 +81,7 @@ def draw(answer: Answer) -> "Tree":
 
 
 def _node(node: Answer, rtt_ms: float | None, children: int, clusters: int) -> "Text":
-    """A node. Of what lies below a hub, its summary only tells how much it is, and which nodes failed."""
+    """Render a node. A hub's summary has only the counts of its subtree, and the failed nodes."""
     label = cell(node["id"])
     label.stylize("bold")
     label.append(f"  {clean(node['tier'])}, {clean(node['region'])}  ")
@@ -99,7 +99,7 @@ def _node(node: Answer, rtt_ms: float | None, children: int, clusters: int) -> "
 
 
 def _is_node(cluster: Answer) -> bool:
-    """Return whether this is the implicit cluster, named after a node, of what the node and its programs serve."""
+    """True for a node's implicit instance, which has the services of the node and its programs."""
     return bool(cluster["id"] == cluster.get("node"))
 
 

@@ -98,7 +98,7 @@ def longest(trace: Answer) -> str:
     hops = trace["hops"]
     parts = [(hop["here_seconds"], f"at {hop['node']}") for hop in hops]
     parts += [(hop["way_seconds"], f"between {before['node']} and {hop['node']}") for before, hop in pairwise(hops)]
-    if len(hops) > 1 and hops[-2]["node"] == trace["where"]:  # nobody knows whether it was the line or the node
+    if len(hops) > 1 and hops[-2]["node"] == trace["where"]:  # the delay may be the link's or the node's
         parts[-1] = (hops[-1]["way_seconds"], f"without a response from {hops[-1]['node']}")
     most, where = max(((took, where) for took, where in parts if took is not None), default=(None, ""))
     return f"{_millis(most)} {where}".rstrip()

@@ -196,7 +196,7 @@ class Etcd:
                 self._known.get(proposal.key, ABSENT)[1],
                 proposal.id in self._waiting.get(proposal.key, {}),
             )
-            if not is_queued:  # nobody knows any more whether it was written
+            if not is_queued:  # the write's outcome is now unknown
                 effects.append(self._end(now_ns, proposal, "timeout", 0))
             elif overtaken := overtaken_at(proposal, index, self._compaction.horizon):
                 effects.append(self._end(now_ns, proposal, "rejected", overtaken))
@@ -336,7 +336,7 @@ class Etcd:
             pending = next(iter(queue.values()))
             is_compacted = pending.compacted not in (None, self._compaction.revision)
             if is_compacted or pending.before not in (-1, self._known.get(key, ABSENT)[0]):
-                self._unqueue(pending.proposal)  # nobody knows any more whether it was written: let it time out
+                self._unqueue(pending.proposal)  # the write's outcome is now unknown: let it time out
             effects += self._write(now_ns, key)
         return [*effects, *self._takeover.advance(now_ns), *self._close(now_ns), *self._watch()]
 

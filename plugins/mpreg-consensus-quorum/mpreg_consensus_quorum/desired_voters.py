@@ -128,7 +128,7 @@ class DesiredVoters:
         kept = sorted({*kept}.difference(self._dead(now_ns)[:spare]))
         target = tuple(sorted(kept + new[: max(0, state.voters_max - len(kept))]))
         if set(target) != ids and len(set(target) - self.gone) < state.voter_set.needed_of(len(target)):
-            target = tuple(sorted(ids))  # these could decide nothing, not even that a voter which left is back
+            target = tuple(sorted(ids))  # the target would lack a quorum, even to readmit a voter that left
         is_last = state.ledger.config.closes or not state.is_closing
         is_same = set(target) == ids and not state.voter_set.forgot & ids and is_last and not state.wants_compaction
         return None if is_same or not target else self.voter_config(target)

@@ -42,10 +42,10 @@ FAST_PATH_KEYS_MAX = 10_000
 """Limit on the keys for which this node remembers that it owns round 0."""
 
 _EPOCH_ROUNDS = 1 << 16
-"""Each configuration begins with this much higher rounds than the one before.
+"""Offset between the rounds of successive configurations.
 
-A state transfer carries no promises. So a new voter could else choose a value in a ballot below one in which an earlier
-voter had accepted another, and the next proposer would prefer that other one.
+A state transfer carries no promises. Without the offset, new voters could choose a value in a lower ballot than one
+that an earlier voter accepted. The next proposer would then prefer the earlier voter's value.
 """
 
 _BACKOFF_SHARE = 16
@@ -194,7 +194,7 @@ class Proposer:
         value = possibly_chosen(campaign.promises, final_refusals, voter_set.ids, voter_set.needed, voter_set.epoch)
         refusers = campaign.refusals.get(value.id, set()) if is_config and value is not None else set()
         if refusers - campaign.promises.keys() - voter_set.forgot:
-            return  # only their promises show that they have not voted for the list since
+            return  # only a promise shows that a refuser has not accepted the configuration since
         value = value or (noop(campaign.key, state.me) if campaign.refusers else campaign.proposal)
         if value is None:
             self._remove(campaign)

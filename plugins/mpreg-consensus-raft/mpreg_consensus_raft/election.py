@@ -35,7 +35,7 @@ class Election:
     # candidate
 
     def on_election_timeout(self, now_ns: int) -> None:
-        """Start a pre-vote, if this node may campaign. If it has lost its state, say so: perhaps no voter can ask."""
+        """Start a pre-vote if this node may campaign. If it lost its state, announce that: no voter may be asking."""
         state = self._state
         state.reset_election_timer(now_ns)
         if state.role != "leader" and state.is_voter and state.cluster is not None:

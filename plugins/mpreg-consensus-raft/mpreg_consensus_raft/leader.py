@@ -266,7 +266,7 @@ class Leader:
             progress.next += len(entries)
 
     def _depends_on(self, leaving: NodeId) -> bool:
-        """True until a majority without a member has responded since it left, each with the log that it lacked."""
+        """True until a majority without the leaving member has responded since it left, and has caught up."""
         state = self._state
         assert state.config is not None
         caught_up = {
@@ -380,7 +380,7 @@ class Leader:
     def _start_read_round(self, now_ns: int) -> None:
         state = self._state
         if self._is_read_round_open or not self._queued_reads or state.log.term_at(state.commit) != state.term:
-            return  # a new leader knows what is committed only when an entry of its own term is
+            return  # a new leader knows the commit index only after it commits an entry of its term
         self._is_read_round_open = True
         self._round += 1
         self._read_round = self._round

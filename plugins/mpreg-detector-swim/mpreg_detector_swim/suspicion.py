@@ -26,7 +26,7 @@ class SuspicionTimeout:
         if longest is None:
             longest = options.suspicion_mult * max(1.0, log10(max(1, members))) * options.probe_interval
         self.longest_ns = ns(longest)
-        # Neither this node nor the suspect can confirm. Where nobody can, silence proves least: no shortening.
+        # Neither this node nor the suspect can confirm. Without other members, the timeout stays at its maximum.
         self.confirmations = max(0, min(options.suspicion_mult - 2, members - 2))
 
     def after(self, confirmations: int) -> int:

@@ -16,7 +16,7 @@ DATAGRAMS_MAX = 4
 """A batch that needs more datagrams goes by stream, because a burst overruns the socket buffer."""
 
 COMPRESS_ABOVE = 2048
-"""Below, compression costs more time than the bytes it saves are worth; a datagram is never compressed."""
+"""Smaller messages are not worth compressing. A datagram is never compressed."""
 
 COMPRESS_LEVEL = 1
 UNPACKED_BYTES_MAX = FRAME_BYTES_MAX
@@ -36,13 +36,13 @@ def text_bytes(text: str) -> int:
 
 
 def carried_bytes(carried: Carried) -> int:
-    """The size of an item on the wire, not less than it is."""
+    """Return an upper bound of an item's size on the wire."""
     item = carried.item
     return _ITEM_OVERHEAD + len(item.payload) + text_bytes(item.key + item.origin)
 
 
 def split(parts: Iterable[Part], size_of: Callable[[Part], int], bytes_max: int) -> list[tuple[list[Part], Lane]]:
-    """Runs of parts, each a message, and the lane for it: datagrams while they are few, else at most `bytes_max` each.
+    """Group parts into messages, each with its lane: a few datagrams, or else stream messages of up to `bytes_max`.
 
     A part that is larger than what a message may hold is alone in it, and goes by stream.
     """
@@ -64,7 +64,7 @@ def split(parts: Iterable[Part], size_of: Callable[[Part], int], bytes_max: int)
 def pack(
     items: Sequence[Carried], bytes_max: int, compress: bool, *, repair: bool = False, more: bool = False
 ) -> Iterator[tuple[News | Packed, Lane]]:
-    """Messages that carry the items in their order, and the lane for each. `more` is said by the last one."""
+    """Pack items into messages, in order, each with its lane. Only the last one carries `more`."""
     runs = split(items, carried_bytes, bytes_max)
     for index, (run, lane) in enumerate(runs):
         news = News(tuple(run), repair, more and index == len(runs) - 1)

@@ -247,7 +247,7 @@ class EpidemicMachine:
                 continue
             id_ = version_id(item.key, item.stamp)
             seen = id_ in self._seen
-            # A kept item that repair brings was lost here after it was seen: it is taken, but not pushed again.
+            # A repaired item that was seen before has since been lost here. Store it, but do not push it again.
             if seen and (id_ in taken or not (news.repair and item.kept)):
                 self._counters.duplicates += 1
             elif not self._replica.is_news(item):
@@ -305,7 +305,7 @@ class EpidemicMachine:
         self._quiet_rounds = min(self._quiet_rounds + 1, QUIET_ROUNDS_MAX)
         if backoff > 1:
             self._lanes.on_quiet()
-        # At rest the ring takes turns with the chosen member: one small datagram a round.
+        # While idle, alternate between the ring successor and a selected member: one small datagram a round.
         targets: list[NodeId | None] = []
         if backoff == 1 or rng.random() < 0.5:
             targets.append(ring_target(self._selection, peers))

@@ -100,7 +100,7 @@ class Peers:
         return ring[(index + step) % len(ring)][1]
 
     def beside_me(self, step: int) -> NodeId:
-        """The member `step` (1 or -1) places on from this node on the ring of all regions' rings in a row."""
+        """Return this node's successor (`step` 1) or predecessor (-1) on the concatenated rings of all regions."""
         ring = self._rings[self.region]
         index = bisect_left(ring, _place(self.me)) + step
         if 0 <= index < len(ring):

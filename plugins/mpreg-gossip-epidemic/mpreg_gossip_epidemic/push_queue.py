@@ -9,7 +9,7 @@ from mpreg_gossip_epidemic.messages import Carried
 ITEMS_MAX = 4096
 BYTES_MAX = 4 * 1024 * 1024
 RESERVED_SHARE = 4
-"""One part in so many of what is sent at once belongs to items that are not urgent, if there are any."""
+"""The reciprocal of the share of each batch that is reserved for items that are not urgent."""
 
 
 class QueuedItem(NamedTuple):

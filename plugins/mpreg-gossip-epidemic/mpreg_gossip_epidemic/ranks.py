@@ -12,7 +12,7 @@ NEAREST_OF = 8
 
 
 class Ranks:
-    """Ids in the order of what it costs to reach them. Equal ones stand in an order of `me`'s own.
+    """Member ids, sorted by cost. Each node breaks ties in a different order.
 
     Otherwise all members of a pool without measurements would choose the same one.
     """
@@ -48,7 +48,7 @@ class Ranks:
         return held and held[0]
 
     def draw(self, rng: Random, excluded: Collection[NodeId]) -> NodeId | None:
-        """A near member, by chance: the least of `NEAREST_OF` uniform ranks, or the next one that is not excluded."""
+        """Draw a near member: the lowest of `NEAREST_OF` uniform ranks, or the next one that is not excluded."""
         order = self._order
         first = int(len(order) * (1.0 - (1.0 - rng.random()) ** (1.0 / NEAREST_OF)))
         for _, _, peer in order[first : first + 1 + len(excluded)]:

@@ -122,9 +122,8 @@ def exchange_target(selection: Selection, peers: Peers, rng: Random) -> NodeId |
 def must_cross(selection: Selection, peers: Peers, fanout: int, sender: NodeId, hops: int) -> bool:
     """True if a node that got an item by push from `sender` has to send it on to other regions.
 
-    The node that begins an item in a region and its next neighbour there both do, so a lost packet does not keep the
-    item from a region. The one that got it from another region does if there are too many regions for the first to
-    reach all.
+    The origin and its ring successor both do, so one lost packet does not keep the item from a region. A receiver in
+    another region does if there are more other regions than `fanout`.
     """
     if not selection.crosses or len(peers.regions) < 2:
         return False
@@ -135,7 +134,7 @@ def must_cross(selection: Selection, peers: Peers, fanout: int, sender: NodeId, 
 
 
 def crossing_targets(peers: Peers, rng: Random, fanout: int) -> tuple[NodeId, ...]:
-    """A live member in each other region; with more than `fanout` of them, in the two beside and in some others."""
+    """Return a live member of each other region, up to `fanout`: the two adjacent regions, then random ones."""
     others = [region for region in peers.regions if region != peers.region]
     if len(others) > fanout:
         beside = dict.fromkeys((peers.region_beside(1), peers.region_beside(-1)))

@@ -80,7 +80,7 @@ class AntiEntropy:
         return [Send((to,), Gossip(tuple(run), True), "stream") for run in runs(chosen, self._message_bytes_max)]
 
     def _stamps(self, branches: Iterable[int], first_leaf: int) -> dict[str, int]:
-        """The versions held below some branches, from a leaf on and round to it, as many as one message may hold."""
+        """Return one message's worth of the stamps in these branches, starting at a leaf and wrapping around."""
         found: dict[str, int] = {}
         room = STAMPS_BYTES_MAX
         for branch in dict.fromkeys(branches):

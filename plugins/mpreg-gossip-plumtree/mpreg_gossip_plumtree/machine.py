@@ -204,7 +204,7 @@ class Plumtree:
                 continue
             id_ = version_id(item.key, item.stamp)
             effects += self._tree.arrived(id_, by_tree=not message.repair)
-            # A kept item that repair brings was lost here after it was seen: it is taken again.
+            # A repaired item that was seen before has since been lost here, so store it again.
             if (id_ in self._recent and not (message.repair and item.kept)) or not self._replica.is_news(item):
                 self._duplicates += 1
                 continue

@@ -11,9 +11,9 @@ BYTES_MAX = 8 * 1024 * 1024
 HOLD_NS = 20 * NS_PER_S
 WINDOW_MS = 8_000
 YOUNG_MS = 1_000
-"""Messages younger than this may still be on their way: they are not compared.
+"""Anti-entropy skips messages younger than this, because they may still be in transit.
 
-Their age is the time that they were born before the newest one, and the time since that one came.
+Age is relative to the birth time of the newest message, plus the time since that one arrived.
 """
 
 _MASK = (1 << 63) - 1

@@ -138,7 +138,7 @@ def _refuse_another_kind(file: str) -> None:
 def _analyze(files: list[str], requested: Requested) -> dict[str, Any]:
     """Return all that the command shows or writes, as plain data. Runs in the sandbox: a recording may be hostile."""
     results: dict[str, Any] = {"found": [], "moments": [], "copies": []}
-    secret = token_bytes()  # equal values are equal in all of the copies
+    secret = token_bytes()  # equal values get the same pseudonym in all copies
     for file in files:
         recording = _read(file)
         if not recording.head.is_replayable:

@@ -135,7 +135,7 @@ class NodeProxy:
             if is_part(kind):
                 setattr(self, name, PartProxy(log, part, f"{name}/"))
         self.itself, self.state = core, StateProxy(log, core.state, on_end)
-        self.state.__dict__["core_errors"] = core.state.core_errors  # whoever shows events looks there each time
+        self.state.__dict__["core_errors"] = core.state.core_errors  # event consumers read it on every poll
         self.state.__dict__["emit"] = _emit(log, core.state.emit)
         self.requests: Any = self.requests
         self.requests.__dict__["ask"] = _request(log, core.requests.ask)

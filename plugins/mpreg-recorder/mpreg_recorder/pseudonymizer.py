@@ -37,10 +37,10 @@ MARK, ASCII = 0, 0x80
 TRIES = 50
 
 ZEROS = re.compile(r"-?0\.0*(?=[1-9])")
-"""These stay in a small number. With other digits in their place, it could have more than a float holds."""
+"""The leading zeros of a small number are kept. Other digits there could exceed the precision of a float."""
 
 HASH = 1 << 48
-"""A number from here on is a hash over values, if it is beside the items of a gossip message."""
+"""A number this large beside the items of a gossip message is treated as a hash of values."""
 
 VALUES = ("value", "conflicts", "version")
 """The fields of objects that have values of programs, or a hash over such a value."""

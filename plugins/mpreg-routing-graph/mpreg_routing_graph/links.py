@@ -16,13 +16,13 @@ from mpreg_core.toolbox import round_trip_ns
 from mpreg_routing_graph.messages import COST_US_MAX
 
 HOP_COST_US = 500
-"""The work of passing a request on, on top of the round trip. It also keeps short links from looking different."""
+"""The cost of forwarding, added to the round trip. It also damps relative differences between short links."""
 
-NOISE_US = 1_000  # a link that moved by less has not changed, whatever the share
+NOISE_US = 1_000  # smaller changes of a link's cost are ignored, whatever the hysteresis
 SETTLED_SHARE = 0.25  # the part of the hysteresis, and of the margin, that counts after `settle_time`
-SAMPLES = 8  # of each link, whose median less its floor is its jitter
-JITTER_FACTOR = 4  # samples that are so many times the jitter above the cost are a rise (K in RFC 6298)
-RESAMPLE_NS = 60 * NS_PER_S  # a sample that no other has replaced for so long counts again
+SAMPLES = 8  # kept per link; its jitter is their median minus their minimum
+JITTER_FACTOR = 4  # a rise must exceed this multiple of the jitter (K in RFC 6298)
+RESAMPLE_NS = 60 * NS_PER_S  # an unchanged sample counts as a new one after this time
 LINKS_BYTES_MAX = DATAGRAM_BYTES_MAX - 64 - 96  # less the envelope, and the message's other fields
 LINK_BYTES = 8  # beside the neighbour's id: two headers and the cost
 
@@ -40,7 +40,7 @@ class LinkFilter:
         self._settle_ns = settle_ns
         self._samples = deque([sample], maxlen=SAMPLES)
         self._sampled_ns = self._changed_ns = now_ns
-        self._since_change = 1  # how many of the samples the cost has stood for
+        self._since_change = 1  # samples since the cost last changed
         self.cost = sample
 
     def add(self, now_ns: int, sample: int) -> None:

@@ -195,8 +195,8 @@ class GraphRouter:
     def _ranked(self, ways: Ways, policy: Policy, margin: float) -> list[tuple[NodeId, ...]]:
         """The best path for each next hop, best first.
 
-        A distrusted direct link comes last, a last resort after all exits, an unfit exit after the fit ones, then by
-        weight, where the direct link and the announced next hop have the margin as their advantage.
+        Paths sort by these keys, in order: an ejected direct link last, a last resort after all exits, an unfit exit
+        after fit ones, then weight. The direct link and the announced next hop are favoured by the margin.
         """
         members, me = self._view.members, self._view.members.get(self._view.me)
         paths = self._topology.paths(policy)
@@ -278,7 +278,7 @@ class GraphRouter:
         )
 
     def _settled(self, now_ns: int, hops: dict[NodeId, NodeId]) -> dict[NodeId, NodeId]:
-        """The next hops towards hubs, with those in their place that have been a little cheaper for long enough."""
+        """Return the next hops towards hubs, switching to any that has been slightly cheaper for `settle_time`."""
         before, self._cheaper, settled = self._cheaper, {}, dict(hops)
         for hub, hop in hops.items() if self._options.settle_time else ():
             ways = self._destinations.ways(Target(node=hub))
@@ -295,6 +295,6 @@ class GraphRouter:
 
 
 def _is_new(member: Member, before: View) -> bool:
-    """Unknown before, or another process by a known name."""
+    """True if the member is new, or has restarted."""
     known = before.members.get(member.id)
     return known is None or known.started_ms != member.started_ms

@@ -133,7 +133,7 @@ class ShortestPaths:
         return min(tight)[1]
 
     def _repair(self, tail: int, changes: list[tuple[int, float, float]]) -> bool:
-        """Make the distances right after links from `tail` went from an old to a new weight."""
+        """Repair the distances after the weights of links from `tail` have changed."""
         distances = self._distances
         if not changes:
             return False
@@ -159,7 +159,7 @@ class ShortestPaths:
         return True
 
     def _unsupported(self, distances: dict[int, float], weakened: list[int]) -> list[int]:
-        """The members left without any shortest path, nearest first: the next one's support is decided by then."""
+        """Return the members that lost all shortest paths. They are visited nearest first, so after their parents."""
         queue = sorted((distances[index], index) for index in weakened)
         lost: dict[int, None] = {}
         while queue:
@@ -179,7 +179,7 @@ class ShortestPaths:
 
 
 def _spread(graph: "rx.PyDiGraph[NodeId, float]", distances: dict[int, float], queue: list[tuple[float, int]]) -> None:
-    """Dijkstra from the offers in `queue`, as far as they improve."""
+    """Run Dijkstra's algorithm from the tentative distances in `queue`, while they improve."""
     queue.sort()
     while queue:
         reached, index = heappop(queue)

@@ -225,7 +225,7 @@ class NatsTransport:
         self._counts["frames_out"] += len(frames)
 
     async def _send(self, to: Endpoint, peer: Peer, kind: str, piece: bytes) -> None:
-        """Send one message. Wait for the peer if it has not confirmed much, or nothing yet."""
+        """Send one message. Wait for an ack if it is the first, or if the window is full."""
         client = self._link.client if self._link is not None else None
         if client is None:
             failure = self._link.failure if self._link is not None else "the transport does not serve yet"
@@ -261,7 +261,7 @@ class NatsTransport:
         return client.max_payload if client is not None else FRAME_BYTES_MAX
 
     def _publish(self, subject: str, payload: bytes, reply: str) -> bool:
-        """Publish without waiting, or give False. nats-py waits only if much is pending, so one step is all."""
+        """Publish without waiting, or return False. nats-py suspends only on a full buffer, so one step suffices."""
         client = self._link.client if self._link is not None else None
         if client is None or client.pending_data_size + len(payload) > PENDING_BYTES_MAX:
             return False

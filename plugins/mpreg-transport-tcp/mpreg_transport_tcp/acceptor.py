@@ -8,7 +8,7 @@ import anyio
 
 from mpreg_core.sockets import Readiness, SockAddr, not_inherited
 
-ACCEPTS_PER_TURN_MAX = 8  # then the connections that there are have their turn
+ACCEPTS_PER_TURN_MAX = 8  # then open connections get a turn
 RETRY_S = 0.1  # after an accept that failed, mostly for want of file descriptors
 
 

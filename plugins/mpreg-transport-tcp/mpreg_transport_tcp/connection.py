@@ -87,7 +87,7 @@ class Connection:
 
     @property
     def active_at(self) -> float:
-        """When it was last seen to have carried anything."""
+        """The time of its last observed activity."""
         return self._watch.active_at
 
     def tune(self, options: TcpOptions) -> None:
@@ -116,10 +116,10 @@ class Connection:
                 self.end()
                 raise
         counts["frames_out"] += len(frames)
-        await checkpoint()  # a socket that always has room must not let its writer keep the others waiting
+        await checkpoint()  # yield, or a writer whose socket never blocks would starve other tasks
 
     def write_now(self, frames: Sequence[bytes]) -> bool:
-        """Write frames if that needs no waiting. False: nothing was taken; what did not fit is `rest`."""
+        """Write frames without waiting, and keep unsent bytes in `rest`. Return False if no frame was accepted."""
         if self.rest or not self.open or self._write_lock.locked():
             return False
         data = one_batch(frames)
@@ -130,7 +130,7 @@ class Connection:
         except BlockingIOError:
             return False
         except (ssl.SSLWantWriteError, ssl.SSLWantReadError):
-            sent = 0  # what was handed to TLS once it has to get again
+            sent = 0  # OpenSSL requires a retry with the same bytes, so keep them all in `rest`
         except OSError as error:
             self._reports.evidence(self.to or self.remote, evidence_of(error))
             self.end()
@@ -153,7 +153,7 @@ class Connection:
             self.rest = b""
 
     async def read(self) -> None:
-        """Hand frames on until either side ends the connection, which is closed then."""
+        """Pass received frames to the sink until either side ends the connection, then close it."""
         try:
             await self._readiness.run()
             while self._rest_s:
@@ -166,11 +166,11 @@ class Connection:
                 self._reports.dropped(self.plane, "truncated", self.remote)
         finally:
             self._reports.partial_frames.hold(self, self.remote.host, 0)
-            self._framer = Framer()  # half a frame would stay in memory until Python looks for garbage
+            self._framer = Framer()  # free a partial frame now, not at the next garbage collection
             self.end()
 
     def _receive(self) -> bool:
-        """Take in what came; True if that was the end."""
+        """Read the available bytes. Return True if the connection has ended."""
         reports, framer = self._reports, self._framer
         try:
             chunk = receive(self._socket, framer.read_bytes)
@@ -212,7 +212,7 @@ class Connection:
             self.end()
 
     def identify_again(self, tls: Tls) -> None:
-        """End it if the certificate of the other end counts no more: it or its authority was revoked."""
+        """Close the connection if the peer's certificate or its CA was revoked."""
         if not isinstance(self._socket, ssl.SSLSocket) or self._socket.fileno() < 0:  # it is plain, or has just ended
             return
         try:

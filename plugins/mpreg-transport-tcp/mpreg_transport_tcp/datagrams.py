@@ -24,7 +24,7 @@ REST_S = 0.02  # pause between two turns in a flood: larger batches cost less pe
 ERRORS_PER_TURN_MAX = 64
 ADDRESSES_MAX = 20_000
 NAME_TTL_S = 60.0
-NAME_RETRY_S = 5.0  # a name that did not resolve is not asked for again sooner
+NAME_RETRY_S = 5.0  # negative cache time of a name that did not resolve
 RESOLUTIONS_MAX = 64  # names being resolved at once
 WAITING_FRAMES_MAX = 4  # for each of them
 
@@ -56,7 +56,7 @@ class DatagramPort:
         self._resolved: dict[Endpoint, Resolved] = {}
         self._named: dict[SockAddr, Endpoint] = {}  # as the caller named it, for evidence
         self._waiting: dict[Endpoint, list[bytes]] = {}  # endpoint being resolved -> frames to send then
-        self._has_errors = False  # a cast or a turn has met one: more may wait in the socket's queue of errors
+        self._has_errors = False  # a send or a read failed, so the socket's error queue may have entries
         self._flood = FloodDetector(anyio.current_time)
 
     def cast(self, to: Endpoint, frame: bytes) -> None:
@@ -79,8 +79,8 @@ class DatagramPort:
             try:
                 self._socket.sendto(frame, address)
             except ConnectionRefusedError:
-                # Said of an earlier datagram, perhaps to someone else. The receiving side reports it: a cast may be
-                # part of what the sink is doing, so it must not call it.
+                # This ICMP error is about an earlier datagram, perhaps to another peer. The reader reports it,
+                # because the sink may be the caller here, and is not re-entrant.
                 self._has_errors = True
                 self._socket.sendto(frame, address)
         except BlockingIOError:
@@ -117,7 +117,7 @@ class DatagramPort:
             del self._named[resolved.address]
 
     def _await_name(self, to: Endpoint, frame: bytes, stale: Resolved | None) -> Resolved | None:
-        """Have a name resolved. Meanwhile an old address serves on; without one a few frames wait."""
+        """Start resolving a name. Meanwhile use its expired address, or queue a few frames if it has none."""
         if to not in self._waiting and len(self._waiting) < RESOLUTIONS_MAX:
             self._waiting[to] = []
             self._spawn(self, to)
@@ -163,13 +163,13 @@ class DatagramPort:
             self._readiness = Readiness(self._socket, self._receive)
 
     def _receive(self) -> bool:
-        """Take in what is there, to a bound; True if the next turn had better wait for more."""
+        """Read a bounded batch of datagrams. Return True if the reader should pause to let more accumulate."""
         receive = self._socket.recvfrom
         came: list[tuple[bytes, SockAddr]] = []
         most = FLOOD_PER_TURN_MAX if self._flood.is_there else DATAGRAMS_PER_TURN_MAX
         try:
             while len(came) < most:
-                came.append(receive(DATAGRAM_BYTES_MAX + 1))  # one more than allowed shows what is too big
+                came.append(receive(DATAGRAM_BYTES_MAX + 1))  # the extra byte reveals an oversized datagram
         except BlockingIOError:
             pass
         except OSError:
@@ -185,7 +185,7 @@ class DatagramPort:
         return self._flood.is_there
 
     def _screened(self, came: Sequence[tuple[bytes, SockAddr]]) -> Sequence[tuple[bytes, SockAddr]]:
-        """Those that are not forged. Of the others, the last sender is named: it may be false, too."""
+        """Drop forged datagrams, and return the rest. The report names the last source, which may be spoofed."""
         kept = self._reports.screen(self._plane, came)
         if forged := len(came) - len(kept):
             self._reports.dropped(self._plane, "forged", endpoint_of(came[-1][1]), forged)

@@ -51,16 +51,16 @@ class ReconnectDelays:
 
 
 class EvidenceLimiter:
-    """Lets each kind of evidence of an endpoint pass once a second.
+    """Rate limit on evidence: once a second for each endpoint and kind.
 
-    The kinds count apart: a `reset` must not hide the `refused` that follows it and says more.
+    Kinds count separately, so that a `reset` does not hide the more conclusive `refused` that follows it.
     """
 
     def __init__(self) -> None:
         self._passed_at: dict[tuple[Endpoint, Trouble], float] = {}  # oldest first
 
     def passes(self, peer: Endpoint, evidence: Trouble, now: float) -> bool:
-        """True if it is to be reported. With the table full of younger entries it is not."""
+        """True if the evidence is to be reported. False also if the table is full of unexpired entries."""
         key = (peer, evidence)
         passed_at = self._passed_at.get(key)
         if passed_at is not None and now - passed_at < EVIDENCE_PERIOD_S:

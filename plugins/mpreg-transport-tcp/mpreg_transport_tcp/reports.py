@@ -38,7 +38,7 @@ class Reports:
         self._sink.on_frames(plane, source, frames, lane, identity)
 
     def closed(self, source: Endpoint, plane: Plane) -> None:
-        """A connection is gone that a peer had opened."""
+        """Report that an inbound connection has closed."""
         self._sink.on_closed(source, plane)
 
     def dropped(self, plane: Plane, reason: str, source: Endpoint, count: int = 1, detail: str = "") -> None:
@@ -47,7 +47,7 @@ class Reports:
         self._sink.on_dropped(plane, reason, source, count, detail)
 
     def failed(self, plane: Plane, peer: Endpoint, error: Exception) -> None:
-        """A connection ended with an error: this may say something of the peer, or of a certificate."""
+        """Report a connection's error as evidence about the peer, or as a rejected certificate."""
         self.evidence(peer, evidence_of(error))
         if trouble := certificate_trouble(error):
             self.dropped(plane, "certificate", peer, detail=trouble)

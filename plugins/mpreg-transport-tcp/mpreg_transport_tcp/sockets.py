@@ -49,7 +49,7 @@ async def bind_all(listen: Mapping[Plane, Endpoint], *, dual_stack: bool = False
     try:
         for plane, endpoint in listen.items():
             try:
-                if not 0 <= endpoint.port < 65_536:  # getaddrinfo would take the rest of a division
+                if not 0 <= endpoint.port < 65_536:  # getaddrinfo would wrap it modulo 65,536
                     raise ValueError(f"expected a port of 0 to 65535, got {endpoint.port}")
                 if dual_stack and endpoint.host == "0.0.0.0":
                     port = bind_pair(socket.AF_INET6, ("::", endpoint.port))
@@ -128,7 +128,7 @@ def tune(connected: socket.socket, options: TcpOptions) -> None:
         for name, value in (("TCP_KEEPIDLE", every_s), ("TCP_KEEPINTVL", every_s), ("TCP_KEEPCNT", 2)):
             if hasattr(socket, name):
                 connected.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
-    if hasattr(socket, "TCP_USER_TIMEOUT"):  # RFC 5482: bytes that nobody takes in for this long end the connection
+    if hasattr(socket, "TCP_USER_TIMEOUT"):  # RFC 5482: close the connection if data stays unacknowledged for this long
         milliseconds = max(1, round(options.connection_timeout * 1000))
         connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, milliseconds)
 

@@ -41,7 +41,7 @@ from mpreg_transport_tcp.sockets import CONNECTIONS_MAX, PlanePort, bind_all, ha
 
 FLUSH_S = 0.5
 IDLE_OUTBOUND_S = 300.0
-IDLE_INBOUND_S = 600.0  # longer, so that of two ends the one that opened a connection is the one to end it
+IDLE_INBOUND_S = 600.0  # longer, so that the dialing side closes an idle connection first
 CHECK_PERIOD_S_MAX = 5.0
 SAME_SOURCE = "same_source"
 """Why a connection is refused if another one has the same remote end. They came to two addresses of this machine, and
@@ -171,7 +171,7 @@ class TcpTransport:
         self._backoff.succeeded(to)
         outbound = [connection for connection in self._connections if connection.to is not None]
         if len(outbound) >= self._slots:
-            # The one unused for longest makes room.
+            # Evict the least recently used connection.
             min(outbound, key=lambda connection: (connection.writing, connection.active_at)).end()
         try:
             self._serving(to)
@@ -331,6 +331,6 @@ class TcpTransport:
         await stopped.wait()
 
     def stats(self) -> Mapping[str, int]:
-        """See `mpreg_core.Transport`. Counters since the start; `connections_open` and `partial_bytes` are of now."""
+        """See `mpreg_core.Transport`. `connections_open` and `partial_bytes` are gauges; the rest are counters."""
         half = self._reports.partial_frames.bytes if self._reports is not None else 0
         return {**self._counts, "connections_open": len(self._connections), "partial_bytes": half}

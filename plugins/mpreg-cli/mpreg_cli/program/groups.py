@@ -45,7 +45,7 @@ class Group(TyperGroup):
         return list(self.commands)
 
     def _complete(self, ctx: "Context", *, imports_all: bool = False) -> None:
-        """Add what plugins bring to this group. A command of its own wins. A group that nobody has is made."""
+        """Add the plugins' commands, and create missing groups. A built-in command wins a name clash."""
         if self._is_complete and not imports_all:
             return
         from mpreg_cli.program.plugin_commands import plugin_commands

@@ -26,7 +26,7 @@ _COLOURS = {logging.WARNING: "33", logging.ERROR: "31", logging.CRITICAL: "1;31"
 _DIM = "2"
 
 _SAID = frozenset(("event", "node", "pool", "check", "service"))
-"""If a line tells an event of mpreg, its sentence says all this, so people at a terminal do not need the fields."""
+"""Fields that an event's message already states. Terminal output omits them."""
 
 SAME_MAX = 5
 SAME_S = 60.0
@@ -101,7 +101,7 @@ class JsonFormatter(logging.Formatter):
         self._node = node
 
     def format(self, record: logging.LogRecord) -> str:
-        """Encode a record. An extra field that is called like one of ours gives way; what JSON lacks is its text."""
+        """Encode a record. Standard fields override extra ones, and values that JSON lacks become strings."""
         moment = datetime.fromtimestamp(record.created, UTC)
         line: dict[str, object] = {
             "ts": moment.isoformat(timespec="milliseconds").replace("+00:00", "Z"),

@@ -45,7 +45,7 @@ class Placed(Protocol):
 
 
 class Picture:
-    """Gets what was seen, in order of time."""
+    """Collects the observations of a run, in order of time."""
 
     def __init__(self) -> None:
         self._states: dict[NodeId, State] = {}
@@ -70,11 +70,11 @@ class Picture:
             self._findings.append((now_s, found))
 
     def hear(self, at_s: float, node: NodeId, pool: str, event: dict[str, Any]) -> None:
-        """A node saw something. `event` is what `told` made of it."""
+        """Record an event of a node. `event` is a result of `told`."""
         self._events.append({"at": max(0.0, at_s), "node": node, "pool": pool, "event": event})
 
     def told(self, occurrence: Occurrence, unsaid: Sequence[str] = ("joined", "updated")) -> dict[str, Any] | None:
-        """An event as the dashboard has it, or None if it does not show that. `unsaid` changes of members are none."""
+        """Convert an event for the dashboard. None if it is not shown, or is a member change in `unsaid`."""
         event = occurrence.event
         if not isinstance(event, TOLD) or len(self._events) >= EVENTS_MAX:
             return None

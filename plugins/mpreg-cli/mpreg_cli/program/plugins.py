@@ -148,7 +148,7 @@ def look(file: str | None, specs: tuple[str, ...], sets: tuple[str, ...]) -> Ins
 
 
 def _find(plugins: "Plugins", name: str) -> "list[tuple[Loaded, Any]]":
-    """All that is called so. If there is nothing, all that a plugin or distribution of this name provides."""
+    """Return the specs with this name, or else all that a plugin or distribution of this name provides."""
     from mpreg_core import ServiceSpec, did_you_mean
     from mpreg_node import FeatureSpec
 
@@ -179,7 +179,7 @@ def _names(found: "Found") -> tuple[str, str]:
 
 
 def _sheet(spec: Any, found: "Found", places: Places | None) -> dict[str, Any]:
-    """The JSON Schema of the options, and beside its own words what they belong to."""
+    """Return the JSON Schema of the options, with extra keys that identify their owner."""
     from mpreg_cli.program.option_docs import schema
     from mpreg_core import ServiceSpec
 

@@ -80,7 +80,7 @@ def run(
     from mpreg_node.plugins.discovery import load_plugins
 
     check_backend(backend)
-    gc.disable()  # until the node is ready: modules that are imported are no garbage
+    gc.disable()  # until the node is ready: imports create little garbage
     try:
         raise_file_limit()
         read = partial(load_config, file, sets=sets, overrides=overrides)
@@ -172,7 +172,7 @@ async def _main(
                             if sys.stderr.isatty() or not has_terminal:
                                 tasks.start_soon(reload)
                                 continue
-                            # what is still written has to go somewhere, or the exit code is 120
+                            # later output needs a valid descriptor, or Python exits with 120
                             os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stderr.fileno())
                         _on_signal(_at_once)
                         log.info("got %s: draining", signal.Signals(number).name, extra={"event": "Signalled"})

@@ -26,9 +26,9 @@ def reloading() -> None:
 
 
 async def live(env: Mapping[str, str] = os.environ) -> None:
-    """Say that the process lives, three times in the time after which systemd would take it for dead.
+    """Feed the watchdog three times in each of its timeouts.
 
-    The event loop says it. So a node that hangs is started again.
+    This runs in the event loop, so systemd restarts a node that hangs.
     """
     import anyio
 

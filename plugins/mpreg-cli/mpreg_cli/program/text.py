@@ -1,4 +1,4 @@
-"""Texts as people read them: plain tables, and nothing that could steer a terminal."""
+"""Text for terminals: plain tables, with control characters escaped."""
 
 import json
 import re
@@ -9,12 +9,12 @@ from shutil import get_terminal_size
 from textwrap import wrap
 from typing import Any
 
-# Names and values come from the network. Control characters, directions and half characters are shown, not obeyed.
+# Names and values come from the network. Control characters, bidi controls and lone surrogates are escaped.
 _STEERING = re.compile("[\x00-\x1f\x7f-\x9f\u200e\u200f\u2028-\u202e\u2066-\u2069\ud800-\udfff]")
 
 
 def clean(text: str) -> str:
-    """The text with its steering characters spelled out."""
+    """Return the text with its control characters escaped."""
     return _STEERING.sub(_spelled, text)
 
 
@@ -24,7 +24,7 @@ def _spelled(match: re.Match[str]) -> str:
 
 
 def to_json(value: Any, *, indent: int | None = None) -> str:
-    """JSON, in which steering characters are escaped."""
+    """Return JSON with its control characters escaped."""
     text = json.dumps(value, indent=indent, ensure_ascii=False)
     steering = "[\x7f-\x9f\u200e\u200f\u2028-\u202e\u2066-\u2069\ud800-\udfff]"
     return re.sub(steering, lambda match: f"\\u{ord(match[0]):04x}", text)

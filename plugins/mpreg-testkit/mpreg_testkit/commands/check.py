@@ -89,7 +89,7 @@ def _checked(name: str, spec: "AnySpec | MergePolicySpec", options: dict[str, An
 
 
 def _run(command: Sequence[str], limit_s: float) -> "subprocess.CompletedProcess[str]":
-    """Run a command. If this program is told to end, or the time is up, the command ends with all that it started."""
+    """Run a command. On a signal or a timeout, kill it and its children."""
     told = [(number, signal.signal(number, _exit)) for number in (signal.SIGTERM, signal.SIGHUP)]
     try:
         with subprocess.Popen(
@@ -107,7 +107,7 @@ def _run(command: Sequence[str], limit_s: float) -> "subprocess.CompletedProcess
 
 
 def _exit(number: int, frame: object) -> NoReturn:
-    """End as after a signal, but by an exception: what waits can clean up."""
+    """Turn a signal into an exception, so that cleanup code runs."""
     raise SystemExit(128 + number)
 
 
@@ -126,7 +126,7 @@ def _family(spec: "AnySpec | MergePolicySpec") -> "Family | Literal['merge_polic
 
 
 def _play(asked: str) -> None:
-    """In the process of its own: play, and print the report as JSON."""
+    """In the subprocess: run the checks, and print the report as JSON."""
     import resource
 
     from mpreg_testkit import check_strategy

@@ -121,7 +121,7 @@ def command(
 
 
 class Wanted(NamedTuple):
-    """A run that was asked for: what tells it from the others, and what it is made of.
+    """One requested run: its label and its plan.
 
     `latency_options` are the words of the command that name its matrix.
     """
@@ -228,7 +228,7 @@ def replay(run: Wanted, config: str | None, faults: "Schedule") -> str:
 
 
 def _explain(name: str, outcome: "Outcome", run: Wanted, config: str | None) -> None:
-    """Say what was broken, and by how few faults."""
+    """Report the violated invariants, and the minimal faults that reproduce them."""
     from mpreg_testkit.sim.shrink import shrunk
 
     if outcome.held:

@@ -1,1 +1,1 @@
-"""The conformance kit: whether a strategy keeps the contract, found out without a cluster."""
+"""The conformance kit: checks that a strategy keeps its contract, without a deployment."""

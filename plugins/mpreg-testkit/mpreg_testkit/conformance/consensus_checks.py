@@ -12,7 +12,7 @@ from mpreg_testkit.sim.outsides import OUTSIDE
 NODES = 5
 TIMEOUT_S = 5.0
 SLACK_S = 1.0
-"""An engine may say so much later than a proposal's time-out how the proposal ended."""
+"""Grace period after a proposal's timeout, within which the engine must report its outcome."""
 
 
 def proposals_are_decided(subject: Subject) -> None:
@@ -82,7 +82,7 @@ def a_minority_decides_nothing(subject: Subject) -> None:
             raise NotConformingError(f"an answer {SLACK_S:g} s after the timeout", "none", seed)
         _not_committed(pool, few[0], lonely)
         _committed(pool, most[1], served)
-        pool.world.run(60)  # long enough for the few to have failed the others
+        pool.world.run(60)  # long enough for the minority to declare the others failed
         again = pool.propose(few[0], "few", 3)
         pool.world.run(TIMEOUT_S + SLACK_S)
         _not_committed(pool, few[0], again)
@@ -227,7 +227,7 @@ def _seeds(subject: Subject) -> Sequence[int]:
 
 
 def _keep(pool: Pool) -> None:
-    """Crashes forget a node's events: take what it saw over to the pool first."""
+    """A crash discards a node's events, so copy them to the pool first."""
     for node in pool.ids:
         _history(pool).setdefault(node, []).extend(
             each.event for each in pool.world.nodes[node].events if isinstance(each.event, Decided)
@@ -249,7 +249,7 @@ def _decisions(pool: Pool) -> Iterator[tuple[NodeId, Decided]]:
 
 
 def _ends(pool: Pool, proposal: str) -> dict[NodeId, list[Decided]]:
-    """What each member said of one proposal, in order."""
+    """Return the outcomes that each member reported for a proposal, in order."""
     _keep(pool)
     return {node: [event for event in events if event.proposal == proposal] for node, events in _history(pool).items()}
 
@@ -268,7 +268,7 @@ def _agree(pool: Pool) -> None:
 
 
 def _committed(pool: Pool, at: NodeId, token: int) -> Decided:
-    """Wait for the end of a proposal, which must be that."""
+    """Wait for the outcome of a proposal, and require a commit."""
     pool.world.run_until(lambda: pool.outcome(at, token) is not None, TIMEOUT_S + SLACK_S)
     outcome = pool.outcome(at, token)
     if not isinstance(outcome, Decided) or outcome.status != "committed":

@@ -1,4 +1,4 @@
-"""Failure detectors: who died is found, who lives is left alone (completeness and accuracy, Chandra and Toueg 1996)."""
+"""Checks of failure detectors: completeness and accuracy (Chandra and Toueg 1996)."""
 
 from mpreg_core import MemberChanged, NodeId, RoundTrip
 from mpreg_node.features.node_core import NodeCore
@@ -101,7 +101,7 @@ def a_pause_convicts_nobody(subject: Subject) -> None:
         pool = subject.pool(NODES, seed)
         pool.world.run(5)
         pool.world.pause("n01")
-        pool.world.network.partition(("n01",))  # or what waited in its sockets would speak for the others at once
+        pool.world.network.partition(("n01",))  # otherwise buffered frames would prove the others alive at once
         pool.world.run(PAUSE_S)
         seen = len(pool.world.nodes["n01"].events)
         pool.world.network.heal()
@@ -138,7 +138,7 @@ def the_dead_come_back(subject: Subject) -> None:
 
 
 def _expect_peace(pool: Pool, for_s: float, when: str) -> None:
-    """Nobody is failed for so long, after a while in which old news may still travel."""
+    """Let stale gossip settle, then require that no member is declared failed."""
     pool.world.run(SETTLE_S)
     before = _failures(pool)
     pool.world.run(for_s)
@@ -153,6 +153,6 @@ def _failures(pool: Pool) -> int:
 
 
 def _failed(pool: Pool) -> list[NodeId]:
-    """Who was failed at whom while it ran."""
+    """Return the members that were declared failed."""
     failed = [event.member.id for _, event in pool.events(MemberChanged) if event.change == "failed"]
     return sorted(set(failed))

@@ -16,8 +16,8 @@ from mpreg_node.kernel.migration import StrategyMigration
 from mpreg_node.kernel.pool_stack import PoolStack
 
 CHANGE = "change"
-"""The old engine has decided this key, or it is not the pool's engine: a member that lost its memory may have founded
-one of its own, before it met the others. It will give that one up."""
+"""Marker key that the pool's old engine has decided. An engine without it was bootstrapped separately by a member that
+lost its state, and will be discarded."""
 
 
 def is_of_pool(decided: Sequence[Decided]) -> bool:
@@ -40,7 +40,7 @@ class DecisionHistory:
         self.complaints: list[str] = []
 
     def part(self, part: StrategyBinding) -> StrategyBinding:
-        """The part, with machines that are listened to."""
+        """Wrap a part, so that the events of its machines are recorded."""
         return replace(part, create=lambda context: _ObservedMachine(part.create(context), self, context.me.id))
 
     def on_committed(self, node: NodeId, event: Decided) -> None:
@@ -114,7 +114,7 @@ class Change(Feature):
         stack.consensus.call("on_close")
 
     def on_end(self, stack: PoolStack, closed: Closed) -> None:
-        """The engine has ended here: have the next one."""
+        """Start the next engine, because the old one has closed on this member."""
         decided = stack.consensus.machine.decided()
         if stack.consensus.follows is None and is_of_pool(decided):
             self._beside.succeed(stack, self._following, closed, decided)

@@ -27,13 +27,13 @@ _BYTES = (b"", b"\x00", b"\xff" * 64, b"{}", b"\x00" * 8192)
 def hostile_messages(
     kinds: Sequence[type[Struct]], known: Sequence[NodeId], seed: int
 ) -> Iterator[tuple[NodeId, Struct]]:
-    """Messages that decode, with the values that hurt, from members, strangers and the node itself."""
+    """Generate decodable messages with extreme values, from members, strangers and the node itself."""
     rng = Random(f"hostile/{seed}")
     for kind in kinds:
         info = inspect.type_info(kind)
         for _ in range(PER_MESSAGE):
             try:
-                # through the wire's own rules: what they refuse never comes to a machine
+                # decode it as a node does: a machine never gets an invalid message
                 sender = rng.choice((*known, f"s{rng.randrange(10**9)}", f"s{rng.randrange(10**9)}"))
                 yield sender, msgspec.convert(_value(info, rng, 0), kind, from_attributes=True)
             except (msgspec.ValidationError, ValueError, OverflowError):
@@ -77,7 +77,7 @@ def _value(kind: inspect.Type, rng: Random, depth: int) -> Any:
 
 
 def _news(rng: Random, values: list[Any]) -> list[Any]:
-    """An item's values as those of a message that `Replica.is_news` believes: anybody can make the right stamp."""
+    """Give an item a valid stamp, so that `Replica.is_news` accepts it. Any sender can compute one."""
     key, payload = f"e/{rng.randrange(MESSAGES)}", rng.choice(_BYTES)
     _, _, _, origin, born_ms, priority, _ = values
     return [key, make_stamp(payload, key), payload, origin, born_ms, priority, False]

@@ -18,7 +18,7 @@ NODES = 5
 LOOK_S = 0.05
 CHANGED_S = 60.0
 AGAIN_NS = ns(1.0)
-"""An engine that has not ended is told again."""
+"""Interval at which `on_close` is repeated until the engine has closed."""
 
 
 def an_engine_hands_over(subject: Subject) -> None:
@@ -56,7 +56,7 @@ class EngineChangeRun:
 
 
 def trouble(pool: Pool, rng: Random) -> None:
-    """By chance, something happens to a member or two at any moment of the change."""
+    """Inject a random fault into one or two members, at any moment of the change."""
     world = pool.world
     for _ in range(rng.choice((0, 1, 1, 2))):
         victim, begin_s, for_s = rng.choice(pool.ids), rng.uniform(0, 1.5), rng.uniform(0.05, 3)

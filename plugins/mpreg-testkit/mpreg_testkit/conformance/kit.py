@@ -1,4 +1,4 @@
-"""The table of checks, and playing them."""
+"""The table of checks, and their runner."""
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass

@@ -203,7 +203,7 @@ def _try_option(subject: Subject, name: str, value: Any) -> None:
     try:
         Subject(subject.spec, chosen).pool(3, 1).world.run(3)
     except NotConformingError:
-        return  # it works, if to no purpose: the operator's choice
+        return  # the value is useless but valid, which is the operator's choice
     except Exception as error:
         raise NotConformingError(f"{name}={value!r} to work or to be refused", f"{error!r:.200}") from error
 
@@ -233,7 +233,7 @@ def churn(subject: Subject) -> None:
     if grown[-1] > grown[0] * 1.5 + GROWTH_BYTES:
         raise NotConformingError("no trace of members that left", f"the machine grows: {grown} bytes after each wave")
     pool.world.run(FORGET_S)
-    items = pool.world.nodes[HUB].core.state.stacks[POOL].items  # core's: it keeps there who left
+    items = pool.world.nodes[HUB].core.state.stacks[POOL].items  # the core remembers departed members here
     named = {found for found in held_by(machine, but=(items,)) if isinstance(found, str)} & gone
     if named and (subject.family != "consensus" or named == gone):  # a log may name some until it is cut
         what = f"{len(named)} of {len(gone)} ids, such as {min(named)!r}, {FORGET_S:.0f} s after the last one left"

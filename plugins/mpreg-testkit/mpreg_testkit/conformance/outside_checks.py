@@ -1,4 +1,4 @@
-"""Engines that ask something outside: what they make of its answers, and of its silence."""
+"""Checks of engines that use an external system: duplicate, hostile and missing responses."""
 
 from collections.abc import Sequence
 from dataclasses import replace
@@ -16,18 +16,18 @@ from mpreg_testkit.conformance.watch import Watch
 from mpreg_testkit.sim.outsides import OUTSIDE
 
 STALE = 3
-"""So many earlier answers come again with each new one."""
+"""Old responses that are replayed with each new one."""
 
 SILENCE_S = 60.0
 BACK_S = 10.0
-"""So soon after the silence, proposals are committed again."""
+"""Time after an outage within which proposals must commit again."""
 
 HOSTILE_ROUNDS = 3
 GROWTH_BYTES = 12 * 1024
 
 
 class Repeating(Outside):
-    """Has the real answers, and gives earlier ones again."""
+    """Wraps the model of an external system, and replays its earlier responses."""
 
     def __init__(self, real: Outside, seed: int) -> None:
         self._real = real
@@ -35,7 +35,7 @@ class Repeating(Outside):
         self.told: dict[NodeId, list[Struct]] = {}
 
     def on_ask(self, now_ns: int, sender: NodeId, question: Struct) -> Sequence[tuple[NodeId, Struct]]:
-        """Some of what the sender was ever told comes before the new answers, and some after."""
+        """Return the new responses, with some of the sender's earlier ones before and after them."""
         told = self.told.setdefault(sender, [])
         stale = [(sender, self._rng.choice(told)) for _ in range(2 * STALE) if told]
         new = self._real.on_ask(now_ns, sender, question)
@@ -45,7 +45,7 @@ class Repeating(Outside):
 
 
 def _pool(subject: Subject, seed: int, watch: Watch | None = None) -> tuple[Pool, Repeating]:
-    """A pool whose outside repeats itself."""
+    """Return a pool whose external system replays responses."""
     spec: Any = subject.spec
     if getattr(spec, "outside", None) is None:
         raise NotApplicableError("it uses no external system")

@@ -44,7 +44,7 @@ def hops_make_sense(subject: Subject) -> None:
 
 
 def _try(machine: Router[Any], view: View, target: Target, policy: Policy, seed: int) -> None:
-    """Avoid each way that it gives until it refuses: it must come to an end, and name nobody twice."""
+    """Exclude each next hop in turn. The router must end with a refusal, and repeat no hop."""
     avoid: set[NodeId] = {view.me}
     for _ in range(len(view.members) + 1):
         route: Route = machine.route(target, frozenset(avoid), policy)
@@ -120,7 +120,7 @@ def _machine(subject: Subject, view: View, seed: int) -> Router[Any]:
 
 
 def _view(rng: Random, size: int) -> View:
-    """A regional pool: a regional hub, local hubs, each with clusters below it."""
+    """A regional pool: a regional hub, local hubs, each with nodes below it."""
     hub = "r"
     ids = [hub, *(f"l{number}" for number in range(1, size))]
     address = Address("host", 1, 2, 3, 4)

@@ -63,7 +63,7 @@ class Beat(Struct, frozen=True, array_like=True, tag=1):
 
 
 class Heartbeats:
-    """Beats once a second; a member silent for eight is failed, one whose host refuses is failed at once."""
+    """Heartbeats once a second. A member fails after eight seconds of silence, or at once if its host refuses."""
 
     silence_ns = 8 * NS_PER_S
 
@@ -132,7 +132,7 @@ class Told(Struct, frozen=True, array_like=True, tag=1):
 
 
 class Rumours:
-    """Tells news to a few at random, and one member once a second all that it holds and what lately passed."""
+    """Pushes new items to a few random members. Each second, sends one member all items and recent messages."""
 
     fanout = 4
 

@@ -157,20 +157,20 @@ class Pool:
         return "unknown"
 
     def everybody_says(self, node: NodeId, status: str) -> bool:
-        """True if all others that run hold that of a node."""
+        """True if all other running nodes see a node with this status."""
         return all(self.status(at, node) == status for at in self.alive() if at != node)
 
     def strangers(self) -> Iterator[tuple[NodeId, NodeId]]:
-        """Each pair of running nodes of which the first does not hold the second for alive."""
+        """Return the pairs of running nodes in which the first does not see the second as alive."""
         running = self.alive()
         return ((at, node) for at in running for node in running if self.status(at, node) != "alive")
 
     def is_whole(self) -> bool:
-        """True if all that run hold all that run for alive."""
+        """True if all running nodes see each other as alive."""
         return next(self.strangers(), None) is None
 
     def failure(self) -> str:
-        """The first error of a strategy, to follow what did not happen; empty if there was none."""
+        """Return the first strategy error as a suffix for a failure message; empty if there was none."""
         for node, event in self.events(StrategyFailed):
             return f", and {event.strategy} failed at {node}: {event.error}"
         return ""
@@ -205,7 +205,7 @@ class Pool:
         return self.world.ask(at, lambda core, answer: core.requests.ask(answer, "mpreg.echo", b"1", ns(3), node=to))
 
     def listen(self) -> None:
-        """Have every node want all messages: what nobody wants does not travel."""
+        """Subscribe every node to all topics, because a message without subscribers is not forwarded."""
         for node in self.alive():
             self.world.command(node, lambda core: core.messages.subscribe("#"))
 
@@ -238,7 +238,7 @@ class Pool:
         return result.decided if isinstance(result, DecisionMade) else result  # type: ignore[return-value]
 
     def expect(self, condition: Callable[[], bool], within_s: float, what: str) -> float:
-        """Let time pass until it is so; gives the seconds. Raises `NotConformingError` when it does not happen."""
+        """Run until a condition holds, and return the seconds. Raises `NotConformingError` on a timeout."""
         seconds = self.world.run_until(condition, within_s)
         if seconds >= within_s and not condition():
             raise NotConformingError(what, f"it did not happen{self.failure()}", self.seed)

@@ -13,7 +13,7 @@ from mpreg_testkit.conformance.subject import POOL, STAND_INS, Pool, Subject, pa
 
 NODES = 5
 BESIDE_S, LINGER_S = 3.0, 5.0
-"""So long both strategies work before the new one leads, and afterwards."""
+"""Time for which both strategies run before the switch, and again after it."""
 
 
 def a_strategy_hands_over(subject: Subject) -> None:

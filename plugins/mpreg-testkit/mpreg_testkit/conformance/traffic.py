@@ -1,4 +1,4 @@
-"""Members that write, compare and swap, and read while something happens. All of it together must be linearizable."""
+"""A workload of writes, compare-and-swaps and reads under faults. Its history must be linearizable."""
 
 from functools import partial
 from random import Random
@@ -15,7 +15,7 @@ TIMEOUT_S = 3.0
 
 
 class Traffic:
-    """Each member that lives asks for something every `pause_s` on average. `history` has what came of it."""
+    """Each live member starts an operation every `pause_s` on average. `history` records the outcomes."""
 
     def __init__(self, pool: Pool, pause_s: float = 0.25) -> None:
         self._pool = pool

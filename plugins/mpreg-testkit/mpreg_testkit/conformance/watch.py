@@ -1,4 +1,4 @@
-"""A machine under watch: every call is looked at, and what breaks the contract is written down.
+"""A proxy that inspects every call of a machine, and records violations of the contract.
 
 It stands between the node and the machine, so the machine runs as it does anywhere else.
 """
@@ -69,7 +69,7 @@ class Watch:
         return made
 
     def say(self, rule: str, what: str) -> None:
-        """Write a breach down, the first few of each rule."""
+        """Record a violation. Only the first few of each rule are kept."""
         if sum(1 for known, _ in self.breaches if known == rule) < 3:
             self.breaches.append((rule, what))
 
@@ -152,7 +152,7 @@ class Watch:
 
     @contextmanager
     def _guard(self) -> Iterator[None]:
-        """While a machine runs, what lies outside raises."""
+        """Make the forbidden functions raise while a machine runs."""
         if not self.guarded:
             yield
             return
@@ -167,7 +167,7 @@ class Watch:
 
 
 def _refuse(name: str, real: Callable[..., Any], thread: int, *arguments: Any, **more: Any) -> Any:
-    """Refuse what the machine asks for; other threads of the program go on."""
+    """Refuse the machine's calls, and let those of other threads pass."""
     if threading.get_ident() != thread:
         return real(*arguments, **more)
     raise ImpureError(name)

@@ -6,7 +6,7 @@ from mpreg_core import NodeId
 
 
 class RunawayError(AssertionError):
-    """A node does more and more without time passing: its strategy loops through messages or deadlines."""
+    """A node keeps stepping while no time passes: its strategy loops through messages or deadlines."""
 
     @classmethod
     def after(cls, node: NodeId, steps: int, strategies: Iterable[str]) -> "RunawayError":
@@ -16,4 +16,4 @@ class RunawayError(AssertionError):
 
 
 class CoreBugError(AssertionError):
-    """A bug of core came up at a node. A real node goes on after it; a run ends, so that the bug is seen."""
+    """The core raised at a node. A real node would continue, but a simulation stops to expose the bug."""

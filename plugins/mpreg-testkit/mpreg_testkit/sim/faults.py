@@ -38,9 +38,10 @@ Blames = Literal["targets", "anyone", "nobody"]
 
 
 class Kind(Struct, frozen=True):
-    """A kind of fault, with its start and end. `wants` says what its target is, `amount` its usual amount.
+    """A kind of fault, with its start and end.
 
-    `blames` says who may be taken for dead because of it; `kills` that its targets are.
+    `wants` is the type of its target, and `amount` its default amount. `blames` names the nodes that may be declared
+    dead because of it. With `kills`, its targets do die.
     """
 
     says: str
@@ -82,7 +83,7 @@ def _unblock(world: World, fault: Fault, nodes: Sequence[NodeId]) -> None:
 
 
 def _set(name: str) -> tuple[Act, Act]:
-    """A network-wide fault: its amount comes on top and goes again."""
+    """A network-wide fault. Its amount is added at the start, and subtracted at the end."""
 
     def begin(world: World, fault: Fault, nodes: Sequence[NodeId]) -> None:
         setattr(world.network.faults, name, getattr(world.network.faults, name) + fault.amount)
@@ -154,7 +155,7 @@ def _jump(sign: int) -> Act:
 
 
 def _roll(world: World, fault: Fault, nodes: Sequence[NodeId]) -> None:
-    """One after the other says good-bye, and is back before the next one goes."""
+    """Restart the nodes gracefully, one at a time."""
     slot_s = fault.for_s / len(nodes)
     _if(world, nodes[0], True, world.leave)
     for number, node in enumerate(nodes):
@@ -191,7 +192,7 @@ def _storm(world: World, fault: Fault, nodes: Sequence[NodeId]) -> None:
 
 
 def _calm(world: World, fault: Fault, nodes: Sequence[NodeId]) -> None:
-    """Those who came in the storm leave."""
+    """Remove the nodes that joined in the storm."""
     for name, node in list(world.nodes.items()):
         if "-new-" in name and node.settings.home_hub in nodes:
             _if(world, name, True, world.leave)

@@ -1,4 +1,4 @@
-"""A whole federation in a world: built from a shape, asked and looked at as tests and scenarios need it."""
+"""A simulated federation, built from a shape, with the commands and queries that tests and scenarios need."""
 
 from collections import Counter
 from collections.abc import Iterator, Sequence

@@ -1,8 +1,8 @@
-"""Is a history linearizable: could its operations have happened one at a time, each between its call and its answer?
+"""Linearizability checker: searches for a sequential order with each operation between its call and its response.
 
-The search of Wing and Gong (1993), with Lowe's memory of what was tried ("Testing for linearizability", 2017): a set of
-operations that took effect together with the state they left need be looked at once. Histories of different keys are
-judged apart, for linearizability is local (Herlihy and Wing 1990, theorem 1).
+It is the search of Wing and Gong (1993), with Lowe's memoization ("Testing for linearizability", 2017): each pair of a
+set of operations and the resulting state is visited once. Keys are checked separately, because linearizability is local
+(Herlihy and Wing 1990, theorem 1).
 """
 
 from collections.abc import Callable, Hashable, Iterable, Sequence
@@ -10,7 +10,7 @@ from collections.abc import Callable, Hashable, Iterable, Sequence
 from msgspec import Struct
 
 Step = Callable[[Hashable, "Operation"], tuple[bool, Hashable]]
-"""One operation of a sequential object: state before -> (could it have answered so, state after)."""
+"""One step of a sequential model: state before -> (whether the result is legal, state after)."""
 
 VISITS_MAX = 2_000_000
 """Most (operations, state) pairs visited in one key's history. A longer search is given up."""
@@ -55,7 +55,7 @@ def _told(operation: Operation) -> str:
 
 
 class _Moment:
-    """The call or the answer of an operation, in a list linked both ways, in the order of time."""
+    """The call or the response of an operation, in a doubly linked list ordered by time."""
 
     __slots__ = ("answer", "before", "index", "is_call", "next")
 
@@ -86,7 +86,7 @@ class _Moment:
 
 
 def _linked(operations: Sequence[Operation]) -> _Moment:
-    """The moments in order, behind a head; calls before answers of the same time, answers that never came last."""
+    """Link the events by time, and return the head. Calls precede simultaneous responses; missing ones come last."""
     last = float("inf")
     times = [(operation.begun_s, 0, index) for index, operation in enumerate(operations)]
     times += [(last if each.ended_s is None else each.ended_s, 1, index) for index, each in enumerate(operations)]
@@ -104,7 +104,7 @@ def _linked(operations: Sequence[Operation]) -> _Moment:
 
 
 def _judge(operations: Sequence[Operation], step: Step, initial: Hashable) -> Operation | None:
-    """None if some order explains all; else the operation whose answer no order tried could come before."""
+    """Return None if a linearization exists, else the operation at whose response the search got stuck."""
     head = _linked(operations)
     state, done = initial, 0
     tried: set[tuple[int, Hashable]] = set()

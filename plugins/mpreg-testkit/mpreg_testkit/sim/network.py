@@ -62,7 +62,7 @@ class Network:
     faults: Faults = field(default_factory=Faults)
     slow: dict[NodeId, Link] = field(default_factory=dict)
     links: dict[tuple[NodeId, NodeId], Link] = field(default_factory=dict)
-    moved: dict[str, NodeId] = field(default_factory=dict)  # who is at a host, if that is not named after the node
+    moved: dict[str, NodeId] = field(default_factory=dict)  # host -> node, if their names differ
     names: dict[str, tuple[str, ...]] = field(default_factory=dict)  # DNS: the hosts of a name; none: it is not found
     closed: set[Closed] = field(default_factory=set)
 
@@ -157,7 +157,7 @@ class Network:
         return self._way_ns(source, target) + self._way_ns(target, source)
 
     def _sent(self, now_ns: int, source: NodeId, size: int) -> int:
-        """When a frame has left its node: after what waits before it, where bandwidth is bounded."""
+        """Return when a frame leaves its node. With limited bandwidth, it queues behind earlier frames."""
         bandwidth = self.faults.bandwidth_bytes_s
         if not bandwidth:
             return now_ns
@@ -176,7 +176,7 @@ class Network:
         return self._is_bad(source, target, min(loss, 0.99))
 
     def _is_bad(self, source: NodeId, target: NodeId, loss: float) -> bool:
-        """Gilbert's channel: good or bad, left for the other by chance, so that `loss` is the share of bad times."""
+        """Gilbert's loss model: a Markov chain of a good and a bad state. `loss` is the share of the bad one."""
         pair, leave_bad = (source, target), 1 / self.faults.burst
         if pair in self._bad:
             if self.rng.random() < leave_bad:

@@ -24,7 +24,7 @@ Answer = Callable[[Any], None]
 class SimNode:
     """One node. `events` since it was started, `results` by the numbers that `World.ask` gave.
 
-    `checks` is what health checks find, by cluster. `handling_s` is how long a request takes, by the endpoint of an
+    `checks` is what health checks find, by instance. `handling_s` is how long a request takes, by the endpoint of an
     application, or by the service of a handler. The default is 0.1 ms.
     """
 

@@ -86,7 +86,7 @@ class Observer:
         return seconds(self.fleet.world.now_ns)
 
     def on_fault(self, fault: Fault, nodes: Sequence[NodeId], *, ends: bool) -> None:
-        """A fault begins or ends: who may be taken for dead from now on, and who is."""
+        """Update which nodes are dead, and which may be declared dead, when a fault begins or ends."""
         kind = KINDS[fault.kind]
         if kind.blames != "nobody":
             excuse = (self.now_s, self.now_s + (0.0 if ends else fault.for_s) + EXCUSED_S)
@@ -107,7 +107,7 @@ class Observer:
         self._writes[key] = (self.fleet.world.now_ns, {at})
 
     def collect(self, node: SimNode) -> None:
-        """Take over what a node saw since it was last looked at."""
+        """Collect a node's events since the last call."""
         for occurrence in node.events:
             event = occurrence.event
             if self._recording is not None:

@@ -12,7 +12,7 @@ from mpreg_testkit.sim.node import SimNode
 from mpreg_testkit.sim.world import EPOCH_MS
 
 REPEATED_S = 10.0
-"""Many nodes see the same thing: the first one that tells it in this time counts."""
+"""Window in which equal events of several nodes are recorded once."""
 
 STEPS_MAX = 200
 

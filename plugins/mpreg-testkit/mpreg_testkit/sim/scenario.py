@@ -125,7 +125,7 @@ class Run:
         return seconds(self.world.now_ns)
 
     def play(self) -> Outcome:
-        """Form, work under faults, recover, look. Raises `RunawayError`."""
+        """Form the fleet, run the workload under faults, recover, and check. Raises `RunawayError`."""
         outcome, begun_s = self.outcome, self.now_s
         with _rare_collections(), watched(self.world):
             outcome.formed_s = self._until_whole(FORM_S)
@@ -152,7 +152,7 @@ class Run:
         return None
 
     def _work(self, begun_s: float) -> None:
-        """The faults at their times, and something to do in between."""
+        """Inject the faults on schedule, and run the workload between them."""
         self._worked_s = begun_s
         moments = sorted(
             [(begun_s + fault.at_s, 0, fault) for fault in self.plan.faults]
@@ -175,7 +175,7 @@ class Run:
                 self._apply(fault, ends=True)
 
     def _settle(self) -> None:
-        """Let the fleet calm down. An answer counts as given when it is collected, so look often while one is due."""
+        """Let the fleet settle. Responses are timed when collected, so poll often while one is pending."""
         seen, left_s = self.observer.seen, SETTLE_S
         while left_s > SAMPLE_S and any(
             asked.due_s > self.now_s and (asked.at, asked.life, asked.token) not in seen.outcomes
@@ -222,7 +222,7 @@ class Run:
         (kind.end if ends else kind.begin)(self.world, fault, nodes)
 
     def _act(self) -> None:
-        """One thing of the workload: a request, a write or a proposal, somewhere."""
+        """Start one operation at a random node: a request, a write or a proposal."""
         self._acts += 1
         alive = [node for node in self.fleet.alive() if not self.world.nodes[node].paused]
         if not alive:
@@ -312,7 +312,7 @@ def _average(loads: Sequence[Load]) -> Load:
 
 @contextmanager
 def _rare_collections() -> Iterator[None]:
-    """A world is full of objects that live on: looking through them often costs a quarter of the time."""
+    """Collect garbage less often. Scanning a world's long-lived objects would take a quarter of the time."""
     held = gc.get_threshold()
     gc.set_threshold(500_000, 20, 20)
     try:

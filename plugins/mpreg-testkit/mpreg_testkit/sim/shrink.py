@@ -1,4 +1,4 @@
-"""A schedule that breaks a promise, made smaller: what is left is what it takes."""
+"""Shrinks a fault schedule that violates an invariant to the faults that are needed for it."""
 
 from collections.abc import Callable, Sequence
 from dataclasses import replace
@@ -30,7 +30,7 @@ def fewest(parts: Sequence[T], fails: Callable[[list[T]], bool], runs_max: int) 
 
 
 def shrunk(plan: Plan, *, runs_max: int = 40) -> Schedule:
-    """The fewest faults that still break a promise, each for half its time if that does, in at most `runs_max` runs."""
+    """Return the fewest faults that still fail, each halved in length if possible, within `runs_max` runs."""
     runs = 0
 
     def breaks(faults: Sequence[Fault]) -> bool:

@@ -36,7 +36,7 @@ from mpreg_testkit.sim.node import Answer, SimNode
 from mpreg_testkit.sim.outsides import Outsides
 
 STEPS_PER_INSTANT_MAX = 20_000
-"""Steps of one node without time passing: more is a strategy that feeds itself."""
+"""Limit on one node's steps while no time passes. Above it, a strategy is looping."""
 
 ASK_NS = 10 * NS_PER_MS
 """Interval at which `run_until` checks its condition."""
@@ -126,7 +126,7 @@ class World:
         self._reschedule(node)
 
     def jump(self, node_id: NodeId, seconds_: float) -> None:
-        """A node's wall clock is set by so much; its monotonic clock goes on. A restart does not set it back."""
+        """Step a node's wall clock. Its monotonic clock is unaffected, and the offset survives a restart."""
         node = self.nodes[node_id]
         node.jumped_ns += ns(seconds_)
         node.core.state.system_offset_ns += ns(seconds_)
@@ -354,7 +354,7 @@ class World:
         self._at(at_ns, deliver)
 
     def _unreachable(self, node: SimNode, endpoint: Endpoint, target: SimNode | None) -> None:
-        """A host that runs answers for a dead process; one that is unknown or cut off does not."""
+        """A live host refuses connections for a dead process. An unknown or partitioned host is silent."""
         if target is None or not self.network.connected(node.id, target.id):
             return
         evidence: Trouble = "refused"
