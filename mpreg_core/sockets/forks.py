@@ -20,7 +20,7 @@ def not_inherited(made: SocketT) -> SocketT:
     return made
 
 
-def _let_go() -> None:
+def _detach_in_child() -> None:
     """Redirect the marked descriptors to the null device.
 
     Closing them would free their numbers. Inherited objects could then close, or write to, the child's new files.
@@ -35,4 +35,4 @@ def _let_go() -> None:
 
 
 if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_let_go)
+    os.register_at_fork(after_in_child=_detach_in_child)

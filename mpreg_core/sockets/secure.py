@@ -34,13 +34,13 @@ async def secure(
     except BaseException as error:
         try:
             if server_side and isinstance(error, ssl.SSLError):
-                await _hear_out(secured)
+                await _linger(secured)
         finally:
             secured.close()
         raise
 
 
-async def _hear_out(refused: socket.socket) -> None:
+async def _linger(refused: socket.socket) -> None:
     """Discard input briefly. Closing with unread bytes resets the connection, and the peer would miss the alert."""
     end_writing(refused)
     with anyio.move_on_after(HEAR_OUT_S), suppress(OSError):

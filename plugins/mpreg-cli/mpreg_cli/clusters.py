@@ -153,12 +153,16 @@ def heartbeat(
 
 
 def draw(answer: Answer) -> Rows:
-    """A row per cluster."""
+    """A row per instance."""
     return Rows(
         (*COLUMNS, "LOAD", "CAPACITY"),
         (
-            (*(_told(cluster, name) for name in COLUMNS.values()), f"{cluster['load']:.2f}", f"{cluster['capacity']:g}")
-            for cluster in answer["clusters"]
+            (
+                *(_field(instance, name) for name in COLUMNS.values()),
+                f"{instance['load']:.2f}",
+                f"{instance['capacity']:g}",
+            )
+            for instance in answer["clusters"]
         ),
         right=("LOAD", "CAPACITY"),
         fold=("STATUS", "SERVICES"),
@@ -166,14 +170,14 @@ def draw(answer: Answer) -> Rows:
     )
 
 
-def _told(cluster: Answer, name: str) -> object:
+def _field(instance: Answer, name: str) -> object:
     """Return one field for the table. The status includes the error of a failed check."""
-    error = cluster.get("check_error")
-    return f"{cluster['status']}: {error}" if name == "status" and error else cluster[name]
+    error = instance.get("check_error")
+    return f"{instance['status']}: {error}" if name == "status" and error else instance[name]
 
 
-def _path(cluster: str) -> str:
-    return f"/api/registry/clusters/{segment(cluster)}"
+def _path(instance: str) -> str:
+    return f"/api/registry/clusters/{segment(instance)}"
 
 
 def _listed(texts: Sequence[str]) -> list[str]:

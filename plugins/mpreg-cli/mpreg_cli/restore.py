@@ -47,7 +47,7 @@ def command(
             _check_content(node, Path(file), copy.pool)
         sure(f"Restore {copy.pool} to the backup of {copy.taken}? All newer data is lost.", yes=yes)
         with waiting(f"restoring {copy.pool}"):
-            _put_back(node, Path(file), copy)
+            _restore(node, Path(file), copy)
             others = _wait(node, copy.pool)
     jobs = f" and {copy.jobs} jobs" if copy.jobs else ""
     say(f"mpreg: {copy.pool} is restored to the backup of {copy.taken}, with {copy.total} keys{jobs}")
@@ -61,7 +61,7 @@ def command(
 
 def _check_members(node: NodeHttp, pool: str) -> None:
     """Report absent members and the state of the quorum. Exit if a member does not support restores."""
-    others = _others(node, pool)
+    others = _diverged(node, pool)
     if unable := [name for name, why in others.items() if why == "unable"]:
         names = ", ".join(unable)
         fail(f"{names} would keep newer data: update mpreg there, or unblock its backup plugin; nothing changed", NO)
@@ -99,7 +99,7 @@ def _check_content(node: NodeHttp, file: Path, pool: str) -> None:
             raise Refused(f"{file}: {lack}; make room, or raise the limit; nothing changed")
 
 
-def _put_back(node: NodeHttp, file: Path, copy: Copy) -> None:
+def _restore(node: NodeHttp, file: Path, copy: Copy) -> None:
     """Run the restore. Keys that have a decision in the pool but none in the backup are written again after `end`."""
     step = partial(_step, node, copy.pool)
     epoch = step("begin")["epoch"]
@@ -111,7 +111,7 @@ def _put_back(node: NodeHttp, file: Path, copy: Copy) -> None:
         step("jobs", **part)
 
 
-def _others(node: NodeHttp, pool: str) -> dict[str, str]:
+def _diverged(node: NodeHttp, pool: str) -> dict[str, str]:
     """Return the members whose state differs from the node's, each with the reason."""
     others: dict[str, str] = node.get("/api/backup/differences", pool=pool, timeout_s=PUT_S)["members"]
     return others
@@ -122,7 +122,7 @@ def _wait(node: NodeHttp, pool: str) -> dict[str, str]:
     ends = time.monotonic() + AGREE_S
     while True:
         begun = time.monotonic()
-        others = _others(node, pool)
+        others = _diverged(node, pool)
         if set(others.values()) <= {"failed"} or time.monotonic() >= ends:
             return others
         time.sleep(max(LOOK_S, time.monotonic() - begun))  # the members read all their keys for each answer

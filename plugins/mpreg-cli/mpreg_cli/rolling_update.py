@@ -64,7 +64,7 @@ def command(
     if "\u00a0" in update.command.lstrip().partition(" ")[0]:
         fail(f"{file}: command: expected spaces between its words, got a no-break space (U+00A0); type it again")
     with Progress(file) as progress:
-        _tell_of_resumption(update, progress)
+        _report_resumption(update, progress)
         left = [name for name in update.nodes if not progress.is_done(name)]
         node = ""
         try:
@@ -87,7 +87,7 @@ def _check(name: str, node: NodeHttp) -> None:
         raise ProblemError(f"expected this node at {node.url}, got {found}")
 
 
-def _tell_of_resumption(update: Update, progress: Progress) -> None:
+def _report_resumption(update: Update, progress: Progress) -> None:
     done = [name for name in update.nodes if progress.is_done(name)]
     if done:
         ago = age(max(progress.steps[name][1] for name in done))
@@ -116,7 +116,7 @@ class NodeUpdate:
         is_resumed = self._name in self._progress.steps
         before: NodeHealth | None = None
         try:
-            before = self._until_sound({}, None, must_be_well=False)
+            before = self._wait_healthy({}, None, must_be_well=False)
         except DownError:
             if not is_resumed:  # else the command may have stopped it, and will start it
                 raise
@@ -131,12 +131,12 @@ class NodeUpdate:
         ).returncode
         if code:
             raise ProblemError(f"the command exited with {code}")
-        after = self._until_sound(before.pools if before else {}, before, must_be_well=True)
+        after = self._wait_healthy(before.pools if before else {}, before, must_be_well=True)
         self._progress.note(self._name, "done")
         versions = after.version if before is None else f"{before.version} -> {after.version}"
         print(f"{self._name}  updated in {duration(time.monotonic() - began)}  {versions}", flush=True)
 
-    def _until_sound(self, usual: Mapping[str, Pool], old: NodeHealth | None, *, must_be_well: bool) -> NodeHealth:
+    def _wait_healthy(self, usual: Mapping[str, Pool], old: NodeHealth | None, *, must_be_well: bool) -> NodeHealth:
         """Wait until the node has restarted, is healthy, and its pools could lose one more node. `old` is its earlier
         run.
         """

@@ -47,15 +47,15 @@ def draw(answer: Answer) -> "Tree":
     for name, member in members_of(answer["federation"]).items():
         nodes.setdefault(name, member)
     rtts = {edge["to"]: edge.get("rtt_ms") for edge in answer["edges"]}
-    clusters: dict[str, list[Answer]] = defaultdict(list)
-    for cluster in answer["clusters"]:
-        clusters[cluster.get("node") or cluster["hub"]].append(cluster)
+    instances: dict[str, list[Answer]] = defaultdict(list)
+    for instance in answer["clusters"]:
+        instances[instance.get("node") or instance["hub"]].append(instance)
     below: dict[str, list[str]] = defaultdict(list)
     for name, node in nodes.items():
         parent = node["parent"]
         below[parent if parent in nodes and parent != name else ""].append(name)
 
-    registered = sum(not _is_node(cluster) for cluster in answer["clusters"])
+    registered = sum(not _is_node(instance) for instance in answer["clusters"])
     listed = f", {_count(registered, 'cluster')}" if registered else ""
     tree = Tree(f"federation: {_count(len(nodes), 'node')}{listed}")
     drawn: set[str] = set()
@@ -63,24 +63,24 @@ def draw(answer: Answer) -> "Tree":
     def hang(branch: Tree, names: list[str]) -> None:
         for name in sorted(set(names) - drawn, key=lambda name: (TIERS.index(nodes[name]["tier"]), name)):
             drawn.add(name)
-            twig = branch.add(_node(nodes[name], rtts.get(name), len(below[name]), len(clusters[name])))
-            for cluster in sorted(clusters.pop(name, ()), key=lambda cluster: str(cluster["id"])):
-                twig.add(_cluster(cluster))
+            twig = branch.add(_node(nodes[name], rtts.get(name), len(below[name]), len(instances[name])))
+            for instance in sorted(instances.pop(name, ()), key=lambda instance: str(instance["id"])):
+                twig.add(_instance(instance))
             hang(twig, below.pop(name, []))
 
     hang(tree, below.pop("", []))
     while astray := sorted(nodes.keys() - drawn):  # parents can form a cycle briefly while a hub moves
         hang(tree, astray[:1])
-    for left in list(clusters.values()):
-        for cluster in left:
-            tree.add(_cluster(cluster))
+    for left in list(instances.values()):
+        for instance in left:
+            tree.add(_instance(instance))
     for pool in answer["federation"]:
         if is_old(pool):
             tree.add(f"pool {clean(pool['id'])} as {clean(pool['seen_by'])} reported it {age(pool['at'])} ago")
     return tree
 
 
-def _node(node: Answer, rtt_ms: float | None, children: int, clusters: int) -> "Text":
+def _node(node: Answer, rtt_ms: float | None, children: int, instances: int) -> "Text":
     """Render a node. A hub's summary has only the counts of its subtree, and the failed nodes."""
     label = cell(node["id"])
     label.stylize("bold")
@@ -88,7 +88,7 @@ def _node(node: Answer, rtt_ms: float | None, children: int, clusters: int) -> "
     label.append_text(cell(standing(node)))
     if rtt_ms is not None:
         label.append(f"  {millis(rtt_ms)}", style="dim")
-    for key, listed, one, many in (("children", children, "child", "children"), ("clusters", clusters, "cluster", "")):
+    for key, listed, one, many in (("children", children, "child", "children"), ("clusters", instances, "cluster", "")):
         unlisted = (node.get(key) or 0) - listed
         if unlisted > 0:
             more = "more " if listed else ""
@@ -98,18 +98,18 @@ def _node(node: Answer, rtt_ms: float | None, children: int, clusters: int) -> "
     return label
 
 
-def _is_node(cluster: Answer) -> bool:
+def _is_node(instance: Answer) -> bool:
     """True for a node's implicit instance, which has the services of the node and its programs."""
-    return bool(cluster["id"] == cluster.get("node"))
+    return bool(instance["id"] == instance.get("node"))
 
 
-def _cluster(cluster: Answer) -> "Text":
-    services = clean(", ".join(cluster["services"]))
-    if _is_node(cluster):
+def _instance(instance: Answer) -> "Text":
+    services = clean(", ".join(instance["services"]))
+    if _is_node(instance):
         return cell(f"serves {services}")
-    label = cell(f"cluster {cluster['id']}")
+    label = cell(f"cluster {instance['id']}")
     label.append(f"  {services}  ")
-    label.append_text(cell(cluster["status"]))
+    label.append_text(cell(instance["status"]))
     return label
 
 

@@ -35,7 +35,7 @@ class EventSearch:
         self._words = text.split()
         self._since_ns = since_ns
         self._core = core
-        self._narrator = EventLogger()
+        self._event_logger = EventLogger()
         self._hosted: dict[Any, Sequence[Any]] = {}  # pool -> its machines: the first four are the active ones
         self.is_found = False
         self.lines: list[Line] = []
@@ -74,7 +74,7 @@ class EventSearch:
 
     def _lines(self, step: Step) -> Iterator[tuple[Line, Occurrence | None]]:
         for action in step.actions:
-            line = self._narrator.line_of(action) if isinstance(action, Occurrence) else None
+            line = self._event_logger.line_of(action) if isinstance(action, Occurrence) else None
             if line is not None and line[0] > DEBUG:
                 yield Line(action.at_ns, line[1]), action
         for stack in self._core.state.lowest_first() if self._core is not None else ():

@@ -70,7 +70,7 @@ class Ring:
             latest.segments.append(segment)
         if self._is_over(latest, now_ns):
             self._intervals.append(Interval(now_ns, self._take()))
-        while len(self._intervals) > 1 and self._is_too_much(now_ns):
+        while len(self._intervals) > 1 and self._should_evict(now_ns):
             self._intervals.popleft()
 
     def _is_over(self, latest: Interval, now_ns: int) -> bool:
@@ -78,7 +78,7 @@ class Ring:
         is_due = latest.bytes >= self._bytes_max // (LITTLE if age_ns >= self._kept_ns else 2)
         return latest.snapshot.poll() and is_due and age_ns >= max(REST_S, SHARE * latest.snapshot.took_s) * NS_PER_S
 
-    def _is_too_much(self, now_ns: int) -> bool:
+    def _should_evict(self, now_ns: int) -> bool:
         """True if the oldest interval is no longer needed, or does not fit."""
         is_old = now_ns - self._intervals[1].begun_ns >= self._kept_ns
         return is_old or sum(interval.bytes for interval in self._intervals) > self._bytes_max

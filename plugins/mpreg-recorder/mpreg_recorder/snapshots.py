@@ -46,7 +46,7 @@ class Snapshot:
         os.unlink(name)
         self.took_s = 0.0
         self._failure = ""
-        self._looking = Lock()  # a thread may write a recording
+        self._poll_lock = Lock()  # a thread may write a recording
         with warnings.catch_warnings():
             warnings.simplefilter("ignore", DeprecationWarning)  # the child needs no lock of another thread
             child = os.fork()
@@ -56,7 +56,7 @@ class Snapshot:
 
     def poll(self) -> bool:
         """True once the file is complete. Raises `OSError` if the child has failed."""
-        with self._looking:
+        with self._poll_lock:
             if self._child is not None:
                 child, status, used = os.wait4(self._child, os.WNOHANG)
                 if child:

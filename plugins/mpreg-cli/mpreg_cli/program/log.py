@@ -25,7 +25,7 @@ _CONTROL_BUT_LINES = re.compile(r"[\x00-\x09\x0b-\x1f\x7f-\x9f]")
 _COLOURS = {logging.WARNING: "33", logging.ERROR: "31", logging.CRITICAL: "1;31"}
 _DIM = "2"
 
-_SAID = frozenset(("event", "node", "pool", "check", "service"))
+_IN_MESSAGE = frozenset(("event", "node", "pool", "check", "service"))
 """Fields that an event's message already states. Terminal output omits them."""
 
 SAME_MAX = 5
@@ -72,21 +72,21 @@ class Repeated(logging.Filter):
     def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
         super().__init__()
         self._clock = clock
-        self._told: dict[tuple[str, str], tuple[float, int]] = {}  # since when, and how often
+        self._repeats: dict[tuple[str, str], tuple[float, int]] = {}  # since when, and how often
 
     def filter(self, record: logging.LogRecord) -> bool:
         """True if the line is to be written."""
         if not record.name.startswith("mpreg."):
             return True
         line, now = (record.name, record.getMessage()), self._clock()
-        since, count = self._told.pop(line, (now, 0))
+        since, count = self._repeats.pop(line, (now, 0))
         if now - since >= SAME_S:
             if count > SAME_MAX:
                 record.msg, record.args = f"{line[1]} ({count - SAME_MAX} similar lines suppressed)", ()
             since, count = now, 0
-        if len(self._told) >= DIFFERENT_MAX:
-            del self._told[next(iter(self._told))]
-        self._told[line] = since, count + 1
+        if len(self._repeats) >= DIFFERENT_MAX:
+            del self._repeats[next(iter(self._repeats))]
+        self._repeats[line] = since, count + 1
         return count < SAME_MAX
 
 
@@ -131,7 +131,7 @@ class ConsoleFormatter(logging.Formatter):
     def format(self, record: logging.LogRecord) -> str:
         """Lay out a record. A level of INFO goes without saying, so that trouble stands out."""
         level = "" if record.levelno == logging.INFO else record.levelname
-        said = _SAID if self._calm and hasattr(record, "event") and record.name.startswith("mpreg.") else ()
+        said = _IN_MESSAGE if self._calm and hasattr(record, "event") and record.name.startswith("mpreg.") else ()
         known = extra_fields(record) if self._calm else all_fields(record, self._node)
         fields = " ".join(f"{name}={value}" for name, value in known.items() if name not in said)
         parts = [

@@ -10,15 +10,15 @@ from textwrap import wrap
 from typing import Any
 
 # Names and values come from the network. Control characters, bidi controls and lone surrogates are escaped.
-_STEERING = re.compile("[\x00-\x1f\x7f-\x9f\u200e\u200f\u2028-\u202e\u2066-\u2069\ud800-\udfff]")
+_CONTROLS = re.compile("[\x00-\x1f\x7f-\x9f\u200e\u200f\u2028-\u202e\u2066-\u2069\ud800-\udfff]")
 
 
 def clean(text: str) -> str:
     """Return the text with its control characters escaped."""
-    return _STEERING.sub(_spelled, text)
+    return _CONTROLS.sub(_escaped, text)
 
 
-def _spelled(match: re.Match[str]) -> str:
+def _escaped(match: re.Match[str]) -> str:
     code = ord(match[0])
     return f"\\x{code:02x}" if code < 256 else f"\\u{code:04x}"
 

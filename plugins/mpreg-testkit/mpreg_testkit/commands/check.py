@@ -80,10 +80,12 @@ def _checked(name: str, spec: "AnySpec | MergePolicySpec", options: dict[str, An
         with waiting(f"checking {spec.name}"):
             done = _run(command, limit_s)
     except subprocess.TimeoutExpired:
-        return _hopeless(spec, f"the checks timed out after {limit_s} s: the strategy loops, or does far too much work")
+        return _aborted_report(
+            spec, f"the checks timed out after {limit_s} s: the strategy loops, or does far too much work"
+        )
     if done.returncode != 0:
         said = done.stderr.strip().rpartition("\n")[2] or f"the process exited with {done.returncode}"
-        return _hopeless(spec, f"the checks could not be run: {said}")
+        return _aborted_report(spec, f"the checks could not be run: {said}")
     found: dict[str, Any] = json.loads(done.stdout)
     return found
 
@@ -111,7 +113,7 @@ def _exit(number: int, frame: object) -> NoReturn:
     raise SystemExit(128 + number)
 
 
-def _hopeless(spec: "AnySpec | MergePolicySpec", why: str) -> dict[str, Any]:
+def _aborted_report(spec: "AnySpec | MergePolicySpec", why: str) -> dict[str, Any]:
     """The report on a strategy that did not let the checks end."""
     from mpreg_testkit.conformance.report import Finding, Report
 

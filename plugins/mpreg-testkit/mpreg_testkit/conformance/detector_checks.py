@@ -67,13 +67,13 @@ def an_absence_convicts_nobody(subject: Subject) -> None:
         pool = subject.pool(NODES, seed)
         for _ in range(ABSENCES):
             for node in (node for node in pool.ids if node != "n03"):
-                pool.world.command(node, _say_absent)
+                pool.world.command(node, _report_absent)
             pool.world.run(1)
         if wrong := _failed(pool):
             raise NotConformingError("no responsive member declared failed", f"failed: {wrong}", seed)
 
 
-def _say_absent(core: NodeCore) -> None:
+def _report_absent(core: NodeCore) -> None:
     core.state.lowest_first()[0].detector.call("on_evidence", "n03", "absent")
 
 
@@ -128,16 +128,16 @@ def the_dead_come_back(subject: Subject) -> None:
         pool.expect(lambda p=pool: p.everybody_says("n03", "failed"), CRASH_S, "a crash known to all")  # type: ignore[misc]
         pool.world.start("n03")
         pool.expect(pool.is_whole, CRASH_S, "a restarted member alive at all")
-        _expect_peace(pool, LIFE_S, "after a restart")
+        _expect_no_failures(pool, LIFE_S, "after a restart")
         half = most_of(pool.ids)
         pool.world.network.partition(half)
         pool.world.run(CRASH_S)
         pool.world.network.heal()
         pool.expect(pool.is_whole, 2 * CRASH_S, "all alive again after a partition")
-        _expect_peace(pool, 20, "after a partition")
+        _expect_no_failures(pool, 20, "after a partition")
 
 
-def _expect_peace(pool: Pool, for_s: float, when: str) -> None:
+def _expect_no_failures(pool: Pool, for_s: float, when: str) -> None:
     """Let stale gossip settle, then require that no member is declared failed."""
     pool.world.run(SETTLE_S)
     before = _failures(pool)

@@ -102,7 +102,7 @@ class Watch:
             self.say("effects", f"{name} gave {len(effects)} effects at once")
         for effect in effects:
             if isinstance(effect, Send):
-                self._look_at_send(name, effect)
+                self._check_send(name, effect)
             elif isinstance(effect, Emit):
                 if not isinstance(effect.event, Event):
                     self.say("effects", f"{name} emitted {type(effect.event).__name__}, which is no event")
@@ -112,7 +112,7 @@ class Watch:
             elif not isinstance(effect, Persist) or self.family != "consensus":
                 self.say("effects", f"{name} gave {type(effect).__name__}, which this family may not")
 
-    def _look_at_send(self, name: str, send: Send) -> None:
+    def _check_send(self, name: str, send: Send) -> None:
         kind = type(send.message)
         if kind not in self.messages:
             self.say("effects", f"{name} sent {kind.__name__}, which is not in spec.messages")

@@ -191,7 +191,7 @@ def _storm(world: World, fault: Fault, nodes: Sequence[NodeId]) -> None:
             world.add(below, hub.parts_of)
 
 
-def _calm(world: World, fault: Fault, nodes: Sequence[NodeId]) -> None:
+def _end_storm(world: World, fault: Fault, nodes: Sequence[NodeId]) -> None:
     """Remove the nodes that joined in the storm."""
     for name, node in list(world.nodes.items()):
         if "-new-" in name and node.settings.home_hub in nodes:
@@ -226,7 +226,7 @@ KINDS: Mapping[str, Kind] = {
     "region-loss": Kind("every process of a region dies", "region", _crash, _start, kills=True),
     "rolling-restart": Kind("the nodes of a region restart, one after the other", "region", _roll, _start),
     "join-storm": Kind(
-        "this many new nodes join a region's hubs concurrently, and leave", "region", _storm, _calm, 20.0, "nobody"
+        "this many new nodes join a region's hubs concurrently, and leave", "region", _storm, _end_storm, 20.0, "nobody"
     ),
     "partition": Kind("a region is partitioned from all others", "region", _partition, _heal, blames="anyone"),
     "block": Kind("a one-way partition between two nodes", "pair", _block, _unblock, blames="anyone"),

@@ -43,13 +43,13 @@ def not_linearizable(history: Iterable[Operation], step: Step, initial: Hashable
     for operation in history:
         by_key.setdefault(operation.key, []).append(operation)
     for key, operations in sorted(by_key.items()):
-        stuck = _judge(operations, step, initial)
+        stuck = _search(operations, step, initial)
         if stuck is not None:
-            return f"{key}: no order of the {len(operations)} operations explains {_told(stuck)}"
+            return f"{key}: no order of the {len(operations)} operations explains {_describe(stuck)}"
     return ""
 
 
-def _told(operation: Operation) -> str:
+def _describe(operation: Operation) -> str:
     answer = "no answer" if operation.ended_s is None else f"{operation.result!r} after {operation.ended_s:.3f} s"
     return f"{' '.join(map(str, operation.call))} at {operation.begun_s:.3f} s by {operation.by or 'someone'}: {answer}"
 
@@ -103,7 +103,7 @@ def _linked(operations: Sequence[Operation]) -> _Moment:
     return head
 
 
-def _judge(operations: Sequence[Operation], step: Step, initial: Hashable) -> Operation | None:
+def _search(operations: Sequence[Operation], step: Step, initial: Hashable) -> Operation | None:
     """Return None if a linearization exists, else the operation at whose response the search got stuck."""
     head = _linked(operations)
     state, done = initial, 0

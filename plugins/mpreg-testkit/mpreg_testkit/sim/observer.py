@@ -99,7 +99,7 @@ class Observer:
                 self._risen(node)
             elif self.fleet.world.nodes[node].alive and node not in self._down_s:
                 self._down_s[node] = self.now_s
-                self._fellows[node] = self._fellows_of(node)
+                self._fellows[node] = self._peers_of(node)
 
     def on_write(self, at: NodeId, key: str, value: object) -> None:
         """The workload is about to write."""
@@ -143,7 +143,7 @@ class Observer:
             self._detected.add(who)
             self.detection_s.append(max(0.0, at_s - down_s))
 
-    def _fellows_of(self, node: NodeId) -> Sequence[NodeId]:
+    def _peers_of(self, node: NodeId) -> Sequence[NodeId]:
         """The members of its pools when it died."""
         stacks = self.fleet.world.nodes[node].core.state.stacks.values()
         return sorted({member.id for stack in stacks for member in stack.table.present()} - {node})

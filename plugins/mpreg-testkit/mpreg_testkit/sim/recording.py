@@ -25,7 +25,7 @@ class Recording:
         self._begun_s = seconds(fleet.world.now_ns)
         self._looked_s = -LOOK_S
         self._picture = Picture()
-        self._told: dict[str, float] = {}
+        self._recorded_s: dict[str, float] = {}
 
     @property
     def now_s(self) -> float:
@@ -52,8 +52,8 @@ class Recording:
         about = told | dict.fromkeys(("by", "cause", "previous", "reason"))  # of these, each node has its own
         key = str(about if isinstance(occurrence.event, MemberChanged | LeaderChanged) else (node.id, about))
         at_s = round(seconds(occurrence.at_ns) - self._begun_s, 3)
-        if at_s - self._told.get(key, -REPEATED_S) >= REPEATED_S:
-            self._told[key] = at_s
+        if at_s - self._recorded_s.get(key, -REPEATED_S) >= REPEATED_S:
+            self._recorded_s[key] = at_s
             self._picture.hear(at_s, node.id, occurrence.pool, told)
 
     def as_json(
