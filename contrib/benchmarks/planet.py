@@ -100,7 +100,7 @@ class Planet:
             self.hub_of[name], self.service_of[name] = hub, service
             place = place_of(self.fleet.regions[hub])
             cluster = Cluster(id=name, services=(service,), endpoints=(f"http://{name}:8000/",), coordinates=place)
-            self.at(hub, lambda core, cluster=cluster: core.clusters.register(cluster))  # type: ignore[misc]
+            self.at(hub, lambda core, cluster=cluster: core.registrations.register(cluster))  # type: ignore[misc]
         self.settle()
 
     def at(self, hub: str, act: Callable[[NodeCore], object]) -> None:
@@ -114,15 +114,15 @@ class Planet:
     def changes(self) -> Iterator[Figure]:
         """A new service comes, turns unhealthy, and goes. The hub that gets the most bytes of tables counts."""
         hub, name, spare = self.locals[0], "team00.new-service", "app-00000"
-        old = self.world.nodes[hub].core.clusters.get(spare)
-        self.at(hub, lambda core: core.clusters.deregister(spare))  # its hub is full
+        old = self.world.nodes[hub].core.registrations.get(spare)
+        self.at(hub, lambda core: core.registrations.deregister(spare))  # its hub is full
         self.settle()
         new = replace_cluster(old, name)
         steps: list[tuple[Callable[[NodeCore], object], bool]] = [
-            (lambda core: core.clusters.register(new), True),
-            (lambda core: core.clusters.heartbeat(new.id, status="unhealthy"), False),
-            (lambda core: core.clusters.heartbeat(new.id, status="healthy"), True),
-            (lambda core: core.clusters.deregister(new.id), False),
+            (lambda core: core.registrations.register(new), True),
+            (lambda core: core.registrations.heartbeat(new.id, status="unhealthy"), False),
+            (lambda core: core.registrations.heartbeat(new.id, status="healthy"), True),
+            (lambda core: core.registrations.deregister(new.id), False),
         ]
         mean, most, known_s = 0.0, 0, 0.0
         others = [node.core for node in self.world.nodes.values() if node.id != hub]
@@ -137,7 +137,7 @@ class Planet:
             self.settle()
             mean = max(mean, self.of_tables.total() / len(self.world.nodes))
             most = max(most, *(self.of_tables[node] for node in self.locals[1:]))
-        self.at(hub, lambda core: core.clusters.register(old))
+        self.at(hub, lambda core: core.registrations.register(old))
         self.settle()
         among = f"among {len(self.hub_of):,} clusters"
         yield Figure(f"one change {among}: bytes for each hub, on average", mean, "B", 500)
@@ -148,7 +148,7 @@ class Planet:
         """All that hubs send to each other meanwhile, membership and gossip included."""
 
         def report(name: str, load: float) -> Callable[[], None]:
-            return lambda: self.at(self.hub_of[name], lambda core: core.clusters.heartbeat(name, load))
+            return lambda: self.at(self.hub_of[name], lambda core: core.registrations.heartbeat(name, load))
 
         for name in self.hub_of:
             self.world.later(self.rng.random() * REPORT_S, report(name, self.rng.random() * 0.95))

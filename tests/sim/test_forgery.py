@@ -24,7 +24,7 @@ from mpreg_node.features.messages.records import INTEREST, MESSAGE, InterestReco
 from mpreg_node.features.operations.census import CENSUS, CensusNotice
 from mpreg_node.features.operations.findings import FINDING, FindingsNotice
 from mpreg_node.features.operations.spread import PROBE, ProbeRecord
-from mpreg_node.features.registry.registry import CLUSTER, ClusterRecord
+from mpreg_node.features.registry.registry import SERVICE_RECORD, ServiceRecord
 from mpreg_node.features.state.replication import STATE
 from mpreg_node.features.topology.hierarchy import HUB
 from mpreg_node.kernel.item_store import make_stamp
@@ -35,7 +35,7 @@ from mpreg_node.wire.seal import KEY_BYTES, Sealer
 
 RECORDS = (
     (HUB, HubSummary),
-    (CLUSTER, ClusterRecord),
+    (SERVICE_RECORD, ServiceRecord),
     (INTEREST, InterestRecord),
     (FINDING, FindingsNotice),
     (CENSUS, CensusNotice),

@@ -10,7 +10,7 @@ from mpreg_core.contracts.events import Published
 from mpreg_core.limits import CLOCK_AHEAD_MS_MAX
 from mpreg_node.crdt.registers import Decision
 from mpreg_node.features.messages.records import INTEREST, InterestRecord
-from mpreg_node.features.registry.registry import ClusterRecord, cluster_item
+from mpreg_node.features.registry.registry import ServiceRecord, service_item
 from mpreg_node.features.shared.notices import notice_item
 from mpreg_node.features.topology.hierarchy import hub_item
 from mpreg_node.wire.hub_summary import HubSummary
@@ -36,7 +36,7 @@ def wishes(node, life, now_ms):
 
 
 def services(node, life, now_ms):
-    return cluster_item(ClusterRecord(node, life, HIGHEST, Cluster(id=node, services=("false",), node=node)), now_ms)
+    return service_item(ServiceRecord(node, life, HIGHEST, Cluster(id=node, services=("false",), node=node)), now_ms)
 
 
 def summary(node, life, now_ms):

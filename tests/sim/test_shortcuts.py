@@ -105,7 +105,7 @@ def test_no_request_fails_when_an_instance_goes_or_its_hub_drains(planet):
     steady(planet)
     replies = planet.start("l-us-1", 6, timeout_s=3)
     planet.world.run(1)
-    planet.world.command("l-eu-1", lambda core: core.clusters.deregister(first))
+    planet.world.command("l-eu-1", lambda core: core.registrations.deregister(first))
     planet.world.run(1)
     hub = planet.world.nodes["l-eu-2"]
     planet.world._do(hub, hub.core.drain(planet.world._now(hub)))

@@ -1,7 +1,7 @@
 """The clusters that registered with a hub, at times that a test says. The hub is in no federation."""
 
 from mpreg_core.contracts.events import ClusterChanged
-from mpreg_node.features.registry.clusters import Clusters
+from mpreg_node.features.registry.registrations import RegistrationStore
 from mpreg_node.kernel.bindings import NodeSettings
 from mpreg_node.kernel.state import NodeState
 from mpreg_testkit.sim.world import address_of
@@ -23,11 +23,11 @@ class Registered:
             check_commands=True,
         )
         self.state = NodeState(settings, lambda tier: NotImplemented)
-        self.clusters = Clusters(self.state)
+        self.registrations = RegistrationStore(self.state)
 
-    def at(self, now_ns: int) -> Clusters:
+    def at(self, now_ns: int) -> RegistrationStore:
         self.state.now_ns = now_ns
-        return self.clusters
+        return self.registrations
 
     def told(self) -> list[ClusterChanged]:
         told = [event for _, event in self.state.events]

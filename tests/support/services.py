@@ -51,13 +51,15 @@ class Services:
     def _take_back(self, invoke):
         """What a running node does if another hub lends or returns a cluster."""
         call = msgspec.json.decode(invoke.payload, type=ClustersCall)
-        if call.verb == "heartbeat" and call.id not in self.core(invoke.path[-1]).clusters.held_keys():
+        if call.verb == "heartbeat" and call.id not in self.core(invoke.path[-1]).registrations.held_keys():
             return "not_found", b""
         act = {
-            "return": lambda core: core.clusters.take_back(call.cluster),
-            "lend": lambda core: core.clusters.take_in(call.cluster, call.version or None),
-            "heartbeat": lambda core: core.clusters.heartbeat(call.id, call.load, call.status),
-            "deregister": lambda core: call.id in core.clusters.held_keys() and core.clusters.deregister(call.id),
+            "return": lambda core: core.registrations.take_back(call.cluster),
+            "lend": lambda core: core.registrations.take_in(call.cluster, call.version or None),
+            "heartbeat": lambda core: core.registrations.heartbeat(call.id, call.load, call.status),
+            "deregister": lambda core: (
+                call.id in core.registrations.held_keys() and core.registrations.deregister(call.id)
+            ),
         }[call.verb]
         self.world.later(0, lambda: self.world.command(invoke.path[-1], act))
         return "", b"null"
@@ -77,7 +79,7 @@ class Services:
                 cluster = Cluster(
                     **{"id": names[-1], "services": ("pay",), "endpoints": (f"http://{names[-1]}",), **more}
                 )
-                self.world.command(node, lambda core, cluster=cluster: core.clusters.register(cluster))
+                self.world.command(node, lambda core, cluster=cluster: core.registrations.register(cluster))
             self.at[names[-1]] = node
         self.world.run(0.5)
         return names
@@ -86,7 +88,7 @@ class Services:
         self.world.nodes[self.at[name]].handling_s["pay" if name.startswith("c-") else f"http://{name}"] = seconds
 
     def report(self, name, load=None, status=None):
-        self.world.command(self.at[name], lambda core: core.clusters.heartbeat(name, load, status))
+        self.world.command(self.at[name], lambda core: core.registrations.heartbeat(name, load, status))
         self.world.run(0.5)
 
     def start(self, at, seconds, rate=100, payload=lambda number: b"1", timeout_s=1.0, **how):

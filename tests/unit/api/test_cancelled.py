@@ -55,7 +55,7 @@ async def until_no_job_is_held(hub):
 
 
 def is_registered(hub):
-    return "shop" in hub._core.clusters.held_keys()
+    return "shop" in hub._core.registrations.held_keys()
 
 
 @pytest.mark.parametrize("where", ["hub", "member"])

@@ -207,7 +207,7 @@ async def test_an_application_of_a_draining_hub_is_listed_once(node):
         await until(lambda: one.ready() and two.ready())
         await one.register(shop("shop"))
         core = one._core  # a hub lends to a sibling only if it has heard of it
-        await until(lambda: "two" in core.takeover.successors(core.clusters.get("shop"), core.state.member("one")))
+        await until(lambda: "two" in core.takeover.successors(core.registrations.get("shop"), core.state.member("one")))
         await one.drain()
         await until(lambda: sum(it.instances for it in above._core.directory.groups("pay")) == 2)
         catalog = await above.catalog("pay")

@@ -36,7 +36,7 @@ def application():
 
 def homes(api):
     """The registered clusters that a hub serves, and whose they are."""
-    return {cluster.id: cluster.home for cluster in api._driver.core.clusters.known()}
+    return {cluster.id: cluster.home for cluster in api._driver.core.registrations.known()}
 
 
 async def test_other_hubs_serve_the_clusters_of_a_hub_until_it_is_back(node, application):

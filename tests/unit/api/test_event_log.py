@@ -81,9 +81,9 @@ def test_a_wrong_certificate_is_told_once_a_minute_for_each_host(caplog, reason,
 def test_a_cluster_that_fails_its_check_is_told_once(caplog):
     caplog.set_level(logging.INFO, "mpreg.node")
     hub = Registered()
-    hub.clusters.register(Cluster(id="shop", services=("pay",), node="n"))
+    hub.registrations.register(Cluster(id="shop", services=("pay",), node="n"))
     for status, error in (("unhealthy", "refused"), ("unhealthy", "timed out"), ("healthy", "")):
-        hub.clusters.record_check(replace(hub.clusters.get("shop"), status=status, check_error=error))
+        hub.registrations.record_check(replace(hub.registrations.get("shop"), status=status, check_error=error))
     for change in hub.told():
         EventLogger().tell(Occurrence(0, "hub", "", change))
     assert caplog.messages == ["cluster shop is unhealthy: refused", "cluster shop is healthy"]

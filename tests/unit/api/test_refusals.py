@@ -148,7 +148,7 @@ async def test_a_key_that_is_not_there_cannot_be_removed(node):
 async def test_nobody_gets_more_than_a_hundred_clusters_at_once(node):
     async with node("l", "local", "us") as hub:
         for number in range(101):
-            hub._driver.core.clusters.register(
+            hub._driver.core.registrations.register(
                 Cluster(id=f"shop-{number}", services=("pay",), check="tcp://127.0.0.1:9")
             )
         for service, call in (

@@ -36,7 +36,7 @@ def shop(name, **more):
 
 
 def held(hub):
-    return {cluster.id: cluster for cluster in hub._core.clusters.known()}
+    return {cluster.id: cluster for cluster in hub._core.registrations.known()}
 
 
 @pytest.mark.slow
@@ -75,7 +75,7 @@ async def test_an_id_is_free_at_a_sibling_as_soon_as_it_is_deregistered(tree):
     async with tree() as nodes:
         other = shop("shop", endpoints=("http://other.test/",))
         await nodes["a"].register(shop("shop"))
-        await until(lambda: nodes["b"]._core.clusters.copies("shop"))
+        await until(lambda: nodes["b"]._core.registrations.copies("shop"))
         with pytest.raises(ConflictError, match="is taken by"):
             await nodes["b"].register(other)
         await nodes["a"].deregister("shop")

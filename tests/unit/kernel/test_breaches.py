@@ -22,7 +22,7 @@ from mpreg_core.names import Endpoint
 from mpreg_core.units import NS_PER_MS
 from mpreg_node.builtin.operations.plugin import mpreg_features
 from mpreg_node.features.messages.records import Deliver, InterestRecord, MessageRecord, message_item
-from mpreg_node.features.registry.registry import ClusterRecord
+from mpreg_node.features.registry.registry import ServiceRecord
 from mpreg_node.features.requests import admission as room
 from mpreg_node.features.requests.frames import ReplyFrame, RequestFrame
 from mpreg_node.features.requests.requests import RETRY_AFTER_MS_MAX, RETRY_AFTER_MS_MIN
@@ -198,10 +198,10 @@ def test_after_moving_to_another_hub_the_old_pool_is_left(fed):
         ("unknown/topic", lambda fed: b""),
         ("m/", lambda fed: b"\x91" * 3000),
         ("e/x-1", lambda fed: msgspec.msgpack.encode(MessageRecord("x-1", "t", b"no json", "g"))),
-        ("c/someone-else", lambda fed: msgspec.msgpack.encode(ClusterRecord("r-eu", 1, 1, None))),
+        ("c/someone-else", lambda fed: msgspec.msgpack.encode(ServiceRecord("r-eu", 1, 1, None))),
         # Of lives that cannot have begun yet: no later word of the member would count.
         ("i/r-eu", lambda fed: msgspec.msgpack.encode(InterestRecord("r-eu", 1 << 60, 1))),
-        ("c/r-eu", lambda fed: msgspec.msgpack.encode(ClusterRecord("r-eu", 1 << 60, 1, None))),
+        ("c/r-eu", lambda fed: msgspec.msgpack.encode(ServiceRecord("r-eu", 1 << 60, 1, None))),
     ],
 )
 def test_an_item_that_is_not_what_its_key_says_is_counted_and_forgotten(fed, key, payload):

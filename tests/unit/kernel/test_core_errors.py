@@ -12,7 +12,7 @@ from mpreg_core.frames.codec import FrameEncoder
 from mpreg_core.names import Endpoint
 from mpreg_node.crdt.keys import full_key
 from mpreg_node.features.messages.records import InterestRecord, MessageRecord
-from mpreg_node.features.registry.registry import ClusterRecord
+from mpreg_node.features.registry.registry import ServiceRecord
 from mpreg_node.features.requests.frames import CancelFrame
 from mpreg_node.features.state.replication import state_item
 from mpreg_node.kernel.frames import Goodbye
@@ -35,7 +35,7 @@ def fed(federation):
 
 def served(**more):
     cluster = Cluster(**{"id": "r-eu", "services": ("pay",), "node": "r-eu", "hub": "g", **more})
-    return "c/r-eu", ClusterRecord("r-eu", 1, 1, cluster), True
+    return "c/r-eu", ServiceRecord("r-eu", 1, 1, cluster), True
 
 
 def summary(**more):

@@ -4,9 +4,9 @@ from mpreg_core.contracts.consensus import Proposal
 from mpreg_core.contracts.events import Decided, Published, RouteChanged
 from mpreg_node.compat.service_summaries import LegacySummaries
 from mpreg_node.features.messages.messages import Messages
-from mpreg_node.features.registry.clusters import Clusters
 from mpreg_node.features.registry.directory import Directory
 from mpreg_node.features.registry.instances import Instances
+from mpreg_node.features.registry.registrations import RegistrationStore
 from mpreg_node.features.registry.registry import NodeRegistry
 from mpreg_node.features.shared.tables import Tables
 from mpreg_node.features.topology.hierarchy import Hierarchy
@@ -72,7 +72,7 @@ def test_the_registry_needs_no_other_feature_but_tables(federation):
         state = NodeState(settings, parts_of)
         core, tables = Kernel(state), Tables(state)
         core.directory = Directory(state, tables, Instances(state))
-        core.registry = NodeRegistry(state, Clusters(state), core.directory)
+        core.registry = NodeRegistry(state, RegistrationStore(state), core.directory)
         for feature in (core.directory, core.registry, tables):
             core.add(feature)
         return core

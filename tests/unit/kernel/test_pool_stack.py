@@ -10,7 +10,7 @@ from mpreg_core.contracts.events import ChannelRefused, ClusterChanged, MemberCh
 from mpreg_core.contracts.members import Address, Speaks
 from mpreg_core.frames.codec import FrameEncoder, MessageDecoder, decode_frame
 from mpreg_core.names import Endpoint
-from mpreg_node.features.registry.registry import cluster_item, read_cluster
+from mpreg_node.features.registry.registry import read_service_record, service_item
 from mpreg_node.kernel.actions import Transmit
 from mpreg_node.kernel.frames import Goodbye, Welcome
 from mpreg_node.kernel.pool_stack import GOODBYES, LEAVING_NS
@@ -63,8 +63,8 @@ def test_the_pool_follows_what_a_member_serves(fed):
     ):
         fed.world.command("c-us-1-1", act)
         fed.world.run(1)
-        served = fed.world.nodes["c-us-1-1"].core.registry.own_cluster()
-        known = fed.world.nodes["l-us-1"].core.registry.clusters()
+        served = fed.world.nodes["c-us-1-1"].core.registry.own_instance()
+        known = fed.world.nodes["l-us-1"].core.registry.instances()
         assert [cluster.services for cluster in known] == ([served.services] if served else [])
     changes = [event.change for event in events_of(fed, "l-us-1", ClusterChanged)]
     assert changes == ["registered", "updated", "updated", "deregistered"]
@@ -74,11 +74,11 @@ def test_of_two_records_of_what_a_member_serves_the_later_one_counts_in_whatever
     fed.world.command("c-us-1-1", lambda core: core.registry.serve("pay"))
     fed.world.run(1)
     core, stack = fed.world.nodes["l-us-1"].core, pool_of(fed, "l-us-1")
-    held = read_cluster(stack.items.get("c/c-us-1-1").payload)
+    held = read_service_record(stack.items.get("c/c-us-1-1").payload)
 
     def comes(**more):
-        record = replace(held, cluster=replace(held.cluster, services=("other",)), **more)
-        item = cluster_item(record, fed.world.wall_ms)
+        record = replace(held, instance=replace(held.instance, services=("other",)), **more)
+        item = service_item(record, fed.world.wall_ms)
         is_news = stack.items.is_news(item)
         fed.world.command("l-us-1", lambda core: core.registry._on_record(stack, item))
         assert bool(core.directory.offers("other")) is is_news

@@ -16,7 +16,7 @@ from mpreg_node.features.messages.records import (
     message_item,
 )
 from mpreg_node.features.operations.spread import ProbeRecord, probe_item
-from mpreg_node.features.registry.registry import ClusterRecord, cluster_item, read_cluster
+from mpreg_node.features.registry.registry import ServiceRecord, read_service_record, service_item
 from mpreg_node.features.shared.notices import notice_item
 from mpreg_node.features.state.replication import state_item
 from mpreg_node.features.topology.hierarchy import hub_item
@@ -29,7 +29,7 @@ HUB = HubSummary(hub="n", tier="local", region="us", address=PLACE, incarnation=
 ITEMS = {
     "m/n": (member_item(MEMBER, "n", 5), URGENT, True),
     "h/n": (hub_item(HUB, "n", 5), NORMAL, True),
-    "c/n": (cluster_item(ClusterRecord("n", 1, 1, None), 5), NORMAL, True),
+    "c/n": (service_item(ServiceRecord("n", 1, 1, None), 5), NORMAL, True),
     "s/p/local:hub/k": (state_item(full_key("pool", "local:hub", "k"), b"1", "n", 5), NORMAL, True),
     "i/n": (notice_item(INTEREST, InterestRecord("n", 1, 1), 5), NORMAL, True),
     "e/x": (message_item(MessageRecord("x", "t", b"1", "n"), 5), BULK, False),
@@ -58,9 +58,9 @@ def test_an_item_says_whose_it_is_how_urgent_and_whether_it_is_kept(key, federat
     ],
 )
 def test_a_member_tells_only_of_the_cluster_that_it_is(cluster, is_read):
-    payload = msgpack.encode(ClusterRecord("n", 1, 1, cluster))
+    payload = msgpack.encode(ServiceRecord("n", 1, 1, cluster))
     if is_read:
-        assert read_cluster(payload).cluster == cluster
+        assert read_service_record(payload).instance == cluster
     else:
         with pytest.raises(ValueError, match=r"another node's cluster|load"):
-            read_cluster(payload)
+            read_service_record(payload)

@@ -7,7 +7,7 @@ from mpreg_core.api.clusters import Cluster
 from mpreg_core.contracts.members import Address
 from mpreg_core.limits import UNHEARD_BYTES_MAX
 from mpreg_node.features.messages.records import INTEREST, InterestRecord
-from mpreg_node.features.registry.registry import ClusterRecord, cluster_item
+from mpreg_node.features.registry.registry import ServiceRecord, service_item
 from mpreg_node.features.shared.notices import notice_item
 from mpreg_node.features.topology.hierarchy import hub_item
 from mpreg_node.kernel.pool_stack import member_item
@@ -30,7 +30,7 @@ def hub_with_nodes(node, life):
 
 def services(node, life):
     cluster = Cluster(id=node, node=node, services=tuple(f"{LONG}{each}" for each in range(64)))
-    return cluster_item(ClusterRecord(node, life, 1, cluster), life)
+    return service_item(ServiceRecord(node, life, 1, cluster), life)
 
 
 @pytest.fixture

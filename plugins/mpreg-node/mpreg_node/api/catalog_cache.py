@@ -373,7 +373,7 @@ class CatalogCache:
             async for occurrence in events:
                 assert isinstance(occurrence.event, ClusterChanged)
                 with suppress(NotFoundError):  # the directory reports a removal
-                    self._dirty.update(self._core.clusters.get(occurrence.event.cluster).services)
+                    self._dirty.update(self._core.registrations.get(occurrence.event.cluster).services)
                 self._read_dirty(tasks)
 
     async def _follow_directory(self, tasks: TaskGroup) -> None:

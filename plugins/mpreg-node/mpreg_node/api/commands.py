@@ -116,7 +116,7 @@ class Commands:
                 message = f"the disk is not writable: {failure}; retry when it is"
                 raise UnavailableError(message, where=core.state.id)
             result = change(core)
-            journaled = (core.replication if journal == STATE_JOURNAL else core.clusters).journaled
+            journaled = (core.replication if journal == STATE_JOURNAL else core.registrations).journaled
             journaled.when_durable(partial(answer, result))
 
         return await self.durable(self._driver.perform(write), timeout_s)

@@ -38,14 +38,14 @@ def _instance(core: NodeCore, service: str, entries: Sequence[LocalInstance]) ->
     """An application's breaker is that of its best endpoint."""
     instance, breakers = _described(core, service, entries[0]), core.requests.locator.planner.breakers
     if instance.kind == "application":
-        cluster = core.clusters.get(instance.id)
+        registered = core.registrations.get(instance.id)
         instance = structs.replace(
             instance,
-            endpoints=cluster.endpoints,
-            tags=cluster.tags,
-            coordinates=cluster.coordinates or instance.coordinates,
-            capacity=cluster.capacity,
-            check=cluster.check,
+            endpoints=registered.endpoints,
+            tags=registered.tags,
+            coordinates=registered.coordinates or instance.coordinates,
+            capacity=registered.capacity,
+            check=registered.check,
         )
     backends = [backend for local in entries if (backend := breakers.find(service, local.key)) is not None]
     if not backends:

@@ -111,7 +111,7 @@ def _parent(pool: str, event: ParentChanged) -> Line:
     return INFO, f"attached to the hub {event.parent}"
 
 
-def _cluster(pool: str, event: ClusterChanged) -> Line | None:
+def _instance_changed(pool: str, event: ClusterChanged) -> Line | None:
     if not event.status:
         return None
     level = INFO if event.status == "healthy" else WARNING
@@ -169,7 +169,7 @@ LINES: dict[type, Callable[[str, Any], Line | None]] = {
         INFO,
         f"{event.peer} runs {event.theirs} for {event.family} in {pool}, this node {event.ours}",
     ),
-    ClusterChanged: _cluster,
+    ClusterChanged: _instance_changed,
     ClusterMisplaced: lambda pool, event: (
         WARNING,
         f"cluster {event.cluster} is {event.distance_km:,.0f} km away: "

@@ -26,14 +26,14 @@ from mpreg_node.api.instance_fetch import GatherCall, InstanceFetcher
 from mpreg_node.api.linearizable import LEAD_MS_MAX
 from mpreg_node.compat.peers import has_tables
 from mpreg_node.features.node_core import NodeCore
-from mpreg_node.features.shared.journaled_store import CLUSTERS_JOURNAL
+from mpreg_node.features.shared.journaled_store import REGISTRATIONS_JOURNAL
 from mpreg_node.runtime.driver import Driver
 from mpreg_node.wire.directory_rows import SERVICE, decode_groups
 
 T = TypeVar("T")
 
 TAKEOVER_S = 4.0
-"""Time that a call waits for another hub to take over, if that of its cluster has just failed."""
+"""Time that a call waits for another hub to take over, if that of its instance has just failed."""
 
 ANSWER_S, LOOK_S = 1.5, 0.1
 
@@ -42,7 +42,7 @@ REPLICATED_S = 0.25
 
 
 class Registrations:
-    """The methods of `NodeApi` for registered clusters. A call that another hub has passed on is not `passed` again."""
+    """The methods of `NodeApi` for registrations. A call that another hub has passed on is not `passed` again."""
 
     def __init__(self, driver: Driver, commands: Commands, fetcher: InstanceFetcher) -> None:
         self._driver = driver
@@ -53,19 +53,19 @@ class Registrations:
         self._under_way: list[ClusterId] = []
         self._doubtful: set[ClusterId] = set()  # new ones whose call was cancelled, until they are removed
 
-    async def register_own(self, cluster: Cluster) -> Cluster:
+    async def register_own(self, instance: Cluster) -> Cluster:
         """Register for this node's program. If the call is cancelled, a new registration is undone."""
-        check_cluster(cluster)
-        name, clusters = cluster.id, self._core.clusters
-        is_known = name in self._at_hub or name in clusters.held_keys() or clusters.copies(name)
+        check_cluster(instance)
+        name, registrations = instance.id, self._core.registrations
+        is_known = name in self._at_hub or name in registrations.held_keys() or registrations.copies(name)
         is_new = name in self._doubtful or not is_known
         self._under_way.append(name)
         try:
-            kept = await self.register(cluster)
+            kept = await self.register(instance)
         except anyio.get_cancelled_exc_class():
             if is_new:
                 self._doubtful.add(name)
-                spawn_detached(partial(self._undo_register, cluster))
+                spawn_detached(partial(self._undo_register, instance))
             raise
         finally:
             self._under_way.remove(name)
@@ -74,34 +74,34 @@ class Registrations:
             self._at_hub.add(name)
         return kept
 
-    async def _undo_register(self, cluster: Cluster) -> None:
+    async def _undo_register(self, instance: Cluster) -> None:
         """Deregister, unless the program has registered the id again, or another application has it."""
-        name = cluster.id
+        name = instance.id
         try:
             found = await self.heartbeat(name, None, None)
-            if name in self._doubtful and name not in self._under_way and place(found) == place(cluster):
+            if name in self._doubtful and name not in self._under_way and place(found) == place(instance):
                 await self.deregister(name)
         finally:
             if name not in self._under_way:
                 self._doubtful.discard(name)
 
-    async def deregister_own(self, cluster: ClusterId) -> None:
+    async def deregister_own(self, instance_id: ClusterId) -> None:
         """Deregister for this node's program. If the call is cancelled, the node finishes it in the background."""
-        self._at_hub.discard(cluster)
+        self._at_hub.discard(instance_id)
         try:
-            await self.deregister(cluster)
+            await self.deregister(instance_id)
         except anyio.get_cancelled_exc_class():
-            spawn_detached(partial(self._finish_deregister, cluster))
+            spawn_detached(partial(self._finish_deregister, instance_id))
             raise
 
-    async def _finish_deregister(self, cluster: ClusterId) -> None:
-        if cluster not in self._at_hub and cluster not in self._under_way:
-            await self.deregister(cluster)
+    async def _finish_deregister(self, instance_id: ClusterId) -> None:
+        if instance_id not in self._at_hub and instance_id not in self._under_way:
+            await self.deregister(instance_id)
 
-    def admit(self, cluster: ClusterId, window: Window) -> int:
+    def admit(self, instance_id: ClusterId, window: Window) -> int:
         """Return the version that a client's call must follow. Raises `LateWriteError` if it has missed its window."""
         with self._driver.step() as core:
-            now_ms, newest = core.state.wall_ms, core.clusters.newest(cluster)
+            now_ms, newest = core.state.wall_ms, core.registrations.newest(instance_id)
         after = window.after // STAMPS_PER_MS
         after, newest = (version if version <= now_ms + LEAD_MS_MAX else 0 for version in (after, newest))
         if (late := max(now_ms, newest) + 1) > window.until // STAMPS_PER_MS:
@@ -109,55 +109,61 @@ class Registrations:
         return after
 
     async def register(
-        self, cluster: Cluster, verb: str = "register", after: int = 0, version: int | None = None
+        self, instance: Cluster, verb: str = "register", after: int = 0, version: int | None = None
     ) -> Cluster:
         """`verb` (register, lend or return) and `version` are those of a `ClustersCall`. `after` is from `admit`."""
-        check_cluster(cluster)
+        check_cluster(instance)
         if self._core.state.settings.tier == "cluster":
-            return await self._at_parent(ClustersCall("register", cluster), Cluster)
-        self._driver.handlers.callers.need(filter(None, [*cluster.endpoints, cluster.check]))
+            return await self._at_parent(ClustersCall("register", instance), Cluster)
+        self._driver.handlers.callers.need(filter(None, [*instance.endpoints, instance.check]))
 
         def change(core: NodeCore) -> Cluster:
             if verb == "register":
-                return core.clusters.register(cluster, after)
-            return core.clusters.take_in(cluster, version) if verb == "lend" else core.clusters.take_back(cluster)
+                return core.registrations.register(instance, after)
+            return (
+                core.registrations.take_in(instance, version)
+                if verb == "lend"
+                else core.registrations.take_back(instance)
+            )
 
         try:
-            return await self._commands.write(CLUSTERS_JOURNAL, change)
+            return await self._commands.write(REGISTRATIONS_JOURNAL, change)
         except ConflictError:
-            if not self._core.clusters.copies(cluster.id):
+            if not self._core.registrations.copies(instance.id):
                 raise
         await anyio.sleep(REPLICATED_S)
-        return await self._commands.write(CLUSTERS_JOURNAL, change)
+        return await self._commands.write(REGISTRATIONS_JOURNAL, change)
 
-    async def deregister(self, cluster: ClusterId, *, passed: bool = False, after: int = 0) -> None:
+    async def deregister(self, instance_id: ClusterId, *, passed: bool = False, after: int = 0) -> None:
         """Remove a registration, or the report of a lost instance, at whichever node has it."""
-        call = ClustersCall("deregister", id=cluster)
+        call = ClustersCall("deregister", id=instance_id)
         with self._driver.step() as core:
-            was_lost = core.directory.instances.forget_id(cluster)
+            was_lost = core.directory.instances.forget_id(instance_id)
         try:
             if not await self._elsewhere(call, passed=passed):
-                borrowers = self._borrowers(cluster)
-                await self._commands.write(CLUSTERS_JOURNAL, lambda core: core.clusters.deregister(cluster, after))
+                borrowers = self._borrowers(instance_id)
+                await self._commands.write(
+                    REGISTRATIONS_JOURNAL, lambda core: core.registrations.deregister(instance_id, after)
+                )
                 await self._forward_all(borrowers, call)
         except NotFoundError:
             if not was_lost and not await self._forget_lost(call, passed=passed):
                 raise
 
     async def heartbeat(
-        self, cluster: ClusterId, load: float | None, status: str | None, *, passed: bool = False
+        self, instance_id: ClusterId, load: float | None, status: str | None, *, passed: bool = False
     ) -> Cluster:
-        call = ClustersCall("heartbeat", id=cluster, load=load, status=status)
+        call = ClustersCall("heartbeat", id=instance_id, load=load, status=status)
         answers = await self._elsewhere(call, passed=passed)
         if answers and answers[0] is not None:
             return answers[0]
         with self._driver.step() as core:
-            beating = core.clusters.heartbeat(cluster, load, status)
-        await self._forward_all(self._borrowers(cluster), call)
+            beating = core.registrations.heartbeat(instance_id, load, status)
+        await self._forward_all(self._borrowers(instance_id), call)
         return beating
 
-    def _borrowers(self, cluster: ClusterId) -> list[NodeId]:
-        return self._core.handoff.borrowers(cluster) if self._core.state.draining else []
+    def _borrowers(self, instance_id: ClusterId) -> list[NodeId]:
+        return self._core.handoff.borrowers(instance_id) if self._core.state.draining else []
 
     async def _forward_all(self, nodes: list[NodeId], call: ClustersCall) -> bool:
         """Forward a call to each node, and return True if one succeeded. Errors are ignored.
@@ -206,14 +212,14 @@ class Registrations:
         return list(dict.fromkeys(service for _, service in sorted(found)))
 
     async def _elsewhere(self, call: ClustersCall, *, passed: bool) -> list[Cluster | None]:
-        """Forward a call to the hub that has the cluster, and return its reply. Empty if this hub has it, or none."""
+        """Forward a call to the hub that has the instance, and return its reply. Empty if this hub has it, or none."""
         core = self._core
         kind: type[Cluster | None] = Cluster | None  # type: ignore[assignment]
         if core.state.settings.tier == "cluster":
             return [await self._at_parent(call, kind)]
         until_s = anyio.current_time() + TAKEOVER_S
         refused: set[NodeId] = set()
-        while not passed and call.id not in core.clusters.held_keys():
+        while not passed and call.id not in core.registrations.held_keys():
             hub, is_late = await self._holder(call.id, refused), anyio.current_time() >= until_s
             if hub is not None:
                 try:
@@ -232,21 +238,21 @@ class Registrations:
             await anyio.sleep(LOOK_S)
         return []
 
-    async def _holder(self, cluster: ClusterId, refused: Collection[NodeId]) -> NodeId | None:
-        """Return another hub that has the cluster, preferably one that neither drains nor has `refused` the call.
+    async def _holder(self, instance_id: ClusterId, refused: Collection[NodeId]) -> NodeId | None:
+        """Return another hub that has the instance, preferably one that neither drains nor has `refused` the call.
 
-        A regional hub names only one of the hubs below it that have a cluster, and one of an older release names none.
+        A regional hub names only one of the hubs below it that have an instance. One of an older release names none.
         """
         core = self._core
         holders = [
             (holder.node in refused, member.draining, holder.node)
-            for _, member, holder in core.directory.holders(cluster)
+            for _, member, holder in core.directory.holders(instance_id)
             if holder.kind == "application" and (has_tables(member) or member.tier == "local")
         ]
-        is_unknown = not holders and core.state.upper != "global" and not core.takeover.is_orphan(cluster)
+        is_unknown = not holders and core.state.upper != "global" and not core.takeover.is_orphan(instance_id)
         if is_unknown or (holders and min(holders)[0]):
-            found = await self._fetcher.gather(GatherCall(cluster[:256]))
-            nodes = (it.node for it in found.instances if (it.id, it.kind) == (cluster, "application"))
+            found = await self._fetcher.gather(GatherCall(instance_id[:256]))
+            nodes = (it.node for it in found.instances if (it.id, it.kind) == (instance_id, "application"))
             holders += ((node in refused, False, node) for node in nodes)
         return next((node for _, _, node in sorted(holders) if node != core.state.id), None)
 

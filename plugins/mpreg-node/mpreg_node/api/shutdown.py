@@ -32,7 +32,7 @@ def remaining(driver: Driver) -> Remaining:
         requests=max(0, driver.under_way - len(in_flight)),
         clients=len(core.clients),
         nodes=[member.id for member in children(state)] if others else [],
-        clusters=[*in_flight, *(cluster.id for cluster in core.handoff.left())],
+        clusters=[*in_flight, *(instance.id for instance in core.handoff.left())],
         leads=[stack.pool for stack in state.lowest_first() if _could_hand_over(stack)],
     )
 

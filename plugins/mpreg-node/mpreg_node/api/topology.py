@@ -18,10 +18,10 @@ SERVICES_NAMED = 32
 
 
 def topology(node: NodeApi, hubs: Sequence[HubView] | None = None) -> dict[str, Json]:
-    """Nodes, edges, pools, clusters and summaries of hubs, as far as a node knows.
+    """Nodes, edges, pools, instances and summaries of hubs, as far as a node knows.
 
     A node that left a pool may live in another one, which this node may not see. It is listed if it is known there.
-    `children` is None if no summary tells how many a node has. `clusters` is how many clusters are below a hub, and
+    `children` is None if no summary tells how many a node has. `clusters` is how many instances are below a hub, and
     `failed` are the nodes that failed below it, as its summary tells. If `is_member` is false, the node is in none of
     this node's pools: its status is the last that came here, and may be old.
 
@@ -79,17 +79,17 @@ def _node_json(node: Member | HubView, summary: HubView | None) -> dict[str, Jso
 
 
 def registry_status(node: NodeApi, hubs: Sequence[HubView] | None = None) -> dict[str, Json]:
-    """Count the clusters, services and hubs that a node knows, by region. `hubs` is as for `topology`."""
+    """Count the instances, services and hubs that a node knows, by region. `hubs` is as for `topology`."""
     hubs = [hub for hub in (node.hubs() if hubs is None else hubs) if hub.clusters is not None]
-    me, clusters = node.status(), node.clusters()
-    services = {service for cluster in clusters for service in cluster.services}
+    me, instances = node.status(), node.clusters()
+    services = {service for instance in instances for service in instance.services}
     services.update(service for hub in hubs if hub.status in _PRESENT for service in hub.services)
     is_top = me.node.hub_tier == "global" and me.node.stands_by_for is None
     return {
         "hub": me.node.id if is_top else me.parent_hub,
-        "clusters": len(clusters),
+        "clusters": len(instances),
         "services": list[Json](sorted(services)),
-        "regions": dict(sorted(Counter(cluster.region for cluster in clusters).items())),
+        "regions": dict(sorted(Counter(instance.region for instance in instances).items())),
         "hubs": {
             hub.id: {
                 "tier": hub.tier,

@@ -180,7 +180,7 @@ class NodeViews:
         )
 
     def clusters(self) -> Sequence[Cluster]:
-        return [structs.replace(each, services=named(each.services)) for each in self._core.registry.clusters()]
+        return [structs.replace(each, services=named(each.services)) for each in self._core.registry.instances()]
 
     def route(self, to: str, policy: Policy = "optimal") -> RouteView:
         """Return the route that a request would take now, including its failover policy."""
@@ -219,7 +219,7 @@ class NodeViews:
         return views, flow.reason
 
     def _request_to(self, to: str, policy: Policy) -> RequestFrame:
-        """A request to a service, a region, a cluster or a node of that name; to a node if nobody knows the name."""
+        """A request to a service, a region, an instance or a node of that name; to a node if nobody knows the name."""
         frame = beginning(self._state.id, to, policy)
         if self._state.member(to) is None:
             if self._core.requests.locator.regions(to):

@@ -186,7 +186,7 @@ def _status(group: InstanceGroup) -> ClusterStatus:
 
 
 def _bounded(summary: ServiceSummary, names: Sequence[bytes]) -> ServiceSummary:
-    """Cut to the limits: services from those with the fewest healthy clusters, ids from the end; services go first.
+    """Cut to the limits: services from those with the fewest healthy instances, ids from the end; services go first.
 
     `names` are those of summaries that were cut before.
     """

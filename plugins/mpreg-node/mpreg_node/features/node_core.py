@@ -15,9 +15,9 @@ from mpreg_node.features.fast_path import FastPath
 from mpreg_node.features.identity.id_conflicts import NodeIdConflicts
 from mpreg_node.features.messages.messages import Messages
 from mpreg_node.features.probes.probes import Probes
-from mpreg_node.features.registry.clusters import Clusters
 from mpreg_node.features.registry.directory import Directory
 from mpreg_node.features.registry.instances import Instances
+from mpreg_node.features.registry.registrations import RegistrationStore
 from mpreg_node.features.registry.registry import NodeRegistry
 from mpreg_node.features.registry.takeover import Takeover
 from mpreg_node.features.requests.hold_policy import HoldPolicy
@@ -48,6 +48,7 @@ class NodeCore(Kernel):
 
     brought = renamed("plugin_features")
     bring = renamed("add_plugin_features")
+    clusters = renamed("registrations")
     homing = renamed("failback")
     lending = renamed("handoff")
     twins = renamed("id_conflicts")
@@ -55,11 +56,11 @@ class NodeCore(Kernel):
     def __init__(self, settings: NodeSettings, parts_of: PartsOf) -> None:
         state = NodeState(settings, parts_of)
         self.tables = Tables(state)
-        self.clusters = Clusters(state)
+        self.registrations = RegistrationStore(state)
         self.directory = Directory(state, self.tables, Instances(state))
-        self.clusters.observers.append(self.directory.instances.on_cluster)
-        self.registry = NodeRegistry(state, self.clusters, self.directory)
-        self.takeover = Takeover(state, self.tables, self.clusters, self.directory)
+        self.registrations.observers.append(self.directory.instances.on_registration)
+        self.registry = NodeRegistry(state, self.registrations, self.directory)
+        self.takeover = Takeover(state, self.tables, self.registrations, self.directory)
         super().__init__(state)
         self.hierarchy = Hierarchy(state, LegacySummaries(state, self.directory))
         self.clock = ClockSync(state)
@@ -85,10 +86,10 @@ class NodeCore(Kernel):
         self.id_conflicts = NodeIdConflicts(
             state, self.pools, self.uplink, self.joining, self.admission, self.probes.reachability
         )
-        self.handoff = RegistrationHandoff(state, self.clusters, self.takeover, self.requests)
+        self.handoff = RegistrationHandoff(state, self.registrations, self.takeover, self.requests)
         for feature in (
             self.clock, self.hierarchy, self.replication, self.decisions, self.compaction, self.rollback, self.leases,
-            self.clusters, self.directory, self.registry, self.takeover,
+            self.registrations, self.directory, self.registry, self.takeover,
             self.messages.fanout.propagation, self.messages, self.requests,
             self.clients, fast_path, self.succession, self.round_trips, self.failback, self.id_conflicts,
             self.handoff, self.tables, self.probes, self.picker,
@@ -104,7 +105,7 @@ class NodeCore(Kernel):
         `find` returns an installed strategy.
         """
         context = FeatureContext(
-            self.state, self.requests, self.clusters, self.replication, self.decisions,
+            self.state, self.requests, self.registrations, self.replication, self.decisions,
             StrategyMigration(self.state, self.pools), find, self.directory, self.takeover, self.tables, self.messages,
             self.probes, self._future_writes,
         )  # fmt: skip
@@ -138,5 +139,7 @@ class NodeCore(Kernel):
     def on_checked(self, now_ns: int, cluster: ClusterId, error: str) -> list[Action]:
         """A health check ended: empty `error` when it passed."""
         self.step(now_ns)
-        self.state.core_errors.attempt("the end of a health check", self.clusters.checks.on_checked, cluster, error)
+        self.state.core_errors.attempt(
+            "the end of a health check", self.registrations.checks.on_checked, cluster, error
+        )
         return self.finish()

@@ -28,8 +28,8 @@ if TYPE_CHECKING:
     from mpreg_core.api.node import NodeApi
     from mpreg_node.features.messages.messages import Messages
     from mpreg_node.features.probes.probes import Probes
-    from mpreg_node.features.registry.clusters import Clusters
     from mpreg_node.features.registry.directory import Directory
+    from mpreg_node.features.registry.registrations import RegistrationStore
     from mpreg_node.features.registry.takeover import Takeover
     from mpreg_node.features.requests.requests import Requests
     from mpreg_node.features.shared.tables import Tables
@@ -72,7 +72,7 @@ class FeatureContext:
 
     state: NodeState
     requests: Requests
-    clusters: Clusters
+    clusters: RegistrationStore
     replication: Replication
     decisions: Decisions
     beside: StrategyMigration

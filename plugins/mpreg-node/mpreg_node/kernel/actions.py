@@ -56,7 +56,7 @@ class Abandon(Struct, frozen=True):
 
 
 class CheckHealth(Struct, frozen=True):
-    """Run the health `check` of a registered cluster. Call `on_checked(cluster, error)` within `timeout_ns`."""
+    """Run the health `check` of a registered instance. Call `on_checked(cluster, error)` within `timeout_ns`."""
 
     cluster: ClusterId
     check: str

@@ -158,7 +158,7 @@ class NodeSettings:
     seeds: tuple[Address, ...] = ()  # other members of the pool above
     coordinates: Coordinates | None = None
     capacity: int = 0  # how many children a hub takes; 0: any number
-    clusters_max: int = 0  # how many clusters may register with a regional or global hub; 0: any number
+    clusters_max: int = 0  # how many instances may register with a regional or global hub; 0: any number
     version: str = ""
     tags: dict[str, str] = field(default_factory=dict)
     records: Mapping[str, tuple[bytes, ...]] = field(default_factory=dict)  # the journals that were found, by name
@@ -168,7 +168,7 @@ class NodeSettings:
     secured: bool = False  # the transport authenticates the peer of a connection
     authenticator: Authenticator | None = None  # verifies the tokens of clients
     open_to_all: bool = False  # without an authenticator, take clients of other hosts, too
-    check_commands: bool = False  # a cluster may be checked by a command on this host
+    check_commands: bool = False  # an instance may be checked by a command on this host
     relays: Mapping[PoolTier, str] = field(
         default_factory=dict
     )  # the pools with a transport of their own, and its name

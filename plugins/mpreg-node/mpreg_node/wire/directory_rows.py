@@ -4,7 +4,7 @@
 |---|---|
 | `s<service>` | its instances, as one `InstanceGroup` for each region and zone |
 | `i<instance id>` | the instance's `Holder` |
-| `#` | how many clusters there are |
+| `#` | how many instances there are |
 | `#<hub>` | the same of another region's hub, in what a regional hub advertises downwards |
 
 Rows have what a load balancer needs, and change when that does. Endpoints, tags and the exact load are not in them.

@@ -26,13 +26,13 @@ NAMES_BYTES = 16_384
 """Size of the Bloom filter. With 10,000 services, its false positive rate is 1 in 200."""
 
 COUNT_MAX = 1 << 40
-"""More clusters than there can be. The sum of many such counts still fits into a message."""
+"""More instances than there can be. The sum of many such counts still fits into a message."""
 
 Count: TypeAlias = Annotated[int, Meta(ge=0, le=COUNT_MAX)]
 
 
 class Best(Struct, frozen=True, array_like=True):
-    """The cluster to try first in a region, and the hub that it is registered with."""
+    """The instance to try first in a region, and the hub that it is registered with."""
 
     region: Region
     cluster: ClusterId
@@ -46,10 +46,10 @@ class ServiceLine(Struct, frozen=True, array_like=True):
     """One service below a hub.
 
     `healthy` of `clusters` are healthy; `capacity` is the sum of those that take requests (healthy or degraded),
-    `load` their mean weighted by capacity. `best` is the cluster to try first, with its own status, load and place;
-    `hub` the one it is registered with. `regions` are those of the clusters that take requests, the best one's first;
+    `load` their mean weighted by capacity. `best` is the instance to try first, with its own status, load and place;
+    `hub` the one it is registered with. `regions` are those of the instances that take requests, the best one's first;
     empty if all are in the region of the summary. A node that lost its hub may be below a hub of another region.
-    `elsewhere` has the best cluster of each region but the first.
+    `elsewhere` has the best instance of each region but the first.
     """
 
     clusters: Count
@@ -65,15 +65,15 @@ class ServiceLine(Struct, frozen=True, array_like=True):
     elsewhere: Annotated[tuple[Best, ...], Meta(max_length=limits.SUMMARY_REGIONS_MAX)] = ()
 
     def first(self, region: Region) -> Best:
-        """The best cluster of all; `region` is the summary's."""
+        """The best instance of all; `region` is the summary's."""
         where = self.regions[0] if self.regions else region
         return Best(where, self.best, self.hub, self.status, self.best_load, self.place)
 
 
 class ServiceSummary(Struct, frozen=True, array_like=True, kw_only=True):
-    """The services and clusters below a hub. Fields are only ever appended, with defaults.
+    """The services and instances below a hub. Fields are only ever appended, with defaults.
 
-    `services` are the lines by name, and `ids` are the ids of the clusters, sorted. If there are too many, some are
+    `services` are the lines by name, and `ids` are the ids of the instances, sorted. If there are too many, some are
     missing, and `cut` is true: ask other hubs for them. `clusters` counts all. If services are missing, `names` is a
     `Bloom` of all names. It says which hub to ask.
     """

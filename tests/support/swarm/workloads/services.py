@@ -87,7 +87,7 @@ class Registrations(Workload):
 
     def _is_second_registration(self, name: str) -> bool:
         """True if its client made it while it was away from the group in which it registered and deregistered."""
-        tables = [hub.api._driver.core.clusters for hub in self.federation.hubs if hub.api is not None]
+        tables = [hub.api._driver.core.registrations for hub in self.federation.hubs if hub.api is not None]
         groups = [self._group_of(it.home_of(it.get(name))) for it in tables if name in it.held_keys()]
         return bool(self.gone[name] and groups) and self.gone[name] not in groups
 

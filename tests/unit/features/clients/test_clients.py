@@ -395,7 +395,7 @@ def test_a_client_is_found_from_the_other_end_of_the_tree(hub):
     hub.serves(ME, "double")
     hub.fed.world.run(2)
     assert "double" in hub.core.registry.served
-    assert any("double" in found.services for found in hub.fed.world.nodes["l-us-1"].core.registry.clusters())
+    assert any("double" in found.services for found in hub.fed.world.nodes["l-us-1"].core.registry.instances())
 
 
 def test_the_end_of_a_connection_fails_its_calls_at_once_and_ends_its_offers(hub):
@@ -426,7 +426,7 @@ def test_a_service_of_the_node_itself_outlives_a_client_that_served_it_too(hub):
 def test_a_node_serves_nothing_after_it_has_stopped_however_often_it_said_so(hub, steps):
     for step in steps:
         getattr(hub.core.registry, step)("double")
-    assert hub.core.registry.own_cluster() is None
+    assert hub.core.registry.own_instance() is None
 
 
 def test_a_call_that_nobody_waits_for_any_more_is_forgotten(hub):

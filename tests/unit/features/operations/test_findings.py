@@ -151,7 +151,7 @@ def test_clusters_that_no_hub_has_any_more_are_named_until_another_hub_has_them(
     def register(hub, *clusters):
         for name in clusters:
             shop = Cluster(id=name, services=("sell",), endpoints=(f"http://127.0.0.1/{name}",))
-            fed.world.command(hub, lambda core, shop=shop: core.clusters.register(shop))
+            fed.world.command(hub, lambda core, shop=shop: core.registrations.register(shop))
 
     register("l-us-1", "books", "shoes")
     fed.world.run(5)
@@ -170,7 +170,7 @@ def test_clusters_that_no_hub_has_any_more_are_named_until_another_hub_has_them(
 def test_of_the_clusters_below_a_dead_regional_hub_only_those_are_lost_whose_own_hub_is_dead_too(fed):
     for hub, name in (("l-us-1", "books"), ("l-us-2", "shoes")):
         shop = Cluster(id=name, services=("sell",), endpoints=(f"http://127.0.0.1/{name}",))
-        fed.world.command(hub, lambda core, shop=shop: core.clusters.register(shop))
+        fed.world.command(hub, lambda core, shop=shop: core.registrations.register(shop))
     fed.world.run(5)
     for hub in ("r-us", "l-us-2"):
         fed.world.crash(hub)

@@ -19,7 +19,7 @@ def fed(federation):
 
 def register(fed, hub, name, *services, status="healthy"):
     cluster = Cluster(id=name, services=services, endpoints=(f"http://{name}/",), status=status)
-    fed.world.command(hub, lambda core: core.clusters.register(cluster))
+    fed.world.command(hub, lambda core: core.registrations.register(cluster))
 
 
 def found(fed, node, kinds=OF_SERVICES):
@@ -85,7 +85,7 @@ def test_a_service_goes_from_degraded_to_far_away_to_unhealthy_and_back(fed):
     assert gauges(fed, "r-us", "mpreg_instances") == {("federation", "healthy"): 1, ("federation", "unhealthy"): 3}
     assert gauges(fed, "l-us-1", "mpreg_service_instances") == {("node", "orders", "unhealthy"): 1}
     for hub, name in (("l-us-1", "a"), ("l-us-2", "b"), ("l-eu-1", "c")):
-        fed.world.command(hub, lambda core, name=name: core.clusters.deregister(name))
+        fed.world.command(hub, lambda core, name=name: core.registrations.deregister(name))
     until_all_know(fed)
     assert gauges(fed, "g", "mpreg_instances") == {("federation", "healthy"): 1}
 
@@ -128,8 +128,8 @@ def test_an_application_that_is_deregistered_after_a_takeover_is_not_lost(fed):
     fed.world.crash("r-us")
     fed.world.run(15)
     running = [name for name, node in fed.world.nodes.items() if node.alive]
-    (holder,) = [name for name in running if "a" in fed.world.nodes[name].core.clusters.held_keys()]
-    fed.world.command(holder, lambda core: core.clusters.deregister("a"))
+    (holder,) = [name for name in running if "a" in fed.world.nodes[name].core.registrations.held_keys()]
+    fed.world.command(holder, lambda core: core.registrations.deregister("a"))
     fed.world.run(5)
     assert not found(fed, "g", ["lost_clusters"])
 

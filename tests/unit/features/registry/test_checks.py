@@ -21,11 +21,11 @@ def fed(federation):
 
 def register(fed, name="shop", at="l-us-1", **more):
     cluster = Cluster(id=name, services=("pay",), endpoints=(f"http://{name}/",), check="tcp://shop:80", **more)
-    fed.world.command(at, lambda core: core.clusters.register(cluster))
+    fed.world.command(at, lambda core: core.registrations.register(cluster))
 
 
 def shop(fed, at="l-us-1", name="shop"):
-    return next((each for each in fed.world.nodes[at].core.registry.clusters() if each.id == name), None)
+    return next((each for each in fed.world.nodes[at].core.registry.instances() if each.id == name), None)
 
 
 def test_a_cluster_that_fails_its_checks_becomes_unhealthy_and_comes_back(fed):
@@ -57,14 +57,14 @@ def test_checks_of_many_clusters_are_spread_over_time(fed):
         register(fed, f"shop-{number}", check_interval=10.0)
     times = []
     hub = fed.world.nodes["l-us-1"].core
-    ask = hub.clusters.checks.due.on_deadline
+    ask = hub.registrations.checks.due.on_deadline
 
     def watched():
         before = len(hub.state.actions)
         ask()
         times.extend([hub.state.now_ns // 10**8] * (len(hub.state.actions) - before))
 
-    hub.clusters.checks.due.on_deadline = watched
+    hub.registrations.checks.due.on_deadline = watched
     fed.world.run(40)
     assert len(times) > 380
     busiest = max(times.count(tenth) for tenth in set(times))
@@ -74,14 +74,14 @@ def test_checks_of_many_clusters_are_spread_over_time(fed):
 def test_a_cluster_that_is_gone_or_registers_anew_is_asked_no_more_than_it_should(fed):
     register(fed)
     register(fed)
-    fed.world.command("l-us-1", lambda core: core.clusters.deregister("shop"))
-    assert fed.world.nodes["l-us-1"].core.clusters.checks.due.due_ns == NEVER_NS
+    fed.world.command("l-us-1", lambda core: core.registrations.deregister("shop"))
+    assert fed.world.nodes["l-us-1"].core.registrations.checks.due.due_ns == NEVER_NS
 
 
 def test_a_cluster_that_registers_anew_without_a_check_is_asked_no_more(fed):
     register(fed)
-    fed.world.command("l-us-1", lambda core: core.clusters.register(replace(shop(fed), check="")))
-    assert fed.world.nodes["l-us-1"].core.clusters.checks.due.due_ns == NEVER_NS
+    fed.world.command("l-us-1", lambda core: core.registrations.register(replace(shop(fed), check="")))
+    assert fed.world.nodes["l-us-1"].core.registrations.checks.due.due_ns == NEVER_NS
 
 
 def test_a_hub_runs_commands_for_others_only_if_its_operator_says_so(fed):
@@ -89,13 +89,13 @@ def test_a_hub_runs_commands_for_others_only_if_its_operator_says_so(fed):
     with pytest.raises(
         InvalidInputError, match=r"command health checks are disabled on this hub; set hubs\.check_commands"
     ):
-        fed.world.nodes["l-us-1"].core.clusters.register(cluster)
+        fed.world.nodes["l-us-1"].core.registrations.register(cluster)
 
 
 def test_an_answer_about_a_cluster_that_is_gone_changes_nothing(fed):
     register(fed)
-    checks = fed.world.nodes["l-us-1"].core.clusters.checks
-    fed.world.command("l-us-1", lambda core: core.clusters.deregister("shop"))
+    checks = fed.world.nodes["l-us-1"].core.registrations.checks
+    fed.world.command("l-us-1", lambda core: core.registrations.deregister("shop"))
     fed.world.command("l-us-1", lambda core: checks.on_checked("shop", "late"))
     assert shop(fed) is None
     assert not checks._failures
@@ -105,7 +105,7 @@ def test_a_long_error_is_cut_and_each_answer_is_counted(fed):
     register(fed)
     core = fed.world.nodes["l-us-1"].core
     for error in ("x" * 1_000, "", "no"):
-        fed.world.command("l-us-1", lambda core, error=error: core.clusters.checks.on_checked("shop", error))
+        fed.world.command("l-us-1", lambda core, error=error: core.registrations.checks.on_checked("shop", error))
         assert shop(fed).check_error == error[:200]
     counted = {dict(labels)["outcome"]: n for (name, labels), n in core.state.counters.items()
                if name == "mpreg_cluster_checks_total"}  # fmt: skip
@@ -119,8 +119,8 @@ def test_a_check_has_until_the_next_one_and_ten_seconds_at_most(fed, interval_s,
     core = fed.world.nodes["l-us-1"].core
     asked = []
     while len(asked) < 3:
-        core.step(core.clusters.checks.due.due_ns)
-        core.clusters.checks.on_deadline()
+        core.step(core.registrations.checks.due.due_ns)
+        core.registrations.checks.on_deadline()
         asked += [(core.state.now_ns, action) for action in core.finish() if isinstance(action, CheckHealth)]
     assert {(action.cluster, action.timeout_ns) for _, action in asked} == {("shop", timeout_s * 1e9)}
     waits_s = [(after - before) / 1e9 for (before, _), (after, _) in pairwise(asked)]

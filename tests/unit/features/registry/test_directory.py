@@ -19,7 +19,7 @@ def test_thousands_of_services_are_all_known_and_reached(pay):
     def register(core):
         for number in range(150):
             names = tuple(f"service-{number}-{each}" for each in range(32))
-            core.clusters.register(Cluster(id=f"shop-{number}", services=names, endpoints=("http://shop/",)))
+            core.registrations.register(Cluster(id=f"shop-{number}", services=names, endpoints=("http://shop/",)))
 
     pay.world.command("l-eu-1", register)
     pay.world.run(1)

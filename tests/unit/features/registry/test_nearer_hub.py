@@ -6,7 +6,7 @@ from msgspec.structs import replace
 from mpreg_core.api.clusters import Cluster, Coordinates
 from mpreg_core.contracts.events import ClusterMisplaced
 from mpreg_core.errors import UnavailableError
-from mpreg_node.features.registry import clusters
+from mpreg_node.features.registry import registrations
 
 NEW_YORK, FRANKFURT, BOSTON = Coordinates(40.7, -74.0), Coordinates(50.1, 8.7), Coordinates(42.4, -71.1)
 AT_SEA = Coordinates(50.0, -30.0)
@@ -25,7 +25,7 @@ def fed(federation):
 
 def register(fed, name, place):
     cluster = Cluster(id=name, services=("pay",), coordinates=place)
-    fed.world.command("l-us-1", lambda core: core.clusters.register(cluster))
+    fed.world.command("l-us-1", lambda core: core.registrations.register(cluster))
     return [o.event for o in fed.world.nodes["l-us-1"].events if isinstance(o.event, ClusterMisplaced)]
 
 
@@ -41,7 +41,7 @@ def test_one_that_is_well_placed_is_not(fed, place):
 
 
 def test_a_few_kilometres_make_no_better_place(fed, monkeypatch):
-    monkeypatch.setattr(clusters, "NEARER_KM", 7_000)
+    monkeypatch.setattr(registrations, "NEARER_KM", 7_000)
     assert register(fed, "far", FRANKFURT) == []
 
 

@@ -7,8 +7,8 @@ import pytest
 from mpreg_core.api.clusters import Cluster
 from mpreg_core.errors import StorageError
 from mpreg_core.units import NEVER_NS
-from mpreg_node.features.registry.clusters import NO_COMMANDS
-from mpreg_node.features.shared.journaled_store import CLUSTERS_JOURNAL
+from mpreg_node.features.registry.registrations import NO_COMMANDS
+from mpreg_node.features.shared.journaled_store import REGISTRATIONS_JOURNAL
 
 HUB = "l-us-1"
 
@@ -23,7 +23,7 @@ def fed(federation):
 
 def register(fed, name="shop", **more):
     cluster = Cluster(id=name, services=("pay",), endpoints=(f"http://{name}/",), **more)
-    fed.world.command(HUB, lambda core: core.clusters.register(cluster))
+    fed.world.command(HUB, lambda core: core.registrations.register(cluster))
     fed.world.run(0.1)
 
 
@@ -34,13 +34,13 @@ def restart(fed, away_s=1.0):
 
 
 def registered(fed):
-    return {each.id: each for each in fed.world.nodes[HUB].core.registry.clusters()}
+    return {each.id: each for each in fed.world.nodes[HUB].core.registry.instances()}
 
 
 def test_a_cluster_stays_registered_until_it_is_deregistered(fed):
     register(fed, tags={"zone": "a"})
     register(fed, "gone", ttl=0.5)
-    fed.world.command(HUB, lambda core: core.clusters.deregister("gone"))
+    fed.world.command(HUB, lambda core: core.registrations.deregister("gone"))
     fed.world.run(0.1)
     before = registered(fed)
     for _ in range(2):
@@ -78,21 +78,21 @@ def test_a_status_is_kept_and_the_checks_go_on_from_there(fed):
 
 def test_loads_are_not_worth_a_record(fed):
     register(fed)
-    records = len(fed.world.nodes[HUB].disk.journals[CLUSTERS_JOURNAL])
-    fed.world.command(HUB, lambda core: core.clusters.heartbeat("shop", 0.5, None))
+    records = len(fed.world.nodes[HUB].disk.journals[REGISTRATIONS_JOURNAL])
+    fed.world.command(HUB, lambda core: core.registrations.heartbeat("shop", 0.5, None))
     fed.world.run(1)
-    assert len(fed.world.nodes[HUB].disk.journals[CLUSTERS_JOURNAL]) == records
+    assert len(fed.world.nodes[HUB].disk.journals[REGISTRATIONS_JOURNAL]) == records
 
 
 def test_a_hub_that_runs_commands_no_more_runs_none_of_its_earlier_life(fed):
     cluster = Cluster(id="shop", services=("pay",), check="command:/bin/true")
     state = fed.world.nodes[HUB].core.state
     state.settings = replace(state.settings, check_commands=True)
-    fed.world.command(HUB, lambda core: core.clusters.register(cluster))
+    fed.world.command(HUB, lambda core: core.registrations.register(cluster))
     fed.world.run(0.1)
     restart(fed)
     assert registered(fed)["shop"].check_error == f"not checked: {NO_COMMANDS}"
-    assert fed.world.nodes[HUB].core.clusters.checks.due.due_ns == NEVER_NS
+    assert fed.world.nodes[HUB].core.registrations.checks.due.due_ns == NEVER_NS
 
 
 def test_a_node_that_is_no_local_hub_any_more_has_no_clusters_of_its_earlier_life(fed):
@@ -106,7 +106,7 @@ def test_a_node_that_is_no_local_hub_any_more_has_no_clusters_of_its_earlier_lif
 
 def test_a_record_that_is_none_refuses_to_start_and_says_what_to_do(fed):
     fed.world.crash(HUB)
-    fed.world.nodes[HUB].disk.journals[CLUSTERS_JOURNAL] = [b"\xc1"]
+    fed.world.nodes[HUB].disk.journals[REGISTRATIONS_JOURNAL] = [b"\xc1"]
     with pytest.raises(StorageError, match="move it away: the clusters of this hub must then register again") as caught:
         fed.world.start(HUB)
     assert caught.value.where == "clusters, record 0"

@@ -10,7 +10,7 @@ from mpreg_core.units import NEVER_NS
 from mpreg_node.api.views import NodeViews
 from mpreg_node.features.registry import registry as registry_module
 from mpreg_node.features.registry.instances import LocalInstance
-from mpreg_node.features.registry.registry import ClusterRecord, cluster_item, read_cluster
+from mpreg_node.features.registry.registry import ServiceRecord, read_service_record, service_item
 from mpreg_testkit.sim.world import address_of
 
 NODE, HUB = "c-us-1-1", "l-us-1"
@@ -37,7 +37,7 @@ def do(fed, node, name, *arguments):
 
 
 def at_hub(fed, name, *arguments):
-    fed.world.command(HUB, lambda core: getattr(core.clusters, name)(*arguments))
+    fed.world.command(HUB, lambda core: getattr(core.registrations, name)(*arguments))
 
 
 def shop(**more):
@@ -57,18 +57,18 @@ def test_a_service_ends_when_neither_the_node_nor_its_clients_serve_it(fed):
     do(fed, NODE, "unserve", "never")
     fed.world.run(1)
     assert live(fed) == 0
-    assert registry(fed, NODE).own_cluster() is None
+    assert registry(fed, NODE).own_instance() is None
 
 
 @pytest.mark.parametrize(("lives", "sequence"), [(0, 1_000), (9, 0)])
 def test_a_node_that_never_served_anything_corrects_whoever_says_that_it_does(fed, lives, sequence):
     life = fed.world.nodes[NODE].core.state.incarnation + lives
     assert fed.world.nodes[HUB].core.state.own_pool().items.get(f"c/{NODE}") is None, "there is nothing to say"
-    false = ClusterRecord(NODE, life, sequence, Cluster(id=NODE, services=("pay",), node=NODE))
-    fed.world.command(HUB, lambda core: core.state.own_pool().publish(cluster_item(false, core.state.wall_ms)))
+    false = ServiceRecord(NODE, life, sequence, Cluster(id=NODE, services=("pay",), node=NODE))
+    fed.world.command(HUB, lambda core: core.state.own_pool().publish(service_item(false, core.state.wall_ms)))
     fed.world.run(3)
     held = fed.world.nodes[HUB].core.state.own_pool().items.get(f"c/{NODE}")
-    assert read_cluster(held.payload).cluster is None
+    assert read_service_record(held.payload).instance is None
 
 
 @pytest.mark.parametrize(
@@ -101,13 +101,13 @@ def test_a_cluster_is_known_where_it_registered_until_it_ends(fed):
     at_hub(fed, "heartbeat", "shop", None, None)
     at_hub(fed, "heartbeat", "shop", 0.5, "degraded")
     fed.world.run(4)
-    (known,) = registry(fed).clusters()
+    (known,) = registry(fed).instances()
     assert (known.id, known.hub, known.region, known.load, known.status) == ("shop", HUB, "us", 0.5, "degraded")
     fed.world.run(2)
     at_hub(fed, "register", shop(id="other"))
     at_hub(fed, "deregister", "other")
     with pytest.raises(NotFoundError):
-        fed.world.nodes[HUB].core.clusters.deregister("other")
+        fed.world.nodes[HUB].core.registrations.deregister("other")
     events = [each.event for each in fed.world.nodes[HUB].events if isinstance(each.event, ClusterChanged)]
     assert [(event.cluster, event.change) for event in events] == [
         ("shop", "registered"), ("shop", "updated"), ("shop", "expired"), ("other", "registered"),
@@ -118,14 +118,14 @@ def test_a_cluster_is_known_where_it_registered_until_it_ends(fed):
 @pytest.mark.parametrize("hub", ["g", "r-us", "r-eu", HUB])
 def test_clusters_register_with_a_hub_of_any_tier_and_are_reached_from_everywhere(fed, hub):
     fed.world.nodes[hub].handlers["pay"] = lambda invoke: ("", b"1")
-    fed.world.command(hub, lambda core: core.clusters.register(shop()))
+    fed.world.command(hub, lambda core: core.registrations.register(shop()))
     fed.world.run(1)
     for at in fed.ids:
         for target in ({}, {"node": "shop"}):
             reply = fed.request(at, "pay", **target).reply
             assert (reply.where, reply.instance) == (hub, "shop"), (at, target)
     with pytest.raises(InvalidInputError, match="clusters register with a hub, this node is of tier cluster"):
-        fed.world.nodes[NODE].core.clusters.register(shop())
+        fed.world.nodes[NODE].core.registrations.register(shop())
 
 
 @pytest.mark.parametrize(
@@ -143,7 +143,7 @@ def test_what_a_member_serves_is_as_well_as_the_member_is(fed, change, status):
     fed.world.run(1)
     stack = fed.world.nodes[HUB].core.state.own_pool()
     stack.table.get(NODE).member = replace(stack.table.member(NODE), **change)
-    known = {cluster.id: cluster.status for cluster in registry(fed).clusters()}
+    known = {cluster.id: cluster.status for cluster in registry(fed).instances()}
     assert known.get(NODE) == status
     assert bool(live(fed)) == (status in ("healthy", "degraded"))
 
@@ -187,7 +187,7 @@ def test_a_name_is_located_at_the_node_that_serves_it_or_below_its_hub(fed):
 
 
 def test_a_hub_is_called_for_whichever_comes_first_an_expiry_or_a_check(fed):
-    known = fed.world.nodes[HUB].core.clusters
+    known = fed.world.nodes[HUB].core.registrations
 
     def next_ns():
         return min(part.due_ns for part in known.timed)
@@ -212,8 +212,10 @@ def test_an_instance_is_in_the_zone_of_its_tag_or_else_of_its_node_or_hub(federa
     fed.world.run_until(fed.complete, 10)
     for node in ("c", "d"):
         do(fed, node, "serve", f"of-{node}")
-    fed.world.command("l", lambda core: core.clusters.register(shop(services=("plain",))))
-    fed.world.command("l", lambda core: core.clusters.register(shop(id="x", services=("own",), tags={"zone": "z"})))
+    fed.world.command("l", lambda core: core.registrations.register(shop(services=("plain",))))
+    fed.world.command(
+        "l", lambda core: core.registrations.register(shop(id="x", services=("own",), tags={"zone": "z"}))
+    )
     fed.world.run(1)
     directory = fed.world.nodes["r"].core.directory
     zones = {service: directory.groups(service)[0].zone for service in directory.services()}

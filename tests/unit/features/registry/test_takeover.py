@@ -18,7 +18,7 @@ def pay(federation):
 
 
 def holders(pay, name="app-0"):
-    return [node.id for node in pay.world.nodes.values() if node.alive and name in node.core.clusters.held_keys()]
+    return [node.id for node in pay.world.nodes.values() if node.alive and name in node.core.registrations.held_keys()]
 
 
 def lose(pay, hub=HOME, name="app-0"):
@@ -37,14 +37,14 @@ def lose(pay, hub=HOME, name="app-0"):
 )
 def test_one_other_hub_of_the_region_takes_over_checks_and_requests(pay, hub, successors):
     pay.place(hub, check="tcp://app:80", check_interval=1.0, tags={"version": "2"}, capacity=7)
-    before = pay.core(hub).clusters.get("app-0")
+    before = pay.core(hub).registrations.get("app-0")
     successor = lose(pay, hub)
     assert successor in successors
-    assert pay.core(successor).clusters.get("app-0") == replace(before, hub=successor, home=hub)
+    assert pay.core(successor).registrations.get("app-0") == replace(before, hub=successor, home=hub)
     assert pay.fed.request("l-eu-1", "pay").reply.where == successor
     pay.world.nodes[successor].checks["app-0"] = "refused"
     pay.world.run(3)
-    assert pay.core(successor).clusters.get("app-0").status == "unhealthy"
+    assert pay.core(successor).registrations.get("app-0").status == "unhealthy"
 
 
 def test_the_registrations_of_a_full_hub_are_spread_over_full_siblings(pay):
@@ -69,13 +69,13 @@ def test_a_registration_is_at_home_again_after_a_restart(pay, has_disk, away_s):
     (pay.world.start if has_disk else pay.world.replace)(HOME)
     pay.world.run(10)
     assert holders(pay) == [HOME]
-    assert pay.core(HOME).clusters.get("app-0").home == ""
+    assert pay.core(HOME).registrations.get("app-0").home == ""
 
 
 def test_a_registration_outlives_one_hub_after_the_other(pay):
     pay.place(HOME)
     assert lose(pay, lose(pay, lose(pay))) == "r-us"
-    assert pay.core("r-us").clusters.get("app-0").home == HOME
+    assert pay.core("r-us").registrations.get("app-0").home == HOME
 
 
 @pytest.mark.slow
@@ -97,7 +97,7 @@ def test_the_next_hub_takes_over_if_the_first_cannot(pay):
 @pytest.mark.parametrize("hub", [HOME, "r-us"])
 def test_nobody_misses_what_was_taken_over_and_then_deregistered(pay, hub):
     pay.place(hub)
-    pay.world.command(lose(pay, hub), lambda core: core.clusters.deregister("app-0"))
+    pay.world.command(lose(pay, hub), lambda core: core.registrations.deregister("app-0"))
     pay.world.run(3)
     assert [node.id for node in pay.world.nodes.values() if node.alive and node.core.directory.groups("pay")] == []
 
@@ -105,12 +105,12 @@ def test_nobody_misses_what_was_taken_over_and_then_deregistered(pay, hub):
 @pytest.mark.slow
 def test_what_was_deregistered_while_its_hub_was_away_stays_so(pay):
     pay.place(HOME)
-    pay.world.command(lose(pay), lambda core: core.clusters.deregister("app-0"))
+    pay.world.command(lose(pay), lambda core: core.registrations.deregister("app-0"))
     pay.world.run(60)
     pay.world.start(HOME)
     pay.world.run(40)
     assert holders(pay) == []
-    assert not any(node.core.clusters.tombstones for node in pay.world.nodes.values())
+    assert not any(node.core.registrations.tombstones for node in pay.world.nodes.values())
 
 
 @pytest.mark.slow_except_first
@@ -144,14 +144,14 @@ def test_a_hub_that_was_cut_off_does_no_harm_to_the_registrations_of_others(pay)
     beating, removed, plain = pay.place(HOME, ttl=5.0) + pay.place(HOME, HOME)
     pay.world.network.partition(["l-us-2"])
     for second in range(20):
-        pay.world.command(HOME, lambda core: core.clusters.heartbeat(beating))
+        pay.world.command(HOME, lambda core: core.registrations.heartbeat(beating))
         pay.world.run(1)
         if second == 10:
             assert holders(pay, removed) == [HOME, "l-us-2"]
-            pay.world.command(HOME, lambda core: core.clusters.deregister(removed))
+            pay.world.command(HOME, lambda core: core.registrations.deregister(removed))
     pay.world.network.heal()
     for _ in range(20):
-        pay.world.command(HOME, lambda core: core.clusters.heartbeat(beating))
+        pay.world.command(HOME, lambda core: core.registrations.heartbeat(beating))
         pay.world.run(1)
     assert [holders(pay, name) for name in (beating, removed, plain)] == [[HOME], [], [HOME]]
 
@@ -163,7 +163,7 @@ def test_heartbeats_that_only_reached_the_successor_keep_a_registration(pay):
     pay.world.run_until(lambda: len(holders(pay)) == 2, 7)
     successor = holders(pay)[1]
     for _ in range(15):
-        pay.world.command(successor, lambda core: core.clusters.heartbeat("app-0"))
+        pay.world.command(successor, lambda core: core.registrations.heartbeat("app-0"))
         pay.world.run(1)
     assert holders(pay) == [successor]
     pay.world.network.heal()

@@ -22,7 +22,7 @@ def pay(federation):
 
 
 def holders(pay, name="app-0"):
-    return [node.id for node in pay.world.nodes.values() if node.alive and name in node.core.clusters.held_keys()]
+    return [node.id for node in pay.world.nodes.values() if node.alive and name in node.core.registrations.held_keys()]
 
 
 @pytest.mark.slow
@@ -72,20 +72,20 @@ def test_a_hub_that_drains_is_no_successor(pay):
     pay.world.command("l-us-2", lambda core: (core.state.set_phase("draining"), core.state.announce()))
     pay.world.run(1)
     core = pay.core(HOME)
-    assert core.takeover.successors(core.clusters.get("app-0"), core.state.member(HOME)) == ["l-us-3", "r-us"]
+    assert core.takeover.successors(core.registrations.get("app-0"), core.state.member(HOME)) == ["l-us-3", "r-us"]
 
 
 @pytest.mark.parametrize("has_tombstone", [True, False])
 def test_a_late_handoff_does_not_undo_a_deregistration(pay, has_tombstone):
     if not has_tombstone:
         pay.world.network.partition(["l-us-2"])
-    pay.world.command(HOME, lambda core: core.clusters.register(Cluster(id="late", services=("pay",))))
-    pay.world.command(HOME, lambda core: core.clusters.deregister("late"))
+    pay.world.command(HOME, lambda core: core.registrations.register(Cluster(id="late", services=("pay",))))
+    pay.world.command(HOME, lambda core: core.registrations.deregister("late"))
     pay.world.command(HOME, lambda core: (core.state.set_phase("draining"), core.state.announce()))
     pay.world.run(0.2)
     guest = Cluster(id="late", services=("pay",), home=HOME)
     with suppress(ConflictError):
-        pay.world.command("l-us-2", lambda core: core.clusters.take_in(guest))
+        pay.world.command("l-us-2", lambda core: core.registrations.take_in(guest))
     pay.world.network.heal()
     pay.world.run(10)
     assert holders(pay, "late") == []
@@ -93,9 +93,9 @@ def test_a_late_handoff_does_not_undo_a_deregistration(pay, has_tombstone):
 
 def test_a_hub_without_a_replica_takes_in_what_was_registered_again(pay):
     for hub in SIBLINGS:
-        pay.core(hub).clusters.copies = lambda cluster: []
-    pay.world.command(HOME, lambda core: core.clusters.register(Cluster(id="app-0", services=("pay",))))
-    pay.world.command(HOME, lambda core: core.clusters.deregister("app-0"))
+        pay.core(hub).registrations.copies = lambda cluster: []
+    pay.world.command(HOME, lambda core: core.registrations.register(Cluster(id="app-0", services=("pay",))))
+    pay.world.command(HOME, lambda core: core.registrations.deregister("app-0"))
     pay.world.run(0.2)
     pay.place(HOME)
     pay.world.command(HOME, lambda core: (core.state.set_phase("draining"), core.state.announce()))
@@ -107,7 +107,7 @@ def test_guests_do_not_take_the_room_of_a_hubs_own_registrations(pay):
     state = pay.core(HOME).state
     state.settings = dataclasses.replace(state.settings, capacity=1)
     guest = Cluster(id="guest", services=("pay",), home="gone")
-    pay.world.command(HOME, lambda core: core.clusters.take_in(guest))
+    pay.world.command(HOME, lambda core: core.registrations.take_in(guest))
     pay.place(HOME)
     assert holders(pay) == holders(pay, "guest") == [HOME]
 

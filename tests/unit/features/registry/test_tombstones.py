@@ -19,7 +19,9 @@ def pay(federation):
 
 
 def holders(pay):
-    return [node.id for node in pay.world.nodes.values() if node.alive and "app-0" in node.core.clusters.held_keys()]
+    return [
+        node.id for node in pay.world.nodes.values() if node.alive and "app-0" in node.core.registrations.held_keys()
+    ]
 
 
 def lose(pay, hub=HOME):
@@ -30,7 +32,7 @@ def lose(pay, hub=HOME):
 
 
 def deregister(pay, hub):
-    pay.world.command(hub, lambda core: core.clusters.deregister("app-0"))
+    pay.world.command(hub, lambda core: core.registrations.deregister("app-0"))
     pay.world.run(1)
 
 
@@ -81,7 +83,7 @@ def test_a_deregistration_removes_an_earlier_registration_that_its_hub_did_not_k
     pay.world.network.partition([HOME])
     for hub, url in ((HOME, endpoint), ("r-us", "http://app-0")):
         cluster = Cluster(id="app-0", services=("pay",), endpoints=(url,))
-        pay.world.command(hub, lambda core, cluster=cluster: core.clusters.register(cluster))
+        pay.world.command(hub, lambda core, cluster=cluster: core.registrations.register(cluster))
         pay.world.run(1)
     deregister(pay, "r-us")
     pay.world.crash("r-us")
@@ -110,7 +112,7 @@ def test_a_new_description_outlives_the_hub_that_took_it(pay):
     pay.place(successor, **APP, tags={"v": "2"})
     lose(pay, successor)
     restart(pay, HOME)
-    assert [pay.core(hub).clusters.get("app-0").tags for hub in holders(pay)] == [{"v": "2"}]
+    assert [pay.core(hub).registrations.get("app-0").tags for hub in holders(pay)] == [{"v": "2"}]
 
 
 @pytest.mark.slow
@@ -135,7 +137,7 @@ def test_a_tombstone_spares_a_later_registration_also_after_a_restart(pay):
 
 
 def test_a_journal_without_versions_opens():
-    clusters = Registered().clusters
+    clusters = Registered().registrations
     clusters.restore(msgpack.encode([[Cluster(id="old", services=("pay",))], []]))
     assert clusters.versions == {"old": 0}
 
@@ -155,7 +157,7 @@ def test_another_application_with_the_id_is_refused_in_the_region_only(pay):
     pay.place(HOME)
     other = Cluster(id="app-0", services=("pay",), endpoints=("http://other",))
     with pytest.raises(ConflictError, match="is taken by endpoints http://app-0, got it from endpoints http://other"):
-        pay.core("l-us-2").clusters.register(other)
+        pay.core("l-us-2").registrations.register(other)
     pay.place("l-eu-1", id="app-0", endpoints=other.endpoints)
     pay.place("l-ap-1", **APP)
     assert holders(pay) == [HOME, "l-eu-1", "l-ap-1"]
@@ -164,7 +166,7 @@ def test_another_application_with_the_id_is_refused_in_the_region_only(pay):
 def test_a_loopback_address_on_another_machine_is_another_application(pay):
     pay.place(HOME, endpoints=("http://127.0.0.1:9000/",))
     with pytest.raises(ConflictError, match="on another machine"):
-        pay.core("l-us-2").clusters.register(pay.core(HOME).clusters.get("app-0"))
+        pay.core("l-us-2").registrations.register(pay.core(HOME).registrations.get("app-0"))
 
 
 def test_of_two_registrations_on_both_sides_of_a_partition_the_later_stays(pay):
@@ -193,12 +195,12 @@ def test_a_status_that_only_reached_the_successor_goes_home_and_revives_nothing(
     pay.place(HOME)
     pay.world.network.partition([HOME])
     pay.world.run_until(lambda: len(holders(pay)) == 2, 10)
-    pay.world.command(holders(pay)[1], lambda core: core.clusters.heartbeat("app-0", status="unhealthy"))
+    pay.world.command(holders(pay)[1], lambda core: core.registrations.heartbeat("app-0", status="unhealthy"))
     if is_deregistered:
         deregister(pay, HOME)
     pay.world.network.heal()
     pay.world.run(10)
-    found = {hub: pay.core(hub).clusters.get("app-0").status for hub in holders(pay)}
+    found = {hub: pay.core(hub).registrations.get("app-0").status for hub in holders(pay)}
     assert found == ({} if is_deregistered else {HOME: "unhealthy"})
 
 
@@ -222,7 +224,7 @@ def test_a_hub_that_was_cut_off_does_not_bring_back_what_was_deregistered_at_hom
     pay.world.network.heal()
     pay.world.run(60)
     assert holders(pay) == []
-    assert not pay.core(HOME).clusters.tombstones
+    assert not pay.core(HOME).registrations.tombstones
 
 
 @pytest.mark.slow
@@ -230,14 +232,14 @@ def test_a_tombstone_stays_until_each_live_hub_has_acknowledged_it(pay):
     pay.place(HOME)
     pay.world.run(12)
     pay.world.network.closed.add(Closed("stream", plane="gossip"))
-    pay.world.command("l-us-2", lambda core: core.clusters.register(pay.core(HOME).clusters.get("app-0")))
+    pay.world.command("l-us-2", lambda core: core.registrations.register(pay.core(HOME).registrations.get("app-0")))
     deregister(pay, "l-us-2")
     pay.world.run(35)
     assert holders(pay) == [HOME]
     pay.world.network.closed.clear()
     pay.world.run(40)
     assert holders(pay) == []
-    assert not pay.core("l-us-2").clusters.tombstones
+    assert not pay.core("l-us-2").registrations.tombstones
 
 
 @pytest.mark.slow
@@ -256,7 +258,7 @@ def test_a_hub_that_missed_a_deregistration_learns_of_it_after_the_home_hub_has_
     pay.world.run(40)
     assert holders(pay) == []
     restart(pay, HOME, 60)
-    assert not any(node.core.clusters.tombstones for node in pay.world.nodes.values())
+    assert not any(node.core.registrations.tombstones for node in pay.world.nodes.values())
 
 
 @pytest.mark.slow
@@ -280,4 +282,4 @@ def test_a_guest_in_another_region_goes_home(pay):
 
 def test_a_program_cannot_say_that_its_cluster_is_a_guest(pay):
     pay.place(HOME, home="l-us-2")
-    assert (pay.core(HOME).clusters.get("app-0").home, pay.core(HOME).clusters.guests) == ("", set())
+    assert (pay.core(HOME).registrations.get("app-0").home, pay.core(HOME).registrations.guests) == ("", set())

@@ -96,7 +96,7 @@ def test_a_breaker_closes_by_itself_if_no_request_comes_and_goes_with_its_instan
     assert {each.name for each in breakers.tripped()} == set(names[:2])
     pay.world.run(0.1)
     assert [(it.healthy, it.ejected, it.weight) for it in pay.core("r-eu").directory.groups("pay")] == [(1, 2, 1.0)]
-    pay.world.command("l-us-1", lambda core: core.clusters.deregister(names[0]))
+    pay.world.command("l-us-1", lambda core: core.registrations.deregister(names[0]))
     assert [each.name for each in breakers.tripped()] == [names[1]]
     pay.world.run(45)
     assert breakers.tripped() == []

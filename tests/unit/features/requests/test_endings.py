@@ -59,7 +59,7 @@ def not_served(fed, patch):
 
 def not_connected(fed, patch):
     cluster = Cluster(id="billing", services=("bill",), endpoints=("http://down/",))
-    fed.world.command("l-us-1", lambda core: core.clusters.register(cluster))
+    fed.world.command("l-us-1", lambda core: core.registrations.register(cluster))
     fed.world.nodes["l-us-1"].handlers["bill"] = lambda invoke: ("unavailable", b"")
     fed.world.run(2)
     return fed.request("g", "bill")

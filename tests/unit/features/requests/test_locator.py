@@ -18,7 +18,7 @@ def world(federation):
     for node in ("c-us-1-1", "c-us-2-1", "c-eu-1-1"):
         fed.world.command(node, lambda core: core.registry.serve("pay"))
     shop = Cluster(id="shop", services=("sell",), endpoints=("http://shop/",))
-    fed.world.command("l-us-1", lambda core: core.clusters.register(shop))
+    fed.world.command("l-us-1", lambda core: core.registrations.register(shop))
     fed.world.run(3)
     return fed.world
 

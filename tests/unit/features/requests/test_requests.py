@@ -215,13 +215,13 @@ def test_a_registered_cluster_that_is_no_member_is_served_at_its_endpoint_by_its
     runs = []
     fed.world.nodes["l-eu-1"].handlers["billing"] = lambda invoke: (runs.append(invoke), ("", b"1"))[1]
     cluster = Cluster(id="billing-7", services=("billing",), endpoints=("http://10.0.0.7/billing",))
-    fed.world.command("l-eu-1", lambda core: core.clusters.register(cluster))
+    fed.world.command("l-eu-1", lambda core: core.registrations.register(cluster))
     fed.world.run(2)
     reply = fed.request("c-us-1-1", "billing").reply
     assert (reply.code, reply.where, reply.instance) == ("", "l-eu-1", "billing-7")
     assert [run.endpoint for run in runs] == ["http://10.0.0.7/billing"]
     assert fed.request("c-us-1-1", "billing", cluster="billing-7").reply.where == "l-eu-1"
-    fed.world.command("l-eu-1", lambda core: core.clusters.deregister("billing-7"))
+    fed.world.command("l-eu-1", lambda core: core.registrations.deregister("billing-7"))
     fed.world.run(2)
     assert fed.request("c-us-1-1", "billing").reply.code == "no_route"
 
@@ -237,7 +237,7 @@ def test_an_endpoint_that_takes_no_connection_costs_no_request_while_another_clu
     fed.world.nodes["l-eu-1"].handlers["billing"] = answer
     for name, endpoint in (("a", "http://down/"), ("b", "http://up/")):
         cluster = Cluster(id=name, services=("billing",), endpoints=(endpoint,))
-        fed.world.command("l-eu-1", lambda core, cluster=cluster: core.clusters.register(cluster))
+        fed.world.command("l-eu-1", lambda core, cluster=cluster: core.registrations.register(cluster))
     fed.world.run(2)
     for _ in range(6):
         reply = fed.request("c-us-1-1", "billing", idempotent=idempotent).reply
@@ -252,9 +252,9 @@ def test_a_cluster_without_heartbeat_expires_and_is_served_no_more(ready):
     fed = ready()
     fed.world.nodes["l-eu-1"].handlers["billing"] = lambda invoke: ("", b"1")
     cluster = Cluster(id="b", services=("billing",), endpoints=("http://x/",), ttl=3.0)
-    fed.world.command("l-eu-1", lambda core: core.clusters.register(cluster))
+    fed.world.command("l-eu-1", lambda core: core.registrations.register(cluster))
     fed.world.run(2)
-    fed.world.command("l-eu-1", lambda core: core.clusters.heartbeat("b", 0.5, None))
+    fed.world.command("l-eu-1", lambda core: core.registrations.heartbeat("b", 0.5, None))
     fed.world.run(2)
     assert fed.request("r-eu", "billing").reply.code == ""
     fed.world.run(3)

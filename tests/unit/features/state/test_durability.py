@@ -6,7 +6,7 @@ import pytest
 
 from mpreg_core.errors import StorageError
 from mpreg_node.features.shared import journaled_store as keeping
-from mpreg_node.features.shared.journaled_store import CLUSTERS_JOURNAL, CUSTODY_JOURNAL, STATE_JOURNAL
+from mpreg_node.features.shared.journaled_store import CUSTODY_JOURNAL, REGISTRATIONS_JOURNAL, STATE_JOURNAL
 from mpreg_node.kernel.actions import WriteRecord
 
 POOL_NODES = ("l-us-1", "c-us-1-1")
@@ -115,7 +115,7 @@ def test_the_journal_is_written_anew_when_it_has_grown(pools, monkeypatch):
     assert [value(pools, "l-us-1", f"k{key}") for key in range(3)] == [99, 97, 98]
 
 
-@pytest.mark.parametrize("name", [STATE_JOURNAL, CLUSTERS_JOURNAL, CUSTODY_JOURNAL])
+@pytest.mark.parametrize("name", [STATE_JOURNAL, REGISTRATIONS_JOURNAL, CUSTODY_JOURNAL])
 def test_a_journal_that_refused_a_record_is_written_anew_at_once(pools, name):
     node = pools.world.nodes["l-us-1"]
     for _ in range(2):

@@ -19,7 +19,7 @@ def world(federation):
     fed.grow(hubs=1, capacity=4, tags={"zone": "a"})
     assert fed.world.run_until(fed.complete, 10) < 5
     shop = Cluster(id="shop", services=("sell",), endpoints=("http://shop/",))
-    fed.world.command("l-us-1", lambda core: core.clusters.register(shop))
+    fed.world.command("l-us-1", lambda core: core.registrations.register(shop))
     fed.world.command("c-eu-1-1", lambda core: core.registry.serve("pay"))
     fed.world.run(3)
     return fed.world

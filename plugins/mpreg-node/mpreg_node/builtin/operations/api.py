@@ -13,7 +13,7 @@ from mpreg_core.api.node import OperationsApi
 from mpreg_node import FeatureAccess
 from mpreg_node.api.rpc import answering, decode_call
 from mpreg_node.builtin.operations.overview import OVERVIEW, Overview, OverviewCall
-from mpreg_node.builtin.operations.registrations import CLUSTER, ClusterCall, Registrations
+from mpreg_node.builtin.operations.registrations import REGISTRATION, RegistrationCall, Registrations
 from mpreg_node.builtin.operations.sources import settings
 from mpreg_node.builtin.operations.tracing import ENDED, ResultQuery, TraceCollector, trace_of
 from mpreg_node.config.model import SECTION_OF
@@ -36,7 +36,7 @@ class Api(OperationsApi):
         self._overview = Overview(operations.state, access.ask)
         self._traces = TraceCollector(operations.state, operations.requests, access.ask)
         self.registrations = Registrations(access)
-        access.serve(CLUSTER, answering(ClusterCall, self.registrations.on_query))
+        access.serve(REGISTRATION, answering(RegistrationCall, self.registrations.on_query))
         access.serve(OVERVIEW, answering(OverviewCall, self._overview.on_query))
         access.serve(ENDED, answering(ResultQuery, self._traces.on_query))
         access.serve(DROPPED, self._on_dropped)

@@ -1,4 +1,4 @@
-"""The whole registration of one cluster, from the node that has it. The catalog lacks its `ttl` and its `home`."""
+"""The whole registration of one instance, from the node that has it. The catalog lacks its `ttl` and its `home`."""
 
 from msgspec import Struct
 
@@ -6,14 +6,14 @@ from mpreg_core import Cluster, ClusterId, NodeId
 from mpreg_core.names import Name
 from mpreg_node import FeatureAccess
 
-CLUSTER = "mpreg.operations.cluster"
+REGISTRATION = "mpreg.operations.cluster"
 """Internal service that returns one registration."""
 
 TIMEOUT_S = 2.0
 
 
-class ClusterCall(Struct, forbid_unknown_fields=True):
-    """Asks for the cluster with this id."""
+class RegistrationCall(Struct, forbid_unknown_fields=True):
+    """Asks for the instance with this id."""
 
     id: Name
 
@@ -24,13 +24,13 @@ class Registrations:
     def __init__(self, access: FeatureAccess) -> None:
         self._access = access
 
-    async def fetch(self, node: NodeId, cluster: ClusterId) -> Cluster | None:
+    async def fetch(self, node: NodeId, instance_id: ClusterId) -> Cluster | None:
         """None if that node does not have it. Raises `MpregError`."""
         found: Cluster | None = await self._access.ask(
-            node, CLUSTER, ClusterCall(cluster), Cluster | None, timeout_s=TIMEOUT_S, idempotent=True
+            node, REGISTRATION, RegistrationCall(instance_id), Cluster | None, timeout_s=TIMEOUT_S, idempotent=True
         )
         return found
 
-    async def on_query(self, call: ClusterCall) -> Cluster | None:
+    async def on_query(self, call: RegistrationCall) -> Cluster | None:
         """Answer another node's query."""
-        return next((cluster for cluster in self._access.node.clusters() if cluster.id == call.id), None)
+        return next((instance for instance in self._access.node.clusters() if instance.id == call.id), None)

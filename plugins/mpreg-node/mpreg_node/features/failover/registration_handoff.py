@@ -1,9 +1,9 @@
-"""Handoff of registered clusters: other hubs serve those of a draining hub until it is back.
+"""Handoff of registered instances: other hubs serve those of a draining hub until it is back.
 
-The draining hub lends each cluster to a successor (`registry/takeover.py`), a few at a time. The cluster keeps that hub
-as its `home`. When the home hub runs again, the successor returns the cluster, also after a takeover. So an application
+The draining hub lends each instance to a successor (`registry/takeover.py`), a few at a time. The draining hub stays
+its `home`. When the home hub runs again, the successor returns the instance, also after a takeover. So an application
 stays reachable while its hub restarts, and belongs to the same hub afterwards. If the hub never returns, the successor
-keeps the cluster.
+keeps the instance.
 """
 
 from collections.abc import Iterator
@@ -21,7 +21,7 @@ from mpreg_core.errors import NotFoundError
 from mpreg_core.ids import ClusterId, NodeId
 from mpreg_core.units import NEVER_NS, NS_PER_S
 from mpreg_node.compat.peers import has_tables
-from mpreg_node.features.registry.clusters import Clusters, Removal
+from mpreg_node.features.registry.registrations import RegistrationStore, Removal
 from mpreg_node.features.registry.takeover import Takeover
 from mpreg_node.features.requests.request_state import Outcome
 from mpreg_node.features.requests.requests import Requests
@@ -41,24 +41,26 @@ ASKED_MAX = 64
 """Limit of handoffs in flight."""
 
 RETURNED_MS = 3000
-"""A home hub that has run for so long has got its clusters back from the hubs that ran meanwhile."""
+"""A home hub that has run for so long has got its instances back from the hubs that ran meanwhile."""
 
 
 class RegistrationHandoff(Feature):
-    """Lends clusters while this hub drains, and returns the guests of hubs that are back.
+    """Lends instances while this hub drains, and returns the guests of hubs that are back.
 
-    - `_lent`: cluster -> the hub that serves it now.
-    - `_refused`: cluster -> how many hubs refused it. It is the index of the next one to try.
-    - `_changed`: the clusters that were registered again after they were sent. They are sent again.
-    - `_in_flight`: the clusters with a pending request.
+    - `_lent`: instance -> the hub that serves it now.
+    - `_refused`: instance -> how many hubs refused it. It is the index of the next one to try.
+    - `_changed`: the instances that were registered again after they were sent. They are sent again.
+    - `_in_flight`: the instances with a pending request.
     """
 
-    def __init__(self, state: NodeState, clusters: Clusters, takeover: Takeover, requests: Requests) -> None:
+    def __init__(
+        self, state: NodeState, registrations: RegistrationStore, takeover: Takeover, requests: Requests
+    ) -> None:
         self._state = state
-        self._clusters = clusters
+        self._registrations = registrations
         self._takeover = takeover
         self._requests = requests
-        clusters.observers.append(self._on_cluster)
+        registrations.observers.append(self._on_registration)
         self._lent: dict[ClusterId, NodeId] = {}
         self._changed: set[ClusterId] = set()
         self._refused: dict[ClusterId, int] = {}
@@ -69,7 +71,7 @@ class RegistrationHandoff(Feature):
 
     @property
     def due_ns(self) -> int:
-        return self._due_ns if self._state.phase == "draining" or self._clusters.guests else NEVER_NS
+        return self._due_ns if self._state.phase == "draining" or self._registrations.guests else NEVER_NS
 
     def _on_phase(self, _: PoolStack | None, event: NodeStateChanged) -> None:
         self._lent.clear()
@@ -77,7 +79,7 @@ class RegistrationHandoff(Feature):
         self._refused.clear()
         self._due_ns = self._state.now_ns
 
-    def _on_cluster(self, before: Cluster | None, after: Cluster | None, removal: Removal | None) -> None:
+    def _on_registration(self, before: Cluster | None, after: Cluster | None, removal: Removal | None) -> None:
         if after is None or (after.id not in self._lent and after.id not in self._in_flight):
             return
         if (
@@ -86,62 +88,62 @@ class RegistrationHandoff(Feature):
         ):
             self._changed.add(after.id)
 
-    def borrowers(self, cluster: ClusterId) -> list[NodeId]:
-        """The other hubs that serve a cluster of this one. Raises `NotFoundError`."""
-        home = self._clusters.home_of(self._clusters.get(cluster))
-        hubs = [it.hub for it in self._clusters.copies(cluster) if it.is_present and it.home == home != it.hub]
-        return list(dict.fromkeys(filter(None, (self._lent.get(cluster), *hubs))))
+    def borrowers(self, instance_id: ClusterId) -> list[NodeId]:
+        """The other hubs that serve an instance of this one. Raises `NotFoundError`."""
+        home = self._registrations.home_of(self._registrations.get(instance_id))
+        hubs = [it.hub for it in self._registrations.copies(instance_id) if it.is_present and it.home == home != it.hub]
+        return list(dict.fromkeys(filter(None, (self._lent.get(instance_id), *hubs))))
 
     def on_deadline(self) -> None:
-        """Lend the remaining clusters if this hub drains. Else return the guests."""
+        """Lend the remaining instances if this hub drains. Else return the guests."""
         self._due_ns = self._state.now_ns + LOOK_NS
         room = ASKED_MAX - len(self._in_flight)
         if self._state.phase == "draining":
-            for cluster in list(islice(self.left(), room)):
-                home = self._clusters.home_of(cluster)
-                self._changed.discard(cluster.id)
-                self._lent.pop(cluster.id, None)
+            for instance in list(islice(self.left(), room)):
+                home = self._registrations.home_of(instance)
+                self._changed.discard(instance.id)
+                self._lent.pop(instance.id, None)
                 self._request(
-                    "lend", self._others(cluster)[self._refused.get(cluster.id, 0)], replace(cluster, home=home)
+                    "lend", self._others(instance)[self._refused.get(instance.id, 0)], replace(instance, home=home)
                 )
             return
         self._drop_restored()
-        guests = [self._clusters.get(name) for name in sorted(self._clusters.guests - self._in_flight)]
+        guests = [self._registrations.get(name) for name in sorted(self._registrations.guests - self._in_flight)]
         back = {home for home in {each.home for each in guests} if self._is_usable(home)}
         going = [each for each in guests if each.home in back]
         if self._state.now_ns >= self._try_ns:
             self._try_ns = self._state.now_ns + TRY_NS
             going += {each.home: each for each in guests if each.home not in back and self._is_far(each.home)}.values()
-        for cluster in going[:room]:
-            verb = "heartbeat" if cluster.id in self._takeover.reported else "return"
-            self._request(verb, cluster.home, replace(cluster, home=""))
+        for instance in going[:room]:
+            verb = "heartbeat" if instance.id in self._takeover.reported else "return"
+            self._request(verb, instance.home, replace(instance, home=""))
 
     def _drop_restored(self) -> None:
         """A guest from the journal is out of date if its home hub was back long before this one."""
-        for name in sorted(self._clusters.restored):
-            home = self._state.member(self._clusters.get(name).home)
+        for name in sorted(self._registrations.restored):
+            home = self._state.member(self._registrations.get(name).home)
             if home is None:
                 continue
-            self._clusters.restored.discard(name)
+            self._registrations.restored.discard(name)
             if self._is_usable(home.id) and home.started_ms + RETURNED_MS < self._state.settings.started_ms:
-                self._clusters.release(name)
+                self._registrations.release(name)
 
     def left(self) -> Iterator[Cluster]:
-        """Yield the clusters that are still to be lent."""
+        """Yield the instances that are still to be lent."""
         away = (self._lent.keys() - self._changed) | self._in_flight
-        here = (each for each in self._clusters.known() if each.id not in away)
+        here = (each for each in self._registrations.known() if each.id not in away)
         return (each for each in here if self._refused.get(each.id, 0) < len(self._others(each)))
 
     def under_way(self) -> list[ClusterId]:
-        """The clusters for which a request to another hub is open."""
+        """The instances for which a request to another hub is open."""
         return sorted(self._in_flight)
 
     def is_over(self) -> bool:
         """True if this hub has nothing to lend any more."""
         return not self._in_flight and next(self.left(), None) is None
 
-    def _others(self, cluster: Cluster) -> list[NodeId]:
-        """Return the cluster's successors, then the hubs that have no replica of it, but can take it in.
+    def _others(self, instance: Cluster) -> list[NodeId]:
+        """Return the instance's successors, then the hubs that have no replica of it, but can take it in.
 
         These are the local hubs of an older release, and the region's hubs in the global pool.
         """
@@ -149,12 +151,12 @@ class RegistrationHandoff(Feature):
         me = stack.table.member(state.id) if stack is not None else None
         if me is None:
             return []
-        hubs = [(it.hub, it.address) for it in self._clusters.hubs_with_room() if it.tier == me.tier == "local"]
+        hubs = [(it.hub, it.address) for it in self._registrations.hubs_with_room() if it.tier == me.tier == "local"]
         if (top := state.stack_of("global")) is not None:
             near = (it for it in top.table.present() if it.region == me.region and it.tier != "cluster")
             hubs += ((it.id, it.address) for it in near if has_tables(it) and not it.draining and it.id != me.id)
-        others = (hub for hub, address in hubs if is_reachable(cluster, me.address.host, address.host))
-        return list(dict.fromkeys((*self._takeover.successors(cluster, me), *others)))
+        others = (hub for hub, address in hubs if is_reachable(instance, me.address.host, address.host))
+        return list(dict.fromkeys((*self._takeover.successors(instance, me), *others)))
 
     def _is_usable(self, hub: NodeId) -> bool:
         member = self._state.member(hub)
@@ -167,19 +169,19 @@ class RegistrationHandoff(Feature):
         known = self._state.member(hub) or self._state.summaries().get(hub)
         return known is None or known.region != self._state.settings.region
 
-    def _request(self, verb: str, hub: NodeId, cluster: Cluster) -> None:
-        self._in_flight.add(cluster.id)
-        call = ClustersCall(verb, cluster)
+    def _request(self, verb: str, hub: NodeId, instance: Cluster) -> None:
+        self._in_flight.add(instance.id)
+        call = ClustersCall(verb, instance)
         if verb in ("heartbeat", "deregister"):
-            call = ClustersCall(verb, id=cluster.id, load=cluster.load, status=cluster.status)
-        version, member = self._clusters.versions.get(cluster.id, 0), self._state.member(hub)
+            call = ClustersCall(verb, id=instance.id, load=instance.load, status=instance.status)
+        version, member = self._registrations.versions.get(instance.id, 0), self._state.member(hub)
         if verb == "lend" and member is not None and has_protocol(member, SINCE_PROTOCOL):
             call.version = version
-        on_reply = partial(self._on_reply, verb, hub, cluster, version)
+        on_reply = partial(self._on_reply, verb, hub, instance, version)
         self._requests.ask(on_reply, CLUSTERS, msgspec.json.encode(call), ANSWER_NS, idempotent=True, node=hub)
 
-    def _on_reply(self, verb: str, hub: NodeId, cluster: Cluster, version: int, outcome: Outcome) -> None:
-        name, code = cluster.id, outcome.reply.code
+    def _on_reply(self, verb: str, hub: NodeId, instance: Cluster, version: int, outcome: Outcome) -> None:
+        name, code = instance.id, outcome.reply.code
         self._in_flight.discard(name)
         if not self._in_flight:
             self._due_ns = self._state.now_ns  # for the next ones
@@ -189,13 +191,13 @@ class RegistrationHandoff(Feature):
             self._refused[name] = self._refused.get(name, 0) + 1
         elif verb == "lend":
             self._lent[name] = hub
-            is_gone = name not in self._clusters.held_keys() and self._clusters.is_tombstoned(
-                name, cluster.home, version
+            is_gone = name not in self._registrations.held_keys() and self._registrations.is_tombstoned(
+                name, instance.home, version
             )
-            if is_gone and not any(it.version > version for it in self._clusters.copies(name)):
-                self._request("deregister", hub, cluster)  # it was deregistered on its way
+            if is_gone and not any(it.version > version for it in self._registrations.copies(name)):
+                self._request("deregister", hub, instance)  # it was deregistered on its way
         elif code and (verb, code) != ("heartbeat", NotFoundError.code):  # the home hub drains still, or again
             self._due_ns = self._state.now_ns + LOOK_NS
-        elif name in self._clusters.guests:
+        elif name in self._registrations.guests:
             self._try_ns = 0
-            self._clusters.release(name)
+            self._registrations.release(name)

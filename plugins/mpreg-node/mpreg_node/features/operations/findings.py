@@ -298,7 +298,7 @@ def _wall_ms(state: NodeState, at_ns: int) -> int:
 def _dead(state: NodeState, stack: PoolStack) -> Iterator[Finding]:
     """Members that failed, and neither left nor came back. It is critical if a pool has lost its only hub.
 
-    `_lost` tells which nodes and clusters found no other hub.
+    `_lost` tells which nodes and instances found no other hub.
     """
     is_led = any(member.leads(stack.tier) for member in stack.table.present())
     led_regions = {member.region for member in stack.table.present() if member.leads("regional")}
@@ -315,7 +315,7 @@ def _dead(state: NodeState, stack: PoolStack) -> Iterator[Finding]:
 
 
 def _lost(context: FeatureContext, stack: PoolStack, moved: MovedInstances) -> Iterator[Finding]:
-    """Yield findings about the nodes and clusters of a failed hub that no other hub has reported since.
+    """Yield findings about the nodes and instances of a failed hub that no other hub has reported since.
 
     A finding is critical if they were present when the hub failed. Other nodes had failed before, and only that hub
     reported them.
@@ -333,7 +333,7 @@ def _lost(context: FeatureContext, stack: PoolStack, moved: MovedInstances) -> I
         name, summary = entry.member.id, stack.summaries[entry.member.id]
         known_below = sorted({*summary.ids, *summary.failed})
         gone = [node for node in known_below if node not in nodes and not _is_here(state, node)]
-        unclaimed_ids = _unclaimed_clusters(context, stack, entry.member, moved.setdefault(name, set()))
+        unclaimed_ids = _unclaimed_registrations(context, stack, entry.member, moved.setdefault(name, set()))
         for kind, what, lost in (
             ("lost_nodes", f"the state of the nodes below {name} is unknown", gone),
             ("lost_clusters", f"no hub has the clusters that were registered with {name}", unclaimed_ids),
@@ -344,7 +344,9 @@ def _lost(context: FeatureContext, stack: PoolStack, moved: MovedInstances) -> I
                 yield Finding(kind, name, text, _wall_ms(state, entry.since_ns), is_critical)
 
 
-def _unclaimed_clusters(context: FeatureContext, stack: PoolStack, hub: Member, moved: set[str]) -> list[ClusterId]:
+def _unclaimed_registrations(
+    context: FeatureContext, stack: PoolStack, hub: Member, moved: set[str]
+) -> list[ClusterId]:
     """The applications at or below a failed hub that no other hub has taken over, or has had registered anew.
 
     `moved` collects the rows that another hub has had since. If one ends there, it was not lost with this hub.

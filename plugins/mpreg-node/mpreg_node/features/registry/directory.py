@@ -17,6 +17,7 @@ from typing import NamedTuple
 
 from mpreg_core.contracts.events import MemberChanged, NodeStateChanged, PoolJoined, PoolLeft, SuccessionChanged
 from mpreg_core.contracts.members import Member
+from mpreg_core.deprecation import renamed
 from mpreg_core.ids import NodeId, PoolTier
 from mpreg_core.limits import REAP_AFTER_NS
 from mpreg_core.units import NEVER_NS, NS_PER_MS, NS_PER_S
@@ -82,6 +83,8 @@ class Directory(Feature):
     advertised as ejected. `on_local` is called when a local instance changes.
     """
 
+    own_clusters = renamed("count_own")
+
     def __init__(self, state: NodeState, tables: Tables, instances: Instances) -> None:
         self._state = state
         self.instances = instances
@@ -92,7 +95,7 @@ class Directory(Feature):
         self._withdrawn: BoundedCache[str, bool] = BoundedCache(WITHDRAWN_MAX)
         self.observers: list[Callable[[str | None], None]] = []
         self.on_local: Callable[[], None] = lambda: None
-        self.own_clusters: Callable[[], int] = lambda: 0
+        self.count_own: Callable[[], int] = lambda: 0
         self.version = 0  # grows with each change
         self.changes = 0  # counts the calls of the observers
         self._recent: deque[str | None] = deque(maxlen=RECENT_MAX)
@@ -194,7 +197,7 @@ class Directory(Feature):
         return not any(name == hub.hub or name in hub.ids for hub in state.summaries().values())
 
     def below(self, hub: NodeId) -> tuple[int | None, list[str]]:
-        """Return the number of clusters below a hub, and their services. The count is None if it is not known here."""
+        """Return the number of instances below a hub, and their services. The count is None if it is not known here."""
         state = self._state
         for stack in state.lowest_first():
             member = stack.table.member(hub)
@@ -344,7 +347,7 @@ class Directory(Feature):
                 row = encode(holder) if holder is not None else next(held, None)
             elif key == COUNT:
                 counted = (rows[key] for member, rows in below if key in rows and member.status != "failed")
-                count = min(COUNT_MAX, self.own_clusters() + sum(map(decode_count, counted)))
+                count = min(COUNT_MAX, self.count_own() + sum(map(decode_count, counted)))
                 row = encode(count) if count else None
             yield key, row
 

@@ -11,7 +11,7 @@ from mpreg_core.api.catalog import InstanceKind
 from mpreg_core.api.clusters import Cluster, ClusterStatus
 from mpreg_core.ids import ZONE
 from mpreg_core.limits import LOST_INSTANCES_MAX
-from mpreg_node.features.registry.clusters import Removal
+from mpreg_node.features.registry.registrations import Removal
 from mpreg_node.kernel.state import NodeState
 from mpreg_node.wire.directory_rows import Groups, Holder, InstanceGroup, down, merged
 
@@ -166,7 +166,7 @@ class Instances:
             self.forget(service)
         return bool(services)
 
-    def on_cluster(self, before: Cluster | None, after: Cluster | None, removal: Removal | None) -> None:
+    def on_registration(self, before: Cluster | None, after: Cluster | None, removal: Removal | None) -> None:
         """A registered application has come, changed or gone."""
         lost_because = f"no heartbeat for {before.ttl:g} s" if removal == "expired" and before is not None else ""
         old, new = dict(_entries(before)), dict(_entries(after))
@@ -182,22 +182,22 @@ def drain_reason(node: str) -> str:
     return f"{node} is draining"
 
 
-def _entries(cluster: Cluster | None) -> Iterable[tuple[tuple[str, str], LocalInstance]]:
-    if cluster is None:
+def _entries(instance: Cluster | None) -> Iterable[tuple[tuple[str, str], LocalInstance]]:
+    if instance is None:
         return
-    endpoints = ("",) if cluster.node else cluster.endpoints or ("",)
+    endpoints = ("",) if instance.node else instance.endpoints or ("",)
     for number, endpoint in enumerate(endpoints):
         local = LocalInstance(
-            key=f"{cluster.id}#{number + 1}" if number else cluster.id,
-            id=cluster.id,
+            key=f"{instance.id}#{number + 1}" if number else instance.id,
+            id=instance.id,
             kind="application",
             endpoint=endpoint,
-            node=cluster.node,
-            zone=cluster.tags.get(ZONE, ""),
-            status=cluster.status,
-            capacity=cluster.capacity / len(endpoints),
-            load=cluster.load,
-            reason=cluster.check_error,
+            node=instance.node,
+            zone=instance.tags.get(ZONE, ""),
+            status=instance.status,
+            capacity=instance.capacity / len(endpoints),
+            load=instance.load,
+            reason=instance.check_error,
         )
-        for service in cluster.services:
+        for service in instance.services:
             yield (service, local.key), local

@@ -1,4 +1,4 @@
-"""Node registry: this node's services, and the clusters that it knows in full: its own, its hub's, and its peers'.
+"""Node registry: this node's services, and the instances that it knows in full: its own, its hub's, and its peers'.
 
 A node of a local pool gossips what it serves there, as one record. A hub advertises a table instead (`directory.py`).
 """
@@ -19,9 +19,9 @@ from mpreg_core.limits import ITEM_BYTES_MAX, NAME_CHARACTERS_MAX, RECORD_NAMES_
 from mpreg_core.names import INTERNAL
 from mpreg_core.units import NEVER_NS
 from mpreg_node.compat.peers import has_older, has_tables
-from mpreg_node.features.registry.clusters import Clusters
 from mpreg_node.features.registry.directory import ADVERTISE_NS, Directory
 from mpreg_node.features.registry.instances import HANDLER, LocalInstance
+from mpreg_node.features.registry.registrations import RegistrationStore
 from mpreg_node.features.topology.hierarchy import SOON_NS
 from mpreg_node.kernel.feature import Feature
 from mpreg_node.kernel.item_store import make_item
@@ -42,20 +42,20 @@ from mpreg_node.wire.directory_rows import (
 
 SERVICE_CHARACTERS_MAX = 128
 
-CLUSTER = "c"
+SERVICE_RECORD = "c"
 """The topic of what members serve."""
 
 
-class ClusterRecord(Struct, frozen=True, array_like=True):
+class ServiceRecord(Struct, frozen=True, array_like=True):
     """The services of a member. Only the member writes it: `incarnation` and `sequence` order the versions.
 
-    Each service of the `cluster` stands for one healthy handler. `rows` has the directory's rows that say otherwise.
+    Each service of the `instance` stands for one healthy handler. `rows` has the directory's rows that say otherwise.
     """
 
     node: NodeId
     incarnation: Natural
     sequence: Natural
-    cluster: Cluster | None  # None = nothing any more
+    instance: Cluster | None  # None = nothing any more
     rows: dict[str, bytes] = {}
 
     @property
@@ -64,13 +64,13 @@ class ClusterRecord(Struct, frozen=True, array_like=True):
         return self.incarnation, self.sequence
 
 
-_clusters = msgpack.Decoder(ClusterRecord)
+_records = msgpack.Decoder(ServiceRecord)
 
 
 class NodeRegistry(Feature):
     """`served` has, for each service of this node's own, the keys of its handler and of the clients that serve it."""
 
-    def __init__(self, state: NodeState, registered: Clusters, directory: Directory) -> None:
+    def __init__(self, state: NodeState, registered: RegistrationStore, directory: Directory) -> None:
         self._state = state
         self._registered = registered
         self._directory = directory
@@ -80,12 +80,14 @@ class NodeRegistry(Feature):
         self._published: tuple[Cluster | None, dict[str, bytes]] = None, {}
         self.served: dict[str, set[str]] = {}
         own = OwnRecord(lambda item: self._read(item).version, self._written, self._refute)
-        self.items = {CLUSTER: Topic(self._on_record, lambda stack, item: self._is_news(stack, self._read(item)), own)}
+        self.items = {
+            SERVICE_RECORD: Topic(self._on_record, lambda stack, item: self._is_news(stack, self._read(item)), own)
+        }
         self._announcing = Round(state, lambda: NEVER_NS, self._announce)
         self.timed = (self._announcing,)
         self.events = {ClusterChanged: lambda *_: self._on_change(), MemberChanged: self._on_member}
         directory.on_local = self._on_change
-        directory.own_clusters = lambda: len(registered.held_keys()) + bool(self.served)
+        directory.count_own = lambda: len(registered.held_keys()) + bool(self.served)
 
     # this node's own services
 
@@ -142,8 +144,8 @@ class NodeRegistry(Feature):
             return target, None
         return None, target
 
-    def own_cluster(self) -> Cluster | None:
-        """Return this node's services as a cluster with the node's id."""
+    def own_instance(self) -> Cluster | None:
+        """Return this node's services as an instance with the node's id."""
         settings = self._state.settings
         if not self.served:
             return None
@@ -162,9 +164,9 @@ class NodeRegistry(Feature):
             self._publish(upper)
 
     def _content(self, stack: PoolStack) -> tuple[Cluster | None, dict[str, bytes]]:
-        """The cluster and the rows of this node's record. A global hub has one only for nodes of an older release."""
+        """The instance and the rows of this node's record. A global hub has one only for nodes of an older release."""
         settings, directory = self._state.settings, self._directory
-        cluster = self.own_cluster()
+        instance = self.own_instance()
         if settings.tier == "global" and has_older(stack):
             names = sorted(directory.instances.services() - directory.instances.lost.keys())
             fitting = tuple(names[: RECORD_NAMES_BYTES_MAX // max(map(_size, names), default=1)])
@@ -179,25 +181,27 @@ class NodeRegistry(Feature):
                 rows[SERVICE + service] = encode(groups)
         clients = sorted(name for name in directory.instances.ids() if name != settings.id)
         rows.update((INSTANCE + name, encode(Holder(settings.id, "client"))) for name in clients)
-        return cluster, rows
+        return instance, rows
 
     def _publish(self, stack: PoolStack) -> None:
         """Tell the pool what this node serves. If the rows do not fit, each service counts as one instance there."""
-        cluster, rows = self._published = self._content(stack)
-        if cluster is None and not rows and not self._sequence:
+        instance, rows = self._published = self._content(stack)
+        if instance is None and not rows and not self._sequence:
             return
         self._sequence += 1
-        record = ClusterRecord(
-            self._state.id, max(self._state.incarnation, self._min_incarnation), self._sequence, cluster, rows
+        record = ServiceRecord(
+            self._state.id, max(self._state.incarnation, self._min_incarnation), self._sequence, instance, rows
         )
         if len(msgpack.encode(record)) > ITEM_BYTES_MAX:
             self._state.count("mpreg_service_records_cut_total")
             record = structs.replace(record, rows={})
-        stack.publish(cluster_item(record, self._state.wall_ms))
+        stack.publish(service_item(record, self._state.wall_ms))
 
     def _written(self, stack: PoolStack) -> Version:
-        held = stack.items.get(f"{CLUSTER}/{self._state.id}")
-        return read_cluster(held.payload).version if held is not None else (-1, 0)  # others say something, all the same
+        held = stack.items.get(f"{SERVICE_RECORD}/{self._state.id}")
+        return (
+            read_service_record(held.payload).version if held is not None else (-1, 0)
+        )  # others say something, all the same
 
     def _refute(self, stack: PoolStack, false: Version) -> None:
         """Refute a false record about this node by publishing the true one at a higher incarnation."""
@@ -215,76 +219,76 @@ class NodeRegistry(Feature):
         self._directory.derive(stack, record.node, self._rows(stack, record))
         announced = _announced(stack)
         is_known = record.node in announced
-        if record.cluster is None:
+        if record.instance is None:
             announced.pop(record.node, None)
             self._state.emit(stack, ClusterChanged(record.node, "deregistered"))
         else:
-            announced[record.node] = record.cluster
+            announced[record.node] = record.instance
             self._state.emit(stack, ClusterChanged(record.node, "updated" if is_known else "registered"))
 
-    def _rows(self, stack: PoolStack, record: ClusterRecord) -> dict[str, bytes]:
+    def _rows(self, stack: PoolStack, record: ServiceRecord) -> dict[str, bytes]:
         """The rows that a record stands for. A node without a zone is in that of its hub."""
-        node, cluster, member = record.node, record.cluster, stack.table.member(record.node)
-        hub = stack.table.member(cluster.hub) if cluster is not None else None
+        node, instance, member = record.node, record.instance, stack.table.member(record.node)
+        hub = stack.table.member(instance.hub) if instance is not None else None
         zone = next((it.tags[ZONE] for it in (member, hub) if it is not None and ZONE in it.tags), "")
         rows = dict(record.rows)
         for key in (key for key in record.rows if key.startswith(SERVICE)):
-            placed = {"zone": zone, "hub": cluster.hub if cluster is not None else node}
+            placed = {"zone": zone, "hub": instance.hub if instance is not None else node}
             rows[key] = encode([structs.replace(group, **placed) for group in decode_groups(rows[key])])
-        if cluster is not None:
-            usual = encode((InstanceGroup(cluster.region, sample=node, hub=cluster.hub, zone=zone),))
-            rows = {SERVICE + service: usual for service in cluster.services} | rows
+        if instance is not None:
+            usual = encode((InstanceGroup(instance.region, sample=node, hub=instance.hub, zone=zone),))
+            rows = {SERVICE + service: usual for service in instance.services} | rows
             rows |= {INSTANCE + node: encode(Holder(node, "node")), COUNT: encode(1)}
         return rows
 
-    def _is_news(self, stack: PoolStack, record: ClusterRecord) -> bool:
-        held = stack.items.get(f"{CLUSTER}/{record.node}")
-        return held is None or record.version > read_cluster(held.payload).version
+    def _is_news(self, stack: PoolStack, record: ServiceRecord) -> bool:
+        held = stack.items.get(f"{SERVICE_RECORD}/{record.node}")
+        return held is None or record.version > read_service_record(held.payload).version
 
-    def _read(self, item: Item) -> ClusterRecord:
-        record = read_cluster(item.payload)
-        if item.key != f"{CLUSTER}/{record.node}" or record.incarnation > incarnation_limit(self._state.wall_ms):
+    def _read(self, item: Item) -> ServiceRecord:
+        record = read_service_record(item.payload)
+        if item.key != f"{SERVICE_RECORD}/{record.node}" or record.incarnation > incarnation_limit(self._state.wall_ms):
             raise ValueError(f"invalid service record from {record.node!r:.80}: key mismatch or incarnation too high")
         return record
 
     # queries
 
-    def clusters(self) -> list[Cluster]:
-        """The clusters this node knows in full, by id: registered here, announced in its pools, its own."""
-        known = {cluster.id: cluster for cluster in self._member_clusters()}
-        known.update((cluster.id, cluster) for cluster in self._registered.known())
-        own = self.own_cluster()
+    def instances(self) -> list[Cluster]:
+        """The instances this node knows in full, by id: registered here, announced in its pools, its own."""
+        known = {instance.id: instance for instance in self._member_instances()}
+        known.update((instance.id, instance) for instance in self._registered.known())
+        own = self.own_instance()
         if own is not None:
             known[own.id] = own
         return [known[name] for name in sorted(known)]
 
-    def _member_clusters(self) -> Iterable[Cluster]:
-        """Clusters of members that live; a member's failure makes its cluster unhealthy, not unknown."""
+    def _member_instances(self) -> Iterable[Cluster]:
+        """RegistrationStore of members that live; a member's failure makes its instance unhealthy, not unknown."""
         for stack in self._state.lowest_first():
-            for node, cluster in sorted(_announced(stack).items()):
+            for node, instance in sorted(_announced(stack).items()):
                 member = stack.table.member(node)
                 if member is None or member.status == "left":
                     continue
                 if member.status == "failed":
-                    yield structs.replace(cluster, status="unhealthy")
+                    yield structs.replace(instance, status="unhealthy")
                 else:
-                    yield structs.replace(cluster, status="degraded") if member.draining else cluster
+                    yield structs.replace(instance, status="degraded") if member.draining else instance
 
 
 def _announced(stack: PoolStack) -> dict[NodeId, Cluster]:
-    """Return the clusters that the members of a pool have announced."""
-    return stack.told[CLUSTER]
+    """Return the instances that the members of a pool have announced."""
+    return stack.told[SERVICE_RECORD]
 
 
-def read_cluster(payload: bytes) -> ClusterRecord:
+def read_service_record(payload: bytes) -> ServiceRecord:
     """Decode and validate a member's record. Raises one of `topics.UNREADABLE`."""
-    record = _clusters.decode(payload)
-    cluster = record.cluster
-    if cluster is not None and (not cluster.id == cluster.node == record.node or any(wrong_numbers(cluster))):
+    record = _records.decode(payload)
+    instance = record.instance
+    if instance is not None and (not instance.id == instance.node == record.node or any(wrong_numbers(instance))):
         raise ValueError(
             f"invalid service record from {record.node!r:.80}: another node's cluster, or numbers out of range"
         )
-    names = (record.node, *record.rows, *((cluster.region, cluster.hub, *cluster.services) if cluster else ()))
+    names = (record.node, *record.rows, *((instance.region, instance.hub, *instance.services) if instance else ()))
     if max(map(len, names)) > NAME_CHARACTERS_MAX:
         raise ValueError(f"{record.node!r:.80} announces a name that is too long")
     for key, row in record.rows.items():
@@ -297,6 +301,6 @@ def _size(service: str) -> int:
     return len(service.encode(errors="replace")) + 3
 
 
-def cluster_item(record: ClusterRecord, born_ms: int) -> Item:
+def service_item(record: ServiceRecord, born_ms: int) -> Item:
     """Return a member's record as a gossip item."""
-    return make_item(f"{CLUSTER}/{record.node}", msgpack.encode(record), record.node, born_ms, NORMAL)
+    return make_item(f"{SERVICE_RECORD}/{record.node}", msgpack.encode(record), record.node, born_ms, NORMAL)

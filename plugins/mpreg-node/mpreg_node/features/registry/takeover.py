@@ -4,11 +4,11 @@ If a hub fails, stops, or restarts without its disk, its registrations are orpha
 successors of an orphan alike (rendezvous hashing, Thaler and Ravishankar 1998). The first one takes it in at once,
 runs its check and serves its requests. If it does not, the next one does so a moment later.
 
-The successor holds the cluster as a guest, and `RegistrationHandoff` returns it when its home hub is back. Two rules
+The successor holds the instance as a guest, and `RegistrationHandoff` returns it when its home hub is back. Two rules
 keep a partition, in which both sides take the other for failed, from doing harm:
 
 - A guest never displaces a registration of a living hub. If a guest expires, only the guest is gone.
-- If a guest is deregistered, or a cluster registers anew elsewhere, a tombstone makes all hubs drop the old copy.
+- If a guest is deregistered, or an instance registers anew elsewhere, a tombstone makes all hubs drop the old copy.
 
 Each hub that sees a tombstone keeps it, also in its journal, and replicates it while the home hub is away. If one
 application has registered with two hubs of a region that did not know of each other, the higher version stays. If
@@ -32,8 +32,14 @@ from mpreg_core.limits import REAP_AFTER_NS
 from mpreg_core.names import Name
 from mpreg_core.units import NS_PER_MS, NS_PER_S
 from mpreg_node.compat.peers import has_tables
-from mpreg_node.features.registry.clusters import VERSION_MAX, Clusters, Deregistered, RemoteRegistration, Removal
 from mpreg_node.features.registry.directory import Directory
+from mpreg_node.features.registry.registrations import (
+    VERSION_MAX,
+    Deregistered,
+    RegistrationStore,
+    RemoteRegistration,
+    Removal,
+)
 from mpreg_node.features.shared.tables import Tables
 from mpreg_node.kernel.feature import Feature
 from mpreg_node.kernel.pool_stack import PoolStack
@@ -43,7 +49,7 @@ from mpreg_node.kernel.timers import TimerQueue
 TOPIC = "registrations"
 
 TOMBSTONE = "-"
-"""The key of a tombstone is this, the cluster's id, a slash and the home hub. No id begins so."""
+"""The key of a tombstone is this, the instance's id, a slash and the home hub. No id begins so."""
 
 TURN_NS = NS_PER_S
 """Time that each successor has until the next one tries. A hub that has restarted has as long to show what it kept."""
@@ -67,7 +73,7 @@ class Tombstone(Struct, frozen=True, array_like=True):
 
 
 class Versioned(Struct, frozen=True):
-    """The part of a row that is not a field of its cluster."""
+    """The part of a row that is not a field of its instance."""
 
     version: Version = 0
 
@@ -75,16 +81,16 @@ class Versioned(Struct, frozen=True):
 class Orphan(Struct, frozen=True):
     """A registration of a hub that is gone, and that no other hub has yet."""
 
-    cluster: Cluster
+    instance: Cluster
     holder: Member
     version: int
 
     @property
     def home(self) -> NodeId:
-        return self.cluster.home or self.holder.id
+        return self.instance.home or self.holder.id
 
 
-_clusters, _tombstones, _versions = msgpack.Decoder(Cluster), msgpack.Decoder(Tombstone), msgpack.Decoder(Versioned)
+_instances, _tombstones, _versions = msgpack.Decoder(Cluster), msgpack.Decoder(Tombstone), msgpack.Decoder(Versioned)
 _UNSET = Cluster(id="", services=())
 _REPLICATED = [name for name in Cluster.__struct_fields__ if name not in ("load", "check_error", "hub", "region")]
 
@@ -96,12 +102,14 @@ class Takeover(Feature):
     of which their home hub only lacks the status.
     """
 
-    def __init__(self, state: NodeState, tables: Tables, clusters: Clusters, directory: Directory) -> None:
+    def __init__(
+        self, state: NodeState, tables: Tables, registrations: RegistrationStore, directory: Directory
+    ) -> None:
         self._directory = directory
         self._state = state
-        self._clusters = clusters
-        clusters.observers.append(self._on_cluster)
-        clusters.copies, clusters.on_tombstone_added = self._copies, self._on_tombstone_added
+        self._registrations = registrations
+        registrations.observers.append(self._on_registration)
+        registrations.copies, registrations.on_tombstone_added = self._copies, self._on_tombstone_added
         self._table = tables.open(TOPIC, _subscribes, _check_row, self._on_rows)
         self._tier: PoolTier = "regional" if state.settings.tier == "regional" else state.upper  # the region's pool
         self._orphans: dict[ClusterId, Orphan] = {}
@@ -126,47 +134,49 @@ class Takeover(Feature):
         orphans = (name for name, orphan in self._orphans.items() if orphan.holder.id == hub)
         return sorted(name for name in orphans if not self._directory.holders(name))
 
-    def is_orphan(self, cluster: ClusterId) -> bool:
-        """True if the hub of this cluster is gone, and no other hub has it yet."""
-        return cluster in self._orphans
+    def is_orphan(self, instance_id: ClusterId) -> bool:
+        """True if the hub of this instance is gone, and no other hub has it yet."""
+        return instance_id in self._orphans
 
-    def successors(self, cluster: Cluster, holder: Member) -> list[NodeId]:
-        """The hubs that could take over a cluster, best first: of the holder's region, of its tier, by hash."""
+    def successors(self, instance: Cluster, holder: Member) -> list[NodeId]:
+        """The hubs that could take over an instance, best first: of the holder's region, of its tier, by hash."""
         stack = self._state.stack_of(self._tier)
         members = stack.table.present() if stack is not None else []
         if stack is not None and holder.status == "failed" and holder.leads(stack.tier):  # those who saw it first moved
             since_ns = self._state.now_ns - MOVED_NS
             members += (it.member for it in stack.table if it.member.status == "left" and it.since_ns > since_ns)
         hubs = [it for it in members if it.tier != "cluster" and it.id != holder.id and has_tables(it)]
-        able = [it for it in hubs if not it.draining and is_reachable(cluster, holder.address.host, it.address.host)]
-        ranked = sorted(able, key=lambda it: (it.region != holder.region, it.tier != holder.tier, _rank(cluster, it)))
+        able = [it for it in hubs if not it.draining and is_reachable(instance, holder.address.host, it.address.host)]
+        ranked = sorted(able, key=lambda it: (it.region != holder.region, it.tier != holder.tier, _rank(instance, it)))
         return [hub.id for hub in ranked]
 
     # what this hub replicates
 
-    def _on_cluster(self, before: Cluster | None, after: Cluster | None, removal: Removal | None) -> None:
+    def _on_registration(self, before: Cluster | None, after: Cluster | None, removal: Removal | None) -> None:
         name = (after or before or _UNSET).id
-        self._table.put(self._tier, name, _encode(after, self._clusters.versions[name]) if after is not None else None)
+        self._table.put(
+            self._tier, name, _encode(after, self._registrations.versions[name]) if after is not None else None
+        )
         self._drop_orphan(name)
         if after is None or not after.home:
             self._adopted.pop(name, None)
             self.reported.discard(name)
 
     def _tombstoned(self) -> list[tuple[ClusterId, NodeId]]:
-        return [(name, home) for name, homes in self._clusters.tombstones.items() for home in homes]
+        return [(name, home) for name, homes in self._registrations.tombstones.items() for home in homes]
 
-    def _on_tombstone_added(self, cluster: ClusterId, home: NodeId) -> None:
-        orphan, member = self._orphans.get(cluster), self._state.member(home)
-        if orphan is not None and self._clusters.is_tombstoned(cluster, orphan.home, orphan.version):
-            self._drop_orphan(cluster)
+    def _on_tombstone_added(self, instance_id: ClusterId, home: NodeId) -> None:
+        orphan, member = self._orphans.get(instance_id), self._state.member(home)
+        if orphan is not None and self._registrations.is_tombstoned(instance_id, orphan.home, orphan.version):
+            self._drop_orphan(instance_id)
         if not self._is_remote_tombstone or member is None or member.status != "alive":
-            self._publish(cluster, home)
-        self._tombstone_timers.set((cluster, home), self._state.now_ns + TOMBSTONE_NS)
+            self._publish(instance_id, home)
+        self._tombstone_timers.set((instance_id, home), self._state.now_ns + TOMBSTONE_NS)
 
-    def _publish(self, cluster: ClusterId, home: NodeId) -> None:
+    def _publish(self, instance_id: ClusterId, home: NodeId) -> None:
         """Replicate a tombstone, or that it is gone. A global hub only receives it in the pool above."""
-        version, key = self._clusters.tombstones.get(cluster, {}).get(home), _tombstone_key(cluster, home)
-        deregistered = self._clusters.deregistered.get(cluster)
+        version, key = self._registrations.tombstones.get(instance_id, {}).get(home), _tombstone_key(instance_id, home)
+        deregistered = self._registrations.deregistered.get(instance_id)
         row = msgpack.encode(Tombstone(home, version, deregistered)) if version is not None else None
         self._table.put(self._tier, key, row)
         member = self._state.member(home)
@@ -180,7 +190,7 @@ class Takeover(Feature):
         it while a subscriber lags: that one is alive, but may not have received it. The other hubs keep it as long as
         the home hub does, and replicate it if that one fails.
         """
-        state, is_sibling_away = self._state, self._clusters.is_sibling_away(TOMBSTONE_NS)
+        state, is_sibling_away = self._state, self._registrations.is_sibling_away(TOMBSTONE_NS)
         is_replicated = not self._table.lagging(TOMBSTONE_NS // 2)
         for name, home in self._tombstone_timers.pop_due(state.now_ns):
             entries = filter(None, (stack.table.get(home) for stack in state.lowest_first()))
@@ -189,41 +199,41 @@ class Takeover(Feature):
                 for it in entries
             )
             is_applied = is_back and is_replicated and not (home == state.id and is_sibling_away)
-            is_old = (state.wall_ms - self._clusters.tombstones[name][home]) * NS_PER_MS > REAP_AFTER_NS
+            is_old = (state.wall_ms - self._registrations.tombstones[name][home]) * NS_PER_MS > REAP_AFTER_NS
             if is_old or (is_applied and not self._is_kept_at_home(name, home)):
-                self._clusters.drop_tombstone(name, home)
+                self._registrations.drop_tombstone(name, home)
                 self._publish(name, home)
                 continue
             self._tombstone_timers.set((name, home), state.now_ns + TOMBSTONE_NS)
             if not is_applied:
                 self._publish(name, home)
 
-    def _is_kept_at_home(self, cluster: ClusterId, home: NodeId) -> bool:
+    def _is_kept_at_home(self, instance_id: ClusterId, home: NodeId) -> bool:
         stack = self._state.stack_of(self._tier)
         replica = self._table.replicas(stack).get(home) if stack is not None and _is_present(stack, home) else None
-        return replica is not None and _tombstone_key(cluster, home) in replica.rows
+        return replica is not None and _tombstone_key(instance_id, home) in replica.rows
 
     # what other hubs replicate
 
-    def _copies(self, cluster: ClusterId) -> list[RemoteRegistration]:
+    def _copies(self, instance_id: ClusterId) -> list[RemoteRegistration]:
         """Return other hubs' registrations of an id, including those of absent hubs."""
         return [
-            self._copy(stack, member, replica.rows[cluster])
+            self._copy(stack, member, replica.rows[instance_id])
             for stack in self._state.lowest_first()
             for hub, replica in self._table.replicas(stack).items()
-            if cluster in replica.rows and (member := stack.table.member(hub)) is not None
+            if instance_id in replica.rows and (member := stack.table.member(hub)) is not None
         ]
 
     def _copy(self, stack: PoolStack, hub: Member, row: bytes) -> RemoteRegistration:
-        cluster, me = _clusters.decode(row), stack.table.member(self._state.id) or hub
+        instance, me = _instances.decode(row), stack.table.member(self._state.id) or hub
         return RemoteRegistration(
-            cluster,
+            instance,
             _versions.decode(row).version,
             hub.id,
-            cluster.home or hub.id,
+            instance.home or hub.id,
             is_present=_is_present(stack, hub.id),
             is_near=hub.region == me.region,
-            is_reachable=is_reachable(cluster, hub.address.host, me.address.host),
+            is_reachable=is_reachable(instance, hub.address.host, me.address.host),
         )
 
     def _on_rows(self, stack: PoolStack, hub: NodeId, before: Mapping[str, bytes | None]) -> None:
@@ -241,55 +251,62 @@ class Takeover(Feature):
                 self._on_tombstone(stack, name, tombstone)
                 if tombstone.deregistered is not None and member.region == self._state.settings.region:
                     self._on_deregistered(member, name, tombstone.deregistered)
-            elif row is not None and (key in self._orphans or key in self._clusters.held_keys()):
+            elif row is not None and (key in self._orphans or key in self._registrations.held_keys()):
                 self._on_copy(member, self._copy(stack, member, row))
 
-    def _on_tombstone(self, stack: PoolStack, cluster: ClusterId, tombstone: Tombstone) -> None:
+    def _on_tombstone(self, stack: PoolStack, instance_id: ClusterId, tombstone: Tombstone) -> None:
         is_mine = tombstone.home == self._state.id
-        if is_mine and not self._clusters.is_tombstoned(cluster, tombstone.home, tombstone.version - 1):
-            self._directory.instances.forget_id(cluster)  # it may have expired here while another hub served it
-        if is_mine or stack.tier == self._tier or cluster in self._clusters.guests or cluster in self._orphans:
+        if is_mine and not self._registrations.is_tombstoned(instance_id, tombstone.home, tombstone.version - 1):
+            self._directory.instances.forget_id(instance_id)  # it may have expired here while another hub served it
+        if (
+            is_mine
+            or stack.tier == self._tier
+            or instance_id in self._registrations.guests
+            or instance_id in self._orphans
+        ):
             self._is_remote_tombstone = True
             try:
-                self._clusters.add_tombstone(cluster, tombstone.home, tombstone.version)
+                self._registrations.add_tombstone(instance_id, tombstone.home, tombstone.version)
             finally:
                 self._is_remote_tombstone = False
 
     def _on_deregistered(self, hub: Member, name: ClusterId, gone: Deregistered) -> None:
         """Invalidate the earlier registrations of an application, which the hub that removed it may not have known."""
-        clusters, host = self._clusters, self._state.settings.address.host
-        known = [(it.cluster, it.home, it.version) for it in self._copies(name) if it.is_near and it.is_reachable]
-        if name in clusters.held_keys():
-            known.append((clusters.get(name), clusters.home_of(clusters.get(name)), clusters.versions[name]))
-        for cluster, home, version in known:
+        registrations, host = self._registrations, self._state.settings.address.host
+        known = [(it.instance, it.home, it.version) for it in self._copies(name) if it.is_near and it.is_reachable]
+        if name in registrations.held_keys():
+            known.append(
+                (registrations.get(name), registrations.home_of(registrations.get(name)), registrations.versions[name])
+            )
+        for instance, home, version in known:
             if (
                 version < gone.version
-                and place(cluster) == gone.place
-                and is_reachable(cluster, hub.address.host, host)
+                and place(instance) == gone.place
+                and is_reachable(instance, hub.address.host, host)
             ):
-                clusters.add_tombstone(name, home, gone.version)
+                registrations.add_tombstone(name, home, gone.version)
 
     def _on_copy(self, hub: Member, theirs: RemoteRegistration) -> None:
-        """Resolve another hub's registration of a cluster that is an orphan, or is also registered here."""
-        clusters, name, me = self._clusters, theirs.cluster.id, self._state.member(self._state.id)
-        if clusters.is_tombstoned(name, theirs.home, theirs.version):
+        """Resolve another hub's registration of an instance that is an orphan, or is also registered here."""
+        registrations, name, me = self._registrations, theirs.instance.id, self._state.member(self._state.id)
+        if registrations.is_tombstoned(name, theirs.home, theirs.version):
             return
         self._drop_orphan(name)
-        if name not in clusters.held_keys() or me is None:
+        if name not in registrations.held_keys() or me is None:
             return
-        mine = clusters.get(name)
-        home = clusters.home_of(mine)
+        mine = registrations.get(name)
+        home = registrations.home_of(mine)
         if home == theirs.home:
             is_rival = hub.id != home and not hub.draining and name in self._adopted
             if is_rival and _rank(mine, hub) < _rank(mine, me):
-                clusters.release(name)
+                registrations.release(name)
         elif theirs.is_near and theirs.is_same(mine):
-            (older, loser), (newer, _) = sorted(((clusters.versions[name], home), (theirs.version, theirs.home)))
-            clusters.add_tombstone(name, loser, max(newer, older + 1))
+            (older, loser), (newer, _) = sorted(((registrations.versions[name], home), (theirs.version, theirs.home)))
+            registrations.add_tombstone(name, loser, max(newer, older + 1))
 
-    def _drop_orphan(self, cluster: ClusterId) -> None:
-        if self._orphans.pop(cluster, None) is not None:
-            self._turns.cancel(cluster)
+    def _drop_orphan(self, instance_id: ClusterId) -> None:
+        if self._orphans.pop(instance_id, None) is not None:
+            self._turns.cancel(instance_id)
 
     # orphans
 
@@ -304,7 +321,7 @@ class Takeover(Feature):
         elif member.status == "alive" and self._orphaned.get(member.id) == member.started_ms:
             del self._orphaned[member.id]
             self._on_recovered(member)
-        for name, homes in self._clusters.tombstones.items():
+        for name, homes in self._registrations.tombstones.items():
             if member.id in homes:
                 self._publish(name, member.id)
 
@@ -320,31 +337,31 @@ class Takeover(Feature):
         for name in [name for name, orphan in self._orphans.items() if orphan.holder.id == hub.id]:
             self._drop_orphan(name)
         for name, orphan in [each for each in self._adopted.items() if each[1].holder.id == hub.id]:
-            guest = self._clusters.get(name)
+            guest = self._registrations.get(name)
             if guest.home == hub.id and guest.ttl is not None:
                 continue
-            if guest.home == hub.id and not guest.check and guest.status != orphan.cluster.status:
+            if guest.home == hub.id and not guest.check and guest.status != orphan.instance.status:
                 self.reported.add(name)
             else:
-                self._clusters.release(name)
+                self._registrations.release(name)
 
     def _orphan(self, holder: Member, rows: Mapping[str, bytes | None], grace_ns: int) -> None:
         for key, row in rows.items():
             if row is None or key.startswith(TOMBSTONE) or self._is_held(key, holder.id):
                 continue
-            orphan = Orphan(_clusters.decode(row), holder, _versions.decode(row).version)
-            if self._clusters.is_tombstoned(key, orphan.home, orphan.version):
+            orphan = Orphan(_instances.decode(row), holder, _versions.decode(row).version)
+            if self._registrations.is_tombstoned(key, orphan.home, orphan.version):
                 continue
             self._orphans[key] = orphan
-            successors = self.successors(orphan.cluster, holder)
+            successors = self.successors(orphan.instance, holder)
             if self._state.id in successors:
                 self._turns.set(key, self._state.now_ns + grace_ns + TURN_NS * successors.index(self._state.id))
 
-    def _is_held(self, cluster: ClusterId, but: NodeId) -> bool:
-        """True if this hub or another one that is present has the cluster."""
-        return cluster in self._clusters.held_keys() or any(
-            it.hub != but and it.is_present and not self._clusters.is_tombstoned(cluster, it.home, it.version)
-            for it in self._copies(cluster)
+    def _is_held(self, instance_id: ClusterId, but: NodeId) -> bool:
+        """True if this hub or another one that is present has the instance."""
+        return instance_id in self._registrations.held_keys() or any(
+            it.hub != but and it.is_present and not self._registrations.is_tombstoned(instance_id, it.home, it.version)
+            for it in self._copies(instance_id)
         )
 
     def _adopt(self) -> None:
@@ -355,7 +372,7 @@ class Takeover(Feature):
                 self._drop_orphan(name)
                 continue
             with suppress(MpregError):
-                guest = self._clusters.take_in(structs.replace(orphan.cluster, home=orphan.home), orphan.version)
+                guest = self._registrations.take_in(structs.replace(orphan.instance, home=orphan.home), orphan.version)
                 if guest.home:
                     self._adopted[name] = orphan
                 self._state.emit(None, ClusterTakenOver(name, orphan.holder.id))
@@ -368,8 +385,8 @@ class Takeover(Feature):
             self._drop_orphan(name)
 
 
-def _tombstone_key(cluster: ClusterId, home: NodeId) -> str:
-    return f"{TOMBSTONE}{cluster}/{home}"
+def _tombstone_key(instance_id: ClusterId, home: NodeId) -> str:
+    return f"{TOMBSTONE}{instance_id}/{home}"
 
 
 def _is_present(stack: PoolStack, hub: NodeId) -> bool:
@@ -377,17 +394,17 @@ def _is_present(stack: PoolStack, hub: NodeId) -> bool:
     return member is not None and member.status in ("alive", "suspect")
 
 
-def _rank(cluster: Cluster, hub: Member) -> bytes:
-    return blake2b(f"{cluster.id}/{hub.id}".encode(), digest_size=8).digest()
+def _rank(instance: Cluster, hub: Member) -> bytes:
+    return blake2b(f"{instance.id}/{hub.id}".encode(), digest_size=8).digest()
 
 
 def _subscribes(tier: PoolTier, writer: Member, member: Member) -> bool:
     return "cluster" not in (writer.tier, member.tier)
 
 
-def _encode(cluster: Cluster, version: int) -> bytes:
+def _encode(instance: Cluster, version: int) -> bytes:
     """Without defaults, and without what changes often."""
-    values = ((name, getattr(cluster, name)) for name in _REPLICATED)
+    values = ((name, getattr(instance, name)) for name in _REPLICATED)
     fields = {name: value for name, value in values if value != getattr(_UNSET, name)}
     return msgpack.encode({**fields, "version": version})
 
@@ -396,11 +413,11 @@ def _check_row(key: str, row: bytes) -> None:
     if key.startswith(TOMBSTONE):
         _tombstones.decode(row)
         return
-    cluster = _clusters.decode(row)
+    instance = _instances.decode(row)
     _versions.decode(row)
     try:
-        check_cluster(cluster)
+        check_cluster(instance)
     except InvalidInputError as error:
         raise ValueError(str(error)) from None
-    if cluster.id != key:
+    if instance.id != key:
         raise ValueError(f"a registration under another key: {key!r:.80}")

@@ -1,4 +1,4 @@
-"""Persistence of a keyed store in a journal, with compaction: replicated keys, registered clusters, held messages.
+"""Persistence of a keyed store in a journal, with compaction: replicated keys, registered instances, held messages.
 
 One record holds all keys that a step changed. Now and then a checkpoint of all keys replaces the records. Keys that an
 engine of this node decides are not among them: its own journal has them.
@@ -11,7 +11,7 @@ from mpreg_core.errors import MpregError, StorageError
 from mpreg_node.kernel.state import NodeState
 
 STATE_JOURNAL = "state"
-CLUSTERS_JOURNAL = "clusters"
+REGISTRATIONS_JOURNAL = "clusters"
 CUSTODY_JOURNAL = "custody"
 
 KeyT = TypeVar("KeyT")

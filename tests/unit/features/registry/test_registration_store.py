@@ -27,19 +27,19 @@ def hub() -> Registered:
 
 
 def test_a_registered_cluster_is_known_under_its_hub_and_region(hub: Registered) -> None:
-    kept = hub.clusters.register(cluster("c1", "web", "api", "web"))
+    kept = hub.registrations.register(cluster("c1", "web", "api", "web"))
     assert hub.told() == [ClusterChanged("c1", "registered")]
     assert (kept.hub, kept.region, kept.services) == ("hub-1", "eu", ("api", "web"))
-    assert hub.clusters.get("c1") == kept
-    assert hub.clusters.known() == [kept]
+    assert hub.registrations.get("c1") == kept
+    assert hub.registrations.known() == [kept]
 
 
 def test_the_same_place_may_describe_itself_anew(hub: Registered) -> None:
-    hub.clusters.register(cluster("c1", "old", "web"))
+    hub.registrations.register(cluster("c1", "old", "web"))
     hub.told()
-    kept = hub.clusters.register(cluster("c1", "web", "new"))
+    kept = hub.registrations.register(cluster("c1", "web", "new"))
     assert hub.told() == [ClusterChanged("c1", "updated")]
-    assert hub.clusters.known() == [kept]
+    assert hub.registrations.known() == [kept]
     assert kept.services == ("new", "web")
 
 
@@ -58,59 +58,59 @@ def test_the_same_place_may_describe_itself_anew(hub: Registered) -> None:
 def test_one_id_from_two_places_is_refused_and_both_are_named(
     first: Cluster, second: Cluster, names: tuple[str, str], hub: Registered
 ) -> None:
-    held = hub.clusters.register(first)
+    held = hub.registrations.register(first)
     with pytest.raises(ConflictError) as caught:
-        hub.clusters.register(second)
+        hub.registrations.register(second)
     for name in ("'c1'", "hub-1", *names):
         assert name in str(caught.value)
-    assert hub.clusters.get("c1") == held
+    assert hub.registrations.get("c1") == held
 
 
 def test_a_full_hub_takes_no_more_and_says_where_the_limit_is(hub: Registered) -> None:
     for name in ("c1", "c2", "c3"):
-        hub.clusters.register(cluster(name))
+        hub.registrations.register(cluster(name))
     with pytest.raises(UnavailableError, match=r"hub-1.*at most 3 clusters \(hubs.max_clusters\)"):
-        hub.clusters.register(cluster("c4"))
-    hub.clusters.register(cluster("c3", load=0.5))
-    hub.clusters.deregister("c1")
-    hub.clusters.register(cluster("c4"))
+        hub.registrations.register(cluster("c4"))
+    hub.registrations.register(cluster("c3", load=0.5))
+    hub.registrations.deregister("c1")
+    hub.registrations.register(cluster("c4"))
 
 
 def test_a_deregistered_cluster_is_gone(hub: Registered) -> None:
-    hub.clusters.register(cluster("c1", ttl_ns=TTL_NS))
+    hub.registrations.register(cluster("c1", ttl_ns=TTL_NS))
     hub.told()
-    hub.clusters.deregister("c1")
+    hub.registrations.deregister("c1")
     assert hub.told() == [ClusterChanged("c1", "deregistered")]
-    assert hub.clusters.known() == []
-    for gone in (hub.clusters.get, hub.clusters.deregister, hub.clusters.heartbeat):
+    assert hub.registrations.known() == []
+    for gone in (hub.registrations.get, hub.registrations.deregister, hub.registrations.heartbeat):
         with pytest.raises(NotFoundError, match="'c1'"):
             gone("c1")
     assert hub.expired(TTL_NS) == []
 
 
 def test_a_cluster_that_is_not_heard_of_expires(hub: Registered) -> None:
-    hub.clusters.register(cluster("c1", ttl_ns=TTL_NS))
+    hub.registrations.register(cluster("c1", ttl_ns=TTL_NS))
     hub.at(10).register(cluster("c2", ttl_ns=TTL_NS))
-    assert hub.clusters._expiry.due_ns == TTL_NS
+    assert hub.registrations._expiry.due_ns == TTL_NS
     assert hub.expired(TTL_NS - 1) == []
     assert hub.expired(TTL_NS + 10) == ["c1", "c2"]
-    assert hub.clusters.known() == []
-    assert hub.clusters._expiry.due_ns == NEVER_NS
+    assert hub.registrations.known() == []
+    assert hub.registrations._expiry.due_ns == NEVER_NS
 
 
 def test_a_heartbeat_begins_the_time_to_live_anew(hub: Registered) -> None:
-    hub.clusters.register(cluster("c1", ttl_ns=TTL_NS))
+    hub.registrations.register(cluster("c1", ttl_ns=TTL_NS))
     hub.told()
     kept = hub.at(600).heartbeat("c1")
     assert hub.told() == []
     assert hub.expired(TTL_NS) == []
-    assert hub.clusters._expiry.due_ns == 600 + TTL_NS
-    assert hub.clusters.get("c1") == kept
+    assert hub.registrations._expiry.due_ns == 600 + TTL_NS
+    assert hub.registrations.get("c1") == kept
     assert hub.expired(600 + TTL_NS) == ["c1"]
 
 
 def test_a_heartbeat_brings_load_and_status(hub: Registered) -> None:
-    hub.clusters.register(cluster("c1", load=0.5, ttl_ns=TTL_NS))
+    hub.registrations.register(cluster("c1", load=0.5, ttl_ns=TTL_NS))
     hub.told()
     kept = hub.at(1).heartbeat("c1", load=0.0, status="degraded")
     assert hub.told() == [ClusterChanged("c1", "updated")]
@@ -124,12 +124,12 @@ def test_a_heartbeat_brings_load_and_status(hub: Registered) -> None:
 
 
 def test_a_cluster_without_a_time_to_live_stays(hub: Registered) -> None:
-    hub.clusters.register(cluster("c1", ttl_ns=TTL_NS))
-    hub.clusters.register(cluster("c1"))
+    hub.registrations.register(cluster("c1", ttl_ns=TTL_NS))
+    hub.registrations.register(cluster("c1"))
     hub.at(5).heartbeat("c1")
     assert hub.expired(1 << 60) == []
-    assert hub.clusters._expiry.due_ns == NEVER_NS
-    assert len(hub.clusters.known()) == 1
+    assert hub.registrations._expiry.due_ns == NEVER_NS
+    assert len(hub.registrations.known()) == 1
 
 
 def test_clusters_that_come_and_go_leave_nothing_behind() -> None:
@@ -137,10 +137,10 @@ def test_clusters_that_come_and_go_leave_nothing_behind() -> None:
     for n in range(1_000):
         hub.at(n).register(cluster(f"c{n}", ttl_ns=TTL_NS))
         if n >= 5:
-            hub.clusters.deregister(f"c{n - 5}")
+            hub.registrations.deregister(f"c{n - 5}")
     assert len(hub.expired(1_000 + TTL_NS)) == 5
-    assert hub.clusters._expiry.due_ns == NEVER_NS
-    assert not hub.clusters._expiry._due
+    assert hub.registrations._expiry.due_ns == NEVER_NS
+    assert not hub.registrations._expiry._due
 
 
 Steps = st.lists(
@@ -163,40 +163,40 @@ def test_the_registry_agrees_with_a_plain_table(steps: list[tuple[str, str, int]
             hub.at(now).heartbeat(name)
             expires[name] = now + TTL_NS
         elif name in expires and action == "drop":
-            hub.clusters.deregister(name)
+            hub.registrations.deregister(name)
             del expires[name]
-        assert sorted(expires) == [each.id for each in hub.clusters.known()]
-        deadline = hub.clusters._expiry.due_ns
+        assert sorted(expires) == [each.id for each in hub.registrations.known()]
+        deadline = hub.registrations._expiry.due_ns
         assert deadline <= min(expires.values(), default=NEVER_NS)
 
 
 def test_a_hub_without_a_place_of_its_own_takes_clusters_that_have_one(hub: Registered) -> None:
-    placed = hub.clusters.register(replace(cluster("c1"), coordinates=Coordinates(50, 8)))
-    assert hub.clusters.known() == [placed]
+    placed = hub.registrations.register(replace(cluster("c1"), coordinates=Coordinates(50, 8)))
+    assert hub.registrations.known() == [placed]
 
 
 def test_a_wrong_description_changes_nothing(hub: Registered) -> None:
-    held = hub.clusters.register(cluster("c1"))
+    held = hub.registrations.register(cluster("c1"))
     for wrong in (replace(held, load=nan), cluster("c2", ttl_ns=0)):
         with pytest.raises(InvalidInputError):
-            hub.clusters.register(wrong)
-    assert hub.clusters.known() == [held]
+            hub.registrations.register(wrong)
+    assert hub.registrations.known() == [held]
 
 
 def test_a_check_changes_status_and_error_and_says_which(hub: Registered) -> None:
-    held = hub.clusters.register(cluster("c1"))
+    held = hub.registrations.register(cluster("c1"))
     sick = replace(held, status="degraded", check_error="refused")
     hub.told()
     for judged in (sick, sick, replace(sick, check_error="timeout")):
-        hub.clusters.record_check(judged)
+        hub.registrations.record_check(judged)
     assert hub.told() == [ClusterChanged("c1", "updated", "degraded", "refused"), ClusterChanged("c1", "updated")]
-    assert hub.clusters.get("c1").check_error == "timeout"
+    assert hub.registrations.get("c1").check_error == "timeout"
 
 
 @settings(deadline=None)
 @given(Steps)
 def test_the_records_of_all_that_changed_bring_the_registry_back(steps: list[tuple[str, str, int]]) -> None:
-    registry, records = Registered().clusters, []
+    registry, records = Registered().registrations, []
     for name, action, number in steps:
         known = {each.id for each in registry.known()}
         if action == "register":
@@ -208,27 +208,27 @@ def test_the_records_of_all_that_changed_bring_the_registry_back(steps: list[tup
         if number % 2:
             records.append(registry.excerpt(registry.unsaved))
             registry.unsaved.clear()
-    again = Registered().clusters
+    again = Registered().registrations
     for record in [*records, registry.excerpt(registry.unsaved)]:
         again.restore(record)
     assert again.known() == registry.known()
-    whole = Registered(capacity=1).clusters
+    whole = Registered(capacity=1).registrations
     whole.restore(registry.excerpt(registry.held_keys()))
     assert whole.known() == registry.known()
 
 
 def test_a_load_alone_is_not_worth_a_record_and_a_status_is(hub: Registered) -> None:
-    hub.clusters.register(cluster("c1"))
-    hub.clusters.unsaved.clear()
+    hub.registrations.register(cluster("c1"))
+    hub.registrations.unsaved.clear()
     hub.at(1).heartbeat("c1", load=0.5)
-    assert not hub.clusters.unsaved
+    assert not hub.registrations.unsaved
     hub.at(1).heartbeat("c1", status="degraded")
-    assert list(hub.clusters.unsaved) == ["c1"]
+    assert list(hub.registrations.unsaved) == ["c1"]
 
 
 def test_a_time_to_live_begins_anew_over_a_restart(hub: Registered) -> None:
-    hub.clusters.register(cluster("c1", ttl_ns=TTL_NS))
+    hub.registrations.register(cluster("c1", ttl_ns=TTL_NS))
     again = Registered()
-    again.at(5_000).restore(hub.clusters.excerpt(hub.clusters.held_keys()))
-    assert again.clusters._expiry.due_ns == 5_000 + TTL_NS
+    again.at(5_000).restore(hub.registrations.excerpt(hub.registrations.held_keys()))
+    assert again.registrations._expiry.due_ns == 5_000 + TTL_NS
     assert again.expired(5_000 + TTL_NS) == ["c1"]

@@ -1,0 +1,515 @@
+"""Instances registered with this hub: admission, TTL heartbeats, health checks and tombstones.
+
+The driver performs the health checks. One failure makes an instance degraded, two in a row unhealthy, and one success
+healthy again. Check times have jitter, so that instances that registered together are not checked together.
+
+The public type of a registered instance is `Cluster`. Events, messages and metrics keep that old name, too.
+"""
+
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from typing import Annotated, Literal, NamedTuple, TypeAlias
+
+from msgspec import Meta, MsgspecError, Struct, msgpack
+from msgspec.structs import replace
+
+from mpreg_client.cluster_checks import check_cluster, place
+from mpreg_core.api.clusters import Cluster, ClusterStatus
+from mpreg_core.contracts.events import ClusterChanged, ClusterMisplaced
+from mpreg_core.contracts.members import great_circle_km
+from mpreg_core.deprecation import renamed
+from mpreg_core.errors import ConflictError, InvalidInputError, NotFoundError, ProtocolError, UnavailableError
+from mpreg_core.ids import ClusterId, NodeId
+from mpreg_core.limits import GUEST_CLUSTERS_MAX
+from mpreg_core.units import NS_PER_S, ns
+from mpreg_node.features.shared.journaled_store import REGISTRATIONS_JOURNAL, JournaledStore
+from mpreg_node.kernel.actions import CheckHealth
+from mpreg_node.kernel.feature import Feature
+from mpreg_node.kernel.member_table import MemberEntry
+from mpreg_node.kernel.state import NodeState
+from mpreg_node.kernel.timers import TimerQueue
+from mpreg_node.wire.hub_summary import HubSummary
+
+UNBOUNDED = 1_000_000
+SIBLINGS_NAMED = 3
+NEARER_KM = 500.0
+"""Another hub suits an instance better if it is nearer by more than this, and at less than half the distance."""
+
+FIRST_WITHIN_NS = NS_PER_S
+TIMEOUT_S_MAX = 10.0
+ERROR_CHARACTERS_MAX = 200
+BY_FAILURES: tuple[ClusterStatus, ...] = ("healthy", "degraded", "unhealthy")
+
+VERSION_MAX = 1 << 62
+"""A registration's version is its time in ms by the wall clock, but above that of each earlier one that is known."""
+
+NO_COMMANDS = (
+    "command health checks are disabled on this hub; set hubs.check_commands in its configuration to allow them"
+)
+
+Removal: TypeAlias = Literal["deregistered", "expired", "released"]
+"""Reason for a removal. `released`: this hub dropped its copy, and another hub is authoritative."""
+
+Observer: TypeAlias = Callable[[Cluster | None, Cluster | None, Removal | None], None]
+"""Called with an instance before and after a change, and the reason if it was removed."""
+
+
+class Deregistered(Struct, frozen=True, array_like=True):
+    """The version and the place of a registration that was deregistered at this hub."""
+
+    version: Annotated[int, Meta(ge=0, le=VERSION_MAX)]
+    place: str
+
+
+class RegistrationRecord(Struct, frozen=True, array_like=True):
+    """Journal record: the current state of some instances, and the ids that are `gone`.
+
+    `versions`, `tombstones` and `deregistered` cover the same ids.
+    """
+
+    instances: tuple[Cluster, ...]
+    gone: tuple[ClusterId, ...] = ()
+    versions: dict[ClusterId, int] = {}
+    tombstones: dict[ClusterId, dict[NodeId, int]] = {}
+    deregistered: dict[ClusterId, Deregistered] = {}
+
+
+class RemoteRegistration(NamedTuple):
+    """A registration that another hub replicates. `home` is the hub with which it registered.
+
+    `is_near`: the hub is of this one's region. `is_reachable`: the instance's addresses mean the same here as there.
+    """
+
+    instance: Cluster
+    version: int
+    hub: NodeId
+    home: NodeId
+    is_present: bool
+    is_near: bool
+    is_reachable: bool
+
+    def is_same(self, instance: Cluster) -> bool:
+        """True if an instance with this id that registers here is the same application."""
+        return self.is_reachable and place(self.instance) == place(instance)
+
+
+_records = msgpack.Decoder(RegistrationRecord)
+
+
+class RegistrationStore(Feature):
+    """The instances registered here, up to the hub's capacity. One with a TTL expires without heartbeats.
+
+    Ids are unique in a region: a registration from another address is refused until the first is deregistered or
+    expires.
+
+    - `unsaved`: instances whose registration or status changed since the last journal record. A load change alone is
+      not journaled.
+    - `guests`: instances of other hubs that are served here for a while (see `takeover.py`). They do not count against
+      the capacity. `restored` are the guests from an earlier process run.
+    - `tombstones`: by id and home hub, the version below which a registration is invalid. `on_tombstone_added` is
+      called for each new one. An id that has tombstones may also be in `deregistered`.
+    - `observers` are called at once for each change. `copies` returns other hubs' registrations of an id.
+    """
+
+    keeping = renamed("journaled")
+
+    def __init__(self, state: NodeState) -> None:
+        self._state = state
+        self._instances: dict[ClusterId, Cluster] = {}
+        self.held_keys = self._instances.keys
+        self.guests: set[ClusterId] = set()
+        self.observers: list[Observer] = []
+        self.restored: set[ClusterId] = set()
+        self.versions: dict[ClusterId, int] = {}
+        self.tombstones: dict[ClusterId, dict[NodeId, int]] = {}
+        self.deregistered: dict[ClusterId, Deregistered] = {}
+        self.on_tombstone_added: Callable[[ClusterId, NodeId], None] = lambda instance_id, home: None
+        self.copies: Callable[[ClusterId], list[RemoteRegistration]] = lambda instance_id: []
+        self._expiry: TimerQueue[ClusterId] = TimerQueue(self.on_deadline)
+        self.unsaved: dict[ClusterId, None] = {}
+        self.checks = HealthChecks(state, self)
+        without_it = "the clusters of this hub must then register again"
+        self.journaled = JournaledStore(
+            state, self, REGISTRATIONS_JOURNAL, without_it, lambda: {*self._instances, *self.tombstones}
+        )
+        self.at_end = self.journaled.write
+        self.timed = (self.checks.due, self._expiry)
+
+    def start(self) -> None:
+        """Restore the registrations of an earlier process run. Raises `StorageError`."""
+        if self._state.settings.tier == "cluster":
+            return
+        self.journaled.restore(self.restore)
+        self.restored.update(self.guests)
+        for instance in self.known():
+            if self._may_check(instance):
+                self.checks.watch(instance)
+            else:
+                self._set(replace(instance, check_error=f"not checked: {NO_COMMANDS}"))
+
+    def _may_check(self, instance: Cluster) -> bool:
+        return self._state.settings.check_commands or not instance.check.startswith("command:")
+
+    def known(self) -> Sequence[Cluster]:
+        """Return all instances, sorted by id."""
+        return [self._instances[name] for name in sorted(self._instances)]
+
+    def get(self, instance_id: ClusterId) -> Cluster:
+        """Raises `NotFoundError`."""
+        held = self._instances.get(instance_id)
+        if held is None:
+            raise NotFoundError(f"there is no cluster {instance_id!r:.80}", where=f"hub {self._state.id}")
+        return held
+
+    def register(self, instance: Cluster, after: int = 0) -> Cluster:
+        """Register an instance, or update one from the same place, and return it as stored.
+
+        The place is the member that serves it or, without one, its endpoints. If another hub of the region has the
+        instance, it moves here. Its `ttl` is how long it lives without a heartbeat, None for until it is deregistered.
+        Its version is above `after`. Raises `InvalidInputError`, also at a node that is no hub, `ConflictError`,
+        `UnavailableError`.
+        """
+        check_cluster(instance)
+        instance = replace(instance, home="")  # a program may pass on what it read from the list of instances
+        name, home = instance.id, self._state.id
+        rivals = [it for it in self.copies(name) if it.is_near and not self.is_tombstoned(name, it.home, it.version)]
+        if name not in self._instances and not any(it.is_present and it.is_same(instance) for it in rivals):
+            for rival in (it for it in rivals if it.is_present):
+                raise _id_conflict(rival.instance, instance, rival.hub)
+        version = self._version_after(self.newest(name), after)
+        kept = self._admit(instance, version)
+        for rival in rivals:
+            if rival.home != home and (rival.is_same(instance) or not rival.is_present):
+                self.add_tombstone(name, rival.home, version)
+        return kept
+
+    def newest(self, instance_id: ClusterId) -> int:
+        """The highest version of an id that this hub knows, of a registration or a tombstone; 0 for none."""
+        copies = (it.version for it in self.copies(instance_id))
+        return max((self.versions.get(instance_id, 0), *self.tombstones.get(instance_id, {}).values(), *copies))
+
+    def _version_after(self, *versions: int) -> int:
+        return min(VERSION_MAX, max(self._state.wall_ms, max(versions) + 1))
+
+    def _admit(self, instance: Cluster, version: int) -> Cluster:
+        state, settings = self._state, self._state.settings
+        if settings.tier == "cluster":
+            raise InvalidInputError("clusters register with a hub, this node is of tier cluster", where=state.id)
+        check_cluster(instance)
+        if not self._may_check(instance):
+            raise InvalidInputError(f"check: {NO_COMMANDS}", where=f"cluster {instance.id}")
+        held = self._instances.get(instance.id)
+        if held is None:
+            if instance.node != instance.id and any(instance.id in nodes for nodes in state.known_nodes()):
+                raise ConflictError(
+                    f"cluster id {instance.id!r} is the id of a node; choose another", where=f"hub {state.id}"
+                )
+            self._check_room(is_guest=bool(instance.home))
+        elif place(held) != place(instance):
+            raise _id_conflict(held, instance, state.id)
+        self.versions[instance.id] = version
+        self.unsaved[instance.id] = None
+        self.restored.discard(instance.id)
+        kept = self._put(instance)
+        if kept == held:  # only its version is new
+            for observer in self.observers:
+                observer(held, kept, None)
+        elif held is not None and held.home not in ("", self.home_of(kept)):
+            self.add_tombstone(kept.id, held.home, version)
+        state.emit(None, ClusterChanged(kept.id, "registered" if held is None else "updated"))
+        if not kept.home:
+            self._look_for_nearer(kept)
+        self.checks.watch(kept)
+        return kept
+
+    def take_in(self, instance: Cluster, version: int | None = None) -> Cluster:
+        """Serve an instance of another hub for a while. One that registered here itself stays what it is.
+
+        A handoff may lack the `version`, and arrive after a deregistration. Raises what `register` raises.
+        """
+        held, home = self._instances.get(instance.id), self.home_of(instance)
+        if held is not None and not held.home:
+            return held
+        if version is None:
+            version = self._replicated_version(instance.id, home)
+        if self.is_tombstoned(instance.id, home, version):
+            raise ConflictError(
+                f"cluster {instance.id!r} was deregistered, or has moved", where=f"hub {self._state.id}"
+            )
+        return self._admit(replace(instance, home="" if home == self._state.id else home), min(version, VERSION_MAX))
+
+    def take_back(self, instance: Cluster) -> Cluster:
+        """Take an instance back from the hub that served it meanwhile. Unless that copy is newer, this is a heartbeat.
+
+        One that was deregistered or has moved meanwhile is dropped. Raises as `register`.
+        """
+        held, me = self._instances.get(instance.id), self._state.id
+        version = self._replicated_version(instance.id, me)
+        if held is not None and not held.home and version <= self.versions[held.id]:
+            return self.heartbeat(held.id, instance.load, instance.status)
+        if self.is_tombstoned(instance.id, me, version):
+            return instance
+        return self._admit(instance, version or self._state.wall_ms)
+
+    def _replicated_version(self, instance_id: ClusterId, home: NodeId) -> int:
+        """0 if no hub replicates the registration here, so that any tombstone invalidates it."""
+        return max((it.version for it in self.copies(instance_id) if it.home == home and it.is_present), default=0)
+
+    def home_of(self, instance: Cluster) -> NodeId:
+        """The hub with which an instance of this one registered."""
+        return instance.home or self._state.id
+
+    def is_tombstoned(self, instance_id: ClusterId, home: NodeId, version: int) -> bool:
+        """True if a tombstone says that this registration is no longer valid."""
+        return version < self.tombstones.get(instance_id, {}).get(home, 0)
+
+    def add_tombstone(self, instance_id: ClusterId, home: NodeId, version: int) -> None:
+        """Invalidate, at all hubs, the registrations of this id with `home` that are below `version`."""
+        version = min(version, VERSION_MAX)
+        if version <= self.tombstones.get(instance_id, {}).get(home, 0):
+            return
+        self.tombstones.setdefault(instance_id, {})[home] = version
+        self.unsaved[instance_id] = None
+        held = self._instances.get(instance_id)
+        if held is not None and self.is_tombstoned(instance_id, self.home_of(held), self.versions[instance_id]):
+            self.release(instance_id)
+        self.on_tombstone_added(instance_id, home)
+
+    def drop_tombstone(self, instance_id: ClusterId, home: NodeId) -> None:
+        """Garbage-collect a tombstone."""
+        del self.tombstones[instance_id][home]
+        if not self.tombstones[instance_id]:
+            del self.tombstones[instance_id]
+            self.deregistered.pop(instance_id, None)
+        self.unsaved[instance_id] = None
+
+    def _check_room(self, *, is_guest: bool) -> None:
+        """Raise `UnavailableError`, which names other hubs, if this one takes no new instance."""
+        state, settings = self._state, self._state.settings
+        most = (settings.capacity if settings.tier == "local" else settings.clusters_max) or UNBOUNDED
+        if state.draining:
+            error = state.refusal()
+        elif is_guest:
+            if len(self.guests) < GUEST_CLUSTERS_MAX:
+                return
+            error = UnavailableError(f"expected at most {GUEST_CLUSTERS_MAX} clusters of other hubs", where=state.id)
+        elif len(self._instances) - len(self.guests) >= most:
+            message = f"expected at most {most} clusters (hubs.max_clusters); register with another hub"
+            error = UnavailableError(message, where=f"hub {state.id}")
+        else:
+            return
+        others = [hub.hub for hub in self.hubs_with_room() if hub.tier == state.settings.tier]
+        if others:
+            error.message += f", such as {' or '.join(others[:SIBLINGS_NAMED])}"
+        raise error
+
+    def hubs_with_room(self) -> list[HubSummary]:
+        """The other hubs of this one's tier, and those of other regions, that are known here; the emptiest first."""
+        settings = self._state.settings
+        others = (
+            hub for hub in self._state.summaries().values() if hub.hub != settings.id and hub.services is not None
+        )
+        fitting = (hub for hub in others if hub.tier == settings.tier or hub.region != settings.region)
+        return sorted((hub for hub in fitting if hub.is_usable and hub.load < 1.0), key=lambda hub: (hub.load, hub.hub))
+
+    def _look_for_nearer(self, instance: Cluster) -> None:
+        here, there = self._state.settings.coordinates, instance.coordinates
+        if here is None or there is None:
+            return
+        km = great_circle_km(here, there)
+        places = {hub.hub: hub.coordinates for hub in self.hubs_with_room() if hub.coordinates is not None}
+        nearest_km, hub = min(((great_circle_km(place, there), hub) for hub, place in places.items()), default=(km, ""))
+        if nearest_km < km / 2 and km - nearest_km > NEARER_KM:
+            self._state.emit(None, ClusterMisplaced(instance.id, round(km, 1), hub, round(nearest_km, 1)))
+
+    def deregister(self, instance_id: ClusterId, after: int = 0) -> None:
+        """Forget an instance, and have other hubs forget their copies of it. Raises `NotFoundError`.
+
+        That includes the application's registrations up to the version `after`, which may still be on their way.
+        """
+        held = self.get(instance_id)
+        home, version = self.home_of(held), max(self.versions[instance_id], after + 1)
+        versions = [it.version for it in self.copies(instance_id) if it.home == home]
+        self._drop(instance_id, "deregistered")
+        # a sibling may miss the removal, if this hub fails now, and take the instance over
+        may_have_siblings = self._state.remembered.has_peers or any(self._siblings())  # it may not have rejoined yet
+        if held.home or versions or after or self._state.draining or may_have_siblings:
+            self.deregistered[instance_id] = Deregistered(version, place(held))
+            self.add_tombstone(instance_id, home, self._version_after(version, *versions))
+
+    def is_sibling_away(self, within_ns: int = 0) -> bool:
+        """True if another hub of the region is out of reach, or was so lately. It may have taken over instances."""
+        state, since_ns = self._state, self._state.now_ns - within_ns
+        if state.stack_of(state.upper) is None or any(stack.absent for stack in state.lowest_first()):
+            return True  # this hub has not rejoined, so it does not know
+        return any(
+            it.member.status in ("suspect", "failed") or (it.member.status == "alive" and it.since_ns > since_ns)
+            for it in self._siblings()
+        )
+
+    def _siblings(self) -> Iterator[MemberEntry]:
+        """The other hubs of the region, in this hub's pools."""
+        me, region = self._state.id, self._state.settings.region
+        for stack in self._state.lowest_first():
+            for it in stack.table:
+                if it.member.tier != "cluster" and it.member.region == region and it.member.id != me:
+                    yield it
+
+    def release(self, instance_id: ClusterId) -> None:
+        """Give up this hub's copy of an instance, which is no deregistration. Raises `NotFoundError`."""
+        self.get(instance_id)
+        self._drop(instance_id, "released")
+
+    def heartbeat(self, instance_id: ClusterId, load: float | None = None, status: str | None = None) -> Cluster:
+        """Restart an instance's TTL, and update its load and status. Raises `NotFoundError`, `InvalidInputError`."""
+        held = self.get(instance_id)
+        beating = replace(held, load=held.load if load is None else load, status=status or held.status)
+        check_cluster(beating)
+        if held.ttl is not None:
+            self._expiry.set(instance_id, self._state.now_ns + ns(held.ttl))
+        self._set(beating)
+        if beating != held:
+            self._state.emit(None, ClusterChanged(instance_id, "updated"))
+        return beating
+
+    def record_check(self, instance: Cluster) -> None:
+        """Store the result of a health check, given in the instance's `status` and `check_error`."""
+        held = self._instances[instance.id]
+        self._set(instance)
+        if instance.status != held.status:
+            self._state.emit(None, ClusterChanged(instance.id, "updated", instance.status, instance.check_error))
+        elif instance != held:
+            self._state.emit(None, ClusterChanged(instance.id, "updated"))
+
+    def on_deadline(self) -> None:
+        """Expire instances. A paused hub could not receive heartbeats, so TTLs restart after a pause."""
+        state = self._state
+        for instance_id in self._expiry.pop_due(state.now_ns):
+            until_ns = state.woke_ns + ns(self._instances[instance_id].ttl or 0)
+            if until_ns > state.now_ns:
+                self._expiry.set(instance_id, until_ns)
+            else:
+                self._drop(instance_id, "expired")
+
+    # persistence
+
+    def excerpt(self, instance_ids: Iterable[ClusterId]) -> bytes:
+        """Return a journal record of some instances."""
+        names = sorted(instance_ids)
+        known = tuple(self._instances[name] for name in names if name in self._instances)
+        gone = tuple(name for name in names if name not in self._instances)
+        versions = {instance.id: self.versions[instance.id] for instance in known}
+        tombstones = {name: self.tombstones[name] for name in names if name in self.tombstones}
+        deregistered = {name: self.deregistered[name] for name in names if name in self.deregistered}
+        return msgpack.encode(RegistrationRecord(known, gone, versions, tombstones, deregistered))
+
+    def restore(self, record: bytes) -> None:
+        """Replay a journal record, whatever the capacity is now. Raises `ProtocolError`.
+
+        TTLs restart, because the hub could not receive heartbeats while it was down.
+        """
+        try:
+            found = _records.decode(record)
+        except MsgspecError as error:
+            raise ProtocolError(f"expected a record of registered clusters, got invalid bytes: {error}") from None
+        for name in (*found.gone, *(instance.id for instance in found.instances)):
+            self.tombstones.pop(name, None)
+            self.deregistered.pop(name, None)
+        for instance in found.instances:
+            self.versions[instance.id] = found.versions.get(instance.id, 0)
+            self._put(instance)
+        for name in found.gone:
+            self.versions.pop(name, None)
+            self._notify(self._instances.pop(name, None), None, "released")
+            self.guests.discard(name)
+            self._expiry.cancel(name)
+        self.tombstones.update(found.tombstones)
+        self.deregistered.update(found.deregistered)
+
+    def _put(self, instance: Cluster) -> Cluster:
+        """Store an instance and start its TTL."""
+        if instance.ttl is None:
+            self._expiry.cancel(instance.id)
+        else:
+            self._expiry.set(instance.id, self._state.now_ns + ns(instance.ttl))
+        services, settings = tuple(sorted(set(instance.services))), self._state.settings
+        kept = replace(instance, services=services, hub=settings.id, region=settings.region, tags=dict(instance.tags))
+        self._set(kept)
+        return kept
+
+    def _set(self, instance: Cluster) -> None:
+        held = self._instances.get(instance.id)
+        self._instances[instance.id] = instance
+        (self.guests.add if instance.home else self.guests.discard)(instance.id)
+        if held is None or replace(instance, load=held.load, check_error=held.check_error) != held:
+            self.unsaved[instance.id] = None
+        self._notify(held, instance, None)
+
+    def _drop(self, instance_id: ClusterId, why: Removal) -> None:
+        self.unsaved[instance_id] = None
+        held = self._instances.pop(instance_id)
+        del self.versions[instance_id]
+        self.restored.discard(instance_id)
+        self.guests.discard(instance_id)
+        self._expiry.cancel(instance_id)
+        self.checks.forget(instance_id)
+        self._notify(held, None, why)
+        self._state.emit(None, ClusterChanged(instance_id, "expired" if why == "expired" else "deregistered"))
+
+    def _notify(self, before: Cluster | None, after: Cluster | None, why: Removal | None) -> None:
+        for observer in self.observers if before != after else ():
+            observer(before, after, why)
+
+
+class HealthChecks:
+    """Active health checks: the consecutive failures and the next check time of each instance."""
+
+    def __init__(self, state: NodeState, registrations: RegistrationStore) -> None:
+        self._state = state
+        self._registrations = registrations
+        self._rng = state.stream("checks")
+        self._failures: dict[ClusterId, int] = {}
+        self.due: TimerQueue[ClusterId] = TimerQueue(self.on_deadline)
+
+    def watch(self, instance: Cluster) -> None:
+        """Schedule the first check of a newly registered or restored instance, if it has a check."""
+        self.forget(instance.id)
+        if instance.check:
+            self._failures[instance.id] = BY_FAILURES.index(instance.status)
+            self._schedule(instance.id, self._rng.randrange(FIRST_WITHIN_NS))
+
+    def forget(self, instance_id: ClusterId) -> None:
+        """Stop checking an instance."""
+        self.due.cancel(instance_id)
+        self._failures.pop(instance_id, None)
+
+    def on_deadline(self) -> None:
+        """Start the checks that are due."""
+        for name in self.due.pop_due(self._state.now_ns):
+            instance = self._registrations.get(name)
+            timeout_ns = ns(min(instance.check_interval, TIMEOUT_S_MAX))
+            self._state.actions.append(CheckHealth(instance.id, instance.check, timeout_ns))
+            self._schedule(instance.id, round(ns(instance.check_interval) * self._rng.uniform(0.9, 1.1)))
+
+    def on_checked(self, name: ClusterId, error: str) -> None:
+        """Handle a check's result; `error` is empty if it passed. The instance may be gone by now."""
+        if name not in self._failures:
+            return
+        failures = self._failures[name] = self._failures[name] + 1 if error else 0
+        self._state.count("mpreg_cluster_checks_total", outcome="failed" if error else "passed")
+        if not error:
+            self._registrations.heartbeat(name)
+        status = BY_FAILURES[min(failures, len(BY_FAILURES) - 1)]
+        held = self._registrations.get(name)
+        self._registrations.record_check(replace(held, status=status, check_error=error[:ERROR_CHARACTERS_MAX]))
+
+    def _schedule(self, instance_id: ClusterId, in_ns: int) -> None:
+        self.due.set(instance_id, self._state.now_ns + in_ns)
+
+
+def _id_conflict(held: Cluster, instance: Cluster, hub: NodeId) -> ConflictError:
+    machine = " on another machine" if place(held) == place(instance) else ""
+    message = (
+        f"cluster id {instance.id!r} is taken by {place(held)}{machine}, got it from {place(instance)}; "
+        "choose another id, or deregister the other first"
+    )
+    return ConflictError(message, where=f"hub {hub}")
