@@ -11,7 +11,7 @@ from mpreg_node.api.instance_fetch import SERVICES_MAX, Gathered
 from mpreg_node.features.registry.selection import CallerLocation
 
 NAMED_MAX = 12
-"""An error names so many of the regions or tags that there are."""
+"""Maximum number of existing regions or tags that an error lists."""
 
 
 def check_call(call: CatalogCall) -> None:

@@ -109,7 +109,7 @@ class EventRing:
         return f"{self.epoch}-{number}"
 
     def resume_from(self, wire_id: str) -> int:
-        """The number behind a `Last-Event-ID`. Empty: only what is new. Not of this ring: all that is kept."""
+        """Return the position for a `Last-Event-ID`: the end if it is empty, the start if it is of another ring."""
         if not wire_id:
             return self._last
         epoch, _, number = wire_id.rpartition("-")

@@ -49,7 +49,7 @@ SERVICES_MAX = 2_000
 
 PART_BYTES = 400 * 1024
 PARTS_NS, PARTS_BYTES_MAX = 10 * NS_PER_S, 64 * MIB
-"""A large answer is kept so long for its other parts. If too many are, the caller is told to ask again."""
+"""Retention and total size of large responses whose parts are being fetched. Over the size, callers must retry."""
 
 
 class GatherCall(Struct, frozen=True, omit_defaults=True):

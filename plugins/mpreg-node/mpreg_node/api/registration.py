@@ -199,7 +199,7 @@ class Registrations:
         return await self._forward_all(nodes, call)
 
     def _with_lost(self, instance: str) -> list[str]:
-        """The services of which a living member advertises lost instances. Those that name this one come first."""
+        """The services of which a live member advertises lost instances. Those that name `instance` come first."""
         tables = (each for stack in self._core.state.lowest_first() for each in self._core.directory.tables(stack))
         found = {
             (group.sample != instance, key.removeprefix(SERVICE))

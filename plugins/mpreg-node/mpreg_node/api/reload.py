@@ -44,7 +44,7 @@ FIXED: Mapping[str, str] = {
 """Key -> why only a restart can change it. All other keys take effect at once, but for those in `_why_fixed`."""
 
 MACHINES: tuple[Family, ...] = ("failure_detector", "gossip", "routing")
-"""Families whose machine may be made anew at any time. A consensus engine must keep what it has promised."""
+"""Families whose machine may be rebuilt at any time. A consensus engine must keep its promises."""
 
 _TO_TRANSPORT = frozenset((section, key) for section, key, family, _ in HANDED_ON if family == "transport")
 
@@ -123,7 +123,7 @@ def change(driver: Driver, before: Plan, after: Plan) -> None:
 
 
 def moves_services(before: Plan, after: Plan) -> bool:
-    """True if the HTTP API and other services must start anew: they listen elsewhere, or ask others for tokens."""
+    """True if the HTTP API and other services must restart, because their address or authentication has changed."""
     security = structs.replace(before.config.security, gossip_keys=after.config.security.gossip_keys)  # of nodes alone
     secured = security, before.services.http, before.services.metrics
     has_moved = secured != (after.config.security, after.services.http, after.services.metrics)
@@ -136,7 +136,7 @@ def changed_services(before: Plan, after: Plan) -> set[str]:
 
 
 def _taken_port(before: Plan, after: Plan) -> Iterator[Problem]:
-    """The new port for metrics, if it is in use: the services could not start anew, and the node would be mute."""
+    """Return the new metrics port if it is in use, because the services could not restart on it."""
     old, new = before.services.metrics, after.services.metrics
     if new is None or (old is not None and old.port == new.port):
         return

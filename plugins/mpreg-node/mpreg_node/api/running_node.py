@@ -211,7 +211,7 @@ class RunningNode(Federation, NodeApi):
         self._driver.carry_out(self._driver.core.resume(clock.now_ns()))
 
     async def shutdown(self) -> None:
-        """See `NodeApi`: whoever runs the node waits on `stopping`."""
+        """See `NodeApi`. The owner of the node waits on `stopping`."""
         await self.drain()
         self.stopping.set()
 
@@ -417,7 +417,7 @@ class RunningNode(Federation, NodeApi):
         made = await self.commands.decide(key, value, scope, timeout_s)
         try:
             return ended(self._views.proposal(made.decided.proposal))
-        except NotFoundError:  # so many ended at once that the engine does not list this one any more
+        except NotFoundError:  # the engine has evicted this proposal, because many ended at once
             end = made.decided
             proposal = Proposal(end.proposal, end.key, end.value, end.proposer, created_ms, ns(timeout_s))
             view = ProposalView(proposal, end.status, end.votes, 0, len(end.votes), clock.now_ns())

@@ -60,7 +60,7 @@ DELETE_S = 5.0
 """Timeout of a delete."""
 
 WAKING_NS, HEAR_S = 2 * NS_PER_S, 0.1
-"""For so long after a pause, a write without a window waits so long for the news that its caller has hung up."""
+"""Within `WAKING_NS` of a pause, a write without a window waits `HEAR_S`: its caller may have disconnected."""
 
 
 @explains_wrong_calls
@@ -138,7 +138,7 @@ class Keys(KeyValueBase, StateApi):
         return (await self._take(TakeCall(key, value, ttl, wait, scope)))[0]
 
     async def _take(self, call: TakeCall) -> tuple[StateEntry, Stamp]:
-        lease = self._core.leases.lease(call.ttl, ephemeral=False)  # it begins anew when it is this program's turn
+        lease = self._core.leases.lease(call.ttl, ephemeral=False)  # the lease restarts when the key is granted
         take = StateCall(
             "take", call.key, self._scope(call.scope), call.wait, call.value, lease=lease, window=call.window
         )

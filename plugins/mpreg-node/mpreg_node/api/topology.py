@@ -30,7 +30,7 @@ def topology(node: NodeApi, hubs: Sequence[HubView] | None = None) -> dict[str, 
     hubs = node.hubs() if hubs is None else hubs
     status, views = node.status(), node.members()
     members = _best(views)
-    # What was below a lost hub is elsewhere. Of some hubs, only the position in the tree is known.
+    # The children of a failed hub have moved. Of some hubs, only the position in the tree is known.
     summaries = {hub.id: hub for hub in hubs if hub.status in _PRESENT and hub.clusters is not None}
     known: dict[str, Member | HubView] = {hub.id: hub for hub in hubs if hub.status != "left"}
     known.update((name, member) for name, member in members.items() if member.status != "left")

@@ -138,7 +138,7 @@ class CatchUp:
         return ((it, store.payload(it)) for it in keys if (it.scope, it.domain) == (span.scope, span.domain))
 
     def is_unrelated(self, span: Span, life: str, seen: Seen | None) -> bool:
-        """True if a watch comes from other keys: those of another pool, or of a node that this one never met."""
+        """True if a watch began on an unrelated store: that of another pool, or of an unknown node."""
         state = self._core.state
         is_foreign = state.is_standalone() and life.rpartition("/")[0] != state.id
         return is_foreign or (seen is not None and seen.pool != span.full.pool)

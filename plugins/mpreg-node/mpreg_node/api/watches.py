@@ -22,7 +22,7 @@ from mpreg_node.features.node_core import NodeCore
 WAIT_S_MAX = 60.0
 
 SETTLED_MS = 120_000
-"""If a node that has caught up has no trace of an eventual key that was written so long ago, the key was removed."""
+"""An eventual key of this age counts as removed if a node that has caught up has no trace of it."""
 
 AHEAD_MS_MAX = 60_000
 """A rank further ahead of this node's time holds no watch back."""

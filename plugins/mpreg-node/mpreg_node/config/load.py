@@ -133,7 +133,7 @@ class _Layers:
         path: Path = tuple(key.strip().split("."))
         origin = Origin(Layer.FLAG, "--set")
         if not equals or len(path) < 2 or not all(path):
-            # What stands after the first dot may be a secret that lacks its key.
+            # The text after the first dot may be a secret without its key.
             message = f"expected section.key=value, got something that begins {str(path[0])[:30]!r}"
             self.problems.append(Problem("--set", 0, "", message))
             return

@@ -72,9 +72,9 @@ class Copies:
         return epoch_above((payload for _, payload in self.held(pool)), self._store.clock.now(wall_ms))
 
     def put_back(self, pool: str, epoch: Stamp, part: Iterable[CopyEntry], wall_ms: int) -> tuple[WrittenKeys, int]:
-        """Put a part of a copy in the place of what is held. Gives the keys, and how many others do not take it yet.
+        """Restore a part of a backup. Return the written keys, and the number of deferred ones.
 
-        Those hold a decision, and the copy has none. They take it after `end`. Raises `InvalidInputError` if the copy
+        A key that holds a decision, while the copy has none, waits for `end`. Raises `InvalidInputError` if the copy
         is of another pool, `ProtocolError` if it has no versions, and as `StateStore.merge`.
         """
         store, written, missed = self._store, list[tuple[FullKey, Change | None]](), 0

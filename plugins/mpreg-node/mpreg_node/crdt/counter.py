@@ -32,7 +32,7 @@ TOTAL_MAX = (1 << 62) - 1
 Total: TypeAlias = Annotated[int, Meta(ge=0, le=TOTAL_MAX)]
 
 LATE_DAYS = 30
-"""An entry has so long after its period to reach the other replicas. In a nearly full counter, it has a day."""
+"""Time after its period for an entry to reach the other replicas. In a nearly full counter, it is one day."""
 
 FIRST_PERIOD_DAYS, PERIOD_DAYS = 2, 30
 """Lengths of the periods of a process. The first one begins with the day of its start."""

@@ -51,7 +51,7 @@ class LWWMap(State, frozen=True, array_like=True, tag=6):
 
     def alive(self) -> bool:
         root = self.registers.get(ROOT)
-        # What is left below a removed root was written after the removal.
+        # Any field below a removed root was written after the removal.
         return len(self.registers) > 1 or (bool(self.registers) and (root is None or root.text != GONE))
 
     def stamp(self) -> int:

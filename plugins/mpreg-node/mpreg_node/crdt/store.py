@@ -34,7 +34,7 @@ TOMBSTONE_MS = 24 * 3600 * 1000
 """An eventual key's tombstone is active for at most this long. `tombstones` says which ones are forgotten sooner."""
 
 WOKEN_ROUNDS = 30
-"""A dormant tombstone that had to become active stays so for so many rounds."""
+"""Rounds for which a dormant tombstone stays active after it is reactivated."""
 
 MAKE_ROOM = "remove some, then retry"
 
@@ -191,7 +191,7 @@ class StateStore:
         return change
 
     def lapse(self, full: FullKey) -> Change | None:
-        """Remove a key whose lease ended. Replicas that do so make the same of it."""
+        """Remove a key whose lease ended. All replicas produce the same tombstone."""
         version = decode(self._slots[full].payload)
         assert isinstance(version.state, LWWRegister)
         return self._keep(full, Version(version.epoch, version.state.lapse()))
@@ -235,7 +235,7 @@ class StateStore:
         return slot.payload if slot is not None else b""
 
     def revision_of(self, full: FullKey) -> int:
-        """The revision that last changed a key that is held; 0 if nobody could see it here."""
+        """The revision that last changed a stored key; 0 if the key was never visible here."""
         return self._slots[full].revision
 
     def frozen(self) -> Iterator[tuple[FullKey, bytes]]:
@@ -422,7 +422,7 @@ class StateStore:
         return kind_of(version, self._epochs.since(full))
 
     def check_bytes(self, full: FullKey, size: int, spare: Spare = 0) -> None:
-        """Raise `UnavailableError` if a live version of so many bytes makes the store larger than it may be."""
+        """Raise `UnavailableError` if a live version of this size would exceed the store's limit."""
         slot = self._slots.get(full)
         more = size - len(slot.payload) if slot is not None and slot.alive else size + len(full.path)
         if more > 0 and self.bytes + more > limits.STATE_BYTES_MAX * (8 + spare) // 8:
@@ -439,7 +439,7 @@ class StateStore:
             raise PayloadTooLargeError(message, where=full.key)
 
     def _drop_older(self, mark: FullKey) -> None:
-        """A domain was restored: forget what is of an earlier epoch."""
+        """Drop the versions of earlier epochs after a domain was restored."""
         for full in [full for full in self._slots if (full.scope, full.domain) == (mark.scope, mark.domain)]:
             slot = self._slots[full]
             if decode(slot.payload).epoch < self._epochs.since(full):

@@ -33,11 +33,11 @@ SHARES: dict[Kind, int] = {"decided": 20, "last": 20, "merging": 4}
 DORMANT_SHARE = 10
 
 ROUNDS_MIN = 8
-"""A tombstone is active for at least so many calls of `trim`. A replica that is away is noticed within that time."""
+"""Minimum number of `trim` calls for which a tombstone is active. An offline replica is noticed within them."""
 
 
 SKIPPED_MAX = 1_000
-"""A round skips at most so many old tombstones that cannot be forgotten yet. The next one goes on after them."""
+"""Maximum number of old tombstones that a round skips because they are still needed. The next round resumes there."""
 
 
 class ActiveTombstone(Struct, frozen=True, order=True, gc=False):

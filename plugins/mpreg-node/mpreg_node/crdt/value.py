@@ -83,12 +83,12 @@ class State(Struct, frozen=True, array_like=True):
 
 
 def writers_kept() -> int:
-    """A CRDT compacts nothing of its newest writers: so many, which is 256."""
+    """Return the number of newest writers whose entries a CRDT never compacts: 256."""
     return max(1, limits.ITEM_BYTES_MAX // ENTRY_BYTES_MAX)
 
 
 def is_nearly_full(state: State, entries: int) -> bool:
-    """True if a state with so many entries of writers takes over 7/8 of the size that a version may have."""
+    """True if a state with this number of writer entries takes over 7/8 of a version's size limit."""
     return entries > writers_kept() and 8 * len(msgspec.msgpack.encode(state)) > 7 * limits.ITEM_BYTES_MAX
 
 

@@ -146,7 +146,7 @@ class Joiner:
         self.due_ns = state.now_ns + round(wait_ns * state.rng.uniform(0.8, 1.2))
 
     def _follow(self) -> bool:
-        """Attach to another hub if that one leads this node's pool now."""
+        """Attach to the hub that now leads this node's pool, if the leader has changed."""
         upper = self._state.upper_stack()
         if upper is None:
             return False

@@ -282,7 +282,7 @@ class Kernel:
         return self.finish()
 
     def on_address(self, now_ns: int, host: str, doubt: str = "") -> list[Action]:
-        """The node is to advertise another host. `doubt` says why other machines may be unable to use it."""
+        """Advertise another host. `doubt` says why other machines may be unable to use it."""
         state = self.step(now_ns)
         before = state.settings.address
         state.settings = replace(state.settings, address=structs.replace(before, host=host), address_doubt=doubt)

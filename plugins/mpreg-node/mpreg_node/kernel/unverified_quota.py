@@ -37,7 +37,7 @@ class UnverifiedQuota:
         self._bytes: defaultdict[str, int] = defaultdict(int)
 
     def has_room(self, topic: str, node: NodeId, size: int, quota: TopicQuota) -> bool:
-        """True if a record of so many bytes may be kept."""
+        """True if a record of this size fits the quota."""
         if self.is_known(node) or self._bytes[topic] + self._more(topic, node, size) <= quota.bytes_max:
             return True
         return quota.is_for_members and self._is_present(node) and self._evictable(topic) is not None

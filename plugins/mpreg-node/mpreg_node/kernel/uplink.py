@@ -53,7 +53,7 @@ class Uplink:
         return self.attached() and self._state.now_ns - self._attached_ns >= MOVED_NS
 
     def is_stranded(self) -> bool:
-        """True if nobody reaches this node: it leads no pool, and has had no hub for a while."""
+        """True if this node is unreachable: it leads no pool, and has had no hub for a while."""
         return self._state.lower is None and not self.attached() and not self.is_moving()
 
     def move(self, parent: NodeId | None, reason: str) -> None:

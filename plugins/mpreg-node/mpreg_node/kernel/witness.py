@@ -52,7 +52,7 @@ RECORDS_MAX = 256
 """Records of `JOURNAL` between two checkpoints."""
 
 SHOWN_NS = 60 * NS_PER_S
-"""Time for which a loss is reported at least. A voter usually catches up before anybody looks."""
+"""Minimum time for which a loss is reported. A voter usually catches up before an operator looks."""
 
 MEMBERS_KNOWN_NS = 60 * NS_PER_S
 """Time after a start from which the node knows its pools and their members."""
@@ -238,7 +238,7 @@ class Witness:
     # steps
 
     def _tell(self, check: Check, position: int) -> None:
-        """Tell an engine of its loss. It goes on above all that other witnesses may have seen, and so is told once."""
+        """Report a loss to its engine, once: it resumes above any position that other witnesses may have seen."""
         check.found = max(position, first_position(self._state.wall_ms))
         check.engine.call("on_loss", check.found)
 

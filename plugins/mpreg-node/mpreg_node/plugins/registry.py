@@ -131,7 +131,7 @@ class Plugins:
         return next((failure.error for failure in self.failures if failure.found.name == name), None)
 
     def missing(self, what: str, name: str, known: Sequence[str]) -> PluginError:
-        """The error about a strategy that is not there: the failure of the plugin called so, or what there is."""
+        """Return the error for a missing strategy: the failure of the plugin of that name, or the installed names."""
         if failed := self.failure_of(name):
             return failed
         error = UnknownStrategyError(what, name, known)

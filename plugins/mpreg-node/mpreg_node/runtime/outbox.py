@@ -100,7 +100,7 @@ class Outbox:
 
     def write(self) -> None:
         """Write the added frames at once where possible, and queue the others."""
-        if not self._fresh or self._writing:  # by an error that a write met: what it caused comes after the rest
+        if not self._fresh or self._writing:  # re-entered from a write error: the outer call sends the new frames
             return
         self._writing = True
         try:

@@ -136,7 +136,7 @@ class Tokens:
         return sorted(self._roles if self._roles is not None else ROLES)
 
     def issue(self, subject: str, role: str, now_s: int, expires_in_s: int) -> str:
-        """A token for `subject`, good from now on for so long. Raises `ConfigError` without a secret."""
+        """Return a token for `subject` whose lifetime begins now. Raises `ConfigError` without a secret."""
         if self._secret is None:
             raise ConfigError("expected the secret that signs tokens", where="security.authentication.secret_key")
         claims = {"iss": self._issuer, "sub": subject, "role": role, "iat": now_s, "exp": now_s + expires_in_s}

@@ -11,7 +11,7 @@ from mpreg_node.security.key_sets import KEY_SET_BYTES_MAX, parse_key_set
 
 REVOKED_BYTES_MAX = 64 * 1024 * 1024
 LINES_NAMED = 5
-"""Of the lines that cannot be understood, an error names so many, and counts the others."""
+"""Maximum number of invalid lines that an error names. It counts the others."""
 
 _INVISIBLE = dict.fromkeys(map(ord, "\0\ufeff\u200b\u200e\u200f\u2060"))
 """Left by copying from a web page, by joining files, or by appending UTF-16."""

@@ -203,7 +203,7 @@ def make_folder(folder: Path) -> None:
 
 
 def _mark(at: int) -> bytes:
-    return _MARK + at.to_bytes(8)  # no stored value knows its place, so none looks like a mark
+    return _MARK + at.to_bytes(8)  # a stored value does not know its offset, so it cannot imitate a mark
 
 
 def _framed(record: bytes) -> bytes:

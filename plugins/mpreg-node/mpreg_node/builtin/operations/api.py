@@ -47,7 +47,7 @@ class Api(OperationsApi):
             self._operations.overflows.on_client_drops(request.client, count)
 
     def findings(self) -> Sequence[FindingView]:
-        """See `NodeApi`. The node looks at itself first."""
+        """See `NodeApi`. The node checks its own health first."""
         report = self._access.node.health()
         with self._access.step():
             self._operations.on_examined(Examined(report))

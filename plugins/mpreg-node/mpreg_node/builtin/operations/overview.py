@@ -70,7 +70,7 @@ class Overview:
             reported = await self._gather(OverviewCall())
             here = {
                 seen.id: seen for seen in bounded(map(self._seen, self._state.lowest_first()))
-            }  # nobody knows better
+            }  # this node's view of its own pools wins
             self._last_seen = newest(self._last_seen.values(), reported, time.time()) | here
         return sorted(self._last_seen.values(), key=lambda seen: seen.id)
 

@@ -71,7 +71,7 @@ class TraceCollector:
         if not (reply.code and reply.hops and reply.hops[0].to):  # the farthest hop that replied did not hand it on
             return reply
         own = reply.hops[-1]
-        with suppress(MpregError):  # the node may be gone: then this one has the last word
+        with suppress(MpregError):  # if that node is gone, the trace ends here
             call = ResultQuery(reply.id, timeout_s)
             ended = await self._ask(own.to, ENDED, call, RequestResult, timeout_s=timeout_s, idempotent=True)
             if ended.path:

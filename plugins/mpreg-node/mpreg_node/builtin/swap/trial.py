@@ -63,7 +63,7 @@ class Trial:
     async def run(self) -> Tried:
         """Load the strategy. If it is an engine with a companion, say whether it can decide."""
         await pause()
-        with suppress(Exception):  # if it cannot be made, the swap itself says so
+        with suppress(Exception):  # the swap itself reports a strategy that cannot be created
             await anyio.to_thread.run_sync(run_throttled, partial(self._part.create, self._context))
         if not self.counts:
             return Tried()

@@ -44,7 +44,7 @@ NAMED = 3
 """Most nodes that an error names as able to recover a pool."""
 
 Needs: TypeAlias = dict[str, tuple[int, int]]
-"""What a limit counts -> how much of it a part of a backup takes, and how much is left."""
+"""Limited resource -> the amount that a part of a backup needs, and the amount that is free."""
 
 
 class PutBack(Struct, frozen=True, array_like=True, tag=11):

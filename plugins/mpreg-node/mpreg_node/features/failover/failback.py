@@ -1,4 +1,4 @@
-"""Failback: a node that has failed over to another hub returns to its home hub when that one recovers.
+"""Failback: a node that has failed over to another hub returns when its home hub recovers.
 
 The node probes the home hub periodically. If a pool reports the recovery, it tries as soon as the hub has settled. The
 more children the hub had, the longer they spread their attempts. If the node soon loses its home hub again without a
@@ -26,7 +26,7 @@ HOLD_DOWN_NS = Backoff(10 * NS_PER_S, 120 * NS_PER_S)
 """Hold-down time after the second loss of the home hub, and after each further one."""
 
 CALM_NS = 300 * NS_PER_S
-"""The hold-down time is reset once the home hub has served the node for so long."""
+"""The hold-down time is reset once the home hub has served the node for this time."""
 
 
 class Failback(Feature):

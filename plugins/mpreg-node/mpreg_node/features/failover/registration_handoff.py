@@ -41,7 +41,7 @@ ASKED_MAX = 64
 """Limit of handoffs in flight."""
 
 RETURNED_MS = 3000
-"""A home hub that has run for so long has got its instances back from the hubs that ran meanwhile."""
+"""Uptime after which a home hub has got its instances back from the hubs that ran meanwhile."""
 
 
 class RegistrationHandoff(Feature):
@@ -89,7 +89,7 @@ class RegistrationHandoff(Feature):
             self._changed.add(after.id)
 
     def borrowers(self, instance_id: ClusterId) -> list[NodeId]:
-        """The other hubs that serve an instance of this one. Raises `NotFoundError`."""
+        """The other hubs that serve an instance of this hub. Raises `NotFoundError`."""
         home = self._registrations.home_of(self._registrations.get(instance_id))
         hubs = [it.hub for it in self._registrations.copies(instance_id) if it.is_present and it.home == home != it.hub]
         return list(dict.fromkeys(filter(None, (self._lent.get(instance_id), *hubs))))
@@ -119,7 +119,7 @@ class RegistrationHandoff(Feature):
             self._request(verb, instance.home, replace(instance, home=""))
 
     def _drop_restored(self) -> None:
-        """A guest from the journal is out of date if its home hub was back long before this one."""
+        """A guest from the journal is out of date if its home hub was back long before this hub."""
         for name in sorted(self._registrations.restored):
             home = self._state.member(self._registrations.get(name).home)
             if home is None:

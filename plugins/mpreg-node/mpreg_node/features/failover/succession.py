@@ -52,7 +52,7 @@ class Succession(Feature):
         self._joining = joining
         self._pools = pools
         self._decisions = decisions
-        self._since_ns: int | None = None  # the pool has no hub since then, or the other one is back
+        self._since_ns: int | None = None  # when the pool lost its hub, or the primary returned
         self._probe_ns = 0
         self._is_campaigning = False
         self.timed = (Round(state, lambda: CHECK_NS, self._check),) if state.settings.stands_by_for else ()

@@ -29,13 +29,13 @@ JOURNAL = "leases"
 CHECKPOINT_NS = 5 * NS_PER_S
 
 LATE_MS = 2_000
-"""A decision's index is close to its wall time. If that is so long ago, other voters may know a higher age."""
+"""Age of a decision, by its index (nearly its wall time), from which other voters may know a higher age."""
 
 ASKED_KEYS_MAX, ASKED_VOTERS_MAX = 500, 3
 ASK_NS = 3 * NS_PER_S
 
 Ages: TypeAlias = list[tuple[Scope, str, Natural, Natural]]
-"""The scope and path of keys, each with the index of its last decision, and that one's age in milliseconds."""
+"""The scope and path of keys, each with the index and the age in milliseconds of its last decision."""
 
 
 class Checkpoint(Struct, array_like=True):

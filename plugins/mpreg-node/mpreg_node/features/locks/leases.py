@@ -236,10 +236,10 @@ class LockLeases:
     def _renewed(self, full: FullKey, mine: OwnLease, asked_ns: int, outcome: Struct | MpregError) -> None:
         held = self._mine.get(full)
         if held is None or held.entry.index != mine.entry.index:
-            return  # this node wrote the key anew meanwhile: the answer is about the write before
+            return  # this node has rewritten the key, so the response is stale
         code = outcome.reply.code if isinstance(outcome, Outcome) else getattr(outcome, "code", "")
         if isinstance(outcome, DecisionMade) and not outcome.applied:
-            return  # another decision came first, or none in time: what is held then says whether to go on
+            return  # the renewal lost or timed out: the stored decision determines whether to retry
         if code == "conflict":
             self._mine.pop(full, None)
         elif not code:

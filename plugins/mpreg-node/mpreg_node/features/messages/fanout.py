@@ -121,7 +121,7 @@ class Fanout:
     def _behind(
         self, stacks: Sequence[PoolStack], topic: str, counts: Counts, but: NodeId = ""
     ) -> dict[str, set[NodeId]]:
-        """The members of some pools behind which there is somebody of a queue group, by group."""
+        """Queue group -> the members of some pools that lead to one of its subscribers."""
         found: dict[str, set[NodeId]] = {}
         for stack in () if self.propagation.is_gateway_alive else stacks:
             for queue, node in self.propagation.pools[stack.pool].routes.groups(topic):

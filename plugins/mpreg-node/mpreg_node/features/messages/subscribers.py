@@ -62,11 +62,11 @@ class Subscribers:
         return pattern, queue
 
     def has(self, pattern: str, queue: str) -> bool:
-        """True if somebody has subscribed to exactly this."""
+        """True if a local subscriber has exactly this interest."""
         return queue in self._by_pattern.get(pattern, ())
 
     def interests(self) -> list[Interest]:
-        """All that somebody has subscribed to."""
+        """The interests of all local subscribers."""
         return [(pattern, queue) for pattern, queues in self._by_pattern.items() for queue in queues]
 
     def client(self, token: int) -> str:

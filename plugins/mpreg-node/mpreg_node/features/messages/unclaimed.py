@@ -82,7 +82,7 @@ class UnclaimedMessages:
             self._give_up(held)
 
     def on_changed(self) -> None:
-        """Subscribers came or went, or the gateway did: publish what somebody waits for now."""
+        """Publish the held messages that have a receiver after a change of the subscribers or the gateway."""
         if not self._fanout.propagation.is_gateway_alive:
             for topic in list(self._asking):
                 self._resume(topic)
@@ -96,7 +96,7 @@ class UnclaimedMessages:
             self._resume(answer.topic)
 
     def on_deadline(self) -> None:
-        """Give up what nobody came for. Repeat the queries that have no answer."""
+        """Drop the messages that found no receiver in time, and repeat unanswered queries."""
         now_ns = self._state.now_ns
         while self._held and self._held[0].until_ns <= now_ns:
             self._give_up(self._held.pop(0))

@@ -12,7 +12,7 @@ from mpreg_node.features.operations.findings import Finding, shortened
 from mpreg_node.features.spec import FeatureContext
 
 REQUESTS_MIN, SHARE_MIN = 20, 0.5
-"""Of at least so many requests in the last 30 to 60 s, more than this share has failed."""
+"""Thresholds of the finding: the minimum number of requests in the last 30 to 60 s, and the share that failed."""
 
 JUDGED_MAX = 200
 """Services that are evaluated in one round. More take turns."""

@@ -97,5 +97,5 @@ class Operations(Feature):
 
 
 def _is_changing(stack: PoolStack) -> bool:
-    """Whether some members still have another engine. Then that one may decide."""
+    """True if some members still run another engine, which may be able to commit."""
     return any(family == "consensus" and is_present(stack, node) for node, family in stack.refused)

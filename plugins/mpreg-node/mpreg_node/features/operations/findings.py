@@ -233,7 +233,7 @@ def _sorted(found: Iterable[Finding]) -> list[Finding]:
 
 
 def _causes_first(found: Mapping[tuple[str, str], Finding]) -> list[Finding]:
-    """A dead hub is as bad as the loss of what was below it, and it comes before all that follows from its death."""
+    """A dead hub is as severe as the loss of its subtree, and is listed before the findings that it causes."""
     lost = {where for (kind, where), each in found.items() if kind in LOST and each.is_critical}
     judged = (
         structs.replace(each, is_critical=True) if each.kind == "dead_hub" and each.where in lost else each

@@ -12,7 +12,7 @@ from mpreg_node.kernel.feature import Feature
 from mpreg_node.kernel.state import NodeState
 
 OVER_NS = 60 * NS_PER_S
-"""A node that cannot join tries again within a few seconds. If nothing comes for so long, it has given up or joined."""
+"""Silence after which a refused node has given up or joined. Otherwise it retries within a few seconds."""
 
 HOSTS_MAX = 32
 

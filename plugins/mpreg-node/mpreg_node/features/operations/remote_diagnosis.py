@@ -51,7 +51,7 @@ class RemoteDiagnosis:
         self._findings = findings
         self._rng = state.stream("afar")
         self._asked: tuple[NodeId, int] | None = None  # the question without an answer: whom, and its token
-        self._turn = self._rng.getrandbits(16)  # so many nodes ask many hubs
+        self._turn = self._rng.getrandbits(16)  # a random start spreads the nodes over the hubs
         self._received_ns = self._fresh_until_ns = 0
         self._answer: Sequence[Finding] = ()
         self.round = Round(state, lambda: ROUND_NS, self._poll)

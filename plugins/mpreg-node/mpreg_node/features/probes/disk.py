@@ -9,7 +9,7 @@ WRITE_NS = 60 * NS_PER_S
 """Interval at which the node writes a record of its own. Each replaces the one before."""
 
 FAILING_NS = 5 * NS_PER_S
-"""The disk fails if it has written no record in time for so long."""
+"""The disk fails if it has written no record in time for this time."""
 
 
 class DiskProbe:

@@ -17,7 +17,7 @@ READ_NS = 2 * NS_PER_S
 """The time-out of a read."""
 
 FAILING_NS = 5 * NS_PER_S
-"""The engine fails if reads, or proposals, have failed for so long without a success."""
+"""The engine fails if reads, or proposals, have failed for this time without a success."""
 
 PREFIX = "probe-"
 

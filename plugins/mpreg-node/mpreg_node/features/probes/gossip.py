@@ -24,13 +24,13 @@ REST_NS = 120 * NS_PER_S
 """A pool at rest has one message in this time, whatever its size: the members take turns."""
 
 LACKS, LATE_NS = 3, 6 * NS_PER_S
-"""Gossip fails if a member has said so often, and for so long, that it lacks the item."""
+"""Gossip fails if a member has reported the item missing `LACKS` times, and for `LATE_NS`."""
 
 SILENT_NS = 10 * NS_PER_S
 """After this time without an answer, the probe ends: the member or the path has failed, which others report."""
 
 NEW_NS = 10 * NS_PER_S
-"""A member is not asked for so long after it came: it may still fetch the pool's items."""
+"""Grace period of a new member, which may still be fetching the pool's items."""
 
 PROBED_BYTES_MAX = 16 * 1024
 

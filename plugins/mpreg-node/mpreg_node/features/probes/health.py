@@ -17,7 +17,7 @@ from mpreg_core.limits import OUTBOX_BYTES_MAX
 from mpreg_node.kernel.feature import Usage
 
 SILENCE_S = 120.0
-"""A pool with other live members that sends nothing for this long is worth a look: at rest, gossip is rare."""
+"""Silence after which a pool with other live members is reported. It is long, because idle pools rarely gossip."""
 
 OUTBOX_FULL_SHARE = 0.8
 STORE_WARNING_SHARE = 0.8
@@ -128,7 +128,7 @@ def assess(observed: Observed, added: Mapping[str, AddedCheck] = MappingProxyTyp
 def _added(check: AddedCheck, checks: Mapping[str, Check]) -> Check:
     try:
         return check(checks)
-    except Exception as error:  # the program's, and the report must come all the same
+    except Exception as error:  # a failing check of the program must not prevent the report
         return Check("unhealthy", {"reasons": [f"the check failed: {in_words(error)} ({place_of(error)})"]})
 
 

@@ -19,7 +19,7 @@ SLOW_NS = 800 * NS_PER_MS
 """A longer round trip is late: a geostationary satellite takes less."""
 
 REPORT_NS = 3 * NS_PER_S
-"""A member is reported if it has answered no probe in time for so long."""
+"""A member is reported if it has answered no probe in time for this time."""
 
 FAILED_NS = 30 * NS_PER_S
 """Time that a failed member stays watched."""

@@ -34,28 +34,28 @@ STEP_NS = 400 * NS_PER_MS
 
 CONTROLS = 3
 SILENT_NS: dict[Lane, int] = {"datagram": 3 * NS_PER_S // 2, "stream": 4 * NS_PER_S}
-"""A path is broken if it was silent for so long, while `CONTROLS` control probes were answered."""
+"""A path is broken if it was silent for this time, while `CONTROLS` control probes were answered."""
 
 TEST_NS = 12 * NS_PER_S
 """A test without a result ends after this time: the member does not answer at all, which is for the detector."""
 
 ANSWER_NS = NS_PER_S
-"""A datagram counts as answered, or as an answer, if one came from the same port at most so long before, or since."""
+"""A sent datagram counts as answered if one arrives from the same port later, or did within this time before."""
 
 QUIET_NS = 30 * NS_PER_S
 """Gossip and engines send datagrams that need no answer. One of these paths is tested in this time."""
 
 PROVED_NS = 4 * NS_PER_S
-"""A path that has answered is not tested again for so long, unless something fails on it."""
+"""A path that has answered is not tested again for this time, unless something fails on it."""
 
 DOUBTED_ACKS = 4
 """Answers that a UDP path needs if something has failed on it, even a probe. One would not show heavy loss."""
 
 RECOVERY_ACKS = 8
-"""A UDP path works again after so many answers in a row. One that loses most datagrams stays on TCP."""
+"""Consecutive answers after which a UDP path works again. A path that loses most datagrams stays on TCP."""
 
 REPORT_NS = 3 * NS_PER_S
-"""Blocked UDP is reported once it has lasted so long: a burst of losses is no firewall."""
+"""Time after which blocked UDP is reported. A short burst of losses is not a firewall."""
 
 CLOSED_REPORT_NS = 6 * NS_PER_S
 """Lifetime of a member's report that a port of this node is closed. It repeats the report every few seconds."""

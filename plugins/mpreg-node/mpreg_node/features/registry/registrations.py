@@ -76,7 +76,7 @@ class RegistrationRecord(Struct, frozen=True, array_like=True):
 class RemoteRegistration(NamedTuple):
     """A registration that another hub replicates. `home` is the hub with which it registered.
 
-    `is_near`: the hub is of this one's region. `is_reachable`: the instance's addresses mean the same here as there.
+    `is_near`: the hub is in this hub's region. `is_reachable`: the instance's addresses mean the same here as there.
     """
 
     instance: Cluster
@@ -222,7 +222,7 @@ class RegistrationStore(Feature):
         return kept
 
     def take_in(self, instance: Cluster, version: int | None = None) -> Cluster:
-        """Serve an instance of another hub for a while. One that registered here itself stays what it is.
+        """Serve an instance of another hub for a while. A local registration of its id is kept.
 
         A handoff may lack the `version`, and arrive after a deregistration. Raises what `register` raises.
         """
@@ -255,7 +255,7 @@ class RegistrationStore(Feature):
         return max((it.version for it in self.copies(instance_id) if it.home == home and it.is_present), default=0)
 
     def home_of(self, instance: Cluster) -> NodeId:
-        """The hub with which an instance of this one registered."""
+        """Return the hub with which a locally served instance registered."""
         return instance.home or self._state.id
 
     def is_tombstoned(self, instance_id: ClusterId, home: NodeId, version: int) -> bool:
@@ -283,7 +283,7 @@ class RegistrationStore(Feature):
         self.unsaved[instance_id] = None
 
     def _check_room(self, *, is_guest: bool) -> None:
-        """Raise `UnavailableError`, which names other hubs, if this one takes no new instance."""
+        """Raise `UnavailableError`, which names other hubs, if this hub takes no new instance."""
         state, settings = self._state, self._state.settings
         most = (settings.capacity if settings.tier == "local" else settings.clusters_max) or UNBOUNDED
         if state.draining:
@@ -303,7 +303,7 @@ class RegistrationStore(Feature):
         raise error
 
     def hubs_with_room(self) -> list[HubSummary]:
-        """The other hubs of this one's tier, and those of other regions, that are known here; the emptiest first."""
+        """The other hubs of the same tier, and those of other regions, that are known here; the emptiest first."""
         settings = self._state.settings
         others = (
             hub for hub in self._state.summaries().values() if hub.hub != settings.id and hub.services is not None

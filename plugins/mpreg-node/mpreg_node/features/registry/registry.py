@@ -199,9 +199,7 @@ class NodeRegistry(Feature):
 
     def _written(self, stack: PoolStack) -> Version:
         held = stack.items.get(f"{SERVICE_RECORD}/{self._state.id}")
-        return (
-            read_service_record(held.payload).version if held is not None else (-1, 0)
-        )  # others say something, all the same
+        return read_service_record(held.payload).version if held is not None else (-1, 0)  # below any record
 
     def _refute(self, stack: PoolStack, false: Version) -> None:
         """Refute a false record about this node by publishing the true one at a higher incarnation."""

@@ -190,7 +190,7 @@ class Table:
         return {key for key in (*export.rows, *export.pending) if export.pending.get(key, b"") is not None}
 
     def lagging(self, for_ns: int) -> list[NodeId]:
-        """The subscribers that have been behind for so long."""
+        """The subscribers that have been behind for this time."""
         since_ns = self._state.now_ns - for_ns
         behind = (each for export in self._exports.values() for each in export.behind.items())
         return sorted({node for node, subscriber in behind if subscriber.behind_since_ns <= since_ns})
@@ -392,7 +392,7 @@ class Tables(Feature):
         return table
 
     def lagging(self, for_ns: int) -> list[NodeId]:
-        """The members whose copy of one of this node's tables has been out of date for so long."""
+        """The members whose copy of one of this node's tables has been out of date for this time."""
         return sorted({node for table in self._tables.values() for node in table.lagging(for_ns)})
 
     def on_pool(self, stack: PoolStack) -> None:

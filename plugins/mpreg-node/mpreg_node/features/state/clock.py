@@ -35,13 +35,13 @@ PEERS_MAX = 4
 ANSWER_NS = 2 * NS_PER_S
 POLL_GAP_NS = NS_PER_S
 POLL_NS = 120 * NS_PER_S
-"""A step causes a poll at once, so this one only finds drift."""
+"""Interval of the polls that detect drift. A clock step causes a poll at once."""
 
 POLL_IN_DOUBT_NS = 10 * NS_PER_S
 
 HOLD_ALONE_NS = 10 * NS_PER_S
 HOLD_CUT_OFF_NS = 3600 * NS_PER_S
-"""After so long, a node follows a step that nobody judged: if it has no peers to ask, and if they do not answer."""
+"""Time after which a node accepts an unconfirmed clock step: without peers, and with peers that do not answer."""
 
 SINCE_PROTOCOL = 3
 """The version of `CORE_PROTOCOL` from which nodes answer a `TimeQuery`."""

@@ -199,7 +199,7 @@ class Decisions(Feature):
         if not own:
             check_free(full)
         text = encode_value(value)
-        if not gone and not own:  # afterwards it is too late: all have to take it
+        if not gone and not own:  # check first: no replica may refuse a committed value
             self._replication.store.check_bytes(full, len(text), spare=1 if key.startswith(OWN_KEYS) else 0)
         decree = Decree(scope, text, gone, until, lease)
         return self._submit(answer, full, decree, timeout_ns, exactly_next=exactly_next, above=above)
@@ -469,7 +469,7 @@ class Decisions(Feature):
             answer(result)
 
     def on_deadline(self) -> None:
-        """Give up on what the engine never answered, and retry deferred proposals."""
+        """Time out the operations that the engine never answered, and retry deferred proposals."""
         for name in self._overdue.pop_due(self._state.now_ns):
             if name == RESUBMIT:
                 for pool in list(self._deferred):

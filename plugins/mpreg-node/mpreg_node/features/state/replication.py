@@ -39,7 +39,7 @@ STATE = "s"
 """The topic of replicated keys. An item's key is `s/<first letter of the scope>/<domain>/<key>`."""
 
 REVISIONS_APART = 1 << 24
-"""A process that continues from a journal leaves out at least so many revisions."""
+"""Minimum number of revisions that a process skips when it restarts from a journal."""
 
 _SCOPES: dict[str, Scope] = {scope[0]: scope for scope in SCOPES}
 
@@ -213,7 +213,7 @@ class Replication(Feature):
         return self.store.is_news(_read(item.key), item.payload, wall_ms=self._state.wall_ms, refused=self._on_refused)
 
     def _on_refused(self, error: MpregError) -> None:
-        """The store does not take what another node wrote. If a bound is the reason, the replicas stay different."""
+        """Handle a remote write that the store rejected. If a limit is the reason, the replicas stay different."""
         self.refusals += 1
         if isinstance(error, PayloadTooLargeError):
             self._state.exceeded("ITEM_BYTES_MAX")

@@ -18,7 +18,7 @@ class CompareCall(Struct, frozen=True):
 
 
 class Compared(Struct, frozen=True):
-    """`sent_bytes` is what the strategy that leads has sent, and `shadow_bytes` what the other one has, in `seconds`.
+    """In `seconds`, the active strategy has sent `sent_bytes`, and the shadow `shadow_bytes`.
 
     `differences` are for people. `seconds` is 0 if the member does not run the new strategy.
     """

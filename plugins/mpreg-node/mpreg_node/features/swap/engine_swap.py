@@ -29,7 +29,7 @@ AGAIN_NS = NS_PER_S
 """Interval at which `on_close` is repeated until the engine has closed."""
 
 CLOSE_TIMEOUT_NS = 5 * NS_PER_S
-"""A member that missed a swap tries for so long to close its old engine."""
+"""Time for which a member that missed a swap tries to close its old engine."""
 
 
 class EngineSwap:
@@ -78,7 +78,7 @@ class EngineSwap:
         return pool in self.at and self.at[pool].change == change
 
     def follow(self, stack: PoolStack, strategies: Strategies) -> None:
-        """Do the next step to what the pool has decided."""
+        """Take the next step towards the pool's decision."""
         pool, now_ns, swap, engine = stack.pool, self._state.now_ns, strategies.swap, strategies.engine
         if engine is not None and engine.number > self.number(pool):
             self._close(stack, engine)
@@ -140,7 +140,7 @@ class EngineSwap:
             self._state.emit(stack, StrategyFailed("consensus", engine.pick.use, f"{error}", True))
             return
         self._log(f"{pool} runs {engine.pick} as its consensus from now on")
-        journal = self._state.journal(f"{pool}/engine")  # as soon as the new engine has written what it begins with
+        journal = self._state.journal(f"{pool}/engine")  # written once the new engine has persisted its initial state
         stack.consensus.journal.when_durable(lambda: journal.append(msgpack.encode(made), checkpoint=True))
 
 

@@ -25,7 +25,7 @@ SILENT = "did not respond: if it runs, unblock its swap plugin; if not, try agai
 
 
 class Swapped(Struct, frozen=True):
-    """The outcome of a swap, or of a look whether it is possible. `epoch` counts the swaps of the pool.
+    """The outcome of a swap, or of a dry run. `epoch` counts the swaps of the pool.
 
     `members` is how many are present. `away` have failed, and follow when they return. `shadow` is the id of the shadow
     that begins.

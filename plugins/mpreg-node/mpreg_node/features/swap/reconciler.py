@@ -45,7 +45,7 @@ class FamilyState:
     """A family in a pool of this node. `beside` does not lead: it is the new one, or the old one if `is_old`.
 
     `accused` are the members that the detector beside would have called dead, and since when. `broken` cannot run here.
-    `sent_bytes` is what the leading strategy had sent when the other one began.
+    `sent_bytes` is the active strategy's byte count when the second strategy started.
     """
 
     leads: Pick
@@ -138,7 +138,7 @@ class Reconciler:
             self.runs.pop((pool, family), None)
 
     def turn_ns(self, strategies: Strategies) -> int:
-        """When this node does what a pool has just decided. It closes an engine at once, because writes wait for it."""
+        """Return when to apply a new decision: after a jitter, but at once for an engine, because writes wait."""
         is_engine = strategies.swap is not None and strategies.swap.family == "consensus"
         return self._state.now_ns + (0 if is_engine else self._state.rng.randrange(TURNS_NS))
 
@@ -147,7 +147,7 @@ class Reconciler:
         return any(run.beside is not None for run in self.runs.values())
 
     def follow(self, stack: PoolStack, strategies: Strategies) -> Iterator[tuple[Family, Pick]]:
-        """Do the next step to what the pool has decided. Gives the strategies that lead from now on."""
+        """Take the next step towards the pool's decision. Return the strategies that are active from now on."""
         swap = strategies.swap
         for family in FAMILIES:
             run, wanted = self.runs[stack.pool, family], strategies.pick(family)

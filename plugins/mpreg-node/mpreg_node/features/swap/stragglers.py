@@ -48,9 +48,9 @@ class StragglerRepair:
             self._state.send((member.address,), SWAP_CHANNEL, "membership", known, "datagram")
 
     def on_known(self, source: NodeId, known: KnownIndex) -> None:
-        """Another member may have missed a decision, or may have one that is missing here.
+        """Compare a member's index with this node's. The node that is ahead sends its decision.
 
-        If both know the same, the other one may have missed what this node speaks now, and then takes no gossip of it.
+        If they are equal, send this node's record: a member with a stale list of its protocols rejects its gossip.
         """
         stack, now_ns = self._state.stacks.get(known.pool), self._state.now_ns
         member = stack.table.member(source) if stack is not None else None

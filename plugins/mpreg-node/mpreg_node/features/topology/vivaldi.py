@@ -18,7 +18,7 @@ from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_node.kernel.state import NodeState
 
 ERROR_GAIN = 0.25
-"""The paper's c_e: how much one sample tells of how good the coordinates are."""
+"""The paper's c_e: the weight of one sample in the error estimate."""
 
 STEP = 0.25
 """The paper's c_c: the part of the error that one sample may correct."""
