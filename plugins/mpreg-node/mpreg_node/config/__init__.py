@@ -1,1 +1,1 @@
-"""Node configuration: loading, layering, validation, and the resolution of each pool's strategies."""
+"""Node configuration: loading, layering and validation."""

@@ -1,1 +1,1 @@
-"""Plugin discovery, validation and registry. Pluggy is never on the packet path."""
+"""Plugin discovery, validation and registry, and each pool's strategies. Pluggy is never on the packet path."""
