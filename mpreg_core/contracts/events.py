@@ -18,7 +18,7 @@ class Event(Struct, frozen=True, tag=True):
     """Base of all events. The tag is the name of the class."""
 
 
-class Occurrence(Struct, frozen=True):
+class Occurrence(Struct, frozen=True, gc=False):
     """An event as observers get it. `at_ns` is a monotonic time. `pool` is empty if it concerns the whole node."""
 
     at_ns: int
@@ -352,7 +352,7 @@ class BreakerChanged(Event, frozen=True):
     reason: str = ""
 
 
-class RequestDone(Event, frozen=True):
+class RequestDone(Event, frozen=True, gc=False):
     """A request that began at this node ended.
 
     `outcome` is `ok` or the code of an mpreg error. If a handler raised an error with its own code, it is

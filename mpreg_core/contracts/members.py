@@ -63,7 +63,7 @@ class NetworkCoordinates(Struct, frozen=True, array_like=True):
         return round((self.apart_us(other) + self.height_us + other.height_us) * 1000)
 
 
-class Address(Struct, frozen=True, array_like=True):
+class Address(Struct, frozen=True, array_like=True, cache_hash=True):
     """The listen address of a node: one host, and a port for each plane (0 = unknown)."""
 
     host: str

@@ -19,7 +19,7 @@ Policy = Literal["optimal", "fastest", "balanced", "geographic"]
 """The routing metric: `optimal` is low latency, `fastest` few hops, `balanced` low load, `geographic` few km."""
 
 
-class Target(Struct, frozen=True):
+class Target(Struct, frozen=True, cache_hash=True):
     """The destination of a request, as far as this node knows it: the node itself, the hub above it, or its region."""
 
     node: NodeId | None = None

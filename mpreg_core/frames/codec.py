@@ -33,6 +33,9 @@ class Envelope(Struct, frozen=True, array_like=True, gc=False):
 _encoder = msgspec.msgpack.Encoder()
 _envelopes = msgspec.msgpack.Decoder(Envelope)
 
+encode_fields = _encoder.encode
+"""Encodes the fields of a `ChannelFrame`, given as a tuple. The caller checks the size."""
+
 BAD_FRAME = (msgspec.MsgspecError, RecursionError, UnicodeDecodeError, OverflowError)
 """All that a decoder raises on hostile input; deep nesting ends as RecursionError."""
 

@@ -94,13 +94,13 @@ class Framer:
         unpack, last = HEADER.unpack_from, -1 if self.fault else end - header
         while begin <= last:
             (length,) = unpack(chunk, begin)
-            stop = begin + header + length
-            if not 0 < length <= FRAME_BYTES_MAX:
+            stop = (start := begin + header) + length
+            if not length or length > FRAME_BYTES_MAX:
                 self.fault = "oversized" if length else "bad_length"
                 break
             if stop > end:
                 break
-            frames.append(chunk[begin + header : stop])
+            frames.append(chunk[start:stop])
             begin = stop
         if begin < end and not self.fault:
             self._pending += memoryview(chunk)[begin:]

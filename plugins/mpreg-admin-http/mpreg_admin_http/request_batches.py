@@ -1,6 +1,7 @@
 """Counts finished requests in batches. One at a time, their histograms cost more than their routing."""
 
 from bisect import bisect_right
+from collections import defaultdict
 from collections.abc import Callable, Sequence
 from typing import NamedTuple, cast
 
@@ -23,11 +24,11 @@ class Batch(NamedTuple):
 
 def batches_of(occurrences: list[Occurrence]) -> list[Batch]:
     """Group the events `RequestDone`."""
-    groups: dict[tuple[str, str, int], list[int]] = {}
+    groups: dict[tuple[str, str, int], list[int]] = defaultdict(list)
     for occurrence in occurrences:
         done = occurrence.event
         if type(done) is RequestDone:
-            groups.setdefault((done.service, done.outcome, done.hops), []).append(done.duration_ns)
+            groups[done.service, done.outcome, done.hops].append(done.duration_ns)
     return [Batch(*key, sorted(durations)) for key, durations in groups.items()]
 
 
@@ -35,6 +36,8 @@ def add_to_buckets(counts: list[int], bounds: Sequence[float], values: Sequence[
     """Count sorted values in the buckets with these upper bounds, and one more for the rest."""
     begin = 0
     for bucket, bound in enumerate(bounds):
+        if begin == len(values):
+            return
         end = bisect_right(values, round(bound * per_unit), begin)
         counts[bucket] += end - begin
         begin = end

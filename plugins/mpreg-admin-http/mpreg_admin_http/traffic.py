@@ -3,6 +3,7 @@
 A page that opens after the trouble began shows how it began. Prometheus keeps more, but not every operator has it.
 """
 
+from bisect import bisect_left
 from collections import Counter, deque
 from itertools import accumulate
 from math import log2
@@ -56,7 +57,12 @@ class Traffic:
             self._steps.append(_Step(number))
             self._ends = (number + 1) * STEP_S
         step = self._steps[-1]  # also if the clock was set back
-        step.durations.update([int(log2(duration_ns or 1) * _PER_OCTAVE) for duration_ns in batch.durations_ns])
+        durations_ns, begin = batch.durations_ns, 0
+        while begin < len(durations_ns):  # they are sorted, so each bucket is one slice
+            bucket = int(log2(durations_ns[begin] or 1) * _PER_OCTAVE)
+            end = bisect_left(durations_ns, 2 ** ((bucket + 1) / _PER_OCTAVE), begin + 1)
+            step.durations[bucket] += end - begin
+            begin = end
         step.failed += len(batch.durations_ns) if batch.outcome != "ok" else 0
 
     def report(self, at: float) -> TrafficAnswer:

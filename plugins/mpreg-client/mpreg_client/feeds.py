@@ -2,7 +2,7 @@
 
 import logging
 from collections import deque
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Sequence
 from typing import Generic, TypeVar
 
 from mpreg_client.runtime.timers import OneShot, one_shots
@@ -60,6 +60,14 @@ class Feed(Generic[T]):
         self._queue.append(value)
         if self._waiting:
             self._wake()
+
+    def put_all(self, values: Sequence[T]) -> None:
+        """Append several values, as `put` does."""
+        if self._waiting or len(self._queue) + len(values) > EVENT_QUEUE_MAX:
+            for value in values:
+                self.put(value)
+        else:
+            self._queue.extend(values)
 
     def _drop(self) -> None:
         """Drop the oldest value. Log the first drop, and then one in `EVENT_QUEUE_MAX`."""

@@ -46,11 +46,11 @@ WILDCARDS = frozenset(("0.0.0.0", "::", ""))
 
 
 def assemble(
-    plan: Plan, plugins: Plugins, on_occurrence: Callable[[Occurrence], None], *, seed: int | None = None
+    plan: Plan, plugins: Plugins, on_occurrences: Callable[[list[Occurrence]], None], *, seed: int | None = None
 ) -> tuple[Driver, Mapping[Plane, Endpoint]]:
     """Load the plan's journals, and return the driver and its listen endpoints. Raises `StorageError`.
 
-    `on_occurrence` gets every event. `seed` makes random choices repeatable.
+    `on_occurrences` is as in `Driver`. `seed` makes random choices repeatable.
     """
     config, parts = plan.config, parts_of(plan.resolved)
     records = plan.journal.load(partial(_has_peers, config))
@@ -78,10 +78,10 @@ def assemble(
 
     transport = _transports(plan)
 
-    def shown(occurrence: Occurrence) -> None:
-        if type(occurrence.event) is MemberChanged:
-            transport.learn(occurrence.event.member)
-        on_occurrence(occurrence)
+    def shown(occurrences: list[Occurrence]) -> None:
+        if type(event := occurrences[0].event) is MemberChanged:
+            transport.learn(event.member)
+        on_occurrences(occurrences)
 
     callers = Callers(plugins.of(CallerSpec), config.hubs.application_networks)
     driver = Driver(make_core, transport, plan.journal, shown, seals_of(config), callers)

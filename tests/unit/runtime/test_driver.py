@@ -139,7 +139,7 @@ async def test_a_journal_that_refused_a_record_is_written_anew_and_the_node_says
     core.on_persisted = on_persisted
     journal = JournalWriter(tmp_path)
     journal.load()
-    driver = Driver(lambda bound: core, Quiet(), journal, lambda shown: done.append(shown.event))
+    driver = Driver(lambda bound: core, Quiet(), journal, lambda shown: done.append(shown[0].event))
     async with anyio.create_task_group() as tasks:
         await tasks.start(driver.run, {})
         with anyio.fail_after(5):
@@ -203,7 +203,7 @@ async def running(events, journal=None):
         lambda bound: Told(),
         Line(events),
         journal or JournalWriter(None),
-        lambda shown: events.append(shown.event),
+        lambda shown: events.append(shown[0].event),
         callers=Callers(mpreg_callers()),
     )
     async with anyio.create_task_group() as tasks:
@@ -321,7 +321,8 @@ async def test_all_that_a_step_asks_for_is_done_however_much_it_is():
 async def test_an_action_or_an_observer_that_raises_keeps_neither_the_node_nor_the_others_from_going_on():
     shown, bugs = [], []
 
-    def show(occurrence):
+    def show(occurrences):
+        (occurrence,) = occurrences
         shown.append(occurrence)
         return 1 // occurrence.event
 

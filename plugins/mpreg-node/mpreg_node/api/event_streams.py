@@ -18,14 +18,14 @@ class Broadcast:
     def __len__(self) -> int:
         return len(self._feeds)
 
-    def put(self, occurrence: Occurrence) -> None:
-        """Pass an event to each listener of its type."""
-        kind = type(occurrence.event)
+    def put(self, *occurrences: Occurrence) -> None:
+        """Pass events of one type to each listener of that type."""
+        kind = type(occurrences[0].event)
         feeds = self._by_kind.get(kind)
         if feeds is None:
             feeds = self._by_kind[kind] = [feed for feed, kinds in self._feeds.items() if not kinds or kind in kinds]
         for feed in feeds:
-            feed.put(occurrence)
+            feed.put_all(occurrences)
 
     @asynccontextmanager
     async def listen(self, *kinds: type[Event]) -> AsyncIterator[Feed[Occurrence]]:

@@ -138,7 +138,7 @@ class Node:
     async def _start(self) -> RunningNode:
         self._backend = "trio" if running_asyncio_loop() is None else "asyncio"
         plan = self._plan = self._planned(self._config)
-        driver, listen = assemble(plan, self._plugins, self._on_occurrence, seed=self._seed)
+        driver, listen = assemble(plan, self._plugins, self._on_occurrences, seed=self._seed)
         for warning in plan.warnings:
             logger.warning("%s", warning, extra={"event": "ConfigDoubted"})
         traces = self._traces() if is_traced(self._config) else None
@@ -368,15 +368,16 @@ class Node:
                 must_start, task_status = False, anyio.TASK_STATUS_IGNORED
             node.listeners.pop(name, None)
 
-    def _on_occurrence(self, occurrence: Occurrence) -> None:
-        if type(occurrence.event) is RequestDone and occurrence.event.outcome == "ok":  # only subscribers want these
-            self._events.put(occurrence)
-            return
-        if self.driver is not None and type(occurrence.event) in LINES:
-            self._event_log.tell(occurrence, self.driver.core.itself.state.core_errors.last)
-        self._events.put(occurrence)
-        if self._node is not None:
-            self._node.on_occurrence(occurrence)
+    def _on_occurrences(self, occurrences: list[Occurrence]) -> None:
+        self._events.put(*occurrences)
+        for occurrence in occurrences:
+            event = occurrence.event
+            if type(event) is RequestDone and event.outcome == "ok":  # only subscribers want these
+                continue
+            if self.driver is not None and type(event) in LINES:
+                self._event_log.tell(occurrence, self.driver.core.itself.state.core_errors.last)
+            if self._node is not None:
+                self._node.on_occurrence(occurrence)
 
     async def _watch_health(self, node: RunningNode, tls: Certificates | None) -> None:
         """Run the health checks, and drop expired responses, periodically until the node leaves.

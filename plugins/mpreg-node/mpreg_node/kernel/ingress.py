@@ -1,7 +1,7 @@
 """Ingress: checks the sender and plane of each incoming frame, decodes it, and dispatches it to its handler."""
 
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from msgspec import Struct
 
@@ -15,7 +15,7 @@ from mpreg_core.frames.codec import (
     channel_head,
     decode_frame,
 )
-from mpreg_core.ids import NodeId, Plane
+from mpreg_core.ids import Lane, NodeId, Plane
 from mpreg_core.limits import FRAME_BYTES_MAX
 from mpreg_core.names import Endpoint
 from mpreg_core.units import NS_PER_S
@@ -35,6 +35,8 @@ HEAD_BYTES = len(channel_head(0))
 _UNKNOWN = FrameError("unknown_channel", "another federation, pool, strategy or key")
 """Made once: it is raised for each datagram of a flood."""
 
+Receiver = Callable[[Plane, Endpoint, bytes], None]
+
 
 class ChannelHandlers(NamedTuple):
     """The handlers of the kernel and features on one channel, by message type, and the decoder of those types."""
@@ -52,7 +54,7 @@ class Ingress:
         self._pools = pools
         self._sealing = sealing
         self._channels: dict[int, ChannelHandlers] = {}
-        self._by_head: dict[bytes, tuple[Callable[[bytes], Any], Mapping[type[Struct], OnFrame], bool]] = {}
+        self._by_head: dict[bytes, Receiver] = {}
         self._datagrams: tuple[type[Struct], ...] = ()
         self._secured = state.settings.secured
 
@@ -66,22 +68,36 @@ class Ingress:
             every = handlers if known is None else {**known.handlers, **handlers}
             self._channels[channel.number] = ChannelHandlers(channel, every, MessageDecoder(tuple(every)))
             if channel.planes == ("routing",):
-                self._by_head[channel_head(channel.number)] = channel_decoder(tuple(every)), every, channel.for_clients
+                self._by_head[channel_head(channel.number)] = self._one_pass_receiver(channel, every)
 
-    def streamed(self, plane: Plane, endpoint: Endpoint, frame: bytes) -> None:
-        """Dispatch a frame that came on a connection."""
-        known = self._by_head.get(frame[:HEAD_BYTES]) if plane == "routing" and len(frame) <= FRAME_BYTES_MAX else None
-        if known is not None:  # most frames of a busy node: one pass decodes them
-            decode, handlers, for_clients = known
+    def receiver(self, plane: Plane, lane: Lane, frames: Sequence[bytes]) -> Receiver:
+        """Return the entry point for frames that came together. Most are on the channel of the first."""
+        if lane == "datagram":
+            return self.datagram
+        if plane != "routing" or not frames:
+            return self.streamed
+        return self._by_head.get(frames[0][:HEAD_BYTES]) or self.streamed
+
+    def _one_pass_receiver(self, channel: Channel, handlers: Mapping[type[Struct], OnFrame]) -> Receiver:
+        """Return a `streamed` that decodes the envelope and the body of a channel's frames in one pass."""
+        decode, head, for_clients = channel_decoder(tuple(handlers)), channel_head(channel.number), channel.for_clients
+
+        def receive(plane: Plane, endpoint: Endpoint, frame: bytes) -> None:
+            if not frame.startswith(head) or len(frame) > FRAME_BYTES_MAX:
+                return self.streamed(plane, endpoint, frame)
             try:
                 whole = decode(frame)
             except BAD_FRAME:
-                pass
-            else:
-                if not for_clients and (self._secured or whole.source == self._state.id):
-                    self._check_node(whole.source)
-                handlers[type(whole.body)](whole.source, endpoint, whole.body)
-                return
+                return self.streamed(plane, endpoint, frame)
+            if not for_clients and (self._secured or whole.source == self._state.id):
+                self._check_node(whole.source)
+            handlers[type(whole.body)](whole.source, endpoint, whole.body)
+            return None
+
+        return receive
+
+    def streamed(self, plane: Plane, endpoint: Endpoint, frame: bytes) -> None:
+        """Dispatch a frame that came on a connection."""
         envelope = decode_frame(frame)
         own = self._channels.get(envelope.channel)
         is_checked = self._secured and (own is None or not own.channel.for_clients)

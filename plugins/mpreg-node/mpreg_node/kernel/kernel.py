@@ -199,7 +199,7 @@ class Kernel:
         state = self.step(now_ns)
         state.shown, state.sender, state.sender_plane = identity, source, plane if lane == "stream" else None
         refused: dict[tuple[str, str], int] = {}  # why -> how many
-        take = self._ingress.datagram if lane == "datagram" else self._ingress.streamed
+        take = self._ingress.receiver(plane, lane, frames)
         for frame in frames:
             try:
                 take(plane, source, frame)

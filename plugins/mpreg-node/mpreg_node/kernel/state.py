@@ -18,7 +18,7 @@ from mpreg_core.contracts.legacy_transport import UNNAMED_NODE
 from mpreg_core.contracts.members import GRAVITY, Address, Member, NetworkCoordinates, Speaks
 from mpreg_core.deprecation import renamed
 from mpreg_core.errors import UnavailableError
-from mpreg_core.frames.codec import FrameEncoder, FrameError
+from mpreg_core.frames.codec import FrameError, encode_fields
 from mpreg_core.ids import (
     LOWER_POOL,
     PARENT_TIER,
@@ -32,7 +32,7 @@ from mpreg_core.ids import (
     PoolTier,
     Tier,
 )
-from mpreg_core.limits import DRAIN_RETRY_MS
+from mpreg_core.limits import DRAIN_RETRY_MS, FRAME_BYTES_MAX, WIRE_VERSION
 from mpreg_core.names import PARTS, Endpoint
 from mpreg_core.units import MS_PER_S, NEVER_NS, NS_PER_MS
 from mpreg_node.kernel.actions import Action, Transmit, WriteRecord
@@ -124,7 +124,6 @@ class NodeState:
         self.incarnation = self.remembered.incarnation
         self.hub_scope = self.remembered.hub_scope
         self.default_scope: Scope = self.chosen_scope() or "federation"
-        self._encoders: dict[int, FrameEncoder] = {}
         self.stands_by = settings.stands_by_for is not None
         self.is_remembered = False
         self.parent: NodeId | None = None
@@ -351,15 +350,10 @@ class NodeState:
         self, to: tuple[Endpoint, ...], channel: int, plane: Plane, message: Struct, lane: Lane = "stream"
     ) -> None:
         """Send a message to endpoints. One over the frame limit is dropped and counted."""
-        encoder = self._encoders.get(channel)
-        if encoder is None:
-            encoder = self._encoders[channel] = FrameEncoder(channel, self.id)
-        try:
-            frame = encoder.encode(message)
-        except FrameError as error:
-            self.count("mpreg_frames_dropped_total", plane=plane, reason=error.code)
-            if error.code == "oversized":
-                self.exceeded("FRAME_BYTES_MAX")
+        frame = encode_fields((WIRE_VERSION, channel, self.id, message))
+        if len(frame) > FRAME_BYTES_MAX:
+            self.count("mpreg_frames_dropped_total", plane=plane, reason="oversized")
+            self.exceeded("FRAME_BYTES_MAX")
             return
         if lane == "datagram" and not self.paths.by_stream.isdisjoint(to):
             lane = "stream"

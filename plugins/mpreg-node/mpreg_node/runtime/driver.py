@@ -6,7 +6,7 @@ core, and its replies straight out again, without a queue between.
 
 import logging
 import warnings
-from collections import deque
+from collections import defaultdict, deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import AsyncExitStack
 from functools import partial
@@ -18,7 +18,7 @@ from anyio.abc import TaskGroup, TaskStatus
 from mpreg_client.runtime.timers import Alarm, OneShot, one_shots
 from mpreg_client.wire.outcomes import NODE_STOPPED, error_at
 from mpreg_core.api.identity import Identity
-from mpreg_core.contracts.events import Occurrence, StorageFailed
+from mpreg_core.contracts.events import Occurrence, RequestDone, StorageFailed
 from mpreg_core.contracts.failure_detector import Trouble
 from mpreg_core.contracts.transport import Datagram, Transport
 from mpreg_core.errors import MpregError, UnavailableError
@@ -87,7 +87,8 @@ class Step:
 class Driver:
     """One node in this process.
 
-    `make_core` is called once the endpoints are bound. `on_occurrence` is shown every event; it must be quick.
+    `make_core` is called once the endpoints are bound. `on_occurrences` gets every event, and must be quick. It gets
+    consecutive `RequestDone` events in one call, and each other event alone.
     """
 
     def __init__(
@@ -95,7 +96,7 @@ class Driver:
         make_core: Callable[[Mapping[Plane, Endpoint]], NodeCore],
         transport: Transport,
         journal: JournalWriter,
-        on_occurrence: Callable[[Occurrence], None],
+        on_occurrences: Callable[[list[Occurrence]], None],
         seals: "DatagramCipher | None" = None,
         callers: Callers | None = None,
     ) -> None:
@@ -109,9 +110,10 @@ class Driver:
         self._callers = callers
         self.lag_s = 0.0
         self.cut_off: dict[PoolTier, str] = {}  # why the transport reaches nobody in the pool of a tier
-        self._on_occurrence = on_occurrence
+        self._on_occurrences = on_occurrences
         self._waiters: set[Waiter] = set()
-        self._work: deque[Action] = deque()
+        self._work: list[Action] = []
+        self._routed: defaultdict[Endpoint, list[bytes]] = defaultdict(list)  # frames of the work that is under way
         self._deferred: deque[Transmit] = deque()  # consensus frames of this turn of the event loop
         self._occurrences: deque[Occurrence] = deque()
         self._carrying = self._in_turn = self._is_check_scheduled = self._is_over = False
@@ -336,17 +338,15 @@ class Driver:
         if self._carrying:
             return
         self._carrying = True
+        work, routed = self._work, self._routed
         try:
-            work, routed, put = self._work, self.traffic.sent["routing"], self.outbox.put
-            while work:
-                action = work.popleft()
+            for action in work:  # it grows if an action causes a step
                 try:
                     if type(action) is not Transmit:
                         self._executors[type(action)](action)
-                    elif action.plane == "routing" and action.lane == "stream" and len(action.to) == 1:  # most are
-                        routed.frames += 1
-                        routed.bytes += len(action.frame)
-                        put(action.to[0], "routing", action.frame)
+                    elif action.plane == "routing" and action.lane == "stream":  # most are, often several to one peer
+                        for endpoint in action.to:
+                            routed[endpoint].append(action.frame)
                     elif action.plane == "consensus":
                         self._deferred.append(action)
                     else:
@@ -354,7 +354,15 @@ class Driver:
                 except Exception as error:
                     self.core.state.core_errors.add(f"the action {type(action).__name__}", error)
         finally:
+            work.clear()
             self._carrying = False
+        if routed:
+            sent = self.traffic.sent["routing"]
+            for endpoint, frames in routed.items():
+                sent.frames += len(frames)
+                sent.bytes += sum(map(len, frames))
+                self.outbox.put_all(endpoint, "routing", frames)
+            routed.clear()
         self.outbox.write()
         if self._is_answered and not self._in_turn:
             self._in_turn = True
@@ -370,12 +378,16 @@ class Driver:
                 "sending an engine's messages", self._transmit, self._deferred.popleft()
             )
         self.outbox.write()
-        while self._occurrences:
-            shown = self._occurrences.popleft()
+        waiting = self._occurrences
+        while waiting:
+            shown = [waiting.popleft()]
+            if type(shown[0].event) is RequestDone:
+                while waiting and type(waiting[0].event) is RequestDone:
+                    shown.append(waiting.popleft())
             try:  # there are many, and `attempt` takes longer
-                self._on_occurrence(shown)
+                self._on_occurrences(shown)
             except Exception as error:
-                self.core.state.core_errors.add(f"showing {type(shown.event).__name__}", error)
+                self.core.state.core_errors.add(f"showing {type(shown[0].event).__name__}", error)
         if self._sleeping_until and not (self._is_check_scheduled or self._is_over):
             self._is_check_scheduled = True
             self._later(self._check_deadline)

@@ -98,6 +98,10 @@ class Outbox:
         else:
             self._fresh[destination] = [frame]
 
+    def put_all(self, to: Endpoint, plane: Plane, frames: list[bytes]) -> None:
+        """Add several frames for the next `write`, which drops and counts those that do not fit."""
+        self._fresh.setdefault((to, plane), []).extend(frames)
+
     def write(self) -> None:
         """Write the added frames at once where possible, and queue the others."""
         if not self._fresh or self._writing:  # re-entered from a write error: the outer call sends the new frames

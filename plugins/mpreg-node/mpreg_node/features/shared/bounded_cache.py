@@ -20,6 +20,7 @@ class BoundedCache(Generic[KeyT, T]):
         self._bytes_max = bytes_max
         self._things: OrderedDict[KeyT, tuple[int, int, T]] = OrderedDict()  # expiry in ns, size, value
         self._bytes = 0
+        self._expired_ns = -1  # the entries of one step need only one look at the oldest
         self.incomplete_until_ns = 0
         self.was_too_many = False
 
@@ -35,7 +36,8 @@ class BoundedCache(Generic[KeyT, T]):
         held = self._things.pop(key, None)
         self._bytes += size - (held[1] if held is not None else 0)
         self._things[key] = (until_ns, size, value)
-        self.expire(now_ns)
+        if now_ns != self._expired_ns or len(self._things) > self._count_max or self._bytes > self._bytes_max:
+            self.expire(now_ns)
 
     def get(self, now_ns: int, key: KeyT) -> T | None:
         """Return the value of a key, or None if it is missing or expired."""
@@ -48,6 +50,7 @@ class BoundedCache(Generic[KeyT, T]):
 
     def expire(self, now_ns: int) -> None:
         """Remove entries from the oldest on, while they are expired or a bound is exceeded."""
+        self._expired_ns = now_ns
         while self._things:
             until_ns, size, _ = next(iter(self._things.values()))
             if until_ns > now_ns and len(self._things) <= self._count_max and self._bytes <= self._bytes_max:
