@@ -10,6 +10,7 @@ from collections import Counter
 
 from anyio.abc import TaskGroup
 
+from mpreg_client.wire.retries import Failure, Retry, decide_retry
 from mpreg_core import NoRouteError
 from mpreg_gateway.api import GatewayApi
 from mpreg_gateway.calls import Picked, Ticket
@@ -37,15 +38,43 @@ REPORTS_LOST: CounterKey = "mpreg_gateway_reports_lost_total", ()
 class HttpAttempt:
     """An attempt at this node (`local`) and at the hubs of its ticket. It ends at the response head, or a failure."""
 
-    __slots__ = ("is_delivered", "is_timed", "local", "proxy", "sent_ns", "ticket")
+    __slots__ = (
+        "is_delivered",
+        "is_last",
+        "is_repeatable",
+        "is_timed",
+        "local",
+        "proxy",
+        "sent_ns",
+        "ticket",
+        "was_retried",
+    )
 
-    def __init__(self, proxy: "Proxy", local: Attempt, *, is_timed: bool) -> None:
+    def __init__(
+        self, proxy: "Proxy", local: Attempt, *, is_timed: bool, is_repeatable: bool, was_retried: bool
+    ) -> None:
         self.proxy = proxy
         self.local = local
         self.is_timed = is_timed  # else its duration depends on the client's upload
+        self.is_repeatable = is_repeatable
+        self.was_retried = was_retried
         self.is_delivered = False
+        self.is_last = False  # it timed out, or a part of the response has arrived
         self.ticket: Ticket | None = None
         self.sent_ns = 0
+
+    def retry(self) -> Retry:
+        """Return what follows the failure of this attempt. Only the next pick shows if there is another instance."""
+        failure = Failure(
+            code="unavailable",
+            delivered=self.is_delivered,
+            idempotent=self.is_repeatable,
+            is_of_route=not self.is_delivered,
+            is_last=self.is_last,
+            has_others=True,
+            was_retried=self.was_retried,
+        )
+        return decide_retry(failure)
 
     def on_response(self, status: int) -> None:
         """End with the instance's status. One of 4xx or 501 blames the request."""
@@ -105,7 +134,7 @@ class Proxy:
     async def _dispatch(self, client: Client, request: Routed, body: Body, first: bytes) -> None:
         """Try one instance after the other. The error `no_route` means that none has received the request."""
         is_whole = body.is_complete
-        may_repeat = is_whole and request.head.method in IDEMPOTENT
+        is_repeatable, was_retried = is_whole and request.head.method in IDEMPOTENT, False
         avoid: tuple[str, ...] = ()
         refusal: RefusalError | None = None
         for _ in range(ATTEMPTS_MAX):
@@ -113,7 +142,8 @@ class Proxy:
                 local = self._balancer.begin(request.service, avoid)
             except NoRouteError as error:
                 raise refusal or RefusalError("no_route", error.message) from None
-            pick, attempt = local.pick, HttpAttempt(self, local, is_timed=is_whole)
+            pick = local.pick
+            attempt = HttpAttempt(self, local, is_timed=is_whole, is_repeatable=is_repeatable, was_retried=was_retried)
             try:
                 if pick.endpoint:
                     ticket: Ticket | Picked = Ticket(pick.service, pick.key, pick.endpoint, self._id)
@@ -124,7 +154,7 @@ class Proxy:
                     avoid, refusal = (*avoid, pick.key), refusal or RefusalError("no_route", ticket.reason)
                     continue
                 attempt.ticket, attempt.sent_ns = ticket, time.monotonic_ns()
-                refusal = await self._try(attempt, client, request, body, first, may_repeat=may_repeat)
+                refusal = await self._try(attempt, client, request, body, first)
             except RefusalError:
                 attempt.end(None)
                 raise
@@ -132,18 +162,18 @@ class Proxy:
                 attempt.end("abandoned" if attempt.is_delivered and is_whole else None)
             if refusal is None:
                 return
-            avoid = (*avoid, ticket.key)
-            if attempt.is_delivered:
-                may_repeat = False
-                if not self._balancer.may_retry(pick.service):
-                    break
+            avoid, retry = (*avoid, ticket.key), attempt.retry()
+            if retry is Retry.OTHER_INSTANCE and self._balancer.may_retry(pick.service):
+                was_retried = True
+            elif retry is not Retry.REROUTE:
+                break
         assert refusal is not None
         raise refusal
 
     async def _try(
-        self, attempt: HttpAttempt, client: Client, request: Routed, body: Body, first: bytes, *, may_repeat: bool
+        self, attempt: HttpAttempt, client: Client, request: Routed, body: Body, first: bytes
     ) -> RefusalError | None:
-        """Make one attempt. Return its failure if another instance may get the request, and raise it if not."""
+        """Make one attempt. Return its failure, or None."""
         ticket = attempt.ticket
         assert ticket is not None
         try:
@@ -168,12 +198,9 @@ class Proxy:
                     self._counts[CUT_OFF] += 1
                     raise ClientGoneError from error  # only a closed connection can tell the client now
                 is_timeout = isinstance(error, TimeoutError)
-                is_safe = may_repeat and not (exchange.has_response or is_timeout)
-                if not (is_safe and is_reused):  # else the instance may just have closed an idle connection
-                    refusal = self._failed(attempt, "timeout" if is_timeout else "error", error)
-                    if is_safe:
-                        return refusal
-                    raise refusal from None
+                attempt.is_last = exchange.has_response or is_timeout
+                if not is_reused or attempt.retry() is Retry.NEVER:  # else it may just have closed an idle connection
+                    return self._failed(attempt, "timeout" if is_timeout else "error", error)
             else:
                 return None
             finally:

@@ -11,6 +11,7 @@ from itertools import accumulate
 from typing import Generic, TypeVar
 
 from mpreg_client.shortcuts.keepalive import Keepalive
+from mpreg_client.wire.retries import FAULTS, is_refusal
 from mpreg_core.backoff import Backoff
 from mpreg_core.units import NS_PER_MS, NS_PER_S
 
@@ -43,12 +44,6 @@ GOLDEN = 0.6180339887498949
 
 BUSIER = 2
 """An upstream loses its turn if it has more than this many times the weighted requests in flight of another."""
-
-FAULTS = frozenset((
-    "handler_failed", "unavailable", "timeout", "no_route", "overloaded", "request_failed", "budget_spent", "no_quorum",
-    "internal", "storage", "transport",
-))  # fmt: skip
-"""Errors that may be the fault of the instance, or of what it depends on."""
 
 
 class Upstream(Generic[PathT, ScopeT]):
@@ -185,11 +180,6 @@ class Flow(Generic[PathT, ScopeT]):
             self._suspensions = self._suspensions + 1 if 0 < self.resume_ns > now_ns - SUSPEND_NS.limit else 0
             self.resume_ns = now_ns + SUSPEND_NS.delay(self._suspensions)
             self.drop(reason)
-
-
-def is_refusal(code: str, *, delivered: bool) -> bool:
-    """Return True if no handler began, and another hub might accept the request."""
-    return not delivered and code != "invalid"
 
 
 def _is_slow(upstream: Upstream[PathT, ScopeT], took_ns: int) -> bool:
