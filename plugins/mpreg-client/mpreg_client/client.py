@@ -39,7 +39,6 @@ from mpreg_client.registrations import ClientRegistrations
 from mpreg_client.runtime.background import run_shielded, spawn_detached
 from mpreg_client.runtime.teardown import Teardown
 from mpreg_client.services import ServiceTable
-from mpreg_client.shortcuts.flow import FAULTS, is_refusal
 from mpreg_client.shortcuts.links import ClientFlow, ClientUpstream
 from mpreg_client.slow_consumer import report_drops
 from mpreg_client.subscriptions import GroupReader, Subscriptions
@@ -48,10 +47,20 @@ from mpreg_client.typed import read_reply
 from mpreg_client.watch import WAIT_S, Events
 from mpreg_client.wire import services as calls
 from mpreg_client.wire.catalog import SERVICES_LISTED, CatalogCall, fetch
-from mpreg_client.wire.frames import Answer, CancelRequest, ClientRequest, Done, Offer, Publish, Subscribe
+from mpreg_client.wire.frames import (
+    Answer,
+    CancelRequest,
+    ClientRequest,
+    Done,
+    Offer,
+    Publish,
+    RequestEnvelope,
+    Subscribe,
+)
 from mpreg_client.wire.outcomes import NO_ANSWER, NODE_LOST, NOT_SENT, error_at, error_in
 from mpreg_client.wire.payload import decode_payload, encode_payload
 from mpreg_client.wire.reasons import Reason, lacks_service, reason_of
+from mpreg_client.wire.retries import Failure, Retry, decide_retry
 from mpreg_client.wire.services import WORK
 from mpreg_client.write_order import IN_DOUBT_MS, WriteOrder, raise_if_late
 from mpreg_core.api.catalog import Catalog, InstanceStatus
@@ -291,14 +300,19 @@ class Client(Federation):
         is_open = target is None and hedge is None
         flow = attached.shortcuts.flows.get(service) if is_open else None
         upstream = attached.shortcuts.pick(service, flow, begun_ns) if flow is not None else None
-        ask = ClientRequest(
-            attached.room.new_number(), service, encoded, round(timeout * 1000) or 1, idempotent, target,
-            round(hedge * 1000) if hedge else 0, trace, upstream.scope if upstream is not None else None,
-        )  # fmt: skip
+        request = ClientRequest.of(
+            attached.room.new_number(),
+            service,
+            RequestEnvelope(encoded, round(timeout * 1000) or 1, trace=trace),
+            idempotent=idempotent,
+            target=target,
+            hedge_ms=round(hedge * 1000) if hedge else 0,
+            scope=upstream.scope if upstream is not None else None,
+        )
         if flow is not None and upstream is not None:
-            answer = await self._by_shortcut(ask, flow, upstream, begun_ns)
+            answer = await self._by_shortcut(request, flow, upstream, begun_ns)
         else:
-            answer = await self._outcome(ask, timeout + SPARE_S, again=idempotent)
+            answer = await self._outcome(request, timeout + SPARE_S, again=idempotent)
         if flow is None and is_open and len(answer.path) > 1 and not service.startswith(INTERNAL):
             attached.shortcuts.on_forwarded(service)
         came = decode_payload(answer.payload)
@@ -308,13 +322,13 @@ class Client(Federation):
         return Reply(came, answer.where, answer.path, took_s, answer.instance)
 
     async def _by_shortcut(
-        self, ask: ClientRequest, flow: ClientFlow, upstream: ClientUpstream, begun_ns: int
+        self, request: ClientRequest, flow: ClientFlow, upstream: ClientUpstream, begun_ns: int
     ) -> Answer:
         """Send a request over a shortcut. If that fails and a retry is safe, the client's own hub routes it."""
-        upstream.acquire(len(ask.payload))
+        upstream.acquire(len(request.payload))
         try:
-            timeout_s = ask.budget_ms / 1000 + SPARE_S
-            answer: Answer = await self._outcome(ask, timeout_s, again=ask.idempotent, link=upstream.path.link)
+            timeout_s = request.budget_ms / 1000 + SPARE_S
+            answer: Answer = await self._outcome(request, timeout_s, again=request.idempotent, link=upstream.path.link)
         except MpregError as error:
             failure = error
         else:
@@ -325,13 +339,21 @@ class Client(Federation):
             upstream.release()
         now_ns, code, delivered = time.monotonic_ns(), failure.code, not failure.definite
         flow.on_error(upstream, now_ns, code, delivered=delivered)
-        is_lost = code == NODE_LOST.code or reason_of(failure.message) in _LOST or (code in FAULTS and flow.has_others)
-        left_ms = ask.budget_ms - (now_ns - begun_ns) // NS_PER_MS
-        if left_ms <= 0 or not (is_refusal(code, delivered=delivered) or (is_lost and ask.idempotent)):
+        left_ms = request.budget_ms - (now_ns - begun_ns) // NS_PER_MS
+        attempt = Failure(
+            code=code,
+            delivered=delivered,
+            idempotent=request.idempotent,
+            is_of_route=code == NODE_LOST.code or reason_of(failure.message) in _LOST,
+            is_last=left_ms <= 0,
+            is_shortcut=True,
+            tree_has_others=flow.has_others,
+        )
+        if decide_retry(attempt) is not Retry.REROUTE:
             raise failure
-        ask = structs.replace(ask, number=self._attached.room.new_number(), budget_ms=left_ms, scope=None)
+        request = structs.replace(request, number=self._attached.room.new_number(), budget_ms=left_ms, scope=None)
         try:
-            answer = await self._outcome(ask, left_ms / 1000 + SPARE_S, again=ask.idempotent)
+            answer = await self._outcome(request, left_ms / 1000 + SPARE_S, again=request.idempotent)
         except MpregError as error:
             error.definite = error.definite and failure.definite
             raise

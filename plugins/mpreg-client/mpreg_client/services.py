@@ -50,7 +50,7 @@ class ServiceTable:
             return
 
         async def run() -> Ran:
-            outcome = await served.run(call.call, call.service, call.payload, call.path, call.client, call.trace)
+            outcome = await served.run(call.call, call.service, call.envelope(), call.path)
             if not link.has_room:
                 await link.room()
             return outcome

@@ -13,6 +13,7 @@ import pytest
 from mpreg_client.runtime import timers as timing
 from mpreg_client.runtime.calls import IDLE_MAX, HandlerPool
 from mpreg_client.runtime.handler_call import Served, outcome_of, stops_task
+from mpreg_client.wire.frames import RequestEnvelope
 from mpreg_core.limits import REQUEST_BYTES_MAX
 
 pytestmark = pytest.mark.anyio
@@ -32,7 +33,9 @@ class Told(dict):
 
 
 def start(calls, told, handler, call, timeout_s=60.0):
-    calls.start(call, partial(Served(handler).run, call, "s", b'"x"', ("caller",)), timeout_s, told)
+    calls.start(
+        call, partial(Served(handler).run, call, "s", RequestEnvelope(b'"x"', 1000), ("caller",)), timeout_s, told
+    )
 
 
 async def test_a_call_that_takes_too_long_or_is_cancelled_ends_alone():
@@ -183,7 +186,12 @@ async def test_a_handler_sees_what_was_set_before_it_was_given_and_nothing_of_ot
     async with anyio.create_task_group() as tasks:
         calls = HandlerPool(tasks)
         for number in range(3):  # the second and third one in the task of the first
-            calls.start(f"c{number}", partial(served.run, f"c{number}", "s", b"1", ("caller",)), 60.0, told)
+            calls.start(
+                f"c{number}",
+                partial(served.run, f"c{number}", "s", RequestEnvelope(b"1", 1000), ("caller",)),
+                60.0,
+                told,
+            )
             await told.all(number + 1)
         tasks.cancel_scope.cancel()
     assert seen == ["everybody", "c0", "everybody", "c1", "everybody", "c2"]
@@ -224,7 +232,7 @@ async def test_ctrl_c_in_a_handler_is_no_error_of_the_handler():
         raise KeyboardInterrupt
 
     with pytest.raises(KeyboardInterrupt):
-        await outcome_of(is_interrupted, "c", "s", b"1", ("caller",), "", "")
+        await outcome_of(is_interrupted, "c", "s", RequestEnvelope(b"1", 1000), ("caller",))
 
 
 async def test_a_handler_that_swallows_its_cancellation_leaves_no_dead_worker():
@@ -313,6 +321,6 @@ async def test_an_answer_that_cannot_be_sent_is_the_error_of_a_handler_that_ran(
     async def gives(request):
         return answer
 
-    told, payload, message, may_have_run = await outcome_of(gives, "c", "s", b"1", ("caller",), "", "")
+    told, payload, message, may_have_run = await outcome_of(gives, "c", "s", RequestEnvelope(b"1", 1000), ("caller",))
     assert (told, payload, may_have_run) == (code, b"", True)
     assert message.startswith(says)

@@ -13,6 +13,7 @@ import anyio
 from mpreg_client.runtime.calls import Ran
 from mpreg_client.traces import trace_id_of
 from mpreg_client.typed import RefusedPayloadError, taking_requests
+from mpreg_client.wire.frames import RequestEnvelope
 from mpreg_client.wire.payload import decode_payload, encode_payload
 from mpreg_core.api.messages import Handler, Request
 from mpreg_core.errors import InvalidInputError, MpregError, in_words
@@ -37,14 +38,14 @@ class Served:
         self._context = copy_context()
 
     def run(
-        self, call: str, service: str, payload: bytes, path: tuple[str, ...], client: str = "", trace: str = ""
+        self, call: str, service: str, envelope: RequestEnvelope, path: tuple[str, ...]
     ) -> Coroutine[Any, Any, Ran]:
-        """Run the handler for one call, which a `client` of the first node of `path` made."""
-        return _run_in(self._context.copy(), outcome_of(self._handler, call, service, payload, path, client, trace))
+        """Run the handler for one call, which came along `path`."""
+        return _run_in(self._context.copy(), outcome_of(self._handler, call, service, envelope, path))
 
 
 async def outcome_of(
-    handler: Handler, call: str, service: str, payload: bytes, path: tuple[str, ...], client: str, trace: str
+    handler: Handler, call: str, service: str, envelope: RequestEnvelope, path: tuple[str, ...]
 ) -> Ran:
     """Run a handler: an empty code and its answer, or an error's code and message.
 
@@ -52,8 +53,8 @@ async def outcome_of(
     Only the node's own services do one thing each, so their errors say whether it took effect.
     """
     try:
-        asked = Request(call, service, decode_payload(payload), path[0], path, client, trace)
-        given = await handler(asked)
+        payload = decode_payload(envelope.payload)
+        given = await handler(Request(call, service, payload, path[0], path, envelope.client, envelope.trace))
     except RefusedPayloadError as error:
         return InvalidInputError.code, b"", sendable(str(error)), False
     except MpregError as error:
@@ -63,8 +64,8 @@ async def outcome_of(
         if stops_task(error):
             raise
         about = {"event": "HandlerFailed", "service": service}
-        if trace:
-            about["trace_id"] = trace_id_of(trace)
+        if envelope.trace:
+            about["trace_id"] = trace_id_of(envelope.trace)
         logger.exception("the handler of %s failed", service, extra=about)
         return "handler_failed", b"", sendable(f"the handler of {service} raised {in_words(error)}"), True
     try:

@@ -22,6 +22,23 @@ Port: TypeAlias = Annotated[int, Meta(ge=0, le=65_535)]
 Micros: TypeAlias = Annotated[int, Meta(ge=0, le=2**40)]
 
 
+class RequestEnvelope(Struct, frozen=True, gc=False):
+    """All that travels with a request from its caller to the handler. Hops pass it on whole.
+
+    - `budget_ms`: the time that was left when the request arrived here. Each hop sends on what it has not used.
+    - `client`: the name of the calling client, set by its hub. Empty if a node's own program calls.
+    - `trace`: the caller's `traceparent` (W3C Trace Context), or empty.
+
+    On the wire, the fields are spread over `ClientRequest`, `RequestFrame` and `Call`, whose `of` and `envelope`
+    convert. To add a field, append it here and to those three, with a default.
+    """
+
+    payload: bytes
+    budget_ms: int
+    client: Name = ""
+    trace: Name = ""
+
+
 class InstanceScope(Struct, frozen=True, array_like=True, gc=False):
     """The instances for which a shortcut leads to `hub`: those at that node if `is_here`, else also those below it.
 
@@ -58,7 +75,7 @@ class ClientHello(Struct, frozen=True, array_like=True, tag=1):
 
 
 class ClientRequest(Struct, frozen=True, array_like=True, tag=2, gc=False):
-    """A request; `Answer` follows within `budget_ms`. `trace` is the program's `traceparent`, if it has one.
+    """A request; `Answer` follows within `budget_ms`.
 
     With a `scope`, the request takes a shortcut: the hub serves it from there, or refuses it at once.
     """
@@ -72,6 +89,24 @@ class ClientRequest(Struct, frozen=True, array_like=True, tag=2, gc=False):
     hedge_ms: int = 0
     trace: Name = ""
     scope: InstanceScope | None = None
+
+    @staticmethod
+    def of(
+        number: int,
+        service: str,
+        it: RequestEnvelope,
+        *,
+        idempotent: bool = False,
+        target: str | None = None,
+        hedge_ms: int = 0,
+        scope: InstanceScope | None = None,
+    ) -> "ClientRequest":
+        """Return the frame that carries an envelope to the hub."""
+        return ClientRequest(number, service, it.payload, it.budget_ms, idempotent, target, hedge_ms, it.trace, scope)
+
+    def envelope(self, client: str) -> RequestEnvelope:
+        """Return the envelope, with the name that the hub knows the client by."""
+        return RequestEnvelope(self.payload, self.budget_ms, client, self.trace)
 
 
 class Offer(Struct, frozen=True, array_like=True, tag=3):
@@ -165,6 +200,15 @@ class Call(Struct, frozen=True, array_like=True, tag=10, gc=False):
     budget_ms: int
     client: Name = ""
     trace: Name = ""
+
+    @staticmethod
+    def of(call: str, service: str, it: RequestEnvelope, path: Path, budget_ms: int) -> "Call":
+        """Return the frame that carries an envelope to a client's handler, with the budget that is left."""
+        return Call(call, service, it.payload, path, budget_ms, it.client, it.trace)
+
+    def envelope(self) -> RequestEnvelope:
+        """Return the envelope."""
+        return RequestEnvelope(self.payload, self.budget_ms, self.client, self.trace)
 
 
 class Delivery(Struct, frozen=True, array_like=True, tag=11, gc=False):

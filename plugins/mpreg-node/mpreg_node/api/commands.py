@@ -50,12 +50,12 @@ class Commands:
         idempotent: bool = False,
         climb: PoolTier | None = None,
         hedge_s: float | None = None,
-        trace: str = "",
         heard: Callable[[Outcome], None] | None = None,
+        **envelope: Any,
     ) -> Reply:
         """Send a request. Raises its `RequestError`, `InvalidInputError` or `PayloadTooLargeError`.
 
-        `heard` is called with the outcome first, also on failure.
+        `heard` is called with the outcome first, also on failure. `envelope` sets fields of `RequestEnvelope`.
         """
         encoded = request_payload(service, payload, target, timeout_s, hedge_s, idempotent=idempotent)
         request_ids: list[str] = []
@@ -72,7 +72,7 @@ class Commands:
                 cluster=cluster,
                 climb=climb,
                 hedge_ns=ns(hedge_s or 0),
-                trace=trace,
+                **envelope,
             )
             request_ids.append(request_id)
 

@@ -1,9 +1,10 @@
 """Actions: the output of a step. The driver executes them in order, and the node does not wait for them."""
 
-from typing import TypeAlias
+from typing import Any, TypeAlias
 
-from msgspec import Struct
+from msgspec import Struct, structs
 
+from mpreg_client.wire.frames import RequestEnvelope
 from mpreg_core.contracts.events import Occurrence
 from mpreg_core.ids import ClusterId, Lane, NodeId, Plane, PoolId
 from mpreg_core.names import Endpoint
@@ -35,7 +36,8 @@ class WriteRecord(Struct, frozen=True):
 class Invoke(Struct, frozen=True):
     """Run this node's handler of a service, then call `on_handled(call, ...)`. Nobody waits after `deadline_ns`.
 
-    If `endpoint` is set, post the request to that URL instead. It belongs to a registered cluster, which is no member.
+    If `endpoint` is set, post the request to that URL instead. It belongs to a registered application.
+    `rest` has the fields of the envelope that have no attribute here.
     """
 
     call: str
@@ -47,6 +49,28 @@ class Invoke(Struct, frozen=True):
     client: str = ""
     trace: str = ""
     idempotent: bool = False
+    rest: tuple[Any, ...] = (0,)
+
+    @staticmethod
+    def of(
+        call: str,
+        service: str,
+        it: RequestEnvelope,
+        path: tuple[NodeId, ...],
+        deadline_ns: int,
+        endpoint: str,
+        *,
+        idempotent: bool,
+    ) -> "Invoke":
+        """Return the action that carries an envelope to its handler."""
+        payload, budget_ms, client, trace, *later = structs.astuple(it)
+        return Invoke(
+            call, service, payload, path, deadline_ns, endpoint, client, trace, idempotent, (budget_ms, *later)
+        )
+
+    def envelope(self) -> RequestEnvelope:
+        """Return the envelope."""
+        return RequestEnvelope(self.payload, self.rest[0], self.client, self.trace, *self.rest[1:])
 
 
 class Abandon(Struct, frozen=True):

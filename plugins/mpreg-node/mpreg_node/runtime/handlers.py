@@ -47,9 +47,7 @@ class Handlers:
         if invoke.endpoint:
             run = partial(self.callers.post, invoke)
         elif served is not None:
-            run = partial(
-                served.run, invoke.call, invoke.service, invoke.payload, invoke.path, invoke.client, invoke.trace
-            )
+            run = partial(served.run, invoke.call, invoke.service, invoke.envelope(), invoke.path)
         elif not self._by_name:  # every node serves something as soon as it has started
             message = "the node has just started, and serves nothing yet; retry"
             self._handled(invoke.call, UnavailableError.code, b"", message, False)
