@@ -8,7 +8,7 @@ from releases import HEAD
 
 pytestmark = [pytest.mark.compat, pytest.mark.timeout(300)]
 
-NOT_CONSTRUCTED = {"mpreg_core.sim.SimNode"}
+NOT_CONSTRUCTED = {"mpreg_core.inside.Requests", "mpreg_core.sim.SimNode"}
 """Classes that only mpreg instantiates, and whose constructors differ between the releases. Their attributes count."""
 
 
