@@ -53,7 +53,7 @@ PURE_LAYERS = (
     features("requests"),
     features("state clients"),
     features("failover probes"),
-    features("fast_path identity"),
+    features("identity"),
     features("spec"),
     features("node_core backup locks operations swap"),
     node("features"),

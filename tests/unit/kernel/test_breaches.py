@@ -94,7 +94,7 @@ def test_only_the_node_that_was_asked_may_answer(fed):
     asked = step(fed, "c-us-1-1", lambda core: core.requests.ask(answers.append, "mpreg.echo", b"1", 10**9, node="g"))
     assert any(isinstance(action, Transmit) for action in asked)
     (pending,) = fed.world.nodes["c-us-1-1"].core.requests.admission
-    forged = ReplyFrame(id=pending.frame.id, code="", payload=b"2", where="g", path=())
+    forged = ReplyFrame(id=pending.id, code="", payload=b"2", where="g", path=())
     step(fed, "c-us-1-1", lambda core: core.requests.on_reply("c-eu-1-1", forged))
     assert answers == []
     step(fed, "c-us-1-1", lambda core: core.requests.on_reply("l-us-1", forged))

@@ -14,7 +14,7 @@ from mpreg_node.features.registry.directory import Advertisement
 from mpreg_node.features.registry.instances import LocalInstance
 from mpreg_node.features.registry.selection import CallerLocation
 from mpreg_node.features.requests.breakers import Backend
-from mpreg_node.features.requests.locator import beginning
+from mpreg_node.features.requests.frames import FlowKey
 from mpreg_node.wire.directory_rows import InstanceGroup
 
 OUTSIDE = "in no region of its failover policy"
@@ -137,7 +137,7 @@ def discover_here(
     """The best `limit` of the instances, in the order in which requests from here prefer them, or from `near`."""
     caller, state = caller_of(core, near), core.state
     ranked, notes = caller.rank(instances), {}
-    policy = core.requests.locator.failover(beginning(state.id, service)) if near is None else None
+    policy = core.requests.locator.failover(FlowKey(service)) if near is None else None
     if policy is not None:
         order = policy.order({it.region for it in ranked}, state.settings.region, lambda: 0.5)
         turns = {region: turn for turn, region in enumerate(order)}

@@ -22,8 +22,7 @@ from mpreg_core.units import NS_PER_MS, seconds
 from mpreg_node.api.discovery import named
 from mpreg_node.crdt.value import decode_value
 from mpreg_node.features.node_core import NodeCore
-from mpreg_node.features.requests.frames import RequestFrame
-from mpreg_node.features.requests.locator import beginning
+from mpreg_node.features.requests.frames import FlowKey
 from mpreg_node.features.requests.next_hop import NextHop
 from mpreg_node.features.state.decisions import Decree
 from mpreg_node.kernel.admission import children
@@ -186,8 +185,8 @@ class NodeViews:
         """Return the route that a request would take now, including its failover policy."""
         state, requests = self._state, self._core.requests
         self._core.hierarchy.refresh_views()
-        frame, reason = self._request_to(to, policy), ""
-        for place, choice in requests.dispatcher.routes(frame, frozenset(frame.path)):
+        flow, reason = self._flow_to(to, policy), ""
+        for place, choice in requests.dispatcher.routes(flow):
             if choice is None:
                 why = "this node is the target" if to == state.id else "it is served here"
                 return RouteView(to, None, state.lowest_first()[0].pool, 0.0, [], why)
@@ -195,7 +194,7 @@ class NodeViews:
                 reason = choice
                 continue
             stack, route = choice.stack, choice.route
-            policied = place.frame.served_in if requests.locator.failover(frame) is not None else None
+            policied = place.flow.served_in if requests.locator.failover(flow) is not None else None
             why = f"region {policied} by the failover policy; " if policied else self._gone(to)
             is_known = place.target != Target(node=to) or state.member(to) is not None
             alternatives, cost_ms = list(route.alternatives), route.cost_ns / NS_PER_MS
@@ -203,12 +202,13 @@ class NodeViews:
                 to, route.next_hop, stack.pool, cost_ms, alternatives, why + route.reason, is_known,
                 *self._shortcuts(choice), self._core.clients.offers.reports(to),
             )  # fmt: skip
-        if frame.node is None:
-            raise NoRouteError(requests.locator.why_not(frame, reason), where=state.id)
+        if flow.node is None:
+            raise NoRouteError(requests.locator.why_not(flow, reason), where=state.id)
         raise NoRouteError(f"no route to {to!r} ({self._gone(to)}{reason})", where=state.id)
 
     def _shortcuts(self, hop: NextHop) -> tuple[list[ShortcutView], str]:
         """Return the shortcuts of the flow to a next hop, and why it does not go directly."""
+        hop = structs.replace(hop, flow=structs.replace(hop.flow, policy="optimal"))  # as real requests have it
         state, flow = self._state, self._core.requests.shortcuts.find(hop)
         if flow is None or (flow.upstreams and state.now_ns >= flow.until_ns):
             return [], ""
@@ -218,17 +218,17 @@ class NodeViews:
         ]
         return views, flow.reason
 
-    def _request_to(self, to: str, policy: Policy) -> RequestFrame:
-        """A request to a service, a region, an instance or a node of that name; to a node if nobody knows the name."""
-        frame = beginning(self._state.id, to, policy)
+    def _flow_to(self, to: str, policy: Policy) -> FlowKey:
+        """Return the key for the service, region, instance or node of that name. An unknown name means a node."""
+        flow = FlowKey(to, policy=policy, is_own=True)
         if self._state.member(to) is None:
             if self._core.requests.locator.regions(to):
-                return frame
+                return flow
             regions = {view.member.region for view in self.members()}
             if to in regions.union(hub.region for hub in self._state.summaries().values()):
-                return msgspec.structs.replace(frame, region=to)
-        node, cluster = self._core.registry.split_target(to)
-        return msgspec.structs.replace(frame, node=node, cluster=cluster)
+                return msgspec.structs.replace(flow, region=to)
+        node, instance = self._core.registry.split_target(to)
+        return msgspec.structs.replace(flow, node=node, instance=instance)
 
     def _gone(self, to: str) -> str:
         """Return a note if a node has failed or left in this node's pools. It may still be found elsewhere."""

@@ -11,7 +11,6 @@ from mpreg_node.features.clients.services import ClientServices
 from mpreg_node.features.failover.failback import Failback
 from mpreg_node.features.failover.registration_handoff import RegistrationHandoff
 from mpreg_node.features.failover.succession import Succession
-from mpreg_node.features.fast_path import FastPath
 from mpreg_node.features.identity.id_conflicts import NodeIdConflicts
 from mpreg_node.features.messages.messages import Messages
 from mpreg_node.features.probes.probes import Probes
@@ -70,7 +69,7 @@ class NodeCore(Kernel):
         locator = Locator(state, self.directory, self.uplink, self.replication.failover)
         services = ClientServices(state, self.registry)
         hold_policy = HoldPolicy(state, self.uplink, self.directory)
-        self.requests = Requests(state, locator, hold_policy, services)
+        self.requests = Requests(state, locator, hold_policy, services.serving)
         self.picker = Picker(state, self.directory, locator)
         self.decisions = Decisions(state, self.replication)
         self.rollback = Rollback(state, self.replication, self.decisions)
@@ -78,7 +77,6 @@ class NodeCore(Kernel):
         self.leases = EventualLeases(state, self.replication)
         self.messages = Messages(state, self.tables)
         self.clients = Clients(state, self.requests, self.registry, services, self.messages)
-        fast_path = FastPath(state, self.requests, hold_policy, self.clients, services)
         self.succession = Succession(state, self.joining, self.pools, self.decisions)
         self.round_trips = RoundTrips(state)
         self.failback = Failback(state, self.uplink, self.joining)
@@ -91,7 +89,7 @@ class NodeCore(Kernel):
             self.clock, self.hierarchy, self.replication, self.decisions, self.compaction, self.rollback, self.leases,
             self.registrations, self.directory, self.registry, self.takeover,
             self.messages.fanout.propagation, self.messages, self.requests,
-            self.clients, fast_path, self.succession, self.round_trips, self.failback, self.id_conflicts,
+            self.clients, self.succession, self.round_trips, self.failback, self.id_conflicts,
             self.handoff, self.tables, self.probes, self.picker,
         ):  # fmt: skip
             self.add(feature)

@@ -14,18 +14,27 @@ from swarm.federation import Host
 from swarm.workloads.workload import Outcome, Workload
 
 
+def _trace_of(number: int) -> str:
+    return f"00-{number:032x}-{1:016x}-00" if number % 2 else ""
+
+
 class Requests(Workload):
-    """A request runs at most once unless it is idempotent, and not at all after a `definite` error."""
+    """A request runs at most once unless it is idempotent, and not at all after a `definite` error.
+
+    Its handler gets its own envelope.
+    """
 
     runs_in_pods = True
 
     def prepare(self) -> None:
         self.runs: Counter[int] = Counter()
+        self.traces: set[tuple[int, str]] = set()
         self.asked: dict[int, tuple[bool, Outcome]] = {}
 
     async def run(self, host: Host, rng: Random) -> None:
         async def handle(request: Any) -> int:
             self.runs[request.payload] += 1
+            self.traces.add((request.payload, request.trace))
             await anyio.sleep(log_uniform(rng, 0.000_1, 0.5))
             return -request.payload
 
@@ -35,7 +44,7 @@ class Requests(Workload):
     async def act(self, host: Host, rng: Random) -> None:
         service, is_idempotent = rng.choice(("pay", "ship")), rng.random() < 0.4
         async with anyio.create_task_group() as tasks:
-            for _ in range(rng.choice((1, 1, 1, 30))):  # steady traffic takes the fast path and shortcuts
+            for _ in range(rng.choice((1, 1, 1, 30))):  # steady traffic takes cached routes and shortcuts
                 tasks.start_soon(self._ask, host, rng, service, is_idempotent)
                 await anyio.sleep(0.01)
 
@@ -44,12 +53,16 @@ class Requests(Workload):
         self.asked[number] = (is_idempotent, outcome)
         hedge = rng.choice((None, 0.05)) if is_idempotent else None
         await self.attempt(
-            rng, partial(host.api.request, service, number, idempotent=is_idempotent, hedge=hedge), outcome
+            rng,
+            partial(host.api.request, service, number, idempotent=is_idempotent, hedge=hedge, trace=_trace_of(number)),
+            outcome,
         )
         if outcome.is_done:
             self.require(outcome.result.payload == -number, f"request {number} got {outcome.result}")
 
     async def check(self, client: Any) -> None:
+        for number, trace in sorted(self.traces):
+            self.require(trace == _trace_of(number), f"request {number} arrived with the trace {trace!r}")
         for number, (is_idempotent, outcome) in self.asked.items():
             runs = self.runs[number]
             self.require(runs <= 1 or is_idempotent, f"request {number} ran {runs} times")

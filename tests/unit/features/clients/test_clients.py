@@ -358,7 +358,7 @@ def test_a_request_goes_on_with_all_that_its_client_said(hub, said, hedge_ms):
     (sent,) = [each for each in actions if isinstance(each, Transmit)]
     frame = FRAMES.decode(decode_frame(sent.frame).body)
     assert (frame.service, frame.payload, frame.budget_ms, frame.node) == ("far", b"1", 900, "r-us")
-    assert (frame.idempotent, frame.client, hub.core.requests.admission.get(frame.id).hedge_ms) == (
+    assert (frame.idempotent, frame.client, hub.core.requests.admission.pending[frame.id].hedge_ms) == (
         True,
         str(ME),
         hedge_ms,
@@ -435,7 +435,7 @@ def test_a_call_that_nobody_waits_for_any_more_is_forgotten(hub):
     hub.ask(OTHER, "double", budget_ms=100)
     answers = hub.sent(hub.core.on_deadline(hub.fed.world.now_ns + NS_PER_S // 5))
     assert [(to, each.code) for to, each in answers if isinstance(each, Answer)] == [(OTHER, "timeout")]
-    assert hub.core.clients._services._runs == {}
+    assert not any(session.calls for session in hub.core.clients.sessions.values())
     assert hub.sent(hub.core.on_closed(hub.fed.world.now_ns, ME)) == []
 
 

@@ -40,14 +40,14 @@ async def test_if_nobody_answers_in_time_the_last_node_says_where_the_time_went(
 
 @pytest.mark.usefixtures("virtual_clock")
 async def test_the_last_node_is_asked_also_if_one_on_the_way_gave_up_first(monkeypatch, above):
-    admit = Requests._admit
+    admit = Requests.admit
 
     def time_out_at_r(self, pending):
         admit(self, pending)
-        if (self._state.id, pending.frame.service) == ("r", "hangs"):
+        if (self._state.id, pending.flow.service) == ("r", "hangs"):
             self._time_out(pending)
 
-    monkeypatch.setattr(Requests, "_admit", time_out_at_r)
+    monkeypatch.setattr(Requests, "admit", time_out_at_r)
     trace = await above.trace("hangs", None, timeout=0.5)
     assert (trace.outcome, trace.where) == ("timeout", "l")
 

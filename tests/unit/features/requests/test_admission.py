@@ -17,8 +17,9 @@ def arriving(id="x", **more):
     return RequestFrame(id=id, **{**fields, **more})
 
 
-def pending(id, host):
-    return PendingRequest(arriving(id), 1_000, 0, None, None, host)
+def pending(id, host, **more):
+    frame = arriving(id, **more)
+    return PendingRequest(id, frame.flow(), frame.envelope(), frame.path, 0, 1_000, host=host)
 
 
 @pytest.mark.parametrize(
@@ -44,7 +45,7 @@ def test_a_host_that_watches_all_it_can_leaves_room_for_the_watches_and_locks_of
     places = AdmissionControl(list)
 
     def enter(id, host, service):
-        return places.enter(PendingRequest(arriving(id, service=service), 1_000, 0, None, None, host))
+        return places.enter(pending(id, host, service=service))
 
     assert [enter(f"{number}", "a", "mpreg.watch") for number in range(2)] == ["", ""]
     refused = "2 blocking queries from a are open here, which is the limit per host"
@@ -52,7 +53,7 @@ def test_a_host_that_watches_all_it_can_leaves_room_for_the_watches_and_locks_of
         assert enter("2", "a", service) == refused
     assert enter("3", "b", "mpreg.take") == enter("4", "a", "pay") == ""
     for id in ("0", "1", "3", "4"):
-        places.leave(id)
+        places.leave(places.pending[id])
     assert (places._waits, places._shares) == (0, {})
 
 
@@ -61,16 +62,16 @@ def test_a_host_with_large_requests_leaves_as_many_bytes_free_as_it_takes_and_ge
     places = AdmissionControl(list)
 
     def enter(id, host, size):
-        return places.enter(PendingRequest(arriving(id, payload=bytes(size)), 1_000, 0, None, None, host))
+        return places.enter(pending(id, host, payload=bytes(size)))
 
     assert [enter(str(number), "a", 200) for number in range(3)] == ["", "", ""]
     assert enter("3", "a", 200) == "requests from a hold 600 bytes here, which is the limit per host"
     assert enter("4", "b", 200) == enter("own", "", 5_000) == ""
-    places.leave("0")
-    places.leave("1")
+    places.leave(places.pending["0"])
+    places.leave(places.pending["1"])
     assert enter("5", "a", 200) == ""
     for id in ("2", "4", "5", "own"):
-        places.leave(id)
+        places.leave(places.pending[id])
     assert places._bytes == 0
 
 
@@ -99,18 +100,20 @@ def test_requests_that_are_cancelled_at_once_leave_no_more_than_a_bound(monkeypa
     monkeypatch.setattr(room, "REQUESTS_PENDING_MAX", 10)
     places = AdmissionControl(list)
     for turn in range(1_000):
-        places.enter(pending(f"{turn % 7}", "a"))
+        places.enter(one := pending(f"{turn % 7}", "a"))
+        places.schedule(one, 1_000)
         if turn != 999:
-            places.leave(f"{turn % 7}")
-    assert len(places.timers._heap) <= 2 * 10 + STALE_MAX
-    assert [each.frame.id for each in places.due(1_000)] == ["5"]
+            places.leave(places.pending[f"{turn % 7}"])
+    assert len(places._timers._heap) <= 2 * 10 + STALE_MAX
+    assert [each.id for each in places.due(1_000)] == ["5"]
 
 
-def test_a_request_under_an_id_that_another_host_guessed_takes_its_place():
-    places = AdmissionControl(list)
-    places.enter(pending("next", "liar"))
-    places.enter(own := pending("next", ""))
-    assert list(places) == [own]
+def test_a_request_under_an_id_that_another_host_guessed_takes_its_place(desk):
+    guessed = desk.core.requests.new_id()[:-1] + "2"
+    desk.is_asked("r-us", arriving(guessed), host="liar")
+    desk.does(lambda requests: requests.ask(desk.tell, "pay", b"1", 10**9))
+    places = desk.core.requests.admission
+    assert [(each.id, each.previous) for each in places] == [(guessed, None)]
     assert not places._shares
 
 
@@ -120,6 +123,6 @@ def test_a_second_way_after_the_end_of_a_request_is_not_waited_for():
     assert not places.enter(one)
     places.schedule(one, 1 << 62)
     assert not places.enter(pending("2", "a"))
-    places.leave("1")
-    assert [each.frame.id for each in places.due(1_000)] == ["2"]
-    assert places.timers.due_ns == NEVER_NS
+    places.leave(places.pending["1"])
+    assert [each.id for each in places.due(1_000)] == ["2"]
+    assert places.due_ns == NEVER_NS

@@ -5,8 +5,9 @@ from msgspec.structs import replace
 
 from mpreg_core.api.clusters import Cluster
 from mpreg_node.features.registry.failover import read_failover
-from mpreg_node.features.requests.frames import RequestFrame
-from mpreg_node.features.requests.locator import POLICY_NS, Locator
+from mpreg_node.features.requests.frames import NO_ENVELOPE, FlowKey
+from mpreg_node.features.requests.locator import CACHE_NS, Locator
+from mpreg_node.features.requests.request_state import PendingRequest
 
 
 @pytest.fixture(scope="module")
@@ -23,15 +24,14 @@ def world(federation):
     return fed.world
 
 
-def asking(**more):
-    """Without an id, the request takes no turn: equal places come by their names."""
-    fields = {"id": "", "service": "pay", "payload": b"1", "path": ("a", "b"), "hops_left": 8, "budget_ms": 9}
-    return RequestFrame(**{**fields, **more})
+def asking(service="pay", **more):
+    return FlowKey(service, **more)
 
 
-def candidates(world, at, frame, avoid=()):
+def candidates(world, at, flow):
+    """A dry run takes no turn, so equal candidates come by their names."""
     found = []
-    for candidate in world.nodes[at].core.requests.locator.candidates(frame, frozenset(avoid)):
+    for candidate in world.nodes[at].core.requests.locator.candidates(flow, None):
         to = candidate.target
         if to is None:
             found.append(candidate.local.endpoint if candidate.local else "here")
@@ -39,15 +39,15 @@ def candidates(world, at, frame, avoid=()):
             found.append(to.node + f" below {to.hub}" * (to.hub is not None) + "?" * (not candidate.is_known))
         else:
             found.append(f"{to.hub} in {to.region}")
-            assert (candidate.frame.hub, candidate.frame.region) == (to.hub, to.region)
+            assert (candidate.flow.hub, candidate.flow.region) == (to.hub, to.region)
     return found
 
 
 def test_the_hub_above_is_told_no_region(world):
     """Else it would take that for the choice of a failover policy, and not apply its own."""
-    found = world.nodes["l-us-1"].core.requests.locator.candidates(asking(), frozenset())
+    found = world.nodes["l-us-1"].core.requests.locator.candidates(asking(), None)
     assert [
-        (candidate.frame.served_in, candidate.frame.beyond_pool) for candidate in found if candidate.key == "r-us"
+        (candidate.flow.served_in, candidate.flow.beyond_pool) for candidate in found if candidate.key == "r-us"
     ] == [(None, True)] * 2
 
 
@@ -68,14 +68,14 @@ SELLS = {"service": "sell"}
         ("l-us-1", {"hub": "r-eu", "region": "eu"}, ["r-eu in eu"]),
         ("c-eu-2-1", {"hub": "c-eu-2-1"}, []),  # it was a hub a moment ago
         ("l-us-1", SELLS, ["http://shop/", "r-us?"]),
-        ("l-us-1", {**SELLS, "cluster": "shop"}, ["http://shop/", "r-us?"]),
-        ("l-us-1", {**SELLS, "cluster": "another"}, ["r-us?"]),
-        ("l-us-2", {**SELLS, "cluster": "shop"}, ["l-us-1 in us", "r-us?"]),
+        ("l-us-1", {**SELLS, "instance": "shop"}, ["http://shop/", "r-us?"]),
+        ("l-us-1", {**SELLS, "instance": "another"}, ["r-us?"]),
+        ("l-us-2", {**SELLS, "instance": "shop"}, ["l-us-1 in us", "r-us?"]),
         ("r-eu", {**SELLS, "node": "shop"}, ["r-us in us", "g?"]),  # whoever asked took it for a node
-        ("l-us-2", {**SELLS, "cluster": "another"}, ["r-us?"]),
+        ("l-us-2", {**SELLS, "instance": "another"}, ["r-us?"]),
         ("l-us-1", {"service": "mpreg.echo"}, ["here"]),
         ("l-us-1", {"service": "mpreg.echo", "node": "shop"}, ["shop"]),
-        ("l-us-1", {"service": "mpreg.echo", "cluster": "shop"}, ["r-us?"]),
+        ("l-us-1", {"service": "mpreg.echo", "instance": "shop"}, ["r-us?"]),
         ("l-us-1", {"node": "l-us-1"}, ["here"]),
         ("l-us-1", {"node": "r-eu"}, ["r-eu below r-eu", "r-eu"]),
         ("r-us", {"node": "c-eu-1-1"}, ["c-eu-1-1 below r-eu", "c-eu-1-1"]),
@@ -89,9 +89,16 @@ def test_the_places_for_a_request_best_first(world, at, target, expected):
     assert candidates(world, at, asking(**target)) == expected
 
 
-def test_no_place_is_tried_twice(world):
-    assert candidates(world, "l-us-1", asking(), {"c-us-1-1", "r-us"}) == ["l-us-2 in us"]
-    assert candidates(world, "l-us-1", asking(**SELLS), {"shop"}) == ["r-us?"]
+@pytest.mark.parametrize(
+    ("service", "tried", "expected"), [("pay", ("c-us-1-1", "r-us"), ["l-us-2"]), ("sell", ("shop",), ["r-us"])]
+)
+def test_no_place_is_tried_twice(world, monkeypatch, service, tried, expected):
+    core = world.nodes["l-us-1"].core
+    monkeypatch.setattr(core.state, "actions", [])
+    pending = PendingRequest("x", FlowKey(service), NO_ENVELOPE, ("a", "l-us-1"), 0, 0, tried=tried)
+    for _ in range(3):
+        core.requests.dispatcher.dispatch(pending)
+    assert [attempt.to for attempt in pending.attempts] == expected
 
 
 @pytest.mark.parametrize(
@@ -107,7 +114,7 @@ def test_to_a_node_below_a_failed_hub_there_may_be_a_way(world, monkeypatch, sta
     ("target", "why"),
     [
         ({"node": "x"}, "no route to node x"),
-        ({"cluster": "x"}, "no route to cluster x"),
+        ({"instance": "x"}, "no route to cluster x"),
         ({"climb": "regional"}, "this node has no hub towards the regional pool"),
         ({"service": "lend"}, "no known instance of 'lend'"),
     ],
@@ -133,7 +140,7 @@ EU, EU_OR_US = {"groups": [{"eu": 1}]}, {"groups": [{"eu": 1}, {"us": 1}]}
         ("r-us", EU_OR_US, {"served_in": "us"}, ["l-us-1 in us", "l-us-2 in us", "r-eu in eu"]),
         ("r-us", EU, {"served_in": "us"}, ["l-us-1 in us", "l-us-2 in us", "r-eu in eu"]),
         ("r-us", EU, {"hub": "r-us"}, ["l-us-1 in us", "l-us-2 in us"]),
-        ("r-us", EU, {"cluster": "c-us-1-1"}, ["l-us-1 in us", "g?"]),
+        ("r-us", EU, {"instance": "c-us-1-1"}, ["l-us-1 in us", "g?"]),
     ],
 )
 def test_the_first_hub_chooses_the_region_by_policy_and_the_others_keep_to_it(
@@ -148,8 +155,8 @@ def test_a_policy_is_looked_up_once_in_a_moment(world, monkeypatch):
     core, looked = world.nodes["l-us-1"].core, []
     known = Locator(core.state, core.directory, core.uplink, looked.append)
     monkeypatch.setattr(core.requests, "locator", known)
-    monkeypatch.setattr(core.state, "now_ns", core.state.now_ns // POLICY_NS * POLICY_NS)
-    for step, count in ((0, 1), (POLICY_NS - 1, 1), (1, 2)):
+    monkeypatch.setattr(core.state, "now_ns", core.state.now_ns // CACHE_NS * CACHE_NS)
+    for step, count in ((0, 1), (CACHE_NS - 1, 1), (1, 2)):
         monkeypatch.setattr(core.state, "now_ns", core.state.now_ns + step)
         for service in ("pay", "sell"):
             candidates(world, "l-us-1", asking(service=service))

@@ -231,7 +231,7 @@ def test_requests_that_ended_leave_nothing_to_wait_for(desk):
     id, first, _ = asked[1]
     assert [to for to, _ in desk.hears(first, id)] == ["caller"]
     assert [reply.id for _, reply in desk.later(1_000)] == [asked[0][0], asked[2][0]]
-    assert desk.core.requests.admission.timers.due_ns == NEVER_NS
+    assert desk.core.requests.admission.due_ns == NEVER_NS
 
 
 def test_only_an_idempotent_request_goes_a_second_way(desk):

@@ -85,7 +85,7 @@ class Observer:
         """The node wakes up whenever a deadline is due."""
         left_ms = self.rng.choice([1, 20, 60, 200])
         while left_ms:
-            due_ns = self.desk.core.requests.admission.timers.due_ns
+            due_ns = self.desk.core.requests.admission.due_ns
             next_ms = max(0, due_ns - self.desk.now_ns) // NS_PER_MS
             self.desk.now_ns += min(left_ms, next_ms) * NS_PER_MS
             self.sees(self.desk.does(lambda requests: requests.on_deadline()))  # no other timer: nobody is missed
@@ -101,6 +101,6 @@ def test_each_request_ends_once_and_in_time_and_no_caller_is_told_an_untruth(des
         rng.choice(steps)()
     while observer.open():
         observer.waits()
-    assert (len(desk.core.requests), [*desk.core.requests.admission.timers.pop_due(NEVER_NS)]) == (0, [])
+    assert (len(desk.core.requests), [*desk.core.requests.admission._timers.pop_due(NEVER_NS)]) == (0, [])
     codes = {asked.outcome.code for asked in observer.asked.values()}
     assert codes >= {"", "timeout", "no_route"}

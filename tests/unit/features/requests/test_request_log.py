@@ -78,7 +78,7 @@ def test_a_slow_request_is_noted_where_it_was_slow_and_kept_where_it_began(fed, 
 def test_requests_that_fail_the_same_way_are_kept_once_a_second(desk):
     def fails(service):
         desk.does(lambda requests: requests.ask(desk.tell, service, b"1", 1000 * NS_PER_MS, node="gone"))
-        to_hub = next(iter(desk.core.requests.admission)).frame.id
+        to_hub = next(iter(desk.core.requests.admission)).id
         return desk.refuses("r-us", to_hub)
 
     for service in ("x", "x", "x", "y"):

@@ -10,15 +10,14 @@ from mpreg_core.api.identity import ROLES, Identity, Role
 from mpreg_core.contracts.access import ANYBODY
 from mpreg_core.errors import (
     ForbiddenError,
-    InvalidInputError,
     OverloadedError,
     UnauthenticatedError,
     WrongFederationError,
     WrongVersionError,
 )
-from mpreg_core.limits import CLIENTS_MAX, REQUEST_BYTES_MAX, REQUEST_TIMEOUT_S_MAX, WIRE_VERSION
+from mpreg_core.limits import CLIENTS_MAX, WIRE_VERSION
 from mpreg_core.names import Endpoint
-from mpreg_core.units import MS_PER_S, NEVER_NS, NS_PER_MS
+from mpreg_core.units import NEVER_NS, NS_PER_MS
 from mpreg_node.kernel.state import NodeState
 
 _REQUIRED_ROLES: dict[type[Struct], tuple[Role, str]] = {
@@ -60,16 +59,6 @@ def _identify(state: NodeState, source: Endpoint, token: str) -> Identity:
     if not settings.open_to_all and not _is_loopback(source.host):
         raise ForbiddenError("this node accepts remote clients only if its security.authentication is configured")
     return ANYBODY
-
-
-def check_request(state: NodeState, ask: ClientRequest) -> None:
-    """Raise the `MpregError` to refuse a request with."""
-    if state.refuses(ask.service):
-        raise state.refusal()
-    if not 0 < ask.budget_ms <= REQUEST_TIMEOUT_S_MAX * MS_PER_S or len(ask.payload) > REQUEST_BYTES_MAX:
-        raise InvalidInputError(
-            f"expected a timeout of 1 ms to {REQUEST_TIMEOUT_S_MAX} s, up to {REQUEST_BYTES_MAX} bytes of payload"
-        )
 
 
 def require(identity: Identity, message: Struct, state: NodeState) -> None:

@@ -5,9 +5,10 @@ serves whatever its clients serve.
 """
 
 from collections.abc import Callable
+from functools import lru_cache
 from typing import Any
 
-from msgspec import Struct, structs
+from msgspec import Struct
 
 from mpreg_client.wire.frames import (
     FROM_CLIENT,
@@ -21,6 +22,7 @@ from mpreg_client.wire.frames import (
     Done,
     FindShortcut,
     Handled,
+    InstanceScope,
     MoveOn,
     Offer,
     Ping,
@@ -33,12 +35,11 @@ from mpreg_client.wire.outcomes import FULL, PROGRAM_LOST
 from mpreg_core.contracts.events import NodeStateChanged, Published
 from mpreg_core.errors import ForbiddenError, InvalidInputError, MpregError, UnauthenticatedError
 from mpreg_core.frames.codec import CLIENT_CHANNEL, Envelope, MessageDecoder
-from mpreg_core.limits import HOPS_MAX
+from mpreg_core.limits import FLOWS_MAX, REQUEST_BYTES_MAX, REQUEST_TIMEOUT_S_MAX
 from mpreg_core.names import INTERNAL, Endpoint, is_id
 from mpreg_core.units import MS_PER_S, NEVER_NS, NS_PER_MS, NS_PER_S
 from mpreg_node.features.clients.access import (
     admit,
-    check_request,
     expired,
     is_revoked,
     may_ask_until_ns,
@@ -51,10 +52,10 @@ from mpreg_node.features.clients.services import ClientServices
 from mpreg_node.features.clients.session import ClientSession, send_to_client
 from mpreg_node.features.messages.messages import Messages
 from mpreg_node.features.registry.registry import NodeRegistry
-from mpreg_node.features.requests.frames import ReplyFrame, RequestFrame
+from mpreg_node.features.requests.frames import FlowKey
 from mpreg_node.features.requests.replies import no_room
-from mpreg_node.features.requests.request_state import Outcome
-from mpreg_node.features.requests.requests import Requests
+from mpreg_node.features.requests.request_state import PendingRequest
+from mpreg_node.features.requests.requests import BUDGET_MS_MAX, Requests
 from mpreg_node.kernel.feature import Channel, Feature
 from mpreg_node.kernel.state import NodeState
 from mpreg_node.kernel.timers import Round
@@ -70,6 +71,7 @@ RENEW_MS = 5 * MS_PER_S
 CHECK_NS = NS_PER_S
 """Interval between checks for idle sessions and expired or revoked tokens."""
 
+_OUT_OF_BOUNDS = f"expected a timeout of 1 ms to {REQUEST_TIMEOUT_S_MAX} s, up to {REQUEST_BYTES_MAX} bytes of payload"
 _sent = MessageDecoder(TO_CLIENT)
 
 
@@ -89,8 +91,6 @@ class Clients(Feature):
         self._round = Round(state, lambda: CHECK_NS, self._check_sessions)
         self.timed = (self._round,)
         self._handlers: dict[type[Struct], Callable[[ClientSession, Any], None]] = {
-            ClientRequest: self._on_request,
-            Handled: self._on_handled,
             Offer: self._on_offer,
             Publish: self.subscriptions.on_publish,
             Subscribe: self.subscriptions.on_subscribe,
@@ -99,7 +99,13 @@ class Clients(Feature):
             Ping: lambda session, _: send_to_client(state, session.source, Pong()),
             CancelRequest: self._on_cancel,
         }
-        self.frames = {CLIENTS: dict.fromkeys(FROM_CLIENT, self.on_message)}
+        self.frames = {
+            CLIENTS: {
+                **dict.fromkeys(FROM_CLIENT, self.on_message),
+                ClientRequest: self._on_request,
+                Handled: self._on_handled,
+            }
+        }
         self.events = {
             Published: lambda _, event: self.subscriptions.on_published(event),
             NodeStateChanged: lambda _, event: self.dismiss() if event.state == "draining" else None,
@@ -118,8 +124,7 @@ class Clients(Feature):
         elif session is None and isinstance(message, Ping) and message.is_probe:
             send_to_client(self._state, source, Pong(False, self._state.id, message.padding))
         elif session is None:
-            self._state.count("mpreg_client_strangers_total")
-            send_to_client(self._state, source, Pong(False))
+            self._on_stranger(source)
         else:
             session.heard_ns = self._state.now_ns
             try:
@@ -127,6 +132,10 @@ class Clients(Feature):
                 self._handlers[type(message)](session, message)
             except MpregError as error:
                 self._refuse(session, message, error)
+
+    def _on_stranger(self, source: Endpoint) -> None:
+        self._state.count("mpreg_client_strangers_total")
+        send_to_client(self._state, source, Pong(known=False))
 
     def _refuse(self, session: ClientSession, message: Struct, error: MpregError) -> None:
         """Send an error response. Only messages with a `number` can fail."""
@@ -136,7 +145,15 @@ class Clients(Feature):
         refusal: Struct = Done(number, error.code, error.message)
         if isinstance(message, ClientRequest):
             me, retry_after_ms = self._state.id, round(error.retry_after_s * MS_PER_S)
-            refusal = Answer(number, error.code, b"", me, (me,), error.message, retry_after_ms=retry_after_ms)
+            refusal = Answer(
+                number,
+                error.code,
+                payload=b"",
+                where=me,
+                path=(me,),
+                message=error.message,
+                retry_after_ms=retry_after_ms,
+            )
         send_to_client(self._state, session.source, refusal)
 
     def _on_hello(self, source: Endpoint, name: str, hello: ClientHello) -> None:
@@ -160,54 +177,58 @@ class Clients(Feature):
         welcome = ClientWelcome(state.id, default_scope=state.default_scope, has_shortcuts=True, wall_ms=state.wall_ms)
         send_to_client(state, source, welcome)
 
-    def _on_request(self, session: ClientSession, ask: ClientRequest) -> None:
-        check_request(self._state, ask)
-        frame = self.frame_of(self._requests.new_id(), ask, session.name)
-        self._requests.begin(frame, self.answering(session, ask), ask.budget_ms * NS_PER_MS, session.source.host)
-        if self._requests.is_open(frame.id):
-            session.asked[ask.number] = frame.id
-
-    def frame_of(self, request_id: str, ask: ClientRequest, client: str) -> RequestFrame:
-        """Return a client's request as it begins at this node."""
-        me, scope = self._state.id, ask.scope
-        node, cluster = self._registry.split_target(ask.target, ask.service)
-        if ask.target is None and ask.service.startswith(INTERNAL):
-            node = me  # this node is authoritative, so the request is not retried elsewhere
-        frame = RequestFrame(
-            id=request_id, service=ask.service, payload=ask.payload, path=(me,), hops_left=HOPS_MAX,
-            budget_ms=ask.budget_ms, idempotent=ask.idempotent, node=node, cluster=cluster,
-            hedge_ms=max(0, ask.hedge_ms), client=client, trace=ask.trace,
-        )  # fmt: skip
-        if scope is None or scope.hub != me or node is not None or cluster is not None:
-            return frame
-        return structs.replace(
-            frame, node=me if scope.is_here else None, hub=me, served_in=scope.region, zone=scope.zone
+    def _on_request(self, name: str, source: Endpoint, request: ClientRequest) -> None:
+        state, session = self._state, self.sessions.get(source)
+        if session is None:
+            self._on_stranger(source)
+            return
+        now_ns = session.heard_ns = state.now_ns
+        try:
+            if now_ns + state.wall_offset_ns >= session.may_ask_until_ns:
+                require(session.identity, request, state)
+            if state.phase != "ready" and state.refuses(request.service):
+                raise state.refusal()
+            if not 0 < request.budget_ms <= BUDGET_MS_MAX or len(request.payload) > REQUEST_BYTES_MAX:
+                raise InvalidInputError(_OUT_OF_BOUNDS)
+        except MpregError as error:
+            self._refuse(session, request, error)
+            return
+        if request.target is None:
+            flow = _open_flow(state.id, request.service, request.scope)
+        else:
+            flow = FlowKey(request.service, *self._registry.split_target(request.target, request.service))
+        request_id = session.requests[request.number] = self._requests.new_id()
+        pending = PendingRequest(
+            request_id,
+            flow,
+            request.envelope(session.name),
+            path=(state.id,),
+            started_ns=now_ns,
+            deadline_ns=now_ns + request.budget_ms * NS_PER_MS,
+            idempotent=request.idempotent,
+            hedge_ms=request.hedge_ms if request.hedge_ms > 0 else 0,
+            host=source.host,
+            client=session,
+            number=request.number,
         )
-
-    def answering(self, session: ClientSession, ask: ClientRequest) -> Callable[[Outcome], None]:
-        """Return the callback for the outcome of a client's request."""
-        number = ask.number
-
-        def answered(outcome: Outcome) -> None:
-            if self.sessions.get(session.source) is session:
-                session.asked.pop(number, None)
-                send_to_client(self._state, session.source, answer_of(number, outcome.reply))
-
-        return answered
+        self._requests.admit(pending)
 
     def _on_cancel(self, session: ClientSession, cancel: CancelRequest) -> None:
-        if cancel.number not in session.asked:
-            self._requests.promote()
-        self._requests.cancel(session.asked.pop(cancel.number, ""))
+        self._requests.cancel(session.requests.pop(cancel.number, ""))
 
-    def _on_handled(self, session: ClientSession, outcome: Handled) -> None:
+    def _on_handled(self, name: str, source: Endpoint, result: Handled) -> None:
         """Handle the result of a call. It counts only from the client that was called."""
-        if outcome.call not in session.calls:
+        session = self.sessions.get(source)
+        if session is None:
+            self._on_stranger(source)
             return
-        if outcome.delivered:
-            self._requests.on_handled(outcome.call, outcome.code, outcome.payload, outcome.message)
-        else:  # it is full, or the call met the withdrawal of its service
-            self._refused(outcome.call, session.source, outcome.code, outcome.message)
+        session.heard_ns = self._state.now_ns
+        if result.call not in session.calls:
+            return
+        if result.delivered:
+            self._requests.on_handled(result.call, result.code, result.payload, result.message)
+        else:  # the client is full, or has just withdrawn the service
+            self._refused(result.call, source, result.code, result.message)
 
     def _refused(self, call: str, by: Endpoint, code: str, why: str) -> None:
         self._requests.on_handled(call, code, b"", why, delivered=False, client=str(by))
@@ -228,12 +249,11 @@ class Clients(Feature):
 
     def on_unsent(self, to: Endpoint, envelope: Envelope, why: str) -> None:
         """Handle a frame that was not sent: retry a call elsewhere, or replace a response by a short error."""
-        self._requests.promote()
         message = _sent.decode(envelope.body) if envelope.channel == CLIENT_CHANNEL else None
         if isinstance(message, Call):
             self._refused(message.call, to, FULL.code, why or "the send buffer of the client that serves it is full")
         elif isinstance(message, Answer) and message.payload and not why:
-            send_to_client(self._state, to, answer_of(message.number, no_room("", self._state.id)))
+            send_to_client(self._state, to, no_room("", self._state.id).answer(message.number))
 
     def _check_sessions(self) -> None:
         """Close idle sessions and those with an expired or revoked token, and ask for renewals."""
@@ -261,10 +281,9 @@ class Clients(Feature):
 
     def _expire(self, session: ClientSession) -> None:
         """Drain a session whose token has expired: it starts nothing new, and closes when its work has ended."""
-        self._requests.promote()
         self.subscriptions.retire(session)
         self._services.retire(session, "its token has expired")
-        if session.publishing == 0 and not session.calls and not session.asked:
+        if session.publishing == 0 and not session.calls and not session.requests:
             self._disconnect(session.source, expired())
 
     def _disconnect(self, source: Endpoint, why: MpregError) -> None:
@@ -276,9 +295,9 @@ class Clients(Feature):
         session = self.sessions.pop(source, None)
         if session is None:
             return
-        self._requests.promote()
+        session.is_closed = True
         self.subscriptions.retire(session)
-        for request_id in tuple(session.asked.values()):
+        for request_id in tuple(session.requests.values()):
             self._requests.cancel(request_id)
         self._services.retire(session, f"its connection to {self._state.id} has closed")
         for call in tuple(session.calls):
@@ -286,16 +305,11 @@ class Clients(Feature):
             self._requests.on_handled(call, lost.code, b"", lost.when, delivered=lost.delivered, client=str(source))
 
 
-def answer_of(number: int, reply: ReplyFrame) -> Answer:
-    """Convert a reply to the response for a client's request `number`."""
-    return Answer(
-        number,
-        reply.code,
-        reply.payload,
-        reply.where,
-        reply.path,
-        reply.message,
-        reply.delivered,
-        reply.retry_after_ms,
-        reply.instance,
-    )
+@lru_cache(FLOWS_MAX)
+def _open_flow(me: str, service: str, scope: InstanceScope | None) -> FlowKey:
+    """Return the key of a request without a target, at the node `me`."""
+    if service.startswith(INTERNAL):
+        return FlowKey(service, node=me)  # this node is authoritative, so the request is not retried elsewhere
+    if scope is None or scope.hub != me:
+        return FlowKey(service)
+    return FlowKey(service, node=me if scope.is_here else None, hub=me, served_in=scope.region, zone=scope.zone)

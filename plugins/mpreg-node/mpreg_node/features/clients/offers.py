@@ -7,8 +7,7 @@ from mpreg_client.wire.frames import FindShortcut, HubShare, InstanceScope, Shor
 from mpreg_core.limits import FLOWS_MAX, SHORTCUTS_MAX
 from mpreg_core.names import INTERNAL
 from mpreg_node.features.clients.session import ClientSession, send_to_client
-from mpreg_node.features.requests.frames import Exit, TreePath
-from mpreg_node.features.requests.locator import beginning
+from mpreg_node.features.requests.frames import Exit, FlowKey, TreePath
 from mpreg_node.features.requests.shortcuts import Shortcuts
 from mpreg_node.features.shared.bounded_cache import BoundedCache
 from mpreg_node.kernel.state import NodeState
@@ -33,17 +32,17 @@ class ShortcutOffers:
         if find.is_suspended:
             self._shortcuts.suspend(find.service, f"the client {session.name} has seen an outlier")
         else:
-            send_to_client(self._state, session.source, self._offer(find.service, session.name))
+            send_to_client(self._state, session.source, self._offer(find.service))
 
-    def _offer(self, service: str, client: str) -> ShortcutOffer:
+    def _offer(self, service: str) -> ShortcutOffer:
         state, queries = self._state, self._shortcuts.queries
         if state.settings.tier == "cluster" or service.startswith(INTERNAL):
             return ShortcutOffer(service, reason="only hubs offer shortcuts, and only to services")
-        frame = structs.replace(beginning(state.id, service), client=client)
-        split = queries.split(frame)
+        key, path = FlowKey(service), (state.id,)
+        split = queries.split(key, path)
         if isinstance(split, str) or not split.onward:
             return ShortcutOffer(service, reason=split if isinstance(split, str) else "this hub serves it")
-        exits = [queries.exit(frame, split.here, TreePath())] if split.here else []
+        exits = [queries.exit(key, path, split.here, TreePath())] if split.here else []
         for flow, share in [(self._shortcuts.resolve(hop), share) for hop, share in split.onward]:
             if flow is None:
                 return ShortcutOffer(service, reason=f"{state.id} is at its limit of {FLOWS_MAX} flows")

@@ -1,8 +1,9 @@
 """State of one client session."""
 
 from collections.abc import Sequence
+from dataclasses import dataclass, field
 
-from msgspec import Struct, field
+from msgspec import Struct
 
 from mpreg_core.api.identity import Identity
 from mpreg_core.contracts.access import ANYBODY
@@ -11,7 +12,8 @@ from mpreg_core.names import Endpoint
 from mpreg_node.kernel.state import NodeState
 
 
-class ClientSession(Struct, eq=False):
+@dataclass(slots=True, eq=False)
+class ClientSession:
     """One client connection. `name` is the client's own name, and `source` its remote endpoint."""
 
     source: Endpoint
@@ -23,7 +25,8 @@ class ClientSession(Struct, eq=False):
     """True once it was asked to reconnect with a new token, or if it connected too late for that."""
     may_ask_until_ns: int = 0
     """The wall-clock time until which it may call services. 0 if its role is too weak."""
-    asked: dict[int, str] = field(default_factory=dict)  # number -> the request's id
+    is_closed: bool = False
+    requests: dict[int, str] = field(default_factory=dict)  # number -> the request's id
     services: dict[str, None] = field(default_factory=dict)
     calls: dict[str, None] = field(default_factory=dict)  # that it runs
     wants: dict[tuple[str, str], int] = field(default_factory=dict)  # (pattern, queue) -> token

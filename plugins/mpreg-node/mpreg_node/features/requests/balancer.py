@@ -12,7 +12,7 @@ requests in flight than another one, that one takes the request (the power of tw
 
 from bisect import bisect_right
 from collections.abc import Iterable, Iterator, Sequence
-from itertools import accumulate, groupby
+from itertools import accumulate, chain, groupby
 from math import inf
 from typing import TypeAlias
 
@@ -44,7 +44,7 @@ Priority: TypeAlias = tuple[int, float, float]
 """Rank, round-trip time in ns and distance in km. Lower is preferred."""
 
 
-class BackendChoice(Struct):
+class BackendChoice(Struct, eq=False):
     """A backend in a plan: a local instance, or the instances of one region and zone behind `target`.
 
     `key` identifies it in `PendingRequest.tried`. `weight` is the available part of its `capacity`, and 0 for a last
@@ -71,8 +71,8 @@ class BalancerPlan:
     """Snapshot of the priority levels and traffic shares for one kind of request.
 
     With `no_spill`, a level takes all requests while it has an available backend. `fallbacks` are tried in order after
-    all others. `shares[i]` is the fraction of requests for `picks[i]`. The planner sets `is_stale` when it
-    drops the plan for a change.
+    all others. `shares[i]` is the fraction of requests for `picks[i]`. The planner sets `until_ns`, the end
+    of the plan's validity, and clears it if the service changes.
     """
 
     def __init__(
@@ -114,7 +114,8 @@ class BalancerPlan:
         self._bounds = list(accumulate(self.shares))[:-1]
         accounts = (it.backend.service for level in self.levels for it in level if it.backend is not None)
         self.health: ServiceHealth | None = next(accounts, None)
-        self.is_stale = False
+        self.until_ns = 0
+        self._only = self.picks[0] if len(self.picks) == 1 and not self._probes else None
 
     @property
     def is_probing(self) -> bool:
@@ -128,10 +129,17 @@ class BalancerPlan:
 
     def choices(self, caller: Caller | None, now_ns: int) -> Iterator[BackendChoice]:
         """Yield all choices for one request, the pick first. Without a `caller`, the turn does not advance."""
-        first = self.pick(caller, now_ns) if caller is not None else None
-        turn = self.health.turn if self.health is not None and caller is not None else 0.0
+        if caller is None:
+            yield from chain.from_iterable(self.levels)
+            return
+        first = self.pick(caller, now_ns)
         if first is not None:
             yield first
+        yield from self.after(first)
+
+    def after(self, first: BackendChoice | None) -> Iterator[BackendChoice]:
+        """Yield the choices that follow the last pick."""
+        turn = self.health.turn if self.health is not None else 0.0
         for level in self.levels:
             start = int(turn * 1e6) % len(level)  # the requests of a failed backend spread over its peers
             for choice in (*level[start:], *level[:start]):
@@ -144,6 +152,8 @@ class BalancerPlan:
         if health is None:
             return None
         turn = health.turn = (health.turn + GOLDEN) % 1
+        if self._only is not None and not health.failing:
+            return self._only
         for choice in self._probes:
             assert choice.backend is not None
             if not choice.backend.is_probed and not health.fails_elsewhere(caller):

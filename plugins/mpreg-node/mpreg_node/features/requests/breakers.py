@@ -15,8 +15,10 @@ Only a refused connection needs no witness.
 An ejected backend still gets requests if nothing else is left (Envoy's panic mode).
 """
 
+from collections import defaultdict
 from collections.abc import Callable
-from math import ceil, comb, log2
+from dataclasses import dataclass
+from math import ceil, comb, floor, log2
 from typing import Literal, NamedTuple, TypeAlias
 
 from msgspec import Struct, field
@@ -32,6 +34,8 @@ Result: TypeAlias = Literal["ok", "rejected", "error", "timeout", "refused", "ab
 """Outcome of an attempt. `rejected`: the response blames the request, so its latency is ignored. `refused`: the
 endpoint accepted no connection. `abandoned`: the caller stopped waiting, so only the latency counts.
 """
+
+_TIMED, _FAILED = frozenset(("ok", "abandoned")), frozenset(("error", "timeout", "refused"))
 
 Caller: TypeAlias = tuple[str, str]
 """Origin of a request: the first node, and the client at that node."""
@@ -97,10 +101,11 @@ class TrafficWindow(Struct):
 
     began_ns: int
     errors: int = 0
-    latencies: dict[int, int] = field(default_factory=dict)
+    latencies: defaultdict[int, int] = field(default_factory=lambda: defaultdict(int))
 
 
-class Backend(Struct, eq=False):
+@dataclass(slots=True, eq=False)  # each request sets attributes, which is slower on a Struct
+class Backend:
     """Circuit breaker and statistics of one backend of one service. `name` is the id of the instance or member."""
 
     service: "ServiceHealth"
@@ -369,6 +374,12 @@ class CircuitBreakers:
         health = self.services.get(service)
         return health.backends.get(key) if health is not None else None
 
+    def may_retry(self, health: ServiceHealth | None) -> bool:
+        """Take one retry from a service's budget, and count it. A service without backends has no budget to keep."""
+        is_allowed = health is None or health.may_retry(self._state.now_ns)
+        self._state.count("mpreg_request_retries_total", outcome="sent" if is_allowed else "over_budget")
+        return is_allowed
+
     def tripped(self) -> list[Backend]:
         """The backends whose breaker is not closed."""
         return [it for health in self.services.values() for it in health.backends.values() if it.state != "closed"]
@@ -382,19 +393,35 @@ class CircuitBreakers:
             return
         health, now_ns = backend.service, self._state.now_ns
         took_ns = now_ns - sent_ns
-        health.retries += RETRY_SHARE if caller is not None else 0.0
-        is_timed = result == "ok" or result == "abandoned"
-        is_failed = not is_timed and result != "rejected"
+        if caller is not None:
+            health.retries += RETRY_SHARE
         if backend.windows is not None:
-            _count(backend, now_ns, took_ns, is_failed=is_failed)
-        may_be_slow = is_timed and took_ns > SLOW_MARGIN_NS and len(health.backends) > 1
-        baseline_ns = health.baseline_ns(backend, now_ns) if may_be_slow else 0.0
-        is_slow = baseline_ns > 0 and took_ns > SLOW_TIMES * baseline_ns + SLOW_MARGIN_NS
+            window = backend.windows[1]
+            if now_ns - window.began_ns >= WINDOW_NS:
+                backend.windows = window, (window := TrafficWindow(now_ns))
+            window.latencies[floor(BUCKETS_PER_DOUBLING * log2(took_ns // 1000 or 1))] += 1
+            if result in _FAILED:
+                window.errors += 1
+        baseline_ns = 0.0
+        if len(health.backends) > 1 and took_ns > SLOW_MARGIN_NS and result in _TIMED:
+            baseline_ns = health.baseline_ns(backend, now_ns)
         if result == "ok":
             backend.latency_ns += (took_ns - backend.latency_ns) * (LATENCY_SMOOTHING if backend.latency_ns else 1)
-        if result == "ok" or result == "rejected":
             backend.refusals, backend.progress_ns = 0, now_ns
-        elif result == "abandoned" and not is_slow:
+            if not (baseline_ns or health.failing or health.waiting) and backend.state == "closed":
+                return
+        elif result == "rejected":
+            backend.refusals, backend.progress_ns = 0, now_ns
+        self._judge(backend, caller, sent_ns, result, message, baseline_ns)
+
+    def _judge(
+        self, backend: Backend, caller: Caller | None, sent_ns: int, result: Result, message: str, baseline_ns: float
+    ) -> None:
+        """Count an outcome for or against a backend. `baseline_ns` is the latency of its peers, or 0."""
+        health, now_ns = backend.service, self._state.now_ns
+        took_ns, is_timed, is_failed = now_ns - sent_ns, result in _TIMED, result in _FAILED
+        is_slow = baseline_ns > 0 and took_ns > SLOW_TIMES * baseline_ns + SLOW_MARGIN_NS
+        if result == "abandoned" and not is_slow:
             return
         if not (is_failed or is_slow or health.failing or health.waiting or backend.is_ejected):
             return
@@ -480,17 +507,6 @@ class CircuitBreakers:
             for backend in list(health.backends.values()):
                 if backend.used_ns <= since_ns and not backend.active and backend.state == "closed":
                     self.forget(backend)
-
-
-def _count(backend: Backend, now_ns: int, took_ns: int, *, is_failed: bool) -> None:
-    assert backend.windows is not None
-    window = backend.windows[1]
-    if now_ns - window.began_ns >= WINDOW_NS:
-        backend.windows = window, TrafficWindow(now_ns)
-        window = backend.windows[1]
-    bucket = int(BUCKETS_PER_DOUBLING * log2(took_ns // 1000 or 1))
-    window.latencies[bucket] = window.latencies.get(bucket, 0) + 1
-    window.errors += is_failed
 
 
 def _reason(result: Result, message: str, took_ns: int, baseline_ns: float) -> str:

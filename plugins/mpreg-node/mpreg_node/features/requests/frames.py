@@ -4,12 +4,12 @@ from typing import Annotated
 
 from msgspec import Meta, Struct
 
-from mpreg_client.wire.frames import ErrorText, Micros, Path, Port, Share
+from mpreg_client.wire.frames import Answer, ErrorText, Micros, Path, Port, RequestEnvelope, Share
 from mpreg_client.wire.reasons import Reason, reason_of
 from mpreg_core.contracts.router import Policy
 from mpreg_core.frames.numbers import Natural
 from mpreg_core.ids import PoolTier
-from mpreg_core.limits import PATH_NODES_MAX, RELAYS_MAX
+from mpreg_core.limits import HOPS_MAX, PATH_NODES_MAX, RELAYS_MAX
 from mpreg_core.names import Name
 
 
@@ -21,21 +21,53 @@ class Waypoint(Struct, frozen=True, array_like=True, gc=False):
     port: Port
 
 
-class RequestFrame(Struct, frozen=True, array_like=True, tag=1, kw_only=True, gc=False):
-    """A request between nodes.
+class FlowKey(Struct, frozen=True, gc=False, cache_hash=True):
+    """All that decides the route of a request. Requests with equal keys are a flow. Each hop may narrow the key.
 
-    - `id` is unique in the federation and the same on all hops. `path` lists the visited nodes, the caller first.
-    - `hops_left` and `budget_ms` are the remaining hop limit and time.
-    - `node`, `cluster`, `hub` and `region` narrow the target. `climb` instead targets the nearest member of the global
+    - `node`, `instance`, `hub` and `region` narrow the target. `climb` instead targets the nearest member of the global
       or regional pool above.
-    - `hedge_ms` is the delay after which the node that knows the candidates hedges an idempotent request; 0 is never.
-    - `is_hedge` marks the hedged request. A node that already has the request refuses it, because it must reach
-      another instance.
-    - `client` names the calling client of the first node. `trace` is its `traceparent` (W3C Trace Context), or empty.
     - `served_in` is the region to try first, by the service's failover policy or the caller's own. None means the
       region of the receiving hub. `zone` is the zone to try first.
     - `beyond_pool`: a local hub has given the instances of its regional pool their share, and this request is for the
       others.
+    - `is_own`: this node's own program calls, so its own handler comes first. This field does not travel.
+    """
+
+    service: Name
+    node: Name | None = None
+    instance: Name | None = None
+    hub: Name | None = None
+    region: Name | None = None
+    climb: PoolTier | None = None
+    policy: Policy = "optimal"
+    served_in: Name | None = None
+    zone: Name = ""
+    beyond_pool: bool = False
+    is_own: bool = False
+
+    @property
+    def is_open(self) -> bool:
+        """True if any instance of the service will do."""
+        return self.node is None and self.instance is None and self.climb is None
+
+    @property
+    def target(self) -> "FlowKey":
+        """The key of all requests for the same service, node and instance, whichever way they take."""
+        return FlowKey(self.service, self.node, self.instance)
+
+
+NO_ENVELOPE = RequestEnvelope(b"", 0)
+"""The envelope of a frame that only describes a flow."""
+
+
+class RequestFrame(Struct, frozen=True, array_like=True, tag=1, gc=False):
+    """A request between nodes: the fields of its `FlowKey` and its `RequestEnvelope`, and these.
+
+    - `id` is unique in the federation and the same on all hops. `path` lists the visited nodes, the caller first.
+    - `hops_left` is the remaining hop limit.
+    - `hedge_ms` is the delay after which the node that knows the candidates hedges an idempotent request; 0 is never.
+    - `is_hedge` marks the hedged request. A node that already has the request refuses it, because it must reach
+      another instance.
     - `is_retry`: a handler has already failed it.
     - `route`: the receiver only relays the request, over these hubs (source routing).
     - `is_shortcut`: this copy has taken a shortcut, so any other one is later.
@@ -49,7 +81,7 @@ class RequestFrame(Struct, frozen=True, array_like=True, tag=1, kw_only=True, gc
     budget_ms: int
     idempotent: bool = False
     node: Name | None = None
-    cluster: Name | None = None
+    instance: Name | None = None
     hub: Name | None = None
     region: Name | None = None
     climb: PoolTier | None = None
@@ -64,6 +96,40 @@ class RequestFrame(Struct, frozen=True, array_like=True, tag=1, kw_only=True, gc
     is_retry: bool = False
     route: Annotated[tuple[Waypoint, ...], Meta(max_length=PATH_NODES_MAX)] = ()
     is_shortcut: bool = False
+
+    @staticmethod
+    def of(
+        id: str,
+        flow: FlowKey,
+        it: RequestEnvelope,
+        path: Path,
+        *,
+        budget_ms: int = 0,
+        hops_left: int = HOPS_MAX,
+        idempotent: bool = False,
+        hedge_ms: int = 0,
+        is_hedge: bool = False,
+        is_retry: bool = False,
+        route: tuple[Waypoint, ...] = (),
+        is_shortcut: bool = False,
+    ) -> "RequestFrame":
+        """Return the frame that carries an envelope to the next hop, with the budget that is left."""
+        return RequestFrame(
+            id, flow.service, it.payload, path, hops_left, budget_ms, idempotent, flow.node, flow.instance, flow.hub,
+            flow.region, flow.climb, flow.policy, hedge_ms, is_hedge, it.client, it.trace, flow.served_in, flow.zone,
+            flow.beyond_pool, is_retry, route, is_shortcut,
+        )  # fmt: skip
+
+    def envelope(self) -> RequestEnvelope:
+        """Return the envelope."""
+        return RequestEnvelope(self.payload, self.budget_ms, self.client, self.trace)
+
+    def flow(self) -> FlowKey:
+        """Return the key."""
+        return FlowKey(
+            self.service, self.node, self.instance, self.hub, self.region, self.climb, self.policy, self.served_in,
+            self.zone, self.beyond_pool,
+        )  # fmt: skip
 
 
 class Hop(Struct, frozen=True, array_like=True, gc=False):
@@ -85,7 +151,7 @@ class Hop(Struct, frozen=True, array_like=True, gc=False):
 class ReplyFrame(Struct, frozen=True, array_like=True, tag=2, kw_only=True, gc=False):
     """A reply, sent back along the request's path. `code` is empty for a success, else an error code.
 
-    - `where` is the node that served the request or gave up. `instance` is the client or registered cluster that
+    - `where` is the node that served the request or gave up. `instance` is the client or application that
       answered there.
     - `delivered` is true if the request may have taken effect.
     - `retry_after_ms` is set by an overloaded node.
@@ -113,6 +179,13 @@ class ReplyFrame(Struct, frozen=True, array_like=True, tag=2, kw_only=True, gc=F
     def reason(self) -> Reason | None:
         """The cause of the error, if it is one that nodes act on."""
         return reason_of(self.message)
+
+    def answer(self, number: int) -> Answer:
+        """Return the reply as the response to a client's request `number`."""
+        return Answer(
+            number, self.code, self.payload, self.where, self.path, self.message, self.delivered, self.retry_after_ms,
+            self.instance,
+        )  # fmt: skip
 
 
 class CancelFrame(Struct, frozen=True, array_like=True, tag=3):

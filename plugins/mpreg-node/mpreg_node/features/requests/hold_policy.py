@@ -1,6 +1,6 @@
 """Hold policy: decides whether a request without a route waits for one or fails at once.
 
-Routes disappear briefly while hubs fail over and clusters move, so waiting is often better than failing. A request is
+Routes disappear briefly while hubs fail over and instances move, so waiting is often better than failing. A request is
 held in these cases:
 
 - This node is moving between two hubs.
@@ -15,13 +15,11 @@ draining node. Only the first node waits for a lost service: it may return behin
 never go backwards.
 """
 
-from typing import TypeAlias
-
 from mpreg_core.backoff import Backoff
 from mpreg_core.ids import NodeId
 from mpreg_core.units import NS_PER_MS, NS_PER_S
 from mpreg_node.features.registry.directory import Directory
-from mpreg_node.features.requests.frames import RequestFrame
+from mpreg_node.features.requests.frames import FlowKey
 from mpreg_node.features.requests.request_state import PendingRequest
 from mpreg_node.features.shared.bounded_cache import BoundedCache
 from mpreg_node.features.topology.hierarchy import VIEW_NS
@@ -46,23 +44,31 @@ NOTED_NS = 10 * NS_PER_MS
 
 REMEMBERED_MAX = 4_096
 
-_Target: TypeAlias = tuple[str, str | None, str | None]
-
 
 class HoldPolicy:
-    """Remembers recently available targets (service, cluster, node) and recently lost members."""
+    """Remembers recently available targets (`FlowKey.target`) and recently lost members."""
 
     def __init__(self, state: NodeState, uplink: Uplink, directory: Directory) -> None:
         self._state = state
         self._uplink = uplink
         self._directory = directory
         # values: when the target was last seen, and `unknown_ns`
-        self._last_seen: BoundedCache[_Target, tuple[int, int]] = BoundedCache(REMEMBERED_MAX)
+        self._last_seen: BoundedCache[FlowKey, tuple[int, int]] = BoundedCache(REMEMBERED_MAX)
         self._gone: BoundedCache[NodeId, NodeId] = BoundedCache(REMEMBERED_MAX)
+        self._noted: set[FlowKey] = set()  # served within the last `NOTED_NS`
+        self._noted_until_ns = 0
 
-    def expect(self, frame: RequestFrame, unknown_ns: int) -> None:
+    def on_served(self, flow: FlowKey) -> None:
+        """Record that a request's target has replied."""
+        if self._state.now_ns >= self._noted_until_ns:
+            self._noted, self._noted_until_ns = set(), self._state.now_ns + NOTED_NS
+        if flow not in self._noted:
+            self._noted.add(flow)
+            self.expect(flow, GONE_NS)
+
+    def expect(self, flow: FlowKey, unknown_ns: int) -> None:
         """Record that a request's target was just available. Hold requests for `unknown_ns` if it becomes unknown."""
-        now_ns, target = self._state.now_ns, _target(frame)
+        now_ns, target = self._state.now_ns, flow.target
         seen_ns, waits_ns = self._last_seen.get(now_ns, target) or (0, 0)
         if now_ns - seen_ns >= NOTED_NS or unknown_ns > waits_ns:
             self._last_seen.keep(now_ns, target, (now_ns, unknown_ns), now_ns + LOST_NS)
@@ -80,28 +86,28 @@ class HoldPolicy:
 
     def is_transient(self, pending: PendingRequest) -> bool:
         """Return True if a request has no route because its target may be moving between hubs."""
-        frame, directory = pending.frame, self._directory
+        flow, directory = pending.flow, self._directory
         if pending.is_transient:
             return True
-        if frame.node is not None or frame.climb is not None:
+        if flow.node is not None or flow.climb is not None:
             return False
-        is_stale = frame.hub == self._state.id  # the previous hop still has this hub's row
-        if frame.cluster is not None:
-            return (is_stale or directory.was_withdrawn(INSTANCE + frame.cluster)) and not directory.holders(
-                frame.cluster
+        is_stale = flow.hub == self._state.id  # the previous hop still has this hub's row
+        if flow.instance is not None:
+            return (is_stale or directory.was_withdrawn(INSTANCE + flow.instance)) and not directory.holders(
+                flow.instance
             )
-        return (is_stale or directory.was_withdrawn(SERVICE + frame.service)) and not directory.groups(frame.service)
+        return (is_stale or directory.was_withdrawn(SERVICE + flow.service)) and not directory.groups(flow.service)
 
     def _is_expected(self, pending: PendingRequest) -> bool:
-        frame = pending.frame
-        if pending.previous is not None and (frame.node is not None or frame.hub is not None or self._state.draining):
+        flow = pending.flow
+        if pending.previous is not None and (flow.node is not None or flow.hub is not None or self._state.draining):
             return False
         now_ns = self._state.now_ns
-        seen = self._last_seen.get(now_ns, _target(frame))
+        seen = self._last_seen.get(now_ns, flow.target)
         if seen is not None and (pending.is_known or now_ns < sum(seen)):
             return True
-        is_early = pending.previous is None and frame.node is None and now_ns < pending.started_ns + GONE_NS
-        may_move = is_early or (seen is not None and pending.previous is None and frame.node is None)
+        is_early = pending.previous is None and flow.node is None and now_ns < pending.started_ns + GONE_NS
+        may_move = is_early or (seen is not None and pending.previous is None and flow.node is None)
         if may_move and any(hub.draining and hub.is_present for hub in self._state.summaries().values()):
             return True  # its clients are moving, and this node may never have called them
         if is_early and (self.is_transient(pending) or self._has_hub_changed()):
@@ -110,8 +116,8 @@ class HoldPolicy:
         if pending.previous is not None or not lost:
             return False
         # A recently seen service may have been deregistered by a client that had to leave the lost member.
-        is_anywhere = frame.node is None and frame.cluster is None
-        return seen is not None or (is_anywhere and any(self._served(node, frame.service) for node in lost))
+        is_anywhere = flow.node is None and flow.instance is None
+        return seen is not None or (is_anywhere and any(self._served(node, flow.service) for node in lost))
 
     def _has_hub_changed(self) -> bool:
         """Return True if another hub has just joined or left, so its directory or clients may not have arrived yet."""
@@ -129,7 +135,3 @@ class HoldPolicy:
     def _served(self, node: NodeId, service: str) -> bool:
         members = ((stack, stack.table.member(node)) for stack in self._state.lowest_first())
         return any(it is not None and SERVICE + service in self._directory.rows_of(stack, it) for stack, it in members)
-
-
-def _target(frame: RequestFrame) -> _Target:
-    return frame.service, frame.cluster, frame.node

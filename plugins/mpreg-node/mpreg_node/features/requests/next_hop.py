@@ -1,28 +1,26 @@
 """Asks the routers of this node's pools for the next hop to a candidate."""
 
-from typing import NamedTuple
-
-from msgspec import structs
+from msgspec import Struct, structs
 
 from mpreg_core.contracts.members import Member
 from mpreg_core.contracts.router import Forward
 from mpreg_core.ids import NodeId
-from mpreg_node.features.requests.frames import RequestFrame
+from mpreg_node.features.requests.frames import FlowKey
 from mpreg_node.features.requests.locator import Candidate
 from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_node.kernel.state import NodeState
 
 
-class NextHop(NamedTuple):
-    """A router's choice: the `member` of its pool, and the request as that member gets it."""
+class NextHop(Struct, frozen=True, gc=False):
+    """A router's choice: the `member` of its pool, and the key as that member gets it."""
 
     stack: PoolStack
     route: Forward
     member: Member
-    frame: RequestFrame
+    flow: FlowKey
 
 
-def next_hop(state: NodeState, frame: RequestFrame, candidate: Candidate, avoid: frozenset[NodeId]) -> NextHop | str:
+def next_hop(state: NodeState, flow: FlowKey, candidate: Candidate, avoid: frozenset[NodeId]) -> NextHop | str:
     """Return the next hop in the lowest pool whose router has one, or else the last router's reason."""
     target, reason = candidate.target, "this node is in no pool"
     assert target is not None
@@ -30,7 +28,7 @@ def next_hop(state: NodeState, frame: RequestFrame, candidate: Candidate, avoid:
         if stack.router.stopped:
             continue
         try:
-            route = stack.router.machine.route(target, avoid, frame.policy)
+            route = stack.router.machine.route(target, avoid, flow.policy)
         except Exception as error:  # a router's bug must not cost the request
             stack.router.raised("route", error)
             continue
@@ -40,7 +38,7 @@ def next_hop(state: NodeState, frame: RequestFrame, candidate: Candidate, avoid:
             state.count("mpreg_router_repeats_total", pool=stack.pool)
             reason = f"the router of {stack.pool} named {route.next_hop}, which was visited or is unknown"
         elif member.id == stack.hub and member.id != target.node:  # that hub knows more, so it chooses
-            return NextHop(stack, route, member, structs.replace(frame, served_in=candidate.frame.served_in))
+            return NextHop(stack, route, member, structs.replace(flow, served_in=candidate.flow.served_in))
         else:
-            return NextHop(stack, route, member, candidate.frame)
+            return NextHop(stack, route, member, candidate.flow)
     return reason

@@ -9,14 +9,16 @@ from typing import NamedTuple, TypeAlias
 
 from msgspec import structs
 
+from mpreg_client.wire.frames import RequestEnvelope
+from mpreg_core.ids import NodeId
 from mpreg_core.limits import HOPS_MAX
 from mpreg_core.units import NS_PER_S
 from mpreg_node.features.registry.directory import Directory
+from mpreg_node.features.requests.attempt import Attempt
 from mpreg_node.features.requests.breakers import Backend, Result
-from mpreg_node.features.requests.frames import RequestFrame
+from mpreg_node.features.requests.frames import FlowKey, RequestFrame
 from mpreg_node.features.requests.locator import Locator
 from mpreg_node.features.requests.next_hop import next_hop
-from mpreg_node.features.requests.request_state import HERE, Attempt
 from mpreg_node.kernel.feature import Feature
 from mpreg_node.kernel.state import NodeState
 from mpreg_node.kernel.timers import TimerQueue
@@ -67,48 +69,31 @@ class Picker(Feature):
         state = self._state
         if state.draining and not avoid:
             return f"{state.id} is draining"
-        frame = RequestFrame(
-            id=client, service=self._spelled(service), payload=b"", path=(state.id,), hops_left=HOPS_MAX, budget_ms=0,
-            client=client,
-        )  # fmt: skip
-        found = self._first(frame, frozenset((state.id, *avoid)))
+        found = self._first(FlowKey(self._spelled(service)), client, (state.id,), HOPS_MAX, avoid)
         if isinstance(found, str):
             return found
         pick, backend = found
-        if backend is not None:
-            if not backend.active:
-                backend.progress_ns = state.now_ns
-            backend.active += 1
-            backend.is_probed = backend.state == "half_open"
         self._number += 1
-        self._attempts[self._number] = Attempt(HERE, "", state.now_ns, backend=backend)
+        attempt = self._attempts[self._number] = Attempt(client, state.now_ns, backend)
+        attempt.begin()
         return self._number, pick
 
     def end(self, client: str, number: int, result: Result | None, message: str, is_sample: bool) -> None:
         """End an attempt. Without a `result`, it says nothing about the backend. A retry is no unbiased sample."""
-        attempt = self._attempts.pop(number)
-        if attempt.backend is not None and result is not None:
-            caller = (self._state.id, client) if is_sample else None
-            self._breakers.record(attempt.backend, caller, attempt.sent_ns, result, message)
-        attempt.release()
+        self._attempts.pop(number).end(self._breakers, (self._state.id, client) if is_sample else None, result, message)
 
     def may_retry(self, service: str) -> bool:
         """Take one retry from the service's budget. A node that only has a default route has no budget to keep."""
-        health = self._breakers.services.get(service)
-        is_allowed = health is None or health.may_retry(self._state.now_ns)
-        self._state.count("mpreg_request_retries_total", outcome="sent" if is_allowed else "over_budget")
-        return is_allowed
+        return self._breakers.may_retry(self._breakers.services.get(service))
 
     def pick(self, frame: RequestFrame, avoid: tuple[str, ...], count: int) -> list[Pick] | str:
         """Pick the backends for `count` requests that arrive here as `frame`, or return why there is none."""
         here = self._state.id
         if here in frame.path or frame.hops_left <= 0:
             return f"routing loop at {here}"
-        service = self._spelled(frame.service)
-        frame = structs.replace(frame, service=service, path=(*frame.path, here), hops_left=frame.hops_left - 1)
-        picks, avoided = [], frozenset((*frame.path, *avoid))
+        flow, picks = structs.replace(frame.flow(), service=self._spelled(frame.service)), []
         for _ in range(count):
-            found = self._first(frame, avoided)
+            found = self._first(flow, frame.client, (*frame.path, here), frame.hops_left - 1, avoid)
             if isinstance(found, str):
                 return found
             pick, backend = found
@@ -130,24 +115,29 @@ class Picker(Feature):
         """Return the endpoint of an instance that is registered here, or an empty string."""
         return next((local.endpoint for local in self._directory.instances.of(service) if local.key == key), "")
 
-    def _first(self, frame: RequestFrame, avoid: frozenset[str]) -> tuple[Pick, Backend | None] | str:
-        service, reason, has_others = frame.service, "", False
-        for candidate in self._locator.candidates(frame, avoid):
+    def _first(
+        self, flow: FlowKey, client: str, path: tuple[NodeId, ...], hops_left: int, tried: tuple[str, ...]
+    ) -> tuple[Pick, Backend | None] | str:
+        service, avoid, reason, has_others = flow.service, path + tried, "", False
+        for candidate in self._locator.candidates(flow, (path[0], client)):
+            if candidate.key in avoid:
+                continue
             backend, local = candidate.backend, candidate.local
             if local is not None and local.endpoint.startswith(("http://", "https://")):
                 return Pick(service, local.key, backend is not None, local.endpoint), backend
             is_remote = local is None and candidate.target is not None
-            hop = next_hop(self._state, frame, candidate, avoid) if is_remote else None
+            hop = next_hop(self._state, flow, candidate, frozenset(avoid)) if is_remote else None
             if isinstance(hop, str):
                 reason = hop
             elif hop is None or hop.member.tier == "cluster":
                 has_others = True
             else:
                 to = hop.member.id
-                return Pick(service, candidate.key or to, backend is not None, "", to, hop.frame), backend
+                route = RequestFrame.of(client, hop.flow, RequestEnvelope(b"", 0, client), path, hops_left=hops_left)
+                return Pick(service, candidate.key or to, backend is not None, to=to, route=route), backend
         if has_others:
             return f"no healthy instance of {service!r} has an HTTP endpoint"
-        return self._locator.why_not(frame, reason)
+        return self._locator.why_not(flow, reason)
 
     def _spelled(self, service: str) -> str:
         """Return the registered spelling of a name. A host name has no case."""

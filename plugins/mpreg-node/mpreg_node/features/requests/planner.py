@@ -60,7 +60,7 @@ class Planner:
         self._directory = directory
         directory.observers.append(self._on_service)
         self.breakers = CircuitBreakers(state, self._on_breaker)
-        self._plans: dict[str, dict[Demand, tuple[int, BalancerPlan]]] = {}
+        self._plans: dict[str, dict[Demand, BalancerPlan]] = {}
         self._expiring = Round(state, lambda: FORGET_NS if self.breakers.services else NEVER_NS, self._expire)
         self.timed = (self.breakers.due, self._expiring)
 
@@ -68,14 +68,13 @@ class Planner:
         """Return the plan for a request that is about to be sent."""
         now_ns, plans = self._state.now_ns, self._plans.get(service)
         known = plans.get(demand) if plans is not None else None
-        if known is not None and known[0] > now_ns:
-            return known[1]
+        if known is not None and known.until_ns > now_ns:
+            return known
         plan = self._make(service, demand, is_used=True)
         if len(self._plans) >= PLANS_MAX or (plans is not None and len(plans) >= PLANS_MAX):
             self._drop(*self._plans)
-        elif known is not None:
-            known[1].is_stale = True
-        self._plans.setdefault(service, {})[demand] = now_ns + PLAN_NS, plan
+        plan.until_ns = now_ns + PLAN_NS
+        self._plans.setdefault(service, {})[demand] = plan
         self._expiring.hurry(now_ns + FORGET_NS)
         return plan
 
@@ -104,8 +103,8 @@ class Planner:
 
     def _drop(self, *services: str) -> None:
         for service in services:
-            for _, plan in self._plans.pop(service, {}).values():
-                plan.is_stale = True
+            for plan in self._plans.pop(service, {}).values():
+                plan.until_ns = 0
 
     # making a plan
 

@@ -1,8 +1,9 @@
-"""Delivers a reply to the local caller or to the previous hop."""
+"""Delivers a reply to a client, a local caller or the previous hop."""
 
 from mpreg_client.wire.outcomes import ERRORS, HANDLER_FAILED, NO_ROOM
 from mpreg_client.wire.services import UNCOUNTED
 from mpreg_core.contracts.events import RequestDone
+from mpreg_core.frames.codec import CLIENT_CHANNEL
 from mpreg_core.ids import NodeId
 from mpreg_core.names import Endpoint
 from mpreg_node.features.requests.frames import ReplyFrame
@@ -13,20 +14,25 @@ from mpreg_node.wire.channels import REQUEST_CHANNEL
 OVERHEAD_BYTES = 600
 """Approximate size of a reply without its payload and strings."""
 
+_OUTCOMES = {code: (code or "ok", ("mpreg_requests_total", (("outcome", code or "ok"),))) for code in ("", *ERRORS)}
+"""The label and the counter of each known code. A handler may invent others, and metrics would keep each for ever."""
+
 
 def deliver_reply(state: NodeState, pending: PendingRequest, reply: ReplyFrame) -> None:
     """Deliver the reply of a request. Requests of local callers are counted in the metrics."""
     if pending.previous is not None:
         send_back(state, pending.previous, pending.endpoint, reply)
-    elif pending.answer is not None:
-        duration_ns = state.now_ns - pending.started_ns
-        outcome, frame = reply.code or "ok", pending.frame
-        if reply.code and reply.code not in ERRORS:  # a handler may invent codes, and metrics keep each for ever
-            outcome = HANDLER_FAILED.code
-        if frame.service not in UNCOUNTED and not (reply.code and pending.bounces(reply)):
-            state.count("mpreg_requests_total", outcome=outcome)
-            state.report(RequestDone(frame.service, outcome, len(reply.path) - 1, duration_ns, frame.trace))
+        return
+    service, client, duration_ns = pending.flow.service, pending.client, state.now_ns - pending.started_ns
+    if service not in UNCOUNTED and not (reply.code and pending.bounces(reply)):
+        outcome, counter = _OUTCOMES.get(reply.code) or _OUTCOMES[HANDLER_FAILED.code]
+        state.counters[counter] = state.counters.get(counter, 0) + 1
+        state.report(RequestDone(service, outcome, len(reply.path) - 1, duration_ns, pending.envelope.trace))
+    if pending.answer is not None:
         pending.answer(Outcome(reply, duration_ns))
+    elif client is not None and not client.is_closed:
+        client.requests.pop(pending.number, None)
+        state.send_to((client.source,), CLIENT_CHANNEL, "routing", reply.answer(pending.number))
 
 
 def send_back(state: NodeState, to: NodeId, endpoint: Endpoint | None, reply: ReplyFrame) -> None:
@@ -35,15 +41,10 @@ def send_back(state: NodeState, to: NodeId, endpoint: Endpoint | None, reply: Re
     A pool routes to a new member before that one has its `Welcome`, and for a moment after it has declined it. And a
     shortcut may come from any hub. So the sender may be in none of this node's pools.
     """
-    endpoint = endpoint_back(state, to) or endpoint
+    if (address := state.address_of(to)) is not None:
+        endpoint = endpoint_of(address, "routing")
     if endpoint is not None:
         state.send_to((endpoint,), REQUEST_CHANNEL, "routing", reply)
-
-
-def endpoint_back(state: NodeState, node: NodeId) -> Endpoint | None:
-    """Return the routing port of a previous hop, if it is a member."""
-    address = state.address_of(node)
-    return endpoint_of(address, "routing") if address is not None else None
 
 
 def no_room(request_id: str, where: NodeId) -> ReplyFrame:

@@ -56,9 +56,9 @@ class RequestLog:
 
     def add(self, pending: PendingRequest, reply: ReplyFrame, others: int) -> ReplyFrame:
         """Log a finished request, and return its reply with this node's `Hop`. `others` are still in flight."""
-        state, frame = self._state, pending.frame
+        state, service, trace = self._state, pending.flow.service, pending.envelope.trace
         stay_ns = state.now_ns - pending.started_ns
-        is_slow, is_sampled = stay_ns >= SLOW_NS, frame.trace[-1:] in SAMPLED
+        is_slow, is_sampled = stay_ns >= SLOW_NS, trace[-1:] in SAMPLED
         if (is_slow or is_sampled) and len(reply.hops) < PATH_NODES_MAX:
             last = pending.attempts[-1] if pending.attempts else pending.failed  # None: the request is still here
             attempt = pending.attempt_to(reply.hops[-1].node if reply.hops else "") or last  # by which the answer came
@@ -69,12 +69,12 @@ class RequestLog:
             if reply.code or is_slow:
                 self.lost.keep(state.now_ns, reply.id, structs.replace(reply, payload=b""), state.now_ns + LOST_NS)
         if pending.previous is None and (is_slow or reply.code):
-            times = self._throttle.add(state.now_ns, (frame.service, reply.code, reply.where))
+            times = self._throttle.add(state.now_ns, (service, reply.code, reply.where))
             if times:
                 at_ms = state.wall_ms - stay_ns // NS_PER_MS
                 kept = structs.replace(reply, payload=b"")
-                self.past.append(LoggedRequest(frame.service, at_ms, stay_ns, kept, times, frame.trace))
+                self.past.append(LoggedRequest(service, at_ms, stay_ns, kept, times, trace))
         is_own = reply.where == state.id and not reply.instance  # its handler has a span, or nobody served it
         if is_sampled and not is_own and (pending.previous is not None or pending.host):
-            state.notify("", RequestPassed(frame.service, reply.code or "ok", stay_ns, frame.trace))
+            state.notify("", RequestPassed(service, reply.code or "ok", stay_ns, trace))
         return reply

@@ -7,8 +7,7 @@ the node looks up a route again after a moment.
 An attempt is open until it returns the reply or fails: the next hop refuses the request or is lost, or no handler
 started. Two rules follow:
 
-- The first reply wins, and only the failure of the last open attempt causes a retry. A request is retried only if it is
-  idempotent or certainly no handler started.
+- The first reply wins, and only the failure of the last open attempt causes a retry (`decide_retry`).
 - `doubt` is set by the first attempt in which a handler may have started, and stays set. So an error is definite only
   if no attempt can have taken effect. Each `Ending` says whether that is certain.
 """
@@ -17,69 +16,60 @@ from collections.abc import Callable
 
 from msgspec import Struct
 
-from mpreg_client.shortcuts.flow import is_refusal
+from mpreg_client.wire.frames import RequestEnvelope
 from mpreg_client.wire.outcomes import Ending
-from mpreg_core.ids import NodeId, PoolId
-from mpreg_core.limits import ERROR_CHARACTERS_MAX
-from mpreg_core.names import Endpoint
-from mpreg_node.features.requests.breakers import Backend
-from mpreg_node.features.requests.frames import ReplyFrame, RequestFrame
-from mpreg_node.features.requests.shortcuts import HubFlow, HubUpstream
-
-HERE: NodeId = ""
-"""Value of `Attempt.to` for a local handler."""
+from mpreg_client.wire.retries import Failure, is_refusal
+from mpreg_core.ids import NodeId
+from mpreg_core.limits import ERROR_CHARACTERS_MAX, HOPS_MAX
+from mpreg_core.names import INTERNAL, Endpoint
+from mpreg_node.features.requests.attempt import Attempt, ConnectedClient
+from mpreg_node.features.requests.breakers import Caller
+from mpreg_node.features.requests.frames import FlowKey, ReplyFrame, Waypoint
 
 
-class Attempt(Struct, frozen=True, gc=False):
-    """One open attempt: sent to the next hop `to` in `pool`, or to a handler `HERE`, perhaps of a `cluster` or
-    `client`.
+class PendingRequest(Struct, gc=False):
+    """A request in flight at this node. Times are on the monotonic clock.
 
-    `backend` tracks the destination's health. `expires_ns` is the per-try deadline of a probe, 0 for none.
-    `endpoint` is set if `to` may be in none of this node's pools. `flow` and `upstream` are those of a shortcut.
+    The reply goes to one of three: a `client`, the callback `answer`, or the `previous` hop.
     """
 
-    to: NodeId
-    pool: PoolId = ""
-    sent_ns: int = 0
-    cluster: str = ""
-    client: str = ""
-    backend: Backend | None = None
-    expires_ns: int = 0
-    endpoint: Endpoint | None = None
-    flow: HubFlow | None = None
-    upstream: HubUpstream | None = None
-
-    def release(self) -> None:
-        """Remove the attempt from its backend's count of requests in flight."""
-        if self.upstream is not None:
-            self.upstream.release()
-        if self.backend is not None:
-            self.backend.active -= 1
-            self.backend.is_probed = self.backend.is_probed and self.sent_ns < self.backend.changed_ns
-
-
-class PendingRequest(Struct):
-    """A request in flight at this node. Times are on the monotonic clock."""
-
-    frame: RequestFrame
-    deadline_ns: int
+    id: str
+    flow: FlowKey
+    envelope: RequestEnvelope
+    path: tuple[NodeId, ...]
+    """The visited nodes, this one last."""
     started_ns: int
-    previous: NodeId | None
-    """The previous hop, which waits for the reply. None if the request began here."""
-    answer: Callable[["Outcome"], None] | None
-    """Callback of the local caller. None if there is a previous hop."""
+    deadline_ns: int
+    idempotent: bool = False
+    hedge_ms: int = 0
+    """Hedge delay. 0 if the request is not hedged, or the hedge is spent."""
     host: str = ""
     """Source host, for admission control. Empty for this node's own program."""
+    client: ConnectedClient | None = None
+    number: int = 0
+    """The number that the `client` gave the request."""
+    answer: Callable[["Outcome"], None] | None = None
+    previous: NodeId | None = None
     endpoint: Endpoint | None = None
     """Remote end of the connection on which `previous` sent it."""
+
+    # as in `RequestFrame`
+    hops_left: int = HOPS_MAX
+    is_hedge: bool = False
+    is_retry: bool = False
+    is_shortcut: bool = False
+    route: tuple[Waypoint, ...] = ()
+
+    sample: Caller | None = None
+    """The caller, while the outcomes are a fair sample for outlier detection."""
+    has_timer: bool = False
+    """True once admission control has put the deadline into its heap."""
     attempts: tuple[Attempt, ...] = ()
     """Open attempts: none while held, two while hedged."""
-    tried: frozenset[NodeId] = frozenset()
+    tried: tuple[str, ...] = ()
     """Next hops and candidate keys tried since the last hold."""
     doubt: str = ""
     """Error of the first attempt that may have run a handler, or empty. Never cleared."""
-    hedge_ms: int = 0
-    """Hedge delay. 0 if the request is not hedged, or the hedge is spent."""
     hedge_ns: int = 0
     """When to send the hedged request."""
     why: str = ""
@@ -92,23 +82,42 @@ class PendingRequest(Struct):
     """The last attempt that failed since the last hold."""
     error: ReplyFrame | None = None
     """Error of the first handler, kept while another instance is tried."""
-    overloads: int = 0
-    """Backends that refused it as overloaded."""
+    has_spilled: bool = False
+    """True if a backend has refused it as overloaded."""
     is_transient: bool = False
     """True if a refusal since the last hold said that the route has only just disappeared."""
 
     @property
     def is_from_shortcut(self) -> bool:
         """True if a client of another hub has sent it here."""
-        return self.previous is None and self.frame.hub is not None
+        return self.previous is None and self.flow.hub is not None
 
     def bounces(self, reply: ReplyFrame) -> bool:
         """Return True if the reply only sends the client back to its own hub, so that it is no outcome yet."""
         return self.is_from_shortcut and bool(reply.code) and is_refusal(reply.code, delivered=reply.delivered)
 
+    def failure(self, attempt: Attempt, error: ReplyFrame, now_ns: int, *, is_of_route: bool) -> Failure:
+        """Describe the failure of an open attempt for `decide_retry`."""
+        backend, flow = attempt.backend, self.flow
+        is_from_target = error.where == flow.node and flow.service.startswith(INTERNAL)  # no other node can serve it
+        return Failure(
+            code=error.code,
+            delivered=error.delivered,
+            idempotent=self.idempotent,
+            is_of_route=is_of_route,
+            is_in_doubt=bool(self.doubt),
+            is_last=now_ns >= self.deadline_ns or is_from_target,
+            is_hedged=len(self.attempts) > 1,
+            is_balanced=backend is not None,
+            has_others=backend is not None and len(backend.service.backends) > 1 and flow.instance is None,
+            was_retried=error.was_retried or self.is_retry,
+            has_spilled=self.has_spilled,
+            is_shortcut=attempt.shortcut is not None,
+            tree_has_others=attempt.shortcut is not None and attempt.shortcut[0].has_others,
+        )
+
     def close(self, attempt: Attempt, reply: ReplyFrame) -> bool:
-        """Close a failed attempt. Return True if no attempt remains open."""
-        attempt.release()
+        """Remove an attempt that has failed. Return True if no attempt remains open."""
         self.is_transient = self.is_transient or reply.is_transient
         if reply.delivered and not self.doubt:
             self.doubt = reply.message or reply.code
@@ -123,7 +132,7 @@ class PendingRequest(Struct):
 
     def refusal(self, where: NodeId, ending: Ending, message: str, retry_after_ms: int = 0) -> ReplyFrame:
         """Return an error reply to this request from the node `where`."""
-        return refusal(self.frame.id, self.frame.path, where, ending, message, retry_after_ms)
+        return refusal(self.id, self.path, where, ending, message, retry_after_ms)
 
 
 def refusal(

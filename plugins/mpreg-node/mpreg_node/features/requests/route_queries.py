@@ -13,7 +13,16 @@ from msgspec import structs
 from mpreg_core.contracts.members import Member
 from mpreg_core.ids import ZONE, NodeId
 from mpreg_core.limits import HOPS_MAX, RELAYS_MAX, SHORTCUTS_MAX
-from mpreg_node.features.requests.frames import Exit, RequestFrame, RouteFound, RouteQuery, TreePath, Waypoint
+from mpreg_node.features.requests.frames import (
+    NO_ENVELOPE,
+    Exit,
+    FlowKey,
+    RequestFrame,
+    RouteFound,
+    RouteQuery,
+    TreePath,
+    Waypoint,
+)
 from mpreg_node.features.requests.locator import Locator
 from mpreg_node.features.requests.next_hop import NextHop, next_hop
 from mpreg_node.kernel.state import NodeState, has_protocol
@@ -39,9 +48,9 @@ class RouteQueries:
         self._locator = locator
         self._on_found = on_found
 
-    def split(self, frame: RequestFrame) -> Split | str:
-        """Return how this node splits requests like `frame`, or why their route cannot be fixed now."""
-        state, shares = self._state, self._locator.shares(frame)
+    def split(self, flow: FlowKey, path: tuple[NodeId, ...]) -> Split | str:
+        """Return how this node splits a flow that came along `path`, or why its route cannot be fixed now."""
+        state, shares = self._state, self._locator.shares(flow, path)
         if isinstance(shares, str):
             return shares
         if state.draining:
@@ -49,7 +58,7 @@ class RouteQueries:
         here, onward = 0.0, []
         for candidate, share in shares.picks:
             is_local = candidate.target is None or candidate.local is not None
-            hop = None if is_local else next_hop(state, frame, candidate, frozenset(frame.path))
+            hop = None if is_local else next_hop(state, flow, candidate, frozenset(path))
             if isinstance(hop, str):
                 return hop
             if hop is None or hop.member.tier == "cluster":
@@ -70,41 +79,44 @@ class RouteQueries:
             return f"the pool {hop.stack.pool} has a transport of its own"
         return ""
 
-    def send(self, number: int, hop: NextHop, share: float, before: TreePath) -> None:
+    def send(self, number: int, hop: NextHop, path: tuple[NodeId, ...], share: float, before: TreePath) -> None:
         """Send a query to the next hop."""
         state, entry = self._state, hop.stack.table.get(hop.member.id)
         rtt_ns = entry.rtt_ns if entry is not None and entry.rtt_ns is not None else hop.route.cost_ns
         tree = self._extended(before, rtt_us=before.rtt_us + rtt_ns // 1000)
-        state.send((hop.member.address,), REQUEST_CHANNEL, "routing", RouteQuery(number, hop.frame, share, tree))
+        request = RequestFrame.of("", hop.flow, NO_ENVELOPE, path)
+        state.send((hop.member.address,), REQUEST_CHANNEL, "routing", RouteQuery(number, request, share, tree))
 
-    def exit(self, frame: RequestFrame, share: float, before: TreePath) -> Exit:
+    def exit(self, flow: FlowKey, path: tuple[NodeId, ...], share: float, before: TreePath) -> Exit:
         """Return this hub as an exit. Its request is narrowed to the instances that `split` counts as `here`."""
         settings = self._state.settings
-        if frame.node is None and frame.cluster is None:
-            zone = frame.zone if frame.hub is not None else frame.zone or settings.tags.get(ZONE, "")
+        if flow.node is None and flow.instance is None:
+            zone = flow.zone if flow.hub is not None else flow.zone or settings.tags.get(ZONE, "")
             node = None if settings.tier == "local" else settings.id
-            frame = structs.replace(frame, node=node, hub=settings.id, zone=zone)
-        return Exit(self._me(), settings.region, share, frame, self._extended(before))
+            flow = structs.replace(flow, node=node, hub=settings.id, zone=zone)
+        return Exit(
+            self._me(), settings.region, share, RequestFrame.of("", flow, NO_ENVELOPE, path), self._extended(before)
+        )
 
     def on_query(self, source: NodeId, query: RouteQuery) -> None:
         """Report this hub's own share, and pass the others on."""
         state, back = self._state, query.request.path
         if not back or back[-1] != source or state.id in back or len(back) > HOPS_MAX:
             return
-        frame = structs.replace(query.request, id="", path=(*back, state.id))
-        split = self.split(frame)
+        flow, path = query.request.flow(), (*back, state.id)
+        split = self.split(flow, path)
         why = split if isinstance(split, str) else next(self._objections(source, split), "")
         if why or isinstance(split, str):
-            self.on_found(RouteFound(query.number, frame.path, None, why))
+            self.on_found(RouteFound(query.number, path, None, why))
             return
         tree = query.tree
         if split.onward:
             tree = structs.replace(tree, has_others=tree.has_others or split.has_others)
         if split.here:
-            self.on_found(RouteFound(query.number, frame.path, self.exit(frame, query.share * split.here, tree)))
+            self.on_found(RouteFound(query.number, path, self.exit(flow, path, query.share * split.here, tree)))
         tree = structs.replace(tree, relays=(*tree.relays, self._relays()))
         for hop, share in split.onward:
-            self.send(query.number, hop, query.share * share, tree)
+            self.send(query.number, hop, path, query.share * share, tree)
 
     def on_found(self, found: RouteFound) -> None:
         """Pass a response one hop back. The last node of its `path` is this one."""

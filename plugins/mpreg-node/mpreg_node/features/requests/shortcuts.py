@@ -10,7 +10,7 @@ to a flow, whose route `route_queries.py` resolves. The flow takes the first of 
 Only the first attempt of a request takes a shortcut. `docs/decisions/0017-shortcuts.md` has the reasons.
 """
 
-from collections.abc import Callable, Hashable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from itertools import count
 from math import lcm
 from typing import NamedTuple, TypeAlias
@@ -20,7 +20,8 @@ from msgspec import structs
 from mpreg_client.shortcuts.flow import LEASE_NS, REVIEW_NS, Flow, Upstream
 from mpreg_core.ids import NodeId
 from mpreg_core.limits import FLOWS_MAX, SHORTCUTS_MAX
-from mpreg_node.features.requests.frames import Exit, RequestFrame, RouteFound, TreePath, Waypoint
+from mpreg_core.names import INTERNAL
+from mpreg_node.features.requests.frames import Exit, FlowKey, RequestFrame, RouteFound, TreePath, Waypoint
 from mpreg_node.features.requests.locator import Locator
 from mpreg_node.features.requests.next_hop import NextHop
 from mpreg_node.features.requests.route_queries import RouteQueries
@@ -60,7 +61,7 @@ class Shortcuts:
         self._on_lost = on_lost
         self.queries = RouteQueries(state, locator, self._on_found)
         self.paths = ShortcutPaths(state, self._on_path)
-        self._flows: dict[Hashable, HubFlow] = {}
+        self._flows: dict[tuple[NodeId, FlowKey], HubFlow] = {}  # by next hop and key
         self._open: dict[int, OpenQuery] = {}  # the oldest first
         self._numbers = count(1)
         self._sweep_ns = 0
@@ -73,7 +74,7 @@ class Shortcuts:
         """Count a request that has come along `path`. Return its flow and upstream if it takes a shortcut."""
         tier = self._state.settings.tier
         is_first_hub = tier == "local" or (len(path) == 1 and tier != "cluster")
-        if not is_first_hub or hop.member.tier in ("cluster", "local"):
+        if not is_first_hub or hop.member.tier in ("cluster", "local") or hop.flow.service.startswith(INTERNAL):
             return None
         flow, now_ns = self._flows.get(_key(hop)) or self._begin(hop), self._state.now_ns
         if flow is None:
@@ -123,7 +124,7 @@ class Shortcuts:
     # routes
 
     def _query(self, flow: HubFlow, hop: NextHop) -> None:
-        state, frame = self._state, hop.frame
+        state = self._state
         if state.now_ns < max(flow.query_ns, flow.resume_ns):
             return
         flow.query_ns = state.now_ns + REVIEW_NS // 2
@@ -134,18 +135,7 @@ class Shortcuts:
         self._expire_queries()
         number = next(self._numbers)
         self._open[number] = OpenQuery(flow, state.now_ns, [])
-        request = structs.replace(
-            frame,
-            id="",
-            payload=b"",
-            path=(state.id,),
-            budget_ms=0,
-            idempotent=False,
-            client="",
-            trace="",
-            is_shortcut=False,
-        )
-        self.queries.send(number, hop._replace(frame=request), 1.0, TreePath())
+        self.queries.send(number, hop, (state.id,), 1.0, TreePath())
 
     def _on_found(self, found: RouteFound) -> None:
         query = self._open.get(found.number)
@@ -208,10 +198,9 @@ class Shortcuts:
         return objection
 
 
-def _key(hop: NextHop) -> Hashable:
-    """Return all that the hubs further on may route a request by."""
-    it = hop.frame
-    return it.service, hop.member.id, it.node, it.cluster, it.hub, it.region, it.served_in, it.zone
+def _key(hop: NextHop) -> tuple[NodeId, FlowKey]:
+    """Return the next hop, and the key as it arrives there."""
+    return hop.member.id, structs.replace(hop.flow, is_own=False) if hop.flow.is_own else hop.flow
 
 
 def _relayed(exit: Exit) -> Iterator[tuple[Exit, tuple[Waypoint, ...], float]]:
