@@ -48,6 +48,9 @@ WAITS = frozenset((EVENTS, GATEWAY_STREAM, TAKE, WATCH, WORK))
 GATHERS = frozenset((CATALOG_GATHER, CATALOG_HUBS, CATALOG_LOCATION, CATALOG_PART))
 """Nodes ask each other these for the catalog."""
 
+NEVER_REPEATED = frozenset((GATEWAY_STREAM,))
+"""No node keeps the replies of these for deduplication."""
+
 CONTINUED = GATHERS | GATEWAY
 """A draining node still takes these. Other nodes need them to reach the applications at and below it."""
 

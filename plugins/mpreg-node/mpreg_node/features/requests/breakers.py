@@ -402,30 +402,31 @@ class CircuitBreakers:
             window.latencies[floor(BUCKETS_PER_DOUBLING * log2(took_ns // 1000 or 1))] += 1
             if result in _FAILED:
                 window.errors += 1
-        baseline_ns = 0.0
+        peers_ns = 0.0
         if len(health.backends) > 1 and took_ns > SLOW_MARGIN_NS and result in _TIMED:
             baseline_ns = health.baseline_ns(backend, now_ns)
+            peers_ns = baseline_ns if took_ns > SLOW_TIMES * baseline_ns + SLOW_MARGIN_NS else 0.0
         if result == "ok":
             backend.latency_ns += (took_ns - backend.latency_ns) * (LATENCY_SMOOTHING if backend.latency_ns else 1)
             backend.refusals, backend.progress_ns = 0, now_ns
-            if not (baseline_ns or health.failing or health.waiting) and backend.state == "closed":
+            if not (peers_ns or health.failing or health.waiting) and backend.state == "closed":
                 return
         elif result == "rejected":
             backend.refusals, backend.progress_ns = 0, now_ns
-        self._judge(backend, caller, sent_ns, result, message, baseline_ns)
+        self._judge(backend, caller, sent_ns, result, message, peers_ns)
 
     def _judge(
-        self, backend: Backend, caller: Caller | None, sent_ns: int, result: Result, message: str, baseline_ns: float
+        self, backend: Backend, caller: Caller | None, sent_ns: int, result: Result, message: str, peers_ns: float
     ) -> None:
-        """Count an outcome for or against a backend. `baseline_ns` is the latency of its peers, or 0."""
+        """Count an outcome for or against a backend. If it was slow, `peers_ns` is the latency of its peers, else 0."""
         health, now_ns = backend.service, self._state.now_ns
         took_ns, is_timed, is_failed = now_ns - sent_ns, result in _TIMED, result in _FAILED
-        is_slow = baseline_ns > 0 and took_ns > SLOW_TIMES * baseline_ns + SLOW_MARGIN_NS
+        is_slow = peers_ns > 0
         if result == "abandoned" and not is_slow:
             return
         if not (is_failed or is_slow or health.failing or health.waiting or backend.is_ejected):
             return
-        reason = _reason(result, message, took_ns, baseline_ns) if is_failed or is_slow else ""
+        reason = _reason(result, message, took_ns, peers_ns) if is_failed or is_slow else ""
         score = 1.0 if result == "error" else min(SCORE_PER_OUTCOME_MAX, 1 + took_ns / SCORED_NS)
         if backend.is_ejected:
             self._on_probe(backend, sent_ns, reason, took_ns if is_timed else 0)

@@ -113,7 +113,7 @@ class Dispatcher:
             return None
         _, upstream = shortcut
         path, now_ns = upstream.path, self._state.now_ns
-        self._send(pending, path.endpoint, upstream.scope.flow(), route=path.rest, is_shortcut=True)
+        self._send(pending, path.endpoint, upstream.scope.flow, route=path.rest, is_shortcut=True)
         return Attempt(pending.id, now_ns, candidate.backend, to=path.first, endpoint=path.endpoint, shortcut=shortcut)
 
     def _relay(self, pending: PendingRequest) -> ReplyFrame | None:

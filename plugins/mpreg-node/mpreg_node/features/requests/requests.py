@@ -16,7 +16,7 @@ from mpreg_client.wire import outcomes
 from mpreg_client.wire.frames import RequestEnvelope
 from mpreg_client.wire.reasons import Reason
 from mpreg_client.wire.retries import Retry, decide_retry
-from mpreg_client.wire.services import GATEWAY_STREAM, UNCOUNTED, WAITS
+from mpreg_client.wire.services import NEVER_REPEATED, UNCOUNTED, WAITS
 from mpreg_core.contracts.events import MemberChanged
 from mpreg_core.deprecation import renamed
 from mpreg_core.frames.codec import Envelope, MessageDecoder
@@ -39,7 +39,7 @@ from mpreg_node.features.requests.frames import (
 from mpreg_node.features.requests.hold_policy import LOST_NS, HoldPolicy
 from mpreg_node.features.requests.locator import Locator
 from mpreg_node.features.requests.replies import deliver_reply, no_room, send_back, size_of
-from mpreg_node.features.requests.request_log import SLOW_NS, RequestLog
+from mpreg_node.features.requests.request_log import SAMPLED, SLOW_NS, RequestLog
 from mpreg_node.features.requests.request_state import Outcome, PendingRequest
 from mpreg_node.features.requests.shortcut_paths import PROBE, SourceRoute
 from mpreg_node.features.requests.shortcuts import Shortcuts
@@ -81,7 +81,7 @@ class Requests(Feature):
         self._pending = self.admission.pending
         self._hold_policy = hold_policy
         self._stay_ns = 0.0  # moving average of the time that requests spend here
-        self._ids = f"{state.id}/{state.settings.started_ms:x}/"
+        self._id_pattern = f"{state.id.replace('%', '%%')}/{state.settings.started_ms:x}/%x"
         self._number = 0
         self.log = RequestLog(state)
         self.shortcuts = Shortcuts(state, locator, self._on_path_lost)
@@ -147,7 +147,7 @@ class Requests(Feature):
     def new_id(self) -> str:
         """Return the id for a request that begins at this node."""
         self._number += 1
-        return f"{self._ids}{self._number:x}"
+        return self._id_pattern % self._number
 
     def admit(self, pending: PendingRequest) -> None:
         """Admit a request and dispatch it. Every request enters here."""
@@ -288,7 +288,7 @@ class Requests(Feature):
                 return
         else:
             attempt.end(self._breakers, pending.sample, "ok")
-        if pending.previous is not None and delivered and pending.flow.service != GATEWAY_STREAM:  # never repeated
+        if pending.previous is not None and delivered and pending.flow.service not in NEVER_REPEATED:
             self.answered.keep(self._state.now_ns, call, reply, pending.deadline_ns, size_of(reply))
         self._finish(pending, reply, attempt)
 
@@ -468,11 +468,11 @@ class Requests(Feature):
             reply = self._annotated(pending, reply, was_retried=by is not None and pending.error is not None)
         if reply.code not in ROUTE_ERRORS:
             self._hold_policy.on_served(pending.flow)
-        stay_ns = 0
+        stay_ns, trace = 0, pending.envelope.trace
         if pending.flow.service not in WAITS:
             stay_ns = self._state.now_ns - pending.started_ns
             self._stay_ns += (stay_ns - self._stay_ns) / STAYS_COUNTED
-        if (reply.code or stay_ns >= SLOW_NS or pending.envelope.trace) and not pending.bounces(reply):
+        if (reply.code or stay_ns >= SLOW_NS or (trace and trace[-1] in SAMPLED)) and not pending.bounces(reply):
             reply = self.log.add(pending, reply, len(self))
         deliver_reply(self._state, pending, reply)
 

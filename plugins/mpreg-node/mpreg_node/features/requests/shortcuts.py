@@ -21,7 +21,7 @@ from mpreg_client.shortcuts.flow import LEASE_NS, REVIEW_NS, Flow, Upstream
 from mpreg_core.ids import NodeId
 from mpreg_core.limits import FLOWS_MAX, SHORTCUTS_MAX
 from mpreg_core.names import INTERNAL
-from mpreg_node.features.requests.frames import Exit, FlowKey, RequestFrame, RouteFound, TreePath, Waypoint
+from mpreg_node.features.requests.frames import Exit, FlowKey, RouteFound, TreePath, Waypoint
 from mpreg_node.features.requests.locator import Locator
 from mpreg_node.features.requests.next_hop import NextHop
 from mpreg_node.features.requests.route_queries import RouteQueries
@@ -31,11 +31,18 @@ from mpreg_node.kernel.state import NodeState
 WHOLE = 1 - 1e-9
 """The sum of all shares, less rounding errors."""
 
-HubUpstream: TypeAlias = Upstream[SourceRoute, RequestFrame]
-"""Its scope is the request as the exit gets it."""
+
+class ExitScope(NamedTuple):
+    """The key of a flow as its exit gets it, and the `path` along the tree to there."""
+
+    flow: FlowKey
+    path: tuple[NodeId, ...]
 
 
-class HubFlow(Flow[SourceRoute, RequestFrame]):
+HubUpstream: TypeAlias = Upstream[SourceRoute, ExitScope]
+
+
+class HubFlow(Flow[SourceRoute, ExitScope]):
     """A flow that begins at this hub. `exits` is its route until `until_ns`. Clients use it until `offered_ns`."""
 
     def __init__(self, now_ns: int) -> None:
@@ -192,7 +199,8 @@ class Shortcuts:
                 return f"{self._state.id} is at its limit of {SHORTCUTS_MAX} shortcuts"
             tree_rtt_ns = exit.tree.rtt_us * 1000 if is_direct else path.rtt_ns
             objection = objection or path.objection(exit.hub.id, tree_rtt_ns)
-            upstreams.append(HubUpstream(exit.hub.id, exit.region, share, path, exit.request))
+            scope = ExitScope(exit.request.flow(), exit.request.path)
+            upstreams.append(HubUpstream(exit.hub.id, exit.region, share, path, scope))
         if not objection:
             flow.use(upstreams)
         return objection
