@@ -23,7 +23,7 @@ from mpreg_core.errors import (
     RequestTimeoutError,
 )
 from mpreg_node import registry_status, topology
-from mpreg_node.features.requests import requests
+from mpreg_node.features.requests import hold_policy
 from mpreg_node.runtime import outbox
 
 pytestmark = pytest.mark.anyio
@@ -257,7 +257,7 @@ async def test_its_handler_is_told_of_a_body_over_the_limit(node, monkeypatch):
 
 @pytest.mark.parametrize("by", ["node", "client"])
 async def test_after_its_context_the_service_is_offered_no_longer(node, by, monkeypatch):
-    monkeypatch.setattr(requests, "GONE_NS", 0)  # or a request waits for a second: the service may come back
+    monkeypatch.setattr(hold_policy, "GONE_NS", 0)  # or a request waits for a second: the service may come back
     async with hub_and_client(node) as (hub, asker), Client(hub.status().node.routing) as other:
         async with serving_body(hub if by == "node" else other, "digest", digest):
             assert (await request_body(asker, "digest", [b"x"])).payload["parts"] == 1

@@ -31,7 +31,7 @@ from mpreg_core.errors import (
 )
 from mpreg_core.limits import REQUEST_BYTES_MAX
 from mpreg_node.features.requests import admission as room
-from mpreg_node.features.requests import requests
+from mpreg_node.features.requests import hold_policy
 from mpreg_node.security.jwt import LEEWAY_S, Tokens
 
 pytestmark = pytest.mark.anyio
@@ -64,7 +64,7 @@ async def test_both_sides_learn_which_client_the_other_one_is(node):
 
 
 async def test_a_client_asks_serves_publishes_and_subscribes(node, monkeypatch):
-    monkeypatch.setattr(requests, "GONE_NS", 0)  # or a request waits for a second: the service may come back
+    monkeypatch.setattr(hold_policy, "GONE_NS", 0)  # or a request waits for a second: the service may come back
     async with hub_with(node) as (hub, client):
         assert client.hub == "hub"
         await client.serve("double", double)
