@@ -81,9 +81,10 @@ class Ingress:
     def _one_pass_receiver(self, channel: Channel, handlers: Mapping[type[Struct], OnFrame]) -> Receiver:
         """Return a `streamed` that decodes the envelope and the body of a channel's frames in one pass."""
         decode, head, for_clients = channel_decoder(tuple(handlers)), channel_head(channel.number), channel.for_clients
+        after_head = head + b"\xff"  # a range test for the prefix is faster than `startswith`
 
         def receive(plane: Plane, endpoint: Endpoint, frame: bytes) -> None:
-            if not frame.startswith(head) or len(frame) > FRAME_BYTES_MAX:
+            if not head < frame < after_head or len(frame) > FRAME_BYTES_MAX:
                 return self.streamed(plane, endpoint, frame)
             try:
                 whole = decode(frame)

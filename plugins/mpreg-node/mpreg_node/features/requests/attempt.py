@@ -1,6 +1,6 @@
 """The life of an attempt: the locator picks a candidate, the attempt begins, and it ends once, with a result.
 
-Attempts at a handler, a client, a next hop, a shortcut and a listener's upstream all count here, and nowhere else.
+Attempts at a handler, a client, a next hop, a shortcut and a listener's upstream all count here.
 """
 
 from typing import Protocol
