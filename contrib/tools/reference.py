@@ -217,6 +217,7 @@ def listeners() -> str:
     for package, names in ((mpreg_node, FOR_LISTENERS), (mpreg_admin_http, mpreg_admin_http._HOME)):
         text += f"## From `{package.__name__}`\n\n"
         text += "".join(f"#{_definition(import_module(package._HOME[name]), name)}" for name in names)
+    text += f"## From `mpreg_core`\n\n#{_definition(import_module('mpreg_core.api.identity'), 'Identity')}"
     return text.rstrip() + "\n"
 
 

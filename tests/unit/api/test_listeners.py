@@ -13,7 +13,7 @@ import pytest
 from msgspec import structs
 from real_nodes import until
 
-from mpreg_core import Cluster, NoRouteError
+from mpreg_core import Cluster, InvalidInputError, NoRouteError
 from mpreg_node import LoadBalancer
 from mpreg_node.plugins.discovery import load_plugins
 from mpreg_node.plugins.registry import Plugins
@@ -136,3 +136,30 @@ async def test_the_next_hub_continues_a_pick_and_a_loop_is_refused(node):
         assert [it.endpoint for it in picks] == ["http://web-1.test/"] * 2
         with pytest.raises(NoRouteError, match="routing loop at g"):
             LoadBalancer(g, "roster").continue_picks(first.route, 1)
+
+
+async def test_an_observer_that_raises_does_not_stop_the_others(hub):
+    runner, changed = hub(), []
+    async with runner as g:
+        g.catalog_cache.observers += [lambda names: 1 / 0, changed.append]
+        await register(g, "web-1")
+        assert changed
+        assert await query(runner, b"") == "web web-1 healthy\n"
+        assert g.counters()["mpreg_core_errors_total", ()] > 0
+
+
+@pytest.mark.parametrize("counters", [{"roster_total": 1}, {("roster_total", ("code", "x")): 1}, None])
+async def test_malformed_counters_leave_the_other_metrics(hub, counters):
+    runner = hub()
+    async with runner as g, httpx2.AsyncClient(trust_env=False) as client:
+        g.listeners["roster"].counters = lambda: counters
+        page = (await client.get(f"http://{runner.served['metrics']}/metrics")).text
+        assert re.search(r"^mpreg_core_errors_total [1-9]", page, re.MULTILINE)
+        assert "roster_total" not in page
+
+
+async def test_an_unknown_result_is_refused(node):
+    async with node("g", "global", "eu") as g:
+        await register(g, "web-1")
+        with LoadBalancer(g, "roster").begin("web") as attempt, pytest.raises(InvalidInputError, match="got 'success'"):
+            attempt.end("success")

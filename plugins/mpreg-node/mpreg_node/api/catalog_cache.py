@@ -364,8 +364,8 @@ class CatalogCache:
 
     def _notify(self, index: int, names: Collection[str] | None) -> None:
         self.index = index
-        for observer in self.observers:
-            observer(names)
+        for observer in tuple(self.observers):  # the task of any listener may run this, for all of them
+            self._core.state.core_errors.attempt("an observer of the catalog", observer, names)
 
     async def _follow_registrations(self, tasks: TaskGroup) -> None:
         """React to this hub's applications without a delay. The directory also does not report their tags."""

@@ -2,18 +2,20 @@
 
 import time
 from collections.abc import Sequence
-from typing import Self
+from typing import Self, get_args
 
 import anyio
 
 from mpreg_core.api.node import NodeApi
-from mpreg_core.errors import NoRouteError
+from mpreg_core.errors import InvalidInputError, NoRouteError
 from mpreg_core.units import ns, seconds
 from mpreg_node.api.catalog_cache import MOVING_S
 from mpreg_node.api.running_node import RunningNode
 from mpreg_node.features.requests.breakers import Result
 from mpreg_node.features.requests.hold_policy import GONE_NS, LOST_NS, WAITS_NS
 from mpreg_node.features.requests.picker import Pick, RouteState
+
+_RESULTS = (*get_args(Result), None)
 
 
 class LoadBalancer:
@@ -90,6 +92,8 @@ class Attempt:
 
         None says nothing about the backend. Operators see `message` if the breaker opens.
         """
+        if result not in _RESULTS:
+            raise InvalidInputError(f"expected one of {_RESULTS} as the result of an attempt, got {result!r:.80}")
         if self.is_open:
             self.is_open, balancer = False, self._balancer
             with balancer._step() as core:

@@ -261,7 +261,12 @@ class RunningNode(Federation, NodeApi):
         self._added_checks[name] = check
 
     def counters(self) -> Mapping[CounterKey, float]:
-        listeners = {key: value for each in self.listeners.values() for key, value in each.counters().items()}
+        listeners: dict[CounterKey, float] = {}
+        for name, listener in self.listeners.items():
+            try:
+                listeners.update(msgspec.convert([*listener.counters().items()], list[tuple[CounterKey, float]]))
+            except Exception as error:
+                self._core.state.core_errors.add(f"reading the counters of {name} as {{(name, labels): number}}", error)
         return {**counters(self._driver, self._tls), **listeners}
 
     # requests and messages
