@@ -4,15 +4,18 @@ import socket
 from collections import Counter
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import replace
+from itertools import product
 from types import SimpleNamespace
 
 import anyio
 import pytest
+from envelopes import envelope
 from msgspec import structs
 from real_nodes import port_of, until
 
 from mpreg_cli.routes import draw
 from mpreg_client import Client, tls_context
+from mpreg_client.wire.frames import RequestEnvelope
 from mpreg_core.errors import MpregError, OverloadedError, UnavailableError
 from mpreg_node.features.clients import offers
 
@@ -87,6 +90,32 @@ async def test_steady_requests_go_to_the_hub_of_their_instance(node, anyio_backe
         assert made.client.hub == "home"
         for how in ({"target": "a"}, {"hedge": 1.0, "idempotent": True}):
             assert (await made.client.request("pay", None, **how)).path == ("home", "a")
+
+
+async def test_each_field_of_the_envelope_goes_from_the_arguments_of_request_to_the_handler(node):
+    """From a client and from a node, to either: along the tree, by shortcut, and after a shortcut's refusal."""
+    names, arrived = {*RequestEnvelope.__struct_fields__} - {"payload", "budget_ms", "client"}, []
+
+    async def note(request):
+        arrived.append({name: getattr(request, name) for name in names})
+
+    async def path_of(caller, service, number):
+        fields = {name: getattr(envelope(number), name) for name in names}
+        reply = await caller.request(service, None, **fields)
+        assert arrived[-1] == fields
+        return reply.path
+
+    async with region(node, "a") as made:
+        made.act = lambda name, request: note(request)
+        await made.hubs["home"].serve("own", note)
+        for number, (caller, service) in enumerate(product((made.client, made.hubs["home"]), ("pay", "own"))):
+            await path_of(caller, service, 3 * number + 1)
+        with anyio.fail_after(30):
+            while await path_of(made.client, "pay", 2) != ("a",):
+                await anyio.sleep(0.005)
+        for session in core(made, "a").clients.sessions.values():
+            session.identity, session.may_ask_until_ns = structs.replace(session.identity, role="viewer"), 0
+        assert await path_of(made.client, "pay", 5) == ("home", "a")
 
 
 async def test_the_instances_at_its_own_hub_keep_their_share(node):
