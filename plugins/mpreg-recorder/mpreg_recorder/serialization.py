@@ -170,7 +170,6 @@ def _require_class(found: Any) -> None:
         raise NotAllowedError(f"the recording has {found!r:.200} in the place of a class")
 
 
-@lru_cache(100)
 def is_of_driver(function: Any) -> bool:
     """True for a callback of the driver, which reports the outcome of a command to a program."""
     return getattr(function, "__module__", None) == DRIVER

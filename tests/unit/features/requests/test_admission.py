@@ -1,6 +1,10 @@
 """The places for requests: bounded for each node, and shared among the hosts that ask."""
 
+import gc
+import weakref
+
 import pytest
+from played import Desk
 
 from mpreg_core.limits import HOPS_MAX, REQUEST_TIMEOUT_S_MAX
 from mpreg_core.units import MS_PER_S, NEVER_NS, NS_PER_MS
@@ -126,3 +130,13 @@ def test_a_second_way_after_the_end_of_a_request_is_not_waited_for():
     places.leave(places.pending["1"])
     assert [each.id for each in places.due(1_000)] == ["2"]
     assert places.due_ns == NEVER_NS
+
+
+def test_a_request_in_flight_does_not_keep_a_dropped_node_alive(federation):
+    desk = Desk(federation)
+    desk.tell = lambda outcome, core=desk.core: None
+    desk.asks()
+    core = weakref.ref(desk.core)
+    del desk
+    gc.collect()
+    assert core() is None

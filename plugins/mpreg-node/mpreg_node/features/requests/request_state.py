@@ -27,7 +27,7 @@ from mpreg_node.features.requests.breakers import Caller
 from mpreg_node.features.requests.frames import FlowKey, ReplyFrame, Waypoint
 
 
-class PendingRequest(Struct, gc=False):
+class PendingRequest(Struct):
     """A request in flight at this node. Times are on the monotonic clock.
 
     The reply goes to one of three: a `client`, the callback `answer`, or the `previous` hop.
