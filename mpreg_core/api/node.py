@@ -4,7 +4,6 @@ The HTTP API, the demo and `mpreg_node.Node` use the same methods. What they ret
 Commands end in bounded time, or raise an `MpregError`.
 """
 
-import warnings
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from typing import Any, Literal, Protocol, TypeAlias
@@ -18,6 +17,7 @@ from mpreg_core.api.members import Status as MemberStatus
 from mpreg_core.api.messages import Body, Json, MessagesApi, Value
 from mpreg_core.api.state import DEFAULT_SCOPE, Decision, Scope, StateApi
 from mpreg_core.api.traces import TraceView
+from mpreg_core.compat import warn_renamed
 from mpreg_core.contracts.events import Event, Occurrence
 from mpreg_core.contracts.members import Member
 from mpreg_core.contracts.router import Policy
@@ -476,17 +476,17 @@ class NodeApi(MessagesApi, OperationsApi, Protocol):
 
     async def register_cluster(self, cluster: Cluster) -> Cluster:
         """Deprecated: use `register`."""
-        _warn_renamed("register_cluster", "register")
+        warn_renamed("register_cluster", "register")
         return await self.register(cluster)
 
     async def deregister_cluster(self, cluster: str) -> None:
         """Deprecated: use `deregister`."""
-        _warn_renamed("deregister_cluster", "deregister")
+        warn_renamed("deregister_cluster", "deregister")
         await self.deregister(cluster)
 
     async def heartbeat_cluster(self, cluster: str, *, load: float | None = None, status: str | None = None) -> Cluster:
         """Deprecated: use `heartbeat`."""
-        _warn_renamed("heartbeat_cluster", "heartbeat")
+        warn_renamed("heartbeat_cluster", "heartbeat")
         return await self.heartbeat(cluster, load=load, status=status)
 
     def topology(self) -> dict[str, Any]:
@@ -631,8 +631,3 @@ class NodeApi(MessagesApi, OperationsApi, Protocol):
 
             await node.shutdown()
         """
-
-
-def _warn_renamed(old: str, new: str) -> None:
-    # The caller is above this function, the method, and the wrapper of `explains_wrong_calls`.
-    warnings.warn(f"NodeApi.{old} is deprecated: use NodeApi.{new}", DeprecationWarning, stacklevel=4)

@@ -5,5 +5,5 @@ they speak of), then the one family you write: `failure_detector`, `gossip`, `co
 `strategy` last, for the spec that a plugin registers. `service` is for plugins that run beside a node.
 
 For look-up: `command` (commands of plugins), `merge` (merge policies), `caller` (calls to registered applications),
-`outside` (engines that delegate consensus), `access` (roles) and `legacy_transport` (an adapter for old transports).
+`outside` (engines that delegate consensus) and `access` (roles).
 """

@@ -12,11 +12,11 @@ from typing import Any, ClassVar, Generic, TypeVar, cast
 
 from msgspec import Struct
 
+from mpreg_core.compat import LegacySecureTransport, takes_no_context
 from mpreg_core.contracts.consensus import ConsensusEngine
 from mpreg_core.contracts.events import Closed, Decided
 from mpreg_core.contracts.failure_detector import FailureDetector
 from mpreg_core.contracts.gossip import GossipStrategy, Replica
-from mpreg_core.contracts.legacy_transport import LegacySecureTransport, takes_no_context
 from mpreg_core.contracts.members import Member
 from mpreg_core.contracts.outside import CompanionContext, Outside
 from mpreg_core.contracts.router import Router

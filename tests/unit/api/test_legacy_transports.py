@@ -7,7 +7,7 @@ from certificates import Files
 from msgspec import Struct
 
 from mpreg_core import ConfigError, Endpoint, Identity, TransportContext, TransportSpec, hookimpl
-from mpreg_core.contracts.legacy_transport import UNNAMED_NODE, IdentifyingSink, takes_no_context
+from mpreg_core.compat import UNNAMED_NODE, IdentifyingSink, takes_no_context
 from mpreg_node.plugins.discovery import load_plugins
 
 

@@ -13,8 +13,8 @@ from msgspec import Struct
 from mpreg_client.wire.services import CONTINUED
 from mpreg_core.api.identity import Identity
 from mpreg_core.api.state import Scope
+from mpreg_core.compat import UNNAMED_NODE
 from mpreg_core.contracts.events import Closed, Event, FrameDropped, NodeStateChanged, Occurrence
-from mpreg_core.contracts.legacy_transport import UNNAMED_NODE
 from mpreg_core.contracts.members import GRAVITY, Address, Member, NetworkCoordinates, Speaks
 from mpreg_core.deprecation import renamed
 from mpreg_core.errors import UnavailableError

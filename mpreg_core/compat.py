@@ -1,11 +1,12 @@
-"""Adapter for transports with the first form of the contract.
+"""Support for the plugins and programs of earlier releases. `aliases.py` has their import paths.
 
-Such a transport is made by `create(options)`, or by `create_secure(options, tls)` if the node has certificates. It
+An old transport is made by `create(options)`, or by `create_secure(options, tls)` if the node has certificates. It
 admits only nodes, except on the routing plane, where it reports each peer by `FrameSink.on_identified`. The adapter
 turns these reports into the `identity` of `FrameSink.on_frames`, so current transports pay nothing for them.
 """
 
 import inspect
+import warnings
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
@@ -72,3 +73,9 @@ class IdentifyingSink:
     def on_closed(self, source: Endpoint) -> None:
         self._identities.pop(source, None)
         self._sink.on_closed(source)
+
+
+def warn_renamed(old: str, new: str) -> None:
+    """Warn the caller of a deprecated method of `NodeApi`."""
+    # The caller is above this function, the method, and the wrapper of `explains_wrong_calls`.
+    warnings.warn(f"NodeApi.{old} is deprecated: use NodeApi.{new}", DeprecationWarning, stacklevel=4)
