@@ -30,6 +30,7 @@ from mpreg_client.arguments import (
     request_payload,
 )
 from mpreg_client.cluster_checks import check_cluster, place
+from mpreg_client.compat import lacks_service, return_unread_jobs
 from mpreg_client.federation import Federation
 from mpreg_client.hub_connection import HubConnection
 from mpreg_client.hub_keys import ANSWER_S, HubKeys
@@ -59,7 +60,7 @@ from mpreg_client.wire.frames import (
 )
 from mpreg_client.wire.outcomes import NO_ANSWER, NODE_LOST, NOT_SENT, error_at, error_in
 from mpreg_client.wire.payload import decode_payload, encode_payload
-from mpreg_client.wire.reasons import Reason, lacks_service, reason_of
+from mpreg_client.wire.reasons import Reason, reason_of
 from mpreg_client.wire.retries import Failure, Retry, decide_retry
 from mpreg_client.wire.services import WORK
 from mpreg_client.write_order import IN_DOUBT_MS, WriteOrder, raise_if_late
@@ -680,7 +681,9 @@ class Client(Federation):
             await waiting.ended
         except BaseException:  # cancelled
             if isinstance(waiting.message, ClientRequest) and waiting.message.service == WORK:
-                room.cancelled(number, partial(self._queue_channel.unread, waiting.message.payload))
+                room.cancelled(
+                    number, partial(return_unread_jobs, self._queue_channel.give_back, waiting.message.payload)
+                )
             raise
         finally:
             room.leave(number)

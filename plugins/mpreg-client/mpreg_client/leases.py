@@ -19,6 +19,7 @@ from secrets import token_hex
 
 import anyio
 
+from mpreg_client.compat import race_for_lock
 from mpreg_client.releases import GRANT_S, Release, Releases
 from mpreg_client.runtime.background import DelayedTask, run_shielded
 from mpreg_client.runtime.timers import loop_clock
@@ -145,18 +146,14 @@ class Lease:
                     self._extend(asked_at)
 
     async def _asked(self, wait_s: float) -> StateEntry:
-        """Try to acquire once. Hubs of an older release have no wait queue: there, the first request wins."""
+        """Try to acquire once. Hubs of an older release have no wait queue, and refuse `take`."""
         try:
             return await self._keys.take(self._key, self._value, ttl=self._ttl_s, wait=wait_s, scope=self._scope)
         except (InvalidInputError, NotFoundError):
             pass
-        try:
-            return await self._keys.put(
-                self._key, self._value, scope=self._scope, if_absent=True, timeout=TRY_S_MAX, ttl=self._ttl_s
-            )
-        except ExistsError:
-            await anyio.sleep(uniform(RETRY_S / 2, RETRY_S))
-            raise
+        return await race_for_lock(
+            self._keys, self._key, self._value, self._scope, ttl_s=self._ttl_s, timeout_s=TRY_S_MAX, retry_s=RETRY_S
+        )
 
     # holding
 

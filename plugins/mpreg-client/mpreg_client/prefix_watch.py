@@ -13,9 +13,10 @@ from typing import Any, Generic, NamedTuple
 
 from msgspec.structs import replace
 
+from mpreg_client.compat import poll_with_fallback
 from mpreg_client.typed import typed_entry
 from mpreg_client.watch import RECHECK_S, WAIT_S, with_retries
-from mpreg_client.watch_progress import NO_RANK, Content, Order, ask, note_answer, note_version
+from mpreg_client.watch_progress import NO_RANK, Content, Order, note_answer, note_version
 from mpreg_client.wire.services import Rank, WatchAnswer, WatchCall
 from mpreg_core.api.messages import T
 from mpreg_core.api.state import Scope, StateChange
@@ -63,7 +64,7 @@ class PrefixWatch(Generic[T]):
 
     async def __anext__(self) -> StateChange[T]:
         while not self._ready:
-            self._take(await with_retries(lambda: ask(self._look, self._next)))
+            self._take(await with_retries(lambda: poll_with_fallback(self._look, self._next)))
             self._next.wait = RECHECK_S if self._missing or self._order.is_holding else WAIT_S
         change = self._ready.popleft()
         if change.entry is None:

@@ -14,6 +14,7 @@ from msgspec.structs import replace
 
 from mpreg_client.arguments import check_choice, check_texts, explains_wrong_calls
 from mpreg_client.batcher import Batcher
+from mpreg_client.compat import lacks_withdraw
 from mpreg_client.runtime.background import spawn_detached
 from mpreg_client.typed import typed_value
 from mpreg_client.wire import jobs as wire
@@ -130,7 +131,7 @@ class QueueChannel:
         try:
             await self.ask(call)
         except MpregError as error:
-            if not (isinstance(call, Withdraw) and isinstance(error, InvalidInputError)):  # that is an older hub
+            if not lacks_withdraw(error, call):
                 self.lose(take)
         finally:
             self._going_back -= 1
@@ -194,15 +195,6 @@ class QueueChannel:
         seen = await self.ask(Look(take.scope))
         assert isinstance(seen, Seen)
         return any(queue.name == take.queue and queue.working for queue in seen.queues)
-
-    def unread(self, asked: bytes, answer: bytes) -> None:
-        """Return the jobs of a `Take` whose response came after the caller was cancelled. Both arguments are encoded.
-
-        This is for older hubs, which have no `Withdraw`.
-        """
-        take, given = wire.calls.decode(asked[1:]), wire.answers.decode(answer[1:])
-        if isinstance(take, Take) and isinstance(given, Given):
-            self.give_back(take, [job.unseen for job in given.jobs])
 
 
 @explains_wrong_calls

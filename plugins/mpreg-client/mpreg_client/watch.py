@@ -13,8 +13,9 @@ from typing import Any, Generic, TypeVar
 import anyio
 from msgspec.structs import replace
 
+from mpreg_client.compat import poll_with_fallback
 from mpreg_client.typed import typed_entry
-from mpreg_client.watch_progress import NO_RANK, Content, Order, ask, note_answer, note_version
+from mpreg_client.watch_progress import NO_RANK, Content, Order, note_answer, note_version
 from mpreg_client.wire.services import EventsAnswer, EventsCall, WatchAnswer, WatchCall
 from mpreg_core.api.members import Happening
 from mpreg_core.api.messages import T
@@ -88,7 +89,7 @@ class Watch(Generic[T]):
 
     async def __anext__(self) -> T:
         while True:
-            answer = await with_retries(lambda: ask(self._look, self._next))
+            answer = await with_retries(lambda: poll_with_fallback(self._look, self._next))
             self._next.life, self._next.revision = answer.life, answer.revision
             is_new = self._is_new(answer)
             self._next.wait = RECHECK_S if self._is_missing or self._order.is_holding else WAIT_S

@@ -1,31 +1,17 @@
 """The progress of a watch, in terms that hold at every node. It gives monotonic reads across a failover."""
 
-from collections.abc import Awaitable, Callable
 from itertools import takewhile
 from typing import NamedTuple
 
 import anyio
 import msgspec
 
-from mpreg_client.wire.reasons import lacks_field
 from mpreg_client.wire.services import STAMPED, UNORDERED, Rank, Seen, WatchAnswer, WatchCall
 from mpreg_core.api.state import StateEntry
-from mpreg_core.errors import InvalidInputError
 
 NO_RANK: Rank = (UNORDERED, 0, "")
 
 HOLD_S = 120.0
-
-
-async def ask(look: Callable[[WatchCall], Awaitable[WatchAnswer]], call: WatchCall) -> WatchAnswer:
-    """Run one long poll. Hubs of an older release refuse `seen`, and are asked without it."""
-    try:
-        return await look(call)
-    except InvalidInputError as error:
-        if call.seen is None or not lacks_field(error, "seen"):
-            raise
-    call.seen = None
-    return await look(call)
 
 
 def note_answer(call: WatchCall, answer: WatchAnswer) -> None:

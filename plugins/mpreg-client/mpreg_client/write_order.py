@@ -14,7 +14,7 @@ from typing import Any, NamedTuple, TypeVar
 
 import anyio
 
-from mpreg_client.wire.reasons import lacks_field
+from mpreg_client.compat import lacks_field
 from mpreg_client.wire.services import Window
 from mpreg_core.api.state import Scope
 from mpreg_core.backoff import Backoff

@@ -1,12 +1,10 @@
-"""Reasons of errors, where the code alone does not say enough. Only this module reads an error's message.
+"""Reasons of errors, where the code alone does not say enough.
 
 A reply has a code and a message, and no field for a reason. So the message is the reason's encoding, which all
-releases share.
+releases share. Only this module and `compat.py` read an error's message.
 """
 
 from enum import Enum
-
-from mpreg_core.errors import InvalidInputError, MpregError, NotFoundError
 
 
 class Reason(Enum):
@@ -24,13 +22,3 @@ _BY_MESSAGE = {reason.value: reason for reason in Reason}
 def reason_of(message: str) -> Reason | None:
     """Return the reason that an error's message encodes, if any."""
     return _BY_MESSAGE.get(message)
-
-
-def lacks_field(error: MpregError, field: str) -> bool:
-    """Return True if a node of an older release has refused a call because it does not know a field."""
-    return isinstance(error, InvalidInputError) and f"unknown field `{field}`" in error.message
-
-
-def lacks_service(error: MpregError, service: str) -> bool:
-    """Return True if a node of an older release has refused a call because it lacks an internal service."""
-    return isinstance(error, NotFoundError) and repr(service) in error.message

@@ -16,7 +16,7 @@ from typing import Any
 import msgspec
 from msgspec import structs
 
-from mpreg_client.wire.reasons import lacks_field
+from mpreg_client.compat import lacks_field
 from mpreg_client.wire.services import Late, Window, to_json
 from mpreg_client.write_order import STAMPS_PER_MS, LateWriteError, raise_if_late
 from mpreg_core.api.state import Scope
