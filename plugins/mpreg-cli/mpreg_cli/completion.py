@@ -12,6 +12,7 @@ from contextlib import suppress
 
 import typer
 
+from mpreg_cli.compat import names_without_catalog
 from mpreg_cli.federation import members_of
 from mpreg_cli.http import API_URL, Answer, NodeHttp, Refused, Unreachable
 
@@ -58,13 +59,13 @@ def _nodes(node: NodeHttp, ctx: typer.Context, incomplete: str) -> Iterable[str]
 
 
 def _services(node: NodeHttp, ctx: typer.Context, incomplete: str) -> Iterable[str]:
-    """The catalog is by name, so one page from just before the text is enough. An older node has no catalog."""
+    """The catalog is by name, so one page from just before the text is enough."""
     before = incomplete[:-1] + chr(ord(incomplete[-1]) - 1) + "\U0010ffff" if incomplete else ""
     try:
         page = node.call("GET", "/api/services", timeout_s=ANSWER_S, after=before, limit=NAMES_MAX)
         return [each["name"] for each in page["services"]]
     except Refused:
-        return list[str](_get(node, "/api/registry/status")["services"])
+        return names_without_catalog(lambda path: _get(node, path))
 
 
 def _instances(node: NodeHttp, ctx: typer.Context, incomplete: str) -> Iterable[str]:

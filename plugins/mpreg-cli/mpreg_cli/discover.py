@@ -5,6 +5,7 @@ from typing import Annotated
 import typer
 
 from mpreg_cli import completion
+from mpreg_cli.compat import names_without_catalog
 from mpreg_cli.http import Answer, NodeHttp, Refused
 from mpreg_cli.options import API_URL, ApiOption, TokenOption, place
 from mpreg_cli.output import Asked
@@ -62,13 +63,13 @@ def command(
 
 
 def _names(node: NodeHttp) -> Answer:
-    """The names of all services. An older node has no catalog, and lists the names that it knows."""
+    """The names of all services."""
     try:
         catalog = read_all(node)
     except Refused as error:
         if not str(error).startswith("not_found"):
             raise
-        return {"services": node.get("/api/registry/status")["services"]}
+        return {"services": names_without_catalog(node.get)}
     if catalog["unreachable"]:
         say(f"mpreg: {clean(', '.join(catalog['unreachable']))} did not respond, so services may be missing")
     return {"services": [service["name"] for service in catalog["services"]]}

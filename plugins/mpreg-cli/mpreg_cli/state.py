@@ -5,12 +5,12 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from mpreg_cli.compat import check_readable
 from mpreg_cli.completion import keys
 from mpreg_cli.http import Answer, NodeHttp, segment
 from mpreg_cli.options import API_URL, ApiOption, ConsistencyOption, Scope, ScopeOption, TokenOption, ValueArgument
 from mpreg_cli.output import Asked
 from mpreg_cli.poll import follow, show
-from mpreg_cli.program.exits import USAGE, fail
 from mpreg_cli.program.groups import group
 from mpreg_cli.program.options import OutputOption, VerbCommand, json_or_text
 from mpreg_cli.program.text import clean, shown
@@ -50,7 +50,8 @@ def get(
 
     Example: mpreg state get limits/eu --consistency linearizable
     """
-    path = _readable(key)
+    check_readable(key)
+    path = _path(key)
     asked = Asked(api, token, output, watch)
     show(lambda node: node.get(path, scope=scope, consistency=consistency), draw_entry, asked)
 
@@ -194,10 +195,3 @@ def _path(key: str) -> str:
     if not key:
         raise typer.BadParameter("expected a key, got an empty one", param_hint="KEY")
     return f"/api/state/{segment(key)}"
-
-
-def _readable(key: str) -> str:
-    """The path to read a key. A node of 0.1.0 takes one that ends in `/watch` for a stream, even if encoded."""
-    if key.endswith("/watch"):
-        fail(f"a key that ends in /watch cannot be read alone; use: mpreg state list {clean(key)}", USAGE)
-    return _path(key)

@@ -1,4 +1,4 @@
-"""Summary of a recording from its inputs alone, for one that this release cannot replay.
+"""Support for recordings of 0.1.0, which this release cannot replay: a summary from their inputs alone.
 
 The snapshot is never unpickled here. Events are outputs of the node, so only a replay has them.
 """
