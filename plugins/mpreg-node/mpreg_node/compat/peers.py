@@ -1,10 +1,17 @@
 """Peers of a release without tables: how to recognize them, and the form in which they read an instance."""
 
+from collections.abc import Iterable
+
+from msgspec import structs
+
 from mpreg_core.api.catalog import Instance
 from mpreg_core.api.clusters import Cluster
 from mpreg_core.contracts.members import Member
+from mpreg_core.limits import RECORD_NAMES_BYTES_MAX
+from mpreg_node.kernel.bindings import NodeSettings
 from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_node.kernel.state import CORE_PROTOCOL
+from mpreg_node.wire.directory_rows import name_bytes
 
 
 def has_tables(member: Member) -> bool:
@@ -32,3 +39,11 @@ def as_cluster(instance: Instance) -> Cluster:
         node="" if instance.kind == "application" else instance.node,
         tags=instance.tags,
     )
+
+
+def hub_as_cluster(settings: NodeSettings, services: Iterable[str]) -> Cluster | None:
+    """A global hub as one instance, with as many of its services as fit into a record. None if it has none."""
+    names = sorted(services)
+    fitting = tuple(names[: RECORD_NAMES_BYTES_MAX // max(map(name_bytes, names), default=1)])
+    whole = Cluster(id=settings.id, services=fitting, hub=settings.id, region=settings.region, node=settings.id)
+    return structs.replace(whole, coordinates=settings.coordinates) if fitting else None

@@ -143,3 +143,8 @@ def unavailable(groups: Iterable[InstanceGroup]) -> str:
     reasons = dict.fromkeys(f"{group.sample}: {group.reason}" for group in parts[:3])
     subject = "its only instance is" if count == 1 else f"its {count} instances are"
     return f"{subject} unhealthy: {'; '.join(reasons)}"
+
+
+def name_bytes(service: str) -> int:
+    """Return the encoded size of a service name in a node's record."""
+    return len(service.encode(errors="replace")) + 3

@@ -18,7 +18,7 @@ from mpreg_core.ids import ZONE, NodeId
 from mpreg_core.limits import ITEM_BYTES_MAX, NAME_CHARACTERS_MAX, RECORD_NAMES_BYTES_MAX, SERVICES_PER_NODE_MAX
 from mpreg_core.names import INTERNAL
 from mpreg_core.units import NEVER_NS
-from mpreg_node.compat.peers import has_older, has_tables
+from mpreg_node.compat.peers import has_older, has_tables, hub_as_cluster
 from mpreg_node.features.registry.directory import ADVERTISE_NS, Directory
 from mpreg_node.features.registry.instances import HANDLER, LocalInstance
 from mpreg_node.features.registry.registrations import RegistrationStore
@@ -38,6 +38,7 @@ from mpreg_node.wire.directory_rows import (
     check_row,
     decode_groups,
     encode,
+    name_bytes,
 )
 
 SERVICE_CHARACTERS_MAX = 128
@@ -101,12 +102,12 @@ class NodeRegistry(Feature):
             if len(self.served) >= SERVICES_PER_NODE_MAX:
                 message = f"a node serves at most {SERVICES_PER_NODE_MAX} services; serve this one at another node"
                 raise InvalidInputError(message, where=state.id)
-            if state.settings.tier == "cluster" and self._names_bytes + _size(service) > RECORD_NAMES_BYTES_MAX:
+            if state.settings.tier == "cluster" and self._names_bytes + name_bytes(service) > RECORD_NAMES_BYTES_MAX:
                 message = (
                     f"the names of this node's services may take {RECORD_NAMES_BYTES_MAX} bytes; use a hub for more"
                 )
                 raise InvalidInputError(message, where=state.id)
-            self._names_bytes += _size(service)
+            self._names_bytes += name_bytes(service)
         local = client or LocalInstance(HANDLER, state.id, "node")
         self.served.setdefault(service, set()).add(local.key)
         self._directory.instances.add(service, local)
@@ -116,7 +117,7 @@ class NodeRegistry(Feature):
         servers = self.served.get(service, set())
         servers.discard(key)
         if not servers and self.served.pop(service, None) is not None:
-            self._names_bytes -= _size(service)
+            self._names_bytes -= name_bytes(service)
         self._directory.instances.remove(service, key, lost_because)
 
     def _on_change(self) -> None:
@@ -168,10 +169,7 @@ class NodeRegistry(Feature):
         settings, directory = self._state.settings, self._directory
         instance = self.own_instance()
         if settings.tier == "global" and has_older(stack):
-            names = sorted(directory.instances.services() - directory.instances.lost.keys())
-            fitting = tuple(names[: RECORD_NAMES_BYTES_MAX // max(map(_size, names), default=1)])
-            whole = Cluster(id=settings.id, services=fitting, hub=settings.id, region=settings.region, node=settings.id)
-            return structs.replace(whole, coordinates=settings.coordinates) if fitting else None, {}
+            return hub_as_cluster(settings, directory.instances.services() - directory.instances.lost.keys()), {}
         if settings.tier != "cluster":
             return None, {}
         rows, usual = {}, (InstanceGroup(settings.region, sample=settings.id, hub=settings.id),)
@@ -292,11 +290,6 @@ def read_service_record(payload: bytes) -> ServiceRecord:
     for key, row in record.rows.items():
         check_row(key, row)
     return record
-
-
-def _size(service: str) -> int:
-    """Return the encoded size of a service name in a record."""
-    return len(service.encode(errors="replace")) + 3
 
 
 def service_item(record: ServiceRecord, born_ms: int) -> Item:
