@@ -215,7 +215,7 @@ class InstanceFetcher:
         why = f"{hub.id} runs an older release, which reports no endpoints"
         if hub.id not in self._older_hubs:
             self._older_hubs.add(hub.id)
-            text = "%s: DNS, Consul's API, the gateway and Prometheus lack its applications, such as %s; upgrade it"
+            text = "%s: listeners and Prometheus lack its applications, such as %s; upgrade it"
             logger.warning(text, why, instance.id, extra={"event": "EndpointsUnknown"})
         return structs.replace(instance, output=why)
 
