@@ -29,12 +29,12 @@ from mpreg_client.arguments import (
     explains_wrong_calls,
     request_payload,
 )
-from mpreg_client.cluster_checks import check_cluster, place
 from mpreg_client.compat import lacks_service, return_unread_jobs
 from mpreg_client.federation import Federation
 from mpreg_client.hub_connection import HubConnection
 from mpreg_client.hub_keys import ANSWER_S, HubKeys
 from mpreg_client.hub_selection import HubSelector
+from mpreg_client.instance_checks import check_instance, place
 from mpreg_client.link import Link
 from mpreg_client.registrations import ClientRegistrations
 from mpreg_client.runtime.background import run_shielded, spawn_detached
@@ -546,7 +546,7 @@ class Client(Federation):
             raise
 
     async def register(self, cluster: Cluster) -> Cluster:
-        check_cluster(cluster)
+        check_instance(cluster)
         registered, call = self._registered, calls.ClustersCall("register", cluster)
         registered.under_way.append(cluster.id)
         try:
@@ -557,23 +557,23 @@ class Client(Federation):
             raise
         finally:
             registered.under_way.remove(cluster.id)
-        registered.clusters[cluster.id] = cluster
+        registered.instances[cluster.id] = cluster
         return kept
 
     async def deregister(self, cluster: str) -> None:
-        self._registered.clusters.pop(cluster, None)
+        self._registered.instances.pop(cluster, None)
         try:
             await self._remove(cluster)
         except anyio.get_cancelled_exc_class():
             spawn_detached(partial(self._remove_unwanted, cluster))
             raise
 
-    async def _remove(self, cluster: str) -> None:
-        await self._change_registration(cluster, calls.ClustersCall("deregister", id=cluster), type(None))
+    async def _remove(self, instance_id: str) -> None:
+        await self._change_registration(instance_id, calls.ClustersCall("deregister", id=instance_id), type(None))
 
-    async def _change_registration(self, cluster: str, call: calls.ClustersCall, kind: type[T]) -> T:
+    async def _change_registration(self, instance_id: str, call: calls.ClustersCall, kind: type[T]) -> T:
         """Register or deregister, in its place among this client's calls for the id, as for a key."""
-        key, attached = f"{calls.CLUSTERS}/{cluster}", self._attached
+        key, attached = f"{calls.CLUSTERS}/{instance_id}", self._attached
 
         async def send(window: calls.Window | None, left_s: float) -> T:
             call.window, link = window or msgspec.UNSET, attached.link
@@ -590,26 +590,26 @@ class Client(Federation):
 
         return await self._order.write("pool", key, ANSWER_S, send)
 
-    async def _undo_register(self, cluster: Cluster) -> None:
+    async def _undo_register(self, instance: Cluster) -> None:
         """The hub may have refused the call, because another application has this id. That one stays."""
-        if cluster.id not in self._registered.clusters:
-            call = calls.ClustersCall("heartbeat", id=cluster.id)
-            if place(await self._ask(calls.CLUSTERS, call, Cluster, idempotent=True)) == place(cluster):
-                await self._remove_unwanted(cluster.id)
+        if instance.id not in self._registered.instances:
+            call = calls.ClustersCall("heartbeat", id=instance.id)
+            if place(await self._ask(calls.CLUSTERS, call, Cluster, idempotent=True)) == place(instance):
+                await self._remove_unwanted(instance.id)
 
-    async def _remove_unwanted(self, cluster: str) -> None:
-        """Remove a cluster after a call was cancelled, unless the program has registered it, or does so now."""
-        if cluster not in self._registered.clusters and cluster not in self._registered.under_way:
-            await self._remove(cluster)
+    async def _remove_unwanted(self, instance_id: str) -> None:
+        """Remove an instance after a call was cancelled, unless the program has registered it, or does so now."""
+        if instance_id not in self._registered.instances and instance_id not in self._registered.under_way:
+            await self._remove(instance_id)
 
     async def heartbeat(self, cluster: str, *, load: float | None = None, status: str | None = None) -> Cluster:
         call = calls.ClustersCall("heartbeat", id=cluster, load=load, status=status)
         try:
             return await self._ask(calls.CLUSTERS, call, Cluster, idempotent=True)
         except NotFoundError:
-            if cluster not in self._registered.clusters:
+            if cluster not in self._registered.instances:
                 raise
-        await self.register(self._registered.clusters[cluster])
+        await self.register(self._registered.instances[cluster])
         return await self._ask(calls.CLUSTERS, call, Cluster, idempotent=True)
 
     async def members(self) -> Sequence[MemberSeen]:

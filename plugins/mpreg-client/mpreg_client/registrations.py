@@ -1,7 +1,7 @@
-"""The clusters that a client registered: if their hub dies, the client registers them at the next one.
+"""The instances that a client registered: if their hub dies, the client registers them at the next one.
 
-A client may also lose a hub that lives, or that another one stands in for. Then the clusters are still there. So the
-client first looks for a while whether anybody has them.
+A client may also lose its connection to a live hub, or another hub may take over. The instances are then still
+registered. So the client looks them up for a while, and registers only those that are missing.
 """
 
 import logging
@@ -27,19 +27,19 @@ class Registry(Protocol):
 
     async def discover(self, service: str, *, limit: int) -> Sequence[Candidate]: ...
 
-    async def register(self, cluster: Cluster) -> object: ...
+    async def register(self, instance: Cluster, /) -> object: ...
 
 
 class ClientRegistrations:
-    """The clusters that the program has registered, by id, and the ids of those whose registration is in flight."""
+    """The instances that the program has registered, by id, and the ids of those whose registration is in flight."""
 
     def __init__(self) -> None:
-        self.clusters: dict[str, Cluster] = {}
+        self.instances: dict[str, Cluster] = {}
         self.under_way: list[str] = []
         self._looks_left: dict[str, int] = {}
 
     async def run(self, hub: Registry, link_now: Callable[[], object | None]) -> None:
-        """Register lost clusters again, until cancelled. `link_now` returns the connection to the hub, or None."""
+        """Register lost instances again, until cancelled. `link_now` returns the connection to the hub, or None."""
         before = link_now()
         while True:
             await anyio.sleep(LOOK_S)
@@ -47,21 +47,21 @@ class ClientRegistrations:
             if link is None:
                 continue
             if link is not before:
-                before, self._looks_left = link, dict.fromkeys(self.clusters, LOOKS)
+                before, self._looks_left = link, dict.fromkeys(self.instances, LOOKS)
             for name in [name for name, left in self._looks_left.items() if left]:
                 try:
-                    if name in self.clusters:  # the program may deregister one while another is looked up
-                        await self._look(hub, self.clusters[name])
+                    if name in self.instances:  # the program may deregister one while another is looked up
+                        await self._look(hub, self.instances[name])
                 except MpregError as error:
                     if not error.retryable:
                         self._looks_left[name] = 0
                         text = "the cluster %s is not registered again: %s"
                         logger.warning(text, name, error, extra={"event": "ClusterLost"})
 
-    async def _look(self, client: Registry, cluster: Cluster) -> None:
-        found = await client.discover(cluster.services[0], limit=CANDIDATES_MAX)
-        if any(each.cluster == cluster.id and each.status != "unknown" for each in found):
-            self._looks_left[cluster.id] -= 1
-        elif self.clusters.get(cluster.id) is cluster:  # else it was deregistered or changed meanwhile
-            await client.register(cluster)
-            self._looks_left[cluster.id] = 0
+    async def _look(self, client: Registry, instance: Cluster) -> None:
+        found = await client.discover(instance.services[0], limit=CANDIDATES_MAX)
+        if any(each.cluster == instance.id and each.status != "unknown" for each in found):
+            self._looks_left[instance.id] -= 1
+        elif self.instances.get(instance.id) is instance:  # else it was deregistered or changed meanwhile
+            await client.register(instance)
+            self._looks_left[instance.id] = 0

@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 import anyio
 from msgspec import structs
 
-from mpreg_client.cluster_checks import check_cluster
+from mpreg_client.instance_checks import check_instance
 from mpreg_consul import registration
 from mpreg_consul.inputs import CheckDefinition, CheckStatus, ServiceDefinition, UnsupportedError
 from mpreg_consul.registration import AGENT, DEREGISTER, ORPHANED_S, STATUS_OF, TTL, check_id, number
@@ -134,7 +134,7 @@ class Agent:
 
     async def _store(self, record: Cluster, check: CheckDefinition | None) -> None:
         record = registration.with_check(record, check)
-        check_cluster(record)
+        check_instance(record)
         name, before = check_id(record.tags, record.id), self.instances.get(record.id)
         earlier = self.ttl_checks.get(name)
         if check is not None and earlier is not None and earlier.instance_id != record.id:

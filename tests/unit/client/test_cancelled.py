@@ -168,7 +168,7 @@ async def held(hub, client):
         "own leases": dict(recipes._held),
         "own services": client._serving.services,
         "own subscriptions": list(client._subscriptions.wanted),
-        "own registrations": dict(client._registered.clusters),
+        "own registrations": dict(client._registered.instances),
     }
     return {name: each for name, each in found.items() if each}
 

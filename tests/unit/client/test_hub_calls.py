@@ -192,7 +192,7 @@ async def test_a_cluster_that_is_still_known_is_not_registered_twice(monkeypatch
             looks.append("registered")
 
     links, known = ["first"], registered.ClientRegistrations()
-    known.clusters["shop"] = shop
+    known.instances["shop"] = shop
     async with anyio.create_task_group() as tasks:
         tasks.start_soon(known.run, Hub(), lambda: links[-1])
         await anyio.wait_all_tasks_blocked()

@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from mpreg_client.cluster_checks import check_cluster
+from mpreg_client.instance_checks import check_instance
 from mpreg_core.api.clusters import Cluster, Coordinates
 from mpreg_core.errors import InvalidInputError
 
@@ -63,7 +63,7 @@ GOOD = Cluster(id="c1", services=("web",), endpoints=("http://a:1",), coordinate
 )
 def test_a_description_out_of_bounds_is_refused_by_name(bad: Cluster, text: str) -> None:
     with pytest.raises(InvalidInputError, match=text):
-        check_cluster(bad)
+        check_instance(bad)
 
 
 @pytest.mark.parametrize(
@@ -80,4 +80,4 @@ def test_a_description_out_of_bounds_is_refused_by_name(bad: Cluster, text: str)
     ],
 )
 def test_a_description_may_go_to_each_bound(good: dict[str, Any]) -> None:
-    check_cluster(replace(GOOD, **good))
+    check_instance(replace(GOOD, **good))

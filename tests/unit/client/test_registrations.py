@@ -14,11 +14,11 @@ pytestmark = pytest.mark.anyio
 async def test_what_the_program_deregisters_during_a_check_is_not_registered_again(monkeypatch):
     monkeypatch.setattr(registrations, "LOOK_S", 0)
     kept, registered, links = registrations.ClientRegistrations(), [], iter(["first"])
-    kept.clusters = {name: Cluster(id=name, services=(name,)) for name in ("checked", "next", "stays")}
+    kept.instances = {name: Cluster(id=name, services=(name,)) for name in ("checked", "next", "stays")}
 
     async def discover(service, limit):
         for name in ("checked", "next"):
-            kept.clusters.pop(name, None)
+            kept.instances.pop(name, None)
         return []
 
     async def register(cluster):

@@ -7,7 +7,7 @@ from typing import TypeVar
 
 import anyio
 
-from mpreg_client.cluster_checks import check_cluster, place
+from mpreg_client.instance_checks import check_instance, place
 from mpreg_client.runtime.background import spawn_detached
 from mpreg_client.wire.services import CLUSTERS, ClustersCall, Window
 from mpreg_client.write_order import STAMPS_PER_MS, LateWriteError
@@ -55,7 +55,7 @@ class Registrations:
 
     async def register_own(self, instance: Cluster) -> Cluster:
         """Register for this node's program. If the call is cancelled, a new registration is undone."""
-        check_cluster(instance)
+        check_instance(instance)
         name, registrations = instance.id, self._core.registrations
         is_known = name in self._at_hub or name in registrations.held_keys() or registrations.copies(name)
         is_new = name in self._doubtful or not is_known
@@ -112,7 +112,7 @@ class Registrations:
         self, instance: Cluster, verb: str = "register", after: int = 0, version: int | None = None
     ) -> Cluster:
         """`verb` (register, lend or return) and `version` are those of a `ClustersCall`. `after` is from `admit`."""
-        check_cluster(instance)
+        check_instance(instance)
         if self._core.state.settings.tier == "cluster":
             return await self._at_parent(ClustersCall("register", instance), Cluster)
         self._driver.handlers.callers.need(filter(None, [*instance.endpoints, instance.check]))

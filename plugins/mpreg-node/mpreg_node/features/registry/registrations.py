@@ -12,7 +12,7 @@ from typing import Annotated, Literal, NamedTuple, TypeAlias
 from msgspec import Meta, MsgspecError, Struct, msgpack
 from msgspec.structs import replace
 
-from mpreg_client.cluster_checks import check_cluster, place
+from mpreg_client.instance_checks import check_instance, place
 from mpreg_core.api.clusters import Cluster, ClusterStatus
 from mpreg_core.contracts.events import ClusterChanged, ClusterMisplaced
 from mpreg_core.contracts.members import great_circle_km
@@ -168,7 +168,7 @@ class RegistrationStore(Feature):
         Its version is above `after`. Raises `InvalidInputError`, also at a node that is no hub, `ConflictError`,
         `UnavailableError`.
         """
-        check_cluster(instance)
+        check_instance(instance)
         instance = replace(instance, home="")  # a program may pass on what it read from the list of instances
         name, home = instance.id, self._state.id
         rivals = [it for it in self.copies(name) if it.is_near and not self.is_tombstoned(name, it.home, it.version)]
@@ -194,7 +194,7 @@ class RegistrationStore(Feature):
         state, settings = self._state, self._state.settings
         if settings.tier == "cluster":
             raise InvalidInputError("clusters register with a hub, this node is of tier cluster", where=state.id)
-        check_cluster(instance)
+        check_instance(instance)
         if not self._may_check(instance):
             raise InvalidInputError(f"check: {NO_COMMANDS}", where=f"cluster {instance.id}")
         held = self._instances.get(instance.id)
@@ -363,7 +363,7 @@ class RegistrationStore(Feature):
         """Restart an instance's TTL, and update its load and status. Raises `NotFoundError`, `InvalidInputError`."""
         held = self.get(instance_id)
         beating = replace(held, load=held.load if load is None else load, status=status or held.status)
-        check_cluster(beating)
+        check_instance(beating)
         if held.ttl is not None:
             self._expiry.set(instance_id, self._state.now_ns + ns(held.ttl))
         self._set(beating)

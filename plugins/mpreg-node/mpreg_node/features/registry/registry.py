@@ -7,7 +7,7 @@ from collections.abc import Iterable
 
 from msgspec import Struct, msgpack, structs
 
-from mpreg_client.cluster_checks import wrong_numbers
+from mpreg_client.instance_checks import wrong_numbers
 from mpreg_core.api.clusters import Cluster
 from mpreg_core.contracts.events import ClusterChanged, MemberChanged
 from mpreg_core.contracts.gossip import NORMAL, Item

@@ -22,7 +22,7 @@ from typing import Annotated, TypeAlias
 
 from msgspec import Meta, Struct, msgpack, structs
 
-from mpreg_client.cluster_checks import check_cluster, is_reachable, place
+from mpreg_client.instance_checks import check_instance, is_reachable, place
 from mpreg_core.api.clusters import Cluster
 from mpreg_core.contracts.events import ClusterTakenOver, MemberChanged, PoolLeft
 from mpreg_core.contracts.members import Member
@@ -416,7 +416,7 @@ def _check_row(key: str, row: bytes) -> None:
     instance = _instances.decode(row)
     _versions.decode(row)
     try:
-        check_cluster(instance)
+        check_instance(instance)
     except InvalidInputError as error:
         raise ValueError(str(error)) from None
     if instance.id != key:
