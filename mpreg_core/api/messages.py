@@ -93,7 +93,7 @@ Handler: TypeAlias = Callable[[Any], Awaitable[Payload]]
 """
 
 
-class Asking(TypedDict, total=False):
+class RequestOptions(TypedDict, total=False):
     """The options of a request, as `MessagesApi.request` explains them."""
 
     target: str | None
@@ -107,13 +107,17 @@ class Requesting(Protocol):
     """The type of a `request` method: what it gives depends on `reply`."""
 
     @overload
-    async def __call__(self, service: str, payload: Payload, *, reply: None = None, **how: Unpack[Asking]) -> Reply: ...
+    async def __call__(
+        self, service: str, payload: Payload, *, reply: None = None, **how: Unpack[RequestOptions]
+    ) -> Reply: ...
 
     @overload
-    async def __call__(self, service: str, payload: Payload, *, reply: type[T], **how: Unpack[Asking]) -> T: ...
+    async def __call__(self, service: str, payload: Payload, *, reply: type[T], **how: Unpack[RequestOptions]) -> T: ...
 
     @overload
-    async def __call__(self, service: str, payload: Payload, *, reply: TypeForm[T], **how: Unpack[Asking]) -> T: ...
+    async def __call__(
+        self, service: str, payload: Payload, *, reply: TypeForm[T], **how: Unpack[RequestOptions]
+    ) -> T: ...
 
 
 def typed_request(method: Callable[..., Awaitable[Any]]) -> Requesting:

@@ -26,7 +26,7 @@ def fleet(monkeypatch: pytest.MonkeyPatch) -> Fleet:
 
 def found(fleet: Fleet, nodes: list[str]) -> set[tuple[str, str, str, bool]]:
     """What the nodes find after they have looked at their health, and have told each other."""
-    journal, outbox = SimpleNamespace(failure="", room=None), SimpleNamespace(fullest_bytes=0)
+    journal, outbox = SimpleNamespace(failure="", disk_space=None), SimpleNamespace(fullest_bytes=0)
 
     def look(core: Any) -> None:
         driver: Any = SimpleNamespace(core=core, journal=journal, outbox=outbox, opened_ns=0, refused_ns=0)

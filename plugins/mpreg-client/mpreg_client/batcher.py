@@ -12,7 +12,7 @@ BATCH_BYTES_MAX = 384 * 1024
 
 class _Batch:
     def __init__(self) -> None:
-        self.things: list[Any] = []
+        self.items: list[Any] = []
         self.size = 0
         self.is_over = False
         self.answer: Any = None
@@ -29,23 +29,23 @@ class _BatchQueue:
 
 
 class Batcher:
-    """Groups concurrent items by kind. `send(kind, things)` sends one batch, and returns its response."""
+    """Groups concurrent items by kind. `send(kind, items)` sends one batch, and returns its response."""
 
     def __init__(self, send: Callable[[Any, Sequence[Any]], Awaitable[Any]]) -> None:
         self._send = send
-        self._lines: dict[Hashable, _BatchQueue] = {}
+        self._queues: dict[Hashable, _BatchQueue] = {}
 
-    async def add(self, kind: Hashable, things: Sequence[Any], size: int = 0) -> Any:
+    async def add(self, kind: Hashable, items: Sequence[Any], size: int = 0) -> Any:
         """Send items in a batch with others of their kind, and return the batch's response. Raises its `MpregError`.
 
         The first task in the batch sends for all. If it is cancelled, the next one sends the batch again. If the batch
         is refused as invalid, each task sends its own items.
         """
-        line = self._lines.setdefault(kind, _BatchQueue())
-        if line.next.size + size > BATCH_BYTES_MAX and line.next.things:
+        line = self._queues.setdefault(kind, _BatchQueue())
+        if line.next.size + size > BATCH_BYTES_MAX and line.next.items:
             line.next = _Batch()
         batch = line.next
-        batch.things += things
+        batch.items += items
         batch.size += size
         line.waiting += 1
         try:
@@ -54,16 +54,16 @@ class Batcher:
                     if line.next is batch:
                         line.next = _Batch()
                     try:
-                        batch.answer = await self._send(kind, batch.things)
+                        batch.answer = await self._send(kind, batch.items)
                     except MpregError as error:
                         batch.error = error
                     batch.is_over = True
         finally:
             line.waiting -= 1
             if not line.waiting:
-                del self._lines[kind]
-        if isinstance(batch.error, InvalidInputError) and len(batch.things) > len(things):
-            return await self._send(kind, things)
+                del self._queues[kind]
+        if isinstance(batch.error, InvalidInputError) and len(batch.items) > len(items):
+            return await self._send(kind, items)
         if batch.error is not None:
             raise batch.error
         return batch.answer

@@ -221,7 +221,7 @@ class Client(Federation):
         """The client's own tasks. They outlive a cancelled body, which needs the connection to free what it holds."""
         with connected:
             async with anyio.create_task_group() as tasks:
-                tasks.start_soon(attached.room.run)
+                tasks.start_soon(attached.pending.run)
                 tasks.start_soon(attached.run)
                 tasks.start_soon(attached.shortcuts.run)
                 tasks.start_soon(self._registered.run, self, lambda: attached.link)
@@ -229,7 +229,7 @@ class Client(Federation):
 
     def _end(self) -> None:
         if self._entered is not None:
-            for waiting in self._entered.room.of(None):
+            for waiting in self._entered.pending.of(None):
                 waiting.end(_not_connected())
             self._entered = None
 
@@ -302,7 +302,7 @@ class Client(Federation):
         flow = attached.shortcuts.flows.get(service) if is_open else None
         upstream = attached.shortcuts.pick(service, flow, begun_ns) if flow is not None else None
         request = ClientRequest.of(
-            attached.room.new_number(),
+            attached.pending.new_number(),
             service,
             RequestEnvelope(encoded, round(timeout * 1000) or 1, trace=trace),
             idempotent=idempotent,
@@ -352,7 +352,7 @@ class Client(Federation):
         )
         if decide_retry(attempt) is not Retry.REROUTE:
             raise failure
-        request = structs.replace(request, number=self._attached.room.new_number(), budget_ms=left_ms, scope=None)
+        request = structs.replace(request, number=self._attached.pending.new_number(), budget_ms=left_ms, scope=None)
         try:
             answer = await self._outcome(request, left_ms / 1000 + SPARE_S, again=request.idempotent)
         except MpregError as error:
@@ -548,7 +548,7 @@ class Client(Federation):
     async def register(self, cluster: Cluster) -> Cluster:
         check_instance(cluster)
         registered, call = self._registered, calls.ClustersCall("register", cluster)
-        registered.under_way.append(cluster.id)
+        registered.in_flight.append(cluster.id)
         try:
             kept = await self._change_registration(cluster.id, call, Cluster)
         except anyio.get_cancelled_exc_class():
@@ -556,7 +556,7 @@ class Client(Federation):
                 spawn_detached(partial(self._undo_register, cluster))
             raise
         finally:
-            registered.under_way.remove(cluster.id)
+            registered.in_flight.remove(cluster.id)
         registered.instances[cluster.id] = cluster
         return kept
 
@@ -599,7 +599,7 @@ class Client(Federation):
 
     async def _remove_unwanted(self, instance_id: str) -> None:
         """Remove an instance after a call was cancelled, unless the program has registered it, or does so now."""
-        if instance_id not in self._registered.instances and instance_id not in self._registered.under_way:
+        if instance_id not in self._registered.instances and instance_id not in self._registered.in_flight:
             await self._remove(instance_id)
 
     async def heartbeat(self, cluster: str, *, load: float | None = None, status: str | None = None) -> Cluster:
@@ -656,7 +656,7 @@ class Client(Federation):
     # numbered messages and their answers
 
     async def _done(self, make: Callable[[int], Offer | Publish | Subscribe], timeout_s: float, *, again: bool) -> Done:
-        done: Done = await self._outcome(make(self._attached.room.new_number()), timeout_s, again=again)
+        done: Done = await self._outcome(make(self._attached.pending.new_number()), timeout_s, again=again)
         return done
 
     async def _outcome(
@@ -669,8 +669,8 @@ class Client(Federation):
     ) -> Any:
         """Send a message to the client's own hub, or on another `link`. Return its `Answer` or `Done`."""
         attached, number = self._attached, message.number
-        room = attached.room
-        waiting = room.enter(number, message, timeout_s, again=again)
+        pending = attached.pending
+        waiting = pending.enter(number, message, timeout_s, again=again)
         try:
             if link is None:
                 attached.send(waiting)
@@ -681,12 +681,12 @@ class Client(Federation):
             await waiting.ended
         except BaseException:  # cancelled
             if isinstance(waiting.message, ClientRequest) and waiting.message.service == WORK:
-                room.cancelled(
+                pending.cancelled(
                     number, partial(return_unread_jobs, self._queue_channel.give_back, waiting.message.payload)
                 )
             raise
         finally:
-            room.leave(number)
+            pending.leave(number)
             if waiting.link is not None and not waiting.is_over and isinstance(waiting.message, ClientRequest):
                 waiting.link.put(CancelRequest(number))  # whoever asked was cancelled
         hub = waiting.link.hub if waiting.link is not None else self.hub  # the client may have left that hub since

@@ -57,11 +57,11 @@ PING_S = 10.0
 SILENT_S = 30.0
 """The client drops a hub that sends nothing for this long, not even a `Pong`."""
 
-LOOK_S, LOOKS_MAX = 0.75, 3
+CHECK_S, CHECKS_MAX = 0.75, 3
 """While somebody waits for an answer, the client looks so often if the hub has said anything. After the first look in
 vain it pings, after the last one it goes to another hub: that is 2 to 3 s."""
 
-FINISH_LOOK_S = 0.02
+FINISH_POLL_S = 0.02
 """Interval at which the client checks whether a draining hub has answered all calls."""
 
 WITHDRAW_S = 5.0
@@ -83,8 +83,8 @@ class HubConnection:
         self.default_scope: Scope = "federation"  # of the first hub: a failover must not hide a program's keys
         self.clock = HubClock()  # of the latest hub
         self.settled = anyio.Event()
-        self.room = PendingCalls()
-        self.shortcuts = ClientShortcuts(selector, self.room, lambda: self.link)
+        self.pending = PendingCalls()
+        self.shortcuts = ClientShortcuts(selector, self.pending, lambda: self.link)
         self._selector = selector
         self._connect_timeout_s = connect_timeout_s
         self._serving = serving
@@ -128,22 +128,22 @@ class HubConnection:
                     self.link.put(Offer(0, service, False))
                 await self._heard(self.link)
             while any(map(len, self._calls.values())):
-                await anyio.sleep(FINISH_LOOK_S)
+                await anyio.sleep(FINISH_POLL_S)
 
     async def hear_late_answers(self) -> None:
         """If the hub may have answered a call that was cancelled, wait until that answer has come."""
-        if self.room.has_unread and self.link is not None:
+        if self.pending.has_unread and self.link is not None:
             await self._heard(self.link)
 
     async def _heard(self, link: Link) -> None:
         """Wait until the hub has read all that was sent. Any call that it sent before has arrived by then."""
-        number = self.room.new_number()
-        waiting = self.room.enter(number, Subscribe(number, "", False), WITHDRAW_S, again=False)
+        number = self.pending.new_number()
+        waiting = self.pending.enter(number, Subscribe(number, "", False), WITHDRAW_S, again=False)
         try:
             waiting.send(link)
             await waiting.ended
         finally:
-            self.room.leave(number)
+            self.pending.leave(number)
 
     async def run(self) -> None:
         """Keep a hub connected, until cancelled."""
@@ -190,7 +190,7 @@ class HubConnection:
             link.put(Offer(0, service))
         for pattern, queue in self._subscriptions.wanted:
             link.put(Subscribe(0, pattern, queue=queue, again=self._had_hub))
-        for waiting in self.room.of(None):
+        for waiting in self.pending.of(None):
             waiting.send(link)
         if not self._had_hub:
             self.default_scope = link.default_scope
@@ -213,13 +213,13 @@ class HubConnection:
         for message in messages:
             if isinstance(message, Answer):
                 if message.code and link.left.is_set() and _is_refusal(message):
-                    self._ask_elsewhere(message.number)
+                    self._retry_at_next_hub(message.number)
                 else:
-                    self.room.answer(message)
+                    self.pending.answer(message)
             elif isinstance(message, Call):
                 self._serving.take(message, calls, link)
             elif isinstance(message, Done):
-                self.room.answer(message)
+                self.pending.answer(message)
             elif isinstance(message, Delivery):
                 self._subscriptions.take(message)
             elif isinstance(message, QueueDelivery):
@@ -248,18 +248,18 @@ class HubConnection:
             link.put(Subscribe(0, pattern, False, queue))
         for service in self._serving.for_new_work:
             link.put(Offer(0, service, False))
-        number = self.room.new_number()
+        number = self.pending.new_number()
         try:
-            self.room.enter(number, Subscribe(number, "", False), WITHDRAW_S, again=False).send(link)
-            while self.room.of(link) or len(calls):  # with the answer to that, the last call has come
-                await anyio.sleep(FINISH_LOOK_S)
+            self.pending.enter(number, Subscribe(number, "", False), WITHDRAW_S, again=False).send(link)
+            while self.pending.of(link) or len(calls):  # with the answer to that, the last call has come
+                await anyio.sleep(FINISH_POLL_S)
         finally:
-            self.room.leave(number)
+            self.pending.leave(number)
         raise BrokenLinkError(f"the client disconnected from {link.hub}")
 
-    def _ask_elsewhere(self, number: int) -> None:
+    def _retry_at_next_hub(self, number: int) -> None:
         """Retry a request that a draining hub refused before it began."""
-        waiting = self.room.refused(number)
+        waiting = self.pending.refused(number)
         if waiting is not None and self.link is not None:
             waiting.send(self.link)
 
@@ -276,28 +276,28 @@ class HubConnection:
         It counts checks, not seconds. If this process was paused, that is one check, and then it reads what has
         arrived.
         """
-        heard_at, looks = link.heard_at, 0
+        heard_at, checks = link.heard_at, 0
         has_other_way = self._selector.has_choice
-        while looks < LOOKS_MAX or not has_other_way:
-            if looks >= LOOKS_MAX:  # a hub that has just woken up answers the ping before the next look
+        while checks < CHECKS_MAX or not has_other_way:
+            if checks >= CHECKS_MAX:  # a hub that has just woken up answers the ping before the next look
                 has_other_way = await self._selector.welcomes(RECONNECT_S.limit)
-            await anyio.sleep(LOOK_S)
+            await anyio.sleep(CHECK_S)
             if link.left.is_set():
                 return
             if link.heard_at != heard_at:
-                heard_at, looks, has_other_way = link.heard_at, 0, self._selector.has_choice
-            elif looks or self.room.of(link):
-                looks += 1
-                if looks == 1:
+                heard_at, checks, has_other_way = link.heard_at, 0, self._selector.has_choice
+            elif checks or self.pending.of(link):
+                checks += 1
+                if checks == 1:
                     link.put(Ping())
         self._leave(link)
-        for waiting in self.room.of(link):
+        for waiting in self.pending.of(link):
             if waiting.again:
                 waiting.link, waiting.lost = None, True  # the next hub gets it
         await self._finish(link, calls)
 
     def _interrupted(self, link: Link) -> None:
-        for waiting in self.room.of(link):
+        for waiting in self.pending.of(link):
             waiting.link, waiting.lost = None, True
             if not waiting.again:
                 waiting.end(error_at(HUB_LOST, link.hub))

@@ -47,7 +47,7 @@ try, and between two tries. So a holder can try three times."""
 
 WAIT_S_MAX, TRY_S_MAX = 30.0, 2.0
 RETRY_S = 0.2
-ASK_SHARE = 0.7
+REQUEST_SHARE = 0.7
 """Share of the remaining time that one request may take, so that its response comes before the end."""
 
 GIVE_BACK_S, GIVE_BACK_TRY_S = 5.0, 1.5
@@ -120,14 +120,14 @@ class Lease:
         """
         end = self._now() + timeout_s
         while self._entry is None:
-            asked_at = self._now()
+            sent_at = self._now()
             # without a wait, a pool that is slow to decide would never answer in time
-            left_s = inf if self.trouble is not None and not timeout_s else end - asked_at
-            wait_s = max(0.0, min(WAIT * self._ttl_s, WAIT_S_MAX, ASK_SHARE * left_s))
+            left_s = inf if self.trouble is not None and not timeout_s else end - sent_at
+            wait_s = max(0.0, min(WAIT * self._ttl_s, WAIT_S_MAX, REQUEST_SHARE * left_s))
             doubt_ends_at = self._release.doubt_ends_at
-            self._release.doubt_ends_at = max(doubt_ends_at, asked_at + wait_s + GRANT_S)  # until it is answered
+            self._release.doubt_ends_at = max(doubt_ends_at, sent_at + wait_s + GRANT_S)  # until it is answered
             try:
-                entry = await self._asked(wait_s)
+                entry = await self._try_acquire(wait_s)
             except ExistsError as error:
                 self.trouble, self._release.doubt_ends_at = error, doubt_ends_at
                 if self._now() >= end:  # a question that waits no more is answered before a cancellation arrives
@@ -141,11 +141,11 @@ class Lease:
                 await anyio.sleep(uniform(RETRY_S / 2, RETRY_S))
             else:
                 self._release.doubt_ends_at = doubt_ends_at
-                if self._now() - asked_at < RENEW * self._ttl_s:  # else ask again: that renews it
+                if self._now() - sent_at < RENEW * self._ttl_s:  # else ask again: that renews it
                     self._entry, self.token = entry, entry.index
-                    self._extend(asked_at)
+                    self._extend(sent_at)
 
-    async def _asked(self, wait_s: float) -> StateEntry:
+    async def _try_acquire(self, wait_s: float) -> StateEntry:
         """Try to acquire once. Hubs of an older release have no wait queue, and refuse `take`."""
         try:
             return await self._keys.take(self._key, self._value, ttl=self._ttl_s, wait=wait_s, scope=self._scope)
@@ -165,17 +165,17 @@ class Lease:
         try:
             while not self.is_lost and self.left_s > 0:
                 with anyio.move_on_after(self.left_s):
-                    await self._keep_on()
+                    await self._renew_and_wait()
             self.is_lost = self.is_lost or not self.is_given_back
         finally:  # without renewals, no body may go on
             body.cancel()
 
-    async def _keep_on(self) -> None:
+    async def _renew_and_wait(self) -> None:
         """Renew once, and wait until the next time."""
-        asked_at = self._now()
+        sent_at = self._now()
         try:
             if await self._renewed(self._entry):
-                self._extend(asked_at)
+                self._extend(sent_at)
             else:
                 self.is_lost = True
                 return
@@ -195,9 +195,9 @@ class Lease:
             return True
         raise RequestTimeoutError("a lease renewal timed out", where=self._key)
 
-    def _extend(self, asked_at: float) -> None:
-        self._ends_at = asked_at + (1 - MARGIN) * self._ttl_s
-        self.pause_s = max(0.0, asked_at + RENEW * self._ttl_s - self._now())
+    def _extend(self, sent_at: float) -> None:
+        self._ends_at = sent_at + (1 - MARGIN) * self._ttl_s
+        self.pause_s = max(0.0, sent_at + RENEW * self._ttl_s - self._now())
 
     async def give_back(self) -> None:
         """Release the lock, also if it was only requested. What is not certain in time goes on in the background.

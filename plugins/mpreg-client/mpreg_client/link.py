@@ -81,7 +81,7 @@ class Link:
         self._out_bytes = 0
         self._rest: bytes | memoryview = b""  # of a write that did not fit
         self._is_full = False  # and a task waits for room
-        self._fewer: anyio.Event | None = None  # what `room` waits for
+        self._writable: anyio.Event | None = None  # what `wait_writable` waits for
         self._in_turn = False  # something was written in this turn; its end is awaited
         self._later: Callable[[Callable[[], None]], object] | None = None
 
@@ -190,8 +190,8 @@ class Link:
     def put(self, message: Struct) -> None:
         """Queue a message. Raises `UnavailableError` for a request or a publication if the send buffer is full.
 
-        Other messages must reach the hub: they are small, or have waited for `room`. If even those overflow the buffer,
-        the connection ends.
+        Other messages must reach the hub: they are small, or have awaited `wait_writable`. If even those overflow the
+        buffer, the connection ends.
         """
         frame = self._frames.encode(message)
         if self._out_bytes + len(frame) > OUTBOX_BYTES_MAX:
@@ -214,16 +214,16 @@ class Link:
             self._write()
 
     @property
-    def has_room(self) -> bool:
+    def is_writable(self) -> bool:
         """True if the send buffer is below its limit."""
         return self._out_bytes < OUTBOX_BYTES_MAX
 
-    async def room(self) -> None:
+    async def wait_writable(self) -> None:
         """Wait until the send buffer is below its limit."""
         while self._out_bytes >= OUTBOX_BYTES_MAX:
-            if self._fewer is None:
-                self._fewer = anyio.Event()
-            await self._fewer.wait()
+            if self._writable is None:
+                self._writable = anyio.Event()
+            await self._writable.wait()
 
     def _end_turn(self) -> None:
         self._in_turn = False
@@ -241,7 +241,7 @@ class Link:
             except WOULD_BLOCK:
                 if self._tasks is not None and not self._is_full:
                     self._is_full = True
-                    self._tasks.start_soon(self._make_room)
+                    self._tasks.start_soon(self._write_backlog)
                 return False
             except OSError as error:
                 self._broken = reason_of(error)
@@ -249,12 +249,12 @@ class Link:
                 return False
             self._rest = memoryview(self._rest)[sent:] if sent < len(self._rest) else b""
             self._out_bytes -= sent
-            if self._fewer is not None and self._out_bytes < OUTBOX_BYTES_MAX:
-                self._fewer.set()
-                self._fewer = None
+            if self._writable is not None and self._out_bytes < OUTBOX_BYTES_MAX:
+                self._writable.set()
+                self._writable = None
         return True
 
-    async def _make_room(self) -> None:
+    async def _write_backlog(self) -> None:
         with suppress(anyio.ClosedResourceError):
             try:
                 while not self._broken:

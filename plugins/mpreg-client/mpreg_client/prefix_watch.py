@@ -65,7 +65,7 @@ class PrefixWatch(Generic[T]):
     async def __anext__(self) -> StateChange[T]:
         while not self._ready:
             self._take(await with_retries(lambda: poll_with_fallback(self._look, self._next)))
-            self._next.wait = RECHECK_S if self._missing or self._order.is_holding else WAIT_S
+            self._next.wait = RECHECK_S if self._missing or self._order.has_deferred_keys else WAIT_S
         change = self._ready.popleft()
         if change.entry is None:
             return change
@@ -75,7 +75,7 @@ class PrefixWatch(Generic[T]):
         call = self._next
         if answer.is_next or not answer.is_news:
             call.revision = answer.revision
-            self._tell_all(answer)
+            self._emit_all(answer)
             self._remove_missing(answer)
             if (self._missing and not answer.is_news) or self._order.overdue():
                 call.revision, self._has_begun = 0, False  # list them again, which is no gap
@@ -86,7 +86,7 @@ class PrefixWatch(Generic[T]):
         note_answer(call, answer)
         if not call.after:
             self._begin_listing(answer)
-        self._tell_all(answer)
+        self._emit_all(answer)
         call.after = answer.changes[-1].key if answer.changes else ""
         self._parts.append((call.after, answer.revision))
         if not answer.changes:  # an empty part is the last one
@@ -103,10 +103,10 @@ class PrefixWatch(Generic[T]):
                 known[key] = shown._replace(revision=0, rank=NO_RANK if answer.is_unrelated else shown.rank)
         self._next.life, self._next.revision = answer.life, answer.revision
 
-    def _tell_all(self, answer: WatchAnswer) -> None:
+    def _emit_all(self, answer: WatchAnswer) -> None:
         for change, rank in zip(answer.changes, chain(answer.ranks, repeat(NO_RANK)), strict=False):
             self._missing.discard(change.key)
-            self._tell(change, rank, answer)
+            self._emit(change, rank, answer)
 
     def _remove_missing(self, answer: WatchAnswer) -> None:
         """Keys that were in no part of the listing are gone, unless they may still be on their way to the node."""
@@ -116,9 +116,9 @@ class PrefixWatch(Generic[T]):
                 self._missing.remove(key)
                 part = bisect_left(self._parts, key, hi=len(self._parts) - 1, key=lambda part: part[0])
                 change: StateChange = StateChange(self._parts[part][1], key, self._next.scope, None)
-                self._tell(change, (rank[0], rank[1] + 1, ""), answer)
+                self._emit(change, (rank[0], rank[1] + 1, ""), answer)
 
-    def _tell(self, change: StateChange, rank: Rank, answer: WatchAnswer) -> None:
+    def _emit(self, change: StateChange, rank: Rank, answer: WatchAnswer) -> None:
         """Yield a change, unless the program has seen it or a later one."""
         key, version = change.key, change.entry.version if change.entry is not None else ""
         shown = self._living.get(key) or self._removed.get(key, NEVER_SHOWN)

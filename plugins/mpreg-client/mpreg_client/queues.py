@@ -57,14 +57,14 @@ LATE_S = 5.0
 UNFIT_MS = 5000
 """Redelivery delay of a job that is not of the queue's type: another worker may know a newer type."""
 
-TELL_S, TELL_BURST = 0.05, 32
+REPORT_S, REPORT_BURST = 0.05, 32
 """After a burst of so many calls, a worker tells its hub only so often which jobs it has begun."""
 
-TELL_WAIT_S, TELL_WAIT_SHARE = 0.25, 0.1
+REPORT_WAIT_S, REPORT_WAIT_SHARE = 0.25, 0.1
 """A job waits so long at most until the hub knows that it begins, and a worker for this share of its time."""
 
 RETRY_S = 0.5
-FINISH_S, FINISH_LOOK_S = 1.0, 0.01
+FINISH_S, FINISH_POLL_S = 1.0, 0.01
 TIME_S_MAX = DAY_MS / 1000
 
 
@@ -91,10 +91,10 @@ class QueueChannel:
 
     def __init__(self, request: Callable[..., Awaitable[Any]]) -> None:
         self._request = request
-        self._going_back = 0
+        self._returns_in_flight = 0
         self._lost_until: dict[tuple[str, Scope], float] = {}
         self._begun: dict[tuple[str, Scope], list[Job[Any]]] = {}  # what the hub is yet to hear of
-        self._told_until = 0.0
+        self._throttled_until = 0.0
         self.loops: WeakSet[Jobs[Any]] = WeakSet()
         self.together = Batcher(self._send)
 
@@ -107,14 +107,14 @@ class QueueChannel:
         answer: Answer = wire.answers.decode(reply.payload)
         return answer
 
-    async def _send(self, kind: tuple[type[Put] | type[Settle], str, Scope], things: Sequence[Any]) -> Answer:
+    async def _send(self, kind: tuple[type[Put] | type[Settle], str, Scope], items: Sequence[Any]) -> Answer:
         call, queue, scope = kind
-        return await self.ask(call(queue, scope, tuple(things)))
+        return await self.ask(call(queue, scope, tuple(items)))
 
     def give_back(self, take: Take, ends: Sequence[End]) -> None:
         """Settle jobs for which no program waits. Returns at once."""
         if ends:
-            self._going_back += spawn_detached(
+            self._returns_in_flight += spawn_detached(
                 partial(self._give_back, take, Settle(take.queue, take.scope, tuple(ends)))
             )
 
@@ -124,7 +124,7 @@ class QueueChannel:
         try:
             return await self.ask(named)
         except anyio.get_cancelled_exc_class():
-            self._going_back += spawn_detached(partial(self._give_back, take, Withdraw(take.scope, named.id)))
+            self._returns_in_flight += spawn_detached(partial(self._give_back, take, Withdraw(take.scope, named.id)))
             raise
 
     async def _give_back(self, take: Take, call: Settle | Withdraw) -> None:
@@ -134,7 +134,7 @@ class QueueChannel:
             if not lacks_withdraw(error, call):
                 self.lose(take)
         finally:
-            self._going_back -= 1
+            self._returns_in_flight -= 1
 
     async def begin(self, take: Take, job: "Job[Any]") -> None:
         """Report that a prefetched job begins, and wait for the response, because the job may kill the worker.
@@ -143,31 +143,31 @@ class QueueChannel:
         attempt is not counted.
         """
         queue, now = (take.queue, take.scope), anyio.current_time()
-        if self._told_until >= now + TELL_BURST * TELL_S:
+        if self._throttled_until >= now + REPORT_BURST * REPORT_S:
             if queue not in self._begun:
-                spawn_detached(partial(self._tell_later, queue))
+                spawn_detached(partial(self._report_later, queue))
             self._begun.setdefault(queue, []).append(job)
             return
-        began = max(now, self._told_until)
-        self._told_until = began + TELL_S
-        is_told = anyio.Event()
+        began = max(now, self._throttled_until)
+        self._throttled_until = began + REPORT_S
+        is_reported = anyio.Event()
 
-        async def tell() -> None:
+        async def report() -> None:
             try:
-                await self._tell_begun(queue, [job])
+                await self._report_begun(queue, [job])
             finally:
-                is_told.set()
+                is_reported.set()
 
-        spawn_detached(tell)
-        with anyio.move_on_after(TELL_WAIT_S):
-            await is_told.wait()
-        self._told_until = max(self._told_until, began + (anyio.current_time() - now) / TELL_WAIT_SHARE)
+        spawn_detached(report)
+        with anyio.move_on_after(REPORT_WAIT_S):
+            await is_reported.wait()
+        self._throttled_until = max(self._throttled_until, began + (anyio.current_time() - now) / REPORT_WAIT_SHARE)
 
-    async def _tell_later(self, queue: tuple[str, Scope]) -> None:
-        await anyio.sleep(TELL_S)
-        await self._tell_begun(queue, self._begun.pop(queue))
+    async def _report_later(self, queue: tuple[str, Scope]) -> None:
+        await anyio.sleep(REPORT_S)
+        await self._report_begun(queue, self._begun.pop(queue))
 
-    async def _tell_begun(self, queue: tuple[str, Scope], jobs: "list[Job[Any]]") -> None:
+    async def _report_begun(self, queue: tuple[str, Scope], jobs: "list[Job[Any]]") -> None:
         ends = tuple(end for job in jobs if (end := job._begun_end()))
         for first in range(0, len(ends), ENDS_MAX):
             await self.ask(Settle(*queue, ends[first : first + ENDS_MAX]))
@@ -181,8 +181,8 @@ class QueueChannel:
     async def finish(self, most_s: float = FINISH_S) -> None:
         """Wait until the hub has the returned jobs, or the time is up."""
         with anyio.move_on_after(most_s):
-            while self._going_back:
-                await anyio.sleep(FINISH_LOOK_S)
+            while self._returns_in_flight:
+                await anyio.sleep(FINISH_POLL_S)
 
     def lose(self, take: Take) -> None:
         """Note that jobs may be assigned to this worker that no program will see until their visibility timeout."""
@@ -306,11 +306,11 @@ class Job(Generic[T]):
         self._channel = desk
         self._take = take
         self._ends_at = ends_at
-        self._has_spoken = False  # the hub hears of this job anyway
+        self._is_reported = False  # the hub hears of this job anyway
 
     def _begun_end(self) -> End | None:
         """Return the report that this job has begun, or None if the hub needs none."""
-        if self._has_spoken:
+        if self._is_reported:
             return None
         return End(self.given.id, self.given.attempt, min(DAY_MS, ceil(self.left_s * 1000)), is_begun=True)
 
@@ -387,7 +387,7 @@ class Job(Generic[T]):
     async def _tell(self, free_ms: int) -> None:
         """Send it to the pool. While the pool has no quorum, retry until the visibility timeout ends."""
         end, take = End(self.given.id, self.given.attempt, free_ms, may_fail=True), self._take
-        self._has_spoken = True
+        self._is_reported = True
         while True:
             try:
                 check_kept(await self._channel.together.add((Settle, take.queue, take.scope), (end,)), end, take.queue)

@@ -35,7 +35,7 @@ class ClientRegistrations:
 
     def __init__(self) -> None:
         self.instances: dict[str, Cluster] = {}
-        self.under_way: list[str] = []
+        self.in_flight: list[str] = []
         self._looks_left: dict[str, int] = {}
 
     async def run(self, hub: Registry, link_now: Callable[[], object | None]) -> None:

@@ -43,13 +43,13 @@ class ServiceWatch:
                 if self._seen is None or not error.retryable:
                     raise
                 continue
-            seen = [_essence(service) for service in services]
+            seen = [_fingerprint(service) for service in services]
             if seen != self._seen:
                 self._seen = seen
                 return services
 
 
-def _essence(service: Service) -> object:
+def _fingerprint(service: Service) -> object:
     """Return a service without its traffic, load and round-trip times, which change all the time."""
     steady = (structs.replace(it, traffic=NO_TRAFFIC, load=0.0, rtt_ms=None) for it in service.instances)
     return service.name, service.status, service.total, sorted(steady, key=lambda it: (it.id, it.node, it.breaker))

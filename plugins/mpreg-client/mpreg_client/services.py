@@ -51,8 +51,8 @@ class ServiceTable:
 
         async def run() -> Ran:
             outcome = await served.run(call.call, call.service, call.envelope(), call.path)
-            if not link.has_room:
-                await link.room()
+            if not link.is_writable:
+                await link.wait_writable()
             return outcome
 
         calls.start(call.call, run, call.budget_ms / 1000, ended)

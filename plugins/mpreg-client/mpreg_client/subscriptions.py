@@ -26,20 +26,20 @@ class GroupReader:
         self._finish = finish
         self._task = anyio.get_current_task()
         self._last: Message | None = None
-        self._asks = False
+        self._is_reading = False
 
     def __aiter__(self) -> AsyncIterator[Message]:
         return self if anyio.get_current_task() == self._task else GroupReader(self._feed, self._finish)
 
     async def __anext__(self) -> Message:
-        if self._asks:
+        if self._is_reading:
             raise InvalidInputError("another task waits for the next message: have each task use `async for`")
         self.done()
-        self._asks = True
+        self._is_reading = True
         try:
             self._last = message = await anext(self._feed)
         finally:
-            self._asks = False
+            self._is_reading = False
         return message
 
     def done(self) -> None:

@@ -25,7 +25,7 @@ from mpreg_client.watch import Watch as AsyncWatch
 from mpreg_client.wire.services import WatchAnswer, WatchCall
 from mpreg_core.api.catalog import InstanceStatus, Service
 from mpreg_core.api.members import Happening
-from mpreg_core.api.messages import Asking, Message, Payload, Reply, T, TypeForm
+from mpreg_core.api.messages import Message, Payload, Reply, RequestOptions, T, TypeForm
 from mpreg_core.api.state import ANYTHING, DEFAULT_SCOPE, NOTHING, Scope, StateChange, StateEntry
 from mpreg_core.errors import LeaseLostError
 
@@ -112,15 +112,21 @@ class Client(_Blocking):
     if TYPE_CHECKING:
 
         @overload
-        def request(self, service: str, payload: Payload, *, reply: None = None, **how: Unpack[Asking]) -> Reply: ...
+        def request(
+            self, service: str, payload: Payload, *, reply: None = None, **how: Unpack[RequestOptions]
+        ) -> Reply: ...
 
         @overload
-        def request(self, service: str, payload: Payload, *, reply: type[V], **how: Unpack[Asking]) -> V: ...
+        def request(self, service: str, payload: Payload, *, reply: type[V], **how: Unpack[RequestOptions]) -> V: ...
 
         @overload
-        def request(self, service: str, payload: Payload, *, reply: TypeForm[V], **how: Unpack[Asking]) -> V: ...
+        def request(
+            self, service: str, payload: Payload, *, reply: TypeForm[V], **how: Unpack[RequestOptions]
+        ) -> V: ...
 
-        def request(self, service: str, payload: Payload, *, reply: Any = None, **how: Unpack[Asking]) -> Any: ...
+        def request(
+            self, service: str, payload: Payload, *, reply: Any = None, **how: Unpack[RequestOptions]
+        ) -> Any: ...
     else:
         request = _blocking(AsyncClient.request)
 

@@ -92,7 +92,7 @@ class Watch(Generic[T]):
             answer = await with_retries(lambda: poll_with_fallback(self._look, self._next))
             self._next.life, self._next.revision = answer.life, answer.revision
             is_new = self._is_new(answer)
-            self._next.wait = RECHECK_S if self._is_missing or self._order.is_holding else WAIT_S
+            self._next.wait = RECHECK_S if self._is_missing or self._order.has_deferred_keys else WAIT_S
             if (self._is_missing and not answer.is_news) or self._order.overdue():
                 self._next.revision = 0
             if not is_new:
@@ -151,15 +151,15 @@ class Events:
         self.lost = 0
         self._ask = ask
         self._next = call
-        self._told: deque[Happening] = deque()
+        self._buffered: deque[Happening] = deque()
 
     def __aiter__(self) -> "Events":
         return self
 
     async def __anext__(self) -> Happening:
-        while not self._told:
+        while not self._buffered:
             answer = await with_retries(lambda: self._ask(self._next))
             self._next.last, self._next.at = answer.last, answer.at
-            self._told.extend(answer.events)
+            self._buffered.extend(answer.events)
             self.lost += answer.lost
-        return self._told.popleft()
+        return self._buffered.popleft()

@@ -54,7 +54,7 @@ class Order:
     """
 
     def __init__(self) -> None:
-        self._held_until: dict[str, float] = {}
+        self._deferred_until: dict[str, float] = {}
 
     def is_older(self, key: str, rank: Rank, seen: Rank, answer: WatchAnswer) -> bool:
         """True if the node's version came before the one that the watch saw."""
@@ -67,18 +67,18 @@ class Order:
     def _counts(self, key: str, seen: Rank, answer: WatchAnswer) -> bool:
         if not answer.newest:  # a hub of an older release has no ranks
             return False
-        if seen[1] <= answer.newest and key not in self._held_until:
+        if seen[1] <= answer.newest and key not in self._deferred_until:
             return True
-        return anyio.current_time() < self._held_until.setdefault(key, anyio.current_time() + HOLD_S)
+        return anyio.current_time() < self._deferred_until.setdefault(key, anyio.current_time() + HOLD_S)
 
     def release(self, key: str) -> None:
         """The watch has taken a node's version of the key."""
-        self._held_until.pop(key, None)
+        self._deferred_until.pop(key, None)
 
     @property
-    def is_holding(self) -> bool:
-        return bool(self._held_until)
+    def has_deferred_keys(self) -> bool:
+        return bool(self._deferred_until)
 
     def overdue(self) -> list[str]:
         """The keys that were held back for long enough. The watch must read them again."""
-        return list(takewhile(lambda key: self._held_until[key] <= anyio.current_time(), self._held_until))
+        return list(takewhile(lambda key: self._deferred_until[key] <= anyio.current_time(), self._deferred_until))

@@ -154,7 +154,7 @@ PROGRAMS = [
 
 async def held(hub, client):
     """What the hub or the client still holds."""
-    core, room = hub._driver.core, client._attached.room
+    core, pending = hub._driver.core, client._attached.pending
     leases = [entry.key for entry in await client.state.list("mpreg.") if not entry.key.endswith("/gate")]
     queues = [(queue.working, queue.workers) for queue in await hub.feature("queues").seen()]
     found = {
@@ -164,7 +164,7 @@ async def held(hub, client):
         "subscribers": (await client.publish("t", 0, allow_no_receivers=True)).receivers,
         "requests": len(core.requests),
         "connections": len(core.clients) - 1,
-        "calls": len(room._calls),
+        "calls": len(pending._calls),
         "own leases": dict(recipes._held),
         "own services": client._serving.services,
         "own subscriptions": list(client._subscriptions.wanted),

@@ -7,7 +7,7 @@ import pytest
 from real_nodes import port_of, until
 
 from mpreg_client import Client
-from mpreg_client.wire.outcomes import HUB_LOST, NO_ANSWER, NOT_CONNECTED, NOT_SENT, PROGRAM_LOST
+from mpreg_client.wire.outcomes import HUB_LOST, INSTANCE_LOST, NO_ANSWER, NOT_CONNECTED, NOT_SENT
 from mpreg_core.api.clusters import Cluster
 from mpreg_core.errors import MpregError
 
@@ -69,7 +69,7 @@ async def test_the_program_that_serves_is_lost(node):
             cut(server)
 
         error = await failure_of(client, meanwhile)
-        assert (error.code, error.definite) == (PROGRAM_LOST.code, PROGRAM_LOST.definite)
+        assert (error.code, error.definite) == (INSTANCE_LOST.code, INSTANCE_LOST.definite)
         assert card.charged == [1], "nobody charged it again"
 
 

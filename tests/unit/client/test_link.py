@@ -279,7 +279,7 @@ async def test_a_client_leaves_a_hub_that_is_of_no_use_and_connects_anew(monkeyp
 async def test_a_client_leaves_a_hub_that_answers_no_ping_and_still_takes_its_late_answers(
     monkeypatch,
 ):
-    monkeypatch.setattr(hub_connection, "LOOK_S", 0.1)
+    monkeypatch.setattr(hub_connection, "CHECK_S", 0.1)
     replies = {}
 
     async def ask(client, service, *, idempotent):

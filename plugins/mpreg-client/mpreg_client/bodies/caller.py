@@ -160,7 +160,7 @@ class Exchange:
     def __init__(self, asker: MessagesApi, timeout_s: float, tasks: TaskGroup) -> None:
         self.tasks = tasks
         self.is_over = False  # if not, the server must hear that nobody waits any more
-        self._asker = asker
+        self._requester = asker
         self._begun = time.monotonic()
         self._timeout_s = timeout_s
         self._body = self._parts = self._server = ""
@@ -195,7 +195,7 @@ class Exchange:
     async def _open(self, service: str, payload: Body, target: str | None, trace: str) -> None:
         begin: Json = msgspec.to_builtins(Open(*carry(payload), body_follows=True))
         try:
-            answer = await self._asker.request(
+            answer = await self._requester.request(
                 opening(service), begin, target=target, timeout=self._timeout_s, trace=trace
             )
         except (NoRouteError, NotFoundError) as error:
@@ -248,11 +248,11 @@ class Exchange:
         while True:
             left_s = max(0.001, self._begun + self._timeout_s - time.monotonic())
             try:
-                return await self._asker.request(
+                return await self._requester.request(
                     self._parts, sent, target=self._server, timeout=left_s, idempotent=True
                 )
             except MpregError as error:
-                if not _found_no_room(error) or pause_s >= left_s:
+                if not _is_backpressure(error) or pause_s >= left_s:
                     self.is_over = True
                     error.definite = False  # whatever became of this part, the handler began with the first
                     raise
@@ -268,7 +268,7 @@ def _read(reply: Reply, kind: type[T]) -> T:
         raise HandlerError(why, where=reply.served_by) from None
 
 
-def _found_no_room(error: MpregError) -> bool:
+def _is_backpressure(error: MpregError) -> bool:
     """True if a part was refused as overloaded on its way, and not by the handler itself."""
     return isinstance(error, OverloadedError | UnavailableError) and (
         error.definite or reason_of(error.message) is Reason.REPLY_DROPPED

@@ -38,10 +38,10 @@ class Outgoing:
                 size += len(data)
                 if size > BODY_BYTES_MAX:
                     raise PayloadTooLargeError(f"expected a reply of at most {BODY_BYTES_MAX} bytes")
-                await self._room(AHEAD)
+                await self._wait_for_demand(AHEAD)
                 self._put(Part(name, self._made, data))
         self._put(Part(name, self._made, last=True))
-        await self._room(1)
+        await self._wait_for_demand(1)
 
     async def give(self, number: int) -> Part:
         """A part, once it is made; past the end the last one.
@@ -70,7 +70,7 @@ class Outgoing:
         self._error = error
         self._wake()
 
-    async def _room(self, ahead: int) -> None:
+    async def _wait_for_demand(self, ahead: int) -> None:
         """Wait until at most so many parts are made beyond the last one that was asked for."""
         while self._made > self._wanted + ahead:
             with anyio.move_on_after(IDLE_S) as scope:
@@ -109,7 +109,7 @@ class ReplyBody:
         self.reply = reply
         self._fetch = fetch
         self._tasks = tasks
-        self._came: dict[int, Part] = {}
+        self._received: dict[int, Part] = {}
         self._asked = self._next = 0
         self._changed = anyio.Event()
         self._error: MpregError | None = None
@@ -129,13 +129,13 @@ class ReplyBody:
         while self._asked < self._next + AHEAD:
             self._tasks.start_soon(self._ask, self._fetch, self._asked)
             self._asked += 1
-        while self._next not in self._came:
+        while self._next not in self._received:
             if self._error is not None:
                 self._fetch = None
                 raise self._error
             self._changed = anyio.Event()
             await self._changed.wait()
-        part = self._came.pop(self._next)
+        part = self._received.pop(self._next)
         self._next += 1
         if part.last:
             self._fetch = None
@@ -144,7 +144,7 @@ class ReplyBody:
 
     async def _ask(self, fetch: Callable[[int], Awaitable[Part]], number: int) -> None:
         try:
-            self._came[number] = await fetch(number)
+            self._received[number] = await fetch(number)
         except MpregError as error:
             self._error = error
         self._changed.set()

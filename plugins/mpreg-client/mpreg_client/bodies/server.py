@@ -49,7 +49,7 @@ class Incoming:
         self._parts: dict[int, Part] = {}
         self._next = 0
         self._bytes = 0
-        self._came = anyio.Event()
+        self._received = anyio.Event()
         self._taken = anyio.Event()
         self.ended = anyio.Event()
         self.stays = anyio.Event()  # `Stay` is under way
@@ -71,10 +71,10 @@ class Incoming:
             self._bytes += len(part.data)
             if self._bytes > BODY_BYTES_MAX:
                 self.error = PayloadTooLargeError(f"expected a body of at most {BODY_BYTES_MAX} bytes")
-                self._came.set()
+                self._received.set()
                 raise self.error
             self._parts[part.number] = part
-            self._came.set()
+            self._received.set()
 
     async def read(self) -> AsyncGenerator[bytes]:
         """The parts in order. Raises `RequestTimeoutError` when the next does not come, `PayloadTooLargeError`."""
@@ -82,9 +82,9 @@ class Incoming:
             while self._next not in self._parts:
                 if self.error is not None:
                     raise self.error
-                self._came = anyio.Event()
+                self._received = anyio.Event()
                 with anyio.move_on_after(IDLE_S) as scope:
-                    await self._came.wait()
+                    await self._received.wait()
                 if scope.cancelled_caught:
                     raise RequestTimeoutError(f"no part {self._next} of the body came in {IDLE_S:g} s")
             part = self._parts.pop(self._next)

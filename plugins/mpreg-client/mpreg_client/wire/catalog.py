@@ -45,16 +45,16 @@ class Part(msgspec.Struct, array_like=True):
     data: bytes
 
 
-Ask: TypeAlias = Callable[[str, msgspec.Struct], Awaitable[object]]
+CallService: TypeAlias = Callable[[str, msgspec.Struct], Awaitable[object]]
 """Asks a service of one node, and gives the payload of the reply."""
 
 
-async def fetch(ask: Ask, service: str, call: msgspec.Struct, kind: type[T]) -> T:
-    """A whole answer. Raises what `ask` raises, and `ProtocolError`."""
-    part = _decode(await ask(service, call), Part)
+async def fetch(call_service: CallService, service: str, call: msgspec.Struct, kind: type[T]) -> T:
+    """A whole answer. Raises what `call_service` raises, and `ProtocolError`."""
+    part = _decode(await call_service(service, call), Part)
     data = bytearray(part.data)
     while part.data and len(data) < part.size <= ANSWER_BYTES_MAX:
-        part = _decode(await ask(CATALOG_PART, PartCall(part.answer, len(data))), Part)
+        part = _decode(await call_service(CATALOG_PART, PartCall(part.answer, len(data))), Part)
         data += part.data
     if len(data) != part.size:
         raise UnavailableError(f"expected an answer of {part.size} bytes, got {len(data)}; retry with a smaller limit")

@@ -68,10 +68,10 @@ NOT_CONNECTED = Ending("unavailable", False, "the endpoint of a registered clust
 # after that
 
 NODE_LOST = Ending("no_route", True, "a node on the route was lost after the request had been sent to it")
-PROGRAM_LOST = Ending("unavailable", True, Reason.INSTANCE_LOST.value)
+INSTANCE_LOST = Ending("unavailable", True, Reason.INSTANCE_LOST.value)
 HUB_LOST = Ending("unavailable", True, Reason.HUB_LOST.value)
 NODE_STOPPED = Ending("unavailable", True, "the program's own node stopped before the answer came")
-NO_ROOM = Ending("overloaded", True, Reason.REPLY_DROPPED.value, 1_000)
+REPLY_DROPPED = Ending("overloaded", True, Reason.REPLY_DROPPED.value, 1_000)
 NO_ANSWER = Ending("timeout", True, "no answer came in time after the request had been sent")
 HANDLER_FAILED = Ending("handler_failed", True, "the handler raised an exception, or an error of mpreg with its code")
 

@@ -25,7 +25,7 @@ def health(driver: Driver, tls: Certificates | None, status: Status, added: Mapp
     observed = replace(
         observed_in(driver.core.itself, status, clock.now_ns()),
         storage_error=driver.journal.failure,
-        room=driver.journal.room,
+        disk_space=driver.journal.disk_space,
         outbox_bytes=float(driver.outbox.fullest_bytes),
         locked_out_s=seconds(driver.refused_ns - driver.opened_ns),
         certificate=own_certificate(tls, clock.wall_ms()) if tls is not None else None,

@@ -33,7 +33,7 @@ from mpreg_node.storage.wal import DamagedLogError, WriteAheadLog, make_folder
 from mpreg_node.storage.watermark import SUFFIX, Watermark
 
 RETRY_S = 1.0
-ROOM_EVERY_S = 10.0
+DISK_CHECK_S = 10.0
 FULL = frozenset((errno.ENOSPC, errno.EDQUOT))
 RETRIABLE = FULL | {errno.EROFS, errno.EACCES, errno.EMFILE, errno.ENFILE, errno.EAGAIN}
 
@@ -72,7 +72,7 @@ class JournalWriter:
         self._failed: Failed
         self._refused: Refused
         self._lock: int = -1
-        self.room: tuple[int, int] | None = None  # free and total bytes of the disk
+        self.disk_space: tuple[int, int] | None = None  # free and total bytes of the disk
         self.losses: dict[str, str] = {}  # by journal: how `load` found that it has lost records
         self._errors: dict[str, str] = {}  # by journal: why its records have to be tried again
         self._lost: dict[str, str] = {}  # by journal: why it takes no records any more
@@ -176,21 +176,23 @@ class JournalWriter:
                 self._begin(name)
             task_status.started()
             try:
-                await self._watch_room()
+                await self._watch_disk_space()
             finally:  # `close` writes what waits from now on
                 self._later = None
 
-    async def _watch_room(self) -> None:
+    async def _watch_disk_space(self) -> None:
         """Poll the free disk space, and whether the directory still exists. If the disk hangs, only this task waits."""
         while self._folder is not None:
             try:
-                self.room = await anyio.to_thread.run_sync(_room, self._folder, self._lock, abandon_on_cancel=True)
+                self.disk_space = await anyio.to_thread.run_sync(
+                    _disk_space, self._folder, self._lock, abandon_on_cancel=True
+                )
             except FileNotFoundError:  # the open files would take records until the process ends
                 for name in sorted(self._logs.keys() - self._lost.keys()):
                     self._lose(name, OSError(errno.ENOENT, "the data directory or its lock file was removed"))
             except OSError:
                 pass
-            await anyio.sleep(ROOM_EVERY_S)
+            await anyio.sleep(DISK_CHECK_S)
         await anyio.sleep_forever()
 
     async def close(self) -> None:
@@ -268,7 +270,7 @@ class JournalWriter:
             self._logs.pop(name).remove()
 
 
-def _room(folder: Path, lock: int) -> tuple[int, int]:
+def _disk_space(folder: Path, lock: int) -> tuple[int, int]:
     """Return the free and total bytes. Raises `FileNotFoundError` if the folder is not the one that was locked."""
     if lock >= 0 and not os.path.samestat(os.fstat(lock), (folder / "lock").stat()):
         raise FileNotFoundError(folder)

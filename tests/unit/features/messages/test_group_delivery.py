@@ -8,7 +8,7 @@ from mpreg_core.frames.codec import MessageDecoder, decode_frame
 from mpreg_core.units import NEVER_NS, NS_PER_S
 from mpreg_node.features.messages import spool as kept
 from mpreg_node.features.messages.records import Deliver, MessageRecord, TookCustody, message_item
-from mpreg_node.features.messages.store_and_forward import BACK_TRIES, YOUNG_NS
+from mpreg_node.features.messages.store_and_forward import BACK_TRIES, JOIN_GRACE_NS
 from mpreg_node.features.shared.journaled_store import CUSTODY_JOURNAL
 from mpreg_node.kernel.actions import Transmit
 from mpreg_node.wire.channels import CONTROL_CHANNEL
@@ -27,7 +27,7 @@ class Giver:
     def __init__(self, desk):
         self.world, self.core = desk.fed.world, desk.core
         self.custody = self.core.messages.custody
-        self.world.run(YOUNG_NS / NS_PER_S)
+        self.world.run(JOIN_GRACE_NS / NS_PER_S)
         self.hears_of("a", "jobs.#")
 
     def hears_of(self, node, pattern, queue=""):

@@ -10,10 +10,10 @@ from mpreg_core.units import NS_PER_S
 from mpreg_node.features.messages import spool as kept_messages
 from mpreg_node.features.messages import store_and_forward as custody
 from mpreg_node.features.messages.records import Deliver, MessageRecord, message_item
-from mpreg_node.features.messages.store_and_forward import YOUNG_NS
+from mpreg_node.features.messages.store_and_forward import JOIN_GRACE_NS
 from mpreg_node.features.shared.journaled_store import CUSTODY_JOURNAL
 
-SETTLED_S = YOUNG_NS / NS_PER_S + 1
+SETTLED_S = JOIN_GRACE_NS / NS_PER_S + 1
 LONG_S = 25
 
 

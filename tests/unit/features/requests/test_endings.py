@@ -75,7 +75,7 @@ def program_lost(fed, patch):
         fed.world.later(0.01, lambda: fed.world.command(node.id, lambda core: lose(core, action.call)))
 
     def lose(core, call):
-        lost = endings.PROGRAM_LOST
+        lost = endings.INSTANCE_LOST
         core.requests.on_handled(call, lost.code, b"", lost.when, client="a program")
 
     patch.setattr(fed.world, "_invoke", dies)
@@ -107,8 +107,8 @@ PLAYS = {
     endings.NOT_SERVED: not_served,
     endings.NOT_CONNECTED: not_connected,
     endings.NODE_LOST: node_lost,
-    endings.PROGRAM_LOST: program_lost,
-    endings.NO_ROOM: no_room,
+    endings.INSTANCE_LOST: program_lost,
+    endings.REPLY_DROPPED: no_room,
     endings.NO_ANSWER: no_answer,
     endings.HANDLER_FAILED: handler_failed,
 }

@@ -106,8 +106,8 @@ async def test_a_job_that_came_for_a_worker_that_was_cancelled_goes_back(node, a
     if anyio_backend_name == "trio" and answer_is == "there":
         pytest.skip("trio cancels nobody whose answer is there")
     async with (hub := node("hub", "local", "us")) as running, Client(port_of(hub)) as client:
-        mail, room = client.queue("mail", scope="pool"), client._attached.room
-        answer, came, worker = room.answer, [], None
+        mail, pending = client.queue("mail", scope="pool"), client._attached.pending
+        answer, came, worker = pending.answer, [], None
         async with anyio.create_task_group() as tasks:
 
             def held(each):
@@ -121,14 +121,14 @@ async def test_a_job_that_came_for_a_worker_that_was_cancelled_goes_back(node, a
             async def work():
                 await anext(mail.work(within=60, attempts=1))
 
-            room.answer = held
+            pending.answer = held
             if answer_is == "there":
                 worker = asyncio.create_task(work())
             else:
                 tasks.start_soon(work)
             await running.queue("mail", scope="pool").put("a")
             await until(lambda: came or (worker is not None and worker.cancelled()))
-        room.answer = answer
+        pending.answer = answer
         for each in came:
             answer(each)
         with anyio.fail_after(10):
@@ -141,7 +141,7 @@ async def test_a_job_that_came_for_a_worker_that_was_cancelled_goes_back(node, a
 async def test_a_loop_until_the_queue_is_empty_waits_for_jobs_that_were_lost_on_their_way(node):
     async with node("hub", "local", "us") as hub, Client(hub.status().node.routing) as client:
         mail, attached = client.queue("mail", scope="pool"), client._attached
-        answer, lost = attached.room.answer, []
+        answer, lost = attached.pending.answer, []
 
         def lose(each):
             if lost:
@@ -151,7 +151,7 @@ async def test_a_loop_until_the_queue_is_empty_waits_for_jobs_that_were_lost_on_
                 attached._interrupted(attached.link)
 
         await mail.put(1, 2, 3)
-        attached.room.answer = lose
+        attached.pending.answer = lose
         with anyio.fail_after(20):
             assert await done(mail.work(ahead=2, within=1.0, until_empty=True)) == [(3, 1), (1, 2), (2, 1)]
 

@@ -12,7 +12,7 @@ KILLED = """
 import os, signal, sys
 from mpreg_client import queues
 from mpreg_client.sync import Client
-queues.TELL_WAIT_S = 30  # the machine may be busy
+queues.REPORT_WAIT_S = 30  # the machine may be busy
 for job in Client(sys.argv[1]).queue("mail", scope="pool").work(ahead=10, within=4.0):
     if job.payload == "bad":
         os.kill(os.getpid(), signal.SIGKILL)

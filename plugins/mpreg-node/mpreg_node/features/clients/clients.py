@@ -31,7 +31,7 @@ from mpreg_client.wire.frames import (
     Subscribe,
     Took,
 )
-from mpreg_client.wire.outcomes import FULL, PROGRAM_LOST
+from mpreg_client.wire.outcomes import FULL, INSTANCE_LOST
 from mpreg_core.contracts.events import NodeStateChanged, Published
 from mpreg_core.errors import ForbiddenError, InvalidInputError, MpregError, UnauthenticatedError
 from mpreg_core.frames.codec import CLIENT_CHANNEL, Envelope, MessageDecoder
@@ -301,7 +301,7 @@ class Clients(Feature):
             self._requests.cancel(request_id)
         self._services.retire(session, f"its connection to {self._state.id} has closed")
         for call in tuple(session.calls):
-            lost = PROGRAM_LOST
+            lost = INSTANCE_LOST
             self._requests.on_handled(call, lost.code, b"", lost.when, delivered=lost.delivered, client=str(source))
 
 

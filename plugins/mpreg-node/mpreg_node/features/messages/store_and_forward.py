@@ -34,7 +34,7 @@ RETRANSMIT_NS = (NS_PER_S, 2 * NS_PER_S, 5 * NS_PER_S, 10 * NS_PER_S)
 """Retransmission back-off. The last value repeats."""
 
 OPEN_AGAIN_NS = NS_PER_S // 2
-YOUNG_NS = 15 * NS_PER_S
+JOIN_GRACE_NS = 15 * NS_PER_S
 """For this long after joining a pool, a node may not know all interests: members reconnect slowly."""
 
 UNSETTLED_NS = 5 * NS_PER_S
@@ -270,7 +270,7 @@ class StoreAndForward:
         if now_ns < entry.open_ns or (self._state.phase in ("starting", "joining") and not is_alone):
             return True
         return any(
-            now_ns - stack.entered_ns < YOUNG_NS or now_ns - stack.changed_ns < UNSETTLED_NS
+            now_ns - stack.entered_ns < JOIN_GRACE_NS or now_ns - stack.changed_ns < UNSETTLED_NS
             for stack in self._other_stacks(entry.kept.came)
         )
 
@@ -305,8 +305,8 @@ class StoreAndForward:
         self.journaled.restore(self.kept.restore)
         now_ns = self._state.now_ns
         for entry in self.kept:
-            entry.kept, entry.open_ns = structs.replace(entry.kept, came=""), now_ns + YOUNG_NS
+            entry.kept, entry.open_ns = structs.replace(entry.kept, came=""), now_ns + JOIN_GRACE_NS
             entry.since_ns, entry.is_restored = now_ns, True
             self.due.set(entry.kept.key, now_ns)
             if not entry.kept.group:
-                self._remember(entry.kept.record, YOUNG_NS)
+                self._remember(entry.kept.record, JOIN_GRACE_NS)

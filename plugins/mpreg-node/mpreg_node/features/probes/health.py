@@ -35,8 +35,8 @@ CERTIFICATE_DAYS_MIN = 14
 """A node whose certificate ends sooner is degraded."""
 
 MIB = 1 << 20
-ROOM_BYTES_MIN = 1024 * MIB
-ROOM_SHARE_MIN = 0.05
+DISK_FREE_BYTES_MIN = 1024 * MIB
+DISK_FREE_SHARE_MIN = 0.05
 """A disk is nearly full if it has less than both of these left."""
 
 DAY_S = 86_400.0
@@ -73,7 +73,7 @@ class Observed:
     """Why a pool commits nothing, according to its engine."""
     storage_error: str = ""
     """The journal's last error. Empty once it writes again."""
-    room: tuple[int, int] | None = None
+    disk_space: tuple[int, int] | None = None
     """Free and total bytes of the disk."""
     usage: Sequence[Usage] = ()
     outbox_bytes: float = 0.0
@@ -220,8 +220,8 @@ def _storage(observed: Observed) -> CheckResult:
         return {}, [("unhealthy", f"the journal cannot be written: {observed.storage_error}"), *found]
     if observed.disk_delay:
         found.append(("degraded", observed.disk_delay))
-    left, size = observed.room or (ROOM_BYTES_MIN, 0)
-    if left < min(ROOM_BYTES_MIN, ROOM_SHARE_MIN * size):
+    left, size = observed.disk_space or (DISK_FREE_BYTES_MIN, 0)
+    if left < min(DISK_FREE_BYTES_MIN, DISK_FREE_SHARE_MIN * size):
         found.append(("degraded", f"the disk of node.data_dir is nearly full: {left / MIB:.0f} MiB are left"))
     return {}, found
 

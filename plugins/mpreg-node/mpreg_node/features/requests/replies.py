@@ -1,6 +1,6 @@
 """Delivers a reply to a client, a local caller or the previous hop."""
 
-from mpreg_client.wire.outcomes import ERRORS, HANDLER_FAILED, NO_ROOM
+from mpreg_client.wire.outcomes import ERRORS, HANDLER_FAILED, REPLY_DROPPED
 from mpreg_client.wire.services import UNCOUNTED
 from mpreg_core.contracts.events import RequestDone
 from mpreg_core.frames.codec import CLIENT_CHANNEL
@@ -49,7 +49,7 @@ def send_back(state: NodeState, to: NodeId, endpoint: Endpoint | None, reply: Re
 
 def no_room(request_id: str, where: NodeId) -> ReplyFrame:
     """Return the error that replaces a dropped reply. It copies nothing from that reply, so it is always short."""
-    return refusal(request_id, (where,), where, NO_ROOM, NO_ROOM.when)
+    return refusal(request_id, (where,), where, REPLY_DROPPED, REPLY_DROPPED.when)
 
 
 def size_of(reply: ReplyFrame) -> int:

@@ -47,7 +47,7 @@ VIEW_REFRESH_NS = 5 * NS_PER_S
 UNSEEN_NS = 30 * NS_PER_S
 """Time in which a hub learns of all hubs in a new pool. After it, the hub withdraws the others from the pool below."""
 
-HUBS_ROOM = TopicQuota(UNHEARD_HUBS_BYTES_MAX, is_for_members=False)
+HUBS_QUOTA = TopicQuota(UNHEARD_HUBS_BYTES_MAX, is_for_members=False)
 
 
 class Services(Protocol):
@@ -72,7 +72,7 @@ class Hierarchy(Feature):
         self._published: HubSummary | None = None
         self._views_ns = 0
         self._refresh_ns = 0
-        own = OwnRecord(lambda item: self._read(item).version[:2], lambda _: self._version(), self._refute, HUBS_ROOM)
+        own = OwnRecord(lambda item: self._read(item).version[:2], lambda _: self._version(), self._refute, HUBS_QUOTA)
         self.items = {HUB: Topic(self._on_item, self._is_news, own)}
         self.timed = (self,)
 
