@@ -1,4 +1,4 @@
-"""Use a federation without running a node: ask, serve, publish, subscribe, share values and hold locks.
+"""Use a federation without running a node: request, serve, publish, subscribe, share values and hold locks.
 
 `__init__.pyi` is the list of the names that this package exports. They load on first use, because nodes need only the
 definitions that they share with clients.

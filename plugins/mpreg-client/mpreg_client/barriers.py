@@ -24,8 +24,8 @@ BARRIERS = "mpreg.barriers/"
 
 GATE = "gate"
 LEFT_MAX = 100
-"""The gate also names who went on before: those whose keys are still here, and so many whose keys another hub may have.
-They must not count again."""
+"""The gate also lists the parties of earlier rounds, so that they do not count again: all whose keys still exist here,
+and up to this many others, whose keys another hub may still have."""
 
 GATE_S = 120.0
 """Time to live of the gate. By then, each program has read it or has lost its own key."""
@@ -81,7 +81,7 @@ class Barrier:
         async for change in self._keys.watch_prefix(self._prefix, scope=self._scope):
             if change.entry is None:
                 came.pop(change.key, None)
-            elif "/" not in change.key.removeprefix(self._prefix):  # else it is of another barrier
+            elif "/" not in change.key.removeprefix(self._prefix):  # else it belongs to another barrier
                 came[change.key] = change.entry
             gate = came.get(self._prefix + GATE)
             through: list[str] = gate.value if gate is not None else []
@@ -106,7 +106,7 @@ class Barrier:
         return kept
 
     async def _wait_still(self, others: list[str]) -> bool:
-        """Ask the pool: a hub may not have heard yet that a program has left. The watch tells of it later."""
+        """Check with the pool, because a hub's replica may still list a party that has left."""
         gone = list[str]()
 
         async def look(key: str) -> None:

@@ -1,4 +1,4 @@
-"""Request batching: what many tasks want at the same time goes out in one request."""
+"""Request batching: the items of concurrent tasks are sent in one request."""
 
 from collections.abc import Awaitable, Callable, Hashable, Sequence
 from typing import Any

@@ -160,7 +160,7 @@ class Client(Federation):
 
     def _begin(self) -> None:
         """Initialise the state that belongs to one process."""
-        self.name = self._given_name or f"client-{random.getrandbits(32):08x}"  # no node bears such a name by chance
+        self.name = self._given_name or f"client-{random.getrandbits(32):08x}"  # unlikely to collide with a node's id
         self._selector = self._make_selector(self.name)
         self._serving = ServiceTable()
         self._subscriptions = Subscriptions()
@@ -234,7 +234,7 @@ class Client(Federation):
             self._entered = None
 
     async def _finish(self, kind: type[BaseException] | None, error: object, trace: object) -> None:
-        if self._entered is not None and "_queue_channel" in self.__dict__:  # it had to do with queues
+        if self._entered is not None and "_queue_channel" in self.__dict__:  # the client has used queues
             await run_shielded(self._give_jobs_back)
         try:
             if kind is None and self._entered is not None:
@@ -552,7 +552,7 @@ class Client(Federation):
         try:
             kept = await self._change_registration(cluster.id, call, Cluster)
         except anyio.get_cancelled_exc_class():
-            if self.hub is not None:  # else no hub has heard of it
+            if self.hub is not None:  # else no hub has received the call
                 spawn_detached(partial(self._undo_register, cluster))
             raise
         finally:
@@ -572,7 +572,7 @@ class Client(Federation):
         await self._change_registration(instance_id, calls.ClustersCall("deregister", id=instance_id), type(None))
 
     async def _change_registration(self, instance_id: str, call: calls.ClustersCall, kind: type[T]) -> T:
-        """Register or deregister, in its place among this client's calls for the id, as for a key."""
+        """Register or deregister, in order with this client's other calls for the id (`write_order.py`)."""
         key, attached = f"{calls.CLUSTERS}/{instance_id}", self._attached
 
         async def send(window: calls.Window | None, left_s: float) -> T:
@@ -582,7 +582,7 @@ class Client(Federation):
                     calls.CLUSTERS, call, ANYTHING, left_s, idempotent=call.verb == "register"
                 )
             finally:
-                if window is not None and link is not attached.link:  # the hub before may yet get the call
+                if window is not None and link is not attached.link:  # the previous hub may still get the call
                     self._order.note("pool", key, window.until, IN_DOUBT_MS)
             raise_if_late(answer)
             result: T = msgspec.convert(answer, kind)
@@ -591,7 +591,7 @@ class Client(Federation):
         return await self._order.write("pool", key, ANSWER_S, send)
 
     async def _undo_register(self, instance: Cluster) -> None:
-        """The hub may have refused the call, because another application has this id. That one stays."""
+        """Undo a cancelled registration, unless the id belongs to another application."""
         if instance.id not in self._registered.instances:
             call = calls.ClustersCall("heartbeat", id=instance.id)
             if place(await self._ask(calls.CLUSTERS, call, Cluster, idempotent=True)) == place(instance):
@@ -676,7 +676,7 @@ class Client(Federation):
                 attached.send(waiting)
             else:
                 waiting.send(link)
-            if waiting.ended.done():  # refused: a program that asks again at once must leave others their turn
+            if waiting.ended.done():  # refused: yield, so that a retry loop cannot starve other tasks
                 await anyio.lowlevel.checkpoint()
             await waiting.ended
         except BaseException:  # cancelled
@@ -688,7 +688,7 @@ class Client(Federation):
         finally:
             pending.leave(number)
             if waiting.link is not None and not waiting.is_over and isinstance(waiting.message, ClientRequest):
-                waiting.link.put(CancelRequest(number))  # whoever asked was cancelled
+                waiting.link.put(CancelRequest(number))  # the caller was cancelled
         hub = waiting.link.hub if waiting.link is not None else self.hub  # the client may have left that hub since
         if waiting.answer is None:
             refusal = self._selector.refusal
@@ -732,7 +732,7 @@ _inherited: list[object] = []
 
 
 def _after_fork() -> None:
-    """In the child of a fork, each client is as new: `async with` connects it."""
+    """Reset all clients in the child of a fork. `async with` connects them again."""
     for client in _all:
         _inherited.append(dict(vars(client)))
         client._begin()

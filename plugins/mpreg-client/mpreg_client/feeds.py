@@ -49,7 +49,7 @@ class Feed(Generic[T]):
         self._what = what
         self._drops = drops or Drops()
         self._queue: deque[T] = deque()
-        self._waiting: dict[OneShot[None], None] = {}  # one for each task that found nothing
+        self._waiting: dict[OneShot[None], None] = {}  # one for each blocked reader
         self._has_ended = False
         self.dropped = 0
 

@@ -58,8 +58,8 @@ SILENT_S = 30.0
 """The client drops a hub that sends nothing for this long, not even a `Pong`."""
 
 CHECK_S, CHECKS_MAX = 0.75, 3
-"""While somebody waits for an answer, the client looks so often if the hub has said anything. After the first look in
-vain it pings, after the last one it goes to another hub: that is 2 to 3 s."""
+"""Interval and number of liveness checks while a call is pending. If the hub is silent, the client pings it after the
+first check, and fails over after the last one. That takes 2 to 3 s."""
 
 FINISH_POLL_S = 0.02
 """Interval at which the client checks whether a draining hub has answered all calls."""
@@ -205,7 +205,7 @@ class HubConnection:
         """Stop using a connection for new calls: they wait for the next hub."""
         if self.link is link:
             self.link, self._linked = None, anyio.Event()
-            self._to_acknowledge.clear()  # the next hub knows nothing of them, and this one gives them to others
+            self._to_acknowledge.clear()  # this hub redelivers them, and the next one does not know them
             self.shortcuts.reset()
         link.left.set()
 
@@ -251,7 +251,7 @@ class HubConnection:
         number = self.pending.new_number()
         try:
             self.pending.enter(number, Subscribe(number, "", False), WITHDRAW_S, again=False).send(link)
-            while self.pending.of(link) or len(calls):  # with the answer to that, the last call has come
+            while self.pending.of(link) or len(calls):  # the hub sends no call after its response
                 await anyio.sleep(FINISH_POLL_S)
         finally:
             self.pending.leave(number)
@@ -279,7 +279,7 @@ class HubConnection:
         heard_at, checks = link.heard_at, 0
         has_other_way = self._selector.has_choice
         while checks < CHECKS_MAX or not has_other_way:
-            if checks >= CHECKS_MAX:  # a hub that has just woken up answers the ping before the next look
+            if checks >= CHECKS_MAX:  # a hub that has just woken up answers the ping before the next check
                 has_other_way = await self._selector.welcomes(RECONNECT_S.limit)
             await anyio.sleep(CHECK_S)
             if link.left.is_set():

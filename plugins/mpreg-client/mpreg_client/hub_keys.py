@@ -77,7 +77,7 @@ class HubKeys(KeyValueBase):
     async def _write(
         self, service: str, call: calls.PutCall | calls.TakeCall | calls.DeleteCall, kind: type[T], timeout: float
     ) -> T:
-        """Send a write in its place among this client's writes of the key."""
+        """Send a write in order with this client's other writes of the key."""
         check_timeout(timeout)
         if call.scope is DEFAULT_SCOPE:
             call.scope = self._default_scope()

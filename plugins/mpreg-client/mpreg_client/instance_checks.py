@@ -119,7 +119,7 @@ def _takes_requests(endpoint: str) -> bool:
     try:
         parts = urlsplit(endpoint)
         return parts.scheme in ("http", "https") and bool(parts.hostname) and parts.port != 0
-    except ValueError:  # its host or its port is none
+    except ValueError:  # invalid host or port
         return False
 
 

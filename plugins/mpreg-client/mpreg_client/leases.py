@@ -42,8 +42,8 @@ MARGIN = 0.1
 """Share of the TTL that a holder gives up, so that its body has ended when the lease expires."""
 
 WAIT, RENEW, TRY, RETRY = 0.15, 0.3, 0.16, 0.04
-"""Shares of the time to live: how long one question for the lock may wait, how long after it a holder renews, for one
-try, and between two tries. So a holder can try three times."""
+"""Shares of the TTL: the long poll for the lock, the renewal interval, the timeout of one renewal, and the delay before
+its retry. They allow three attempts to renew."""
 
 WAIT_S_MAX, TRY_S_MAX = 30.0, 2.0
 RETRY_S = 0.2
@@ -83,7 +83,7 @@ class Lease:
     ) -> None:
         self.token = 0
         self.is_lost = self.is_given_back = False
-        self.trouble: MpregError | None = None  # why it is not there yet
+        self.trouble: MpregError | None = None  # why it is not acquired yet
         self._keys = keys
         self._key = key
         self._value = {"holder": who, "since": round(time.time(), 3), "id": token_hex(8)}
@@ -109,7 +109,7 @@ class Lease:
         """
         return 0.0 if self.is_lost or self.is_given_back else max(0.0, self._ends_at - self._now())
 
-    # taking
+    # acquisition
 
     async def take(self, timeout_s: float = inf) -> None:
         """Wait in the lock's queue, and acquire it. Raises errors that are not retryable.
@@ -130,8 +130,8 @@ class Lease:
                 entry = await self._try_acquire(wait_s)
             except ExistsError as error:
                 self.trouble, self._release.doubt_ends_at = error, doubt_ends_at
-                if self._now() >= end:  # a question that waits no more is answered before a cancellation arrives
-                    return  # else ask again at once, to keep the place in the line
+                if self._now() >= end:  # a request without a wait completes before a cancellation arrives
+                    return  # else retry at once, to keep the position in the wait queue
             except MpregError as error:
                 if error.definite:
                     self._release.doubt_ends_at = doubt_ends_at
@@ -155,7 +155,7 @@ class Lease:
             self._keys, self._key, self._value, self._scope, ttl_s=self._ttl_s, timeout_s=TRY_S_MAX, retry_s=RETRY_S
         )
 
-    # holding
+    # renewal
 
     async def keep(self, body: anyio.CancelScope) -> None:
         """Renew while the body runs. Cancel the body if the lease is about to expire, or is lost.
@@ -200,7 +200,7 @@ class Lease:
         self.pause_s = max(0.0, sent_at + RENEW * self._ttl_s - self._now())
 
     async def give_back(self) -> None:
-        """Release the lock, also if it was only requested. What is not certain in time goes on in the background.
+        """Release the lock, also if it was only requested. After a timeout, continue in the background.
 
         :meta private:
         """
@@ -217,7 +217,7 @@ class Lease:
         while (now := self._now()) < end:
             with anyio.CancelScope(deadline=min(end, now + GIVE_BACK_TRY_S), shield=True):
                 if await self._release.attempt() or (self._release.trouble and self._release.trouble.definite):
-                    return  # a node that has stopped says no, and always will
+                    return  # a stopped node refuses every retry
                 await anyio.sleep(uniform(RETRY_S / 2, RETRY_S))
 
 

@@ -80,7 +80,7 @@ class Link:
         self._out: deque[bytes] = deque()
         self._out_bytes = 0
         self._rest: bytes | memoryview = b""  # of a write that did not fit
-        self._is_full = False  # and a task waits for room
+        self._is_full = False  # the socket's buffer is full, and a task waits for it
         self._writable: anyio.Event | None = None  # what `wait_writable` waits for
         self._in_turn = False  # something was written in this turn; its end is awaited
         self._later: Callable[[Callable[[], None]], object] | None = None
@@ -149,7 +149,7 @@ class Link:
             self._tasks = self._later = None
         raise BrokenLinkError(self._broken or CLOSED)
 
-    # in
+    # receiving
 
     def _receive(self) -> bool:
         """Read from the socket. Return True at the end of the stream."""
@@ -185,7 +185,7 @@ class Link:
             self._broken = f"expected frames, got {said}; is this the routing_port of a hub?"
         return not self._framer.fault
 
-    # out
+    # sending
 
     def put(self, message: Struct) -> None:
         """Queue a message. Raises `UnavailableError` for a request or a publication if the send buffer is full.

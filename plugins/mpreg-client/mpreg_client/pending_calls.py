@@ -30,7 +30,7 @@ class PendingCall:
         self.again = again
         self.link: Link | None = None
         self.lost = False
-        self.is_over = False  # `ended` is done as well when whoever waits was cancelled
+        self.is_over = False  # `ended` is done as well if the caller was cancelled
         self.answer: Answer | Done | MpregError | None = None
 
     @property

@@ -80,7 +80,7 @@ class PrefixWatch(Generic[T]):
             if (self._missing and not answer.is_news) or self._order.overdue():
                 call.revision, self._has_begun = 0, False  # list them again, which is no gap
             return
-        if call.after and answer.life != call.life:  # another node does not go on with this one's parts
+        if call.after and answer.life != call.life:  # another node cannot continue this listing
             call.revision, call.after = 0, ""
             return
         note_answer(call, answer)

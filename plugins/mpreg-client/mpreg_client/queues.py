@@ -58,10 +58,10 @@ UNFIT_MS = 5000
 """Redelivery delay of a job that is not of the queue's type: another worker may know a newer type."""
 
 REPORT_S, REPORT_BURST = 0.05, 32
-"""After a burst of so many calls, a worker tells its hub only so often which jobs it has begun."""
+"""Rate limit of a worker's reports of begun jobs: the interval, and the burst size."""
 
 REPORT_WAIT_S, REPORT_WAIT_SHARE = 0.25, 0.1
-"""A job waits so long at most until the hub knows that it begins, and a worker for this share of its time."""
+"""Bounds of the wait for the response to such a report: for one job, and as a share of the worker's time."""
 
 RETRY_S = 0.5
 FINISH_S, FINISH_POLL_S = 1.0, 0.01
@@ -93,7 +93,7 @@ class QueueChannel:
         self._request = request
         self._returns_in_flight = 0
         self._lost_until: dict[tuple[str, Scope], float] = {}
-        self._begun: dict[tuple[str, Scope], list[Job[Any]]] = {}  # what the hub is yet to hear of
+        self._begun: dict[tuple[str, Scope], list[Job[Any]]] = {}  # not reported yet
         self._throttled_until = 0.0
         self.loops: WeakSet[Jobs[Any]] = WeakSet()
         self.together = Batcher(self._send)
@@ -306,7 +306,7 @@ class Job(Generic[T]):
         self._channel = desk
         self._take = take
         self._ends_at = ends_at
-        self._is_reported = False  # the hub hears of this job anyway
+        self._is_reported = False  # an ack, nak or extension implies that the job has begun
 
     def _begun_end(self) -> End | None:
         """Return the report that this job has begun, or None if the hub needs none."""

@@ -87,7 +87,7 @@ async def _take(
                     await tried[-1].take(0)
                     if tried[-1].token:
                         return
-                    taken.add(key)  # this hub had not heard yet that somebody has it
+                    taken.add(key)  # the hub's replica was stale: the permit is held
                     relist_at = anyio.current_time() + RELIST_S
 
 

@@ -13,7 +13,7 @@ POLL_S = 0.5
 """Polling interval. Hubs cache the details, so many watches cost little more than one."""
 
 PAUSE_TIMES = 4
-"""The pause is longer if the catalog is large: so many times as long as it took to read, and at most `POLL_S_MAX`."""
+"""With a large catalog, the interval is this multiple of the last read's duration, up to `POLL_S_MAX`."""
 POLL_S_MAX = 5.0
 
 

@@ -13,7 +13,7 @@ REPORT_S = 2.0
 
 
 async def report_drops(drops: Drops, request: Callable[..., Awaitable[object]]) -> None:
-    """Runs until it is cancelled. A hub without the service refuses: then only the client's log tells of the drops."""
+    """Report drops, until cancelled. If the hub lacks the service, they appear only in the client's log."""
     reported = drops.count
     while True:
         if drops.count == reported:

@@ -11,7 +11,7 @@ from mpreg_core.names import matches
 ValueT = TypeVar("ValueT")
 
 Node: TypeAlias = dict[str | None, "Node | str"]
-"""Word -> the next node, or the only pattern that goes on so. The pattern that ends at this node is under None."""
+"""Word -> the next node, or the only pattern with that prefix. The pattern that ends at this node is under None."""
 
 
 class TopicTrie(Generic[ValueT]):

@@ -1,4 +1,4 @@
-"""Payloads of a type: what programs send as a Struct, a dataclass or a pydantic model, and get as one.
+"""Typed payloads: conversion to a Struct, a dataclass or a pydantic model.
 
 On the wire they are JSON. A handler says by the annotation of its parameter what it takes: `async def pay(order:
 Order)`. pydantic is never imported here: its models bring what is needed.
@@ -29,7 +29,7 @@ class RefusedPayloadError(Exception):
 
 
 def read(payload: Any, kind: Any) -> Any:
-    """A payload, as it came, as a value of a type.
+    """Convert a received payload to a type.
 
     Raises `ValueError`, whatever the type's own code raises, and `TypeError` if nothing can be read as this type.
     """
@@ -56,7 +56,7 @@ def _read_model(kind: Any, payload: Any) -> Any:
 
 
 def typed_value(value: Any, kind: Any, where: str) -> Any:
-    """The value of a key, or the payload of a job, as one of a type. Raises `InvalidInputError`."""
+    """Convert the value of a key, or the payload of a job, to a type. Raises `InvalidInputError`."""
     try:
         return read(value, kind)
     except ValueError as error:
@@ -77,12 +77,12 @@ def read_reply(service: str, payload: Any, kind: type[T], where: str) -> T:
 
 
 def name_of(kind: Any) -> str:
-    """A type, for people."""
+    """Return a type's name for an error message."""
     return kind.__name__ if isinstance(kind, type) and not typing.get_args(kind) else str(kind)
 
 
 def taking_requests(handler: Handler) -> Callable[[Request], Awaitable[Payload]]:
-    """A handler as one that takes a `Request`. Raises `InvalidInputError` for an annotation that cannot be read."""
+    """Adapt a handler to take a `Request`. Raises `InvalidInputError` for an annotation that cannot be read."""
     kind = taken_by(handler)
     if kind in (Request, Any, inspect.Parameter.empty, object):
         return handler
@@ -98,7 +98,7 @@ def taking_requests(handler: Handler) -> Callable[[Request], Awaitable[Payload]]
 
 
 def taken_by(handler: Any) -> Any:
-    """The annotation of a handler's first parameter that is still to be given."""
+    """The annotation of a handler's first unbound parameter."""
     function = handler if inspect.isroutine(handler) or isinstance(handler, partial) else type(handler).__call__
     try:
         parameters = list(inspect.signature(handler).parameters.values())

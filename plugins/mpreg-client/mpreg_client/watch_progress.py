@@ -15,7 +15,7 @@ HOLD_S = 120.0
 
 
 def note_answer(call: WatchCall, answer: WatchAnswer) -> None:
-    """From the first answer of a hub that understands it, the call says what the watch has seen."""
+    """Begin to track the watch's progress in `call.seen`, if the hub supports that."""
     if answer.pool and (call.seen is None or answer.is_unrelated):
         call.seen = Seen(answer.pool)
 

@@ -53,7 +53,7 @@ from mpreg_core.errors import (
 T = TypeVar("T")
 
 RESEND_S = Backoff(0.05, 1.0)
-"""Delay before a part that found no room is sent again."""
+"""Delay before a part is resent after backpressure."""
 
 
 async def request_body(
@@ -159,7 +159,7 @@ class Exchange:
 
     def __init__(self, asker: MessagesApi, timeout_s: float, tasks: TaskGroup) -> None:
         self.tasks = tasks
-        self.is_over = False  # if not, the server must hear that nobody waits any more
+        self.is_over = False  # if not, the server must be told to abort
         self._requester = asker
         self._begun = time.monotonic()
         self._timeout_s = timeout_s
@@ -206,7 +206,7 @@ class Exchange:
 
     async def stay(self) -> None:
         """Keep a `Stay` request in flight until the exchange is over."""
-        with suppress(MpregError):  # the parts tell what is wrong
+        with suppress(MpregError):  # the requests for parts report the error
             await self._ask(Stay(self._body))
 
     async def send(self, body: AsyncIterator[bytes] | Iterable[bytes] | bytes) -> tuple[Reply, bool]:
@@ -254,7 +254,7 @@ class Exchange:
             except MpregError as error:
                 if not _is_backpressure(error) or pause_s >= left_s:
                     self.is_over = True
-                    error.definite = False  # whatever became of this part, the handler began with the first
+                    error.definite = False  # the handler started with the first part
                     raise
             await anyio.sleep(pause_s * random.uniform(0.5, 1.0))
             pause_s = RESEND_S.after(pause_s)

@@ -42,7 +42,7 @@ class Open(Carried, kw_only=True, forbid_unknown_fields=True):
 
 
 def opening(service: str) -> str:
-    """The service that bodies for `service` are opened with. Nobody offers it for a service that takes no bodies."""
+    """Return the internal service that opens bodies for `service`. It exists only if `service` takes bodies."""
     return f"{BODY}{service}"
 
 
@@ -69,7 +69,7 @@ class Ended(Carried):
 
 
 class Fetch(Struct, tag="fetch", forbid_unknown_fields=True):
-    """Asks for a part of the reply; with `stop` nobody waits for the rest of the body or of its reply."""
+    """Requests a part of the reply. With `stop`, it aborts the exchange instead."""
 
     body: str
     number: int
@@ -77,7 +77,7 @@ class Fetch(Struct, tag="fetch", forbid_unknown_fields=True):
 
 
 class Stay(Struct, tag="stay", forbid_unknown_fields=True):
-    """Answered when all of the body and of its reply is over.
+    """A request that stays in flight until the body and its reply are complete.
 
     It is under way all that time, so every node and client on the way counts the body as running work: one that drains
     waits for it.
@@ -128,7 +128,7 @@ async def _chunks(body: AsyncIterator[bytes] | Iterable[bytes] | bytes) -> Async
 
 @contextmanager
 def unwrapped() -> Iterator[None]:
-    """An error comes out as it is, not wrapped by the tasks around it."""
+    """Unwrap an error from the exception groups of the tasks around it."""
     try:
         yield
     except BaseExceptionGroup as group:

@@ -27,7 +27,7 @@ class Outgoing:
         self._error: MpregError | None = None
 
     async def fill(self, name: str, body: AsyncIterator[bytes]) -> None:
-        """Make parts as they are asked for, until the last one is asked for.
+        """Produce parts on demand, until the caller has requested the last one.
 
         Raises `PayloadTooLargeError`, `HandlerError` for a part that is not in bytes, and `RequestTimeoutError` if none
         is asked for.
@@ -44,7 +44,7 @@ class Outgoing:
         await self._wait_for_demand(1)
 
     async def give(self, number: int) -> Part:
-        """A part, once it is made; past the end the last one.
+        """Wait for a part, and return it. A number past the end returns the last part.
 
         A caller that has part N asks for parts up to N + `AHEAD`. Raises `InvalidInputError` for any other number.
         """
@@ -71,7 +71,7 @@ class Outgoing:
         self._wake()
 
     async def _wait_for_demand(self, ahead: int) -> None:
-        """Wait until at most so many parts are made beyond the last one that was asked for."""
+        """Wait until the producer is at most `ahead` parts beyond the last requested one."""
         while self._made > self._wanted + ahead:
             with anyio.move_on_after(IDLE_S) as scope:
                 await self._changed.wait()

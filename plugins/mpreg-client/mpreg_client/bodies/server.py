@@ -1,4 +1,4 @@
-"""The server of bodies in parts: it keeps the parts that came until the handler takes them, and those of the reply."""
+"""The server of streamed bodies: buffers request parts for the handler, and reply parts for the caller."""
 
 from collections import deque
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
@@ -38,10 +38,10 @@ BodyHandler: TypeAlias = Callable[[Request, AsyncIterator[bytes]], Awaitable[Bod
 
 
 class Incoming:
-    """A body at its handler: parts that came and were not taken yet, by number.
+    """The server's side of a request body: the parts that the handler has not read yet, by number.
 
-    Whoever knows its name may read and write it. So the name is random, and only the caller hears it. Who asks is not
-    checked: a client chooses what it is called, and may move to another hub while the body is open.
+    Its name is a capability to read and write it: it is random, and only the caller gets it. The sender is not
+    checked, because a client chooses its own name, and may move to another hub while the body is open.
     """
 
     def __init__(self) -> None:
@@ -52,7 +52,7 @@ class Incoming:
         self._received = anyio.Event()
         self._taken = anyio.Event()
         self.ended = anyio.Event()
-        self.stays = anyio.Event()  # `Stay` is under way
+        self.stays = anyio.Event()  # a `Stay` is in flight
         self.scope = anyio.CancelScope()  # of the handler, and of the reply that it makes
         self.over = anyio.Event()  # nothing runs for it any more, and its caller has all of the reply
         self.result = Ended(None)
@@ -60,13 +60,13 @@ class Incoming:
         self.error: MpregError | None = None
 
     async def put(self, part: Part) -> None:
-        """Keep a part as soon as there is room. One that came before is not kept again."""
+        """Buffer a part as soon as the window allows it. A duplicate is ignored."""
         while part.number >= self._next + AHEAD and not self.ended.is_set():
             await self._taken.wait()
         if self.error is not None:
             raise self.error
         if self.ended.is_set():
-            return  # the handler has heard enough
+            return  # the handler has stopped reading
         if part.number >= self._next and part.number not in self._parts:
             self._bytes += len(part.data)
             if self._bytes > BODY_BYTES_MAX:
@@ -138,13 +138,13 @@ class BodyServer:
         self._tasks.start_soon(self._stay, request, incoming)
         try:
             await incoming.stays.wait()
-        except BaseException:  # the caller is gone, and never hears the name
+        except BaseException:  # the caller is gone, and will never learn the body's name
             incoming.scope.cancel()
             raise
         return {"body": incoming.name, "parts": self.parts}
 
     async def _stay(self, request: Request, incoming: Incoming) -> None:
-        """Say so to the node here as well: it may drain before the caller's own `Stay` has come all the way."""
+        """Send a `Stay` through the local node, which may begin to drain before the caller's `Stay` arrives."""
         stay: Json = msgspec.to_builtins(Stay(incoming.name))
         here, timeout_s = request.path[-1], REQUEST_TIMEOUT_S_MAX
         with suppress(MpregError):
@@ -166,7 +166,7 @@ class BodyServer:
                 incoming.end(_not_open(incoming.name))
         except MpregError as error:
             incoming.end(error)
-        except BaseException as error:  # user code: its caller is told
+        except BaseException as error:  # user code: the caller gets the error
             if stops_task(error):
                 raise
             incoming.end(HandlerError(in_words(error)))
@@ -177,7 +177,7 @@ class BodyServer:
             del self._open[incoming.name]
 
     async def _remember(self) -> None:
-        """Wait until a body that has ended now is to be forgotten."""
+        """Wait until the retention of a finished body ends."""
         with anyio.move_on_after(IDLE_S) as scope:
             self._remembered.append(scope)
             if len(self._remembered) > REMEMBERED_MAX:
@@ -261,7 +261,7 @@ async def serving_body(
     with unwrapped():
         async with anyio.create_task_group() as tasks:
             bodies = BodyServer(server, handler, tasks)
-            offered = (opening(service), service)  # under its own name it tells whoever asks without a body
+            offered = (opening(service), service)  # a plain request gets an error that says why
             try:
                 await server.serve(bodies.parts, bodies.take)
                 for each in offered:

@@ -41,7 +41,7 @@ def spawn_detached(work: Work) -> bool:
     except RuntimeError:
         return False
     task = loop.create_task(run())
-    _running.add(task)  # the loop itself would forget it
+    _running.add(task)  # the loop keeps only a weak reference
     task.add_done_callback(_running.discard)
     return True
 

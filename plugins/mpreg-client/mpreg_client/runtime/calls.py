@@ -22,7 +22,7 @@ IDLE_MAX = 64
 """Most idle tasks in the pool. Starting a task costs more than many a call."""
 
 _Work: TypeAlias = tuple[int, str, Run, Ended]
-"""A handler's number, its call, how to run it and whom to tell."""
+"""A queued call: its number, its id, its handler, and the callback for its result."""
 
 
 class HandlerPool:
@@ -41,7 +41,7 @@ class HandlerPool:
         self._scopes: dict[int, anyio.CancelScope | None] = {}  # by number; None: it has not begun yet
         self._tasks = tasks
         self._queued: deque[_Work] = deque()
-        self._idle: list[OneShot[None]] = []  # each is awaited by a task that has nothing to do
+        self._idle: list[OneShot[None]] = []  # one for each idle task
         self._waking = 0  # tasks that will look at the queue at their next turn
         self._one_shot = one_shots()
         self._deadlines = Deadlines[int](self._end, self._scopes.__contains__)

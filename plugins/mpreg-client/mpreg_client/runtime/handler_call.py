@@ -80,7 +80,9 @@ async def outcome_of(
 
 def sendable(text: str, characters_max: int = ERROR_CHARACTERS_MAX) -> str:
     """Return an error text as a frame can carry it: truncated, and without lone surrogates."""
-    whole = text[:characters_max].encode(errors="backslashreplace").decode()  # half a character becomes six
+    whole = (
+        text[:characters_max].encode(errors="backslashreplace").decode()
+    )  # an escaped surrogate takes six characters
     return whole[:characters_max]
 
 
@@ -108,7 +110,7 @@ def stops_task(error: BaseException) -> bool:
     A `CancelledError` may also come from another task: the user code awaited it, and somebody cancelled it. Then the
     current task is not cancelled.
     """
-    if isinstance(error, Exception | SystemExit):  # user code does not decide over the process
+    if isinstance(error, Exception | SystemExit):  # a handler must not end the process
         return False
     if isinstance(error, BaseExceptionGroup):
         return any(map(stops_task, error.exceptions))

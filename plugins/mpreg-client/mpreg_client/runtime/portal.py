@@ -74,7 +74,7 @@ class Portal:
 
     @property
     def is_own_thread(self) -> bool:
-        """True in the thread of the loop. Whoever waits there would wait for ever."""
+        """True in the thread of the loop. A blocking call there would deadlock."""
         return self._thread == self._thread_id()
 
     def run(self) -> None:

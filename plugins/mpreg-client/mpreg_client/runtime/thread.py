@@ -40,7 +40,7 @@ class ClientThread:
     def forget(self) -> None:
         """The process has no thread for this client."""
         self._portal = None
-        self._lock = unpatched("_thread", "allocate_lock")()  # nobody waits for anything while it is held
+        self._lock = unpatched("_thread", "allocate_lock")()  # never held across a blocking call
 
     @property
     def client(self) -> Client:
@@ -49,7 +49,9 @@ class ClientThread:
 
     def _running(self) -> Portal | None:
         portal = self._portal
-        if portal is not None and portal.process != os.getpid():  # a server in C has forked, and told nobody
+        if (
+            portal is not None and portal.process != os.getpid()
+        ):  # C code has forked without running Python's fork hooks
             self.forget()
             return None
         return None if portal is None or portal.ended.is_set else portal
@@ -144,7 +146,7 @@ class _Entered(AbstractContextManager[T]):
 
 
 def _stop(portal: Portal) -> None:
-    with suppress(MpregError):  # it was still connecting, and in vain
+    with suppress(MpregError):  # its attempt to connect has failed
         portal.connected.get()
         portal.close()
     if not portal.is_own_thread:

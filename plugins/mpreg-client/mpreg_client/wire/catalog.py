@@ -46,11 +46,11 @@ class Part(msgspec.Struct, array_like=True):
 
 
 CallService: TypeAlias = Callable[[str, msgspec.Struct], Awaitable[object]]
-"""Asks a service of one node, and gives the payload of the reply."""
+"""Calls a service of one node, and returns the payload of the reply."""
 
 
 async def fetch(call_service: CallService, service: str, call: msgspec.Struct, kind: type[T]) -> T:
-    """A whole answer. Raises what `call_service` raises, and `ProtocolError`."""
+    """Fetch all parts of a response, and decode it. Raises what `call_service` raises, and `ProtocolError`."""
     part = _decode(await call_service(service, call), Part)
     data = bytearray(part.data)
     while part.data and len(data) < part.size <= ANSWER_BYTES_MAX:

@@ -26,7 +26,7 @@ JOBS_MAX = 256
 """Jobs that a worker may have at once, and jobs in a page."""
 
 ENDS_MAX = 1_000
-"""A hub may have to look for each of them. If a client has more to say at once, it says each thing on its own."""
+"""Most `End`s in one call, because a hub may have to search for each job. A client sends more in separate calls."""
 
 DAY_MS = 86_400_000
 """Longest visibility timeout, and longest delay of a job."""
@@ -54,7 +54,7 @@ class JobId(Struct, frozen=True, array_like=True, gc=False):
 
 
 class GivenJob(Struct, frozen=True, array_like=True, gc=False):
-    """A job for a worker. `attempt` counts from 1. `change` is another one each time when the job is given away.
+    """A job for a worker. `attempt` counts from 1. `change` differs for each delivery.
 
     `spared`: so many earlier attempts are not charged, because their workers got the job ahead and never began it.
     `is_ahead`: neither is this one, until the worker says that it has begun.

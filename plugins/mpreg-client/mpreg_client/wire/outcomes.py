@@ -52,7 +52,7 @@ class Ending(Struct, frozen=True):
         return not self.delivered
 
 
-# before a handler was asked
+# before delivery to a handler
 
 NOT_SENT = Ending("timeout", False, "the client found no hub in time to send the request to")
 NO_WAY = Ending("no_route", False, "no route to a healthy instance or to the target is known")
@@ -65,7 +65,7 @@ DRAINING = Ending(
 NOT_SERVED = Ending("not_found", False, "the chosen node or program no longer serves it")
 NOT_CONNECTED = Ending("unavailable", False, "the endpoint of a registered cluster refused the connection")
 
-# after that
+# after delivery
 
 NODE_LOST = Ending("no_route", True, "a node on the route was lost after the request had been sent to it")
 INSTANCE_LOST = Ending("unavailable", True, Reason.INSTANCE_LOST.value)
@@ -86,11 +86,11 @@ ERRORS: dict[str, type[MpregError]] = {
         WrongVersionError,
     )
 }  # fmt: skip
-"""The errors that an answer can tell of, by code."""
+"""The error classes of replies, by code."""
 
 
 def error_in(answer: Answer | Done, hub: str) -> MpregError:
-    """The failure that an answer tells of. A `Done` comes from the `hub` itself, which did nothing."""
+    """Return the error in a reply. A `Done` comes from the `hub` itself, which did nothing."""
     if isinstance(answer, Done):
         return error_of(answer.code, answer.message, hub)
     return error_of(
@@ -99,7 +99,7 @@ def error_in(answer: Answer | Done, hub: str) -> MpregError:
 
 
 def error_at(ending: Ending, where: str, message: str = "") -> MpregError:
-    """The error of a request that ended so; `message` if there is more to say than the table does."""
+    """Return the error for an ending. `message` replaces the table's text."""
     return error_of(ending.code, message or ending.when, where, delivered=ending.delivered)
 
 

@@ -29,7 +29,7 @@ _NO_JSON = (msgspec.MsgspecError, RecursionError, UnicodeDecodeError)
 
 
 def encode_payload(payload: Payload) -> bytes:
-    """A payload as it lies on the wire. Raises `InvalidInputError` if it is neither JSON nor bytes."""
+    """Encode a payload for the wire. Raises `InvalidInputError` if it is neither JSON nor bytes."""
     if isinstance(payload, _BYTES):
         return _MARK + payload
     try:
@@ -99,7 +99,7 @@ def _checked(model: object) -> None:
 
 
 def is_payload(payload: bytes) -> bool:
-    """True if a message's payload can be decoded wherever it gets to."""
+    """True if a message's payload can be decoded by every receiver."""
     try:
         decode_payload(payload)
     except HandlerError:
