@@ -25,6 +25,15 @@ BANNED_WORDS = {
     "TODO": "do it, or open an issue",
     "XXX": "say what is wrong here",
 }
+RETIRED_NAMES = {
+    "Asking": "RequestOptions",
+    "CallOff": "CancelRequest",
+    "Young": "a name for the state or its grace period",
+    "holding": "hold_policy",
+    "locating": "locator",
+    "programs": "clients",
+}
+"""Name of a class, function or attribute -> what to use. Prose, and an alias by `renamed`, may have the word."""
 
 
 def python_files() -> Iterator[tuple[str, str]]:
@@ -41,6 +50,10 @@ def word_complaints(path: str, source: str) -> list[str]:
             name = node.func.id
             if name != "print" or not path.startswith(PRINTS):
                 complaints.append(f"{path}:{node.lineno}: {name}(): {BANNED_CALLS[name]}")
+        if isinstance(node, ast.ClassDef | ast.FunctionDef | ast.AsyncFunctionDef | ast.Attribute):
+            name = (node.attr if isinstance(node, ast.Attribute) else node.name).lstrip("_")
+            if name in RETIRED_NAMES and not path.startswith("contrib/tools/"):  # their programs are executables
+                complaints.append(f"{path}:{node.lineno}: {name}: use {RETIRED_NAMES[name]}")
     for number, line in enumerate(source.splitlines(), start=1):
         complaints += [f"{path}:{number}: {word}: {why}" for word, why in BANNED_WORDS.items() if word in line]
     return complaints
@@ -61,6 +74,12 @@ def test_a_banned_call_is_found_where_it_is_banned() -> None:
 
 def test_a_banned_word_is_found_in_a_comment() -> None:
     assert word_complaints("a.py", "x = 1  # FIXME") == ["a.py:1: FIXME: fix it, or say why it stays"]
+
+
+def test_a_retired_name_is_found_in_code_but_not_in_prose_or_an_alias() -> None:
+    assert word_complaints("a.py", "class CallOff: ...") == ["a.py:1: CallOff: use CancelRequest"]
+    assert word_complaints("a.py", "self._programs = {}") == ["a.py:1: programs: use clients"]
+    assert word_complaints("a.py", "locating = renamed('locator')  # for old programs") == []
 
 
 # --- the tree ---
