@@ -5,7 +5,6 @@ import pytest
 from mpreg_client.wire.frames import Answer, Done
 from mpreg_client.wire.outcomes import ERRORS, FULL, HUB_LOST, NOT_SENT, error_at, error_in
 from mpreg_core.errors import NoRouteError, OverloadedError, RequestError
-from mpreg_node.features.clients.clients import answer_of
 from mpreg_node.features.requests.frames import ReplyFrame
 
 
@@ -24,7 +23,7 @@ def reply(code, **fields):
     ],
 )
 def test_an_answer_tells_what_went_wrong_where_and_whether_anything_happened(told, kind, definite, retry_after_s, text):
-    answers = [told] if isinstance(told, Done) else [told, answer_of(7, told)]
+    answers = [told] if isinstance(told, Done) else [told, told.answer(7)]
     for answer in answers:
         error = error_in(answer, "hub")
         assert (type(error), error.code, str(error)) == (kind, told.code, text)
@@ -33,7 +32,7 @@ def test_an_answer_tells_what_went_wrong_where_and_whether_anything_happened(tol
 
 def test_a_client_is_told_all_that_its_hub_was_told():
     told = reply("", message="m", delivered=True, retry_after_ms=3, instance="shop")
-    answer = answer_of(7, told)
+    answer = told.answer(7)
     assert answer.number == 7
     common = set(Answer.__struct_fields__) & set(ReplyFrame.__struct_fields__)
     assert {name: getattr(answer, name) for name in common} == {name: getattr(told, name) for name in common}

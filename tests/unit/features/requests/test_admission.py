@@ -137,6 +137,6 @@ def test_a_request_in_flight_does_not_keep_a_dropped_node_alive(federation):
     desk.tell = lambda outcome, core=desk.core: None
     desk.asks()
     core = weakref.ref(desk.core)
-    del desk
+    desk = Desk(federation)  # the simulator keeps its latest world
     gc.collect()
     assert core() is None
