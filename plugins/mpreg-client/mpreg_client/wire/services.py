@@ -101,9 +101,9 @@ class Window(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class ClustersCall(msgspec.Struct, forbid_unknown_fields=True):
-    """Register, deregister or heartbeat a cluster at the asked hub, or list the best `limit` ones that serve `id`.
+    """Register, deregister or heartbeat an instance at a hub, or list the best `limit` ones that serve `id`.
 
-    A hub that drains lends its clusters to another one, and that one returns them (`lend`, `return`). If a client's
+    A hub that drains lends its instances to another one, and that one returns them (`lend`, `return`). If a client's
     registration or deregistration misses its `window`, the response is `Late`.
     """
 

@@ -17,7 +17,7 @@ from mpreg_node.runtime import clock
 from mpreg_node.runtime.callers import Callers
 
 Checked = Callable[[str, str], None]
-"""Called with a cluster and the error of its health check, which is empty if the check passed."""
+"""Called with an instance and the error of its health check, which is empty if the check passed."""
 
 
 class Handlers:
@@ -41,7 +41,7 @@ class Handlers:
         self._by_name[service] = Served(handler)
 
     def start(self, invoke: Invoke) -> None:
-        """Run the handler, or post the request to the cluster's endpoint."""
+        """Run the handler, or post the request to the application's endpoint."""
         served = self._by_name.get(invoke.service)
         run: Run
         if invoke.endpoint:
@@ -59,7 +59,7 @@ class Handlers:
         self._calls.start(invoke.call, run, seconds(invoke.deadline_ns - clock.now_ns()), self._handled)
 
     def check(self, action: CheckHealth) -> None:
-        """Run a cluster's health check in a new task."""
+        """Run an application's health check in a new task."""
         self._tasks.start_soon(self._check, action)
 
     async def _check(self, action: CheckHealth) -> None:
