@@ -2,6 +2,7 @@
 
 import gc
 import weakref
+from random import Random
 
 import pytest
 from played import Desk
@@ -118,7 +119,7 @@ def test_a_request_under_an_id_that_another_host_guessed_takes_its_place(desk):
     desk.does(lambda requests: requests.ask(desk.tell, "pay", b"1", 10**9))
     places = desk.core.requests.admission
     assert [(each.id, each.previous) for each in places] == [(guessed, None)]
-    assert not places._shares
+    assert (places._shares, places._bytes) == ({}, 0)
 
 
 def test_a_second_way_after_the_end_of_a_request_is_not_waited_for():
@@ -140,3 +141,24 @@ def test_a_request_in_flight_does_not_keep_a_dropped_node_alive(federation):
     desk = Desk(federation)  # the simulator keeps its latest world
     gc.collect()
     assert core() is None
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_it_admits_what_a_recount_of_all_requests_would(monkeypatch, seed):
+    for limit, value in (("REQUESTS_PENDING_MAX", 12), ("REQUESTS_BYTES_MAX", 100), ("WATCHES_WAITING_MAX", 4)):
+        monkeypatch.setattr(room, limit, value)
+    rng, places = Random(seed), AdmissionControl(list)
+    for number in range(2_000):
+        while places and rng.random() < 0.42:
+            places.leave(rng.choice([*places]))
+        host, size = rng.choice(("a", "a", "a", "b", "")), rng.choice((0, 1, 30))
+        service = rng.choices(("pay", "mpreg.watch"), (8, 1))[0]
+        own = [it for it in places if it.host == host]
+        counted = own + [it for it in places if it.host]
+        is_in_share = (
+            len(own) + len(places) < 12
+            and sum(len(it.envelope.payload) for it in counted) + size <= 100
+            and (service == "pay" or sum(it.flow.service != "pay" for it in counted) < 4)
+        )
+        expected = is_in_share if host else len(places) < 12
+        assert (places.enter(pending(f"{number}", host, service=service, payload=bytes(size))) == "") == expected

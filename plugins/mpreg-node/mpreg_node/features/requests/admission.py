@@ -31,8 +31,8 @@ class HostUsage:
 class AdmissionControl:
     """Requests in flight by id, at most `REQUESTS_PENDING_MAX`, with one timer each.
 
-    Nearly all requests end long before their deadline. So a new one only lowers `due_ns`, and gets its entry in the
-    heap if it is still here at that time.
+    Most requests end long before their deadline, at a node that is far from its limits. So a new one only counts in the
+    totals. It is indexed, by its deadline and its host, once a timer is due or a host may be at its limit.
     """
 
     def __init__(self, on_deadline: Callable[[], object]) -> None:
@@ -50,70 +50,77 @@ class AdmissionControl:
 
     def enter(self, pending: PendingRequest) -> str:
         """Admit a request with a new id. Return the reason for a refusal, or an empty string."""
+        size = len(pending.envelope.payload) if pending.host else 0
+        total_bytes = self._bytes + size
+        is_half_full = 2 * len(self.pending) >= REQUESTS_PENDING_MAX or 2 * total_bytes > REQUESTS_BYTES_MAX
+        if (is_half_full or pending.flow.service in WAITS) and (why := self._objection(pending, size)):
+            return why
+        self.pending[pending.id], self._bytes = pending, total_bytes
+        if pending.deadline_ns < self.due_ns:
+            self.due_ns = pending.deadline_ns
+        return ""
+
+    def _objection(self, pending: PendingRequest, size: int) -> str:
+        """Return the limit that a request would exceed, or an empty string."""
         host, free = pending.host, REQUESTS_PENDING_MAX - len(self.pending)
         if free <= 0:
             return f"{REQUESTS_PENDING_MAX} requests are in flight at this node"
-        if host:
-            share, size = self._shares.get(host) or HostUsage(), len(pending.envelope.payload)
-            if share.requests >= free:
-                return f"{share.requests} requests from {host} are in flight here, which is the limit per host"
-            is_wait = pending.flow.service in WAITS
-            if is_wait and share.waits >= WATCHES_WAITING_MAX - self._waits:
-                return f"{share.waits} blocking queries from {host} are open here, which is the limit per host"
-            host_bytes = share.bytes + size
-            if host_bytes + self._bytes > REQUESTS_BYTES_MAX:
-                return f"requests from {host} hold {share.bytes} bytes here, which is the limit per host"
-            if not share.requests:
-                self._shares[host] = share
-            share.requests += 1
-            share.bytes = host_bytes
-            self._bytes += size
-            if is_wait:
-                share.waits += 1
-                self._waits += 1
-        self.pending[pending.id] = pending
-        if pending.deadline_ns < self.due_ns:
-            self.due_ns = pending.deadline_ns
+        if not host:
+            return ""
+        self._index_new()
+        share = self._shares.get(host) or HostUsage()
+        if share.requests >= free:
+            return f"{share.requests} requests from {host} are in flight here, which is the limit per host"
+        if pending.flow.service in WAITS and share.waits >= WATCHES_WAITING_MAX - self._waits:
+            return f"{share.waits} blocking queries from {host} are open here, which is the limit per host"
+        if share.bytes + size > REQUESTS_BYTES_MAX - self._bytes:
+            return f"requests from {host} hold {share.bytes} bytes here, which is the limit per host"
         return ""
 
     def leave(self, pending: PendingRequest) -> None:
         """Release the slot and the timer of a request that has ended."""
         del self.pending[pending.id]
-        if pending.has_timer:
+        if pending.host:
+            self._bytes -= len(pending.envelope.payload)
+        if pending.is_indexed:
             self._timers.cancel(pending.id)
+            self._count_for_host(pending, -1)
         if not self.pending:
             self.due_ns = NEVER_NS
-        if pending.host:
-            share, size = self._shares[pending.host], len(pending.envelope.payload)
-            share.requests -= 1
-            share.bytes -= size
-            self._bytes -= size
-            if share.waits and pending.flow.service in WAITS:
-                share.waits -= 1
-                self._waits -= 1
-            if not share.requests:
-                del self._shares[pending.host]
 
     def schedule(self, pending: PendingRequest, at_ns: int) -> None:
         """Set the timer of a request to `at_ns`, or to its deadline if that is earlier."""
-        self._set_new_timers()
+        self._index_new()
         self._timers.set(pending.id, min(at_ns, pending.deadline_ns))
         self.due_ns = self._timers.due_ns
 
     def due(self, now_ns: int) -> Iterator[PendingRequest]:
         """Yield the requests whose timer has fired. The caller may admit and release requests meanwhile."""
-        self._set_new_timers()
+        self._index_new()
         for request_id in self._timers.pop_due(now_ns):
             pending = self.pending[request_id]
             if pending.deadline_ns > now_ns:
                 self.schedule(pending, pending.deadline_ns)
             yield pending
-        self._set_new_timers()
+        self._index_new()
         self.due_ns = self._timers.due_ns
 
-    def _set_new_timers(self) -> None:
-        """Give all requests their timers. Those without one are the newest."""
-        new = list(takewhile(lambda it: not it.has_timer, reversed(self.pending.values())))
+    def _index_new(self) -> None:
+        """Index all requests. Those that lack it are the newest."""
+        new = list(takewhile(lambda it: not it.is_indexed, reversed(self.pending.values())))
         for pending in reversed(new):
-            pending.has_timer = True
+            pending.is_indexed = True
             self._timers.set(pending.id, pending.deadline_ns)
+            self._count_for_host(pending, 1)
+
+    def _count_for_host(self, pending: PendingRequest, sign: int) -> None:
+        if not pending.host:
+            return
+        share = self._shares.get(pending.host) or self._shares.setdefault(pending.host, HostUsage())
+        share.requests += sign
+        share.bytes += sign * len(pending.envelope.payload)
+        if pending.flow.service in WAITS:
+            share.waits += sign
+            self._waits += sign
+        if not share.requests:
+            del self._shares[pending.host]

@@ -8,6 +8,7 @@ from mpreg_client.wire.reasons import Reason
 from mpreg_core.frames.codec import CLIENT_CHANNEL
 from mpreg_core.names import Endpoint
 from mpreg_core.units import NS_PER_MS
+from mpreg_node.features.requests.admission import AdmissionControl
 from mpreg_node.features.requests.attempt import HERE, Attempt, ConnectedClient
 from mpreg_node.features.requests.frames import CancelFrame, FlowKey, ReplyFrame, RequestFrame, Waypoint
 from mpreg_node.features.requests.locator import Candidate, Locator
@@ -26,12 +27,18 @@ class Dispatcher:
     """Starts and cancels the attempts of requests. `clients` are those that serve, by the key of their instances."""
 
     def __init__(
-        self, state: NodeState, locator: Locator, clients: Mapping[str, ConnectedClient], shortcuts: Shortcuts
+        self,
+        state: NodeState,
+        locator: Locator,
+        clients: Mapping[str, ConnectedClient],
+        shortcuts: Shortcuts,
+        admission: AdmissionControl,
     ) -> None:
         self._state = state
         self._locator = locator
         self._clients = clients
         self._shortcuts = shortcuts
+        self._admission = admission
 
     def dispatch(self, pending: PendingRequest) -> ReplyFrame | None:
         """Start an attempt at the best remaining candidate. Return the refusal if there is none."""
@@ -46,6 +53,7 @@ class Dispatcher:
                 continue  # after a handler's error, only another known instance will do
             if candidate.target is None:
                 if pending.previous is not None and self._state.refuses(flow.service):
+                    self._set_timer(pending)
                     return self._draining(pending)
                 attempt = self._run(pending, candidate)
             elif isinstance(hop := next_hop(self._state, flow, candidate, frozenset(avoid)), str):
@@ -56,8 +64,20 @@ class Dispatcher:
                 attempt = self._take_shortcut(pending, candidate, hop) or self._forward(pending, candidate, hop)
             attempt.begin(len(pending.envelope.payload))
             pending.attempts += (attempt,)
+            if pending.idempotent:  # no other request may get a second attempt while this one runs
+                attempt.limit_probe(pending.deadline_ns)
+                self._set_timer(pending)
             return None
+        self._set_timer(pending)
         return pending.refusal(self._state.id, outcomes.NO_WAY, self._locator.why_not(flow, reason))
+
+    def _set_timer(self, pending: PendingRequest) -> None:
+        """Schedule the hedged request, or after that the end of a probe."""
+        if pending.hedge_ms:
+            if pending.hedge_ns > self._state.now_ns:
+                self._admission.schedule(pending, pending.hedge_ns)
+        elif pending.attempts and pending.attempts[-1].expires_ns:
+            self._admission.schedule(pending, pending.attempts[-1].expires_ns)
 
     def cancel(self, attempt: Attempt) -> None:
         """Tell the destination of an attempt that nobody waits for it."""

@@ -62,8 +62,8 @@ class PendingRequest(Struct):
 
     sample: Caller | None = None
     """The caller, while the outcomes are a fair sample for outlier detection."""
-    has_timer: bool = False
-    """True once admission control has put the deadline into its heap."""
+    is_indexed: bool = False
+    """True once admission control has given it a timer, and counts it for its host."""
     attempts: tuple[Attempt, ...] = ()
     """Open attempts: none while held, two while hedged."""
     tried: tuple[str, ...] = ()

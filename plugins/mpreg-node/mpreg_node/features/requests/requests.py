@@ -85,7 +85,7 @@ class Requests(Feature):
         self._number = 0
         self.log = RequestLog(state)
         self.shortcuts = Shortcuts(state, locator, self._on_path_lost)
-        self.dispatcher = Dispatcher(state, locator, clients, self.shortcuts)
+        self.dispatcher = Dispatcher(state, locator, clients, self.shortcuts, self.admission)
         # Replies of local handlers, for deduplication: a request that is repeated before its deadline runs once.
         self.answered: BoundedCache[str, ReplyFrame] = BoundedCache(DEDUPE_IDS_MAX, DEDUPE_BYTES_MAX)
         self.timed = (self.admission, *locator.planner.timed, self.shortcuts.paths)
@@ -158,7 +158,7 @@ class Requests(Feature):
             return
         if pending.hedge_ms and not pending.idempotent:
             pending.hedge_ms = 0
-        if (refusal := self._dispatch(pending)) is not None and not self._hold(pending, refusal):
+        if (refusal := self.dispatcher.dispatch(pending)) is not None and not self._hold(pending, refusal):
             self._finish(pending, refusal)
 
     def is_open(self, request_id: str) -> bool:
@@ -373,7 +373,7 @@ class Requests(Feature):
         pending.has_spilled = pending.has_spilled or (is_full and health is not None)
         if retry is not Retry.GIVE_UP and (retry is not Retry.SPILL or self._breakers.may_retry(health)):
             may_hold = not is_full and pending.error is None  # waiting for an overloaded backend adds to its load
-            if self._dispatch(pending) is None or (may_hold and self._hold(pending, error)):
+            if self.dispatcher.dispatch(pending) is None or (may_hold and self._hold(pending, error)):
                 return True
         self._finish(pending, pending.error or error)
         return True
@@ -392,7 +392,7 @@ class Requests(Feature):
             if pending.deadline_ns <= now_ns:
                 self._time_out(pending)
             elif not pending.attempts:
-                if (refusal := self._dispatch(pending)) is not None and not self._hold(pending, refusal):
+                if (refusal := self.dispatcher.dispatch(pending)) is not None and not self._hold(pending, refusal):
                     self._finish(pending, refusal)
             elif (attempt := next((it for it in pending.attempts if 0 < it.expires_ns <= now_ns), None)) is not None:
                 self.dispatcher.cancel(attempt)
@@ -400,7 +400,7 @@ class Requests(Feature):
                 self._fail(pending, attempt, error, "timeout")
             elif pending.hedge_ms and pending.hedge_ns <= now_ns:
                 pending.hedge_ms = 0
-                if pending.attempt_to(HERE) is None and self._dispatch(pending) is None:
+                if pending.attempt_to(HERE) is None and self.dispatcher.dispatch(pending) is None:
                     self._state.count("mpreg_requests_hedged_total")
 
     def _time_out(self, pending: PendingRequest) -> None:
@@ -416,21 +416,6 @@ class Requests(Feature):
                 if attempt.shortcut[1].path.state != "up":  # it may still be in a send buffer
                     self.dispatcher.cancel(attempt)
         self._finish(pending, error)
-
-    # dispatch
-
-    def _dispatch(self, pending: PendingRequest) -> ReplyFrame | None:
-        """Start the next attempt. Return the refusal if there is none."""
-        refusal = self.dispatcher.dispatch(pending)
-        if pending.idempotent:  # only such a request can have a second attempt while the first one runs
-            now_ns = self._state.now_ns
-            if refusal is None:
-                pending.attempts[-1].limit_probe(pending.deadline_ns)
-            if pending.attempts and pending.attempts[-1].expires_ns and not pending.hedge_ms:
-                self.admission.schedule(pending, pending.attempts[-1].expires_ns)
-            elif pending.hedge_ms and pending.hedge_ns > now_ns:
-                self.admission.schedule(pending, pending.hedge_ns)
-        return refusal
 
     def _hold(self, pending: PendingRequest, refusal: ReplyFrame) -> bool:
         """Hold the request if the hold policy expects a route soon. Return True if it is held."""
