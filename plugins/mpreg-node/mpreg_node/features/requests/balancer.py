@@ -170,10 +170,11 @@ class BalancerPlan:
             return next((it for it in others if it.backend is not None and not it.backend.is_ejected), choice)
         if backend.active > 1 and len(self._level_of[at]) > 1:
             level, start = self._level_of[at], int(turn * 1e6)
-            for other in (level[(start + step) % len(level)] for step in range(min(OTHERS_COMPARED, len(level)))):
-                if other.backend is not None and _is_busier(
-                    backend, choice.weight, other.backend, other.weight, now_ns
-                ):
+            for step in range(min(OTHERS_COMPARED, len(level))):
+                other = level[(start + step) % len(level)]
+                if other is choice or other.backend is None:
+                    continue
+                if _is_busier(backend, choice.weight, other.backend, other.weight, now_ns):
                     return other
         return choice
 
