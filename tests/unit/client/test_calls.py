@@ -324,3 +324,17 @@ async def test_an_answer_that_cannot_be_sent_is_the_error_of_a_handler_that_ran(
     told, payload, message, may_have_run = await outcome_of(gives, "c", "s", RequestEnvelope(b"1", 1000), ("caller",))
     assert (told, payload, may_have_run) == (code, b"", True)
     assert message.startswith(says)
+
+
+async def test_a_call_may_arrive_while_the_idle_tasks_are_being_cancelled():
+    async def echo(request):
+        return request.payload
+
+    told = Told()
+    async with anyio.create_task_group() as tasks:
+        calls = HandlerPool(tasks)
+        start(calls, told, echo, "first")
+        await told.all(1)
+        tasks.cancel_scope.cancel()
+        start(calls, told, echo, "late")
+    assert told["first"] == ("", b'"x"')

@@ -63,10 +63,10 @@ class HandlerPool:
 
     def _wake(self) -> None:
         self._waking += 1
-        if self._idle:
-            self._idle.pop().set_result(None)
-        else:
+        if not self._idle:
             self._tasks.start_soon(self._work)
+        elif not (idle := self._idle.pop()).done():  # else the task group is being cancelled
+            idle.set_result(None)
 
     def cancel(self, call: str) -> None:
         """Cancel a call: end its handler, or never start it. No result is reported."""
