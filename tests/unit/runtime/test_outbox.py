@@ -115,6 +115,7 @@ async def test_of_a_dead_peer_whoever_asked_hears_which_requests_never_left(plan
         outbox.write()
         await anyio.wait_all_tasks_blocked()
         outbox.put(PEER, plane, b"3")
+        outbox.write()
         line.open.set()
         while not drops:
             await anyio.lowlevel.checkpoint()
@@ -160,6 +161,7 @@ async def test_a_peer_that_is_always_busy_makes_room_batch_by_batch(monkeypatch)
         await anyio.wait_all_tasks_blocked()
         for _ in range(5):
             outbox.put(PEER, "gossip", bytes(100))
+            outbox.write()
             waiting.append(outbox.waiting_bytes)
             line.open.set()
             line.open = anyio.Event()  # the next batch waits again

@@ -361,7 +361,7 @@ class Driver:
             for endpoint, frames in routed.items():
                 sent.frames += len(frames)
                 sent.bytes += sum(map(len, frames))
-                self.outbox.put_all(endpoint, "routing", frames)
+                self.outbox.put(endpoint, "routing", *frames)
             routed.clear()
         self.outbox.write()
         if self._is_answered and not self._in_turn:

@@ -85,21 +85,8 @@ class Outbox:
         """Bytes waiting for the endpoint for which most wait."""
         return max((queue.bytes for queue in self._queues.values()), default=0)
 
-    def put(self, to: Endpoint, plane: Plane, frame: bytes) -> None:
-        """Add a frame for the next `write`. One that does not fit is dropped and counted."""
-        destination = (to, plane)
-        fresh = self._fresh.get(destination)
-        if fresh is not None:
-            fresh.append(frame)
-            return
-        queue = self._queues.get(destination)
-        if queue is not None:
-            self._wait(to, queue, plane, frame)
-        else:
-            self._fresh[destination] = [frame]
-
-    def put_all(self, to: Endpoint, plane: Plane, frames: list[bytes]) -> None:
-        """Add several frames for the next `write`, which drops and counts those that do not fit."""
+    def put(self, to: Endpoint, plane: Plane, *frames: bytes) -> None:
+        """Add frames for the next `write`, which drops and counts those that do not fit."""
         self._fresh.setdefault((to, plane), []).extend(frames)
 
     def write(self) -> None:

@@ -52,7 +52,7 @@ from mpreg_node.wire.channels import REQUEST_CHANNEL
 REQUESTS = Channel(REQUEST_CHANNEL, ("routing",))
 
 BUDGET_MS_MAX = ns(REQUEST_TIMEOUT_S_MAX) // NS_PER_MS
-"""Upper bound on the time budget that a previous hop can claim."""
+"""Upper bound on the time budget that a client or a previous hop can claim."""
 
 HOP_RESERVE_NS = 2 * NS_PER_MS
 """Subtracted at each hop, so that a `timeout` reply arrives before the caller gives up."""
