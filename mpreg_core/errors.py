@@ -127,6 +127,17 @@ class OverloadedError(RequestError):
     definite = True
 
 
+class DeclinedError(OverloadedError):
+    """A handler raises this before it has done anything. The request then goes to another instance.
+
+    If none takes it, the caller gets a definite `OverloadedError`, with the handler's `retry_after_s`.
+    """
+
+    def __init__(self, message: str = "the instance is busy", *, retry_after_s: float = 0.0, where: str = "") -> None:
+        super().__init__(message, where=where)
+        self.retry_after_s = retry_after_s
+
+
 class HandlerError(RequestError):
     """The service's handler ran and raised an error. Only the service knows whether it changed anything."""
 

@@ -228,10 +228,10 @@ class Clients(Feature):
         if result.delivered:
             self._requests.on_handled(result.call, result.code, result.payload, result.message)
         else:  # the client is full, or has just withdrawn the service
-            self._refused(result.call, source, result.code, result.message)
+            self._refused(result.call, source, result.code, result.message, result.payload)
 
-    def _refused(self, call: str, by: Endpoint, code: str, why: str) -> None:
-        self._requests.on_handled(call, code, b"", why, delivered=False, client=str(by))
+    def _refused(self, call: str, by: Endpoint, code: str, why: str, details: bytes = b"") -> None:
+        self._requests.on_handled(call, code, details, why, delivered=False, client=str(by))
 
     def _on_offer(self, session: ClientSession, offer: Offer) -> None:
         if offer.until_further_notice:

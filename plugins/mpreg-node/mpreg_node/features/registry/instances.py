@@ -27,6 +27,7 @@ class LocalInstance(Struct, frozen=True):
     """An instance at this node. `key` is unique here: a client's connection, or an endpoint of an application.
 
     `node` is set for an application that was registered as served by a member. `reason` says why it is not healthy.
+    `concurrency` is the most requests that it takes at once, or 0. If it `is_adaptive`, the limit may be lower.
     """
 
     key: str
@@ -39,6 +40,8 @@ class LocalInstance(Struct, frozen=True):
     capacity: float = 1.0
     load: float = 0.0
     reason: str = ""
+    concurrency: int = 0
+    is_adaptive: bool = True
 
     @property
     def takes_requests(self) -> bool:

@@ -13,6 +13,7 @@ from typing import Any
 from msgspec import structs
 
 from mpreg_client.wire import outcomes
+from mpreg_client.wire.error_details import details_of
 from mpreg_client.wire.frames import RequestEnvelope
 from mpreg_client.wire.reasons import Reason
 from mpreg_client.wire.retries import Retry, decide_retry
@@ -281,6 +282,8 @@ class Requests(Feature):
             instance=attempt.instance,
         )
         if code or client:
+            details = details_of(payload)
+            reply = structs.replace(reply, retry_after_ms=details.retry_after_ms, was_retried=details.was_retried)
             if delivered and not (client or attempt.is_to_application or pending.flow.service.startswith(INTERNAL)):
                 reply = structs.replace(reply, is_from_handler=True)
             is_of_route = bool(client) or (not delivered and code in ROUTE_ERRORS)
