@@ -165,6 +165,7 @@ from mpreg_core.errors import CompactedError as CompactedError
 from mpreg_core.errors import ConfigError as ConfigError
 from mpreg_core.errors import ConflictError as ConflictError
 from mpreg_core.errors import ContractViolationError as ContractViolationError
+from mpreg_core.errors import DeclinedError as DeclinedError
 from mpreg_core.errors import DuplicateStrategyError as DuplicateStrategyError
 from mpreg_core.errors import ExistsError as ExistsError
 from mpreg_core.errors import ForbiddenError as ForbiddenError

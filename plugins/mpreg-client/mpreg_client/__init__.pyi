@@ -36,6 +36,7 @@ from mpreg_core.api.state import StateEntry as StateEntry
 from mpreg_core.errors import BudgetSpentError as BudgetSpentError
 from mpreg_core.errors import ConfigError as ConfigError
 from mpreg_core.errors import ConflictError as ConflictError
+from mpreg_core.errors import DeclinedError as DeclinedError
 from mpreg_core.errors import ExistsError as ExistsError
 from mpreg_core.errors import ForbiddenError as ForbiddenError
 from mpreg_core.errors import HandlerError as HandlerError
