@@ -5,12 +5,8 @@ A backend is a destination of requests: an instance at the node, or a member wit
     closed --outlier--> open --after 1, 2, 4 .. 30 s--> half_open --probe passes--> recovering --after 10 s--> closed
                           ^------------------------------ probe fails
 
-A bad outcome is an error, a time-out, or a reply that takes three times as long as those of the backend's peers. Bad
-outcomes alone prove nothing, because the payload may be the cause. So a backend is ejected only as an outlier: it keeps
-failing a caller, while other backends (witnesses) answer that same caller without fault, or so much better that chance
-cannot explain it (Fisher's exact test). Hence a working backend is always left, and a caller whose payloads fail
-everywhere ejects nobody. If the others get no traffic, some of the caller's requests go to one of them as canaries.
-Only a refused connection needs no witness.
+A bad outcome is an error, a time-out, or a reply that takes three times as long as those of the backend's peers.
+`outliers.py` says when bad outcomes make a backend an outlier. Only a refused connection needs no comparison.
 
 An ejected backend still gets requests if nothing else is left (Envoy's panic mode).
 """
@@ -18,8 +14,8 @@ An ejected backend still gets requests if nothing else is left (Envoy's panic mo
 from collections import defaultdict
 from collections.abc import Callable
 from dataclasses import dataclass
-from math import ceil, comb, floor, log2
-from typing import Literal, NamedTuple, TypeAlias
+from math import floor, log2
+from typing import Literal, TypeAlias
 
 from msgspec import Struct, field
 
@@ -27,6 +23,13 @@ from mpreg_core.api.catalog import BUCKETS_PER_DOUBLING, NO_TRAFFIC, BreakerStat
 from mpreg_core.backoff import Backoff
 from mpreg_core.contracts.events import BreakerChanged
 from mpreg_core.units import NS_PER_MS, NS_PER_S
+from mpreg_node.features.requests.outliers import (
+    EVERYBODY,
+    SCORE_PER_OUTCOME_MAX,
+    SCORE_TO_EJECT,
+    SHARED_SCORE_MAX,
+    OutlierDetector,
+)
 from mpreg_node.kernel.state import NodeState
 from mpreg_node.kernel.timers import TimerQueue
 
@@ -40,32 +43,11 @@ _TIMED, _FAILED = frozenset(("ok", "abandoned")), frozenset(("error", "timeout",
 Caller: TypeAlias = tuple[str, str]
 """Origin of a request: the first node, and the client at that node."""
 
-EVERYBODY: Caller = ("", "")
-"""All callers as one. Many callers with few requests each can show an outlier only together."""
-
-SCORE_TO_EJECT, SCORE_MAX, SCORE_OF_SUCCESS, SCORE_PER_OUTCOME_MAX = 8.0, 16.0, -0.5, 3.0
-"""A bad outcome adds 1 to a score, and more if it took long: eight errors eject, or three time-outs (a CUSUM test)."""
-
 SCORED_NS = 250 * NS_PER_MS
 """A slow outcome adds 1 to the score for each such interval that it took."""
 
 SCORE_OF_SUSPECT, SUSPECT_NS = 2.0, 10 * NS_PER_S
 """A backend with this score is a suspect, until this time has passed without a bad outcome."""
-
-WITNESSED = 4
-CLEAN_RUN = 32
-"""Witnesses must have answered `WITNESSED` requests. One that has failed the caller first needs `CLEAN_RUN` successes
-in a row.
-"""
-
-CHANCE_MAX, GAP_MIN = 1e-6, 0.25
-COMPARED_MAX = 128
-"""Without faultless witnesses, the failure rate must be `GAP_MIN` above that of the witnesses, with a p-value of at
-most `CHANCE_MAX`. A comparison restarts after `COMPARED_MAX` outcomes.
-"""
-
-SHARED_SCORE_MAX = 3.0
-"""One caller adds no more to the score of `EVERYBODY`."""
 
 CANARY_SHARE, CANARIES, CANARY_SHARE_MIN = 0.5, 16, 0.01
 """Fraction of a failing caller's requests sent as canaries. It drops to the minimum if `CANARIES` do no better."""
@@ -84,9 +66,6 @@ SLOW_START_NS, SLOW_START_SHARE = 10 * NS_PER_S, 0.1
 
 FORGET_NS = 60 * NS_PER_S
 """After this time, a node forgets a caller's failures, a backend's earlier ejections, and a backend without traffic."""
-
-CALLERS_MAX = 64
-"""Failing callers that are tracked for each service. The oldest is evicted."""
 
 RETRY_SHARE, RETRIES_PER_S, RETRIES_MAX = 0.2, 10.0, 100.0
 """The retry budget: a fifth of the requests, and ten a second in any case (Finagle's defaults)."""
@@ -156,122 +135,6 @@ class Backend:
         return traffic_of(sum(count for _, count in latencies) / span_s, errors / span_s, latencies)
 
 
-class Tally(NamedTuple):
-    """A count of outcomes."""
-
-    good: int = 0
-    bad: int = 0
-
-    @property
-    def total(self) -> int:
-        return self.good + self.bad
-
-    def is_worse(self, other: "Tally") -> bool:
-        """Return True if this failure rate is at least `GAP_MIN` above the other."""
-        return bool(self.total and other.total) and self.bad / self.total - other.bad / other.total >= GAP_MIN
-
-    def chance(self, other: "Tally") -> float:
-        """Return the one-sided p-value of Fisher's exact test that this failure rate is above the other."""
-        both, bad = self.total + other.total, self.bad + other.bad
-        ways = (comb(self.total, it) * comb(other.total, bad - it) for it in range(self.bad, min(bad, self.total) + 1))
-        return sum(ways) / comb(both, bad)
-
-
-class Evidence(Struct):
-    """Outcomes of one backend for one caller since that caller's first bad outcome.
-
-    `run` counts consecutive successes. `score` has been above 0 since `since_ns`. `before` has each backend's tally at
-    the start of the comparison, because only later outcomes are comparable.
-    """
-
-    score: float = 0.0
-    since_ns: int = 0
-    run: int = 0
-    good: int = 0
-    bad: int = 0
-    before: dict[Backend, Tally] = field(default_factory=dict)
-
-    @property
-    def is_clean(self) -> bool:
-        return not self.bad or self.run >= CLEAN_RUN
-
-    def since(self, before: Tally | None) -> Tally:
-        return Tally(self.good - before.good, self.bad - before.bad) if before else Tally(self.good, self.bad)
-
-
-class CallerFailures(Struct):
-    """A caller with a recent bad outcome, last at `failed_ns`, and the evidence by backend."""
-
-    failed_ns: int
-    evidence: dict[Backend, Evidence] = field(default_factory=dict)
-
-    def compared(self, backend: Backend) -> tuple[Tally, Tally, int]:
-        """Return, since a backend began to fail: its tally, the witnesses' tally, and their faultless replies."""
-        own = self.evidence[backend]
-        good = bad = faultless = 0
-        for other, evidence in self.evidence.items():
-            if other is not backend and not other.is_ejected:
-                tally = evidence.since(own.before.get(other))
-                faultless += min(tally.good, evidence.run) if evidence.is_clean else 0
-                if evidence.score < SCORE_TO_EJECT:  # else it may be an outlier itself
-                    good, bad = good + tally.good, bad + tally.bad
-        return own.since(own.before.get(backend)), Tally(good, bad), faultless
-
-    def is_outlier(self, backend: Backend) -> bool:
-        own, others, faultless = self.compared(backend)
-        if faultless >= WITNESSED:
-            return True
-        if not own.is_worse(others):
-            return False
-        scale = max(1.0, others.total / COMPARED_MAX)  # more witnesses would cost time, and add little
-        return own.chance(Tally(int(others.good / scale), ceil(others.bad / scale))) <= CHANCE_MAX
-
-
-class OutlierDetector(dict[Caller, CallerFailures]):
-    """Outlier detection for one kind of bad outcome. Maps callers to their evidence, most recent last."""
-
-    def good(self, backend: Backend, caller: Caller) -> None:
-        for failing in (self.get(caller), self.get(EVERYBODY)):
-            if failing is not None:
-                evidence = failing.evidence.get(backend) or failing.evidence.setdefault(backend, Evidence())
-                evidence.score = max(0.0, evidence.score + SCORE_OF_SUCCESS)
-                evidence.run += 1
-                evidence.good += 1
-
-    def bad(self, backend: Backend, caller: Caller, now_ns: int, sent_ns: int, score: float) -> int | None:
-        """Record a bad outcome. If the backend is now an outlier, return the time when it began to fail."""
-        own = self._note(backend, caller, now_ns, sent_ns, score)
-        self._note(backend, EVERYBODY, now_ns, sent_ns, score if own.score <= SHARED_SCORE_MAX else 0.0)
-        for failing in (self[caller], self[EVERYBODY]):
-            evidence = failing.evidence[backend]
-            if evidence.score >= SCORE_TO_EJECT and failing.is_outlier(backend):
-                return evidence.since_ns
-        return None
-
-    def _note(self, backend: Backend, caller: Caller, now_ns: int, sent_ns: int, score: float) -> Evidence:
-        failing = self.pop(caller, None) or CallerFailures(now_ns)
-        self[caller], failing.failed_ns = failing, now_ns
-        if len(self) > CALLERS_MAX:
-            del self[next(iter(self))]
-        own = failing.evidence.setdefault(backend, Evidence())
-        if not own.score:
-            own.since_ns = sent_ns
-        if not own.score or own.since(own.before.get(backend)).total >= COMPARED_MAX:
-            own.before = {other: Tally(it.good, it.bad) for other, it in failing.evidence.items()}
-        own.score, own.run, own.bad = min(SCORE_MAX, own.score + score), 0, own.bad + 1
-        return own
-
-    def forget(self, backend: Backend) -> None:
-        for failing in self.values():
-            failing.evidence.pop(backend, None)
-            for evidence in failing.evidence.values():
-                evidence.before.pop(backend, None)
-
-    def expire(self, since_ns: int) -> None:
-        for caller in [caller for caller, failing in self.items() if failing.failed_ns <= since_ns]:
-            del self[caller]
-
-
 class ServiceHealth:
     """Backends and retry budget of one service at this node. `turn` is the load balancer's position in [0, 1).
 
@@ -320,7 +183,8 @@ class ServiceHealth:
         """Return True if a backend behind a next hop may be about to be ejected: it fails, is slow, or has stalled."""
         recent = (it.get(EVERYBODY) for it in (self.failing, self.waiting))
         scored = (each for it in recent if it and now_ns - it.failed_ns < SUSPECT_NS for each in it.evidence.items())
-        suspects = [backend for backend, evidence in scored if evidence.score >= SCORE_OF_SUSPECT]
+        high = {backend for backend, evidence in scored if evidence.score >= SCORE_OF_SUSPECT}
+        suspects = [it for it in self.backends.values() if it in high]
         patience_ns = SLOW_FOR_NS + SLOW_TIMES * max((it.latency_ns for it in self.backends.values()), default=0)
         suspects += (it for it in self.backends.values() if it.active and now_ns - it.progress_ns > patience_ns)
         return len(self.backends) > 1 and any(it.windows is None and not it.is_ejected for it in suspects)
