@@ -147,8 +147,11 @@ class MessagesApi(Protocol):
         after a failure, or after `hedge` seconds.
         """
 
-    async def serve(self, service: str, handler: Handler) -> None:
-        """Register a handler as an instance of a service. The whole federation can call it."""
+    async def serve(self, service: str, handler: Handler, *, concurrency: int | None = None) -> None:
+        """Register a handler as an instance of a service. The whole federation can call it.
+
+        At most `concurrency` calls run at once. Without it, the limit adapts.
+        """
 
     async def stop_serving(self, service: str) -> None:
         """Withdraw a service. Requests in flight still get their replies."""

@@ -22,6 +22,7 @@ from msgspec import structs
 
 from mpreg_client.arguments import (
     check_choice,
+    check_concurrency,
     check_handler,
     check_pattern,
     check_texts,
@@ -448,7 +449,9 @@ class Client(Federation):
             if self._subscriptions.remove(pattern, queue, feed):
                 attached.put(Subscribe(0, pattern, False, queue))
 
-    async def serve(self, service: str, handler: Handler, *, timeout: float = 5.0) -> None:
+    async def serve(
+        self, service: str, handler: Handler, *, concurrency: int | None = None, timeout: float = 5.0
+    ) -> None:
         """Register this program as an instance of a service, until `stop_serving` or until the client closes.
 
         The registration follows the client to another hub. Each call runs in a copy of the `contextvars` context in
@@ -457,9 +460,11 @@ class Client(Federation):
         :param service: the name of the service.
         :param handler: an async function that takes a `Request` and returns the reply's payload. If its parameter is
             annotated with another type, it gets the payload as that type, and a caller with a payload of another type
-            gets `InvalidInputError`.
+            gets `InvalidInputError`. If it raises `DeclinedError`, the request goes to another instance.
+        :param concurrency: the most calls that run at once. Without it, the limit adapts.
         :param timeout: seconds to wait for the hub's response.
-        :raises InvalidInputError: the name is invalid, or the handler is not an async function with one parameter.
+        :raises InvalidInputError: the name is invalid, the handler is not an async function with one parameter, or
+            `concurrency` is not a positive integer.
 
         Example::
 
@@ -469,13 +474,18 @@ class Client(Federation):
             await client.serve("greet", greet)
             assert await client.request("greet", "Ada", reply=str) == "hello, Ada"
         """
+        check_concurrency(concurrency)
+        await self._serve(Offer(0, service, True, concurrency or 0, concurrency is None), handler, timeout)
+
+    async def _serve(self, offer: Offer, handler: Handler, timeout: float) -> None:
+        service = offer.service
         check_texts(service=service)
         check_timeout(timeout)
         check_handler(handler)
         attached = self._attached
-        self._serving.add(service, handler)
+        self._serving.add(offer, handler)
         try:
-            await self._done(lambda number: Offer(number, service), timeout, again=True)
+            await self._done(lambda number: structs.replace(offer, number=number), timeout, again=True)
         except BaseException:
             self._serving.remove(service)
             attached.put(Offer(0, service, False))  # the hub may have taken the offer

@@ -186,8 +186,8 @@ class HubConnection:
 
     def _begin(self, link: Link) -> None:
         """Make a connection the current one: restore services and subscriptions, and send the calls that wait."""
-        for service in self._serving.services:
-            link.put(Offer(0, service))
+        for offer in self._serving.offers.values():
+            link.put(offer)
         for pattern, queue in self._subscriptions.wanted:
             link.put(Subscribe(0, pattern, queue=queue, again=self._had_hub))
         for waiting in self.pending.of(None):

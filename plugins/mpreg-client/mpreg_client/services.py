@@ -3,7 +3,7 @@
 from mpreg_client.link import Link
 from mpreg_client.runtime.calls import HandlerPool, Ran
 from mpreg_client.runtime.handler_call import Served
-from mpreg_client.wire.frames import Call, Handled
+from mpreg_client.wire.frames import Call, Handled, Offer
 from mpreg_client.wire.outcomes import FULL, NOT_SERVED
 from mpreg_core.api.messages import Handler
 from mpreg_core.limits import CLIENT_CALLS_MAX
@@ -15,24 +15,22 @@ class ServiceTable:
 
     def __init__(self) -> None:
         self._served: dict[str, Served] = {}
-
-    @property
-    def services(self) -> tuple[str, ...]:
-        """The names of all services."""
-        return tuple(self._served)
+        self.offers: dict[str, Offer] = {}
 
     @property
     def for_new_work(self) -> tuple[str, ...]:
         """The names without those that take the parts of open bodies, which must stay reachable during a drain."""
         return tuple(service for service in self._served if not service.startswith(PARTS))
 
-    def add(self, service: str, handler: Handler) -> None:
+    def add(self, offer: Offer, handler: Handler) -> None:
         """Add a service. It replaces an earlier handler of the same name."""
-        self._served[service] = Served(handler)
+        self._served[offer.service] = Served(handler)
+        self.offers[offer.service] = offer
 
     def remove(self, service: str) -> None:
         """Remove a service."""
         self._served.pop(service, None)
+        self.offers.pop(service, None)
 
     def take(self, call: Call, calls: HandlerPool, link: Link) -> None:
         """Run a call that came on `link`, and send its result there as soon as the send buffer has room."""

@@ -10,7 +10,7 @@ from os import getpid
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Self, TypeVar, Unpack, overload
 
-from mpreg_client.arguments import check_plain_handler, explains_wrong_calls
+from mpreg_client.arguments import check_concurrency, check_plain_handler, explains_wrong_calls
 from mpreg_client.client import Client as AsyncClient
 from mpreg_client.federation import LEADERS, LOCKS, once
 from mpreg_client.hub_keys import HubKeys
@@ -18,10 +18,11 @@ from mpreg_client.leases import Lease as AsyncLease
 from mpreg_client.prefix_watch import PrefixWatch as AsyncPrefixWatch
 from mpreg_client.queues import Job as AsyncJob
 from mpreg_client.queues import Jobs as AsyncJobs
-from mpreg_client.runtime.thread import ClientThread, in_worker, is_exiting
+from mpreg_client.runtime.thread import ClientThread, default_threads, in_worker, is_exiting
 from mpreg_client.semaphores import SEMAPHORES
 from mpreg_client.typed import taken_by
 from mpreg_client.watch import Watch as AsyncWatch
+from mpreg_client.wire.frames import Offer
 from mpreg_client.wire.services import WatchAnswer, WatchCall
 from mpreg_core.api.catalog import InstanceStatus, Service
 from mpreg_core.api.members import Happening
@@ -142,12 +143,19 @@ class Client(_Blocking):
     members = _blocking(AsyncClient.members)
     fetch_members = _blocking(AsyncClient.fetch_members)
 
-    def serve(self, service: str, handler: Callable[[Any], Payload], *, timeout: float = 5.0) -> None:
-        """Register an instance of a service. The handler is a plain function, and each call runs in its own thread."""
+    def serve(
+        self, service: str, handler: Callable[[Any], Payload], *, concurrency: int | None = None, timeout: float = 5.0
+    ) -> None:
+        """Register an instance of a service. The handler is a plain function, and each call runs in its own thread.
+
+        The service has `concurrency` threads. Without it, it has 40, and its limit adapts below that.
+        """
+        check_concurrency(concurrency)
+        offer = Offer(0, service, True, concurrency or default_threads(), concurrency is None)
         check_plain_handler(handler)
-        handle = in_worker(handler)
+        handle = in_worker(handler, offer.concurrency)
         handle.__annotations__["payload"] = taken_by(handler)
-        self._thread.run(lambda client: client.serve(service, handle, timeout=timeout))
+        self._thread.run(lambda client: client._serve(offer, handle, timeout))
 
     def subscribe(
         self, pattern: str, *, queue: str = "", timeout: float = 5.0

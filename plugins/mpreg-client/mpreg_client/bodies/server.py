@@ -11,6 +11,7 @@ import anyio
 import msgspec
 from anyio.abc import TaskGroup
 
+from mpreg_client.arguments import check_concurrency
 from mpreg_client.bodies.parts import AHEAD, IDLE_S, STOP_S, Ended, Fetch, Open, Part, Stay, opening, unwrapped
 from mpreg_client.bodies.replies import Outgoing
 from mpreg_client.runtime.background import run_shielded
@@ -18,6 +19,7 @@ from mpreg_client.runtime.handler_call import stops_task
 from mpreg_client.wire.payload import carry
 from mpreg_core.api.messages import Body, Json, MessagesApi, Request
 from mpreg_core.errors import (
+    DeclinedError,
     HandlerError,
     InvalidInputError,
     MpregError,
@@ -115,7 +117,10 @@ class Incoming:
 class BodyServer:
     """The open bodies of one service at one server."""
 
-    def __init__(self, server: MessagesApi, handler: BodyHandler, tasks: TaskGroup) -> None:
+    def __init__(
+        self, server: MessagesApi, handler: BodyHandler, tasks: TaskGroup, concurrency: int | None = None
+    ) -> None:
+        self._concurrency = concurrency or BODIES_OPEN_MAX
         self._server = server
         self._handler = handler
         self._tasks = tasks
@@ -130,8 +135,8 @@ class BodyServer:
         except msgspec.ValidationError as error:
             why = f"{request.service} takes a body in parts: call it with mpreg_client.request_body ({error})"
             raise InvalidInputError(why) from None
-        if sum(not incoming.over.is_set() for incoming in self._open.values()) >= BODIES_OPEN_MAX:
-            raise OverloadedError(f"{BODIES_OPEN_MAX} bodies are open at this program, which is the limit")
+        if sum(not incoming.over.is_set() for incoming in self._open.values()) >= self._concurrency:
+            raise DeclinedError(f"{self._concurrency} bodies are open at this program, which is the limit")
         incoming = Incoming()
         self._open[incoming.name] = incoming
         self._tasks.start_soon(self._run, msgspec.structs.replace(request, payload=opened.whole), incoming)
@@ -164,6 +169,8 @@ class BodyServer:
                     incoming.end(Ended(*_carried(result)))
             if incoming.scope.cancelled_caught:
                 incoming.end(_not_open(incoming.name))
+        except DeclinedError as error:  # the body is open here, so it cannot move on
+            incoming.end(OverloadedError(error.message))
         except MpregError as error:
             incoming.end(error)
         except BaseException as error:  # user code: the caller gets the error
@@ -238,7 +245,12 @@ def _carried(answer: Body) -> tuple[Json, bytes | None]:
 
 @asynccontextmanager
 async def serving_body(
-    server: MessagesApi, service: str, handler: BodyHandler, *, drain_timeout: float = 30.0
+    server: MessagesApi,
+    service: str,
+    handler: BodyHandler,
+    *,
+    concurrency: int | None = None,
+    drain_timeout: float = 30.0,
 ) -> AsyncIterator[None]:
     """Serve a service with streamed bodies of up to 64 MiB while the context is open.
 
@@ -247,6 +259,7 @@ async def serving_body(
     :param handler: an async function that takes the `Request` and an async iterator over the parts of its body. It
         returns the reply's payload, or an iterator over the parts of a reply body, which is closed if the caller goes
         away.
+    :param concurrency: the most bodies that are open at once. Further ones go to another instance, or are refused.
     :param drain_timeout: seconds to wait for open bodies when the context ends. After an exception, it does not wait.
     :returns: a context manager.
 
@@ -258,9 +271,10 @@ async def serving_body(
         async with serving_body(client, "files.lines", count_lines):
             assert (await request_body(client, "files.lines", b"one line")).payload == 1
     """
+    check_concurrency(concurrency)
     with unwrapped():
         async with anyio.create_task_group() as tasks:
-            bodies = BodyServer(server, handler, tasks)
+            bodies = BodyServer(server, handler, tasks, concurrency)
             offered = (opening(service), service)  # a plain request gets an error that says why
             try:
                 await server.serve(bodies.parts, bodies.take)

@@ -13,10 +13,11 @@ import anyio
 from mpreg_client.runtime.calls import Ran
 from mpreg_client.traces import trace_id_of
 from mpreg_client.typed import RefusedPayloadError, taking_requests
+from mpreg_client.wire.error_details import RETRY_AFTER_MS_MAX, ErrorDetails
 from mpreg_client.wire.frames import RequestEnvelope
 from mpreg_client.wire.payload import decode_payload, encode_payload
 from mpreg_core.api.messages import Handler, Request
-from mpreg_core.errors import InvalidInputError, MpregError, in_words
+from mpreg_core.errors import DeclinedError, InvalidInputError, MpregError, in_words
 from mpreg_core.limits import ERROR_CHARACTERS_MAX, NAME_CHARACTERS_MAX, REQUEST_BYTES_MAX
 from mpreg_core.names import INTERNAL
 from mpreg_core.sockets import running_asyncio_loop
@@ -51,6 +52,7 @@ async def outcome_of(
 
     What a handler did before it raised is not known, whatever it raised: the error may come from a call of its own.
     Only the node's own services do one thing each, so their errors say whether it took effect.
+    `DeclinedError` is the handler's own word that it did nothing: no request raises it.
     """
     try:
         payload = decode_payload(envelope.payload)
@@ -58,8 +60,9 @@ async def outcome_of(
     except RefusedPayloadError as error:
         return InvalidInputError.code, b"", sendable(str(error)), False
     except MpregError as error:
-        may_have_run = not (error.definite and service.startswith(INTERNAL))
-        return sendable(error.code, NAME_CHARACTERS_MAX), b"", sendable(error.message), may_have_run
+        may_have_run = not (isinstance(error, DeclinedError) or (error.definite and service.startswith(INTERNAL)))
+        details = ErrorDetails(_retry_after_ms(error.retry_after_s)).encode()
+        return sendable(error.code, NAME_CHARACTERS_MAX), details, sendable(error.message), may_have_run
     except BaseException as error:
         if stops_task(error):
             raise
@@ -76,6 +79,13 @@ async def outcome_of(
         too_large = f"expected a reply of at most {REQUEST_BYTES_MAX} bytes, got {len(answer)} once encoded"
         return "payload_too_large", b"", too_large, True
     return "", answer, "", True
+
+
+def _retry_after_ms(given_s: object) -> int:
+    """Return a handler's `retry_after_s` within the bounds of the wire. Anything but a positive number is unknown."""
+    if isinstance(given_s, int | float) and given_s > 0:
+        return max(1, round(min(given_s * 1000, RETRY_AFTER_MS_MAX)))
+    return 0
 
 
 def sendable(text: str, characters_max: int = ERROR_CHARACTERS_MAX) -> str:

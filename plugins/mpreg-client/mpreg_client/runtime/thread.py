@@ -11,7 +11,7 @@ import threading
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, suppress
 from contextvars import ContextVar
-from functools import partial
+from functools import cache, partial
 from types import TracebackType
 from typing import Any, TypeAlias, TypeVar
 from weakref import WeakSet
@@ -23,6 +23,8 @@ from mpreg_client.client import Client
 from mpreg_client.runtime.green import Outcome, greenlet_starter, join_threads, start_thread, unpatched
 from mpreg_client.runtime.portal import ClosedError, Portal, Task, elsewhere
 from mpreg_core.errors import InvalidInputError, MpregError
+
+SERVICE_THREADS = 40
 
 T = TypeVar("T")
 _Error: TypeAlias = tuple[type[BaseException] | None, BaseException | None, TracebackType | None]
@@ -167,9 +169,15 @@ def _wait(portal: Portal, answer: Outcome[T], task: Task[Any]) -> T:
         raise
 
 
-def in_worker(handler: Callable[[Any], T]) -> Callable[[Any], Awaitable[T]]:
+def default_threads() -> int:
+    """Return the number of threads of a service without a `concurrency`. It is 0 with gevent, which needs none."""
+    return SERVICE_THREADS if greenlet_starter() is None else 0
+
+
+def in_worker(handler: Callable[[Any], T], threads: int) -> Callable[[Any], Awaitable[T]]:
     """A plain handler as an async one. Each call has a thread, or with gevent a greenlet in the current thread."""
     start = greenlet_starter()
+    limiter = cache(partial(anyio.CapacityLimiter, threads))  # made in the event loop
 
     def run(payload: Any) -> T:
         _runs_handler.set(True)
@@ -177,7 +185,7 @@ def in_worker(handler: Callable[[Any], T]) -> Callable[[Any], Awaitable[T]]:
 
     async def handle(payload: Any) -> T:
         if start is None:
-            return await to_thread.run_sync(run, payload)
+            return await to_thread.run_sync(run, payload, limiter=limiter())
         with anyio.CancelScope(shield=True):  # as a thread, it is not interrupted
             answer = await elsewhere(start, partial(run, payload))
         return answer

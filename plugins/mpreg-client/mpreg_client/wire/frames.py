@@ -110,11 +110,16 @@ class ClientRequest(Struct, frozen=True, array_like=True, tag=2, gc=False):
 
 
 class Offer(Struct, frozen=True, array_like=True, tag=3):
-    """The client serves a service from now on, or no longer; `Done` follows."""
+    """The client serves a service from now on, or no longer; `Done` follows.
+
+    `concurrency` is the most calls that it runs at once, or 0. If it `is_adaptive`, the hub may find a lower limit.
+    """
 
     number: int
     service: Name
     until_further_notice: bool = True
+    concurrency: Annotated[int, Meta(ge=0)] = 0
+    is_adaptive: bool = True
 
 
 class Handled(Struct, frozen=True, array_like=True, tag=4, gc=False):

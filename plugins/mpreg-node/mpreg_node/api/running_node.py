@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 import anyio
 import msgspec
 
-from mpreg_client.arguments import check_handler, check_texts, check_timeout, explains_wrong_calls
+from mpreg_client.arguments import check_concurrency, check_handler, check_texts, check_timeout, explains_wrong_calls
 from mpreg_client.federation import Federation
 from mpreg_client.subscriptions import Subscriptions
 from mpreg_client.traces import current_trace
@@ -304,12 +304,15 @@ class RunningNode(Federation, NodeApi):
             check_texts(trace=trace)
         return nullcontext(trace or current_trace()) if self._traces is None else self._traces.asking(service, trace)
 
-    async def serve(self, service: str, handler: Handler, *, timeout: float = 5.0) -> None:
+    async def serve(
+        self, service: str, handler: Handler, *, concurrency: int | None = None, timeout: float = 5.0
+    ) -> None:
         check_timeout(timeout)
         check_texts(service=service)
         check_handler(handler)
+        check_concurrency(concurrency)
         with self._driver.step() as core:
-            core.registry.serve(service)
+            core.registry.serve(service, None, concurrency)
         self.add_handler(service, handler)
 
     def add_handler(self, service: str, handler: Handler) -> None:

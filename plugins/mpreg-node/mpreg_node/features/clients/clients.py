@@ -235,7 +235,7 @@ class Clients(Feature):
 
     def _on_offer(self, session: ClientSession, offer: Offer) -> None:
         if offer.until_further_notice:
-            self._services.offer(session, offer.service)
+            self._services.offer(session, offer)
         else:
             self._services.withdraw(session, offer.service)
         send_to_client(self._state, session.source, Done(offer.number))

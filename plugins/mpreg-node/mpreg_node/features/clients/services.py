@@ -1,5 +1,6 @@
 """Services of clients: each client is an instance of the services that it offers."""
 
+from mpreg_client.wire.frames import Offer
 from mpreg_core.errors import OverloadedError
 from mpreg_core.limits import SERVICES_PER_CLUSTER_MAX
 from mpreg_node.features.clients.session import ClientSession
@@ -16,14 +17,20 @@ class ClientServices:
         self._registry = registry
         self.serving: dict[str, ClientSession] = {}  # by connection
 
-    def offer(self, session: ClientSession, service: str) -> None:
-        """Register a client as an instance of a service. Raises `OverloadedError`, `InvalidInputError`."""
-        if service in session.services:
-            return
-        if len(session.services) >= SERVICES_PER_CLUSTER_MAX:
+    def offer(self, session: ClientSession, offer: Offer) -> None:
+        """Register a client as an instance of a service, or update it. Raises `OverloadedError`, `InvalidInputError`."""
+        service = offer.service
+        if service not in session.services and len(session.services) >= SERVICES_PER_CLUSTER_MAX:
             message = f"a client serves at most {SERVICES_PER_CLUSTER_MAX} services; open another client for more"
             raise OverloadedError(message)
-        self._registry.serve(service, LocalInstance(str(session.source), session.name, "client"))
+        local = LocalInstance(
+            str(session.source),
+            session.name,
+            "client",
+            concurrency=offer.concurrency,
+            is_adaptive=offer.is_adaptive or not offer.concurrency,
+        )
+        self._registry.serve(service, local)
         session.services[service] = None
         self.serving[str(session.source)] = session
 

@@ -7,6 +7,7 @@ from collections.abc import Iterable
 
 from msgspec import Struct, msgpack, structs
 
+from mpreg_client.arguments import check_concurrency
 from mpreg_client.instance_checks import wrong_numbers
 from mpreg_core.api.clusters import Cluster
 from mpreg_core.contracts.events import ClusterChanged, MemberChanged
@@ -92,8 +93,12 @@ class NodeRegistry(Feature):
 
     # this node's own services
 
-    def serve(self, service: str, client: LocalInstance | None = None) -> None:
-        """This node's handler, or a client, serves a service from now on. Raises `InvalidInputError`."""
+    def serve(self, service: str, client: LocalInstance | None = None, concurrency: int | None = None) -> None:
+        """This node's handler, or a client, serves a service from now on. Raises `InvalidInputError`.
+
+        `concurrency` is the fixed limit of the handler.
+        """
+        check_concurrency(concurrency)
         state = self._state
         if not service or service.startswith(INTERNAL) or len(service) > SERVICE_CHARACTERS_MAX:
             expected = f"a service of 1 to {SERVICE_CHARACTERS_MAX} characters, not {INTERNAL}*"
@@ -108,7 +113,9 @@ class NodeRegistry(Feature):
                 )
                 raise InvalidInputError(message, where=state.id)
             self._names_bytes += name_bytes(service)
-        local = client or LocalInstance(HANDLER, state.id, "node")
+        local = client or LocalInstance(
+            HANDLER, state.id, "node", concurrency=concurrency or 0, is_adaptive=not concurrency
+        )
         self.served.setdefault(service, set()).add(local.key)
         self._directory.instances.add(service, local)
 
