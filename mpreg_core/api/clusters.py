@@ -24,6 +24,8 @@ class Cluster(Struct, frozen=True, kw_only=True):
 
     - `endpoints`: URLs that take a request as a POST, if the instance is no member of the federation.
     - `capacity`: its weight in load balancing. It limits nothing.
+    - `concurrency`: the most requests that its hub sends at once, to each endpoint for each service. None: the limit
+      adapts.
     - `ttl`: how many seconds it lives without a heartbeat. None: until it is deregistered.
     - `check`: the health check that its hub runs every `check_interval` seconds. `http(s)://...` expects a
       status of 2xx, `tcp://host:port` a connection, `command:...` exit code 0. `grpc://host:port[/service]` calls
@@ -48,6 +50,7 @@ class Cluster(Struct, frozen=True, kw_only=True):
     check_interval: float = 10.0
     check_error: str = ""
     home: str = ""
+    concurrency: int | None = None
 
     if TYPE_CHECKING:  # any sequences will do
 
@@ -70,6 +73,7 @@ class Cluster(Struct, frozen=True, kw_only=True):
             check_interval: float = 10.0,
             check_error: str = "",
             home: str = "",
+            concurrency: int | None = None,
         ) -> None: ...
 
     def __post_init__(self) -> None:

@@ -360,6 +360,7 @@ class ClusterBody(Input, frozen=True):
 
     `capacity` is its load-balancing weight; `ttl` the seconds it stays without a heartbeat (null = until deregistered).
     `check` is its health check: `http://...`, `tcp://host:port`, `grpc://host:port/service`, `command:...`.
+    `concurrency` is the most requests at once, at each endpoint for each service (null = the limit adapts).
     """
 
     id: Name
@@ -374,6 +375,7 @@ class ClusterBody(Input, frozen=True):
     ttl: Annotated[float, Meta(gt=0)] | None = None
     check: Annotated[str, Meta(max_length=256)] = ""
     check_interval: Annotated[float, Meta(ge=1, le=3600)] = 10.0
+    concurrency: Annotated[int, Meta(ge=1)] | None = None
 
 
 class HeartbeatBody(Input, frozen=True):

@@ -55,6 +55,15 @@ def register(
         str | None, typer.Option(metavar="LAT,LON", help="Its latitude and longitude, in degrees.", show_default=False)
     ] = None,
     capacity: Annotated[float, typer.Option(min=1e-9, metavar="N", help="Its weight in load balancing.")] = 1.0,
+    concurrency: Annotated[
+        int | None,
+        typer.Option(
+            min=1,
+            metavar="N",
+            help="The most requests at once, at each endpoint for each service. Default: the limit adapts.",
+            show_default=False,
+        ),
+    ] = None,
     load: Annotated[float, typer.Option(min=0, metavar="RATIO", help="Its load; 1 is full.")] = 0.0,
     status: Annotated[ClusterStatus, typer.Option(help="Its health status.")] = "healthy",
     node: Annotated[
@@ -103,6 +112,8 @@ def register(
         "check": check,
         "check_interval": check_interval,
     }
+    if concurrency is not None:  # an older hub refuses the field
+        body["concurrency"] = concurrency
     show(lambda hub: hub.call("POST", "/api/registry/clusters", body=body), facts, Asked(api, token, output))
 
 

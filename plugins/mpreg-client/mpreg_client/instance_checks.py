@@ -38,6 +38,10 @@ def wrong_numbers(instance: Cluster) -> Wrong:
         yield "capacity", f"a number above 0, up to {limits.CLUSTER_CAPACITY_MAX:g}", f"{instance.capacity}"
     if not 0 <= instance.load <= limits.CLUSTER_LOAD_MAX:
         yield "load", f"a number from 0 (idle) up to {limits.CLUSTER_LOAD_MAX:g}, 1 being full", f"{instance.load}"
+    limit = instance.concurrency
+    if limit is not None and not (type(limit) is int and 0 < limit <= limits.CLUSTER_CONCURRENCY_MAX):
+        expected = f"a positive integer up to {limits.CLUSTER_CONCURRENCY_MAX:,}, or none for an adaptive limit"
+        yield "concurrency", expected, f"{limit!r:.80}"
     place = instance.coordinates
     if place is not None and not (-90 <= place.latitude <= 90 and -180 <= place.longitude <= 180):
         expected = "a latitude of -90 to 90 and a longitude of -180 to 180 degrees"

@@ -201,6 +201,8 @@ def _entries(instance: Cluster | None) -> Iterable[tuple[tuple[str, str], LocalI
             capacity=instance.capacity / len(endpoints),
             load=instance.load,
             reason=instance.check_error,
+            concurrency=instance.concurrency or 0,
+            is_adaptive=instance.concurrency is None,
         )
         for service in instance.services:
             yield (service, local.key), local
