@@ -160,6 +160,7 @@ from mpreg_core.contracts.transport import Tls as Tls
 from mpreg_core.contracts.transport import Transport as Transport
 from mpreg_core.contracts.transport import TransportContext as TransportContext
 from mpreg_core.errors import ApiMismatchError as ApiMismatchError
+from mpreg_core.errors import ApplicationOverloadedError as ApplicationOverloadedError
 from mpreg_core.errors import BudgetSpentError as BudgetSpentError
 from mpreg_core.errors import CompactedError as CompactedError
 from mpreg_core.errors import ConfigError as ConfigError

@@ -21,6 +21,8 @@ class MpregError(Exception):
     :ivar retryable: the same call may succeed later.
     :ivar retry_after_s: seconds to wait before a retry, or 0 if unknown.
     :ivar definite: the call certainly had no effect. If False, its outcome is unknown.
+    :ivar status: the HTTP status, if the error is the response of a registered application. Else 0.
+    :ivar body: the body of that response: a JSON value, text or bytes. None if it is empty.
 
     Example::
 
@@ -34,6 +36,8 @@ class MpregError(Exception):
     retryable = False
     definite = True
     retry_after_s = 0.0
+    status = 0
+    body: Any = None
 
     def __init__(self, message: str, *, where: str = "", definite: bool | None = None) -> None:
         super().__init__(message)
@@ -143,6 +147,12 @@ class HandlerError(RequestError):
 
     code = "handler_failed"
     retryable = False
+
+
+class ApplicationOverloadedError(OverloadedError, HandlerError):
+    """An application answered 429, or 503 with `Retry-After`. As for any status, `except HandlerError` catches it."""
+
+    retryable = True
 
 
 class ReplyTypeError(RequestError):

@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from math import inf
 from typing import Protocol
 
 
@@ -14,6 +15,7 @@ class Call:
     - `media_type`: `application/json`, or `application/octet-stream` for bytes.
     - `trace`: the W3C `traceparent` of the caller. It may be empty or malformed.
     - `idempotent`: the application may get the request twice.
+    - `deadline`: when the caller stops waiting, by `anyio.current_time()`. Send nothing after it.
     """
 
     address: str
@@ -23,6 +25,7 @@ class Call:
     content: bytes
     trace: str = ""
     idempotent: bool = False
+    deadline: float = inf
 
 
 class Caller(Protocol):
@@ -37,7 +40,10 @@ class Caller(Protocol):
 
         Raises `UnavailableError` if the application certainly did not get the request: the hub then retries at another
         instance. The same holds for `OverloadedError`, which does not count against the application's health. After any
-        other error, the application may have acted.
+        other error, the application may have acted, unless it is a definite `RequestTimeoutError`.
+
+        An error's `status`, `body` and `retry_after_s` reach the caller. A `HandlerError` with a status of 4xx is an
+        answer: it is not retried, and is no failure of the application.
         """
 
     async def check(self, address: str) -> str:

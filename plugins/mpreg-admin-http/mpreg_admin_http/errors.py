@@ -60,17 +60,18 @@ class HttpError(MpregError):
 
 def error_body(error: MpregError) -> bytes:
     """Return the JSON body for an error."""
-    return msgspec.json.encode(
-        {
-            "error": {
-                "code": error.code,
-                "message": error.message,
-                "where": error.where,
-                "retryable": error.retryable,
-                "definite": error.definite,
-            }
-        }
-    )
+    detail: dict[str, object] = {
+        "code": error.code,
+        "message": error.message,
+        "where": error.where,
+        "retryable": error.retryable,
+        "definite": error.definite,
+    }
+    if error.status:
+        detail |= {"status": error.status, "body_base64" if isinstance(error.body, bytes) else "body": error.body}
+        if error.retry_after_s:
+            detail["retry_after_s"] = error.retry_after_s
+    return msgspec.json.encode({"error": detail})
 
 
 def error_response(error: MpregError) -> Response:

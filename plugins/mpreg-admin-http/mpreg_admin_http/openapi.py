@@ -1,6 +1,7 @@
 """The OpenAPI 3.1 document, from the table of routes and the types it names."""
 
 from collections.abc import Sequence
+from typing import Any
 
 import msgspec
 from msgspec import Struct, structs
@@ -20,13 +21,21 @@ EVENT: Schema = {
 
 
 class ErrorDetail(Struct, frozen=True):
-    """`definite`: the operation certainly took no effect. `retryable`: the same call may succeed later."""
+    """`definite`: the operation certainly took no effect. `retryable`: the same call may succeed later.
+
+    If the error is a registered application's response, it has that `status`, the `body` (`body_base64` for bytes), and
+    any `Retry-After` as `retry_after_s`.
+    """
 
     code: str
     message: str
     where: str
     retryable: bool
     definite: bool
+    status: int = 0
+    body: Any = None
+    body_base64: bytes | None = None
+    retry_after_s: float = 0.0
 
 
 class Error(Struct, frozen=True):

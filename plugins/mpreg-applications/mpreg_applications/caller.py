@@ -13,7 +13,8 @@ import httpx2
 
 from mpreg_applications.grpc import health_request, health_status
 from mpreg_applications.network import Network
-from mpreg_core import REQUEST_BYTES_MAX, Call, HandlerError, OverloadedError, PayloadTooLargeError, UnavailableError
+from mpreg_applications.statuses import status_error
+from mpreg_core import REQUEST_BYTES_MAX, Call, OverloadedError, PayloadTooLargeError, UnavailableError
 from mpreg_core.sockets import connections_max
 
 CONNECTIONS_MAX = 1024
@@ -100,7 +101,7 @@ class ApplicationCaller:
         if body is None:
             raise PayloadTooLargeError(f"expected a response of at most {REQUEST_BYTES_MAX} bytes")
         if not response.is_success:
-            raise HandlerError(f"{call.address} answered {response.status_code}")
+            raise status_error(call.address, response.status_code, response.headers, body)
         return response.headers.get("content-type", ""), body
 
     async def _send(self, client: httpx2.AsyncClient, call: Call) -> httpx2.Response:

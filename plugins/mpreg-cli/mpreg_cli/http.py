@@ -214,7 +214,14 @@ def error_text(error: Answer) -> str:
         retry = "a retry will not help"
     else:
         retry = "a retry may succeed" if is_definite else "retry only if the operation is idempotent"
-    return f"{error['code']}: {message}{where}; {effect}{retry}"
+    if delay_s := error.get("retry_after_s"):
+        retry += f" after {delay_s:g} s"
+    response = "".join(
+        f"\n{name}: {json.dumps(error[name], ensure_ascii=False)}"
+        for name in ("status", "body", "body_base64")
+        if error.get(name) is not None
+    )
+    return f"{error['code']}: {message}{where}; {effect}{retry}{response}"
 
 
 @contextmanager

@@ -33,6 +33,7 @@ from mpreg_core.api.messages import Request as Request
 from mpreg_core.api.state import Decision as Decision
 from mpreg_core.api.state import StateChange as StateChange
 from mpreg_core.api.state import StateEntry as StateEntry
+from mpreg_core.errors import ApplicationOverloadedError as ApplicationOverloadedError
 from mpreg_core.errors import BudgetSpentError as BudgetSpentError
 from mpreg_core.errors import ConfigError as ConfigError
 from mpreg_core.errors import ConflictError as ConflictError

@@ -59,7 +59,7 @@ from mpreg_client.wire.frames import (
     RequestEnvelope,
     Subscribe,
 )
-from mpreg_client.wire.outcomes import NO_ANSWER, NODE_LOST, NOT_SENT, error_at, error_in
+from mpreg_client.wire.outcomes import NO_ANSWER, NODE_LOST, NOT_SENT, effective_code, error_at, error_in
 from mpreg_client.wire.payload import decode_payload, encode_payload
 from mpreg_client.wire.reasons import Reason, reason_of
 from mpreg_client.wire.retries import Failure, Retry, decide_retry
@@ -339,7 +339,11 @@ class Client(Federation):
             return answer
         finally:
             upstream.release()
-        now_ns, code, delivered = time.monotonic_ns(), failure.code, not failure.definite
+        now_ns, code, delivered = (
+            time.monotonic_ns(),
+            effective_code(failure.code, failure.status),
+            not failure.definite,
+        )
         flow.on_error(upstream, now_ns, code, delivered=delivered)
         left_ms = request.budget_ms - (now_ns - begun_ns) // NS_PER_MS
         attempt = Failure(

@@ -4,6 +4,7 @@ import pytest
 
 from mpreg_core import CallerSpec
 from mpreg_core.errors import HandlerError, InvalidInputError, UnavailableError
+from mpreg_core.units import NEVER_NS
 from mpreg_node.kernel.actions import Invoke
 from mpreg_node.runtime.callers import Callers
 
@@ -71,7 +72,7 @@ async def callers(shops):
     ],
 )
 async def test_a_request_to_an_application_ends_in_words(callers, says, code, answer, delivered, message):
-    ended = await callers.post(Invoke("id-1", "pay", b"1", ("a",), 0, f"shop:{says}"))
+    ended = await callers.post(Invoke("id-1", "pay", b"1", ("a",), NEVER_NS, f"shop:{says}"))
     assert (ended[0], ended[1], ended[3]) == (code, answer, delivered)
     assert ended[2].startswith(message)
 

@@ -6,11 +6,16 @@ attempts, one that may have run is enough. Every place that ends a request names
 `tests/unit/features/requests/test_endings.py` plays each row.
 """
 
+from contextlib import suppress
+
 from msgspec import Struct
 
+from mpreg_client.wire.error_details import details_of
 from mpreg_client.wire.frames import Answer, Done
+from mpreg_client.wire.payload import decode_payload
 from mpreg_client.wire.reasons import Reason
 from mpreg_core.errors import (
+    ApplicationOverloadedError,
     BudgetSpentError,
     ConflictError,
     ExistsError,
@@ -93,9 +98,29 @@ def error_in(answer: Answer | Done, hub: str) -> MpregError:
     """Return the error in a reply. A `Done` comes from the `hub` itself, which did nothing."""
     if isinstance(answer, Done):
         return error_of(answer.code, answer.message, hub)
-    return error_of(
-        answer.code, answer.message, answer.where, delivered=answer.delivered, retry_after_ms=answer.retry_after_ms
+    details = details_of(answer.payload)
+    is_busy = details.status and answer.code == FULL.code
+    error = error_of(
+        answer.code,
+        answer.message,
+        answer.where,
+        delivered=answer.delivered,
+        retry_after_ms=answer.retry_after_ms,
+        kind=ApplicationOverloadedError if is_busy else None,
     )
+    if details.status:
+        error.status = details.status
+        with suppress(HandlerError):  # the error stands without a malformed body
+            error.body = decode_payload(details.body)
+    return error
+
+
+def effective_code(code: str, status: int) -> str:
+    """Return the code by which retries and circuit breakers judge an error.
+
+    An application's 4xx blames the request. It travels as `handler_failed`, which is the code that callers expect.
+    """
+    return InvalidInputError.code if code == HANDLER_FAILED.code and 400 <= status < 500 else code
 
 
 def error_at(ending: Ending, where: str, message: str = "") -> MpregError:
@@ -103,9 +128,17 @@ def error_at(ending: Ending, where: str, message: str = "") -> MpregError:
     return error_of(ending.code, message or ending.when, where, delivered=ending.delivered)
 
 
-def error_of(code: str, message: str, where: str, *, delivered: bool = False, retry_after_ms: int = 0) -> MpregError:
+def error_of(
+    code: str,
+    message: str,
+    where: str,
+    *,
+    delivered: bool = False,
+    retry_after_ms: int = 0,
+    kind: type[MpregError] | None = None,
+) -> MpregError:
     """A failure as an error; `where` is the node that gave up. The table above says when one is definite."""
-    error = ERRORS.get(code, RequestError)(message or code, where=where)
+    error = (kind or ERRORS.get(code, RequestError))(message or code, where=where)
     error.code = code
     error.definite = not delivered
     if retry_after_ms > 0:

@@ -9,7 +9,7 @@ import msgspec
 from msgspec import Struct
 
 from mpreg_client.arguments import request_payload
-from mpreg_client.wire.outcomes import error_of
+from mpreg_client.wire.outcomes import error_in
 from mpreg_client.wire.payload import decode_payload
 from mpreg_client.wire.services import to_json
 from mpreg_core.api.messages import Json, Payload, Reply
@@ -87,9 +87,7 @@ class Commands:
             heard(outcome)
         reply = outcome.reply
         if reply.code:
-            raise error_of(
-                reply.code, reply.message, reply.where, delivered=reply.delivered, retry_after_ms=reply.retry_after_ms
-            )
+            raise error_in(reply.answer(0), reply.where)
         took_s = round(seconds(outcome.duration_ns), 6)
         return Reply(decode_payload(reply.payload), reply.where, reply.path, took_s, reply.instance)
 

@@ -6,10 +6,23 @@ import anyio
 
 from mpreg_client.runtime.calls import Ran
 from mpreg_client.runtime.handler_call import sendable
-from mpreg_client.wire.payload import BYTES_TYPE, from_content, to_content
+from mpreg_client.wire.error_details import RETRY_AFTER_MS_MAX, ErrorDetails
+from mpreg_client.wire.outcomes import TIME_SPENT, effective_code
+from mpreg_client.wire.payload import BYTES_TYPE, encode_payload, from_content, to_content
 from mpreg_core.contracts.caller import Call, Caller, CallerSpec
-from mpreg_core.errors import HandlerError, InvalidInputError, MpregError, OverloadedError, UnavailableError, in_words
+from mpreg_core.errors import (
+    HandlerError,
+    InvalidInputError,
+    MpregError,
+    OverloadedError,
+    RequestTimeoutError,
+    UnavailableError,
+    in_words,
+)
+from mpreg_core.limits import ERROR_CHARACTERS_MAX, REQUEST_BYTES_MAX
+from mpreg_core.units import MS_PER_S, seconds
 from mpreg_node.kernel.actions import Invoke
+from mpreg_node.runtime import clock
 
 CHECKS_MAX = 100
 """Limit of concurrent health checks. Others wait."""
@@ -41,11 +54,25 @@ class Callers:
     async def post(self, invoke: Invoke) -> Ran:
         """Post a request to its endpoint. Every failure is returned as an error code and a message."""
         media_type, content = to_content(invoke.payload)
-        call = Call(invoke.endpoint, invoke.service, invoke.call, media_type, content, invoke.trace, invoke.idempotent)
+        left_s = seconds(invoke.deadline_ns - clock.now_ns())
+        call = Call(
+            invoke.endpoint,
+            invoke.service,
+            invoke.call,
+            media_type,
+            content,
+            invoke.trace,
+            invoke.idempotent,
+            anyio.current_time() + left_s,
+        )
         try:
-            answered, content = await self._caller(invoke.endpoint).post(call)
+            caller = self._caller(invoke.endpoint)
+            if left_s <= 0:
+                return TIME_SPENT.code, b"", "the deadline passed before the request was posted", TIME_SPENT.delivered
+            answered, content = await caller.post(call)
         except MpregError as error:
-            return error.code, b"", sendable(error.message), not isinstance(error, UnavailableError | OverloadedError)
+            is_refused = error.definite and isinstance(error, UnavailableError | OverloadedError | RequestTimeoutError)
+            return error.code, _details(error).encode(), sendable(error.message), not is_refused
         except Exception as error:
             return "handler_failed", b"", sendable(f"{invoke.endpoint}: {in_words(error)}"), True
         try:
@@ -81,3 +108,21 @@ class Callers:
             f"no plugin on this hub can call {address} (known: {known}): install the plugin mpreg-applications there, "
             "or register with another hub"
         )
+
+
+def _details(error: MpregError) -> ErrorDetails:
+    return ErrorDetails(
+        retry_after_ms=round(min(RETRY_AFTER_MS_MAX, max(0, error.retry_after_s * MS_PER_S))),
+        was_retried=effective_code(error.code, error.status) != error.code,  # for hubs that do not read the status
+        status=error.status,
+        body=_encoded_body(error) if error.status else b"",
+    )
+
+
+def _encoded_body(error: MpregError) -> bytes:
+    """Return the body as a payload, or its beginning as text if it is too large for one."""
+    try:
+        body = encode_payload(error.body)
+    except InvalidInputError:
+        return b""
+    return body if len(body) <= REQUEST_BYTES_MAX else encode_payload(str(error.body)[:ERROR_CHARACTERS_MAX])

@@ -9,6 +9,7 @@ import pytest
 
 from mpreg_applications import caller
 from mpreg_applications.plugin import mpreg_callers
+from mpreg_core.units import NEVER_NS
 from mpreg_node.kernel.actions import Invoke
 from mpreg_node.runtime.callers import Callers
 
@@ -41,7 +42,7 @@ async def application(answers=1000):
     async def post(path="", idempotent=False):
         url = f"http://{HOST}:{listener.extra(anyio.abc.SocketAttribute.local_port)}/{path}"
         code, _, app.message, delivered = await app.callers.post(
-            Invoke("id-1", "orders", b"{}", ("a",), 0, url, idempotent=idempotent)
+            Invoke("id-1", "orders", b"{}", ("a",), NEVER_NS, url, idempotent=idempotent)
         )
         return code, delivered
 

@@ -7,8 +7,8 @@ import pytest
 
 from mpreg_applications.network import Network
 from mpreg_applications.plugin import mpreg_callers
+from mpreg_core.units import NEVER_NS
 from mpreg_node.kernel.actions import Invoke
-from mpreg_node.runtime import clock
 from mpreg_node.runtime.callers import Callers
 
 
@@ -45,7 +45,7 @@ async def test_a_hub_sends_nothing_to_a_forbidden_address_whatever_its_name(sche
         url = f"{scheme}://localhost:{listener.extra(anyio.abc.SocketAttribute.local_port)}"
         assert "this hub may not call 127.0.0.1" in (await callers.check(url, 5)).replace("::1, ", "")
         if scheme == "http":
-            code, _, message, delivered = await callers.post(Invoke("c", "s", b"1", ("a",), clock.now_ns(), url))
+            code, _, message, delivered = await callers.post(Invoke("c", "s", b"1", ("a",), NEVER_NS, url))
             assert (code, delivered) == ("unavailable", False)
             assert "hubs.application_networks" in message
         tasks.cancel_scope.cancel()

@@ -90,7 +90,7 @@ class Attempt(Struct, gc=False):
 
     def result_of(self, error: ReplyFrame) -> Result | None:
         """Return what an error reply says about the backend. Most refusals say nothing."""
-        if error.code not in FAULTS:
+        if error.effective_code not in FAULTS:
             return "rejected" if error.delivered else None
         if error.delivered:
             return "timeout" if error.code == "timeout" else "error"

@@ -4,7 +4,9 @@ from typing import Annotated
 
 from msgspec import Meta, Struct
 
+from mpreg_client.wire.error_details import details_of
 from mpreg_client.wire.frames import Answer, ErrorText, Micros, Path, Port, RequestEnvelope, Share
+from mpreg_client.wire.outcomes import effective_code
 from mpreg_client.wire.reasons import Reason, reason_of
 from mpreg_core.contracts.router import Policy
 from mpreg_core.frames.numbers import Natural
@@ -179,6 +181,11 @@ class ReplyFrame(Struct, frozen=True, array_like=True, tag=2, kw_only=True, gc=F
     def reason(self) -> Reason | None:
         """The cause of the error, if it is one that nodes act on."""
         return reason_of(self.message)
+
+    @property
+    def effective_code(self) -> str:
+        """The code by which retries and circuit breakers judge the error."""
+        return effective_code(self.code, details_of(self.payload).status)
 
     def answer(self, number: int) -> Answer:
         """Return the reply as the response to a client's request `number`."""

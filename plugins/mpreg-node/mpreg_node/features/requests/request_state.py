@@ -101,7 +101,7 @@ class PendingRequest(Struct):
         backend, flow = attempt.backend, self.flow
         is_from_target = error.where == flow.node and flow.service.startswith(INTERNAL)  # no other node can serve it
         return Failure(
-            code=error.code,
+            code=error.effective_code,
             delivered=error.delivered,
             idempotent=self.idempotent,
             is_of_route=is_of_route,

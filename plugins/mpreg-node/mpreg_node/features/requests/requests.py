@@ -480,7 +480,7 @@ class Requests(Feature):
         assert attempt.shortcut is not None
         (flow, upstream), now_ns = attempt.shortcut, self._state.now_ns
         if reply.code:
-            flow.on_error(upstream, now_ns, reply.code, delivered=reply.delivered)
+            flow.on_error(upstream, now_ns, reply.effective_code, delivered=reply.delivered)
         else:
             flow.on_success(upstream, now_ns, now_ns - attempt.sent_ns, len(reply.payload))
 
