@@ -64,7 +64,7 @@ def test_a_hub_passes_on_every_field_in_every_attempt(federation, source, servic
         done, expected = source(hub, number, service)
         ((to, first),) = attempts_in(done)
         assert carried(hub, first) == expected
-        for _, second in attempts_in(hub.ends(to, first, "overloaded", delivered=False)):
+        for _, second in attempts_in(hub.ends(to, first, "no_route", delivered=False)):
             assert carried(hub, second) == expected
             retries += 1
     assert retries == 9 or service == "mine" or source is to_relay

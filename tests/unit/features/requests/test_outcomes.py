@@ -33,7 +33,8 @@ def test_a_request_says_on_its_way_all_that_its_caller_said(desk):
         lambda requests: requests.ask(desk.tell, "pay", b"1", 1_500 * NS_PER_MS, hedge_ns=HEDGE_MS * NS_PER_MS, **said)
     )
     assert frame == RequestFrame(
-        id=frame.id, service="pay", payload=b"1", path=("l-us-1",), hops_left=HOPS_MAX, budget_ms=1_500, node=to, **said
+        id=frame.id, service="pay", payload=b"1", path=("l-us-1",), hops_left=HOPS_MAX, budget_ms=1_500, node=to,
+        may_spill=True, **said
     )  # fmt: skip
     ((_, other),) = desk.does(lambda requests: requests.ask(desk.tell, "pay", b"1", NS_PER_S))
     assert other.id != frame.id
@@ -47,7 +48,7 @@ def test_each_node_on_the_way_spends_a_hop_and_its_time(desk):
     frame = arriving(client="bill", trace="00-1-2-01", idempotent=True)
     ((to, sent),) = desk.is_asked("r-us", frame)
     reserve_ms = HOP_RESERVE_NS // NS_PER_MS
-    expected = replace(frame, path=("r-us", "l-us-1"), hops_left=2, budget_ms=500 - reserve_ms, node=to)
+    expected = replace(frame, path=("r-us", "l-us-1"), hops_left=2, budget_ms=500 - reserve_ms, node=to, may_spill=True)
     assert sent == expected
     desk.now_ns += 100 * NS_PER_MS
     ((other, again),) = desk.hears(to, "x", "unavailable", delivered=False)

@@ -210,6 +210,7 @@ class Clients(Feature):
             host=source.host,
             client=session,
             number=request.number,
+            may_spill=request.scope is not None,
         )
         self._requests.admit(pending)
 

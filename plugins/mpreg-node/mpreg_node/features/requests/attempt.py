@@ -31,7 +31,7 @@ class ConnectedClient(Protocol):
     is_closed: bool
 
 
-class Attempt(Struct, gc=False):
+class Attempt(Struct):
     """One attempt of the request `id`."""
 
     id: str
@@ -49,6 +49,10 @@ class Attempt(Struct, gc=False):
     shortcut: tuple[HubFlow, HubUpstream] | None = None
     expires_ns: int = 0
     """The per-try deadline of a probe, or 0."""
+    budget_ms: int = 0
+    """The time that the request had when it reached this node. 0 if the limiter is not to learn from it."""
+    in_flight: int = 0
+    """The attempts at the backend when this one began, itself included."""
 
     def begin(self, size: int = 0) -> None:
         """Count the attempt as in flight, with so many payload bytes."""
@@ -56,7 +60,7 @@ class Attempt(Struct, gc=False):
         if backend is not None:
             if not backend.active:
                 backend.progress_ns = self.sent_ns
-            backend.active += 1
+            self.in_flight = backend.active = backend.active + 1
             if backend.state == "half_open":
                 backend.is_probed = True
         if self.client is not None:
@@ -74,6 +78,10 @@ class Attempt(Struct, gc=False):
             if result is not None:
                 breakers.record(backend, sample, self.sent_ns, result, message)
             backend.active -= 1
+            limiter = backend.limiter
+            if limiter.state.now_ns >= limiter.sample_ns:
+                is_sample, is_late = self.budget_ms > 0 and result not in (None, "refused"), result == "timeout"
+                limiter.on_end(self.sent_ns, self.budget_ms, self.in_flight, is_sample=is_sample, is_late=is_late)
             if backend.is_probed and self.sent_ns >= backend.changed_ns:
                 backend.is_probed = False
         if self.client is not None:

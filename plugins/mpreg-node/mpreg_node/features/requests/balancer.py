@@ -168,6 +168,8 @@ class BalancerPlan:
         if health.failing and turn * MIXING % 1 < health.canary_share(backend, caller):
             others = (it for level in self.levels for it in level if it.backend not in (None, backend))
             return next((it for it in others if it.backend is not None and not it.backend.is_ejected), choice)
+        if backend.active >= backend.room:
+            return min(self._level_of[at], key=lambda it: (_fullness(it.backend), it is not choice))
         if backend.active > 1 and len(self._level_of[at]) > 1:
             level, start = self._level_of[at], int(turn * 1e6)
             for step in range(min(OTHERS_COMPARED, len(level))):
@@ -177,6 +179,13 @@ class BalancerPlan:
                 if _is_busier(backend, choice.weight, other.backend, other.weight, now_ns):
                     return other
         return choice
+
+
+def _fullness(backend: Backend | None) -> float:
+    """Return a backend's requests, running or queued, as a fraction of its limit."""
+    if backend is None or backend.limiter.would_refuse:
+        return inf
+    return (backend.active + len(backend.limiter.queue)) / backend.limiter.limit
 
 
 def _is_busier(backend: Backend, weight: float, other: Backend, other_weight: float, now_ns: int) -> bool:

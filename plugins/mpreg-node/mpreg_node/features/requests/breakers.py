@@ -11,6 +11,7 @@ A bad outcome is an error, a time-out, or a reply that takes three times as long
 An ejected backend still gets requests if nothing else is left (Envoy's panic mode).
 """
 
+import dataclasses
 from collections import defaultdict
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -23,6 +24,8 @@ from mpreg_core.api.catalog import BUCKETS_PER_DOUBLING, NO_TRAFFIC, BreakerStat
 from mpreg_core.backoff import Backoff
 from mpreg_core.contracts.events import BreakerChanged
 from mpreg_core.units import NS_PER_MS, NS_PER_S
+from mpreg_node.features.requests.adaptive_limit import UNLIMITED
+from mpreg_node.features.requests.limiter import Limiter, Limiters
 from mpreg_node.features.requests.outliers import (
     EVERYBODY,
     SCORE_PER_OUTCOME_MAX,
@@ -97,6 +100,9 @@ class Backend:
     """Backends with the same locality are peers, whose latencies are compared."""
     active: int = 0
     """Attempts in flight."""
+    room: int = UNLIMITED
+    """From so many attempts on, the next one must ask the `limiter`."""
+    limiter: Limiter = dataclasses.field(init=False)
     progress_ns: int = 0
     """Time of the last reply, or of the first attempt after an idle period."""
     latency_ns: float = 0.0
@@ -220,6 +226,7 @@ class CircuitBreakers:
         self._on_change = on_change
         self._rng = state.stream("balancer")
         self.services: dict[str, ServiceHealth] = {}
+        self.limiters = Limiters(state)
         self.due: TimerQueue[Backend] = TimerQueue(self._on_deadline)
 
     def backend(self, service: str, key: str, name: str, *, is_local: bool) -> Backend:
@@ -231,6 +238,7 @@ class CircuitBreakers:
         if backend is None:
             windows = (TrafficWindow(now_ns), TrafficWindow(now_ns)) if is_local else None
             backend = health.backends[key] = Backend(health, key, name, now_ns, windows)
+            backend.limiter = Limiter(self.limiters, backend)
         backend.used_ns = now_ns
         return backend
 
@@ -360,6 +368,7 @@ class CircuitBreakers:
             del self.services[health.name]
         health.forget(backend)
         self.due.cancel(backend)
+        backend.limiter.on_gone()
         if backend.state != "closed":
             self._enter(backend, "closed")
 

@@ -1,6 +1,9 @@
 """Dispatches a request to a local handler, or to the best next hop that has not been tried."""
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
+from functools import partial
+
+from msgspec import structs
 
 from mpreg_client.wire import outcomes
 from mpreg_client.wire.frames import Call, CancelCall
@@ -10,7 +13,9 @@ from mpreg_core.names import Endpoint
 from mpreg_core.units import NS_PER_MS
 from mpreg_node.features.requests.admission import AdmissionControl
 from mpreg_node.features.requests.attempt import HERE, Attempt, ConnectedClient
+from mpreg_node.features.requests.breakers import Backend
 from mpreg_node.features.requests.frames import CancelFrame, FlowKey, ReplyFrame, RequestFrame, Waypoint
+from mpreg_node.features.requests.limiter import Shed, Verdict, Waiter
 from mpreg_node.features.requests.locator import Candidate, Locator
 from mpreg_node.features.requests.next_hop import NextHop, next_hop
 from mpreg_node.features.requests.request_state import PendingRequest
@@ -24,7 +29,10 @@ HEDGE_HUBS = 4
 
 
 class Dispatcher:
-    """Starts and cancels the attempts of requests. `clients` are those that serve, by the key of their instances."""
+    """Starts and cancels the attempts of requests. `clients` are those that serve, by the key of their instances.
+
+    `dispatch_again` gets a request that has left a queue without an attempt.
+    """
 
     def __init__(
         self,
@@ -33,7 +41,9 @@ class Dispatcher:
         clients: Mapping[str, ConnectedClient],
         shortcuts: Shortcuts,
         admission: AdmissionControl,
+        dispatch_again: Callable[[PendingRequest], None],
     ) -> None:
+        self._dispatch_again = dispatch_again
         self._state = state
         self._locator = locator
         self._clients = clients
@@ -41,7 +51,7 @@ class Dispatcher:
         self._admission = admission
 
     def dispatch(self, pending: PendingRequest) -> ReplyFrame | None:
-        """Start an attempt at the best remaining candidate. Return the refusal if there is none."""
+        """Start an attempt at the best remaining candidate, or wait for it. Return the refusal if there is none."""
         if pending.route:
             return self._relay(pending)
         flow, caller = pending.flow, (pending.path[0], pending.envelope.client)
@@ -49,27 +59,78 @@ class Dispatcher:
             pending.sample = caller
         avoid, reason = pending.path + pending.tried, ""
         for candidate in self._locator.candidates(flow, caller):
-            if candidate.key in avoid or (pending.error is not None and candidate.backend is None):
+            backend = candidate.backend
+            if candidate.key in avoid or (pending.error is not None and backend is None):
                 continue  # after a handler's error, only another known instance will do
-            if candidate.target is None:
-                if pending.previous is not None and self._state.refuses(flow.service):
-                    self._set_timer(pending)
-                    return self._draining(pending)
-                attempt = self._run(pending, candidate)
-            elif isinstance(hop := next_hop(self._state, flow, candidate, frozenset(avoid)), str):
-                reason = hop
-                pending.is_known = pending.is_known or candidate.is_known
+            if pending.spillover is not None and pending.spillover.needs_health and candidate.is_last_resort:
                 continue
-            else:
-                attempt = self._take_shortcut(pending, candidate, hop) or self._forward(pending, candidate, hop)
-            attempt.begin(len(pending.envelope.payload))
-            pending.attempts += (attempt,)
-            if pending.idempotent:  # no other request may get a second attempt while this one runs
-                attempt.limit_probe(pending.deadline_ns)
+            if candidate.target is None and pending.previous is not None and self._state.refuses(flow.service):
                 self._set_timer(pending)
-            return None
+                return self._draining(pending)
+            if backend is not None and backend.active >= backend.room:
+                if shed := self._ask_limiter(pending, candidate, backend):
+                    self._shed(pending, candidate, shed)
+                    continue
+                if pending.waiter is not None:
+                    return None
+            if not (reason := self._start(pending, candidate)):
+                return None
+        if (spillover := pending.spillover) is not None and not pending.attempts:
+            if not spillover.deferred or spillover.is_second_pass or pending.may_spill:
+                return spillover.outcome()
+            pending.tried = spillover.begin_second_pass(pending.tried)
+            return self.dispatch(pending)
         self._set_timer(pending)
         return pending.refusal(self._state.id, outcomes.NO_WAY, self._locator.why_not(flow, reason))
+
+    def _start(self, pending: PendingRequest, candidate: Candidate) -> str:
+        """Start an attempt. Return why the candidate has no route, or an empty string."""
+        if candidate.target is None:
+            attempt = self._run(pending, candidate)
+        else:
+            hop = next_hop(self._state, pending.flow, candidate, frozenset(pending.path + pending.tried))
+            if isinstance(hop, str):
+                pending.is_known = pending.is_known or candidate.is_known
+                return hop or outcomes.NO_WAY.when
+            attempt = self._take_shortcut(pending, candidate, hop) or self._forward(pending, candidate, hop)
+        attempt.begin(len(pending.envelope.payload))
+        pending.attempts += (attempt,)
+        if pending.idempotent:  # no other request may get a second attempt while this one runs
+            attempt.limit_probe(pending.deadline_ns)
+            self._set_timer(pending)
+        return ""
+
+    def _ask_limiter(self, pending: PendingRequest, candidate: Candidate, backend: Backend) -> Shed:
+        """Return why a backend does not take a request. Else the request may start, unless it now has a `waiter`."""
+        limiter, has_choice = backend.limiter, pending.has_choice(backend)
+        if has_choice and limiter.would_refuse:
+            return "busy"
+        if limiter.has_slot:
+            return ""
+        if pending.attempts:  # a hedged request would only add to the load
+            return "busy"
+        caller, resume = (pending.path[0], pending.envelope.client), partial(self._resume, pending, candidate)
+        waiter = Waiter(limiter, caller, pending.started_ns, pending.deadline_ns, has_choice, resume)
+        if not (shed := limiter.enqueue(waiter)):
+            pending.waiter = waiter
+        return shed
+
+    def _resume(self, pending: PendingRequest, candidate: Candidate, verdict: Verdict) -> None:
+        pending.waiter = None
+        if verdict == "busy" or verdict == "full":
+            self._shed(pending, candidate, verdict)
+        if verdict != "start" or self._start(pending, candidate):
+            self._dispatch_again(pending)
+
+    def _shed(self, pending: PendingRequest, candidate: Candidate, shed: Shed) -> None:
+        """Note that a candidate has no room for a request."""
+        backend = candidate.backend
+        assert backend is not None
+        why = f"{backend.name} is at its limit, with {backend.active} requests for {pending.flow.service!r} in flight"
+        advice = "retry later, or add instances"
+        refusal = pending.refusal(self._state.id, outcomes.FULL, f"{why}; {advice}", backend.limiter.retry_after_ms)
+        pending.tried += (candidate.key,)
+        pending.spill(structs.replace(refusal, shed=shed), candidate.key, is_healthy=not candidate.is_last_resort)
 
     def _set_timer(self, pending: PendingRequest) -> None:
         """Schedule the hedged request, or after that the end of a probe."""
@@ -104,13 +165,15 @@ class Dispatcher:
             client, budget_ms = self._clients[candidate.key], (pending.deadline_ns - state.now_ns) // NS_PER_MS
             call = Call.of(pending.id, service, pending.envelope, pending.path, budget_ms)
             state.send_to((client.source,), CLIENT_CHANNEL, "routing", call)
-            return Attempt(pending.id, state.now_ns, candidate.backend, local.id, client)
+            return Attempt(
+                pending.id, state.now_ns, candidate.backend, local.id, client, budget_ms=pending.envelope.budget_ms
+            )
         instance, url = (local.id, local.endpoint) if local is not None and local.endpoint else ("", "")
         invoke = Invoke.of(
             pending.id, service, pending.envelope, pending.path, pending.deadline_ns, url, idempotent=pending.idempotent
         )
         state.actions.append(invoke)
-        return Attempt(pending.id, state.now_ns, candidate.backend, instance)
+        return Attempt(pending.id, state.now_ns, candidate.backend, instance, budget_ms=pending.envelope.budget_ms)
 
     def _forward(self, pending: PendingRequest, candidate: Candidate, hop: NextHop) -> Attempt:
         now_ns, member = self._state.now_ns, hop.member
@@ -118,9 +181,8 @@ class Dispatcher:
         if pending.hedge_ms and (is_to_hub or pending.hedge_ns <= now_ns):  # the first attempt, or held past the delay
             pending.hedge_ns = now_ns + pending.hedge_ms * NS_PER_MS * (HEDGE_HUBS if is_to_hub else 1)
         pending.tried += (member.id, candidate.key or member.id)
-        self._send(
-            pending, endpoint_of(member.address, "routing"), hop.flow, hedge_ms=pending.hedge_ms if is_to_hub else 0
-        )
+        to, hedge_ms = endpoint_of(member.address, "routing"), pending.hedge_ms if is_to_hub else 0
+        self._send(pending, to, hop.flow, hedge_ms=hedge_ms, may_spill=pending.has_choice(candidate.backend))
         return Attempt(pending.id, now_ns, candidate.backend, to=member.id, pool=hop.stack.pool)
 
     def _take_shortcut(self, pending: PendingRequest, candidate: Candidate, hop: NextHop) -> Attempt | None:
@@ -129,11 +191,13 @@ class Dispatcher:
         The candidate does not count as tried, so the next attempt may reach it along the tree.
         """
         is_first = not (pending.tried or pending.holds or pending.failed or pending.is_retry or pending.is_hedge)
-        if not is_first or pending.hedge_ms or (shortcut := self._shortcuts.pick(hop, pending.path)) is None:
+        if not is_first or pending.hedge_ms or pending.spillover is not None:
+            return None
+        if (shortcut := self._shortcuts.pick(hop, pending.path)) is None:
             return None
         _, upstream = shortcut
         path, now_ns = upstream.path, self._state.now_ns
-        self._send(pending, path.endpoint, upstream.scope.flow, route=path.rest, is_shortcut=True)
+        self._send(pending, path.endpoint, upstream.scope.flow, route=path.rest, is_shortcut=True, may_spill=True)
         return Attempt(pending.id, now_ns, candidate.backend, to=path.first, endpoint=path.endpoint, shortcut=shortcut)
 
     def _relay(self, pending: PendingRequest) -> ReplyFrame | None:
@@ -144,7 +208,7 @@ class Dispatcher:
         if pending.failed is not None or to.id in pending.path:
             return pending.refusal(state.id, outcomes.NO_WAY, f"{to.id} cannot be reached from {state.id}")
         endpoint = Endpoint(to.host, to.port)
-        self._send(pending, endpoint, pending.flow, route=pending.route[1:])
+        self._send(pending, endpoint, pending.flow, route=pending.route[1:], may_spill=pending.may_spill)
         attempt = Attempt(pending.id, state.now_ns, to=to.id, endpoint=endpoint)
         attempt.begin()
         pending.attempts += (attempt,)
@@ -156,6 +220,7 @@ class Dispatcher:
         to: Endpoint,
         flow: FlowKey,
         *,
+        may_spill: bool,
         hedge_ms: int = 0,
         route: tuple[Waypoint, ...] = (),
         is_shortcut: bool = False,
@@ -174,6 +239,7 @@ class Dispatcher:
             is_retry=pending.is_retry,
             route=route,
             is_shortcut=pending.is_shortcut or is_shortcut,
+            may_spill=may_spill,
         )
         self._state.send_to((to,), REQUEST_CHANNEL, "routing", frame)
 

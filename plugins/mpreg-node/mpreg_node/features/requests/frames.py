@@ -13,6 +13,7 @@ from mpreg_core.frames.numbers import Natural
 from mpreg_core.ids import PoolTier
 from mpreg_core.limits import HOPS_MAX, PATH_NODES_MAX, RELAYS_MAX
 from mpreg_core.names import Name
+from mpreg_node.features.requests.limiter import Shed
 
 
 class Waypoint(Struct, frozen=True, array_like=True, gc=False):
@@ -73,6 +74,7 @@ class RequestFrame(Struct, frozen=True, array_like=True, tag=1, gc=False):
     - `is_retry`: a handler has already failed it.
     - `route`: the receiver only relays the request, over these hubs (source routing).
     - `is_shortcut`: this copy has taken a shortcut, so any other one is later.
+    - `may_spill`: an earlier hop has another candidate, so the request is refused if it would wait long.
     """
 
     id: Name
@@ -98,6 +100,7 @@ class RequestFrame(Struct, frozen=True, array_like=True, tag=1, gc=False):
     is_retry: bool = False
     route: Annotated[tuple[Waypoint, ...], Meta(max_length=PATH_NODES_MAX)] = ()
     is_shortcut: bool = False
+    may_spill: bool = False
 
     @staticmethod
     def of(
@@ -114,12 +117,13 @@ class RequestFrame(Struct, frozen=True, array_like=True, tag=1, gc=False):
         is_retry: bool = False,
         route: tuple[Waypoint, ...] = (),
         is_shortcut: bool = False,
+        may_spill: bool = False,
     ) -> "RequestFrame":
         """Return the frame that carries an envelope to the next hop, with the budget that is left."""
         return RequestFrame(
             id, flow.service, it.payload, path, hops_left, budget_ms, idempotent, flow.node, flow.instance, flow.hub,
             flow.region, flow.climb, flow.policy, hedge_ms, is_hedge, it.client, it.trace, flow.served_in, flow.zone,
-            flow.beyond_pool, is_retry, route, is_shortcut,
+            flow.beyond_pool, is_retry, route, is_shortcut, may_spill,
         )  # fmt: skip
 
     def envelope(self) -> RequestEnvelope:
@@ -161,6 +165,7 @@ class ReplyFrame(Struct, frozen=True, array_like=True, tag=2, kw_only=True, gc=F
     - `was_retried`: a node has tried a second instance or had no retry budget left, so earlier nodes must not retry.
     - `is_transient`: a node has no route, but had one a moment ago. The first node may hold the request.
     - `is_from_handler`: the error is one that a handler raised, perhaps of a request of its own. The route is healthy.
+    - `shed`: the instances are at their limits, as `Shed` says. The route is healthy.
     """
 
     id: Name
@@ -176,6 +181,7 @@ class ReplyFrame(Struct, frozen=True, array_like=True, tag=2, kw_only=True, gc=F
     was_retried: bool = False
     is_transient: bool = False
     is_from_handler: bool = False
+    shed: Shed = ""
 
     @property
     def reason(self) -> Reason | None:

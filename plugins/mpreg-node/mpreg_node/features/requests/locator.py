@@ -30,11 +30,12 @@ from mpreg_node.kernel.uplink import Uplink
 from mpreg_node.wire.directory_rows import unavailable
 
 
-class Candidate(Struct, frozen=True, gc=False):
+class Candidate(Struct, frozen=True):
     """A destination to try. If `target` is None, it is local: the instance `local`, or else this node's handler.
 
     `flow` is the key narrowed to this destination. `is_known` is false for the default route to the parent hub.
-    `key` identifies the candidate in `PendingRequest.tried`. `backend` tracks its health.
+    `key` identifies the candidate in `PendingRequest.tried`. `backend` tracks its health. One that `is_last_resort` is
+    degraded, ejected or a fallback.
     """
 
     flow: FlowKey
@@ -43,6 +44,7 @@ class Candidate(Struct, frozen=True, gc=False):
     is_known: bool = True
     key: str = ""
     backend: Backend | None = None
+    is_last_resort: bool = False
 
 
 class Shares(NamedTuple):
@@ -125,6 +127,8 @@ class Locator:
             return f"a circuit breaker of {self._state.id} is half-open"
         if plan.health is not None and plan.health.has_suspect(self._state.now_ns):
             return f"the circuit breakers of {self._state.id} are watching an outlier"
+        if plan.health is not None and any(it.limiter.is_saturated for it in plan.health.backends.values()):
+            return f"a backend of {self._state.id} is at its limit"
         picks = [
             (self._candidate(flow, wanted, choice), share * part)
             for wanted, each, share in plans
@@ -225,9 +229,8 @@ class Locator:
         for service, local in self._directory.instances.named(name):
             is_asked = service == flow.service or local.kind == "application"
             if is_asked and local.takes_requests and not flow.service.startswith(INTERNAL):
-                breakers = self.planner.breakers
                 is_counted = caller is not None and service == flow.service
-                backend = breakers.backend(service, local.key, name, is_local=True) if is_counted else None
+                backend = self.planner.local_backend(service, local) if is_counted else None
                 yield _local_candidate(flow, local, backend)
         is_narrowed = flow.hub == state.id
         for stack, member, _ in self._directory.holders(name):
@@ -301,10 +304,13 @@ class Locator:
 
     def _candidate(self, flow: FlowKey, demand: Demand, choice: BackendChoice) -> Candidate:
         """Return a choice of the plan for `demand` as a candidate."""
+        backend = choice.backend
         if choice.local is not None:
-            return _local_candidate(flow, choice.local, choice.backend)
-        sent = self._narrowed(flow, choice, demand)
-        return Candidate(sent, choice.target, is_known=choice.is_known, key=choice.key, backend=choice.backend)
+            found = _local_candidate(flow, choice.local, backend)
+        else:
+            sent = self._narrowed(flow, choice, demand)
+            found = Candidate(sent, choice.target, is_known=choice.is_known, key=choice.key, backend=backend)
+        return structs.replace(found, is_last_resort=not choice.weight or backend is None or backend.is_ejected)
 
     def _narrowed(self, flow: FlowKey, choice: BackendChoice, demand: Demand) -> FlowKey:
         """Return the key with this node's choice filled in for the next hop."""

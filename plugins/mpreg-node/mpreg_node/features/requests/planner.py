@@ -9,9 +9,10 @@ from msgspec import Struct
 from mpreg_core.contracts.members import Member, great_circle_km
 from mpreg_core.contracts.router import Target
 from mpreg_core.ids import Region
+from mpreg_core.names import PARTS
 from mpreg_core.units import NEVER_NS, NS_PER_MS
 from mpreg_node.features.registry.directory import Advertisement, Directory
-from mpreg_node.features.registry.instances import HANDLER
+from mpreg_node.features.registry.instances import HANDLER, LocalInstance
 from mpreg_node.features.requests.balancer import BackendChoice, BalancerPlan, Priority
 from mpreg_node.features.requests.breakers import FORGET_NS, Backend, CircuitBreakers
 from mpreg_node.kernel.pool_stack import PoolStack
@@ -62,7 +63,7 @@ class Planner:
         self.breakers = CircuitBreakers(state, self._on_breaker)
         self._plans: dict[str, dict[Demand, BalancerPlan]] = {}
         self._expiring = Round(state, lambda: FORGET_NS if self.breakers.services else NEVER_NS, self._expire)
-        self.timed = (self.breakers.due, self._expiring)
+        self.timed = (self.breakers.due, self.breakers.limiters.timers, self._expiring)
 
     def plan(self, service: str, demand: Demand) -> BalancerPlan:
         """Return the plan for a request that is about to be sent."""
@@ -81,6 +82,13 @@ class Planner:
     def preview(self, service: str, demand: Demand) -> BalancerPlan:
         """Return a plan for a dry run, without caching it or creating breakers."""
         return self._make(service, demand, is_used=False)
+
+    def local_backend(self, service: str, local: LocalInstance) -> Backend:
+        """Return the backend of a local instance, with its limit. The parts of open bodies are never shed."""
+        backend = self.breakers.backend(service, local.key, local.id, is_local=True)
+        if not service.startswith(PARTS):
+            backend.limiter.configure(local.concurrency, is_adaptive=local.is_adaptive)
+        return backend
 
     def _on_service(self, service: str | None) -> None:
         """Invalidate the plans of a changed service, and drop the breakers of backends that are gone."""
@@ -136,8 +144,10 @@ class Planner:
         if not is_used:
             choice.backend = self.breakers.find(service, choice.key)
             return
-        name = choice.local.id if choice.local is not None else choice.key
-        choice.backend = self.breakers.backend(service, choice.key, name, is_local=choice.local is not None)
+        if choice.local is not None:
+            choice.backend = self.local_backend(service, choice.local)
+        else:
+            choice.backend = self.breakers.backend(service, choice.key, choice.key, is_local=False)
         is_far = choice.priority[0] == ABROAD or choice.is_uplink
         choice.backend.locality = choice.key if is_far else ""
 

@@ -2,7 +2,7 @@
 
 A request stays until it is answered, refused, timed out or cancelled. It has one attempt, at a local handler or a next
 hop, or two if it is a hedged request (Dean and Barroso 2013, "The Tail at Scale"). Without a route it may be held, and
-the node looks up a route again after a moment.
+the node looks up a route again after a moment. It also has no attempt while it waits for a slot (`limiter.py`).
 
 An attempt is open until it returns the reply or fails: the next hop refuses the request or is lost, or no handler
 started. Two rules follow:
@@ -23,8 +23,10 @@ from mpreg_core.ids import NodeId
 from mpreg_core.limits import ERROR_CHARACTERS_MAX, HOPS_MAX
 from mpreg_core.names import INTERNAL, Endpoint
 from mpreg_node.features.requests.attempt import Attempt, ConnectedClient
-from mpreg_node.features.requests.breakers import Caller
+from mpreg_node.features.requests.breakers import Backend, Caller
 from mpreg_node.features.requests.frames import FlowKey, ReplyFrame, Waypoint
+from mpreg_node.features.requests.limiter import Waiter
+from mpreg_node.features.requests.spillover import Spillover
 
 
 class PendingRequest(Struct):
@@ -59,6 +61,7 @@ class PendingRequest(Struct):
     is_retry: bool = False
     is_shortcut: bool = False
     route: tuple[Waypoint, ...] = ()
+    may_spill: bool = False
 
     sample: Caller | None = None
     """The caller, while the outcomes are a fair sample for outlier detection."""
@@ -84,6 +87,9 @@ class PendingRequest(Struct):
     """Error of the first handler, kept while another instance is tried."""
     has_spilled: bool = False
     """True if a backend has refused it as overloaded."""
+    spillover: Spillover | None = None
+    waiter: Waiter | None = None
+    """Its place in the queue of a local instance."""
     is_transient: bool = False
     """True if a refusal since the last hold said that the route has only just disappeared."""
 
@@ -91,6 +97,23 @@ class PendingRequest(Struct):
     def is_from_shortcut(self) -> bool:
         """True if a client of another hub has sent it here."""
         return self.previous is None and self.flow.hub is not None
+
+    @property
+    def is_second_pass(self) -> bool:
+        """True if it has found no backend with a short wait."""
+        return self.spillover is not None and self.spillover.is_second_pass
+
+    def has_choice(self, backend: Backend | None) -> bool:
+        """Return True if the request may go elsewhere, rather than wait long for this backend."""
+        if self.may_spill:
+            return True
+        has_others = backend is not None and len(backend.service.backends) > 1
+        return has_others and self.flow.instance is None and not self.is_second_pass
+
+    def spill(self, refusal: ReplyFrame, *keys: str, is_healthy: bool) -> None:
+        """Note that the backend with these keys has no room."""
+        self.spillover = self.spillover or Spillover(refusal, is_healthy)
+        self.spillover.add(refusal, *keys)
 
     def bounces(self, reply: ReplyFrame) -> bool:
         """Return True if the reply only sends the client back to its own hub, so that it is no outcome yet."""
@@ -111,7 +134,7 @@ class PendingRequest(Struct):
             is_balanced=backend is not None,
             has_others=backend is not None and len(backend.service.backends) > 1 and flow.instance is None,
             was_retried=error.was_retried or self.is_retry,
-            has_spilled=self.has_spilled,
+            has_spilled=self.has_spilled and (not error.shed or self.is_second_pass),
             is_shortcut=attempt.shortcut is not None,
             tree_has_others=attempt.shortcut is not None and attempt.shortcut[0].has_others,
         )

@@ -38,6 +38,7 @@ from mpreg_node.features.requests.frames import (
     RouteQuery,
 )
 from mpreg_node.features.requests.hold_policy import LOST_NS, HoldPolicy
+from mpreg_node.features.requests.limiter import retry_after_ms
 from mpreg_node.features.requests.locator import Locator
 from mpreg_node.features.requests.replies import deliver_reply, no_room, send_back, size_of
 from mpreg_node.features.requests.request_log import SAMPLED, SLOW_NS, RequestLog
@@ -62,7 +63,6 @@ ROUTE_ERRORS = frozenset(("no_route", "overloaded", "unavailable", "timeout"))
 """Errors that blame the route, unless a handler raised them."""
 
 STAYS_COUNTED = 256
-RETRY_AFTER_MS_MIN, RETRY_AFTER_MS_MAX = 50, 5_000
 
 
 class Requests(Feature):
@@ -86,7 +86,7 @@ class Requests(Feature):
         self._number = 0
         self.log = RequestLog(state)
         self.shortcuts = Shortcuts(state, locator, self._on_path_lost)
-        self.dispatcher = Dispatcher(state, locator, clients, self.shortcuts, self.admission)
+        self.dispatcher = Dispatcher(state, locator, clients, self.shortcuts, self.admission, self._dispatch_again)
         # Replies of local handlers, for deduplication: a request that is repeated before its deadline runs once.
         self.answered: BoundedCache[str, ReplyFrame] = BoundedCache(DEDUPE_IDS_MAX, DEDUPE_BYTES_MAX)
         self.timed = (self.admission, *locator.planner.timed, self.shortcuts.paths)
@@ -162,6 +162,13 @@ class Requests(Feature):
         if (refusal := self.dispatcher.dispatch(pending)) is not None and not self._hold(pending, refusal):
             self._finish(pending, refusal)
 
+    def _dispatch_again(self, pending: PendingRequest) -> None:
+        """Dispatch a request that was held, or has left a queue."""
+        if pending.deadline_ns <= self._state.now_ns:
+            self._time_out(pending)
+        elif (refusal := self.dispatcher.dispatch(pending)) is not None and not self._hold(pending, refusal):
+            self._finish(pending, pending.error or refusal)
+
     def is_open(self, request_id: str) -> bool:
         """Return True until the request has ended."""
         return request_id in self._pending
@@ -182,6 +189,8 @@ class Requests(Feature):
 
     def _cancel(self, pending: PendingRequest) -> None:
         self.admission.leave(pending)
+        if pending.waiter is not None:
+            pending.waiter.limiter.cancel(pending.waiter)
         for attempt in pending.attempts:
             attempt.end(self._breakers, pending.sample, "abandoned")
             self.dispatcher.cancel(attempt)
@@ -218,6 +227,7 @@ class Requests(Feature):
             is_retry=frame.is_retry,
             is_shortcut=frame.is_shortcut,
             route=frame.route,
+            may_spill=frame.may_spill,
         )
         if known is not None or state.id in frame.path:
             refused = outcomes.NO_WAY, "routing loop: the request already passed this node"
@@ -254,7 +264,9 @@ class Requests(Feature):
             self._report_to_flow(attempt, reply)
             attempt.shortcut[1].path.is_heard = True
         else:
-            self._report_to_router(attempt, ok=route_error not in ("no_route", "timeout", "overloaded"))
+            self._report_to_router(
+                attempt, ok=bool(reply.shed) or route_error not in ("no_route", "timeout", "overloaded")
+            )
         if not reply.code:
             attempt.end(self._breakers, pending.sample, "ok")
         elif self._fail(pending, attempt, reply, attempt.result_of(reply), is_of_route=route_error in ROUTE_ERRORS):
@@ -286,6 +298,9 @@ class Requests(Feature):
             reply = structs.replace(reply, retry_after_ms=details.retry_after_ms, was_retried=details.was_retried)
             if delivered and not (client or attempt.is_to_application or pending.flow.service.startswith(INTERNAL)):
                 reply = structs.replace(reply, is_from_handler=True)
+            if code == outcomes.FULL.code and not delivered and attempt.backend is not None:
+                wait_ms = reply.retry_after_ms or retry_after_ms(attempt.backend.latency_ns)
+                reply = structs.replace(reply, shed="full", retry_after_ms=wait_ms)
             is_of_route = bool(client) or (not delivered and code in ROUTE_ERRORS)
             if self._fail(pending, attempt, reply, attempt.result_of(reply), is_of_route=is_of_route):
                 return
@@ -294,6 +309,8 @@ class Requests(Feature):
         if pending.previous is not None and delivered and pending.flow.service not in NEVER_REPEATED:
             self.answered.keep(self._state.now_ns, call, reply, pending.deadline_ns, size_of(reply))
         self._finish(pending, reply, attempt)
+        if attempt.backend is not None and not attempt.backend.room:  # its slot does not wait for a timer
+            attempt.backend.limiter.drain()
 
     # failures
 
@@ -362,6 +379,7 @@ class Requests(Feature):
         Return False if the error is the instance's reply, which the caller must deliver. One of the route never is.
         """
         attempt.end(self._breakers, pending.sample, result, error.message)
+        self._note_refusal(pending, attempt, error)
         retry = decide_retry(pending.failure(attempt, error, self._state.now_ns, is_of_route=is_of_route))
         health = attempt.backend.service if attempt.backend is not None else None
         if retry is Retry.OTHER_INSTANCE:
@@ -373,13 +391,25 @@ class Requests(Feature):
         if pending.previous is None and (error.delivered or error.reason is Reason.DRAINING):
             self._hold_policy.expect(pending.flow, LOST_NS)
         is_full = error.code == outcomes.FULL.code
-        pending.has_spilled = pending.has_spilled or (is_full and health is not None)
+        pending.has_spilled = pending.has_spilled or (is_full and health is not None and error.shed != "busy")
         if retry is not Retry.GIVE_UP and (retry is not Retry.SPILL or self._breakers.may_retry(health)):
-            may_hold = not is_full and pending.error is None  # waiting for an overloaded backend adds to its load
-            if self.dispatcher.dispatch(pending) is None or (may_hold and self._hold(pending, error)):
+            may_hold = not is_full  # waiting for an overloaded backend adds to its load
+            if (refusal := self.dispatcher.dispatch(pending)) is None or (may_hold and self._hold(pending, error)):
                 return True
+            error = refusal if refusal.shed else error
         self._finish(pending, pending.error or error)
         return True
+
+    def _note_refusal(self, pending: PendingRequest, attempt: Attempt, error: ReplyFrame) -> None:
+        """Learn that a backend is full, or has no route for the surplus of others. After a shortcut, the tree does."""
+        backend = attempt.backend
+        if attempt.shortcut is not None or error.delivered:
+            return
+        if error.shed:
+            keys = (attempt.to, backend.key) if backend is not None else (attempt.to,)
+            pending.spill(error, *keys, is_healthy=backend is None or not backend.is_ejected)
+        if backend is not None and pending.spillover is not None:
+            backend.limiter.on_refusal()
 
     # timers
 
@@ -395,8 +425,8 @@ class Requests(Feature):
             if pending.deadline_ns <= now_ns:
                 self._time_out(pending)
             elif not pending.attempts:
-                if (refusal := self.dispatcher.dispatch(pending)) is not None and not self._hold(pending, refusal):
-                    self._finish(pending, refusal)
+                if pending.waiter is None:
+                    self._dispatch_again(pending)
             elif (attempt := next((it for it in pending.attempts if 0 < it.expires_ns <= now_ns), None)) is not None:
                 self.dispatcher.cancel(attempt)
                 error = pending.refusal(self._state.id, outcomes.NO_ANSWER, outcomes.NO_ANSWER.when)
@@ -407,8 +437,12 @@ class Requests(Feature):
                     self._state.count("mpreg_requests_hedged_total")
 
     def _time_out(self, pending: PendingRequest) -> None:
+        if pending.waiter is not None:
+            pending.waiter.limiter.cancel(pending.waiter)
         if waiting := " and ".join(attempt.to or "the handler" for attempt in pending.attempts):
             error = pending.refusal(self._state.id, outcomes.NO_ANSWER, f"timed out waiting for a reply from {waiting}")
+        elif pending.waiter is not None or pending.spillover is not None:
+            error = self._overloaded(pending, "no instance had room before the deadline; retry later, or add instances")
         else:
             error = pending.refusal(self._state.id, outcomes.TIME_SPENT, f"no route before the deadline: {pending.why}")
         for attempt in pending.attempts:
@@ -424,6 +458,7 @@ class Requests(Feature):
         """Hold the request if the hold policy expects a route soon. Return True if it is held."""
         is_final = refusal.reason is Reason.DRAINING and (pending.previous is not None or pending.flow.node is not None)
         is_final = is_final or bool(pending.route) or pending.is_from_shortcut  # its sender decides
+        is_final = is_final or pending.spillover is not None or pending.error is not None
         wait_ns = None if is_final else self._hold_policy.wait_ns(pending)
         if wait_ns is None:
             return False
@@ -436,8 +471,7 @@ class Requests(Feature):
 
     def _overloaded(self, pending: PendingRequest, why: str) -> ReplyFrame:
         """Return an `overloaded` error. Its retry-after is the average time that requests spend here."""
-        retry_after_ms = round(min(RETRY_AFTER_MS_MAX, max(RETRY_AFTER_MS_MIN, self._stay_ns / NS_PER_MS)))
-        return pending.refusal(self._state.id, outcomes.FULL, why, retry_after_ms)
+        return pending.refusal(self._state.id, outcomes.FULL, why, retry_after_ms(self._stay_ns))
 
     def _unsent(self, pending: PendingRequest, attempt: Attempt, why: str) -> ReplyFrame:
         if not why:

@@ -1,0 +1,50 @@
+"""A queue in which callers take turns (Nagle 1987, "On Packet Switches with Infinite Storage")."""
+
+from collections import OrderedDict
+from collections.abc import Hashable
+from typing import Generic, TypeVar
+
+Item = TypeVar("Item", bound=Hashable)
+
+
+class FairQueue(Generic[Item]):
+    """One FIFO queue for each caller, served round robin."""
+
+    def __init__(self) -> None:
+        self._queues: OrderedDict[Hashable, OrderedDict[Item, None]] = OrderedDict()
+        self._length = 0
+
+    def __len__(self) -> int:
+        return self._length
+
+    def count(self, caller: Hashable) -> int:
+        """Return the number of a caller's items."""
+        return len(self._queues.get(caller, ()))
+
+    def position(self, caller: Hashable) -> int:
+        """Return the turn that a new item of the caller would have. The next turn is 1."""
+        rounds = self.count(caller) + 1
+        return 1 + (len(self._queues) if rounds == 1 else sum(min(len(it), rounds) for it in self._queues.values()))
+
+    def oldest(self, caller: Hashable) -> Item:
+        """Return the first item of a caller that has one."""
+        return next(iter(self._queues[caller]))
+
+    def add(self, caller: Hashable, item: Item) -> None:
+        self._queues.setdefault(caller, OrderedDict())[item] = None
+        self._length += 1
+
+    def discard(self, caller: Hashable, item: Item) -> None:
+        """Remove an item, if it is there."""
+        if (queue := self._queues.get(caller)) is not None and item in queue:
+            del queue[item]
+            self._length -= 1
+            if not queue:
+                del self._queues[caller]
+
+    def pop(self) -> Item:
+        """Remove and return the item whose turn it is. The queue must not be empty."""
+        caller = next(iter(self._queues))
+        self._queues.move_to_end(caller)
+        self.discard(caller, item := self.oldest(caller))
+        return item

@@ -1,0 +1,284 @@
+"""The concurrency limit of a backend, and the queue in front of it.
+
+A request that finds no free slot waits in a fair queue, which is bounded by the expected wait:
+
+- If the request can go elsewhere, the wait must be short. Else the backend is `busy`.
+- Otherwise it may wait as long as it can still meet its deadline, so a burst is absorbed. Else the backend is `full`.
+- If requests keep being refused, the queue is a standing one, and only adds latency (CoDel, as in Maurer 2015, "Fail at
+  Scale"). The callers that were refused then get a short wait only, until the queue has emptied.
+
+A backend may also refuse requests itself: it is another hub, or its handler declines. The number of requests that it
+had in flight then is its known capacity, which grows again with time. The surplus tries other backends first.
+"""
+
+from collections.abc import Callable, Hashable
+from math import sqrt
+from typing import Literal, Protocol, TypeAlias
+
+from msgspec import Struct
+
+from mpreg_core.units import NS_PER_MS, NS_PER_S
+from mpreg_node.features.requests.adaptive_limit import UNLIMITED, AdaptiveLimit, Sample
+from mpreg_node.features.requests.fair_queue import FairQueue
+from mpreg_node.kernel.state import NodeState
+from mpreg_node.kernel.timers import TimerQueue
+
+Shed: TypeAlias = Literal["", "busy", "full"]
+"""Why a backend does not take a request, or empty. One that is `busy` would, if nobody else does."""
+
+Verdict: TypeAlias = Literal["start", "busy", "full", "gone"]
+"""The end of a wait. `gone`: the instance is."""
+
+SHORT_NS, SPILL_NS = 100 * NS_PER_MS, NS_PER_S
+"""A wait is short up to `SHORT_NS`, or one request for each slot. No request with another choice waits `SPILL_NS`."""
+
+STANDING_NS, STANDING_LENGTH_MIN = 250 * NS_PER_MS, 6
+"""Duration of refusals that shows a standing queue, and the length that keeps a backend busy at random arrivals."""
+
+REPLY_NS = 50 * NS_PER_MS
+"""A request leaves the queue this long before its deadline, so that the refusal reaches its caller."""
+
+GROWTH_NS, GROWTH_SHARE, KNOWN_NS = 100 * NS_PER_MS, 0.125, 2 * NS_PER_S
+"""A known capacity grows by this share, at least 1, in each `GROWTH_NS`. It is forgotten after `KNOWN_NS`."""
+
+SAMPLE_NS, SAMPLES_MAX = NS_PER_MS, 64
+"""Least time between two latency samples while no limit is reached, and the samples in the mean service time."""
+
+SHED_CALLERS_MAX = 1_024
+RETRY_AFTER_MS_MIN, RETRY_AFTER_MS_MAX = 50, 5_000
+
+
+class Load(Protocol):
+    """A backend with `active` requests. Below `room`, which its limiter sets, the next one may start without asking."""
+
+    active: int
+    room: int
+    is_gone: bool
+
+
+class Waiter(Struct, eq=False):
+    """A request that needs a slot. It `may_spill` if it has another choice.
+
+    `resume` is called once, unless the waiter is cancelled. On `start`, it must begin its attempt at once.
+    """
+
+    limiter: "Limiter"
+    caller: Hashable
+    since_ns: int
+    deadline_ns: int
+    may_spill: bool
+    resume: Callable[[Verdict], None]
+
+
+class Limiters:
+    """The timers of a node's limiters. A waiter never resumes within `enqueue` or `on_end`."""
+
+    def __init__(self, state: NodeState) -> None:
+        self.state = state
+        self.timers: TimerQueue[Limiter | Waiter] = TimerQueue(self.run)
+
+    def run(self) -> None:
+        """Start the waiters that have a slot, and refuse those whose time is up."""
+        for due in self.timers.pop_due(self.state.now_ns):
+            if isinstance(due, Waiter):
+                due.limiter.expire(due)
+            else:
+                due.drain()
+
+
+class Limiter:
+    """Decides whether a request starts at a backend, waits for it, or is shed. It has no limit until `configure`."""
+
+    def __init__(self, limiters: Limiters, load: Load) -> None:
+        self.state, self._timers, self._load = limiters.state, limiters.timers, load
+        self.limit = self._ceiling = UNLIMITED
+        self.queue: FairQueue[Waiter] = FairQueue()
+        self.sample_ns = 0
+        """`on_end` need not be called before this time."""
+        self._adaptive: AdaptiveLimit | None = None
+        self._gap_ns, self._samples = 0.0, 0  # the mean time between two free slots, since the queue formed
+        self._waited_ns = 0
+        self._shed_callers: dict[Hashable, int] = {}  # with the time of the last refusal, the oldest first
+        self._shed_from_ns = self._shed_ns = 0
+        self._capacity, self._refused_ns = UNLIMITED, 0
+
+    def configure(self, concurrency: int, *, is_adaptive: bool) -> None:
+        """Set the most requests at once; 0 is any number. If the limit `is_adaptive`, it may be lower."""
+        self._ceiling = min(concurrency or UNLIMITED, UNLIMITED)
+        self._adaptive = (self._adaptive or AdaptiveLimit()) if is_adaptive else None
+        self._review()
+
+    @property
+    def has_slot(self) -> bool:
+        """True if a request may start now."""
+        return self._load.active < self.limit and not self.queue
+
+    @property
+    def is_saturated(self) -> bool:
+        """True if requests wait for the backend, or it has just refused one."""
+        return bool(self.queue) or self.has_refused
+
+    @property
+    def retry_after_ms(self) -> int:
+        """The time in which the backend ends the requests that it has."""
+        return retry_after_ms(self._gap_ns * (self._load.active + len(self.queue)))
+
+    # refusals of the backend itself
+
+    def on_refusal(self) -> None:
+        """Note that the backend has refused a request as overloaded. That attempt must have ended."""
+        self._capacity, self._refused_ns = self._load.active, self.state.now_ns
+        self._update()
+
+    @property
+    def has_refused(self) -> bool:
+        """True if the backend has refused a request a moment ago."""
+        return self._capacity != UNLIMITED and self.state.now_ns - self._refused_ns < KNOWN_NS
+
+    @property
+    def would_refuse(self) -> bool:
+        """True if the backend is at its known capacity."""
+        growth = (self.state.now_ns - self._refused_ns) // GROWTH_NS * max(1, GROWTH_SHARE * self._capacity)
+        return self.has_refused and self._load.active >= self._capacity + growth
+
+    # the queue
+
+    def enqueue(self, waiter: Waiter) -> Shed:
+        """Queue a request that has no slot, or return why not."""
+        now_ns = self.state.now_ns
+        if not self.queue and now_ns - self._waited_ns > SPILL_NS + self._service_ns:
+            self._samples = 0  # earlier requests may have been of another kind
+        self._note_wait()
+        calm_ns = max(STANDING_NS, self._service_ns)
+        if now_ns - self._shed_ns > (calm_ns + SPILL_NS if self.queue else calm_ns):
+            self._shed_callers.clear()
+        if shed := self._objection(waiter):
+            if shed == "full":
+                self._note_shed(waiter)
+            return shed
+        left_ns = waiter.deadline_ns - now_ns
+        patience_ns = min(SPILL_NS, left_ns // 3) if waiter.may_spill else left_ns - min(REPLY_NS, left_ns // 10)
+        self._timers.set(waiter, now_ns + patience_ns)
+        if not self.queue:
+            self._timers.set(self, now_ns + SHORT_NS)
+        self.queue.add(waiter.caller, waiter)
+        self._update()
+        return ""
+
+    def on_gone(self) -> None:
+        """Send the waiters of a backend that is gone elsewhere."""
+        if self.queue:
+            self._timers.set(self, self.state.now_ns)
+
+    def cancel(self, waiter: Waiter) -> None:
+        """Remove a waiter without resuming it."""
+        self.queue.discard(waiter.caller, waiter)
+        self._timers.cancel(waiter)
+
+    def expire(self, waiter: Waiter) -> None:
+        """Refuse a waiter."""
+        self.cancel(waiter)
+        if not waiter.may_spill:
+            self._note_shed(waiter)
+        waiter.resume("busy" if waiter.may_spill else "full")
+
+    def on_end(self, sent_ns: int, budget_ms: int, in_flight: int, *, is_sample: bool, is_late: bool) -> None:
+        """Note the end of an attempt that began as one of `in_flight`. It `is_late` if it missed its deadline."""
+        now_ns = self.state.now_ns
+        if is_sample:
+            took_ns = now_ns - sent_ns or 1
+            if self._adaptive is not None:
+                sample = Sample(now_ns, took_ns, in_flight, is_late)
+                self._adaptive.on_sample(sample, max(1, budget_ms) * NS_PER_MS, self._load.active)
+            if self.limit != UNLIMITED:
+                self._samples = min(SAMPLES_MAX, self._samples + 1)
+                self._gap_ns += (took_ns / max(in_flight, self.limit) - self._gap_ns) / self._samples
+        self._update()
+        if self.queue:
+            self._timers.set(self, now_ns)
+        elif self.limit == self._ceiling:
+            self.sample_ns = now_ns + SAMPLE_NS
+
+    def drain(self) -> None:
+        """Give the free slots to waiters. One that can no longer meet its deadline is refused."""
+        now_ns, load = self.state.now_ns, self._load
+        if self.queue:
+            self._note_wait()
+        self._review()
+        while self.queue and (load.active < self.limit or load.is_gone):
+            waiter = self.queue.pop()
+            self._timers.cancel(waiter)
+            if load.is_gone:
+                waiter.resume("gone")
+            elif waiter.deadline_ns - now_ns <= self._needed_ns(waiter):
+                self.expire(waiter)
+            else:
+                waiter.resume("start")
+        if self.queue:
+            self._timers.set(self, now_ns + SHORT_NS)
+        self._update()
+
+    def _objection(self, waiter: Waiter) -> Shed:
+        caller, position = waiter.caller, self.queue.position(waiter.caller)
+        if not self._samples:
+            return "busy" if waiter.may_spill and position + self._load.active > 2 * self.limit else ""
+        wait_ns = (position + max(0, self._load.active - self.limit)) * self._gap_ns
+        slack_ns = waiter.deadline_ns - self.state.now_ns - self._needed_ns(waiter)
+        short = max(self.limit, SHORT_NS / self._gap_ns)
+        if self._is_standing:
+            length = max(1.0, min(max(short, STANDING_LENGTH_MIN), slack_ns / 2 / self._gap_ns))
+            was_shed = self.state.now_ns - self._shed_callers.get(caller, -(UNLIMITED**2)) < SPILL_NS + self._service_ns
+            if was_shed and position > length and self.queue.count(caller):
+                self._trim(caller, length)
+                return "full"
+            if wait_ns > slack_ns / 2 and position > 2:
+                return "full"
+        elif wait_ns > slack_ns * (1 + 2 / sqrt(self._samples)):  # the margin is for the error of the estimate
+            return "full"
+        return "busy" if waiter.may_spill and (position > short or wait_ns > min(SPILL_NS, slack_ns / 2)) else ""
+
+    def _trim(self, caller: Hashable, length: float) -> None:
+        """Refuse the oldest requests of a caller, which queued before the queue was a standing one."""
+        while self.queue.count(caller) > 1.5 * length:
+            self.queue.discard(caller, oldest := self.queue.oldest(caller))
+            self._timers.set(oldest, self.state.now_ns)
+
+    def _needed_ns(self, waiter: Waiter) -> float:
+        """Return the time that a request must have left at its start. It may be cheaper than the others."""
+        return min(self._service_ns, (waiter.deadline_ns - waiter.since_ns) * (0.9 if self._is_standing else 0.5))
+
+    @property
+    def _service_ns(self) -> float:
+        return self._gap_ns * self.limit if self._samples and self.limit != UNLIMITED else 0.0
+
+    @property
+    def _is_standing(self) -> bool:
+        return bool(self._shed_callers) and self._shed_ns - self._shed_from_ns >= STANDING_NS
+
+    def _note_wait(self) -> None:
+        self._waited_ns, self.sample_ns = self.state.now_ns, 0
+        if self._adaptive is not None and self._adaptive.limit <= self._ceiling:
+            self._adaptive.reached_ns = self.state.now_ns
+
+    def _note_shed(self, waiter: Waiter) -> None:
+        callers, self._shed_ns = self._shed_callers, self.state.now_ns
+        if not callers:
+            self._shed_from_ns = self._shed_ns
+        callers.pop(waiter.caller, None)
+        callers[waiter.caller] = self._shed_ns
+        if len(callers) > SHED_CALLERS_MAX:
+            del callers[next(iter(callers))]
+
+    def _review(self) -> None:
+        if self._adaptive is not None:
+            self._adaptive.review(self.state.now_ns, self._load.active)
+        self._update()
+
+    def _update(self) -> None:
+        self.limit = self._ceiling if self._adaptive is None else min(self._ceiling, self._adaptive.limit)
+        self._load.room = 0 if self.queue else min(self.limit, self._capacity) if self.has_refused else self.limit
+
+
+def retry_after_ms(wait_ns: float) -> int:
+    """Return an expected wait as the retry-after of a refusal."""
+    return round(min(RETRY_AFTER_MS_MAX, max(RETRY_AFTER_MS_MIN, wait_ns / NS_PER_MS)))
