@@ -343,7 +343,7 @@ class ClusterTakenOver(Event, frozen=True):
 class BreakerChanged(Event, frozen=True):
     """A circuit breaker of this node has a new state. `backend` is an instance here, or the member that leads to some.
 
-    `reason` says why it opened. It begins with `errors`, `timeouts`, `slow` or `unreachable`.
+    `reason` says why it opened. It begins with `errors`, `timeouts`, `rejections`, `slow` or `unreachable`.
     """
 
     service: str

@@ -74,7 +74,7 @@ _HELP = {
     "mpreg_incarnation": "The node's SWIM incarnation number. It grows when the node refutes a suspicion.",
     "mpreg_instances": "Instances of services by status. `scope` is as in `mpreg_services`.",
     "mpreg_items_rejected_total": "Gossip items and table deltas that were not valid.",
-    "mpreg_breaker_ejections_total": "Times that a circuit breaker opened: for errors, timeouts, slow or unreachable.",
+    "mpreg_breaker_ejections_total": "Openings of circuit breakers: errors, timeouts, rejections, slow, unreachable.",
     "mpreg_request_retries_total": "Retries at another instance: those sent, and those that the retry budget refused.",
     "mpreg_service_records_cut_total": "Service reports to the parent hub that were truncated.",
     "mpreg_table_snapshots_total": "Full table snapshots sent to a member that was new or missed a delta.",

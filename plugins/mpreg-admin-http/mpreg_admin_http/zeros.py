@@ -17,7 +17,7 @@ PLAIN = (
 )  # fmt: skip
 
 LABELLED = {
-    ("mpreg_breaker_ejections_total", "reason"): ("errors", "slow", "timeouts", "unreachable"),
+    ("mpreg_breaker_ejections_total", "reason"): ("errors", "rejections", "slow", "timeouts", "unreachable"),
     ("mpreg_request_retries_total", "outcome"): ("over_budget", "sent"),
     ("mpreg_clients_refused_total", "code"): (
         "federation", "forbidden", "invalid", "overloaded", "unauthenticated", "unavailable", "wire",

@@ -1,8 +1,8 @@
 """A flow: the requests of one caller for one service, and their upstreams while they take a shortcut.
 
 The tree says which hub gets which share of the flow. The flow repeats that split, and judges nothing itself: if an
-upstream refuses a request, keeps failing or is slow, the flow returns to the tree. There the circuit breakers see all
-of its requests, and decide as they do for any other.
+upstream refuses a request, keeps failing, is slow or rejects more than its peers, the flow returns to the tree. There
+the circuit breakers see all of its requests, and decide as they do for any other.
 """
 
 from bisect import bisect_right
@@ -37,6 +37,11 @@ Latencies do not include the path's round trip, which would hide the difference 
 STALLED_NS = 250 * NS_PER_MS
 """Margin over a peer's latency after which an upstream without any reply is an outlier."""
 
+REJECTIONS_MIN, REJECTION_GAP, Z_SCORE_MIN, COMPARED_MAX = 8, 0.25, 5, 64
+"""An upstream with so many rejections is an outlier if their rate is `REJECTION_GAP` above that of its peers, and
+passes a two-proportion z-test. The counts restart at a rejection after `COMPARED_MAX` replies.
+"""
+
 SUSPEND_NS = Backoff(2 * NS_PER_S, 30 * NS_PER_S)
 
 LATENCY_SMOOTHING = 0.125
@@ -50,13 +55,14 @@ class Upstream(Generic[PathT, ScopeT]):
     """A hub that gets a `share` of a flow over a `path`. `scope` narrows a request to the instances meant there.
 
     Upstreams of one `region` are `peers`. `slow_ns` is the time of the first of a run of slow replies, else 0.
-    `progress_ns` is that of the last reply, or of the first request after an idle period.
+    `progress_ns` is that of the last reply, or of the first request after an idle period. `rejections` are those of its
+    `replies` that blame the request.
     """
 
     def __init__(self, hub: str, region: str, share: float, path: PathT, scope: ScopeT) -> None:
         self.hub, self.region, self.share, self.path, self.scope = hub, region, share, path, scope
         self.peers: list[Upstream[PathT, ScopeT]] = []
-        self.active = self.slow_ns = self.progress_ns = 0
+        self.active = self.slow_ns = self.progress_ns = self.replies = self.rejections = 0
         self.latency_ns = self.score = 0.0
 
     def acquire(self, size: int) -> None:
@@ -105,7 +111,9 @@ class Flow(Generic[PathT, ScopeT]):
             if _is_stalled(upstream, other):
                 self._suspend(upstream, now_ns, "get no reply")
                 return None
-            if upstream.active / upstream.share > BUSIER * (other.active + 1) / other.share:
+            if upstream.active / upstream.share > BUSIER * (other.active + 1) / other.share and not _rejects_more(
+                other, upstream.rejections, upstream.replies
+            ):
                 other.progress_ns = other.progress_ns if other.active else now_ns
                 return other
         return upstream
@@ -149,6 +157,7 @@ class Flow(Generic[PathT, ScopeT]):
         if upstream.score:
             upstream.score = max(0.0, upstream.score + SCORE_OF_SUCCESS)
         if upstream.peers:
+            upstream.replies += 1
             upstream.progress_ns, took_ns = now_ns, max(1, took_ns - upstream.path.rtt_ns)
             upstream.latency_ns += (took_ns - upstream.latency_ns) * (LATENCY_SMOOTHING if upstream.latency_ns else 1)
             if took_ns <= SLOW_MARGIN_NS or not _is_slow(upstream, took_ns):
@@ -159,7 +168,7 @@ class Flow(Generic[PathT, ScopeT]):
                 self._suspend(upstream, now_ns, "are slow")
 
     def on_error(self, upstream: Upstream[PathT, ScopeT], now_ns: int, code: str, *, delivered: bool) -> None:
-        """Record an error. One that blames the request does not count."""
+        """Record an error. One that blames the request only counts in comparison with the peers."""
         if code != "timeout":
             upstream.progress_ns = now_ns
         if is_refusal(code, delivered=delivered):
@@ -169,6 +178,21 @@ class Flow(Generic[PathT, ScopeT]):
             upstream.score += SCORE_OF_TIMEOUT if code == "timeout" else 1
             if upstream.score >= SCORE_TO_SUSPEND:
                 self._suspend(upstream, now_ns, "fail")
+        elif code not in FAULTS and delivered and upstream.peers:
+            self._on_rejection(upstream, now_ns)
+
+    def _on_rejection(self, upstream: Upstream[PathT, ScopeT], now_ns: int) -> None:
+        if upstream.replies >= COMPARED_MAX:
+            for each in (upstream, *upstream.peers):
+                each.replies = each.rejections = 0
+        upstream.replies += 1
+        upstream.rejections += 1
+        rejections, replies = sum(it.rejections for it in upstream.peers), sum(it.replies for it in upstream.peers)
+        if upstream.rejections >= REJECTIONS_MIN and replies and _rejects_more(upstream, rejections, replies):
+            gap = upstream.rejections / upstream.replies - rejections / replies
+            pooled = (upstream.rejections + rejections) / (upstream.replies + replies)
+            if gap**2 >= Z_SCORE_MIN**2 * pooled * (1 - pooled) * (1 / upstream.replies + 1 / replies):
+                self._suspend(upstream, now_ns, "are rejected")
 
     def _suspend(self, upstream: Upstream[PathT, ScopeT], now_ns: int, what: str) -> None:
         if upstream in self.upstreams:
@@ -180,6 +204,10 @@ class Flow(Generic[PathT, ScopeT]):
             self._suspensions = self._suspensions + 1 if 0 < self.resume_ns > now_ns - SUSPEND_NS.limit else 0
             self.resume_ns = now_ns + SUSPEND_NS.delay(self._suspensions)
             self.drop(reason)
+
+
+def _rejects_more(upstream: Upstream[PathT, ScopeT], rejections: int, replies: int) -> bool:
+    return upstream.rejections > upstream.replies * (rejections / (replies or 1) + REJECTION_GAP)
 
 
 def _is_slow(upstream: Upstream[PathT, ScopeT], took_ns: int) -> bool:

@@ -29,7 +29,7 @@ LAGGING_NS = 15 * NS_PER_S
 CUT_NS = 300 * NS_PER_S
 """Time for which a truncated record is reported."""
 
-REASONS = ("errors", "slow", "timeouts", "unreachable")
+REASONS = ("errors", "rejections", "slow", "timeouts", "unreachable")
 """The first word of a circuit breaker's reason."""
 
 

@@ -8,6 +8,8 @@ Within a level, backends take turns by weight. A member weighs as much as the in
 path makes a part of one fair choice. Turns follow the golden ratio, a low-discrepancy sequence: they are as even as
 round robin, and need no state that a change of the weights would upset. If the backend whose turn it is has far more
 requests in flight than another one, that one takes the request (the power of two choices, Mitzenmacher 2001).
+
+Slow start (`slow_start.py`) only shifts requests within a level, so a new instance sends none to another region.
 """
 
 from bisect import bisect_right
@@ -37,6 +39,9 @@ OTHERS_COMPARED = 3
 STALLED_NS = 100 * NS_PER_MS
 """Margin over another backend's latency after which a backend without replies also loses its turn."""
 
+SILENCES_TO_SPILL = 2
+"""After so many time-outs in a row, the turns of a skipped backend may go to another level."""
+
 SAME_RTT_NS = 2 * NS_PER_MS
 """Round-trip times within this margin count as equal. The great-circle distance then decides."""
 
@@ -49,7 +54,8 @@ class BackendChoice(Struct, eq=False):
 
     `key` identifies it in `PendingRequest.tried`. `weight` is the available part of its `capacity`, and 0 for a last
     resort. Unless it `is_live`, it gets no request and only its capacity counts. `backend` is None if this node tracks
-    no health for it. `is_known` is false for a hub that is only a default route.
+    no health for it. `is_known` is false for a hub that is only a default route. `ramp` is the fraction of
+    its weight that slow start leaves it.
     """
 
     key: str
@@ -65,6 +71,7 @@ class BackendChoice(Struct, eq=False):
     is_live: bool = True
     is_known: bool = True
     backend: Backend | None = None
+    ramp: float = 1.0
 
 
 class BalancerPlan:
@@ -104,7 +111,9 @@ class BalancerPlan:
             if share > 0:
                 left -= share
                 self.picks += available
-                self.shares += (share * weight / total for weight in weights if weight > 0)
+                ramped = [weight * it.ramp for it, weight in zip(level, weights, strict=True) if weight > 0]
+                total = sum(ramped)
+                self.shares += (share * weight / total for weight in ramped)
                 self._level_of += [available] * len(available)
         last_resort = [choice for choice in last_resort if choice.is_live]
         for is_degraded in (True, False):
@@ -156,7 +165,9 @@ class BalancerPlan:
             return self._only
         for choice in self._probes:
             assert choice.backend is not None
-            if not choice.backend.is_probed and not health.fails_elsewhere(caller):
+            if choice.backend.is_skipped(now_ns):
+                choice.backend.skips -= 1
+            elif not choice.backend.is_probed and not health.fails_elsewhere(caller):
                 return choice
         if not self.picks:
             return None
@@ -165,20 +176,40 @@ class BalancerPlan:
         backend = choice.backend
         if backend is None:
             return choice
+        if backend.skips and (substitute := self._substitute(backend, at, now_ns)) is not None:
+            backend.skips -= 1
+            return substitute
         if health.failing and turn * MIXING % 1 < health.canary_share(backend, caller):
             others = (it for level in self.levels for it in level if it.backend not in (None, backend))
             return next((it for it in others if it.backend is not None and not it.backend.is_ejected), choice)
         if backend.active >= backend.room:
             return min(self._level_of[at], key=lambda it: (_fullness(it.backend), it is not choice))
-        if backend.active > 1 and len(self._level_of[at]) > 1:
+        is_busy = backend.active and (backend.active > 1 or now_ns - backend.progress_ns > STALLED_NS)
+        if is_busy and len(self._level_of[at]) > 1:
             level, start = self._level_of[at], int(turn * 1e6)
             for step in range(min(OTHERS_COMPARED, len(level))):
                 other = level[(start + step) % len(level)]
                 if other is choice or other.backend is None:
                     continue
-                if _is_busier(backend, choice.weight, other.backend, other.weight, now_ns):
+                if _is_busier(backend, choice, other.backend, other, now_ns) and (
+                    health.has_erred(backend) or not health.has_erred(other.backend)  # failing fast keeps it idle
+                ):
                     return other
         return choice
+
+    def _substitute(self, backend: Backend, at: int, now_ns: int) -> BackendChoice | None:
+        """Return the choice that takes the turn of `picks[at]`, if that is skipped and another one is not."""
+        if not backend.is_skipped(now_ns):
+            return None
+        for level in self.levels if backend.silences >= SILENCES_TO_SPILL else (self._level_of[at],):
+            others = [
+                it
+                for it in level
+                if it.weight and it.backend and not (it.backend.is_ejected or it.backend.is_skipped(now_ns))
+            ]
+            if others:
+                return others[backend.skips % len(others)]
+        return None
 
 
 def _fullness(backend: Backend | None) -> float:
@@ -188,9 +219,17 @@ def _fullness(backend: Backend | None) -> float:
     return (backend.active + len(backend.limiter.queue)) / backend.limiter.limit
 
 
-def _is_busier(backend: Backend, weight: float, other: Backend, other_weight: float, now_ns: int) -> bool:
-    """True if a backend has far more requests in flight than another, or answers none of them while the other does."""
-    if backend.active / weight > BUSIER * (other.active + 1) / other_weight:
+def _is_busier(
+    backend: Backend, choice: BackendChoice, other: Backend, other_choice: BackendChoice, now_ns: int
+) -> bool:
+    """True if a backend has far more requests in flight than another, or answers none of them while the other does.
+
+    During slow start, `BUSIER` does not apply, and the bound shrinks by the ratio of latencies if it is the slower one.
+    """
+    margin = BUSIER * choice.ramp / other_choice.ramp
+    if margin < BUSIER:
+        margin *= (other.latency_ns / backend.latency_ns if 0 < other.latency_ns < backend.latency_ns else 1) / BUSIER
+    if backend.active / choice.weight > margin * (other.active + 1) / other_choice.weight and backend.active > 1:
         return True
     patience_ns = STALLED_NS + SLOW_TIMES * other.latency_ns
     is_working = other.latency_ns > 0 and (not other.active or now_ns - other.progress_ns <= patience_ns)

@@ -5,7 +5,7 @@ A backend is a destination of requests: an instance at the node, or a member wit
     closed --outlier--> open --after 1, 2, 4 .. 30 s--> half_open --probe passes--> recovering --after 10 s--> closed
                           ^------------------------------ probe fails
 
-A bad outcome is an error, a time-out, or a reply that takes three times as long as those of the backend's peers.
+A bad outcome is an error, a time-out, a rejection, or a reply that takes three times as long as those of the peers.
 `outliers.py` says when bad outcomes make a backend an outlier. Only a refused connection needs no comparison.
 
 An ejected backend still gets requests if nothing else is left (Envoy's panic mode).
@@ -15,7 +15,7 @@ import dataclasses
 from collections import defaultdict
 from collections.abc import Callable
 from dataclasses import dataclass
-from math import floor, log2
+from math import floor, inf, log2
 from typing import Literal, TypeAlias
 
 from msgspec import Struct, field
@@ -30,9 +30,9 @@ from mpreg_node.features.requests.outliers import (
     EVERYBODY,
     SCORE_PER_OUTCOME_MAX,
     SCORE_TO_EJECT,
-    SHARED_SCORE_MAX,
     OutlierDetector,
 )
+from mpreg_node.features.requests.slow_start import SLOW_START_NS, ramp
 from mpreg_node.kernel.state import NodeState
 from mpreg_node.kernel.timers import TimerQueue
 
@@ -57,6 +57,14 @@ CANARY_SHARE, CANARIES, CANARY_SHARE_MIN = 0.5, 16, 0.01
 
 REFUSALS_TO_EJECT = 3
 
+SKIPPED_TURNS, SKIPPED_NS = 16, 30 * NS_PER_S
+"""A backend that sent no reply at all during a time-out is skipped for so many turns, within this time.
+
+With little traffic, the evidence for an ejection and the probes after it would be a large part of all requests.
+"""
+
+REJECTIONS = "rejections"
+
 SLOW_TIMES, SLOW_MARGIN_NS = 3, 5 * NS_PER_MS
 SLOW_FOR_NS = 500 * NS_PER_MS
 """A reply is slow if it takes `SLOW_TIMES` the peers' latency plus the margin. Ejection needs `SLOW_FOR_NS` of that."""
@@ -64,8 +72,6 @@ SLOW_FOR_NS = 500 * NS_PER_MS
 EJECT_NS = Backoff(NS_PER_S, 30 * NS_PER_S)
 HALF_OPEN_NS = 30 * NS_PER_S
 """A half-open backend that gets no probe request within this time recovers without one."""
-
-SLOW_START_NS, SLOW_START_SHARE = 10 * NS_PER_S, 0.1
 
 FORGET_NS = 60 * NS_PER_S
 """After this time, a node forgets a caller's failures, a backend's earlier ejections, and a backend without traffic."""
@@ -109,6 +115,11 @@ class Backend:
     """Exponentially weighted moving average. 0 before the first reply."""
     refusals: int = 0
     """Refused connections since the last reply or ejection."""
+    silences: int = 0
+    """Time-outs since the last reply."""
+    skips: int = 0
+    """Turns that it still loses for the last of these, until `skipped_until_ns`."""
+    skipped_until_ns: int = 0
     state: BreakerState = "closed"
     changed_ns: int = 0
     """When `state` was entered."""
@@ -127,8 +138,11 @@ class Backend:
     def share(self, now_ns: int) -> float:
         """Return the fraction of its weight that the backend has now: 0 if ejected, rising during slow start."""
         if self.state == "recovering":
-            return min(1.0, max(SLOW_START_SHARE, (now_ns - self.changed_ns) / SLOW_START_NS))
+            return ramp(now_ns - self.changed_ns)
         return 0.0 if self.is_ejected else 1.0
+
+    def is_skipped(self, now_ns: int) -> bool:
+        return self.skips > 0 and now_ns < self.skipped_until_ns
 
     def traffic(self, now_ns: int) -> Traffic:
         """Return the request rate, error rate and latencies of a local instance."""
@@ -144,15 +158,17 @@ class Backend:
 class ServiceHealth:
     """Backends and retry budget of one service at this node. `turn` is the load balancer's position in [0, 1).
 
-    `failing` tracks errors and time-outs, `waiting` slow replies. They are separate because a backend that was slow
-    once is still a good witness against one that fails. `retries` is the balance of the retry budget.
+    `failing` tracks errors and time-outs, `waiting` slow replies, `rejecting` errors that blame the request. They are
+    separate because a backend that was slow once is still a good witness against one that fails.
+    `retries` is the balance of the retry budget.
     """
 
     def __init__(self, name: str, turn: float) -> None:
         self.name = name
         self.turn = turn
         self.backends: dict[str, Backend] = {}
-        self.failing, self.waiting = OutlierDetector(), OutlierDetector()
+        self.failing = OutlierDetector()
+        self.waiting, self.rejecting = OutlierDetector(is_routine=True), OutlierDetector(is_routine=True)
         self.retries = RETRIES_PER_S
         self._retried_ns = 0
         self._baselines: dict[Backend, float] = {}
@@ -169,12 +185,16 @@ class ServiceHealth:
         return True
 
     def baseline_ns(self, backend: Backend, now_ns: int) -> float:
-        """The median latency of a backend's peers. 0 if none of them has answered."""
+        """The median latency of a backend's peer group without its slowest member. 0 if no peer has answered.
+
+        It includes the backend itself: rates of slow replies are only comparable if all have the same threshold.
+        """
         if now_ns >= self._baselines_ns:
             self._baselines, self._baselines_ns = {}, now_ns + SCORED_NS
         if not self._baselines.get(backend):
-            peers = sorted(peer.latency_ns for peer in self.peers(backend) if peer.latency_ns and not peer.is_ejected)
-            self._baselines[backend] = peers[(len(peers) - 1) // 2] if peers else 0.0
+            peers = [peer.latency_ns for peer in self.peers(backend) if peer.latency_ns and not peer.is_ejected]
+            group = sorted((*peers, backend.latency_ns or inf))
+            self._baselines[backend] = group[(len(peers) - 1) // 2] if peers else 0.0
         return self._baselines[backend]
 
     def peers(self, backend: Backend) -> list[Backend]:
@@ -190,6 +210,8 @@ class ServiceHealth:
         recent = (it.get(EVERYBODY) for it in (self.failing, self.waiting))
         scored = (each for it in recent if it and now_ns - it.failed_ns < SUSPECT_NS for each in it.evidence.items())
         high = {backend for backend, evidence in scored if evidence.score >= SCORE_OF_SUSPECT}
+        if (rejected := self.rejecting.get(EVERYBODY)) and now_ns - rejected.failed_ns < SUSPECT_NS:
+            high.update(filter(rejected.may_be_outlier, rejected.evidence))
         suspects = [it for it in self.backends.values() if it in high]
         patience_ns = SLOW_FOR_NS + SLOW_TIMES * max((it.latency_ns for it in self.backends.values()), default=0)
         suspects += (it for it in self.backends.values() if it.active and now_ns - it.progress_ns > patience_ns)
@@ -199,6 +221,11 @@ class ServiceHealth:
         """Drop the evidence for and against a backend."""
         self.failing.forget(backend)
         self.waiting.forget(backend)
+        self.rejecting.forget(backend)
+
+    def has_erred(self, backend: Backend) -> bool:
+        """Return True if the last outcome of a backend was a failure or a rejection."""
+        return self.failing.was_bad(backend) or self.rejecting.was_bad(backend)
 
     def canary_share(self, backend: Backend, caller: Caller) -> float:
         """The part of a caller's requests that other backends should get, because this one keeps failing it."""
@@ -213,9 +240,7 @@ class ServiceHealth:
 
     def fails_elsewhere(self, caller: Caller, but: Backend | None = None) -> bool:
         """Return True if the caller often fails at a backend that is not ejected. Its requests are poor probes."""
-        failing = self.failing.get(caller)
-        evidence = failing.evidence.items() if failing is not None else ()
-        return any(it.score > SHARED_SCORE_MAX and not other.is_ejected and other is not but for other, it in evidence)
+        return self.failing.is_bad_elsewhere(caller, but)
 
 
 class CircuitBreakers:
@@ -281,7 +306,7 @@ class CircuitBreakers:
         if result == "ok":
             backend.latency_ns += (took_ns - backend.latency_ns) * (LATENCY_SMOOTHING if backend.latency_ns else 1)
             backend.refusals, backend.progress_ns = 0, now_ns
-            if not (peers_ns or health.failing or health.waiting) and backend.state == "closed":
+            if not (peers_ns or health.failing or health.waiting or health.rejecting) and backend.state == "closed":
                 return
         elif result == "rejected":
             backend.refusals, backend.progress_ns = 0, now_ns
@@ -296,11 +321,18 @@ class CircuitBreakers:
         is_slow = peers_ns > 0
         if result == "abandoned" and not is_slow:
             return
-        if not (is_failed or is_slow or health.failing or health.waiting or backend.is_ejected):
-            return
+        is_late = result == "timeout" or (result == "abandoned" and took_ns >= SLOW_FOR_NS)  # its caller's time was up
+        if not is_late:
+            backend.silences = backend.skips = 0
+        elif caller is not None and backend.progress_ns <= sent_ns and took_ns > SLOW_TIMES * backend.latency_ns:
+            backend.silences += 1
+            backend.skips, backend.skipped_until_ns = SKIPPED_TURNS, now_ns + SKIPPED_NS
         reason = _reason(result, message, took_ns, peers_ns) if is_failed or is_slow else ""
         score = 1.0 if result == "error" else min(SCORE_PER_OUTCOME_MAX, 1 + took_ns / SCORED_NS)
         if backend.is_ejected:
+            is_unchanged = result == "rejected" and backend.reason.startswith(REJECTIONS)
+            if is_unchanged and not health.rejecting.is_bad_elsewhere(caller):
+                reason = backend.reason
             self._on_probe(backend, sent_ns, reason, took_ns if is_timed else 0)
         elif result == "refused":
             backend.refusals += 1
@@ -308,18 +340,25 @@ class CircuitBreakers:
                 self._eject(backend, reason)
         elif caller is None:
             return
-        elif is_failed or (result == "abandoned" and took_ns >= SLOW_FOR_NS):  # its caller's time was up
+        elif is_failed or is_late:
             if health.failing.bad(backend, caller, now_ns, sent_ns, score) is not None:
                 self._eject(backend, reason)
-        elif not is_slow:
+        elif result == "rejected":
             health.failing.good(backend, caller)
-            if is_timed:
-                health.waiting.good(backend, caller)
+            since_ns = health.rejecting.bad(backend, caller, now_ns, sent_ns, 1.0) if len(health.backends) > 1 else None
+            self._eject_if_spare(backend, since_ns, f"{REJECTIONS}: {message or 'its peers accept such requests'}")
         else:
             health.failing.good(backend, caller)
-            since_ns = health.waiting.bad(backend, caller, now_ns, sent_ns, score)
-            if since_ns is not None and now_ns - since_ns >= SLOW_FOR_NS and health.can_spare(backend):
-                self._eject(backend, reason)
+            health.rejecting.good(backend, caller)
+            if is_slow:
+                self._eject_if_spare(backend, health.waiting.bad(backend, caller, now_ns, sent_ns, score), reason)
+            else:
+                health.waiting.good(backend, caller)
+
+    def _eject_if_spare(self, backend: Backend, since_ns: int | None, reason: str) -> None:
+        """Eject a backend that still replies, if it has been an outlier for a while and enough peers remain."""
+        if since_ns is not None and self._state.now_ns - since_ns >= SLOW_FOR_NS and backend.service.can_spare(backend):
+            self._eject(backend, reason)
 
     def _on_probe(self, backend: Backend, sent_ns: int, reason: str, latency_ns: int) -> None:
         """Handle an outcome of an ejected backend. Attempts from before its last transition are ignored."""
@@ -378,6 +417,7 @@ class CircuitBreakers:
         for health in list(self.services.values()):
             health.failing.expire(since_ns)
             health.waiting.expire(since_ns)
+            health.rejecting.expire(since_ns)
             for backend in list(health.backends.values()):
                 if backend.used_ns <= since_ns and not backend.active and backend.state == "closed":
                     self.forget(backend)

@@ -113,6 +113,7 @@ class Locator:
             first = next((it for it in self._to_target(flow, None) if it.key not in path), None)
             return Shares([(first, 1.0)], False) if first is not None else self.why_not(flow)
         demand, policy = self._demand(flow), self.failover(flow)
+        self.planner.track(flow.service)
         plan = self.planner.preview(flow.service, demand)
         plans = [(demand, plan, 1.0)]
         if policy is not None:

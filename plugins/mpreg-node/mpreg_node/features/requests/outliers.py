@@ -4,6 +4,9 @@ Bad outcomes alone prove nothing, because the payload may be the cause. A backen
 caller, while other backends (witnesses) answer that same caller without fault, or so much better that chance cannot
 explain it (Fisher's exact test). Hence a working backend is always left, and a caller whose payloads fail everywhere
 ejects nobody. If the others get no traffic, some of the caller's requests go to one of them as canaries.
+
+Slow replies and rejections are routine: requests differ in cost, and callers ask for things that do not exist. A few
+faultless replies of a witness mean nothing then, so only Fisher's test counts, against all other backends.
 """
 
 from collections.abc import Hashable
@@ -29,6 +32,11 @@ COMPARED_MAX = 128
 """Without faultless witnesses, the failure rate must be `GAP_MIN` above that of the witnesses, with a p-value of at
 most `CHANCE_MAX`. A comparison restarts after `COMPARED_MAX` outcomes.
 """
+
+CHANCE_OF_SUSPECT = 1e-3
+
+ROUNDS_MIN = 3
+"""Routine bad outcomes must include so many that do not overlap in time: one costly request delays all behind it."""
 
 SHARED_SCORE_MAX = 3.0
 """One caller adds no more to the score of `EVERYBODY`."""
@@ -64,16 +72,26 @@ class Tally(NamedTuple):
         ways = (comb(self.total, it) * comb(other.total, bad - it) for it in range(self.bad, min(bad, self.total) + 1))
         return sum(ways) / comb(both, bad)
 
+    def stands_out(self, other: "Tally", chance_max: float = CHANCE_MAX) -> bool:
+        """Return True if this failure rate is worse than the other, and chance does not explain it."""
+        if not self.is_worse(other):
+            return False
+        scale = max(1.0, other.total / COMPARED_MAX)  # more witnesses would cost time, and add little
+        return self.chance(Tally(int(other.good / scale), ceil(other.bad / scale))) <= chance_max
+
 
 class Evidence(Struct):
     """Outcomes of one backend for one caller since that caller's first bad outcome.
 
     `run` counts consecutive successes. `score` has been above 0 since `since_ns`. `before` has each backend's tally at
-    the start of the comparison, because only later outcomes are comparable.
+    the start of the comparison, because only later outcomes are comparable. `rounds` counts the bad outcomes since
+    `since_ns` that did not overlap. The last of these ended at `round_ns`.
     """
 
     score: float = 0.0
     since_ns: int = 0
+    rounds: int = 0
+    round_ns: int = 0
     run: int = 0
     good: int = 0
     bad: int = 0
@@ -91,6 +109,7 @@ class CallerFailures(Struct):
     """A caller with a recent bad outcome, last at `failed_ns`, and the evidence by backend."""
 
     failed_ns: int
+    is_routine: bool
     evidence: dict[Ejectable, Evidence] = field(default_factory=dict)
 
     def compared(self, backend: Ejectable) -> tuple[Tally, Tally, int]:
@@ -101,22 +120,36 @@ class CallerFailures(Struct):
             if other is not backend and not other.is_ejected:
                 tally = evidence.since(own.before.get(other))
                 faultless += min(tally.good, evidence.run) if evidence.is_clean else 0
-                if evidence.score < SCORE_TO_EJECT:  # else it may be an outlier itself
+                if self.is_routine or evidence.score < SCORE_TO_EJECT:  # else it may be an outlier itself
                     good, bad = good + tally.good, bad + tally.bad
         return own.since(own.before.get(backend)), Tally(good, bad), faultless
 
     def is_outlier(self, backend: Ejectable) -> bool:
         own, others, faultless = self.compared(backend)
-        if faultless >= WITNESSED:
-            return True
-        if not own.is_worse(others):
-            return False
-        scale = max(1.0, others.total / COMPARED_MAX)  # more witnesses would cost time, and add little
-        return own.chance(Tally(int(others.good / scale), ceil(others.bad / scale))) <= CHANCE_MAX
+        if self.is_routine:
+            return self.evidence[backend].rounds >= ROUNDS_MIN and own.stands_out(others)
+        return faultless >= WITNESSED or own.stands_out(others)
+
+    def may_be_outlier(self, backend: Ejectable) -> bool:
+        own, others, _ = self.compared(backend)
+        return own.stands_out(others, CHANCE_OF_SUSPECT)
 
 
 class OutlierDetector(dict[Hashable, CallerFailures]):
     """Outlier detection for one kind of bad outcome. Maps callers to their evidence, most recent last."""
+
+    def __init__(self, *, is_routine: bool = False) -> None:
+        self._is_routine = is_routine
+
+    def was_bad(self, backend: Ejectable) -> bool:
+        """Return True if the last outcome of a backend was bad."""
+        evidence = self[EVERYBODY].evidence.get(backend) if EVERYBODY in self else None
+        return evidence is not None and not evidence.run
+
+    def is_bad_elsewhere(self, caller: Hashable, but: Ejectable | None = None) -> bool:
+        """Return True if the caller often has bad outcomes at a backend that is not ejected."""
+        evidence = self[caller].evidence.items() if caller in self else ()
+        return any(it.score > SHARED_SCORE_MAX and not other.is_ejected and other is not but for other, it in evidence)
 
     def good(self, backend: Ejectable, caller: Hashable) -> None:
         for failing in (self.get(caller), self.get(EVERYBODY)):
@@ -137,13 +170,15 @@ class OutlierDetector(dict[Hashable, CallerFailures]):
         return None
 
     def _note(self, backend: Ejectable, caller: Hashable, now_ns: int, sent_ns: int, score: float) -> Evidence:
-        failing = self.pop(caller, None) or CallerFailures(now_ns)
+        failing = self.pop(caller, None) or CallerFailures(now_ns, self._is_routine)
         self[caller], failing.failed_ns = failing, now_ns
         if len(self) > CALLERS_MAX:
             del self[next(iter(self))]
         own = failing.evidence.setdefault(backend, Evidence())
         if not own.score:
-            own.since_ns = sent_ns
+            own.since_ns, own.rounds = sent_ns, 0
+        if sent_ns >= own.round_ns:
+            own.rounds, own.round_ns = own.rounds + 1, now_ns
         if not own.score or own.since(own.before.get(backend)).total >= COMPARED_MAX:
             own.before = {other: Tally(it.good, it.bad) for other, it in failing.evidence.items()}
         own.score, own.run, own.bad = min(SCORE_MAX, own.score + score), 0, own.bad + 1

@@ -15,6 +15,8 @@ from mpreg_node.features.registry.directory import Advertisement, Directory
 from mpreg_node.features.registry.instances import HANDLER, LocalInstance
 from mpreg_node.features.requests.balancer import BackendChoice, BalancerPlan, Priority
 from mpreg_node.features.requests.breakers import FORGET_NS, Backend, CircuitBreakers
+from mpreg_node.features.requests.slow_start import Size, SlowStart, Source
+from mpreg_node.features.shared.bounded_cache import BoundedCache
 from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_node.kernel.state import NodeState
 from mpreg_node.kernel.timers import Round
@@ -62,6 +64,7 @@ class Planner:
         directory.observers.append(self._on_service)
         self.breakers = CircuitBreakers(state, self._on_breaker)
         self._plans: dict[str, dict[Demand, BalancerPlan]] = {}
+        self._starts: BoundedCache[str, SlowStart] = BoundedCache(PLANS_MAX)
         self._expiring = Round(state, lambda: FORGET_NS if self.breakers.services else NEVER_NS, self._expire)
         self.timed = (self.breakers.due, self.breakers.limiters.timers, self._expiring)
 
@@ -71,6 +74,7 @@ class Planner:
         known = plans.get(demand) if plans is not None else None
         if known is not None and known.until_ns > now_ns:
             return known
+        self.track(service)
         plan = self._make(service, demand, is_used=True)
         if len(self._plans) >= PLANS_MAX or (plans is not None and len(plans) >= PLANS_MAX):
             self._drop(*self._plans)
@@ -90,12 +94,33 @@ class Planner:
             backend.limiter.configure(local.concurrency, is_adaptive=local.is_adaptive)
         return backend
 
+    def track(self, service: str) -> None:
+        """Record that a service is in use, so that instances which join it start slowly."""
+        now_ns = self._state.now_ns
+        start = self._starts.get(now_ns, service) or SlowStart(now_ns)
+        self._starts.keep(now_ns, service, start, now_ns + FORGET_NS)
+        if start.changed_ns is not None:
+            start.update({source: size for source, size in self._sizes(service) if size.capacity}, start.changed_ns)
+
+    def _sizes(self, service: str) -> Iterator[tuple[Source, Size]]:
+        for local in self._directory.instances.of(service):
+            yield local.key, Size(1, local.capacity)
+        for _, member, groups in self._directory.offers(service):
+            for group in groups:
+                yield (member.id, group.region, group.zone), Size(group.instances, group.capacity)
+
+    def _ramp(self, service: str, source: Source) -> float:
+        start = self._starts.get(self._state.now_ns, service)
+        return start.share(source, self._state.now_ns) if start is not None else 1.0
+
     def _on_service(self, service: str | None) -> None:
         """Invalidate the plans of a changed service, and drop the breakers of backends that are gone."""
         if service is None:
             self._drop(*self._plans)
             return
         self._drop(service)
+        if (start := self._starts.get(self._state.now_ns, service)) is not None and start.changed_ns is None:
+            start.changed_ns = self._state.now_ns
         health = self.breakers.services.get(service)
         for backend in list(health.backends.values()) if health is not None else ():
             if not self._directory.has_backend(service, backend.key):
@@ -107,6 +132,7 @@ class Planner:
 
     def _expire(self) -> None:
         self._drop(*self._plans)
+        self._starts.expire(self._state.now_ns)
         self.breakers.expire()
 
     def _drop(self, *services: str) -> None:
@@ -122,7 +148,7 @@ class Planner:
         if demand.scope == "below":
             offers = [offer for offer in offers if offer.stack.tier == state.lower and not offer.is_uplink]
         choices = list(self._local(service, demand))
-        members = [choice for offer in offers for choice in self._remote(offer, demand)]
+        members = [choice for offer in offers for choice in self._remote(service, offer, demand)]
         fallbacks = [] if demand.scope == "here" else list(self._truncated_summaries(service, demand))
         parent = state.parent if demand.scope not in ("here", "below") and not demand.is_confined else None
         up = [] if parent is None else [self._default_route(parent, demand)]
@@ -169,9 +195,10 @@ class Planner:
                 local=local,
                 is_degraded=local.status == "degraded",
                 is_live=local.status != "unhealthy",
+                ramp=self._ramp(service, local.key),
             )
 
-    def _remote(self, offer: Advertisement, demand: Demand) -> Iterator[BackendChoice]:
+    def _remote(self, service: str, offer: Advertisement, demand: Demand) -> Iterator[BackendChoice]:
         """One choice for each region behind a member, and for each zone if that matters to the caller."""
         stack, member, groups = offer
         by_locality: dict[tuple[Region, str], list[InstanceGroup]] = {}
@@ -188,6 +215,7 @@ class Planner:
             group, priority = total(parts), _priority(demand, region, zone, rtt_ns, km)
             if demand.scope == "beyond" and stack.tier == self._state.lower:
                 priority = (SEEN, *priority[1:])
+            withheld = sum(it.capacity * (1 - self._ramp(service, (member.id, region, it.zone))) for it in parts)
             yield BackendChoice(
                 member.id,
                 priority,
@@ -199,6 +227,7 @@ class Planner:
                 is_uplink=offer.is_uplink,
                 is_degraded=group.degraded > 0,
                 is_live=group.live > 0,
+                ramp=1 - withheld / sum(it.capacity for it in parts),
             )
 
     def _distance(self, stack: PoolStack, member: Member) -> tuple[float, float]:
