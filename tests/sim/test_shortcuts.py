@@ -91,11 +91,14 @@ def test_the_weights_of_a_failover_policy_hold(planet):
     assert [planet.shares()[name] for name in (eu, ap)] == pytest.approx([0.25, 0.75], abs=0.07)
 
 
-def test_a_new_instance_gets_its_share_within_two_seconds(planet):
+def test_a_new_instance_gets_requests_within_two_seconds_and_its_share_after_slow_start(planet):
     planet.place("l-eu-1")
     steady(planet)
     (new,) = planet.place("l-eu-2")
     more(planet, 1.5)
+    more(planet, 2)
+    assert 0.1 < planet.shares()[new] < 0.3
+    more(planet, 7)
     more(planet, 2)
     assert planet.shares()[new] == pytest.approx(0.5, abs=0.05)
 
