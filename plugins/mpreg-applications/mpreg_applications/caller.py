@@ -1,30 +1,43 @@
 """The client for applications: requests over HTTP, and health checks over HTTP, TCP, gRPC or by a local command."""
 
 import shlex
+import sys
+from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
-from dataclasses import dataclass
+from contextlib import aclosing
+from dataclasses import dataclass, field
+from math import ceil, inf
 from string import punctuation
 from subprocess import DEVNULL, STDOUT
 from urllib.parse import quote, urlsplit
 
 import anyio
-import httpcore2
-import httpx2
 
-from mpreg_applications.grpc import health_request, health_status
-from mpreg_applications.network import Network
+from mpreg_applications.http1 import FAILED, Connection, Url
+from mpreg_applications.network import ConnectError, Network, text_of
 from mpreg_applications.statuses import status_error
-from mpreg_core import REQUEST_BYTES_MAX, Call, OverloadedError, PayloadTooLargeError, UnavailableError
+from mpreg_core import (
+    REQUEST_BYTES_MAX,
+    Call,
+    HandlerError,
+    OverloadedError,
+    PayloadTooLargeError,
+    RequestError,
+    RequestTimeoutError,
+    UnavailableError,
+)
 from mpreg_core.sockets import connections_max
 
 CONNECTIONS_MAX = 1024
 """Requests in flight to one endpoint, if the process may open enough files. More are refused."""
 
+CONNECTIONS_MIN = 4
+"""Requests in flight that an endpoint may always have, whatever the others hold."""
+
 IDLE_MAX, IDLE_S = 100, 1.5
 """Idle connections to one endpoint, and their keep-alive time. Common servers close theirs after 2 to 5 s."""
 
 OUTPUT_BYTES_MAX = 4096
-GRPC_RESPONSE_BYTES_MAX = 64
 _PLAIN = punctuation.replace("%", "")
 
 
@@ -32,28 +45,50 @@ _PLAIN = punctuation.replace("%", "")
 class Pool:
     """The connections to one endpoint, and its requests in flight."""
 
-    client: httpx2.AsyncClient
+    url: Url
     active: int = 0
+    idle: deque[tuple[float, Connection]] = field(default_factory=deque)
+    """Connections with the time of their expiry, the oldest first."""
+
+    async def take(self) -> Connection | None:
+        """Return the idle connection that was used last, if one is still open."""
+        await self.expire(anyio.current_time())
+        while self.idle:
+            _, connection = self.idle.pop()
+            if not connection.is_dropped():
+                return connection
+            await connection.aclose()
+        return None
+
+    async def release(self, connection: Connection) -> None:
+        """Keep a connection for the next request, or close it."""
+        if len(self.idle) < IDLE_MAX and connection.reset():
+            self.idle.append((anyio.current_time() + IDLE_S, connection))
+        else:
+            await connection.aclose()
+
+    async def expire(self, now: float = inf) -> None:
+        """Close the idle connections that have expired by `now`."""
+        while self.idle and self.idle[0][0] <= now:
+            with anyio.CancelScope(shield=True):
+                await self.idle.popleft()[1].aclose()
 
 
 class ApplicationCaller:
     """Implements `Caller`. Redirects are not followed, and the shell's proxies are not used.
 
     `networks` are those in which applications may be; see `Network`. Each endpoint has a pool of its own, so a slow
-    application blocks neither another one, nor a health check.
+    application blocks neither another one, nor a health check. All pools share half of the files that the process may
+    open, and each may take as many as it leaves free. Each check connects anew, because a server that accepts no
+    connections is unhealthy.
     """
 
     def __init__(self, networks: Sequence[str]) -> None:
         self._network = Network(networks)
-        # A connection writes its HTTP version into the context, so each version has its own.
-        self._tls = {http2: httpx2.create_ssl_context(trust_env=False) for http2 in (False, True)}
+        self._free = 2 * connections_max(sys.maxsize)
         self._active_max = connections_max(CONNECTIONS_MAX)
         self._pools: dict[str, Pool] = {}
         self._unused: dict[str, float] = {}  # since when a pool has had no request, the oldest first
-        self._retry_client = self._client(idle=0)
-        self._http_checks = self._client()
-        # Each check connects anew, because a server that accepts no connections is unhealthy.
-        self._grpc_checks = self._client(idle=0, http2=True)
         self._checks: dict[str, Callable[[str], Awaitable[str]]] = {
             "http": self._http,
             "https": self._http,
@@ -63,67 +98,42 @@ class ApplicationCaller:
             "command": _command,
         }
 
-    def _client(self, *, idle: int | None = None, http2: bool = False) -> httpx2.AsyncClient:
-        """Return a client that keeps up to `idle` connections alive, and makes no request wait for one.
-
-        It has no timeout, because the node cancels what takes too long.
-        """
-        transport = httpx2.AsyncHTTPTransport(verify=self._tls[http2], trust_env=False)
-        transport._pool = httpcore2.AsyncConnectionPool(  # httpx2 has no public way to set the network backend
-            ssl_context=self._tls[http2],
-            max_connections=None,
-            max_keepalive_connections=idle,
-            keepalive_expiry=IDLE_S,
-            http1=not http2,
-            http2=http2,
-            network_backend=self._network,
-        )
-        return httpx2.AsyncClient(timeout=None, trust_env=False, transport=transport)
-
     async def post(self, call: Call) -> tuple[str, bytes]:
         """See `Caller`."""
         await self._close_unused()
-        pool = self._pools.get(call.address) or self._pools.setdefault(call.address, Pool(self._client(idle=IDLE_MAX)))
-        if pool.active >= self._active_max:
+        pool = self._pools.get(call.address) or self._pools.setdefault(call.address, Pool(Url(call.address)))
+        if pool.active >= min(self._active_max, max(self._free, CONNECTIONS_MIN)):
             raise OverloadedError(f"{call.address} has {pool.active} requests in flight, which is the limit")
         pool.active += 1
+        self._free -= 1
         self._unused.pop(call.address, None)
         try:
-            response = await self._send(pool.client, call)
-            try:
-                body = await _bounded(response)
-            finally:
-                await response.aclose()
+            return await self._send(pool, call)
+        except FAILED as error:
+            raise HandlerError(f"{call.address}: {_reason(error)}") from error
         finally:
             pool.active -= 1
+            self._free += 1
             if not pool.active:
                 self._unused[call.address] = anyio.current_time()
-        if body is None:
-            raise PayloadTooLargeError(f"expected a response of at most {REQUEST_BYTES_MAX} bytes")
-        if not response.is_success:
-            raise status_error(call.address, response.status_code, response.headers, body)
-        return response.headers.get("content-type", ""), body
 
-    async def _send(self, client: httpx2.AsyncClient, call: Call) -> httpx2.Response:
-        """Return the head of the response. If a reused connection breaks, retry an idempotent request once."""
-        has_connected = False
-
-        async def trace(event: str, _: object) -> None:
-            nonlocal has_connected
-            has_connected = has_connected or event == "connection.connect_tcp.started"
-
-        extensions = {"trace": trace} if call.idempotent else None
-        request = client.build_request(
-            "POST", call.address, content=call.content, headers=_headers(call), extensions=extensions
-        )
+    async def _send(self, pool: Pool, call: Call) -> tuple[str, bytes]:
+        """If a reused connection breaks before the response, retry an idempotent request once."""
+        if (reused := await pool.take()) is not None:
+            try:
+                return await _exchange(pool, reused, call)
+            except FAILED:
+                if reused.status or not call.idempotent:
+                    raise
         try:
-            return await client.send(request, stream=True)
-        except httpx2.ConnectError as error:
-            raise UnavailableError(f"{call.address} cannot be reached: {error}") from error
-        except (httpx2.ReadError, httpx2.WriteError, httpx2.RemoteProtocolError):
-            if has_connected or not call.idempotent:
+            return await _exchange(pool, await pool.url.connect(self._network), call)
+        except ConnectError as error:
+            if reused is not None:
                 raise
-        return await self._retry_client.send(request, stream=True)
+            raise UnavailableError(f"{call.address} cannot be reached: {error}") from error
+        except RequestError as error:
+            error.definite = error.definite and reused is None
+            raise
 
     async def _close_unused(self) -> None:
         """Close idle pools. A pool expires its connections only when it is used, and its application may be gone."""
@@ -132,79 +142,71 @@ class ApplicationCaller:
             if anyio.current_time() - since < IDLE_S:
                 return
             del self._unused[address]
-            await self._pools.pop(address).client.aclose()
+            await self._pools.pop(address).expire()
 
     async def check(self, address: str) -> str:
         """See `Caller`."""
         try:
             return await self._checks[address.partition(":")[0]](address)
-        except httpx2.HTTPError as error:
+        except FAILED as error:
             return _reason(error)
 
     async def _http(self, url: str) -> str:
-        async with self._http_checks.stream("GET", url) as response:
-            return "" if response.is_success else f"expected a status of 2xx, got {response.status_code}"
+        async with aclosing(await Url(url).connect(self._network)) as connection:
+            await connection.request("GET", {})
+        return "" if 200 <= connection.status < 300 else f"expected a status of 2xx, got {connection.status}"
 
     async def _grpc(self, address: str) -> str:
-        """Call grpc.health.v1.Health/Check. An empty service name checks the whole server."""
-        parts = urlsplit(address)
-        url = f"http{'s' if parts.scheme == 'grpcs' else ''}://{parts.netloc}/grpc.health.v1.Health/Check"
-        headers = {"content-type": "application/grpc", "te": "trailers"}
-        request = health_request(parts.path.strip("/"))
-        response_body = b""
-        async with self._grpc_checks.stream("POST", url, content=request, headers=headers) as response:
-            async for part in response.aiter_raw():  # exhaust it: trio warns of an abandoned generator
-                response_body = (response_body + part)[:GRPC_RESPONSE_BYTES_MAX]
-        status = health_status(response_body, response.headers)
-        return "" if status == "SERVING" else f"expected SERVING, got {status}"
+        from mpreg_applications.grpc import check_grpc  # few hubs need HTTP/2
+
+        return await check_grpc(self._network, address)
 
     async def _tcp(self, address: str) -> str:
         parts = urlsplit(address)
-        connection = await self._network.connect_tcp(parts.hostname or "", parts.port or 0)
+        connection = await self._network.connect(parts.hostname or "", parts.port or 0)
         await connection.aclose()
         return ""
 
     async def close(self) -> None:
         """Close the connections."""
-        for client in (
-            self._retry_client,
-            self._http_checks,
-            self._grpc_checks,
-            *(it.client for it in self._pools.values()),
-        ):
-            await client.aclose()
+        for pool in list(self._pools.values()):
+            await pool.expire()
 
 
-def _headers(call: Call) -> dict[str, str]:
+async def _exchange(pool: Pool, connection: Connection, call: Call) -> tuple[str, bytes]:
+    """Post a request on a connection, and then release that."""
+    try:
+        left_s = call.deadline - anyio.current_time()
+        if left_s <= 0:
+            raise RequestTimeoutError(f"the deadline passed while connecting to {call.address}", definite=True)
+        await connection.request("POST", _headers(call, left_s), call.content)
+        status, headers, body = connection.status, connection.headers, await connection.read(REQUEST_BYTES_MAX)
+    finally:
+        await pool.release(connection)
+    is_whole = len(body) <= REQUEST_BYTES_MAX
+    if not 200 <= status < 300:
+        raise status_error(call.address, status, headers, body if is_whole else body[:OUTPUT_BYTES_MAX])
+    if not is_whole:
+        raise PayloadTooLargeError(f"expected a response of at most {REQUEST_BYTES_MAX} bytes")
+    return headers.get("content-type", ""), body
+
+
+def _headers(call: Call, left_s: float) -> dict[str, str]:
     headers = {
+        "Content-Length": str(len(call.content)),
         "content-type": call.media_type,
         "x-mpreg-service": quote(call.service, safe=_PLAIN),  # any text may come, and a header holds ASCII alone
         "x-mpreg-request": quote(call.id, safe=_PLAIN),
     }
+    if left_s < inf:
+        headers["x-mpreg-timeout-ms"] = str(ceil(left_s * 1000))
     if call.trace.isascii() and call.trace.isprintable() and call.trace:
         headers["traceparent"] = call.trace
     return headers
 
 
-async def _bounded(response: httpx2.Response) -> bytes | None:
-    """Read the body. Return None if it is over the limit."""
-    if int(response.headers.get("content-length", 0)) > REQUEST_BYTES_MAX:
-        return None
-    body = bytearray()
-    size = 0
-    async for part in response.aiter_bytes():  # exhaust it: not every backend can abandon the stream
-        size += len(part)
-        if size <= REQUEST_BYTES_MAX:
-            body += part
-    return bytes(body) if size <= REQUEST_BYTES_MAX else None
-
-
 def _reason(error: BaseException) -> str:
-    """Describe an error of httpx2, by the text of its cause if it has none of its own."""
-    cause = error
-    while not str(cause) and (next_one := cause.__cause__ or cause.__context__):
-        cause = next_one
-    return f"{type(error).__name__}: {cause}".rstrip(": ")
+    return f"{type(error).__name__}: {text_of(error)}".rstrip(": ")
 
 
 async def _command(address: str) -> str:

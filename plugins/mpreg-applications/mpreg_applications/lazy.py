@@ -1,4 +1,4 @@
-"""Builds the caller in a worker thread: its imports and TLS contexts would block the event loop for 0.25 s."""
+"""Builds the caller in a worker thread: its imports would block the event loop."""
 
 from collections.abc import Sequence
 

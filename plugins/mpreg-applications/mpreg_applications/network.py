@@ -1,39 +1,104 @@
-"""The network backend of the HTTP client: it connects only to addresses that the egress filter allows."""
+"""Connections to applications, only at addresses that the egress filter allows."""
 
-from collections.abc import Iterable, Sequence
+import ssl
+import sys
+from collections.abc import Sequence
+from contextlib import suppress
+from functools import cached_property
+from ipaddress import ip_address
+from pathlib import Path
 from socket import SOCK_STREAM
 
 import anyio
-import httpcore2
+from anyio.abc import ByteStream
+from anyio.streams.tls import TLSStream
 
 from mpreg_applications.egress import EgressFilter
 
+CA_BUNDLES = (
+    "/etc/ssl/cert.pem", "/etc/pki/ca-trust/extracted/pem/tls-ca-bundle.pem", "/etc/pki/tls/cert.pem",
+    "/etc/ssl/certs/ca-certificates.crt", "/etc/ssl/ca-bundle.pem",
+)  # fmt: skip
+"""Where distributions keep their authorities, for a Python that was built on another one."""
 
-class Network(httpcore2.AnyIOBackend):
+BROKEN = (OSError, anyio.BrokenResourceError, anyio.EndOfStream)
+"""The errors of a connection."""
+
+
+class ConnectError(OSError):
+    """No connection was made, so nothing was sent."""
+
+
+class Network:
     """Opens connections within `networks`, such as `10.0.0.0/8`. Without networks: to all but link-local addresses."""
 
     def __init__(self, networks: Sequence[str]) -> None:
         self.allows = EgressFilter(networks).allows
+        self._contexts: dict[str, ssl.SSLContext] = {}  # by application protocol
 
-    async def connect_tcp(
-        self,
-        host: str,
-        port: int,
-        timeout: float | None = None,
-        local_address: str | None = None,
-        socket_options: Iterable[httpcore2.SOCKET_OPTION] | None = None,
-    ) -> httpcore2.AsyncNetworkStream:
-        """Connect to the first address of the host that accepts. Raises `httpcore2.ConnectError`."""
+    async def connect(self, host: str, port: int, *, alpn: str = "") -> ByteStream:
+        """Open a connection, with TLS if `alpn` names a protocol. Raises `ConnectError`."""
+        if not alpn:
+            return await self._connect_tcp(host, port)
+        if alpn not in self._contexts:
+            await anyio.to_thread.run_sync(self._load_context, alpn, limiter=self._loading)
+        stream = await self._connect_tcp(host, port)
         try:
-            found = await anyio.getaddrinfo(host, port, type=SOCK_STREAM)
-        except OSError as error:
-            raise httpcore2.ConnectError(f"{host}: {(error.strerror or str(error)).lower()}") from error
-        addresses = list(dict.fromkeys(str(address[0]) for *_, address in found))
+            return await TLSStream.wrap(
+                stream, hostname=host, ssl_context=self._contexts[alpn], standard_compatible=False
+            )
+        except BaseException as error:
+            await anyio.aclose_forcefully(stream)
+            if isinstance(error, BROKEN):
+                raise ConnectError(text_of(error) or "the connection closed during the TLS handshake") from error
+            raise
+
+    @cached_property
+    def _loading(self) -> anyio.CapacityLimiter:
+        return anyio.CapacityLimiter(1)  # its own: handlers may have taken all shared threads
+
+    def _load_context(self, alpn: str) -> None:
+        if alpn not in self._contexts:
+            context = _system_context()
+            context.set_alpn_protocols([alpn])
+            self._contexts[alpn] = context
+
+    async def _connect_tcp(self, host: str, port: int) -> ByteStream:
+        """Connect to the first address of the host that accepts."""
+        addresses = await _resolve(host, port)
         why = f"this hub may not call {', '.join(addresses)}: see hubs.application_networks in its configuration"
-        failure = httpcore2.ConnectError(why)
         for address in filter(self.allows, addresses):
             try:
-                return await super().connect_tcp(address, port, timeout, local_address, socket_options)
-            except httpcore2.ConnectError as error:
-                failure = error
-        raise failure
+                return await anyio.connect_tcp(address, port)
+            except OSError as error:
+                why = text_of(error)
+        raise ConnectError(why)
+
+
+async def _resolve(host: str, port: int) -> list[str]:
+    with suppress(ValueError):  # an address does not wait for a resolver thread
+        return [str(ip_address(host))]
+    try:
+        found = await anyio.getaddrinfo(host, port, type=SOCK_STREAM)
+    except OSError as error:
+        raise ConnectError(f"{host}: {(error.strerror or str(error)).lower()}") from error
+    return list(dict.fromkeys(str(address[0]) for *_, address in found))
+
+
+def _system_context() -> ssl.SSLContext:
+    """Return a context that trusts the system's authorities. `SSL_CERT_FILE` often names only the federation's."""
+    if sys.platform in ("darwin", "win32"):
+        import truststore  # only these systems have a verifier of their own
+
+        return truststore.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context, paths = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), ssl.get_default_verify_paths()
+    bundle = next((it for it in (paths.openssl_cafile, *CA_BUNDLES) if Path(it).is_file()), None)
+    context.load_verify_locations(bundle, paths.openssl_capath)
+    return context
+
+
+def text_of(error: BaseException) -> str:
+    """Return the text of an error, or that of its cause if it has none."""
+    while not str(error) and (cause := error.__cause__ or error.__context__):
+        error = cause
+    return str(error)

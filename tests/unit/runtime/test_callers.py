@@ -1,12 +1,13 @@
 """Which plugin speaks to an application, and how what it says or raises comes back."""
 
+import anyio
 import pytest
 
 from mpreg_core import CallerSpec
 from mpreg_core.errors import HandlerError, InvalidInputError, UnavailableError
 from mpreg_core.units import NEVER_NS
 from mpreg_node.kernel.actions import Invoke
-from mpreg_node.runtime.callers import Callers
+from mpreg_node.runtime.callers import CHECKS_MAX, Callers
 
 pytestmark = pytest.mark.anyio
 
@@ -31,6 +32,8 @@ class Shop:
         return self.says(call.address)
 
     async def check(self, address):
+        if "hangs" in address:
+            await anyio.sleep_forever()
         return self.says(address)
 
     def says(self, address):
@@ -95,3 +98,15 @@ async def test_an_address_that_no_plugin_speaks_to_is_refused_when_its_applicati
     with pytest.raises(InvalidInputError, match=r"no plugin on this hub can call bank:x \(known: shop, shops\)"):
         callers.need(["shop:a", "bank:x"])
     assert "no plugin on this hub can call bank:x" in await callers.check("bank:x", 5)
+
+
+async def test_hung_checks_fail_no_other_and_delay_it_only_once(callers):
+    for timeout_s in (0.2, 600):
+        with anyio.fail_after(30):
+            async with anyio.create_task_group() as tasks:
+                for number in range(CHECKS_MAX):
+                    tasks.start_soon(callers.check, f"shop:hangs{number}", timeout_s)
+                await anyio.wait_all_tasks_blocked()
+                assert await callers.check("shop:a", 0.01) == "sick"
+                if timeout_s == 600:
+                    tasks.cancel_scope.cancel()

@@ -25,7 +25,9 @@ from mpreg_node.kernel.actions import Invoke
 from mpreg_node.runtime import clock
 
 CHECKS_MAX = 100
-"""Limit of concurrent health checks. Others wait."""
+"""Limit of concurrent health checks. Others wait. Checks that timed out last time have as many slots of their own."""
+
+HUNG_REMEMBERED_MAX = 10_000
 
 
 class Callers:
@@ -36,6 +38,8 @@ class Callers:
         self._specs = {scheme: spec for spec in specs for scheme in spec.schemes}
         self._made: dict[str, Caller] = {}
         self._checks = anyio.CapacityLimiter(CHECKS_MAX)
+        self._hung_checks = anyio.CapacityLimiter(CHECKS_MAX)
+        self._hung: dict[str, None] = {}  # addresses whose last check timed out, the oldest first
 
     def need(self, addresses: Iterable[str]) -> None:
         """Raise `InvalidInputError` if no plugin supports the scheme of an address."""
@@ -84,18 +88,32 @@ class Callers:
     async def check(self, address: str, timeout_s: float) -> str:
         """Run an application's health check. Return the error, or an empty string."""
         with anyio.CancelScope() as timeout:
-            try:
-                caller = self._caller(address)
-                if hasattr(caller, "prepare"):
-                    await caller.prepare()
-                timeout.deadline = anyio.current_time() + timeout_s
-                async with self._checks:
-                    return await caller.check(address)
-            except (MpregError, OSError) as error:
-                return str(error) or type(error).__name__
-            except Exception as error:  # a check never raises
-                return in_words(error)
+            error = await self._check(address, timeout_s, timeout)
+            self._hung.pop(address, None)
+            return error
+        self._hung[address] = None
+        if len(self._hung) > HUNG_REMEMBERED_MAX:
+            del self._hung[next(iter(self._hung))]
         return f"no response within {timeout_s:g} s"
+
+    async def _check(self, address: str, timeout_s: float, timeout: anyio.CancelScope) -> str:
+        """The wait for a slot counts only against an application that is known to hang."""
+        try:
+            caller = self._caller(address)
+            if hasattr(caller, "prepare"):
+                await caller.prepare()
+            if address not in self._hung:
+                async with self._checks:
+                    if address not in self._hung:  # an earlier check may have ended meanwhile
+                        timeout.deadline = anyio.current_time() + timeout_s
+                        return await caller.check(address)
+            timeout.deadline = anyio.current_time() + timeout_s
+            async with self._hung_checks:
+                return await caller.check(address)
+        except (MpregError, OSError) as error:
+            return str(error) or type(error).__name__
+        except Exception as error:  # a check never raises
+            return in_words(error)
 
     async def close(self) -> None:
         """Close all connections to applications."""

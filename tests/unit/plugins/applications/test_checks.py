@@ -1,6 +1,7 @@
 """Health checks over real sockets: what passes, and what is said of what does not."""
 
 import gc
+import socket
 import ssl
 import struct
 import sys
@@ -8,8 +9,6 @@ import tracemalloc
 from contextlib import asynccontextmanager, suppress
 
 import anyio
-import httpcore2
-import httpx2
 import pytest
 import trustme
 from anyio.streams.tls import TLSStream
@@ -19,6 +18,7 @@ from h2.events import DataReceived, RequestReceived, StreamEnded
 
 from mpreg_applications.caller import OUTPUT_BYTES_MAX, _reason
 from mpreg_applications.lazy import LazyCaller
+from mpreg_applications.network import ConnectError
 from mpreg_applications.plugin import mpreg_callers
 from mpreg_node.runtime.callers import Callers
 
@@ -79,8 +79,11 @@ async def test_tcp_passes_with_a_connection():
 
 @pytest.mark.parametrize("kind", ["http", "grpc"])
 async def test_where_nobody_listens_the_reason_is_told(kind):
-    async with checker() as made:
-        assert "ConnectError: " in await made.check(f"{kind}://127.0.0.1:9", 2)
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        place = f"127.0.0.1:{closed.getsockname()[1]}"
+        async with checker() as made:
+            assert "ConnectError: " in await made.check(f"{kind}://{place}", 2)
 
 
 async def test_whoever_does_not_answer_in_time_fails():
@@ -248,11 +251,11 @@ async def test_a_hub_that_lost_the_plugin_says_what_to_install(kind):
 async def test_an_error_is_told_in_its_own_words_and_without_any_in_those_of_its_cause():
     refused = ConnectionRefusedError("refused")
     for text, told in (("nobody there", "ConnectError: nobody there"), ("", "ConnectError: refused")):
-        error = httpx2.ConnectError(text)
-        error.__cause__ = httpcore2.ConnectError()
+        error = ConnectError(text)
+        error.__cause__ = ConnectError()
         error.__cause__.__cause__ = refused
         assert _reason(error) == told
-    assert _reason(httpx2.ConnectError("")) == "ConnectError"
+    assert _reason(ConnectError("")) == "ConnectError"
 
 
 async def test_the_hubs_own_start_does_not_count_against_the_first_check(monkeypatch):

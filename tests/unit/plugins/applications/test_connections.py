@@ -1,13 +1,17 @@
 """Each application has its own connections, and neither a slow nor a closed one costs another request."""
 
+import socket
+import ssl
 import threading
 from contextlib import asynccontextmanager, suppress
 from types import SimpleNamespace
 
 import anyio
 import pytest
+import trustme
+from anyio.streams.tls import TLSStream
 
-from mpreg_applications import caller
+from mpreg_applications import caller, network
 from mpreg_applications.plugin import mpreg_callers
 from mpreg_core.units import NEVER_NS
 from mpreg_node.kernel.actions import Invoke
@@ -19,13 +23,16 @@ HOST = "127.0.41.200"
 
 
 @asynccontextmanager
-async def application(answers=1000):
+async def application(answers=1000, tls=None):
     """It answers so many requests on a connection, and closes it at the next. `/slow` waits for `go_on`."""
     app = SimpleNamespace(requests=0, connections=0, open=0, go_on=anyio.Event(), callers=Callers(mpreg_callers()))
 
     async def handle(stream):
         app.connections += 1
         app.open += 1
+        app.stream = stream
+        if tls:
+            stream = await TLSStream.wrap(stream, ssl_context=tls, standard_compatible=False)
         async with stream:
             with suppress(anyio.EndOfStream, anyio.BrokenResourceError):
                 for left in range(answers, -1, -1):
@@ -40,7 +47,7 @@ async def application(answers=1000):
         app.open -= 1
 
     async def post(path="", idempotent=False):
-        url = f"http://{HOST}:{listener.extra(anyio.abc.SocketAttribute.local_port)}/{path}"
+        url = f"http{'s' if tls else ''}://{HOST}:{listener.extra(anyio.abc.SocketAttribute.local_port)}/{path}"
         code, _, app.message, delivered = await app.callers.post(
             Invoke("id-1", "orders", b"{}", ("a",), NEVER_NS, url, idempotent=idempotent)
         )
@@ -102,13 +109,36 @@ async def test_idle_connections_expire_also_those_of_an_application_that_gets_no
 
 
 async def test_tls_contexts_are_made_once_and_off_the_event_loop(monkeypatch):
-    threads, create = [], caller.httpx2.create_ssl_context
-    monkeypatch.setattr(
-        caller.httpx2, "create_ssl_context", lambda **it: threads.append(threading.current_thread()) or create(**it)
-    )
-    async with application() as app:
-        for path in "abc":
-            app.start(app.post, path)
-        await until(lambda: app.requests == 3)
-    assert len(threads) == 2
+    threads, authority = [], trustme.CA()
+    client, server = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    authority.configure_trust(client)
+    authority.issue_cert(HOST).configure_cert(server)
+    monkeypatch.setattr(network, "_system_context", lambda: threads.append(threading.current_thread()) or client)
+    async with application(tls=server) as app:
+        async with anyio.create_task_group() as tasks:
+            for path in "abc":
+                tasks.start_soon(app.post, path)
+        assert await app.post("a") == ("", True)
+        assert (app.requests, app.connections) == (4, 3)
+    assert len(threads) == 1
     assert threading.current_thread() not in threads
+
+
+async def test_hung_applications_leave_connections_for_others(monkeypatch):
+    monkeypatch.setattr(caller, "connections_max", lambda _: 16)
+    async with application() as app:
+        for path, share in (("slow1", 16), ("slow2", 8), ("slow3", 4), ("slow4", 4)):
+            total = app.requests + share
+            for _ in range(share):
+                app.start(app.post, path)
+            await until(lambda total=total: app.requests == total)
+            assert await app.post(path) == ("overloaded", False)
+        assert await app.post("pay") == ("", True)
+
+
+async def test_a_connection_that_the_application_closed_while_idle_is_not_used():
+    async with application() as app:
+        await app.post()
+        app.stream.extra(anyio.abc.SocketAttribute.raw_socket).shutdown(socket.SHUT_WR)
+        assert await app.post() == ("", True)
+        assert app.connections == 2

@@ -1,5 +1,9 @@
 """Requests to clusters that are no members go to their HTTP endpoint."""
 
+import gzip
+import socket
+import subprocess
+import sys
 from contextlib import asynccontextmanager
 
 import anyio
@@ -7,7 +11,10 @@ import pytest
 
 from mpreg_applications.caller import ApplicationCaller
 from mpreg_applications.plugin import mpreg_callers
-from mpreg_core import Call
+from mpreg_client.wire.error_details import details_of
+from mpreg_client.wire.frames import Answer
+from mpreg_client.wire.outcomes import error_in
+from mpreg_core import Call, HandlerError, OverloadedError, RequestTimeoutError
 from mpreg_core.limits import REQUEST_BYTES_MAX
 from mpreg_node.kernel.actions import Invoke
 from mpreg_node.runtime import clock
@@ -129,9 +136,12 @@ async def test_a_connection_that_an_endpoint_keeps_ends_when_the_node_stops():
 
 
 async def test_an_endpoint_where_nobody_listens_is_unavailable_at_once():
-    code, _, message = await post("http://127.0.0.1:9/")
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        place = f"127.0.0.1:{closed.getsockname()[1]}"
+        code, _, message = await post(f"http://{place}/")
     assert code == "unavailable"
-    assert "127.0.0.1:9" in message
+    assert place in message
 
 
 async def test_a_silent_endpoint_ends_in_a_timeout():
@@ -184,3 +194,70 @@ async def test_a_hub_that_lost_the_plugin_says_what_to_install():
     code, _, message, delivered = await Callers([]).post(invoke)
     assert (code, delivered) == ("unavailable", False)
     assert "install the plugin mpreg-applications" in message
+
+
+async def error_for(status, body=b""):
+    async with server(status, body) as (url, _):
+        code, details, message = await post(url)
+    return error_in(Answer(1, code, details, "hub", (), message, True, details_of(details).retry_after_ms), "hub")
+
+
+@pytest.mark.parametrize(
+    ("content", "body", "excerpt"),
+    [
+        (b'{"a": 1}', {"a": 1}, ': {"a": 1}'),
+        (b"no\r\nitem", "no\r\nitem", ": no item"),
+        (b"\xff", b"\xff", ""),
+        (b"", None, ""),
+        (b"x" * 600_000, "x" * 4096, f": {'x' * 200}..."),
+    ],
+    ids=["json", "text", "bytes", "empty", "large"],
+)
+async def test_the_caller_gets_the_status_and_the_body(content, body, excerpt):
+    error = await error_for(b"404 No", content)
+    assert (type(error), error.status, error.body) == (HandlerError, 404, body)
+    assert error.message.endswith(f"answered 404{excerpt}")
+
+
+@pytest.mark.parametrize(
+    ("head", "delay_s"),
+    [
+        (b"429 X", 0),
+        (b"429 X\r\nRetry-After: 7", 7),
+        (b"429 X\r\nRetry-After: " + b"9" * 400, 86_400),
+        (b"503 X\r\nRetry-After: 0", 0),
+        (b"503 X\r\nRetry-After: Sun, 06 Nov 1994 08:49:37 GMT\r\nDate: Sun, 06 Nov 1994 08:49:07 GMT", 30),
+        (b"503 X\r\nRetry-After: soon", None),
+        (b"503 X", None),
+    ],
+)
+async def test_a_busy_application_is_overloaded(head, delay_s):
+    error = await error_for(head, b"1")
+    assert isinstance(error, HandlerError)
+    assert isinstance(error, OverloadedError) is (delay_s is not None)
+    assert (error.status, error.body, error.retry_after_s) == (int(head[:3]), 1, delay_s or 0)
+
+
+async def test_the_application_learns_the_time_left_and_gets_nothing_after_it():
+    async with server() as (url, received):
+        await post(url, 20)
+    assert 10_000 < int(received[0].partition(b"x-mpreg-timeout-ms: ")[2].split()[0]) <= 20_000
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        url = f"http://127.0.0.1:{listener.getsockname()[1]}"
+        with anyio.fail_after(10), pytest.raises(RequestTimeoutError) as caught:
+            await ApplicationCaller(()).post(Call(url, "orders", "1", "", b"1", deadline=anyio.current_time()))
+        with listener.accept()[0] as connection:
+            assert (connection.recv(1), caught.value.definite) == (b"", True)
+
+
+async def test_credentials_queries_interim_responses_and_compression_work():
+    raw = b"HTTP/1.1 103 X\r\n\r\nHTTP/1.0 200 OK\r\nContent-Encoding: gzip\r\n\r\n" + gzip.compress(b"[1]")
+    async with server(raw=raw) as (url, received):
+        assert await post(url.replace("//", "//a:b%40@") + "?q=a b") == ("", b"[1]", "")
+    assert received[0].startswith(b"POST /orders?q=a%20b HTTP/1.1\r\nHost: 127.0.0.1:")
+    assert b"Authorization: Basic YTpiQA==" in received[0]
+
+
+def test_the_first_request_imports_no_large_library():
+    code = "import sys, mpreg_applications.caller; assert not {'httpcore2', 'h2', 'trio'} & {*sys.modules}"
+    subprocess.run([sys.executable, "-c", code], check=True)

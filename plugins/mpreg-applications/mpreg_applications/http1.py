@@ -1,0 +1,103 @@
+"""An HTTP/1.1 client on h11. A general client takes most of a second to import if it has no compiled files."""
+
+import selectors
+import zlib
+from base64 import b64encode
+from contextlib import suppress
+from string import punctuation
+from urllib.parse import quote, unquote_to_bytes, urlsplit
+
+import anyio
+import h11
+from anyio.abc import ByteStream, SocketAttribute
+
+from mpreg_applications.network import BROKEN, Network
+
+HEAD_BYTES_MAX = 100 * 1024
+FAILED = (*BROKEN, h11.RemoteProtocolError)
+"""The errors of an exchange."""
+
+_IN_TARGET = "".join(it for it in punctuation if it not in '"<>')
+_Selector = getattr(selectors, "PollSelector", selectors.SelectSelector)
+
+
+class Url:
+    """The parts of a URL that a request needs. Its user and password are sent as basic authentication."""
+
+    def __init__(self, address: str) -> None:
+        parts = urlsplit(address)
+        self._is_tls = parts.scheme == "https"
+        self._host, self._port = parts.hostname or "", parts.port or (443 if self._is_tls else 80)
+        self.target = quote((parts.path or "/") + (parts.query and f"?{parts.query}"), safe=_IN_TARGET)
+        authority = parts.netloc.rpartition("@")[2].lower().removesuffix(":443" if self._is_tls else ":80")
+        self.headers = {"Host": authority, "Accept": "*/*", "Accept-Encoding": "gzip", "User-Agent": "mpreg"}
+        if parts.username or parts.password:
+            credentials = unquote_to_bytes(f"{parts.username}:{parts.password or ''}")
+            self.headers["Authorization"] = f"Basic {b64encode(credentials).decode()}"
+
+    async def connect(self, network: Network) -> "Connection":
+        """Open a connection. Raises `ConnectError`."""
+        return Connection(self, await network.connect(self._host, self._port, alpn="http/1.1" if self._is_tls else ""))
+
+
+class Connection:
+    """A connection for requests to one URL. `status` and `headers` are those of its last response."""
+
+    def __init__(self, url: Url, stream: ByteStream) -> None:
+        self._url, self._stream = url, stream
+        self._http = h11.Connection(h11.CLIENT, HEAD_BYTES_MAX)
+        self.status = 0
+        self.headers: dict[str, str] = {}
+
+    async def request(self, method: str, headers: dict[str, str], content: bytes = b"") -> None:
+        """Send a request, and read the head of its response."""
+        self.status = 0
+        head = h11.Request(method=method, target=self._url.target, headers=[*(self._url.headers | headers).items()])
+        events = head, h11.Data(data=content), h11.EndOfMessage()
+        with suppress(*BROKEN):  # a server may respond and close before it has read the body
+            await self._stream.send(b"".join(self._http.send(it) or b"" for it in events))
+        while not isinstance(event := await self._next_event(), h11.Response):
+            pass
+        self.status = event.status_code
+        self.headers = {name.decode(): value.decode("latin-1") for name, value in event.headers}
+
+    async def read(self, bytes_max: int) -> bytes:
+        """Return the body of the response. Of a longer one, return only somewhat more than `bytes_max`."""
+        is_compressed = self.headers.get("content-encoding", "").lower() in ("gzip", "deflate")
+        body, inflater = bytearray(), zlib.decompressobj(zlib.MAX_WBITS | 32) if is_compressed else None
+        while len(body) <= bytes_max and isinstance(event := await self._next_event(), h11.Data):
+            if inflater is None:
+                body += event.data
+            elif not inflater.eof:
+                body += inflater.decompress(event.data, bytes_max + 1)
+        return bytes(body)
+
+    async def _next_event(self) -> object:
+        while (event := self._http.next_event()) is h11.NEED_DATA:
+            try:
+                self._http.receive_data(await self._stream.receive())
+            except anyio.EndOfStream:
+                if self._http.their_state is h11.SEND_RESPONSE:
+                    raise ConnectionError("the server closed the connection without a response") from None
+                self._http.receive_data(b"")
+        return event
+
+    def reset(self) -> bool:
+        """Prepare for the next request. Return False if the connection cannot take one."""
+        is_done = self._http.our_state is self._http.their_state is h11.DONE and not any(self._http.trailing_data)
+        if is_done:
+            self._http.start_next_cycle()
+        return is_done
+
+    def is_dropped(self) -> bool:
+        """True if the server has closed this idle connection, or has sent something unasked."""
+        descriptor = self._stream.extra(SocketAttribute.raw_socket).fileno()
+        if descriptor < 0:
+            return True
+        with _Selector() as selector:
+            selector.register(descriptor, selectors.EVENT_READ)
+            return bool(selector.select(0))
+
+    async def aclose(self) -> None:
+        """Close the connection, without waiting for the server."""
+        await anyio.aclose_forcefully(self._stream)
