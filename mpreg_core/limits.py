@@ -184,7 +184,7 @@ TABLES_BYTES_MAX = 256 * MIB  # all copies of one topic in one pool
 """Finding `outdated_directory` at the writer."""
 
 # requests
-REQUESTS_PENDING_MAX = 10_000
+REQUESTS_PENDING_MAX = 10_000  # admission control adds bounded reserves, as for leases and probes
 """Refused: `OverloadedError`."""
 WATCHES_WAITING_MAX = REQUESTS_PENDING_MAX // 2  # of these, requests that wait for changes and events
 """Refused: `OverloadedError`."""

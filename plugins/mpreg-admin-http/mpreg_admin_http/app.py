@@ -21,6 +21,7 @@ from mpreg_admin_http.call import (
 )
 from mpreg_admin_http.concurrency import Permit
 from mpreg_admin_http.errors import HEADERS, HttpError, error_response
+from mpreg_admin_http.payloads import RequestBody
 from mpreg_admin_http.route import AnyRoute, StatusOverride
 from mpreg_admin_http.router import Router
 from mpreg_core import ANYBODY, Identity, MpregError, UnavailableError
@@ -65,6 +66,10 @@ def build_app(routes: Sequence[AnyRoute], backend: Backend) -> ASGIApp:
                     permit = backend.limiter.acquire(_caller(identity, scope))
                     raw = await read_body(scope, receive)
                 query, body = decode_query(scope["query_string"], route.query), decode_body(raw, route.body)
+                if permit is not None and isinstance(body, RequestBody):
+                    permit.release()
+                    permit = None  # in case of a refusal
+                    permit = backend.limiter.acquire(_caller(identity, scope), body.service)
                 call = Call(backend, identity, path, query, body, headers, certificate)
                 if route.method in ("PUT", "DELETE"):
                     await _check_connected(backend, scope, receive)

@@ -97,3 +97,12 @@ def test_a_place_is_free_again_after_an_error():
             raise RuntimeError
     with limiter.acquire("a"):
         pass
+
+
+def test_hung_services_leave_their_caller_permits_for_others_and_for_its_leases():
+    limiter = ConcurrencyLimiter(20)
+    for service, share in (("hung", 10), ("other", 5), ("third", 1), ("", 2)):
+        for _ in range(share):
+            limiter.acquire("a", service)
+        with pytest.raises(OverloadedError):
+            limiter.acquire("a", service)
