@@ -5,6 +5,7 @@ import weakref
 from random import Random
 
 import pytest
+from msgspec import structs
 from played import Desk
 
 from mpreg_core.limits import HOPS_MAX, REQUEST_TIMEOUT_S_MAX
@@ -153,12 +154,56 @@ def test_it_admits_what_a_recount_of_all_requests_would(monkeypatch, seed):
             places.leave(rng.choice([*places]))
         host, size = rng.choice(("a", "a", "a", "b", "")), rng.choice((0, 1, 30))
         service = rng.choices(("pay", "mpreg.watch"), (8, 1))[0]
-        own = [it for it in places if it.host == host]
-        counted = own + [it for it in places if it.host]
-        is_in_share = (
-            len(own) + len(places) < 12
-            and sum(len(it.envelope.payload) for it in counted) + size <= 100
-            and (service == "pay" or sum(it.flow.service != "pay" for it in counted) < 4)
-        )
-        expected = is_in_share if host else len(places) < 12
-        assert (places.enter(pending(f"{number}", host, service=service, payload=bytes(size))) == "") == expected
+        recount = AdmissionControl(list)
+        recount.pending.update({it.id: structs.replace(it, is_indexed=False) for it in places})
+        recount._bytes = sum(len(it.envelope.payload) for it in places if it.host)
+        new = pending(f"{number}", host, service=service, payload=bytes(size), client=rng.choice("xy"))
+        assert places.enter(new) == recount._objection(new, size if host else 0)
+        assert len(places) <= 18
+        assert places._bytes <= 100
+
+
+def fill(places, host, **more):
+    """Return how many requests were admitted before the first refusal."""
+    before = len(places)
+    while not places.enter(pending(f"{len(places)}", host, **more)):
+        pass
+    return len(places) - before
+
+
+@pytest.mark.parametrize("size", [1, 200_000])
+@pytest.mark.parametrize(
+    "noise",
+    [
+        [("a", "noisy", "hung")],
+        [("", "", "hung")],
+        [("a", "noisy", f"hung-{n}") for n in range(30)],
+        [("a", f"noisy-{n}", "hung") for n in range(30)],
+        [("a", f"noisy-{n}", f"hung-{n}") for n in range(6)],
+        [(host, "noisy", "hung") for host in "abcdefgh"],
+    ],
+)
+def test_hung_services_and_their_callers_leave_room_for_neighbours(noise, size):
+    places, payload = AdmissionControl(list), bytes(size)
+    taken = [fill(places, host, client=client, service=service, payload=payload) for host, client, service in noise]
+    assert taken[0] >= min(room.REQUESTS_PENDING_MAX, room.REQUESTS_BYTES_MAX // size) // 2
+    assert fill(places, "a", client="quiet", payload=bytes(1_000)) >= 100
+
+
+@pytest.mark.parametrize("host", ["a", ""])
+@pytest.mark.parametrize("other", [{"service": "login"}, {"client": "quiet"}, {"path": ("l-2", "r-us")}])
+def test_another_service_of_the_caller_and_another_caller_of_the_service_are_admitted(host, other):
+    places = AdmissionControl(list)
+    fill(places, host)
+    assert fill(places, host, **other) >= 500
+
+
+def test_a_host_is_bounded_under_any_names_and_still_renews_its_leases():
+    places = AdmissionControl(list)
+    for name in range(100):
+        fill(places, "a", client=f"{name}", service=f"{name}")
+    assert len(places) <= room.REQUESTS_PENDING_MAX * 6 // 7
+    assert [fill(places, "a", service=it) for it in ("pay", "mpreg.echo", "mpreg.renew")] == [0, 250, 250]
+    for each in [*places]:
+        places.leave(each)
+    assert not any((places._shares, *places._urgent.values()))
