@@ -118,7 +118,7 @@ async def _serve(
     places = anyio.CapacityLimiter(RUNNING_MAX)
     try:
         async with Client(*hubs, name=f"serve-{platform.node()[:40]}-{os.getpid()}", token=token, tls=tls) as client:
-            await client.serve(service, partial(_run, program, answers_bytes, places))
+            await client.serve(service, partial(_run, program, answers_bytes, places), concurrency=RUNNING_MAX)
             say(f"serving {service} at {client.hub}; Ctrl-C to stop")
             refusals: list[MpregError] = []
             async with anyio.create_task_group() as tasks:
