@@ -40,6 +40,10 @@ GOOD = Cluster(id="c1", services=("web",), endpoints=("http://a:1",), coordinate
         (replace(GOOD, capacity=nan), "capacity"),
         (replace(GOOD, ttl=0.0), "ttl: expected seconds above 0"),
         (replace(GOOD, ttl=nan), "ttl"),
+        *(
+            (replace(GOOD, concurrency=it), "concurrency: expected a positive integer")
+            for it in (0, -1, 1.5, True, "8")
+        ),
         (replace(GOOD, check_interval=0.9), "check_interval: expected 1 to 3600 seconds, got 0.9"),
         (replace(GOOD, check_interval=3601.0), "check_interval"),
         (replace(GOOD, check="http"), "check: expected an address"),

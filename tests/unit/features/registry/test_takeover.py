@@ -36,7 +36,7 @@ def lose(pay, hub=HOME, name="app-0"):
     [(HOME, {"l-us-2", "l-us-3"}), ("r-us", {"l-us-1", "l-us-2", "l-us-3"}), ("g", {"r-us"})],
 )
 def test_one_other_hub_of_the_region_takes_over_checks_and_requests(pay, hub, successors):
-    pay.place(hub, check="tcp://app:80", check_interval=1.0, tags={"version": "2"}, capacity=7)
+    pay.place(hub, check="tcp://app:80", check_interval=1.0, tags={"version": "2"}, capacity=7, concurrency=50)
     before = pay.core(hub).registrations.get("app-0")
     successor = lose(pay, hub)
     assert successor in successors
