@@ -50,8 +50,6 @@ SERVICES_PER_CLUSTER_MAX = 128  # of one application, or of one client
 """Refused: at `register` and `serve`."""
 CLUSTER_CAPACITY_MAX = 1e12  # requests at once
 """Refused: at the registration."""
-CLUSTER_CONCURRENCY_MAX = 1_000_000_000
-"""Refused: at the registration."""
 CLUSTER_LOAD_MAX = 1e6  # 1 being full
 """Refused: at the registration, or at the heartbeat."""
 

@@ -7,6 +7,7 @@ from itertools import chain
 from typing import TypeAlias
 from urllib.parse import urlsplit
 
+from mpreg_client.arguments import check_concurrency
 from mpreg_core import limits
 from mpreg_core.api.clusters import CLUSTER_STATUSES, Cluster
 from mpreg_core.errors import InvalidInputError
@@ -28,6 +29,7 @@ def check_instance(instance: Cluster) -> None:
         raise InvalidInputError(f"expected a `mpreg_client.Cluster(id=..., services=...)`, got {instance!r:.80}")
     if not is_id(instance.id):
         raise InvalidInputError(f"expected a cluster id of {ID_GRAMMAR}, got {instance.id!r:.80}")
+    check_concurrency(instance.concurrency)
     for field, expected, got in chain(_wrong_words(instance), _wrong_check(instance), wrong_numbers(instance)):
         raise InvalidInputError(f"{field}: expected {expected}, got {got}", where=f"cluster {instance.id}")
 
@@ -38,10 +40,6 @@ def wrong_numbers(instance: Cluster) -> Wrong:
         yield "capacity", f"a number above 0, up to {limits.CLUSTER_CAPACITY_MAX:g}", f"{instance.capacity}"
     if not 0 <= instance.load <= limits.CLUSTER_LOAD_MAX:
         yield "load", f"a number from 0 (idle) up to {limits.CLUSTER_LOAD_MAX:g}, 1 being full", f"{instance.load}"
-    limit = instance.concurrency
-    if limit is not None and not (type(limit) is int and 0 < limit <= limits.CLUSTER_CONCURRENCY_MAX):
-        expected = f"a positive integer up to {limits.CLUSTER_CONCURRENCY_MAX:,}, or none for an adaptive limit"
-        yield "concurrency", expected, f"{limit!r:.80}"
     place = instance.coordinates
     if place is not None and not (-90 <= place.latitude <= 90 and -180 <= place.longitude <= 180):
         expected = "a latitude of -90 to 90 and a longitude of -180 to 180 degrees"
