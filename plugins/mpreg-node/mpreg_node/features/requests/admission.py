@@ -29,10 +29,9 @@ from mpreg_core.limits import REQUESTS_BYTES_MAX, REQUESTS_PENDING_MAX, WATCHES_
 from mpreg_core.units import NEVER_NS
 from mpreg_node.features.requests.request_state import PendingRequest
 from mpreg_node.features.requests.shortcut_paths import PROBE
-from mpreg_node.features.state.scopes import STATE_SERVICE
 from mpreg_node.kernel.timers import TimerQueue
 
-URGENT = frozenset((CLUSTERS, ECHO, LEASE_AGES, PROBE, QUEUES, RENEW, STATE_SERVICE))
+URGENT = frozenset((CLUSTERS, ECHO, LEASE_AGES, PROBE, QUEUES, RENEW, "mpreg.state"))
 """The services that carry leases, heartbeats and probes. Each has 1/20 more slots for requests up to `URGENT_BYTES`."""
 URGENT_BYTES = 4_096
 
