@@ -16,7 +16,7 @@ from typing import Any
 import anyio
 
 from mpreg_core import MpregError, ns
-from swarm import liveness, system, tables
+from swarm import goodput, liveness, system, tables
 from swarm.faults import FAULTS, shorten
 from swarm.federation import CLEANUP_S, Federation, Host, NodeHost, Violation
 from swarm.operations import OPERATIONS, POD
@@ -175,6 +175,8 @@ class Run:
                 federation.call(auditor, workload.check)
             except MpregError as error:
                 raise Violation("liveness", f"the check of {workload.name} failed: {error!r}") from error
+        if "requests" in self.plan.workloads:
+            self._check_goodput()
         if federation.pods:
             self._check_tables()
         if len(federation.hubs) == 1:
@@ -237,6 +239,13 @@ class Run:
             raise Violation("liveness", "\n  ".join([f"with the voters {views}:", *stalls]))
         self.federation.is_busy = False
         return not stalls
+
+    def _check_goodput(self) -> None:
+        federation, rng = self.federation, Random(f"{self.plan.seed}/goodput")
+        clients = [federation.client(f"loaded-{number}", [rng.choice(federation.entries)]) for number in range(2)]
+        self._await_running(clients)
+        self._note("a service is overloaded")
+        goodput.check(federation, [*clients, rng.choice(federation.entries)], rng)
 
     def _check_doctor(self, hubs: Sequence[NodeHost], dead: Any, decides: bool) -> None:
         federation = self.federation

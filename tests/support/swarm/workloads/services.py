@@ -8,7 +8,7 @@ from typing import Any
 
 import anyio
 
-from mpreg_core import Cluster, NotFoundError
+from mpreg_core import Cluster, DeclinedError, NotFoundError
 from swarm.chance import log_uniform
 from swarm.federation import Host
 from swarm.workloads.workload import Outcome, Workload
@@ -33,12 +33,15 @@ class Requests(Workload):
 
     async def run(self, host: Host, rng: Random) -> None:
         async def handle(request: Any) -> int:
+            if rng.random() < 0.05:
+                raise DeclinedError
             self.runs[request.payload] += 1
             self.traces.add((request.payload, request.trace))
             await anyio.sleep(log_uniform(rng, 0.000_1, 0.5))
             return -request.payload
 
-        await self.attempt(rng, partial(host.api.serve, rng.choice(("pay", "ship")), handle))
+        service, concurrency = rng.choice(("pay", "ship")), rng.choice((None, 1, 4))
+        await self.attempt(rng, partial(host.api.serve, service, handle, concurrency=concurrency))
         await super().run(host, rng)
 
     async def act(self, host: Host, rng: Random) -> None:

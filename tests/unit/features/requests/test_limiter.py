@@ -1,0 +1,109 @@
+"""One limiter before an instance with a hidden pool of workers, in a queueing model."""
+
+import pytest
+from queueing import COSTS, Model, share
+
+from mpreg_node.features.requests.adaptive_limit import UNLIMITED
+from mpreg_node.features.requests.fair_queue import FairQueue
+
+CAPACITY = 40
+LIMITS = {"adaptive": {}, "threads": {"concurrency": 40}, "set": {"concurrency": 4, "is_adaptive": False}}
+each_limit = pytest.mark.parametrize("limit", LIMITS.values(), ids=LIMITS)
+
+
+def pool(costs="equal", **limit):
+    return Model(COSTS[costs](4 / CAPACITY), 4, **limit)
+
+
+@each_limit
+@pytest.mark.parametrize("costs", ["equal", "exponential", "cached"])
+@pytest.mark.parametrize("times", [2, 3, 10])
+def test_an_overloaded_instance_does_all_that_it_can_and_recovers(limit, costs, times):
+    model = pool(costs, **limit)
+    noisy, quiet = model.offer(times * CAPACITY, 0, 20, 2), model.offer(4, 3, 20, 2, "quiet", is_random=True)
+    calm = model.offer(CAPACITY / 2, 20, 30, 2)
+    model.run()
+    assert model.goodput(4, 20) >= 0.9 * CAPACITY
+    assert share(noisy, "timeout") < 0.01
+    assert share(quiet, "ok") == share([it for it in calm if it.at >= 22], "ok") == 1
+    assert model.limiter.limit == limit.get("concurrency", UNLIMITED)
+
+
+@each_limit
+def test_a_standing_queue_is_short_whatever_the_deadline(limit):
+    model = pool(**limit)
+    calls = model.offer(10 * CAPACITY, 0, 12, 30)
+    model.run()
+    assert max(it.took for it in calls if it.at > 7) < 1
+
+
+@each_limit
+def test_many_callers_together_overload_no_more_than_one(limit):
+    model = pool(**limit)
+    for caller in range(240):
+        model.offer(0.5, caller / 120, 20, 2, caller)
+    model.run()
+    assert model.goodput(4, 20) >= 0.9 * CAPACITY
+    assert share(model.calls, "timeout") < 0.01
+
+
+@each_limit
+@pytest.mark.parametrize("costs", COSTS)
+def test_nothing_is_refused_below_the_capacity(limit, costs):
+    model = pool(costs, **limit)
+    model.offer(0.8 * CAPACITY, 0, 100, 5, is_random=True)
+    model.run()
+    assert share(model.calls, "ok") == 1
+
+
+@each_limit
+@pytest.mark.parametrize("rate", [100, 5000])
+def test_a_burst_that_finishes_in_time_is_refused_nothing(limit, rate):
+    model = pool(**limit)
+    model.offer(rate, 0, 9 * CAPACITY / (rate - CAPACITY), 10)
+    model.run()
+    assert share(model.calls, "ok") == 1
+    assert model.most <= limit.get("concurrency", UNLIMITED)
+
+
+WITHOUT_QUEUE = {
+    "slow": COSTS["equal"](4),
+    "bimodal": COSTS["bimodal"](0.5),
+    "lognormal": lambda rng, now: min(4.5, rng.lognormvariate(-1, 1)),
+    "slower at once": lambda rng, now: 0.2 if now < 8 else 3,
+    "stalled": lambda rng, now: 0.1 + (10 - now if 8 < now < 10 else 0),
+}
+
+
+@pytest.mark.parametrize("cost", WITHOUT_QUEUE.values(), ids=WITHOUT_QUEUE)
+@pytest.mark.parametrize("seed", range(3))
+def test_a_thousand_slow_handlers_at_once_are_refused_nothing(cost, seed):
+    model = Model(cost, seed=seed)
+    model.offer(100, 0, 20, 5, is_random=True)
+    model.offer(5000, 12, 12.2, 5)
+    model.run()
+    assert share(model.calls, "ok") == 1
+
+
+def test_a_limit_that_does_not_lower_the_latency_is_lifted():
+    model = Model(lambda rng, now: min(2, 0.05 + now / 5))
+    model.offer(100, 0, 25, 5)
+    model.run()
+    assert share(model.calls, "ok") == 1
+
+
+@pytest.mark.parametrize(("before", "after"), [(0.02, 0.3), (0.3, 0.02)])
+def test_the_limit_follows_a_change_of_the_capacity(before, after):
+    model = Model(lambda rng, now: before if now < 10 else after, 4)
+    model.offer(400, 0, 30, 2)
+    model.run()
+    assert model.goodput(20, 30) >= 0.9 * 4 / after
+
+
+def test_callers_take_turns():
+    queue = FairQueue()
+    for item in ("a1", "a2", "a3", "b1", "b2"):
+        queue.add(item[0], item)
+    queue.discard("a", "a2")
+    assert [queue.position(caller) for caller in "abc"] == [5, 5, 3]
+    assert [queue.pop() for _ in range(len(queue))] == ["a1", "b1", "a3", "b2"]
