@@ -201,6 +201,7 @@ class AdaptiveLimit:
         fitting = point.concurrency * self._target_ns / point.latency_ns
         is_lower = peak is not None and 2 * point.concurrency <= peak.concurrency
         if 2 * sum(it.is_late for it in self._round) > len(self._round):
+            self._peak = None
             self._set(now_ns, limit / STEP_MAX if limit > LIMIT_MIN else UNLIMITED)  # else the load is not the cause
         elif fitting >= min(limit, point.concurrency):
             is_used, self._peak = self.reached_ns >= self._round_ns and point.concurrency <= limit, None
@@ -215,7 +216,8 @@ class AdaptiveLimit:
             self._baseline_ns, self._peak = point.latency_ns / MORE, None
             self._set(now_ns, limit + 1)
         else:
-            self._peak = point if peak is None or is_lower else peak
+            if peak is None or is_lower or (self._evidence is None and point.latency_ns > LONGER * peak.latency_ns):
+                self._peak = point
             self._set(now_ns, int(max(limit / STEP_MAX, min(limit / STEP_MIN, fitting))))
         if peak is not None and point.concurrency < peak.concurrency and DIFFERENT * point.latency_ns < peak.latency_ns:
             self._evidence = None

@@ -183,7 +183,8 @@ class BalancerPlan:
             others = (it for level in self.levels for it in level if it.backend not in (None, backend))
             return next((it for it in others if it.backend is not None and not it.backend.is_ejected), choice)
         if backend.active >= backend.room:
-            return min(self._level_of[at], key=lambda it: (_fullness(it.backend), it is not choice))
+            free = [it for it in self._level_of[at] if it.backend is not None and it.backend.limiter.has_room]
+            return choice if choice in free or not free else free[int(turn * 1e6) % len(free)]
         is_busy = backend.active and (backend.active > 1 or now_ns - backend.progress_ns > STALLED_NS)
         if is_busy and len(self._level_of[at]) > 1:
             level, start = self._level_of[at], int(turn * 1e6)
@@ -210,13 +211,6 @@ class BalancerPlan:
             if others:
                 return others[backend.skips % len(others)]
         return None
-
-
-def _fullness(backend: Backend | None) -> float:
-    """Return a backend's requests, running or queued, as a fraction of its limit."""
-    if backend is None or backend.limiter.would_refuse:
-        return inf
-    return (backend.active + len(backend.limiter.queue)) / backend.limiter.limit
 
 
 def _is_busier(

@@ -201,8 +201,10 @@ class ServiceHealth:
         return [it for it in self.backends.values() if it.locality == backend.locality and it is not backend]
 
     def can_spare(self, backend: Backend) -> bool:
-        """Return True if half of the peer group remains after an ejection. Fewer might be overloaded."""
+        """Return True if half of the peer group remains after an ejection, and none of the peers is at its limit."""
         peers = self.peers(backend)
+        if any(peer.limiter.is_saturated for peer in peers):
+            return False
         return 2 * (1 + sum(peer.is_ejected for peer in peers)) <= 1 + len(peers)
 
     def has_suspect(self, now_ns: int) -> bool:

@@ -57,12 +57,14 @@ class Dispatcher:
         flow, caller = pending.flow, (pending.path[0], pending.envelope.client)
         if flow.instance is None and not pending.is_retry:
             pending.sample = caller
-        avoid, reason = pending.path + pending.tried, ""
+        avoid, reason, is_surplus = pending.path + pending.tried, "", False
         for candidate in self._locator.candidates(flow, caller):
             backend = candidate.backend
             if candidate.key in avoid or (pending.error is not None and backend is None):
+                if pending.may_spill and candidate.key in pending.path and not candidate.is_last_resort:
+                    is_surplus = True  # an earlier hop has healthy instances
                 continue  # after a handler's error, only another known instance will do
-            if pending.spillover is not None and pending.spillover.needs_health and candidate.is_last_resort:
+            if candidate.is_last_resort and (pending.needs_health or (is_surplus and backend is not None)):
                 continue
             if candidate.target is None and pending.previous is not None and self._state.refuses(flow.service):
                 self._set_timer(pending)
@@ -119,6 +121,9 @@ class Dispatcher:
         pending.waiter = None
         if verdict == "busy" or verdict == "full":
             self._shed(pending, candidate, verdict)
+        if verdict == "expired":
+            pending.deadline_ns = self._state.now_ns
+            self._shed(pending, candidate, "full")
         if verdict != "start" or self._start(pending, candidate):
             self._dispatch_again(pending)
 

@@ -30,6 +30,11 @@ class FairQueue(Generic[Item]):
         """Return the first item of a caller that has one."""
         return next(iter(self._queues[caller]))
 
+    def last(self) -> Item:
+        """Return an item of the last round. The queue must not be empty."""
+        longest = max(self._queues.values(), key=len)
+        return next(reversed(longest))
+
     def add(self, caller: Hashable, item: Item) -> None:
         self._queues.setdefault(caller, OrderedDict())[item] = None
         self._length += 1

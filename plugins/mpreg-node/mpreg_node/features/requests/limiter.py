@@ -26,8 +26,8 @@ from mpreg_node.kernel.timers import TimerQueue
 Shed: TypeAlias = Literal["", "busy", "full"]
 """Why a backend does not take a request, or empty. One that is `busy` would, if nobody else does."""
 
-Verdict: TypeAlias = Literal["start", "busy", "full", "gone"]
-"""The end of a wait. `gone`: the instance is."""
+Verdict: TypeAlias = Literal["start", "busy", "full", "expired", "gone"]
+"""The end of a wait. `expired`: too little time is left for any backend. `gone`: the instance has left."""
 
 SHORT_NS, SPILL_NS = 100 * NS_PER_MS, NS_PER_S
 """A wait is short up to `SHORT_NS`, or one request for each slot. No request with another choice waits `SPILL_NS`."""
@@ -41,7 +41,7 @@ REPLY_NS = 50 * NS_PER_MS
 GROWTH_NS, GROWTH_SHARE, KNOWN_NS = 100 * NS_PER_MS, 0.125, 2 * NS_PER_S
 """A known capacity grows by this share, at least 1, in each `GROWTH_NS`. It is forgotten after `KNOWN_NS`."""
 
-SAMPLE_NS, SAMPLES_MAX = NS_PER_MS, 64
+SAMPLE_NS, SAMPLES_MIN, SAMPLES_MAX = NS_PER_MS, 4, 64
 """Least time between two latency samples while no limit is reached, and the samples in the mean service time."""
 
 SHED_CALLERS_MAX = 1_024
@@ -114,6 +114,11 @@ class Limiter:
         return self._load.active < self.limit and not self.queue
 
     @property
+    def has_room(self) -> bool:
+        """True if a request may start now, and the backend is likely to take it."""
+        return self.has_slot and not self.would_refuse
+
+    @property
     def is_saturated(self) -> bool:
         """True if requests wait for the backend, or it has just refused one."""
         return bool(self.queue) or self.has_refused
@@ -180,7 +185,8 @@ class Limiter:
         self.cancel(waiter)
         if not waiter.may_spill:
             self._note_shed(waiter)
-        waiter.resume("busy" if waiter.may_spill else "full")
+        is_late = waiter.deadline_ns - self.state.now_ns <= max(REPLY_NS, self._needed_ns(waiter))
+        waiter.resume("busy" if waiter.may_spill else "expired" if is_late else "full")
 
     def on_end(self, sent_ns: int, budget_ms: int, in_flight: int, *, is_sample: bool, is_late: bool) -> None:
         """Note the end of an attempt that began as one of `in_flight`. It `is_late` if it missed its deadline."""
@@ -200,7 +206,7 @@ class Limiter:
             self.sample_ns = now_ns + SAMPLE_NS
 
     def drain(self) -> None:
-        """Give the free slots to waiters. One that can no longer meet its deadline is refused."""
+        """Give the free slots to waiters. Those that can no longer meet their deadline are refused."""
         now_ns, load = self.state.now_ns, self._load
         if self.queue:
             self._note_wait()
@@ -210,10 +216,12 @@ class Limiter:
             self._timers.cancel(waiter)
             if load.is_gone:
                 waiter.resume("gone")
-            elif waiter.deadline_ns - now_ns <= self._needed_ns(waiter):
+            elif self._slack_ns(waiter) <= 0:
                 self.expire(waiter)
             else:
                 waiter.resume("start")
+        while self.queue and self._is_hopeless(last := self.queue.last()):
+            self.expire(last)
         if self.queue:
             self._timers.set(self, now_ns + SHORT_NS)
         self._update()
@@ -222,8 +230,7 @@ class Limiter:
         caller, position = waiter.caller, self.queue.position(waiter.caller)
         if not self._samples:
             return "busy" if waiter.may_spill and position + self._load.active > 2 * self.limit else ""
-        wait_ns = (position + max(0, self._load.active - self.limit)) * self._gap_ns
-        slack_ns = waiter.deadline_ns - self.state.now_ns - self._needed_ns(waiter)
+        wait_ns, slack_ns = self._wait_ns(position), self._slack_ns(waiter)
         short = max(self.limit, SHORT_NS / self._gap_ns)
         if self._is_standing:
             length = max(1.0, min(max(short, STANDING_LENGTH_MIN), slack_ns / 2 / self._gap_ns))
@@ -233,7 +240,7 @@ class Limiter:
                 return "full"
             if wait_ns > slack_ns / 2 and position > 2:
                 return "full"
-        elif wait_ns > slack_ns * (1 + 2 / sqrt(self._samples)):  # the margin is for the error of the estimate
+        elif self._would_miss(waiter, position):
             return "full"
         return "busy" if waiter.may_spill and (position > short or wait_ns > min(SPILL_NS, slack_ns / 2)) else ""
 
@@ -242,6 +249,22 @@ class Limiter:
         while self.queue.count(caller) > 1.5 * length:
             self.queue.discard(caller, oldest := self.queue.oldest(caller))
             self._timers.set(oldest, self.state.now_ns)
+
+    def _would_miss(self, waiter: Waiter, position: int) -> bool:
+        """Return True if a request cannot start in time, with a margin for the error of the estimate."""
+        if self._samples < SAMPLES_MIN:
+            return False
+        return self._wait_ns(position) > self._slack_ns(waiter) * (1 + 2 / sqrt(self._samples))
+
+    def _is_hopeless(self, last: Waiter) -> bool:
+        """Return True if the last waiter is to leave. That needs more samples: the first of a burst are often slow."""
+        return self._samples >= SAMPLES_MAX / 2 and self._would_miss(last, len(self.queue) - self.limit)
+
+    def _wait_ns(self, position: int) -> float:
+        return (position + max(0, self._load.active - self.limit)) * self._gap_ns
+
+    def _slack_ns(self, waiter: Waiter) -> float:
+        return waiter.deadline_ns - self.state.now_ns - self._needed_ns(waiter)
 
     def _needed_ns(self, waiter: Waiter) -> float:
         """Return the time that a request must have left at its start. It may be cheaper than the others."""

@@ -103,6 +103,11 @@ class PendingRequest(Struct):
         """True if it has found no backend with a short wait."""
         return self.spillover is not None and self.spillover.is_second_pass
 
+    @property
+    def needs_health(self) -> bool:
+        """True if a healthy backend was full, so that no degraded or ejected one gets the request."""
+        return self.spillover is not None and self.spillover.needs_health
+
     def has_choice(self, backend: Backend | None) -> bool:
         """Return True if the request may go elsewhere, rather than wait long for this backend."""
         if self.may_spill:

@@ -15,7 +15,6 @@ class Spillover(Struct):
 
     refusal: ReplyFrame
     needs_health: bool
-    """A healthy backend is left, so the surplus does not go to degraded or ejected ones."""
     deferred: tuple[str, ...] = ()
     """The keys that the second pass tries again."""
     is_second_pass: bool = False
