@@ -17,6 +17,7 @@ const KINDS = new Map([
   ["mpreg.strategies", ["Strategies", strategies]],
   ["mpreg.lead", ["Pool leader", ({ hub, instead_of: of }) => `${hub}${of ? `, standing in for ${of}` : ""}`]],
   ["mpreg.restored", ["Backup", () => "restored"]],
+  ["mpreg.policy", ["Service policy", (value) => (Object.keys(value).length ? "set" : "removed")]],
   ["mpreg.failover", ["Failover policy", (value) => (Object.keys(value).length ? "set" : "removed")]],
   ["mpreg.locks", ["Lock", lease("acquired by")]],
   ["mpreg.leaders", ["Election", lease("won by")]],

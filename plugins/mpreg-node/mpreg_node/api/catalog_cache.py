@@ -35,8 +35,11 @@ from mpreg_node.api.commands import Commands
 from mpreg_node.api.discovery import named
 from mpreg_node.api.instance_fetch import GatherCall, InstanceFetcher, NodeLocation
 from mpreg_node.features.node_core import NodeCore
-from mpreg_node.features.registry.failover import PREFIX, Failover, read_failover
+from mpreg_node.features.registry.failover import Failover
 from mpreg_node.features.registry.instances import drain_reason
+from mpreg_node.features.registry.policies import (
+    FAILOVER,
+)
 from mpreg_node.features.registry.selection import RTT_STEP_MS
 from mpreg_node.runtime import clock
 from mpreg_node.wire.hub_summary import HubSummary
@@ -300,9 +303,9 @@ class CatalogCache:
 
     def _read_policies(self) -> dict[str, Failover]:
         policies = {}
-        for entry in self._node.state.list(PREFIX, scope="federation")[0]:
+        for entry in self._node.state.list(FAILOVER.prefix, scope="federation")[0]:
             with suppress(InvalidInputError):  # requests ignore such a policy, too
-                policies[entry.key.removeprefix(PREFIX)] = read_failover(entry.value, entry.key)
+                policies[entry.key.removeprefix(FAILOVER.prefix)] = FAILOVER.read(entry.value, entry.key)
         return policies
 
     def _apply(self, read: int, found: Mapping[str, Sequence[Instance]]) -> None:

@@ -66,7 +66,7 @@ class NodeCore(Kernel):
         self.replication = Replication(state)
         self._future_writes = future_writes = FutureWrites(state, self.clock, self.replication)
         self.clock.on_corrected, self.clock.on_polled = future_writes.on_corrected, future_writes.repair
-        locator = Locator(state, self.directory, self.uplink, self.replication.failover)
+        locator = Locator(state, self.directory, self.uplink, self.replication.policy)
         services = ClientServices(state, self.registry)
         hold_policy = HoldPolicy(state, self.uplink, self.directory)
         self.requests = Requests(state, locator, hold_policy, services.serving)

@@ -7,19 +7,22 @@ import pytest
 
 from mpreg_core.api.messages import Json
 from mpreg_core.errors import InvalidInputError
-from mpreg_node.features.registry.failover import check_failover, read_failover
+from mpreg_node.features.registry.policies import (
+    FAILOVER,
+    check_policy,
+)
 
 KEY = "mpreg.failover/pay"
 
 
 def test_the_order_names_each_living_region_once_group_by_group() -> None:
-    policy = read_failover({"groups": [{"local": 1, "us": 1}, {"us": 1, "eu": 2, "ap": 1}]}, KEY)
+    policy = FAILOVER.read({"groups": [{"local": 1, "us": 1}, {"us": 1, "eu": 2, "ap": 1}]}, KEY)
     for seed in range(50):
         assert policy.order({"us", "eu", "sa"}, "us", Random(seed).random) == ["us", "eu"]
 
 
 def test_regions_of_a_group_are_first_in_proportion_to_their_weights() -> None:
-    policy = read_failover({"groups": [{"us": 8, "eu": 1, "local": 1}]}, KEY)
+    policy = FAILOVER.read({"groups": [{"us": 8, "eu": 1, "local": 1}]}, KEY)
     orders = [tuple(policy.order({"us", "eu", "ap"}, "ap", Random(seed).random)) for seed in range(3_000)]
     assert all(sorted(order) == ["ap", "eu", "us"] for order in orders)
     first = Counter(order[0] for order in orders)
@@ -41,13 +44,13 @@ def test_regions_of_a_group_are_first_in_proportion_to_their_weights() -> None:
 )
 def test_a_bad_policy_is_refused_with_the_form_and_the_place(value: Json, told: str) -> None:
     with pytest.raises(InvalidInputError, match="expected a failover policy") as refused:
-        check_failover(KEY, value, "federation")
+        check_policy(KEY, value, "federation")
     assert told in str(refused.value)
     assert refused.value.where == KEY
-    check_failover("another/key", value, "pool")
+    check_policy("another/key", value, "pool")
 
 
 def test_a_policy_is_for_the_whole_federation() -> None:
-    check_failover(KEY, {"groups": [{"us": 1}]}, "federation")
+    check_policy(KEY, {"groups": [{"us": 1}]}, "federation")
     with pytest.raises(InvalidInputError, match="expected scope federation for a failover policy, got pool"):
-        check_failover(KEY, {"groups": [{"us": 1}]}, "pool")
+        check_policy(KEY, {"groups": [{"us": 1}]}, "pool")

@@ -4,7 +4,9 @@ import pytest
 from msgspec.structs import replace
 
 from mpreg_core.api.clusters import Cluster
-from mpreg_node.features.registry.failover import read_failover
+from mpreg_node.features.registry.policies import (
+    FAILOVER,
+)
 from mpreg_node.features.requests.frames import NO_ENVELOPE, FlowKey
 from mpreg_node.features.requests.locator import CACHE_NS, Locator
 from mpreg_node.features.requests.request_state import PendingRequest
@@ -147,17 +149,17 @@ def test_the_first_hub_chooses_the_region_by_policy_and_the_others_keep_to_it(
     world, monkeypatch, at, policy, target, expected
 ):
     known = world.nodes[at].core.requests.locator
-    monkeypatch.setattr(known, "_policy", lambda service, moment: read_failover(policy, "x"))
+    monkeypatch.setattr(known, "_policy", lambda kind, *_: kind.read(policy, "x") if kind is FAILOVER else None)
     assert candidates(world, at, asking(**target)) == expected
 
 
 def test_a_policy_is_looked_up_once_in_a_moment(world, monkeypatch):
     core, looked = world.nodes["l-us-1"].core, []
-    known = Locator(core.state, core.directory, core.uplink, looked.append)
+    known = Locator(core.state, core.directory, core.uplink, lambda kind, service: looked.append(service))
     monkeypatch.setattr(core.requests, "locator", known)
     monkeypatch.setattr(core.state, "now_ns", core.state.now_ns // CACHE_NS * CACHE_NS)
     for step, count in ((0, 1), (CACHE_NS - 1, 1), (1, 2)):
         monkeypatch.setattr(core.state, "now_ns", core.state.now_ns + step)
         for service in ("pay", "sell"):
             candidates(world, "l-us-1", asking(service=service))
-        assert looked == ["pay", "sell"] * count
+        assert looked == ["pay", "pay", "sell", "sell"] * count, "once for each kind"

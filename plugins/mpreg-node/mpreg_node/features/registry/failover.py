@@ -11,14 +11,10 @@ a prepared query of Consul's is. Its value names groups of regions; the first wi
 from collections.abc import Callable, Collection, Sequence
 from typing import Annotated, TypeAlias
 
-from msgspec import Meta, Struct, ValidationError, convert
+from msgspec import Meta, Struct
 
-from mpreg_core.api.messages import Json
-from mpreg_core.api.state import Scope
-from mpreg_core.errors import InvalidInputError
 from mpreg_core.ids import Region
 
-PREFIX = "mpreg.failover/"
 LOCAL = "local"
 
 _Name: TypeAlias = Annotated[Region, Meta(pattern=r"^[A-Za-z0-9][A-Za-z0-9._-]{0,62}$")]
@@ -30,6 +26,10 @@ class Failover(Struct, frozen=True, forbid_unknown_fields=True):
     """The value of a policy."""
 
     groups: Annotated[tuple[RegionWeights, ...], Meta(min_length=1, max_length=8)]
+
+    def regions(self, here: Region) -> set[Region]:
+        """Return all regions that the policy allows."""
+        return {here if region == LOCAL else region for group in self.groups for region in group}
 
     def order(self, alive: Collection[Region], here: Region, draw: Callable[[], float]) -> Sequence[Region]:
         """Return the live regions in the order to try: by group, and within a group by weighted random draw.
@@ -51,21 +51,3 @@ class Failover(Struct, frozen=True, forbid_unknown_fields=True):
             if weights := {region: weight for region, weight in named.items() if region in alive}:
                 return {region: weight / sum(weights.values()) for region, weight in weights.items()}
         return {}
-
-
-def check_failover(key: str, value: Json, scope: Scope) -> None:
-    """Raise `InvalidInputError` if a policy's key gets an invalid value, or a scope other than `federation`."""
-    if not key.startswith(PREFIX):
-        return
-    read_failover(value, key)
-    if scope != "federation":
-        raise InvalidInputError(f"expected scope federation for a failover policy, got {scope}", where=key)
-
-
-def read_failover(value: Json, where: str) -> Failover:
-    """A policy from its key's value. Raises `InvalidInputError` that names what is wrong with it."""
-    try:
-        return convert(value, Failover)
-    except ValidationError as error:
-        form = '{"groups": [{"<region or local>": <weight>}]}'
-        raise InvalidInputError(f"expected a failover policy {form}: {error}", where=where) from None

@@ -10,7 +10,7 @@ else of a request, so the cache holds nothing else, and each request is still ba
 from collections.abc import Callable, Iterator
 from functools import lru_cache, partial
 from itertools import chain
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from msgspec import Struct, structs
 
@@ -19,15 +19,21 @@ from mpreg_core.ids import ZONE, NodeId, Region
 from mpreg_core.names import INTERNAL
 from mpreg_core.units import NS_PER_MS
 from mpreg_node.features.registry.directory import Directory
-from mpreg_node.features.registry.failover import PREFIX, Failover
+from mpreg_node.features.registry.failover import Failover
 from mpreg_node.features.registry.instances import HANDLER, LocalInstance
+from mpreg_node.features.registry.policies import (
+    FAILOVER,
+    SERVICE_POLICY,
+    PolicyKind,
+    ServicePolicy,
+)
 from mpreg_node.features.requests.balancer import BackendChoice, BalancerPlan
 from mpreg_node.features.requests.breakers import Backend, Caller
 from mpreg_node.features.requests.frames import FlowKey
 from mpreg_node.features.requests.planner import Demand, InstanceScope, Planner
 from mpreg_node.kernel.state import NodeState
 from mpreg_node.kernel.uplink import Uplink
-from mpreg_node.wire.directory_rows import unavailable
+from mpreg_node.wire.directory_rows import InstanceGroup, unavailable
 
 
 class Candidate(Struct, frozen=True):
@@ -74,7 +80,7 @@ class CachedRoute(Struct, frozen=True):
 
 
 CACHE_NS = 100 * NS_PER_MS
-"""Interval at which cached routes and failover policies are dropped. A route also ends with its plan."""
+"""Interval at which cached routes and policies are dropped. A route also ends with its plan."""
 
 POLICIES_MAX = 1_024
 
@@ -83,10 +89,10 @@ class Locator:
     """Finds candidates in the service directory, the member tables and the hub summaries."""
 
     def __init__(
-        self, state: NodeState, directory: Directory, uplink: Uplink, policy_of: Callable[[str], Failover | None]
+        self, state: NodeState, directory: Directory, uplink: Uplink, policy_of: Callable[[PolicyKind[Any], str], Any]
     ) -> None:
         self._state = state
-        self._policy = lru_cache(POLICIES_MAX)(lambda service, moment: policy_of(service))
+        self._policy = lru_cache(POLICIES_MAX)(lambda kind, service, moment: policy_of(kind, service))
         self._uplink = uplink
         self._directory = directory
         self.planner = Planner(state, directory)
@@ -117,10 +123,12 @@ class Locator:
         plan = self.planner.preview(flow.service, demand)
         plans = [(demand, plan, 1.0)]
         if policy is not None:
-            usable = {group.region for group in self._directory.groups(flow.service) if group.healthy}
+            if self._defers(demand, policy):
+                return f"{self._state.id} knows no healthy instance"
+            usable = {group.region for group in self._groups(flow.service, demand) if group.healthy}
             here = self._state.settings.region
             regions = {flow.served_in: 1.0} if flow.served_in is not None else policy.shares(usable, here)
-            confined = ((Demand(demand.scope, it, demand.zone, is_confined=True), by) for it, by in regions.items())
+            confined = ((demand.confined(it), by) for it, by in regions.items())
             plans = [(each, self.planner.preview(flow.service, each), share) for each, share in confined]
         if not plans or not all(each.picks for _, each, _ in plans):
             return f"{self._state.id} knows no healthy instance"
@@ -157,7 +165,9 @@ class Locator:
         if regions := self.regions(flow.service):
             where = f"{flow.service!r} is served in {', '.join(regions)}"
             if self.failover(flow) is not None:
-                return f"{where}, and its failover policy ({PREFIX}{flow.service}) allows no live cluster there"
+                return (
+                    f"{where}, and its failover policy ({FAILOVER.prefix}{flow.service}) allows no live cluster there"
+                )
             if not any(group.capacity for group in self._directory.groups(flow.service) if group.live):
                 return f"{flow.service!r} is registered without an endpoint, so it takes no requests"
             return f"{where}, but no remaining instance can take the request"
@@ -174,7 +184,7 @@ class Locator:
         """
         if flow.instance is not None or flow.hub is not None:
             return None
-        policy = self._policy(flow.service, self._state.now_ns // CACHE_NS)
+        policy: Failover | None = self._policy(FAILOVER, flow.service, self._state.now_ns // CACHE_NS)
         return policy if policy is None or self._is_top() or self._uplink.attached() else None
 
     def _is_top(self) -> bool:
@@ -210,9 +220,8 @@ class Locator:
         if flow.service.startswith(INTERNAL) or not self._directory.instances.of(flow.service):
             yield Candidate(flow, key=HANDLER)
         else:
-            yield from self._planned(
-                flow, caller, Demand("here", self._state.settings.region), is_whole_route=flow.climb is None
-            )
+            demand = Demand("here", self._state.settings.region, fails_open=self._fails_open(flow))
+            yield from self._planned(flow, caller, demand, is_whole_route=flow.climb is None)
 
     def _to_node(self, flow: FlowKey, node: NodeId) -> Iterator[Candidate]:
         for hub in self._state.summaries().values():
@@ -263,13 +272,28 @@ class Locator:
         elif flow.is_own and self._directory.instances.has(flow.service, HANDLER):
             scope = "own"
         zone = flow.zone or (state.settings.tags.get(ZONE, "") if scope != "below" else "")
-        return Demand(scope, flow.served_in or state.settings.region, zone)
+        fails_open = state.upper != "local" and self._fails_open(flow)  # only a hub knows all instances
+        return Demand(scope, flow.served_in or state.settings.region, zone, fails_open=fails_open)
+
+    def _fails_open(self, flow: FlowKey) -> bool:
+        """Return True if the service asks for it, and its failover policy leaves no healthy or degraded instance."""
+        moment, here = self._state.now_ns // CACHE_NS, self._state.settings.region
+        policy: ServicePolicy | None = self._policy(SERVICE_POLICY, flow.service, moment)
+        if policy is None or not policy.fail_open:
+            return False
+        groups = self._directory.groups(flow.service)
+        usable = {it.region for it in groups if it.capacity and (it.healthy or it.degraded)}
+        failover: Failover | None = self._policy(FAILOVER, flow.service, moment)
+        return not usable or (failover is not None and usable.isdisjoint(failover.regions(here)))
+
+    def _groups(self, service: str, demand: Demand) -> list[InstanceGroup]:
+        return [demand.counted(group) for group in self._directory.groups(service)]
 
     def _with_policy(
         self, flow: FlowKey, caller: Caller | None, demand: Demand, policy: Failover
     ) -> Iterator[Candidate]:
         """Yield candidates under a failover policy. The first hub picks the region, and the hubs above keep it."""
-        state, scope, zone, here = self._state, demand.scope, demand.zone, self._state.settings.region
+        state, scope, here = self._state, demand.scope, self._state.settings.region
         if state.upper == "local":  # it serves its own callers, and its hub decides for the rest
             candidates = self._planned(flow, caller, demand)
             yield from (candidate for candidate in candidates if candidate.target is None or not candidate.is_known)
@@ -277,15 +301,21 @@ class Locator:
             if scope == "own":
                 candidates = self._planned(flow, caller, Demand("here", here))
                 yield from (candidate for candidate in candidates if candidate.key == HANDLER)
-            for region in self._by_policy(flow, caller, policy):
-                confined = Demand(scope, region, zone, is_confined=True)
-                yield from self._planned(flow, caller, confined)
+            if self._defers(demand, policy):
+                yield Candidate(flow, Target(node=state.parent), is_known=False)
+            for region in self._by_policy(flow, caller, demand, policy):
+                yield from self._planned(flow, caller, demand.confined(region))
             if not self._is_top():  # the hub above may know of more
                 yield Candidate(flow, Target(node=state.parent), is_known=False)
 
-    def _by_policy(self, flow: FlowKey, caller: Caller | None, policy: Failover) -> list[Region]:
+    def _defers(self, demand: Demand, policy: Failover) -> bool:
+        """Return True if the hub above must pick the region: only it knows the unhealthy instances of other regions."""
+        here = self._state.settings.region
+        return demand.fails_open and not self._is_top() and here not in policy.shares(policy.regions(here), here)
+
+    def _by_policy(self, flow: FlowKey, caller: Caller | None, demand: Demand, policy: Failover) -> list[Region]:
         """The regions to try. Those in which all instances are ejected come last."""
-        state, groups = self._state, self._directory.groups(flow.service)
+        state, groups = self._state, self._groups(flow.service, demand)
         draw = state.rng.random if caller is not None else lambda: 0.5
         live = {group.region for group in groups if group.live}
         usable = {group.region for group in groups if group.healthy or group.degraded}

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from math import inf
 from typing import Literal, TypeAlias
 
-from msgspec import Struct
+from msgspec import Struct, structs
 
 from mpreg_core.contracts.members import Member, great_circle_km
 from mpreg_core.contracts.router import Target
@@ -47,12 +47,26 @@ InstanceScope: TypeAlias = Literal["own", "all", "beyond", "below", "here"]
 
 
 class Demand(Struct, frozen=True, gc=False):
-    """A kind of request. `region` and `zone` come first; if `is_confined`, no other region may serve it."""
+    """A kind of request. `region` and `zone` come first; if `is_confined`, no other region may serve it.
+
+    If it `fails_open`, unhealthy instances count as healthy.
+    """
 
     scope: InstanceScope
     region: Region
     zone: str = ""
     is_confined: bool = False
+    fails_open: bool = False
+
+    def confined(self, region: Region) -> "Demand":
+        return structs.replace(self, region=region, is_confined=True)
+
+    def counted(self, group: InstanceGroup) -> InstanceGroup:
+        """Return a group as it counts for this demand."""
+        if not (self.fails_open and group.unhealthy):
+            return group
+        weight = group.weight + group.capacity * group.unhealthy / group.instances
+        return structs.replace(group, healthy=group.healthy + group.unhealthy, unhealthy=0, weight=weight)
 
 
 class Planner:
@@ -180,6 +194,8 @@ class Planner:
     def _local(self, service: str, demand: Demand) -> Iterator[BackendChoice]:
         region, found = self._state.settings.region, self._directory.instances.of(service)
         found = [local for local in found if local.takes_requests]
+        if demand.fails_open:
+            found = [structs.replace(it, status="healthy") if it.status == "unhealthy" else it for it in found]
         healthy = [local for local in found if local.status == "healthy"]
         biased = {local.key: local.weight * (1 - LOAD_BIAS * min(local.load, 1.0)) for local in healthy}
         scale = sum(local.weight for local in healthy) / (sum(biased.values()) or 1.0)
@@ -202,7 +218,7 @@ class Planner:
         """One choice for each region behind a member, and for each zone if that matters to the caller."""
         stack, member, groups = offer
         by_locality: dict[tuple[Region, str], list[InstanceGroup]] = {}
-        for group in groups:
+        for group in map(demand.counted, groups):
             is_zoned = bool(demand.zone) and group.region == demand.region
             if group.capacity:
                 by_locality.setdefault((group.region, group.zone if is_zoned else ""), []).append(group)

@@ -42,7 +42,9 @@ from mpreg_node.crdt.restore import check_free
 from mpreg_node.crdt.snapshots import read_snapshot
 from mpreg_node.crdt.value import GONE, decode_value, encode_value
 from mpreg_node.crdt.version import decode
-from mpreg_node.features.registry.failover import check_failover
+from mpreg_node.features.registry.policies import (
+    check_policy,
+)
 from mpreg_node.features.state.origins import horizon_of, is_decided_by, marked
 from mpreg_node.features.state.replication import Replication, state_item
 from mpreg_node.kernel.feature import Feature
@@ -194,7 +196,7 @@ class Decisions(Feature):
         """
         if not gone:
             check_key(key)
-            check_failover(key, value, scope)
+            check_policy(key, value, scope)
         full = full_key(scope, pool, key) if pool else self._replication.scopes.full(scope, key)
         if not own:
             check_free(full)

@@ -26,7 +26,11 @@ from mpreg_node.crdt.policies import entry_of
 from mpreg_node.crdt.registers import Decision, Lease
 from mpreg_node.crdt.store import StateStore
 from mpreg_node.crdt.version import encode
-from mpreg_node.features.registry.failover import PREFIX, Failover, check_failover, read_failover
+from mpreg_node.features.registry.policies import (
+    PolicyKind,
+    PolicyT,
+    check_policy,
+)
 from mpreg_node.features.shared.journaled_store import STATE_JOURNAL, JournaledStore
 from mpreg_node.features.state.scopes import Scopes
 from mpreg_node.kernel.feature import Feature, Usage
@@ -116,7 +120,7 @@ class Replication(Feature):
     ) -> StateEntry:
         """Write locally and gossip the change. Raises as `StateStore.put`; `InvalidInputError` for a bad policy."""
         check_key(key)
-        check_failover(key, value, scope)
+        check_policy(key, value, scope)
         full = self.scopes.full(scope, key)
         change = self.store.put(full, value, policy, if_version, lease, wall_ms=self._state.wall_ms, after=after)
         self.tell(full, change, self._state.own_pool())
@@ -144,11 +148,11 @@ class Replication(Feature):
         found = [full for full in self.scopes.everywhere(key) if self.store.entry(full) is not None]
         return [f"scope {full.scope} ({full.pool})" for full in found]
 
-    def failover(self, service: str) -> Failover | None:
-        """The failover policy of a service, if there is one that can be read."""
-        entry = self.store.entry(full_key("federation", "", f"{PREFIX}{service}"))
+    def policy(self, kind: PolicyKind[PolicyT], service: str) -> PolicyT | None:
+        """A policy of a service, if there is one that can be read."""
+        entry = self.store.entry(full_key("federation", "", f"{kind.prefix}{service}"))
         try:
-            return read_failover(entry.value, service) if entry is not None else None
+            return kind.read(entry.value, service) if entry is not None else None
         except MpregError:
             return None
 
