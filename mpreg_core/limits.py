@@ -78,7 +78,7 @@ OUTBOX_BYTES_MAX = 8 * 1024 * 1024  # waiting for one peer, all lanes
 """Finding `limit_exceeded`, at a node. A client refuses further requests and messages."""
 EVENT_QUEUE_MAX = 10_000  # of messages or events, for each listener
 """Finding `limit_exceeded`, at the node or at the hub of the client. The program's log says so, too."""
-CLIENT_CALLS_MAX = 1_000  # handlers that run at once in one client
+CLIENT_CALLS_MAX = 1_000  # handlers of one service that run at once in a client, unless it sets a concurrency
 """Refused: the request goes elsewhere, or ends as overloaded."""
 CLIENT_SEEN_MAX = 16_384  # messages that a client recognizes when another hub sends them again
 """Harmless: a cache. A copy that comes later than so many others is delivered twice."""

@@ -1,7 +1,9 @@
 """The API for requests and publish-subscribe, and its payload types."""
 
+import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
+from math import inf
 from typing import TYPE_CHECKING, Any, ClassVar, Protocol, TypeAlias, TypedDict, Unpack, cast, overload
 
 from msgspec import Struct
@@ -47,6 +49,7 @@ class Request(Struct, frozen=True):
     - `client`: the name of the calling client; empty for HTTP and embedded callers. Clients choose their names, so use
       it for logs and never for authorization.
     - `trace`: the caller's W3C `traceparent`; empty if the caller does not trace.
+    - `deadline_s`: when the caller stops waiting, by this program's `time.monotonic`.
     """
 
     id: str
@@ -56,6 +59,12 @@ class Request(Struct, frozen=True):
     path: tuple[str, ...]
     client: str = ""
     trace: str = ""
+    deadline_s: float = inf
+
+    @property
+    def left_s(self) -> float:
+        """Seconds until the caller stops waiting, or 0 after that. A streamed body has no deadline: it is infinite."""
+        return max(0.0, self.deadline_s - time.monotonic())
 
 
 class Reply(Struct, frozen=True):
@@ -101,6 +110,7 @@ class RequestOptions(TypedDict, total=False):
     idempotent: bool
     hedge: float | None
     trace: str
+    inherit_deadline: bool
 
 
 class Requesting(Protocol):
@@ -140,11 +150,13 @@ class MessagesApi(Protocol):
         idempotent: bool = False,
         hedge: float | None = None,
         trace: str = "",
+        inherit_deadline: bool = True,
     ) -> Any:
         """Send a request to the nearest healthy instance of a service, and return its `Reply`.
 
         With `reply=Paid`, it returns the payload as that type. An `idempotent` request is retried at another instance
-        after a failure, or after `hedge` seconds.
+        after a failure, or after `hedge` seconds. A handler's request ends by the handler's deadline, unless
+        `inherit_deadline` is false.
         """
 
     async def serve(self, service: str, handler: Handler, *, concurrency: int | None = None) -> None:

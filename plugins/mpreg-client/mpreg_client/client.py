@@ -39,6 +39,7 @@ from mpreg_client.instance_checks import check_instance, place
 from mpreg_client.link import Link
 from mpreg_client.registrations import ClientRegistrations
 from mpreg_client.runtime.background import run_shielded, spawn_detached
+from mpreg_client.runtime.nesting import parent_of
 from mpreg_client.runtime.teardown import Teardown
 from mpreg_client.services import ServiceTable
 from mpreg_client.shortcuts.links import ClientFlow, ClientUpstream
@@ -59,7 +60,7 @@ from mpreg_client.wire.frames import (
     RequestEnvelope,
     Subscribe,
 )
-from mpreg_client.wire.outcomes import NO_ANSWER, NODE_LOST, NOT_SENT, effective_code, error_at, error_in
+from mpreg_client.wire.outcomes import NO_ANSWER, NODE_LOST, NOT_SENT, TIME_SPENT, effective_code, error_at, error_in
 from mpreg_client.wire.payload import decode_payload, encode_payload
 from mpreg_client.wire.reasons import Reason, reason_of
 from mpreg_client.wire.retries import Failure, Retry, decide_retry
@@ -265,6 +266,7 @@ class Client(Federation):
         idempotent: bool = False,
         hedge: float | None = None,
         trace: str = "",
+        inherit_deadline: bool = True,
     ) -> Any:
         """Send a request to the nearest healthy instance of a service, and wait for the reply.
 
@@ -279,6 +281,7 @@ class Client(Federation):
         :param hedge: after so many seconds without a reply, also send the request to a second instance. Needs
             `idempotent`.
         :param trace: a W3C `traceparent`. The default is that of the current OpenTelemetry span.
+        :param inherit_deadline: in a handler, shorten `timeout` to the time that the handler has left.
         :returns: a `Reply`, or a value of the type `reply`.
         :raises NoRouteError: there is no healthy instance, or the route broke.
         :raises RequestTimeoutError: no reply arrived before the deadline.
@@ -294,6 +297,9 @@ class Client(Federation):
             assert await client.request("billing.total", {"items": [4]}, reply=int, idempotent=True) == 4
         """
         encoded = request_payload(service, payload, target, timeout, hedge, idempotent=idempotent)
+        parent = parent_of(service)
+        if parent is not None and inherit_deadline:
+            timeout = parent.timeout_for(service, timeout)
         begun_ns, attached = time.monotonic_ns(), self._attached
         if trace:
             check_texts(trace=trace)
@@ -311,10 +317,15 @@ class Client(Federation):
             hedge_ms=round(hedge * 1000) if hedge else 0,
             scope=upstream.scope if upstream is not None else None,
         )
-        if flow is not None and upstream is not None:
-            answer = await self._by_shortcut(request, flow, upstream, begun_ns)
-        else:
-            answer = await self._outcome(request, timeout + SPARE_S, again=idempotent)
+        try:
+            if flow is not None and upstream is not None:
+                answer = await self._by_shortcut(request, flow, upstream, begun_ns)
+            else:
+                answer = await self._outcome(request, timeout + SPARE_S, again=idempotent)
+        except BaseException as error:
+            if parent is not None:
+                parent.on_error(error)
+            raise
         if flow is None and is_open and len(answer.path) > 1 and not service.startswith(INTERNAL):
             attached.shortcuts.on_forwarded(service)
         came = decode_payload(answer.payload)
@@ -326,11 +337,18 @@ class Client(Federation):
     async def _by_shortcut(
         self, request: ClientRequest, flow: ClientFlow, upstream: ClientUpstream, begun_ns: int
     ) -> Answer:
-        """Send a request over a shortcut. If that fails and a retry is safe, the client's own hub routes it."""
+        """Send a request over a shortcut. If that fails and a retry is safe, the client's own hub routes it.
+
+        After a handler's error, another upstream is preferred: the hub might choose the same instance again.
+        """
+        upstreams = flow.upstreams
+        errors: list[Answer] = []
         upstream.acquire(len(request.payload))
         try:
             timeout_s = request.budget_ms / 1000 + SPARE_S
-            answer: Answer = await self._outcome(request, timeout_s, again=request.idempotent, link=upstream.path.link)
+            answer: Answer = await self._outcome(
+                request, timeout_s, again=request.idempotent, link=upstream.path.link, errors=errors
+            )
         except MpregError as error:
             failure = error
         else:
@@ -352,13 +370,20 @@ class Client(Federation):
             idempotent=request.idempotent,
             is_of_route=code == NODE_LOST.code or reason_of(failure.message) in _LOST,
             is_last=left_ms <= 0,
+            was_retried=request.is_retry or any(it.was_retried for it in errors),
             is_shortcut=True,
             tree_has_others=flow.has_others,
         )
         if decide_retry(attempt) is not Retry.REROUTE:
             raise failure
         request = structs.replace(request, number=self._attached.pending.new_number(), budget_ms=left_ms, scope=None)
+        others = [it for it in upstreams if it is not upstream and it.path.state == "up" and it.path.link is not None]
         try:
+            if others and delivered and not attempt.is_of_route:
+                other = min(others, key=lambda it: (it.score, it.active))
+                return await self._by_shortcut(
+                    structs.replace(request, scope=other.scope, is_retry=True), flow, other, now_ns
+                )
             answer = await self._outcome(request, left_ms / 1000 + SPARE_S, again=request.idempotent)
         except MpregError as error:
             error.definite = error.definite and failure.definite
@@ -680,8 +705,12 @@ class Client(Federation):
         *,
         again: bool,
         link: Link | None = None,
+        errors: list[Answer] | None = None,
     ) -> Any:
-        """Send a message to the client's own hub, or on another `link`. Return its `Answer` or `Done`."""
+        """Send a message to the client's own hub, or on another `link`. Return its `Answer` or `Done`.
+
+        An `Answer` with an error is raised, and also added to `errors`.
+        """
         attached, number = self._attached, message.number
         pending = attached.pending
         waiting = pending.enter(number, message, timeout_s, again=again)
@@ -714,6 +743,10 @@ class Client(Federation):
             error = waiting.answer
         elif waiting.answer.code:
             error = error_in(waiting.answer, hub or "")
+            if errors is not None and isinstance(waiting.answer, Answer):
+                errors.append(waiting.answer)
+            if error.code == TIME_SPENT.code and waiting.link is not None:
+                waiting.link.check_clock()
         else:
             return waiting.answer
         error.definite = error.definite and not waiting.lost

@@ -36,7 +36,6 @@ from mpreg_client.wire.frames import (
     Done,
     MoveOn,
     Offer,
-    Ping,
     Pong,
     QueueDelivery,
     ShortcutOffer,
@@ -238,6 +237,8 @@ class HubConnection:
                 raise BrokenLinkError(message.message)
             elif isinstance(message, Pong) and not message.known:
                 raise BrokenLinkError("the hub no longer has this client's session")
+            elif isinstance(message, Pong):
+                link.on_pong(message)
 
     async def _finish(self, link: Link, calls: HandlerPool) -> None:
         """Close a former connection once the next hub has the services and subscriptions, and all calls in flight have
@@ -268,7 +269,7 @@ class HubConnection:
             await anyio.sleep(PING_S)
             if time.monotonic() - link.heard_at > SILENT_S:
                 raise BrokenLinkError(f"{link.hub} has been silent for {SILENT_S:g} s")
-            link.put(Ping())
+            link.ping()
 
     async def _watch(self, link: Link, calls: HandlerPool) -> None:
         """Leave a hub that stays silent while a call waits for its response.
@@ -289,7 +290,7 @@ class HubConnection:
             elif checks or self.pending.of(link):
                 checks += 1
                 if checks == 1:
-                    link.put(Ping())
+                    link.ping()
         self._leave(link)
         for waiting in self.pending.of(link):
             if waiting.again:

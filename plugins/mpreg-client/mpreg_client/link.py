@@ -10,15 +10,18 @@ import time
 from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from math import inf
 from ssl import SSLContext
 
 import anyio
 from anyio.abc import TaskGroup
 from msgspec import Struct
 
+from mpreg_client.clock_offset import ClockOffset
 from mpreg_client.wire.frames import (
     PADDING_BYTES,
     TO_CLIENT,
+    Call,
     ClientHello,
     ClientRequest,
     ClientWelcome,
@@ -36,10 +39,14 @@ from mpreg_core.frames.framing import HEADER, Framer, framed
 from mpreg_core.limits import OUTBOX_BYTES_MAX, WIRE_VERSION
 from mpreg_core.names import Endpoint
 from mpreg_core.sockets import WOULD_BLOCK, Readiness, dial, end_of_turn, end_writing, reason_of, receive, secure
+from mpreg_core.units import MS_PER_S, NS_PER_S, seconds
 
 FLUSH_S, FLUSH_LOOK_S = 0.2, 0.001
 BURST = 16
 """Frames per write within one iteration, so that the hub can begin with them meanwhile."""
+
+CHECK_CLOCK_S = 0.25
+"""Least time between two pings that expired requests cause."""
 
 CLOSED = "the hub closed the connection"
 MAYBE_TLS = "; if it speaks TLS, name its authority by ca_file"
@@ -69,6 +76,8 @@ class Link:
         self.rtt_ns = 0
         self.heard_at = time.monotonic()
         self.left = anyio.Event()
+        self._offset = ClockOffset()
+        self._exchanged_s = self._checked_s = -inf
         self._socket = connected
         self._frames = frames
         self._framer = Framer()
@@ -113,6 +122,7 @@ class Link:
     async def _exchange(self, message: Struct, hint: str) -> Struct:
         """Send a message of the handshake, and read the response. `hint` tells people why the hub may hang up."""
         sent_ns = time.monotonic_ns()
+        self._exchanged_s = seconds(sent_ns)
         self.put(message)
         while not self._early:
             await anyio.wait_readable(self._socket)
@@ -135,6 +145,8 @@ class Link:
             raise error_of(welcome.code, welcome.message + advice, welcome.node)
         self.hub, self.default_scope, self.has_shortcuts = welcome.node, welcome.default_scope, welcome.has_shortcuts
         self.clock.set(welcome.wall_ms)
+        if welcome.now_ns:
+            self._offset.on_round_trip(self._exchanged_s, seconds(welcome.now_ns), time.monotonic())
 
     async def run(self, tasks: TaskGroup, on_messages: Callable[[Sequence[Struct]], None]) -> None:
         """Dispatch received messages until the connection ends or `on_messages` raises. Raises `BrokenLinkError`."""
@@ -148,6 +160,39 @@ class Link:
         finally:
             self._tasks = self._later = None
         raise BrokenLinkError(self._broken or CLOSED)
+
+    # deadlines
+
+    def ping(self) -> None:
+        """Send a keepalive, which also measures the offset of the hub's clock."""
+        self.put(Ping(sent_ns=time.monotonic_ns() if self._offset.is_known else 0))
+
+    def on_pong(self, pong: Pong) -> None:
+        """Handle the response to `ping`."""
+        if pong.now_ns:
+            self._offset.on_round_trip(seconds(pong.sent_ns), seconds(pong.now_ns), time.monotonic())
+
+    def check_clock(self) -> None:
+        """Measure the offset again after a request has expired: the clock of a suspended machine stands still."""
+        if self._offset.is_known and self._tasks is not None and time.monotonic() >= self._checked_s + CHECK_CLOCK_S:
+            self._checked_s = time.monotonic()
+            self.ping()
+
+    def deadline_of(self, call: Call, now_s: float) -> float:
+        """Return the deadline of a call that has just been read, on this program's clock."""
+        if not call.deadline_ns:
+            return now_s + call.budget_ms / MS_PER_S
+        hub_s, budget_s = call.deadline_ns / NS_PER_S, (call.budget_ms + 1) / MS_PER_S  # the hub rounds down
+        self._offset.on_timestamp(hub_s - budget_s, now_s)
+        deadline_s = self._offset.to_client(hub_s, now_s)
+        if deadline_s < now_s + budget_s / 2:
+            self.check_clock()
+        return min(deadline_s, now_s + call.budget_ms / MS_PER_S)
+
+    def hub_time_ns(self, time_s: float, now_s: float) -> int:
+        """Return a time of this program on the hub's clock, or 0 if it is unknown."""
+        hub_ns = self._offset.to_hub(time_s, now_s) * NS_PER_S
+        return int(hub_ns) if 0 < hub_ns < 2**63 else 0
 
     # receiving
 

@@ -41,9 +41,8 @@ class PendingCall:
     def send(self, link: Link) -> None:
         """Send the message. If the send buffer is full, the call fails."""
         self.link = link
-        passed_ms = int((time.monotonic() - self._begun_s) * 1000)
         try:
-            link.put(_shortened(self.message, passed_ms) if passed_ms else self.message)
+            link.put(_timed(self.message, self._begun_s, link))
         except UnavailableError as error:
             self.end(error)
 
@@ -55,11 +54,14 @@ class PendingCall:
                 self.ended.set_result(None)
 
 
-def _shortened(message: Struct, passed_ms: int) -> Struct:
-    """Reduce a request's time budget by the time that it waited for a hub."""
+def _timed(message: Struct, begun_s: float, link: Link) -> Struct:
+    """Reduce a request's time budget by the time that it waited for a hub, and set its deadline for that hub."""
+    now_s = time.monotonic()
+    passed_ms = int((now_s - begun_s) * 1000)
     if isinstance(message, ClientRequest):
-        return structs.replace(message, budget_ms=max(1, message.budget_ms - passed_ms))
-    if isinstance(message, Publish):
+        deadline_ns = link.hub_time_ns(begun_s + message.budget_ms / 1000, now_s)
+        return structs.replace(message, budget_ms=max(1, message.budget_ms - passed_ms), deadline_ns=deadline_ns)
+    if passed_ms and isinstance(message, Publish):
         return structs.replace(message, wait_ms=max(0, message.wait_ms - passed_ms))
     return message
 

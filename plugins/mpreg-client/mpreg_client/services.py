@@ -1,20 +1,28 @@
 """The services that a client serves: handlers run concurrently, up to a limit, and their results go back to the hub."""
 
+import time
+from weakref import WeakValueDictionary
+
 from mpreg_client.link import Link
 from mpreg_client.runtime.calls import HandlerPool, Ran
 from mpreg_client.runtime.handler_call import Served
+from mpreg_client.runtime.slots import Slots
 from mpreg_client.wire.frames import Call, Handled, Offer
-from mpreg_client.wire.outcomes import FULL, NOT_SERVED
+from mpreg_client.wire.outcomes import NOT_SERVED
 from mpreg_core.api.messages import Handler
 from mpreg_core.limits import CLIENT_CALLS_MAX
 from mpreg_core.names import PARTS
+
+ROUNDING_S = 0.001
+"""The hub rounds a budget down. If a call timed out before the hub's deadline, the hub would try another instance."""
 
 
 class ServiceTable:
     """The handlers by service. Each runs in the `HandlerPool` of the connection on which its call came."""
 
     def __init__(self) -> None:
-        self._served: dict[str, Served] = {}
+        self._served: dict[str, tuple[Served, Slots]] = {}
+        self._slots = WeakValueDictionary[str, Slots]()  # also of a removed service whose handlers still run
         self.offers: dict[str, Offer] = {}
 
     @property
@@ -24,7 +32,9 @@ class ServiceTable:
 
     def add(self, offer: Offer, handler: Handler) -> None:
         """Add a service. It replaces an earlier handler of the same name."""
-        self._served[offer.service] = Served(handler)
+        slots = self._slots.setdefault(offer.service, Slots())
+        self._served[offer.service] = Served(handler), slots
+        slots.resize(offer.concurrency, is_adaptive=offer.is_adaptive, default=CLIENT_CALLS_MAX)
         self.offers[offer.service] = offer
 
     def remove(self, service: str) -> None:
@@ -38,19 +48,18 @@ class ServiceTable:
         def ended(id: str, code: str, payload: bytes, message: str, delivered: bool) -> None:
             link.put(Handled(id, code, payload, message, delivered))
 
-        served = self._served.get(call.service)
-        if served is None:
+        if call.service not in self._served:
             message = f"the client no longer serves {call.service!r}"
             ended(call.call, NOT_SERVED.code, b"", message, NOT_SERVED.delivered)
             return
-        if len(calls) >= CLIENT_CALLS_MAX:
-            ended(call.call, FULL.code, b"", f"{CLIENT_CALLS_MAX} handlers run in this client", FULL.delivered)
-            return
+        served, slots = self._served[call.service]
+        now_s = time.monotonic()
+        deadline_s = link.deadline_of(call, now_s)
 
         async def run() -> Ran:
-            outcome = await served.run(call.call, call.service, call.envelope(), call.path)
+            outcome = await served.run(call.call, call.service, call.envelope(), call.path, deadline_s, calls.on_busy)
             if not link.is_writable:
                 await link.wait_writable()
             return outcome
 
-        calls.start(call.call, run, call.budget_ms / 1000, ended)
+        calls.start(call.call, run, deadline_s - now_s + ROUNDING_S, ended, slots)

@@ -153,7 +153,7 @@ class Client(_Blocking):
         check_concurrency(concurrency)
         offer = Offer(0, service, True, concurrency or default_threads(), concurrency is None)
         check_plain_handler(handler)
-        handle = in_worker(handler, offer.concurrency)
+        handle = in_worker(handler)
         handle.__annotations__["payload"] = taken_by(handler)
         self._thread.run(lambda client: client._serve(offer, handle, timeout))
 

@@ -270,10 +270,10 @@ async def test_after_its_context_nothing_of_it_is_served(node, fails):
     async with hub_and_client(node) as (_, asker):
         with suppress(KeyError):
             async with serving_body(asker, "digest", digest):
-                assert len(asker._serving.services) == 3, "itself, the beginning of bodies, and their parts"
+                assert len(tuple(asker._serving.offers)) == 3, "itself, the beginning of bodies, and their parts"
                 if fails:
                     raise KeyError
-        assert asker._serving.services == ()
+        assert tuple(asker._serving.offers) == ()
 
 
 async def test_a_service_that_takes_bodies_is_listed_by_the_name_that_somebody_gave_it(node):

@@ -166,7 +166,7 @@ async def held(hub, client):
         "connections": len(core.clients) - 1,
         "calls": len(pending._calls),
         "own leases": dict(recipes._held),
-        "own services": client._serving.services,
+        "own services": tuple(client._serving.offers),
         "own subscriptions": list(client._subscriptions.wanted),
         "own registrations": dict(client._registered.instances),
     }

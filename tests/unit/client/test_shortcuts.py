@@ -184,6 +184,25 @@ async def test_an_instance_that_fails_is_left_to_the_breakers(node):
         assert [backend.name for backend in breakers.tripped()] == ["a"]
 
 
+@pytest.mark.parametrize("is_nested", [False, True])
+async def test_a_request_that_fails_everywhere_is_retried_by_one_layer(node, is_nested):
+    async def broken(request):
+        raise MpregError("broken")
+
+    async def fail(name, request):
+        await (made.servers[name].request("broken", None) if is_nested else broken(request))
+
+    async with region(node, "a", "b") as made:
+        for server in made.servers.values():
+            await server.serve("broken", broken)
+        await direct(made)
+        made.act = fail
+        made.calls.clear()
+        with pytest.raises(MpregError, match="broken"):
+            await made.client.request("pay", None, idempotent=True)
+        assert made.calls.total() == (1 if is_nested else 2)
+
+
 async def test_an_only_instance_that_is_overloaded_gets_each_request_once(node):
     async def overloaded(name, request):
         raise OverloadedError("later")

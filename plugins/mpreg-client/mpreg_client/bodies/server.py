@@ -4,6 +4,7 @@ from collections import deque
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
 from contextlib import aclosing, asynccontextmanager, suppress
 from functools import partial
+from math import inf
 from typing import TypeAlias
 from uuid import uuid4
 
@@ -16,6 +17,7 @@ from mpreg_client.bodies.parts import AHEAD, IDLE_S, STOP_S, Ended, Fetch, Open,
 from mpreg_client.bodies.replies import Outgoing
 from mpreg_client.runtime.background import run_shielded
 from mpreg_client.runtime.handler_call import stops_task
+from mpreg_client.runtime.nesting import running_call
 from mpreg_client.wire.payload import carry
 from mpreg_core.api.messages import Body, Json, MessagesApi, Request
 from mpreg_core.errors import (
@@ -139,7 +141,9 @@ class BodyServer:
             raise DeclinedError(f"{self._concurrency} bodies are open at this program, which is the limit")
         incoming = Incoming()
         self._open[incoming.name] = incoming
-        self._tasks.start_soon(self._run, msgspec.structs.replace(request, payload=opened.whole), incoming)
+        self._tasks.start_soon(
+            self._run, msgspec.structs.replace(request, payload=opened.whole, deadline_s=inf), incoming
+        )
         self._tasks.start_soon(self._stay, request, incoming)
         try:
             await incoming.stays.wait()
@@ -157,6 +161,7 @@ class BodyServer:
         incoming.stays.set()
 
     async def _run(self, request: Request, incoming: Incoming) -> None:
+        running_call.set(None)  # the body outlives the call that opened it
         try:
             with incoming.scope:
                 async with aclosing(incoming.read()) as body:

@@ -1,5 +1,6 @@
 """The pool of tasks that run handlers, in a node or a client: each call has a deadline, and is cancelled by its id."""
 
+import time
 from collections import deque
 from collections.abc import Awaitable, Callable
 from typing import TypeAlias
@@ -7,7 +8,9 @@ from typing import TypeAlias
 import anyio
 from anyio.abc import TaskGroup
 
+from mpreg_client.runtime.slots import Slots
 from mpreg_client.runtime.timers import Deadlines, OneShot, one_shots
+from mpreg_client.wire.outcomes import FULL
 
 Ran: TypeAlias = tuple[str, bytes, str, bool]
 """The result of a handler: error code or empty, payload, message, and whether it may have had an effect."""
@@ -21,8 +24,15 @@ Ended = Callable[[str, str, bytes, str, bool], None]
 IDLE_MAX = 64
 """Most idle tasks in the pool. Starting a task costs more than many a call."""
 
-_Work: TypeAlias = tuple[int, str, Run, Ended]
-"""A queued call: its number, its id, its handler, and the callback for its result."""
+BUSY_S, PAUSE_TURNS = 0.005, 8
+"""After handlers have held the event loop for so long, none starts for so many turns of it. Meanwhile replies leave,
+cancellations arrive, and a timer has the turns that it needs to renew a lease."""
+
+EXPIRED: Ran = "timeout", b"", "the deadline passed before the handler started", False
+_TOO_LONG: Ran = "timeout", b"", "the handler took too long", True
+
+_Work: TypeAlias = tuple[int, str, Run, Ended, float, Slots]
+"""A queued call: its number, its id, its handler, the callback for its result, its deadline, and its slots."""
 
 
 class HandlerPool:
@@ -43,6 +53,9 @@ class HandlerPool:
         self._queued: deque[_Work] = deque()
         self._idle: list[OneShot[None]] = []  # one for each idle task
         self._waking = 0  # tasks that will look at the queue at their next turn
+        self._busy_s = 0.0  # since the last pause
+        self._pause: anyio.Event | None = None
+        self._unlimited = self._last = Slots()  # `_last`: of the handler that started last
         self._one_shot = one_shots()
         self._deadlines = Deadlines[int](self._end, self._scopes.__contains__)
         self.run = self._deadlines.run
@@ -50,15 +63,34 @@ class HandlerPool:
     def __len__(self) -> int:
         return len(self._scopes)
 
-    def start(self, call: str, run: Run, timeout_s: float, ended: Ended) -> None:
-        """Run a handler soon; after `timeout_s` its outcome is `timeout`."""
+    def start(self, call: str, run: Run, timeout_s: float, ended: Ended, slots: Slots | None = None) -> None:
+        """Run a handler soon, in one of `slots`; after `timeout_s` its outcome is `timeout`."""
         if call in self._numbers:
             self.cancel(call)
         self._numbers[call] = self._number = number = self._number + 1
         self._scopes[number] = None
         self._deadlines.add(number, timeout_s)
-        self._queued.append((number, call, run, ended))
+        self._queued.append((number, call, run, ended, time.monotonic() + timeout_s, slots or self._unlimited))
         if not self._waking:
+            self._wake()
+
+    def on_busy(self, took_s: float) -> None:
+        """Count time for which a handler has held the event loop."""
+        self._busy_s += took_s
+        if self._busy_s >= BUSY_S and self._pause is None:
+            self._pause = anyio.Event()
+            self._tasks.start_soon(self._resume, self._pause)
+
+    async def _resume(self, pause: anyio.Event) -> None:
+        """End a pause. The calls of other services go first."""
+        for _ in range(PAUSE_TURNS):
+            await anyio.lowlevel.checkpoint()
+        ordered = sorted(self._queued, key=lambda work: work[-1] is self._last)
+        self._queued.clear()
+        self._queued.extend(ordered)
+        self._busy_s, self._pause = 0.0, None
+        pause.set()
+        if ordered and not self._waking:
             self._wake()
 
     def _wake(self) -> None:
@@ -86,17 +118,27 @@ class HandlerPool:
         with anyio.CancelScope() as scope:
             while True:
                 self._waking -= 1
-                while queued:
-                    number, call, run, ended = queued.popleft()
+                while queued and self._pause is None:
+                    number, call, run, ended, deadline_s, slots = queued.popleft()
                     if queued and not self._waking:  # as many as are waiting: slow handlers start in few turns
                         for _ in range(max(1, min(len(queued), len(self._scopes) - len(queued) - 1))):
                             self._wake()
-                    outcome: Ran | None = "timeout", b"", "the deadline passed before the handler started", False
+                    outcome: Ran | None = EXPIRED
+                    has_slot = False
                     try:
                         if number in self._scopes:
-                            self._scopes[number], outcome = scope, None
-                            outcome = await run()
+                            self._scopes[number] = scope
+                            has_slot = slots.try_acquire() or await slots.wait(deadline_s - time.monotonic())
+                            while self._pause is not None:  # it began while the call waited for its slot
+                                await self._pause.wait()
+                            if not has_slot:
+                                outcome = FULL.code, b"", f"{slots.limit} handlers of the service run already", False
+                            elif time.monotonic() < deadline_s and not scope.cancel_called:
+                                self._last, outcome = slots, None
+                                outcome = await run()
                     finally:
+                        if has_slot:
+                            slots.release()
                         self._report(number, call, outcome, ended, scope)
                     if scope.cancel_called:  # a handler may swallow its cancellation
                         return
@@ -110,4 +152,4 @@ class HandlerPool:
         if self._numbers.get(call) == number:
             del self._numbers[call]
             if outcome is not None or scope.cancel_called:
-                ended(call, *(outcome or ("timeout", b"", "the handler took too long", True)))
+                ended(call, *(outcome or _TOO_LONG))

@@ -2,7 +2,8 @@
 
 import asyncio
 import logging
-from collections.abc import Coroutine, Generator
+import time
+from collections.abc import Callable, Coroutine, Generator
 from contextvars import Context, copy_context
 from math import inf
 from types import coroutine
@@ -10,7 +11,8 @@ from typing import Any
 
 import anyio
 
-from mpreg_client.runtime.calls import Ran
+from mpreg_client.runtime.calls import EXPIRED, Ran
+from mpreg_client.runtime.nesting import ExpiredError, RunningCall, running_call
 from mpreg_client.traces import trace_id_of
 from mpreg_client.typed import RefusedPayloadError, taking_requests
 from mpreg_client.wire.error_details import RETRY_AFTER_MS_MAX, ErrorDetails
@@ -39,14 +41,22 @@ class Served:
         self._context = copy_context()
 
     def run(
-        self, call: str, service: str, envelope: RequestEnvelope, path: tuple[str, ...]
+        self,
+        call: str,
+        service: str,
+        envelope: RequestEnvelope,
+        path: tuple[str, ...],
+        deadline_s: float = inf,
+        on_busy: Callable[[float], None] = lambda took_s: None,
     ) -> Coroutine[Any, Any, Ran]:
-        """Run the handler for one call, which came along `path`."""
-        return _run_in(self._context.copy(), outcome_of(self._handler, call, service, envelope, path))
+        """Run the handler for one call, which came along `path`. `on_busy` is that of its `HandlerPool`."""
+        return _run_in(
+            self._context.copy(), outcome_of(self._handler, call, service, envelope, path, deadline_s), on_busy
+        )
 
 
 async def outcome_of(
-    handler: Handler, call: str, service: str, envelope: RequestEnvelope, path: tuple[str, ...]
+    handler: Handler, call: str, service: str, envelope: RequestEnvelope, path: tuple[str, ...], deadline_s: float = inf
 ) -> Ran:
     """Run a handler: an empty code and its answer, or an error's code and message.
 
@@ -54,14 +64,21 @@ async def outcome_of(
     Only the node's own services do one thing each, so their errors say whether it took effect.
     `DeclinedError` is the handler's own word that it did nothing: no request raises it.
     """
+    running_call.set(running := RunningCall(deadline_s))
     try:
         payload = decode_payload(envelope.payload)
-        given = await handler(Request(call, service, payload, path[0], path, envelope.client, envelope.trace))
+        given = await handler(
+            Request(call, service, payload, path[0], path, envelope.client, envelope.trace, deadline_s)
+        )
+    except ExpiredError:
+        return EXPIRED
     except RefusedPayloadError as error:
         return InvalidInputError.code, b"", sendable(str(error)), False
     except MpregError as error:
         may_have_run = not (isinstance(error, DeclinedError) or (error.definite and service.startswith(INTERNAL)))
-        details = ErrorDetails(_retry_after_ms(error.retry_after_s)).encode()
+        details = ErrorDetails(
+            _retry_after_ms(error.retry_after_s), may_have_run and running.was_retried(error)
+        ).encode()
         return sendable(error.code, NAME_CHARACTERS_MAX), details, sendable(error.message), may_have_run
     except BaseException as error:
         if stops_task(error):
@@ -70,7 +87,10 @@ async def outcome_of(
         if envelope.trace:
             about["trace_id"] = trace_id_of(envelope.trace)
         logger.exception("the handler of %s failed", service, extra=about)
-        return "handler_failed", b"", sendable(f"the handler of {service} raised {in_words(error)}"), True
+        details = ErrorDetails(was_retried=running.was_retried(error)).encode()
+        return "handler_failed", details, sendable(f"the handler of {service} raised {in_words(error)}"), True
+    finally:
+        running.is_over = True
     try:
         answer = encode_payload(given)
     except InvalidInputError as error:
@@ -97,19 +117,29 @@ def sendable(text: str, characters_max: int = ERROR_CHARACTERS_MAX) -> str:
 
 
 @coroutine
-def _run_in(context: Context, running: Coroutine[Any, Any, Ran]) -> Generator[Any, Any, Ran]:
-    """Await `running` with each of its steps in `context`: calls share tasks, and a task has one context."""
-    step = context.run
+def _run_in(
+    context: Context, running: Coroutine[Any, Any, Ran], on_busy: Callable[[float], None]
+) -> Generator[Any, Any, Ran]:
+    """Await `running` with each of its steps in `context`: calls share tasks, and a task has one context.
+
+    `on_busy` gets the duration of the first and the last step. If all counted, one long computation that yields often
+    would keep other handlers from starting.
+    """
+    step, begun_s = context.run, time.monotonic()
     try:
         waits_for = step(running.send, None)
+        on_busy(time.monotonic() - begun_s)
         while True:
             try:
                 value = yield waits_for
             except BaseException as error:
+                begun_s = time.monotonic()
                 waits_for = step(running.throw, error)
             else:
+                begun_s = time.monotonic()
                 waits_for = step(running.send, value)
     except StopIteration as end:
+        on_busy(time.monotonic() - begun_s)
         outcome: Ran = end.value
         return outcome
 

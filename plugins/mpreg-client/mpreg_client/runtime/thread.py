@@ -12,6 +12,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, suppress
 from contextvars import ContextVar
 from functools import cache, partial
+from math import inf
 from types import TracebackType
 from typing import Any, TypeAlias, TypeVar
 from weakref import WeakSet
@@ -21,6 +22,7 @@ from anyio import to_thread
 
 from mpreg_client.client import Client
 from mpreg_client.runtime.green import Outcome, greenlet_starter, join_threads, start_thread, unpatched
+from mpreg_client.runtime.nesting import raise_if_expired
 from mpreg_client.runtime.portal import ClosedError, Portal, Task, elsewhere
 from mpreg_core.errors import InvalidInputError, MpregError
 
@@ -174,12 +176,13 @@ def default_threads() -> int:
     return SERVICE_THREADS if greenlet_starter() is None else 0
 
 
-def in_worker(handler: Callable[[Any], T], threads: int) -> Callable[[Any], Awaitable[T]]:
+def in_worker(handler: Callable[[Any], T]) -> Callable[[Any], Awaitable[T]]:
     """A plain handler as an async one. Each call has a thread, or with gevent a greenlet in the current thread."""
     start = greenlet_starter()
-    limiter = cache(partial(anyio.CapacityLimiter, threads))  # made in the event loop
+    limiter = cache(partial(anyio.CapacityLimiter, inf))  # made in the event loop; `Slots` limit the threads
 
     def run(payload: Any) -> T:
+        raise_if_expired()
         _runs_handler.set(True)
         return handler(payload)
 

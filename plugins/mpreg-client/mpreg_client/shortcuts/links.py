@@ -27,7 +27,6 @@ from mpreg_client.wire.frames import (
     HubShare,
     InstanceScope,
     MoveOn,
-    Ping,
     Pong,
     ShortcutOffer,
 )
@@ -179,7 +178,7 @@ class ClientShortcuts:
         if due == "lost":
             self._lose(path, "it does not respond")
         elif due == "probe" and path.link is not None:
-            path.link.put(Ping())
+            path.link.ping()
         elif due == "probe":
             path.scope = anyio.CancelScope()
             tasks.start_soon(self._connect, path, path.scope)
@@ -244,7 +243,7 @@ class ClientShortcuts:
         await link.left.wait()
         while self._calls.of(link):
             await anyio.sleep(seconds(TICK_NS))
-            link.put(Ping())  # the hub ends a silent session
+            link.ping()  # the hub ends a silent session
         raise BrokenLinkError(f"the client disconnected from {link.hub}")
 
     def _on_messages(self, path: HubPath, link: Link, messages: Sequence[Struct]) -> None:
@@ -258,6 +257,7 @@ class ClientShortcuts:
             elif isinstance(message, Pong) and not message.known:
                 raise BrokenLinkError("the hub no longer has this client's session")
             elif isinstance(message, Pong) and is_current:
+                link.on_pong(message)
                 path.on_probe_reply(time.monotonic_ns())
             elif isinstance(message, MoveOn) and path.link is link:
                 self._retire(path, "it drains, or the token expires")

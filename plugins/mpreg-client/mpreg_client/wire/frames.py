@@ -77,7 +77,8 @@ class ClientHello(Struct, frozen=True, array_like=True, tag=1):
 class ClientRequest(Struct, frozen=True, array_like=True, tag=2, gc=False):
     """A request; `Answer` follows within `budget_ms`.
 
-    With a `scope`, the request takes a shortcut: the hub serves it from there, or refuses it at once.
+    With a `scope`, the request takes a shortcut: the hub serves it from there, or refuses it at once. If it
+    `is_retry`, a handler has already failed it. `deadline_ns` is its deadline on the hub's monotonic clock, or 0.
     """
 
     number: int
@@ -89,6 +90,8 @@ class ClientRequest(Struct, frozen=True, array_like=True, tag=2, gc=False):
     hedge_ms: int = 0
     trace: Name = ""
     scope: InstanceScope | None = None
+    deadline_ns: int = 0
+    is_retry: bool = False
 
     @staticmethod
     def of(
@@ -161,16 +164,21 @@ class Subscribe(Struct, frozen=True, array_like=True, tag=6):
 
 
 class Ping(Struct, frozen=True, array_like=True, tag=7):
-    """A keepalive. `Pong` follows. If it `is_probe`, it comes before the hello, to find out which node listens."""
+    """A keepalive. `Pong` follows. If it `is_probe`, it comes before the hello, to find out which node listens.
+
+    `sent_ns` is the client's monotonic time, if it wants to know the hub's.
+    """
 
     is_probe: bool = False
     padding: Padding = b""
+    sent_ns: int = 0
 
 
 class ClientWelcome(Struct, frozen=True, array_like=True, tag=8):
     """The node takes the client; with a `code` it does not, and says why. `default_scope` is the node's.
 
     If it `has_shortcuts`, it answers `FindShortcut`. `wall_ms` is its time; if that is 0, its writes take no `Window`.
+    `now_ns` is its monotonic time, or 0.
     """
 
     node: Name
@@ -179,6 +187,7 @@ class ClientWelcome(Struct, frozen=True, array_like=True, tag=8):
     default_scope: Scope = "federation"
     has_shortcuts: bool = False
     wall_ms: Annotated[int, Meta(ge=0, le=2**46)] = 0
+    now_ns: int = 0
 
 
 class Answer(Struct, frozen=True, array_like=True, tag=9, gc=False):
@@ -193,10 +202,14 @@ class Answer(Struct, frozen=True, array_like=True, tag=9, gc=False):
     delivered: bool = False
     retry_after_ms: int = 0
     instance: Name = ""
+    was_retried: bool = False
 
 
 class Call(Struct, frozen=True, array_like=True, tag=10, gc=False):
-    """A request for a service that the client serves; `Handled` is to follow within `budget_ms`."""
+    """A request for a service that the client serves; `Handled` is to follow within `budget_ms`.
+
+    `deadline_ns` is the end of that budget on the hub's monotonic clock, or 0.
+    """
 
     call: Name
     service: Name
@@ -205,11 +218,12 @@ class Call(Struct, frozen=True, array_like=True, tag=10, gc=False):
     budget_ms: int
     client: Name = ""
     trace: Name = ""
+    deadline_ns: int = 0
 
     @staticmethod
-    def of(call: str, service: str, it: RequestEnvelope, path: Path, budget_ms: int) -> "Call":
+    def of(call: str, service: str, it: RequestEnvelope, path: Path, budget_ms: int, deadline_ns: int = 0) -> "Call":
         """Return the frame that carries an envelope to a client's handler, with the budget that is left."""
-        return Call(call, service, it.payload, path, budget_ms, it.client, it.trace)
+        return Call(call, service, it.payload, path, budget_ms, it.client, it.trace, deadline_ns)
 
     def envelope(self) -> RequestEnvelope:
         """Return the envelope."""
@@ -241,12 +255,15 @@ class Done(Struct, frozen=True, array_like=True, tag=12):
 class Pong(Struct, frozen=True, array_like=True, tag=13):
     """The response to `Ping`. `known` is False if the node has no `ClientHello` of this connection.
 
-    `node` and `padding` are set in the response to a probe.
+    `node` and `padding` are set in the response to a probe. A `sent_ns` of the ping is repeated; then `now_ns` is
+    the hub's monotonic time.
     """
 
     known: bool = True
     node: Name = ""
     padding: Padding = b""
+    sent_ns: int = 0
+    now_ns: int = 0
 
 
 class MoveOn(Struct, frozen=True, array_like=True, tag=14):

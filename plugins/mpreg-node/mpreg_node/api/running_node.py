@@ -11,6 +11,7 @@ import msgspec
 
 from mpreg_client.arguments import check_concurrency, check_handler, check_texts, check_timeout, explains_wrong_calls
 from mpreg_client.federation import Federation
+from mpreg_client.runtime.nesting import parent_of
 from mpreg_client.subscriptions import Subscriptions
 from mpreg_client.traces import current_trace
 from mpreg_client.typed import read_reply, taking_requests
@@ -283,19 +284,29 @@ class RunningNode(Federation, NodeApi):
         idempotent: bool = False,
         hedge: float | None = None,
         trace: str = "",
+        inherit_deadline: bool = True,
         heard: Callable[[Outcome], None] | None = None,
     ) -> Any:
-        with self._span(service, trace) as told:
-            came = await self.commands.request(
-                service,
-                payload,
-                target=target,
-                timeout_s=timeout,
-                idempotent=idempotent,
-                hedge_s=hedge,
-                trace=told,
-                heard=heard,
-            )
+        parent = parent_of(service)
+        if parent is not None and inherit_deadline:
+            check_timeout(timeout)
+            timeout = parent.timeout_for(service, timeout)
+        try:
+            with self._span(service, trace) as told:
+                came = await self.commands.request(
+                    service,
+                    payload,
+                    target=target,
+                    timeout_s=timeout,
+                    idempotent=idempotent,
+                    hedge_s=hedge,
+                    trace=told,
+                    heard=heard,
+                )
+        except BaseException as error:
+            if parent is not None:
+                parent.on_error(error)
+            raise
         return came if reply is None else read_reply(service, came.payload, reply, came.served_by)
 
     def _span(self, service: str, trace: str) -> AbstractContextManager[str]:
@@ -313,12 +324,14 @@ class RunningNode(Federation, NodeApi):
         check_concurrency(concurrency)
         with self._driver.step() as core:
             core.registry.serve(service, None, concurrency)
-        self.add_handler(service, handler)
+        self.add_handler(service, handler, concurrency or 0)
 
-    def add_handler(self, service: str, handler: Handler) -> None:
+    def add_handler(self, service: str, handler: Handler, concurrency: int = 0) -> None:
         """Set the handler of a service without advertising the service."""
         handler = taking_requests(handler)
-        self._driver.handlers.add(service, handler if self._traces is None else self._traces.handler(handler))
+        self._driver.handlers.add(
+            service, handler if self._traces is None else self._traces.handler(handler), concurrency
+        )
 
     async def stop_serving(self, service: str, *, timeout: float = 5.0) -> None:
         check_texts(service=service)

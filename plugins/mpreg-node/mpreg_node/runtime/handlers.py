@@ -7,6 +7,7 @@ from anyio.abc import TaskGroup
 
 from mpreg_client.runtime.calls import Ended, HandlerPool, Run
 from mpreg_client.runtime.handler_call import Served
+from mpreg_client.runtime.slots import Slots
 from mpreg_client.wire.outcomes import NOT_SERVED
 from mpreg_core.api.messages import Handler
 from mpreg_core.errors import UnavailableError
@@ -30,24 +31,30 @@ class Handlers:
         self._tasks = tasks
         self._handled = handled
         self._by_name: dict[str, Served] = {}
+        self._slots: dict[str, Slots] = {}
         self._checked = checked
         self._calls = HandlerPool(tasks)
         self.run, self.abandon = self._calls.run, self._calls.cancel
         self.callers = callers or Callers()
         self.close = self.callers.close
 
-    def add(self, service: str, handler: Handler) -> None:
+    def add(self, service: str, handler: Handler, concurrency: int = 0) -> None:
         """Set the handler of a service, replacing an earlier one."""
         self._by_name[service] = Served(handler)
+        self._slots.setdefault(service, Slots()).resize(concurrency)
 
     def start(self, invoke: Invoke) -> None:
         """Run the handler, or post the request to the application's endpoint."""
         served = self._by_name.get(invoke.service)
         run: Run
+        slots = None
         if invoke.endpoint:
             run = partial(self.callers.post, invoke)
         elif served is not None:
-            run = partial(served.run, invoke.call, invoke.service, invoke.envelope(), invoke.path)
+            slots, deadline_s = self._slots[invoke.service], seconds(invoke.deadline_ns)
+            run = partial(
+                served.run, invoke.call, invoke.service, invoke.envelope(), invoke.path, deadline_s, self._calls.on_busy
+            )
         elif not self._by_name:  # every node serves something as soon as it has started
             message = "the node has just started, and serves nothing yet; retry"
             self._handled(invoke.call, UnavailableError.code, b"", message, False)
@@ -56,7 +63,7 @@ class Handlers:
             message = missing_service(invoke.service)
             self._handled(invoke.call, NOT_SERVED.code, b"", message, NOT_SERVED.delivered)
             return
-        self._calls.start(invoke.call, run, seconds(invoke.deadline_ns - clock.now_ns()), self._handled)
+        self._calls.start(invoke.call, run, seconds(invoke.deadline_ns - clock.now_ns()), self._handled, slots)
 
     def check(self, action: CheckHealth) -> None:
         """Run an application's health check in a new task."""

@@ -39,7 +39,7 @@ from mpreg_node.features.shared.journaled_store import CUSTODY_JOURNAL
 from mpreg_node.kernel.actions import Invoke, Transmit, WriteRecord
 
 FAR = Endpoint("10.0.0.9", 50_001)
-WELCOME = ClientWelcome("l-us-1", has_shortcuts=True, wall_ms=ANY)
+WELCOME = ClientWelcome("l-us-1", has_shortcuts=True, wall_ms=ANY, now_ns=ANY)
 
 
 def test_a_client_says_hello_and_asks(hub):
@@ -346,7 +346,9 @@ def test_a_call_says_all_that_its_handler_may_want_to_know(hub):
     hub.core.step(hub.fed.world.now_ns)
     hub.core.requests.on_request("c-us-1-1", Endpoint("c-us-1-1", 9), frame)
     path, budget_ms = ("c-us-1-1", "l-us-1"), 500 - HOP_RESERVE_NS // NS_PER_MS
-    assert hub.sent(hub.core.finish()) == [(ME, Call("x", "double", b"1", path, budget_ms, "bill", "00-1"))]
+    assert hub.sent(hub.core.finish()) == [
+        (ME, Call("x", "double", b"1", path, budget_ms, "bill", "00-1", hub.core.state.now_ns + budget_ms * 1_000_000))
+    ]
 
 
 @pytest.mark.parametrize(("said", "hedge_ms"), [(50, 50), (0, 0), (-1, 0)])

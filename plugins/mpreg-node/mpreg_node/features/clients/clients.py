@@ -33,7 +33,7 @@ from mpreg_client.wire.frames import (
 )
 from mpreg_client.wire.outcomes import FULL, INSTANCE_LOST
 from mpreg_core.contracts.events import NodeStateChanged, Published
-from mpreg_core.errors import ForbiddenError, InvalidInputError, MpregError, UnauthenticatedError
+from mpreg_core.errors import ForbiddenError, InvalidInputError, MpregError, RequestTimeoutError, UnauthenticatedError
 from mpreg_core.frames.codec import CLIENT_CHANNEL, Envelope, MessageDecoder
 from mpreg_core.limits import FLOWS_MAX, REQUEST_BYTES_MAX, REQUEST_TIMEOUT_S_MAX
 from mpreg_core.names import INTERNAL, Endpoint, is_id
@@ -96,7 +96,7 @@ class Clients(Feature):
             Subscribe: self.subscriptions.on_subscribe,
             Took: self.subscriptions.on_took,
             FindShortcut: self.offers.on_find,
-            Ping: lambda session, _: send_to_client(state, session.source, Pong()),
+            Ping: self._on_ping,
             CancelRequest: self._on_cancel,
         }
         self.frames = {
@@ -174,7 +174,9 @@ class Clients(Feature):
         )
         self._round.hurry(state.now_ns + CHECK_NS)
         self._check_by(identity.expires_ms)
-        welcome = ClientWelcome(state.id, default_scope=state.default_scope, has_shortcuts=True, wall_ms=state.wall_ms)
+        welcome = ClientWelcome(
+            state.id, default_scope=state.default_scope, has_shortcuts=True, wall_ms=state.wall_ms, now_ns=state.now_ns
+        )
         send_to_client(state, source, welcome)
 
     def _on_request(self, name: str, source: Endpoint, request: ClientRequest) -> None:
@@ -190,6 +192,11 @@ class Clients(Feature):
                 raise state.refusal()
             if not 0 < request.budget_ms <= BUDGET_MS_MAX or len(request.payload) > REQUEST_BYTES_MAX:
                 raise InvalidInputError(_OUT_OF_BOUNDS)
+            deadline_ns = now_ns + request.budget_ms * NS_PER_MS
+            if 0 < request.deadline_ns < deadline_ns:
+                deadline_ns = request.deadline_ns
+                if deadline_ns <= now_ns:
+                    raise RequestTimeoutError("the request's deadline expired before the hub read it")
         except MpregError as error:
             self._refuse(session, request, error)
             return
@@ -204,7 +211,7 @@ class Clients(Feature):
             request.envelope(session.name),
             path=(state.id,),
             started_ns=now_ns,
-            deadline_ns=now_ns + request.budget_ms * NS_PER_MS,
+            deadline_ns=deadline_ns,
             idempotent=request.idempotent,
             hedge_ms=request.hedge_ms if request.hedge_ms > 0 else 0,
             host=source.host,
@@ -212,7 +219,12 @@ class Clients(Feature):
             number=request.number,
             may_spill=request.scope is not None,
         )
+        pending.is_retry = request.is_retry
         self._requests.admit(pending)
+
+    def _on_ping(self, session: ClientSession, ping: Ping) -> None:
+        pong = Pong(sent_ns=ping.sent_ns, now_ns=self._state.now_ns) if ping.sent_ns else Pong()
+        send_to_client(self._state, session.source, pong)
 
     def _on_cancel(self, session: ClientSession, cancel: CancelRequest) -> None:
         self._requests.cancel(session.requests.pop(cancel.number, ""))

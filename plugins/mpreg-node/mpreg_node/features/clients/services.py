@@ -18,7 +18,7 @@ class ClientServices:
         self.serving: dict[str, ClientSession] = {}  # by connection
 
     def offer(self, session: ClientSession, offer: Offer) -> None:
-        """Register a client as an instance of a service, or update it. Raises `OverloadedError`, `InvalidInputError`."""
+        """Add or update a client as an instance of a service. Raises `OverloadedError`, `InvalidInputError`."""
         service = offer.service
         if service not in session.services and len(session.services) >= SERVICES_PER_CLUSTER_MAX:
             message = f"a client serves at most {SERVICES_PER_CLUSTER_MAX} services; open another client for more"

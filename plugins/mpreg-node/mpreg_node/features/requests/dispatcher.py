@@ -168,7 +168,7 @@ class Dispatcher:
         pending.tried += (candidate.key,)
         if local is not None and local.kind == "client":
             client, budget_ms = self._clients[candidate.key], (pending.deadline_ns - state.now_ns) // NS_PER_MS
-            call = Call.of(pending.id, service, pending.envelope, pending.path, budget_ms)
+            call = Call.of(pending.id, service, pending.envelope, pending.path, budget_ms, pending.deadline_ns)
             state.send_to((client.source,), CLIENT_CHANNEL, "routing", call)
             return Attempt(
                 pending.id, state.now_ns, candidate.backend, local.id, client, budget_ms=pending.envelope.budget_ms

@@ -197,7 +197,7 @@ class ReplyFrame(Struct, frozen=True, array_like=True, tag=2, kw_only=True, gc=F
         """Return the reply as the response to a client's request `number`."""
         return Answer(
             number, self.code, self.payload, self.where, self.path, self.message, self.delivered, self.retry_after_ms,
-            self.instance,
+            self.instance, self.was_retried,
         )  # fmt: skip
 
 

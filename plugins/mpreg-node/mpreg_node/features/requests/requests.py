@@ -56,6 +56,9 @@ REQUESTS = Channel(REQUEST_CHANNEL, ("routing",))
 BUDGET_MS_MAX = ns(REQUEST_TIMEOUT_S_MAX) // NS_PER_MS
 """Upper bound on the time budget that a client or a previous hop can claim."""
 
+JITTER_NS = 20 * NS_PER_MS
+"""Margin within which the deadlines of two hops count as the same."""
+
 HOP_RESERVE_NS = 2 * NS_PER_MS
 """Subtracted at each hop, so that a `timeout` reply arrives before the caller gives up."""
 
@@ -182,9 +185,12 @@ class Requests(Feature):
             self._cancel(pending)
 
     def on_cancel(self, source: NodeId, cancel: CancelFrame) -> None:
-        """Handle a cancellation. Only the request's previous hop may send it."""
+        """Handle a cancellation. Only the request's previous hop may send it.
+
+        That hop also cancels when it times out. A request that is about to time out here does, so that breakers see it.
+        """
         pending = self._pending.get(cancel.id)
-        if pending is not None and pending.previous == source:
+        if pending is not None and pending.previous == source and pending.deadline_ns > self._state.now_ns + JITTER_NS:
             self._cancel(pending)
 
     def _cancel(self, pending: PendingRequest) -> None:
@@ -450,8 +456,8 @@ class Requests(Feature):
             attempt.end(self._breakers, pending.sample, "timeout")
             if attempt.shortcut is not None:
                 self._report_to_flow(attempt, error)
-                if attempt.shortcut[1].path.state != "up":  # it may still be in a send buffer
-                    self.dispatcher.cancel(attempt)
+            if attempt.to != HERE:  # it may still be in a buffer, where its budget does not shrink
+                self.dispatcher.cancel(attempt)
         self._finish(pending, error)
 
     def _hold(self, pending: PendingRequest, refusal: ReplyFrame) -> bool:

@@ -1,0 +1,77 @@
+"""The requests of a handler: they inherit its deadline, and if one fails, no layer above retries."""
+
+import sys
+import time
+from contextvars import ContextVar
+
+import anyio
+from msgspec import Struct
+
+from mpreg_core.errors import MpregError, OverloadedError, RequestError, RequestTimeoutError
+from mpreg_core.names import INTERNAL, PARTS
+
+
+class ExpiredError(Exception):
+    """The deadline passed while a call waited for its thread: the handler did not run."""
+
+
+class RunningCall(Struct, gc=False):
+    """A call whose handler has started. Its tasks and threads share this through their context."""
+
+    deadline_s: float
+    is_over: bool = False
+    has_failed_request: bool = False
+
+    def timeout_for(self, service: str, timeout_s: float) -> float:
+        """Return the timeout of a nested request. Raises `RequestTimeoutError` if no time is left."""
+        if isinstance(sys.exception(), anyio.get_cancelled_exc_class()):  # the handler cleans up
+            return timeout_s
+        left_s = self.deadline_s - time.monotonic()
+        if left_s <= 0:
+            message = (
+                f"the handler's deadline passed before it called {service}; inherit_deadline=False sends it anyway"
+            )
+            raise RequestTimeoutError(message, definite=True)
+        return min(timeout_s, left_s)
+
+    def on_error(self, error: BaseException) -> None:
+        """Record that a nested request has failed, or was cancelled."""
+        if not isinstance(error, MpregError) or _was_load(error):
+            self.has_failed_request = True
+
+    def was_retried(self, error: BaseException | None) -> bool:
+        """Return True if the handler raised this after a nested request had failed.
+
+        A thread pool does not pass the context on, so the chain of exceptions counts too.
+        """
+        seen = set()
+        while error is not None and id(error) not in seen:
+            if isinstance(error, RequestError) and error.where and _was_load(error):
+                return True
+            seen.add(id(error))
+            error = error.__cause__ or error.__context__
+        return self.has_failed_request
+
+
+running_call: ContextVar[RunningCall | None] = ContextVar("running_call", default=None)
+
+
+def parent_of(service: str) -> RunningCall | None:
+    """Return the call whose handler sends a request, if it still runs.
+
+    Keys, locks, jobs and the parts of a body have their own timeouts: a lock must be released after the deadline too.
+    """
+    call = running_call.get()
+    return None if call is None or call.is_over or str(service).startswith((INTERNAL, PARTS)) else call
+
+
+def raise_if_expired() -> None:
+    """Raise `ExpiredError` if the deadline of the current call has passed."""
+    call = running_call.get()
+    if call is not None and call.deadline_s <= time.monotonic():
+        raise ExpiredError
+
+
+def _was_load(error: MpregError) -> bool:
+    """Return True if a retry from above would add load. If there was no route, another instance may have one."""
+    return not error.definite or isinstance(error, OverloadedError)
