@@ -25,7 +25,7 @@ from mpreg_node.features.messages.records import Deliver, InterestRecord, Messag
 from mpreg_node.features.registry.registry import ServiceRecord
 from mpreg_node.features.requests import admission as room
 from mpreg_node.features.requests.frames import ReplyFrame, RequestFrame
-from mpreg_node.features.requests.requests import RETRY_AFTER_MS_MAX, RETRY_AFTER_MS_MIN
+from mpreg_node.features.requests.limiter import RETRY_AFTER_MS_MAX, RETRY_AFTER_MS_MIN
 from mpreg_node.kernel.actions import Transmit
 from mpreg_node.kernel.frames import Goodbye, Welcome
 from mpreg_node.kernel.strategy_runner import StrategyRunner

@@ -104,3 +104,14 @@ def test_a_cancelled_request_leaves_the_queue(pay):
     pay.world.command("l-us-1", ask)
     pay.world.run(1)
     assert (len(pay.calls), len(pay.core("l-us-1").requests)) == (5, 0)
+
+
+def test_the_surplus_probes_an_ejected_instance_abroad(pay):
+    _, abroad = place(pay, "l-us-1", "l-eu-1")
+    pay.codes[abroad] = "handler_failed"
+    pay.stream("l-us-1", 2, rate=70, timeout_s=2)
+    assert pay.breakers()
+    pay.codes.clear()
+    pay.stream("l-us-1", 5, rate=70, timeout_s=2)
+    pay.stream("l-us-1", 4, rate=70, timeout_s=2)
+    assert pay.outcomes == {"ok": 280}

@@ -340,8 +340,8 @@ class CircuitBreakers:
             backend.refusals += 1
             if backend.refusals >= REFUSALS_TO_EJECT:
                 self._eject(backend, reason)
-        elif caller is None:
-            return
+        elif caller is None or (is_late and backend.progress_ns > sent_ns and backend.limiter.is_saturated):
+            return  # an overloaded backend needs fewer requests, and its peers need its capacity
         elif is_failed or is_late:
             if health.failing.bad(backend, caller, now_ns, sent_ns, score) is not None:
                 self._eject(backend, reason)

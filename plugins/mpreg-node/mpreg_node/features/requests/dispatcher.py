@@ -61,10 +61,10 @@ class Dispatcher:
         for candidate in self._locator.candidates(flow, caller):
             backend = candidate.backend
             if candidate.key in avoid or (pending.error is not None and backend is None):
-                if pending.may_spill and candidate.key in pending.path and not candidate.is_last_resort:
-                    is_surplus = True  # an earlier hop has healthy instances
+                if flow.beyond_pool and candidate.key in pending.path and not candidate.is_last_resort:
+                    is_surplus = True  # the local hub before has healthy instances
                 continue  # after a handler's error, only another known instance will do
-            if candidate.is_last_resort and (pending.needs_health or (is_surplus and backend is not None)):
+            if candidate.is_last_resort and _is_spared(pending, backend, is_surplus=is_surplus):
                 continue
             if candidate.target is None and pending.previous is not None and self._state.refuses(flow.service):
                 self._set_timer(pending)
@@ -250,3 +250,10 @@ class Dispatcher:
 
     def _draining(self, pending: PendingRequest) -> ReplyFrame:
         return pending.refusal(self._state.id, outcomes.DRAINING, Reason.DRAINING.value)
+
+
+def _is_spared(pending: PendingRequest, backend: Backend | None, *, is_surplus: bool) -> bool:
+    """Return True if a last resort does not get a request, because it is the surplus of healthy backends."""
+    if backend is None:
+        return pending.needs_health
+    return (pending.needs_health or is_surplus) and (backend.state != "half_open" or backend.is_probed)
