@@ -306,7 +306,7 @@ class Locator:
             for region in self._by_policy(flow, caller, demand, policy):
                 yield from self._planned(flow, caller, demand.confined(region))
             if not self._is_top():  # the hub above may know of more
-                yield Candidate(flow, Target(node=state.parent), is_known=False)
+                yield Candidate(structs.replace(flow, beyond_pool=True), Target(node=state.parent), is_known=False)
 
     def _defers(self, demand: Demand, policy: Failover) -> bool:
         """Return True if the hub above must pick the region: only it knows the unhealthy instances of other regions."""
