@@ -46,6 +46,8 @@ class Instance(Struct, frozen=True, kw_only=True):
     - `check`: its health check. `output` says why it is not healthy: what the check found, or how it was lost.
     - `breaker`: the state of a circuit breaker on the route from the queried node to it. `breaker_reason` says why it
       opened, and at which node.
+    - `is_failing`: all its recent requests failed, and `output` says how. The payloads may be the cause, so it stays
+      available.
     - `distance_km`, `rtt_ms`: from the queried node, if known. The round trip is the sum of the hops that lead there.
     """
 
@@ -69,6 +71,7 @@ class Instance(Struct, frozen=True, kw_only=True):
     distance_km: float | None = None
     rtt_ms: float | None = None
     traffic: Traffic = NO_TRAFFIC
+    is_failing: bool = False
 
     @property
     def is_available(self) -> bool:
@@ -81,6 +84,7 @@ class Service(Struct, frozen=True):
 
     `status` is `healthy` if all instances are available, `unhealthy` if none takes requests, `unknown` if nothing could
     be fetched, and else `degraded`. `status`, `available` and `total` are of all instances, whatever filter was given.
+    A service whose instances with requests are all failing is `degraded`.
     """
 
     name: str

@@ -75,7 +75,9 @@ def _service(name: str, instances: Sequence[Instance], call: CatalogCall) -> Ser
     statuses = {"unhealthy" if it.status == "healthy" and not it.is_available else it.status for it in instances}
     status: InstanceStatus = "degraded"
     if available == len(instances):
-        status = "healthy"
+        is_working = any(not it.is_failing and it.traffic.rate > it.traffic.error_rate for it in instances)
+        is_failing = not is_working and any(it.is_failing for it in instances)
+        status = "degraded" if is_failing else "healthy"
     elif statuses <= {"unhealthy", "unknown"}:
         status = "unknown" if "unknown" in statuses else "unhealthy"
     traffic = sum_traffic(instance.traffic for instance in instances)

@@ -419,6 +419,8 @@ def _updated(
         last = known.get(key)
         rtt_ms = last.rtt_ms if last is not None and _is_noise(last.rtt_ms, instance.rtt_ms) else instance.rtt_ms
         steady = structs.replace(instance, traffic=NO_TRAFFIC, load=0.0, rtt_ms=rtt_ms)
+        if steady.is_failing:  # a part of its traffic
+            steady = structs.replace(steady, is_failing=False, output="")
         instances.append(steady)
         earlier = before.indexes[key] if before is not None and last is not None else Indexes(index, index)
         indexes[key] = earlier if steady == last else Indexes(earlier.created, index)

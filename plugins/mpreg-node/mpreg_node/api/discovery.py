@@ -51,6 +51,9 @@ def _instance(core: NodeCore, service: str, entries: Sequence[LocalInstance]) ->
     if not backends:
         return instance
     instance = structs.replace(instance, traffic=sum_traffic(it.traffic(core.state.now_ns) for it in backends))
+    failures = [it.why_failing(core.state.now_ns) for it in backends]
+    if all(failures) and instance.status == "healthy" and not any(it.is_ejected for it in backends):
+        instance = structs.replace(instance, is_failing=True, output=failures[0])
     return behind(instance, min(backends, key=lambda it: (it.is_ejected, it.state != "closed")), core.state.id)
 
 

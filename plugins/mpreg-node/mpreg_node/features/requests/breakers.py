@@ -63,6 +63,9 @@ SKIPPED_TURNS, SKIPPED_NS = 16, 30 * NS_PER_S
 With little traffic, the evidence for an ejection and the probes after it would be a large part of all requests.
 """
 
+FAILURES_MIN, FAILING_FOR_NS = 3, 3 * NS_PER_S
+"""A backend is failing after so many failures in a row. One that has worked before gets this time to succeed."""
+
 REJECTIONS = "rejections"
 
 SLOW_TIMES, SLOW_MARGIN_NS = 3, 5 * NS_PER_MS
@@ -92,6 +95,15 @@ class TrafficWindow(Struct):
     latencies: defaultdict[int, int] = field(default_factory=lambda: defaultdict(int))
 
 
+class FailureRun(Struct):
+    """Consecutive failures of one backend, for all callers. `reason` describes the last one."""
+
+    began_ns: int
+    last_ns: int = 0
+    count: int = 0
+    reason: str = ""
+
+
 @dataclass(slots=True, eq=False)  # each request sets attributes, which is slower on a Struct
 class Backend:
     """Circuit breaker and statistics of one backend of one service. `name` is the id of the instance or member."""
@@ -115,6 +127,7 @@ class Backend:
     """Exponentially weighted moving average. 0 before the first reply."""
     refusals: int = 0
     """Refused connections since the last reply or ejection."""
+    failures: FailureRun | None = None
     silences: int = 0
     """Time-outs since the last reply."""
     skips: int = 0
@@ -140,6 +153,20 @@ class Backend:
         if self.state == "recovering":
             return ramp(now_ns - self.changed_ns)
         return 0.0 if self.is_ejected else 1.0
+
+    def on_failure(self, now_ns: int, reason: str) -> None:
+        run = self.failures
+        if run is None or now_ns - run.last_ns >= WINDOW_NS:
+            run = self.failures = FailureRun(now_ns)
+        run.last_ns, run.count, run.reason = now_ns, run.count + 1, reason[:REASON_CHARACTERS_MAX]
+
+    def why_failing(self, now_ns: int) -> str:
+        """Describe the failures of a backend that fails all its requests. Empty for any other."""
+        run = self.failures
+        if run is None or run.count < FAILURES_MIN or now_ns - run.last_ns >= WINDOW_NS:
+            return ""
+        is_early = self.latency_ns and now_ns - run.began_ns < FAILING_FOR_NS
+        return "" if is_early else f"its last {run.count} requests failed ({run.reason})"
 
     def is_skipped(self, now_ns: int) -> bool:
         return self.skips > 0 and now_ns < self.skipped_until_ns
@@ -324,6 +351,8 @@ class CircuitBreakers:
         if result == "abandoned" and not is_slow:
             return
         is_late = result == "timeout" or (result == "abandoned" and took_ns >= SLOW_FOR_NS)  # its caller's time was up
+        if result in ("ok", "rejected"):
+            backend.failures = None
         if not is_late:
             backend.silences = backend.skips = 0
         elif caller is not None and backend.progress_ns <= sent_ns and took_ns > SLOW_TIMES * backend.latency_ns:
@@ -343,6 +372,7 @@ class CircuitBreakers:
         elif caller is None or (is_late and backend.progress_ns > sent_ns and backend.limiter.is_saturated):
             return  # an overloaded backend needs fewer requests, and its peers need its capacity
         elif is_failed or is_late:
+            backend.on_failure(now_ns, reason)
             if health.failing.bad(backend, caller, now_ns, sent_ns, score) is not None:
                 self._eject(backend, reason)
         elif result == "rejected":
