@@ -48,7 +48,10 @@ LATENCY_SMOOTHING = 0.125
 GOLDEN = 0.6180339887498949
 
 BUSIER = 2
-"""An upstream loses its turn if it has more than this many times the weighted requests in flight of another."""
+"""An upstream loses its turn if it has more than this many times the weighted requests in flight of another.
+
+If it also takes this many times as long, as a cold instance does, the bound is the inverse ratio of the latencies.
+"""
 
 
 class Upstream(Generic[PathT, ScopeT]):
@@ -111,7 +114,9 @@ class Flow(Generic[PathT, ScopeT]):
             if _is_stalled(upstream, other):
                 self._suspend(upstream, now_ns, "get no reply")
                 return None
-            if upstream.active / upstream.share > BUSIER * (other.active + 1) / other.share and not _rejects_more(
+            is_slower = other.latency_ns and upstream.latency_ns > BUSIER * other.latency_ns + SLOW_MARGIN_NS
+            margin = other.latency_ns / upstream.latency_ns if is_slower else BUSIER
+            if upstream.active / upstream.share > margin * (other.active + 1) / other.share and not _rejects_more(
                 other, upstream.rejections, upstream.replies
             ):
                 other.progress_ns = other.progress_ns if other.active else now_ns
