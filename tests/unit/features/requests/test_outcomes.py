@@ -135,7 +135,8 @@ def test_the_caller_hears_who_did_not_answer(desk):
     _, first, second = desk.asks(idempotent=True, hedge_ns=HEDGE_MS * NS_PER_MS)
     assert [to for to, _ in desk.later(HEDGE_MS)] == [second]
     assert desk.later(5 * HEDGE_MS) == [], "there is no third way"
-    ((_, reply),) = desk.later(1_000)
+    *cancels, (_, reply) = desk.later(1_000)
+    assert {it for _, it in cancels} == {CancelFrame(reply.id)}
     assert reply.message == f"timed out waiting for a reply from {first} and {second}"
     desk.does(lambda requests: requests.ask(desk.tell, "mpreg.echo", b"1", NS_PER_S, node="l-us-1"))
     ((_, reply),) = desk.later(1_000)
@@ -231,7 +232,7 @@ def test_requests_that_ended_leave_nothing_to_wait_for(desk):
     asked = [desk.asks() for _ in range(3)]
     id, first, _ = asked[1]
     assert [to for to, _ in desk.hears(first, id)] == ["caller"]
-    assert [reply.id for _, reply in desk.later(1_000)] == [asked[0][0], asked[2][0]]
+    assert [reply.id for _, reply in desk.later(1_000)] == [asked[0][0], asked[2][0]] * 2, "cancels, then replies"
     assert desk.core.requests.admission.due_ns == NEVER_NS
 
 

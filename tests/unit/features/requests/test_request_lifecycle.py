@@ -180,7 +180,8 @@ def test_a_message_that_is_too_long_for_a_frame_is_cut_and_reaches_the_caller(de
     for node in (first, second)[:tries]:
         reply = ReplyFrame(id=id, code="unavailable", payload=b"", where=node, path=(), message=long, delivered=True)
         desk.does(lambda requests, source=node, reply=reply: requests.on_reply(source, reply))
-    ((_, refusal),) = desk.later(1_000)
+    *cancels, (_, refusal) = desk.later(1_000)
+    assert {it for _, it in cancels} == {CancelFrame(refusal.id)}
     assert len(refusal.message) <= ERROR_CHARACTERS_MAX
     assert refusal.code == "timeout"
 

@@ -105,7 +105,7 @@ def test_a_request_that_waited_for_a_way_waited_here(desk):
 
 def test_the_node_that_does_not_answer_is_the_last_hop_and_has_the_wait(desk):
     _, silent, _ = desk.asks(trace=FOLLOWED)
-    ((_, reply),) = desk.later(1000)
+    _cancel, (_, reply) = desk.later(1000)
     trace = trace_of(LoggedRequest("pay", 0, 1000 * NS_PER_MS, reply))
     assert [(hop.node, hop.way_seconds, hop.here_seconds) for hop in trace.hops] == [
         ("l-us-1", None, 0.0),
