@@ -1,6 +1,5 @@
 """The API for requests and publish-subscribe, and its payload types."""
 
-import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from math import inf
@@ -49,7 +48,6 @@ class Request(Struct, frozen=True):
     - `client`: the name of the calling client; empty for HTTP and embedded callers. Clients choose their names, so use
       it for logs and never for authorization.
     - `trace`: the caller's W3C `traceparent`; empty if the caller does not trace.
-    - `deadline_s`: when the caller stops waiting, by this program's `time.monotonic`.
     """
 
     id: str
@@ -59,12 +57,11 @@ class Request(Struct, frozen=True):
     path: tuple[str, ...]
     client: str = ""
     trace: str = ""
-    deadline_s: float = inf
 
     @property
     def left_s(self) -> float:
         """Seconds until the caller stops waiting, or 0 after that. A streamed body has no deadline: it is infinite."""
-        return max(0.0, self.deadline_s - time.monotonic())
+        return inf
 
 
 class Reply(Struct, frozen=True):

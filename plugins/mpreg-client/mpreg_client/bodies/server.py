@@ -4,7 +4,6 @@ from collections import deque
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
 from contextlib import aclosing, asynccontextmanager, suppress
 from functools import partial
-from math import inf
 from typing import TypeAlias
 from uuid import uuid4
 
@@ -141,9 +140,8 @@ class BodyServer:
             raise DeclinedError(f"{self._concurrency} bodies are open at this program, which is the limit")
         incoming = Incoming()
         self._open[incoming.name] = incoming
-        self._tasks.start_soon(
-            self._run, msgspec.structs.replace(request, payload=opened.whole, deadline_s=inf), incoming
-        )
+        untimed = Request(*(getattr(request, name) for name in Request.__struct_fields__))
+        self._tasks.start_soon(self._run, msgspec.structs.replace(untimed, payload=opened.whole), incoming)
         self._tasks.start_soon(self._stay, request, incoming)
         try:
             await incoming.stays.wait()

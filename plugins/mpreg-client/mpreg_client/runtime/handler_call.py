@@ -27,6 +27,17 @@ from mpreg_core.sockets import running_asyncio_loop
 logger = logging.getLogger("mpreg.handlers")
 
 
+class TimedRequest(Request, frozen=True):
+    """A request with a deadline, by `time.monotonic`."""
+
+    deadline_s: float = inf
+
+    @property
+    def left_s(self) -> float:
+        """Seconds until the caller stops waiting, or 0 after that."""
+        return max(0.0, self.deadline_s - time.monotonic())
+
+
 class Served:
     """A handler, and the context in which it was given.
 
@@ -68,7 +79,7 @@ async def outcome_of(
     try:
         payload = decode_payload(envelope.payload)
         given = await handler(
-            Request(call, service, payload, path[0], path, envelope.client, envelope.trace, deadline_s)
+            TimedRequest(call, service, payload, path[0], path, envelope.client, envelope.trace, deadline_s)
         )
     except ExpiredError:
         return EXPIRED
